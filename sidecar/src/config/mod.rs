@@ -267,7 +267,7 @@ fn check(
     }
     let commands = address_commands::of_node(&file, &values, &mut problems);
     check_strategies(&file, &mut problems);
-    check_call_contexts(&file, &mut problems);
+    check_calls(&file, &mut problems);
     let links = links::plan(&file, usize::from(seat.0), &mut problems);
     interfaces::check(&file, &mut problems);
     for folder in &file.asterisk.copied_folders {
@@ -312,8 +312,14 @@ fn check(
     })
 }
 
-/// The names go into the dialplan as they are.
-fn check_call_contexts(file: &SidecarConfig, problems: &mut Vec<String>) {
+fn check_calls(file: &SidecarConfig, problems: &mut Vec<String>) {
+    if !pbx_crds::calls::RECONNECT_TIMEOUTS.contains(&file.calls.reconnect_timeout()) {
+        problems.push(
+            "calls.reconnectTimeout: it is not between 1s and 5m: correct it, or leave it out"
+                .into(),
+        );
+    }
+    // The names go into the dialplan as they are.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     for (field, context) in file.calls.contexts() {
         if !(1..80).contains(&context.len()) || !context.bytes().all(is_plain) {

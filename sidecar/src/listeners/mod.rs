@@ -51,6 +51,8 @@ pub struct ListenerInputs {
     pub jobs: broadcast::Sender<Arc<Job>>,
     /// The next job's number.
     pub next_job_id: Arc<AtomicU64>,
+    /// Those of WebRTC phones.
+    pub websockets: pbx_calls::Websockets,
 }
 
 /// Opens the configured listeners, as tasks of the current runtime.

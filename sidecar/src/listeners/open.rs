@@ -225,7 +225,12 @@ fn open_http(
 }
 
 fn open_webrtc(inputs: &ListenerInputs, interface: &WebrtcDoor) {
-    let router = webrtc::router(&interface.paths, inputs.core.clone(), on_dropped(inputs));
+    let router = webrtc::router(
+        &interface.paths,
+        inputs.core.clone(),
+        on_dropped(inputs),
+        inputs.websockets.clone(),
+    );
     let names = ["WebRTC phones' ws", "WebRTC phones' wss"];
     serve_http(
         inputs,

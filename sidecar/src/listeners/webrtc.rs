@@ -20,6 +20,7 @@ use hyper_util::rt::TokioIo;
 use pbx_api::OnDropped;
 use pbx_api::tls::TlsStream;
 use pbx_asterisk::config::{HTTP_PORT, MAX_WEB_CLIENTS};
+use pbx_calls::Websockets;
 use pbx_core::Role;
 use socket2::SockRef;
 use thiserror::Error;
@@ -80,10 +81,16 @@ struct ProxyState {
     is_active: watch::Receiver<bool>,
     permits: Arc<Semaphore>,
     on_dropped: OnDropped,
+    websockets: Websockets,
 }
 
 /// Serves [`WEBSOCKET_PATH`] and `paths` while `core` says that this node is active.
-pub fn router(paths: &[String], core: watch::Receiver<CoreView>, on_dropped: OnDropped) -> Router {
+pub fn router(
+    paths: &[String],
+    core: watch::Receiver<CoreView>,
+    on_dropped: OnDropped,
+    websockets: Websockets,
+) -> Router {
     let (active, is_active) = watch::channel(false);
     tokio::spawn(follow_role(core, active));
     // Each client needs two descriptors: its own connection and one to Asterisk.
@@ -94,6 +101,7 @@ pub fn router(paths: &[String], core: watch::Receiver<CoreView>, on_dropped: OnD
         is_active,
         permits: Arc::new(Semaphore::new(permits)),
         on_dropped,
+        websockets,
     })
 }
 
@@ -149,7 +157,7 @@ async fn forward(
     let client = request.extensions_mut().remove::<OnUpgrade>();
     let upstream = send_upstream(shared.asterisk, request, active_permit.clone());
     let answered = tokio::time::timeout(ANSWER_TIMEOUT, upstream).await;
-    let mut response = answered
+    let (mut response, address) = answered
         .map_err(|_| Refusal::NoAnswer)?
         .inspect_err(|error| tracing::debug!(%error, "Asterisk's HTTP server does not answer"))
         .map_err(|_| Refusal::NoAnswer)?;
@@ -157,7 +165,13 @@ async fn forward(
         && let Some(client) = client
     {
         let asterisk = hyper::upgrade::on(&mut response);
-        tokio::spawn(tunnel(client, asterisk, active_permit));
+        tokio::spawn(tunnel(
+            client,
+            asterisk,
+            active_permit,
+            shared.websockets,
+            address,
+        ));
     }
     Ok(response)
 }
@@ -198,14 +212,16 @@ impl ActivePermit {
     }
 }
 
-/// Sends `request` over a connection of its own, which ends with the answer's body or with the `active_permit`.
+/// Sends `request` over a connection of its own, which ends with the answer's body or with the `active_permit`. Also returns the address at
+/// which Asterisk sees it.
 async fn send_upstream(
     asterisk: SocketAddr,
     request: Request,
     mut active_permit: ActivePermit,
-) -> anyhow::Result<Response> {
+) -> anyhow::Result<(Response, SocketAddr)> {
     let socket = TcpStream::connect(asterisk).await?;
     socket.set_nodelay(true)?;
+    let address = socket.local_addr()?;
     let (mut sender, connection) = http1::Builder::new()
         .max_buf_size(MAX_HEAD_BYTES)
         .handshake(TokioIo::new(socket))
@@ -218,17 +234,23 @@ async fn send_upstream(
         };
         active_permit.run_while_active(exchange).await;
     });
-    Ok(sender.send_request(request).await?.map(Body::new))
+    Ok((sender.send_request(request).await?.map(Body::new), address))
 }
 
 /// Copies bytes between a client and Asterisk until either closes or this node is no longer active.
-async fn tunnel(client: OnUpgrade, asterisk: OnUpgrade, mut active_permit: ActivePermit) {
+async fn tunnel(
+    client: OnUpgrade,
+    asterisk: OnUpgrade,
+    mut active_permit: ActivePermit,
+    websockets: Websockets,
+    address: SocketAddr,
+) {
     let (Ok(client), Ok(asterisk)) = tokio::join!(client, asterisk) else {
         return;
     };
     let (mut client, mut asterisk) = (TokioIo::new(client), TokioIo::new(asterisk));
     active_permit
-        .run_while_active(exchange(&mut client, &mut asterisk))
+        .run_while_active(exchange(&mut client, &mut asterisk, &websockets, address))
         .await;
     let closing = tokio::time::timeout(CLOSE_TIMEOUT, close_gracefully(&mut client));
     active_permit
@@ -264,12 +286,14 @@ fn reset(client: Upgraded) {
 async fn exchange(
     client: &mut (impl AsyncRead + AsyncWrite + Unpin),
     asterisk: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    websockets: &Websockets,
+    address: SocketAddr,
 ) {
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_asterisk, mut to_asterisk) = tokio::io::split(asterisk);
     tokio::select! {
         _ = tokio::io::copy(&mut from_client, &mut to_asterisk) => {}
-        _ = tokio::io::copy(&mut from_asterisk, &mut to_client) => {}
+        _ = websockets.copy(address, &mut from_asterisk, &mut to_client) => {}
     }
 }
 

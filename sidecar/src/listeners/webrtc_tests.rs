@@ -29,6 +29,7 @@ impl Fixture {
             is_active,
             permits: Arc::new(Semaphore::new(permits)),
             on_dropped: OnDropped::new(|_| {}),
+            websockets: Websockets::default(),
         };
         tokio::spawn(async move {
             while let Ok((socket, _)) = asterisk.accept().await {

@@ -110,6 +110,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
             forecasts,
             jobs: job_updates.clone(),
             next_job_id: next_job_id.clone(),
+            websockets: pbx_calls::Websockets::default(),
         },
         to_core: channels.to_core.clone(),
         role,

@@ -6,6 +6,7 @@ use anyhow::Context;
 use pbx_asterisk::AsteriskProcess;
 use pbx_call_state::tracker::CallLoss;
 use pbx_calls::{CountRequest, HandoverNotice, Traffic};
+use pbx_crds::cluster::Protocol;
 use pbx_peer::stream::{Service, StreamKey};
 use pbx_replication::SyncRequest;
 use pbx_replication::status::ReplicationStatus;
@@ -96,6 +97,10 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     };
     let stored_data = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
     let plan = config.vip_plan.as_ref();
+    let ports = |protocol| {
+        plan.map(|it| it.service_ports(protocol))
+            .unwrap_or_default()
+    };
     pbx_calls::start(pbx_calls::Inputs {
         role: inputs.role,
         asterisk: inputs.asterisk,
@@ -105,9 +110,10 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         record_dir: config.file.record_dir.clone(),
         seats: config.possible_peer_seats().collect(),
         vips: plan.map(VipPlan::service_addresses).unwrap_or_default(),
-        fenced_ports: plan
-            .filter(|plan| plan.addresses.is_empty())
-            .map(VipPlan::udp_ports),
+        has_own_address: plan.is_some_and(|plan| plan.addresses.is_empty()),
+        udp_ports: ports(Protocol::Udp),
+        tcp_ports: [ports(Protocol::Tcp), door_ports(config)].concat(),
+        websockets: inputs.listeners.websockets.clone(),
         traffic: inputs.traffic,
         traffic_arrivals: inputs.traffic_arrivals,
         pod: config
@@ -125,6 +131,21 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     streams.listen(metrics);
     // Keep the runtime, and with it the spawned tasks, alive.
     std::future::pending::<()>().await;
+}
+
+/// Those of browsers and AMI clients, which need no fence.
+fn door_ports(config: &ValidatedConfig) -> Vec<std::ops::RangeInclusive<u16>> {
+    let doors = &config.file.doors;
+    let webrtc = doors
+        .webrtc
+        .iter()
+        .flat_map(|it| [it.listen, it.tls_listen]);
+    let ami = doors.ami.iter().flat_map(|it| [it.listen, it.tls_listen]);
+    webrtc
+        .chain(ami)
+        .flatten()
+        .map(|it| it.port()..=it.port())
+        .collect()
 }
 
 fn replication_settings(config: &ValidatedConfig) -> pbx_replication::Settings {

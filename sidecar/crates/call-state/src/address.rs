@@ -6,7 +6,12 @@ const SIP_PORT: u16 = 5060;
 
 /// The parameter `tag` of a From or To.
 pub fn tag(value: &str) -> Option<&str> {
-    parameters(value).find_map(|(name, value)| name.eq_ignore_ascii_case("tag").then_some(value))
+    parameter(value, "tag")
+}
+
+/// A parameter that follows the URI.
+pub fn parameter<'a>(value: &'a str, wanted: &str) -> Option<&'a str> {
+    parameters(value).find_map(|(name, value)| name.eq_ignore_ascii_case(wanted).then_some(value))
 }
 
 /// A From or To value without its tag.
@@ -43,6 +48,16 @@ pub fn host_and_port(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once(':')?;
     let end = rest.find(['?', ';']).unwrap_or(rest.len());
     Some(rest[..end].rsplit('@').next()?.trim())
+}
+
+/// The host of a URI, without brackets, and its port.
+pub fn split_host(uri: &str) -> Option<(&str, Option<u16>)> {
+    let both = host_and_port(uri)?;
+    let (host, port) = match both.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (host, Some(port.parse().ok()?)),
+        _ => (both, None),
+    };
+    Some((host.trim_matches(['[', ']']), port))
 }
 
 /// The socket address of a URI whose host is an IP address.

@@ -5,8 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use pbx_core::BootTime;
 
-use crate::address::{entries, host_and_port, next_hop, socket_address, tag, uri, without_tag};
+use crate::address::{
+    entries, host_and_port, next_hop, socket_address, split_host, tag, uri, without_tag,
+};
 use crate::connection::{Connection, Transport, supports_replaces};
+use crate::devices::Devices;
 use crate::identity::Identity;
 use crate::leg::{CSEQ_STEP, Leg, name};
 use crate::leg_store::LegStore;
@@ -61,6 +64,7 @@ struct SentSdp {
     media: Vec<Box<str>>,
     payload_types: Vec<PayloadType>,
     address: Option<IpAddr>,
+    is_fax: bool,
 }
 
 /// Both sides of a dialog, as a message has them.
@@ -77,6 +81,7 @@ pub struct DialogTracker {
     replays: bool,
     invites: BTreeMap<String, InitialRequest>,
     order: VecDeque<String>,
+    pub(crate) devices: Devices,
 }
 
 impl DialogTracker {
@@ -144,8 +149,9 @@ impl DialogTracker {
                 if self.is_pending(&request_key, cseq) =>
             {
                 let invite = self.invites.remove(&request_key);
-                let leg = invite
+                let mut leg = invite
                     .and_then(|invite| establish_dialog(&invite, captured, &sides, local_ips))?;
+                self.devices.identify(&mut leg);
                 let is_new = store.get(&leg.name()).is_none();
                 if is_active && is_new && leg.is_within_limits() {
                     store.upsert(leg, true);
@@ -258,11 +264,13 @@ fn establish_dialog(
     // A PBX bound to the wildcard address sends from the route's preferred source address.
     let advertised = local_contact.and_then(socket_address);
     let own = advertised.filter(|address| local_ips.contains(&address.ip()));
-    // HEP names the first UDP transport's port for all of them.
-    let port = own
-        .filter(|_| captured.is_udp)
-        .unwrap_or(captured.local)
-        .port();
+    // HEP names the first UDP transport's port for all of them, and an ephemeral one for a connection that the PBX has opened.
+    let port = if captured.is_udp {
+        own.map(|address| address.port())
+    } else {
+        local_contact.and_then(|it| split_host(it)?.1)
+    };
+    let port = port.unwrap_or(captured.local.port());
     let sdp = pbx_sdp(captured)
         .or_else(|| invite.sdp.clone())
         .unwrap_or_default();
@@ -271,6 +279,7 @@ fn establish_dialog(
     Some(Leg {
         sdp_origin: sdp.origin,
         sdp_media: sdp.media,
+        is_fax: sdp.is_fax,
         payload_types: sdp.payload_types,
         external_signaling_address: local_contact
             .filter(|_| own.is_none())
@@ -291,6 +300,9 @@ fn establish_dialog(
                 remote: captured.remote,
                 port: captured.local.port(),
                 supports_replaces: invite.supports_replaces || supports_replaces(captured),
+                is_trunk: false,
+                device: None,
+                new_remote: None,
             }),
         is_caller: !invite.is_outgoing,
         remote_target: target,
@@ -313,6 +325,7 @@ fn pbx_sdp(captured: &CapturedMessage) -> Option<SentSdp> {
         media,
         payload_types: sdp::payload_types(body),
         address: sdp::own_address(body),
+        is_fax: sdp::is_fax(body),
     })
 }
 
@@ -341,6 +354,10 @@ fn on_in_dialog(
     let is_challenge = matches!(captured.message.start, StartLine::Response(401 | 407));
     let is_over = is_final && (known.relay_dialog.is_none() || !(is_request || is_challenge));
     if method == "BYE" && is_over {
+        // The sidecar ends the old dialog of a phone that is about to ring again.
+        if known.is_recovering && known.relay_dialog.is_none() && !is_request {
+            return None;
+        }
         return store.end(&name);
     }
     if known.event.is_some() && method == "NOTIFY" {
@@ -370,7 +387,7 @@ fn on_in_dialog(
     }
     if let Some(sdp) = pbx_sdp(captured) {
         (leg.sdp_origin, leg.sdp_media) = (sdp.origin, sdp.media);
-        leg.payload_types = sdp.payload_types;
+        (leg.payload_types, leg.is_fax) = (sdp.payload_types, sdp.is_fax);
     }
     if let Some(identity) = sent_identity(captured) {
         leg.identity = Some(identity);

@@ -58,9 +58,9 @@ fn destinations(
             match step {
                 Step::Send(message) | Step::Replay(message) => sent.push(message.to),
                 Step::Teardown(leg) => sent.push(leg.next_hop),
-                Step::Probe(_, to) => {
-                    sent.push(to);
-                    tracker.on_probed(to, true);
+                Step::Probe(probe) => {
+                    sent.push(probe.to);
+                    tracker.on_probed(now, probe.to, crate::connection::ProbeOutcome::Connected);
                 }
                 _ => {}
             }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::address::{next_hop, uri};
+use crate::address::{split_host, uri};
 use crate::application::Application;
-use crate::connection::{Connection, Transport};
+use crate::connection::{Connection, TlsPeer, Transport};
 use crate::identity::Identity;
 use crate::message::to_bytes;
 use crate::relay::RelayDialog;
@@ -78,6 +78,9 @@ pub struct Leg {
     /// The dynamic payload types of that SDP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub payload_types: Vec<PayloadType>,
+    /// That SDP is for T.38.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fax: bool,
     /// Host and port of the PBX's Contact, if they are not this machine's: the PBX is behind NAT.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_signaling_address: Option<Box<str>>,
@@ -117,6 +120,9 @@ pub struct Leg {
     /// The leg's PBX is dead, and its successor waits for the traffic.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_postponed: bool,
+    /// The leg's PBX is dead, and its successor has not finished the recovery of its call.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovering: bool,
 }
 
 impl Leg {
@@ -141,6 +147,7 @@ impl Leg {
             sdp_origin: "".into(),
             sdp_media: Vec::new(),
             payload_types: Vec::new(),
+            is_fax: false,
             external_signaling_address: None,
             external_media_address: None,
             snapshot: None,
@@ -153,6 +160,7 @@ impl Leg {
             ringing: None,
             is_lost: false,
             is_postponed: false,
+            is_recovering: false,
         }
     }
 
@@ -173,11 +181,20 @@ impl Leg {
             .is_some_and(|connection| connection.transport == transport)
     }
 
-    /// Where the phone may accept a new connection. An IP address that it was not seen at is not trusted.
+    /// Where the phone may accept a new connection: always at the IP address that it was seen at.
     pub fn listen_address(&self) -> Option<SocketAddr> {
-        self.connection
-            .filter(|connection| connection.transport != Transport::Websocket)?;
-        next_hop(&self.routes, &self.remote_target, self.next_hop)
+        let connection = self.connection?;
+        let default_port = match connection.transport {
+            Transport::Tcp => 5060,
+            Transport::Tls => 5061,
+            Transport::Websocket => return None,
+        };
+        let (ip, (host, port)) = (self.next_hop.ip(), split_host(self.next_uri())?);
+        if host.parse() == Ok(ip) || (connection.is_trunk && self.is_caller) {
+            return Some(SocketAddr::new(ip, port.unwrap_or(default_port)));
+        }
+        // The PBX has called the trunk there.
+        connection.is_trunk.then_some(self.next_hop)
     }
 
     /// Where the sidecar's own requests go; `None` if the sidecar cannot reach the phone.
@@ -185,15 +202,37 @@ impl Leg {
         if self.is_udp {
             return Some(self.next_hop);
         }
-        self.listen_address().filter(|_| self.uses(Transport::Tcp))
+        self.listen_address()
+    }
+
+    /// For a leg over TLS. Its hosts are those that the PBX itself would verify: of the next hop, and of the URI that it has dialled.
+    pub fn tls_peer(&self) -> Option<Box<TlsPeer>> {
+        self.uses(Transport::Tls).then(|| {
+            let dialled = (!self.is_caller).then(|| uri(&self.remote));
+            let uris = [self.next_uri()].into_iter().chain(dialled);
+            Box::new(TlsPeer {
+                transport_port: self.local_address.port(),
+                hosts: uris
+                    .map(|it| split_host(it).unwrap_or_default().0.into())
+                    .collect(),
+            })
+        })
+    }
+
+    /// The first route, or else the target.
+    pub(crate) fn next_uri(&self) -> &str {
+        self.routes
+            .first()
+            .map_or(&self.remote_target, |it| uri(it))
     }
 
     /// The protocol in the Via of the sidecar's own requests.
     pub(crate) fn protocol(&self) -> &'static str {
-        if self.is_udp {
-            "SIP/2.0/UDP"
-        } else {
-            "SIP/2.0/TCP"
+        match self.connection.map(|it| it.transport) {
+            None => "SIP/2.0/UDP",
+            Some(Transport::Tcp) => "SIP/2.0/TCP",
+            Some(Transport::Tls) => "SIP/2.0/TLS",
+            Some(Transport::Websocket) => "SIP/2.0/WS",
         }
     }
 

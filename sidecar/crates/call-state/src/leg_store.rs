@@ -9,8 +9,9 @@ use pbx_core::MAX_NODES;
 use serde::{Deserialize, Serialize};
 
 use crate::application::Application;
-use crate::connection::Transport;
+use crate::devices::Registration;
 use crate::leg::Leg;
+use crate::resets::SocketPair;
 use crate::snapshot::ChannelSnapshot;
 
 /// Limit on tracked legs, for calls and for subscriptions each: 10 MiB of the sidecar's memory.
@@ -53,6 +54,9 @@ pub struct Batch {
     /// In a greeting: the sender has just given up the role, and these were the legs of its PBX.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_of_predecessor: bool,
+    /// All TCP connections at the sender's service addresses, if they have changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connections: Option<Vec<SocketPair>>,
 }
 
 /// A channel's call and state, as reported by the PBX.
@@ -70,7 +74,7 @@ pub struct ChannelUpdate {
 
 impl ChannelUpdate {
     /// What is known of a leg's channel.
-    fn of(leg: &Leg) -> Self {
+    pub(crate) fn of(leg: &Leg) -> Self {
         Self {
             linkedid: leg.linkedid.clone().unwrap_or_default(),
             endpoint: leg.endpoint.clone(),
@@ -80,7 +84,7 @@ impl ChannelUpdate {
     }
 
     /// Returns whether the leg has changed.
-    fn apply(&self, leg: &mut Leg) -> bool {
+    pub(crate) fn apply(&self, leg: &mut Leg) -> bool {
         let before = Self::of(leg);
         leg.linkedid = Some(self.linkedid.clone());
         leg.endpoint.clone_from(&self.endpoint);
@@ -259,11 +263,11 @@ impl LegStore {
         self.clock
     }
 
-    /// Whether a phone at this address has a leg over TCP.
+    /// Whether a phone at this address has a leg with a connection.
     pub fn has_tcp_leg(&self, phone: IpAddr) -> bool {
         self.entries
             .values()
-            .any(|entry| entry.leg.next_hop.ip() == phone && entry.leg.uses(Transport::Tcp))
+            .any(|entry| entry.leg.next_hop.ip() == phone && !entry.leg.is_udp)
     }
 
     /// Sets the epoch of this node's PBX.
@@ -350,6 +354,40 @@ impl LegStore {
         self.enqueue(&name);
     }
 
+    /// Changes a leg in a way that keeps its name and its call.
+    pub(crate) fn update(&mut self, name: &Arc<str>, change: impl FnOnce(&mut Leg)) {
+        if let Some(entry) = self.entries.get_mut(name) {
+            change(&mut entry.leg);
+            self.enqueue(name);
+        }
+    }
+
+    /// Notes the new connection in the legs that the registered device had with a dead PBX.
+    pub(crate) fn on_registered(&mut self, registration: &Registration) {
+        let entries = self.entries.iter();
+        let own = entries.filter(|(_, it)| {
+            (!it.is_local || it.leg.is_recovering) && registration.is_of(&it.leg)
+        });
+        for name in own.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.update(&name, |leg| {
+                if let Some(connection) = &mut leg.connection {
+                    connection.new_remote = Some(registration.remote);
+                }
+            });
+        }
+    }
+
+    /// The PBX at which phones had connected again is dead too.
+    pub(crate) fn forget_new_connections(&mut self) {
+        for connection in self
+            .entries
+            .values_mut()
+            .filter_map(|it| it.leg.connection.as_mut())
+        {
+            connection.remote = connection.new_remote.take().unwrap_or(connection.remote);
+        }
+    }
+
     /// Removes a leg, and returns it if it was known.
     pub fn end(&mut self, name: &str) -> Option<Leg> {
         let (name, entry) = self.entries.remove_entry(name)?;
@@ -432,6 +470,7 @@ impl LegStore {
     /// This node's PBX has ended.
     pub fn on_pbx_ended(&mut self) {
         self.early_updates.clear();
+        self.forget_new_connections();
         for entry in self.entries.values_mut() {
             entry.is_local = false;
         }
@@ -445,11 +484,17 @@ impl LegStore {
         }
     }
 
-    /// Marks all legs of a dead PBX as lost. Returns the newly marked legs and those already marked.
-    pub fn mark_lost(&mut self) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
+    /// Marks all legs of a dead PBX as lost, but for those that are being recovered. Returns the newly marked legs and those already marked.
+    pub fn mark_lost(
+        &mut self,
+        is_pending: impl Fn(&str) -> bool,
+    ) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
         let (mut lost, mut known) = (Vec::new(), Vec::new());
         for (name, entry) in self.entries.iter_mut().filter(|(_, one)| !one.is_local) {
             entry.leg.is_postponed = false;
+            if is_pending(name) {
+                continue;
+            }
             let was_lost = std::mem::replace(&mut entry.leg.is_lost, true);
             if !was_lost {
                 entry.leg.skip_missed_epochs(self.epoch);
@@ -498,7 +543,11 @@ impl LegStore {
     pub fn forget_draining_calls(&mut self) {
         let is_draining = |entry: &&Entry| {
             let leg = &entry.leg;
-            !entry.is_local && leg.event.is_none() && leg.relay_dialog.is_none() && !leg.is_lost
+            !entry.is_local
+                && leg.event.is_none()
+                && leg.relay_dialog.is_none()
+                && !leg.is_lost
+                && !leg.is_recovering
         };
         let draining = self.entries.values().filter(is_draining);
         let names: Vec<String> = draining.map(|entry| entry.leg.name()).collect();
@@ -509,12 +558,11 @@ impl LegStore {
 
     /// Claims a lost leg for recovery by this node's PBX.
     pub fn claim(&mut self, name: &Arc<str>) {
-        if let Some(entry) = self.entries.get_mut(name) {
-            (entry.leg.is_lost, entry.leg.relay_dialog) = (false, None);
+        self.update(name, |leg| {
+            (leg.is_lost, leg.is_recovering, leg.relay_dialog) = (false, true, None);
             // The rest of the call gets a CDR of its own.
-            entry.leg.answered_at = 0;
-            self.enqueue(name);
-        }
+            leg.answered_at = 0;
+        });
     }
 
     /// Gives the callers of each queue priorities that fall in the order in which they waited. So they keep their places, whichever phone answers
@@ -545,6 +593,7 @@ impl LegStore {
             return false;
         };
         (entry.leg.is_lost, entry.leg.relay_dialog) = (true, None);
+        entry.leg.is_recovering = false;
         // Its end is in `queue_log` now, and its variables are of no more use.
         entry.leg.snapshot = None;
         let is_udp = entry.leg.is_udp;

@@ -9,11 +9,11 @@
 //!
 //! - Tracking: [`leg`] (the state of one), [`hep`], [`message`] and [`address`] (parsers), [`dialog_tracker`] (from messages to legs), [`leg_store`]
 //!   (all legs, and what each peer still needs), [`tracker`] (the state machine that joins these).
-//! - Ending lost calls: [`teardown`] (when each BYE is sent), [`cdr`] (call detail records).
+//! - Ending lost calls: [`teardown`] (when each BYE is sent), [`cdr`] (call detail records), [`resets`] (dead connections).
 //! - Recovering them: [`recovery`] (which, and when), [`redial`] (the order to the PBX), [`snapshot`] (what a channel carries), [`relay`] (between
 //!   old and new dialogs), [`application`] (queues, conferences, menus), [`sdp`],
 //!   [`identity`] (caller ID and privacy), [`transfer`] (REFER), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets),
-//!   [`external_address`] (NAT).
+//!   [`devices`] (their phones), [`external_address`] (NAT).
 //! - Bad input: [`refusals`] (counters and a rate limit), [`fuzz`] (the fuzz target).
 //!
 //! Not here: sockets and AMI (`pbx-calls`), and the keys of encrypted media, which are forwarded and never stored.
@@ -22,6 +22,7 @@ pub mod address;
 pub mod application;
 pub mod cdr;
 pub mod connection;
+pub mod devices;
 pub mod dialog_tracker;
 pub mod external_address;
 pub mod fuzz;
@@ -34,6 +35,7 @@ pub mod recovery;
 pub mod redial;
 pub mod refusals;
 pub mod relay;
+pub mod resets;
 pub mod ringing;
 #[cfg(test)]
 mod sample_tests;

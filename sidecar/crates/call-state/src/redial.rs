@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use crate::address::{uri, user};
 use crate::application::Application;
-use crate::connection::replacing_invite;
 use crate::leg::Leg;
 use crate::relay::{is_dial_safe, placeholder_target, relay_dial_string};
 use crate::snapshot::ChannelSnapshot;
@@ -13,6 +12,8 @@ use crate::transfer::percent_encode;
 
 /// Originate silently cuts a longer `Channel`. The route to the relay and `Replaces` stand at the end, and without them the INVITE is a new call.
 const MAX_DIAL_STRING: usize = 255;
+/// Takes the place of `Replaces` in the INVITE that rings a phone again.
+pub(crate) const RING_AGAIN_HEADER: &str = "x-pbxha-continues";
 const CHANNEL_ID_SUFFIX: &str = "-pbxha";
 
 /// Why a call is ended although its phones can be reached: its recovery would do harm.
@@ -24,6 +25,8 @@ pub enum Unrecoverable {
     LongUri,
     /// A member of a conference might become audible.
     MuteUnknown,
+    /// A fax cannot go on, and its sender would wait for a timeout before it tries again.
+    Fax,
 }
 
 /// A call for the new PBX to place.
@@ -60,7 +63,7 @@ pub struct Party {
     pub application: Option<Box<Application>>,
 }
 
-/// The parts of an INVITE with `Replaces`.
+/// The parts of an INVITE that begins a dialog in the place of the old one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
     /// The number that the phone has shown so far.
@@ -69,6 +72,10 @@ pub struct Replacement {
     pub has_new_domain: bool,
     /// The value of `Replaces`, if it is too long for the dial string.
     pub header: Option<String>,
+    /// The INVITE has no `Replaces`, so the phone rings.
+    pub rings: bool,
+    /// The dial string that rings the phone if it declines `Replaces`.
+    pub if_declined: Option<String>,
 }
 
 /// The other end of a call.
@@ -84,6 +91,41 @@ pub enum Destination {
     Held,
     /// The context that the owner has named for all other callers.
     Fallback,
+    /// That context too: the partner has not come back.
+    PartnerLost,
+    /// A tone, until the phone is dialled once more for its call.
+    Wait,
+    /// Nothing: the phone only learns that its call is over.
+    Hangup,
+}
+
+impl Redial {
+    /// For [`Destination::Wait`] and [`Destination::Hangup`], whose channels get none of the call's state.
+    pub(crate) fn without_state(leg: &Leg, party: Party, destination: Destination) -> Self {
+        let snapshot = party
+            .snapshot
+            .as_ref()
+            .map(|it| Arc::new(it.for_playback()));
+        Self {
+            leg: leg.name().into(),
+            first: Party {
+                snapshot,
+                application: None,
+                ..party
+            },
+            destination,
+            channel_id: None,
+            held_channel_id: None,
+        }
+    }
+
+    /// The second phone.
+    pub fn partner(&self) -> Option<&Party> {
+        match &self.destination {
+            Destination::Partner(partner) => Some(partner),
+            _ => None,
+        }
+    }
 }
 
 impl Party {
@@ -101,21 +143,53 @@ impl Party {
         })
     }
 
-    /// A phone at `address` that gets an INVITE with `Replaces`.
-    pub(crate) fn replaced(leg: &Leg, address: SocketAddr) -> Option<Self> {
-        let (plain, dialog) = replacing_invite(leg, address)?;
-        let whole = format!("{plain}?Replaces={}", percent_encode(&dialog));
-        let fits = whole.len() <= MAX_DIAL_STRING;
+    /// A phone at `address` that gets an INVITE with `Replaces` if it has announced that, and otherwise rings if it `may_ring`. The PBX uses its
+    /// connection to that address if it has one.
+    pub(crate) fn replaced(leg: &Leg, address: SocketAddr, may_ring: bool) -> Option<Self> {
+        let (connection, endpoint) = (leg.connection?, leg.endpoint.as_deref()?);
+        let contact_user = user(&leg.remote_target)
+            .map(|it| format!("{it}@"))
+            .unwrap_or_default();
+        (is_dial_safe(endpoint) && is_dial_safe(&contact_user)).then_some(())?;
+        let transport = connection.transport.parameter();
+        let plain = format!("PJSIP/{endpoint}/sip:{contact_user}{address};transport={transport}");
+        let dialog = format!(
+            "{};to-tag={};from-tag={}",
+            leg.call_id, leg.remote_tag, leg.local_tag
+        );
+        let replacing = format!("{plain}?Replaces={}", percent_encode(&dialog));
+        let mut ringing = may_ring.then(|| {
+            format!(
+                "{plain}?{RING_AGAIN_HEADER}={}",
+                percent_encode(&leg.call_id)
+            )
+        });
+        let (dial_string, header) = if !connection.supports_replaces {
+            (ringing.take()?, None)
+        } else if replacing.len() <= MAX_DIAL_STRING {
+            (replacing, None)
+        } else {
+            // A second Dial would have that header too.
+            ringing = None;
+            (plain, Some(dialog))
+        };
         let number = user(uri(&leg.local)).filter(|number| is_dial_safe(number));
         Some(Self {
-            dial_string: if fits { whole } else { plain },
+            dial_string,
             replacement: Some(Replacement {
                 number: number.unwrap_or("anonymous").into(),
                 has_new_domain: leg.listen_address() != Some(address),
-                header: (!fits).then_some(dialog),
+                header,
+                rings: !connection.supports_replaces,
+                if_declined: ringing,
             }),
             ..Self::of(leg)
         })
+    }
+
+    /// Whether somebody has to answer the phone.
+    pub fn rings(&self) -> bool {
+        self.replacement.as_ref().is_some_and(|it| it.rings)
     }
 
     pub(crate) fn is_too_long(&self) -> bool {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::{entries, socket_address, tag, uri};
 use crate::application::Application;
+use crate::connection::{TlsPeer, Transport};
 use crate::identity::Identity;
 use crate::leg::{CSEQ_STEP, Leg};
 use crate::message::{Message, StartLine};
@@ -28,10 +29,12 @@ pub const RELAY_USER: &str = "pbxha-relay";
 pub const UNKNOWN_DIALOG: &str = "Unknown Call or Transaction";
 /// A datagram to the relay's port on loopback that has the fence hold back the PBX's 481 responses.
 pub const HOLD_481_REQUEST: [u8; 8] = *b"pbxh-481";
-/// How long the fence does so. Longer than the takeover of a thousand calls, and shorter than the 32 s for which a phone retransmits.
+/// A datagram to one of the PBX's ports on loopback that has the fence turn the REFERs for that port to the relay.
+pub const TURN_REFERS_REQUEST: [u8; 8] = *b"pbxh-ref";
+/// How long the fence does either. Longer than the takeover of a thousand calls, and shorter than the 32 s for which a phone retransmits.
 pub const HOLD_481_TIME: Duration = Duration::from_secs(20);
-/// The branch of the relay's own UPDATE begins with this.
-const OWN_BRANCH: &str = "pbxha-update";
+/// The branch of the relay's own requests begins with this.
+const OWN_BRANCH: &str = "pbxha-own";
 /// Suffix of a request's branch, so that branches differ on the two sides of the relay.
 const TO_PHONE: &str = "r";
 const TO_PBX: &str = "p";
@@ -48,6 +51,8 @@ pub struct OutgoingMessage {
     pub to: SocketAddr,
     /// Over UDP; otherwise over a TCP connection with `to`.
     pub is_udp: bool,
+    /// Set if that connection has TLS.
+    pub tls: Option<Box<TlsPeer>>,
     /// The SIP message.
     pub message: Message,
 }
@@ -135,8 +140,8 @@ pub fn route_token(message: &Message) -> Option<&str> {
     route.split_once(':')?.1.split('@').next()
 }
 
-/// Whether a response from the PBX accepts the relay's own UPDATE.
-pub fn accepts_own_update(message: &Message) -> bool {
+/// Whether a response from the PBX accepts one of the relay's own requests.
+pub fn accepts_own_request(message: &Message) -> bool {
     matches!(message.start, StartLine::Response(..300))
         && branch(message).is_some_and(|branch| branch.starts_with(OWN_BRANCH))
 }
@@ -169,7 +174,11 @@ pub fn is_dial_safe(text: &str) -> bool {
 
 /// The parameter of the relay's URI. The PBX uses the phone's transport too, since an endpoint may allow no other.
 fn transport(leg: &Leg) -> &'static str {
-    if leg.is_udp { "" } else { ";transport=tcp" }
+    match leg.connection.map(|it| it.transport) {
+        None => "",
+        Some(Transport::Tls) => ";transport=tls",
+        Some(_) => ";transport=tcp",
+    }
 }
 
 /// One leg at its relay.
@@ -216,23 +225,9 @@ impl RelayedLeg<'_> {
     /// Offers the PBX what the phone has answered in `response`, as the PBX gets it. The PBX takes the payload types that it
     /// receives from an offer, and never from an answer (`set_caps` in `res_pjsip_sdp_rtp.c`).
     pub fn build_update(&self, response: &OutgoingMessage) -> OutgoingMessage {
-        let mut message = response
-            .message
-            .with_only(&["call-id", "contact", "content-type"]);
-        message.set_request("UPDATE", &self.relay_dialog.contact);
-        let (protocol, tag) = (self.leg.protocol(), &self.leg.local_tag);
-        message.prepend(
-            "via",
-            format!(
-                "{protocol} {};branch={MAGIC_COOKIE}{OWN_BRANCH}{tag}",
-                self.relay
-            ),
-        );
-        message.set("from", self.phone_in_relay_dialog());
-        message.set("to", self.relay_dialog.from.clone());
+        let mut message = response.message.with_only(&["contact", "content-type"]);
         // Below the phone's own requests.
-        message.set("cseq", "0 UPDATE");
-        message.set("max-forwards", "70");
+        self.address_own_request(&mut message, "UPDATE", 0);
         // Without this header the session timer would end. The refresher stays, and the roles are swapped (RFC 4028, 7.4).
         if let Some(timer) = response
             .message
@@ -249,9 +244,58 @@ impl RelayedLeg<'_> {
             message.set("supported", "timer");
         }
         message.body.clone_from(&response.message.body);
+        self.to_pbx(response.to, message)
+    }
+
+    /// Ends the PBX's dialog with the relay, and leaves the phone's alone.
+    pub fn build_bye(&self) -> Option<OutgoingMessage> {
+        let mut message = Message::parse(b"BYE sip:pbx SIP/2.0").ok()?;
+        // Above the phone's own requests.
+        self.address_own_request(&mut message, "BYE", i32::MAX);
+        Some(self.to_pbx(self.pbx_for_requests(), message))
+    }
+
+    fn address_own_request(&self, message: &mut Message, method: &str, cseq: i32) {
+        let (dialog, protocol) = (self.relay_dialog, self.leg.protocol());
+        let branch = format!(
+            "{MAGIC_COOKIE}{OWN_BRANCH}{cseq}{}",
+            tag(&dialog.from).unwrap_or_default()
+        );
+        message.set_request(method, &dialog.contact);
+        message.prepend("via", format!("{protocol} {};branch={branch}", self.relay));
+        message.set("from", self.phone_in_relay_dialog());
+        message.set("to", dialog.from.clone());
+        message.set("call-id", dialog.call_id.clone());
+        message.set("cseq", format!("{cseq} {method}"));
+        message.set("max-forwards", "70");
+    }
+
+    /// Over TCP the PBX connects to the relay, and that connection is gone after a restart of the sidecar.
+    fn pbx_for_requests(&self) -> SocketAddr {
+        let mut pbx = self.relay_dialog.pbx;
+        if self.leg.uses(Transport::Tcp) {
+            pbx.set_port(
+                socket_address(&self.relay_dialog.contact)
+                    .unwrap_or(self.leg.local_address)
+                    .port(),
+            );
+        }
+        pbx
+    }
+
+    fn to_pbx(&self, to: SocketAddr, message: Message) -> OutgoingMessage {
+        let tls = self.leg.tls_peer().map(|peer| {
+            Box::new(TlsPeer {
+                hosts: Vec::new(),
+                ..*peer
+            })
+        });
         OutgoingMessage {
+            from: self.relay,
+            to,
+            is_udp: self.leg.is_udp,
+            tls,
             message,
-            ..*response
         }
     }
 
@@ -273,6 +317,7 @@ impl RelayedLeg<'_> {
             from,
             to,
             is_udp: self.leg.is_udp,
+            tls: self.leg.tls_peer(),
             message,
         })
     }
@@ -298,6 +343,7 @@ impl RelayedLeg<'_> {
             from: self.source,
             to: self.leg.destination()?,
             is_udp: self.leg.is_udp,
+            tls: self.leg.tls_peer(),
             message,
         })
     }
@@ -326,21 +372,9 @@ impl RelayedLeg<'_> {
             self.translate_phone_response(&mut message)?;
         } else {
             self.translate_phone_request(phone, port, &mut message)?;
-            // The PBX's own connection to the relay is gone after a restart of the sidecar.
-            if !self.leg.is_udp {
-                to.set_port(
-                    socket_address(&self.relay_dialog.contact)
-                        .unwrap_or(self.leg.local_address)
-                        .port(),
-                );
-            }
+            to = self.pbx_for_requests();
         }
-        Some(OutgoingMessage {
-            from: self.relay,
-            to,
-            is_udp: self.leg.is_udp,
-            message,
-        })
+        Some(self.to_pbx(to, message))
     }
 
     fn translate_pbx_request(&self, message: &mut Message) -> Option<()> {
@@ -377,7 +411,13 @@ impl RelayedLeg<'_> {
             message.prepend("route", route);
         }
         let (protocol, source) = (self.leg.protocol(), self.address_for_phone());
-        let via = format!("{protocol} {source};rport;branch={MAGIC_COOKIE}{branch}");
+        // The peer may send its own requests on this connection (RFC 5923).
+        let alias = if self.leg.uses(Transport::Tls) {
+            ";alias"
+        } else {
+            ""
+        };
+        let via = format!("{protocol} {source};rport;branch={MAGIC_COOKIE}{branch}{alias}");
         message.prepend("via", via);
     }
 
@@ -498,9 +538,15 @@ impl RelayedLeg<'_> {
             .write(message);
         if message.get("contact").is_some() {
             let (tag, address) = (&self.leg.local_tag, self.address_for_phone());
+            // RFC 3261, 12.2.1.1.
+            let scheme = if self.leg.next_uri().starts_with("sips:") {
+                "sips"
+            } else {
+                "sip"
+            };
             message.set(
                 "contact",
-                format!("<sip:{tag}@{address}{}>", transport(self.leg)),
+                format!("<{scheme}:{tag}@{address}{}>", transport(self.leg)),
             );
         }
         if let Some(external) = self.external_media_address {

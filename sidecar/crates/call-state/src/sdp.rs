@@ -115,6 +115,16 @@ pub fn origin_and_media(body: &str) -> Option<(Box<str>, Vec<Box<str>>)> {
     Some((origin.into(), media.collect()))
 }
 
+/// Whether an SDP has T.38 in the place of audio.
+pub fn is_fax(body: &str) -> bool {
+    let has = |media| {
+        body.lines()
+            .filter_map(|line| line.strip_prefix(media))
+            .any(|rest| !rest.starts_with("0 "))
+    };
+    has("m=image ") && !has("m=audio ")
+}
+
 /// The session version of an SDP.
 pub fn version(body: &str) -> Option<u64> {
     let origin = body.lines().find_map(|line| line.strip_prefix("o="))?;

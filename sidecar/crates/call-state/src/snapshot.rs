@@ -18,6 +18,12 @@ pub type Assignment = (Box<str>, Box<str>);
 pub struct ChannelSnapshot {
     /// Asterisk's linkedid.
     pub linkedid: Box<str>,
+    /// The channel's name.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub channel: Box<str>,
+    /// Its unique ID.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub unique_id: Box<str>,
     /// This party is dialled first, and runs the dialplan.
     pub is_first: bool,
     /// What Asterisk was asked for: caller ID, connected line, account code, language, music class, DTMF features, groups.
@@ -136,6 +142,9 @@ pub struct Agent {
     pub interface: Box<str>,
     /// The Unix time of the answer.
     pub connected_at: u64,
+    /// The headers of `AgentConnect` that name the two channels.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub channel_headers: Vec<Assignment>,
 }
 
 /// A line for `queue_log`.
@@ -151,6 +160,8 @@ pub struct QueueLogEntry {
     pub event: &'static str,
     /// The event's fields.
     pub message: String,
+    /// The headers of the `UserEvent` from which an AMI hub makes `app_queue`'s event.
+    pub ami_event: Vec<Assignment>,
 }
 
 impl ChannelSnapshot {
@@ -158,6 +169,25 @@ impl ChannelSnapshot {
     pub fn setting(&self, name: &str) -> Option<&str> {
         let found = self.settings.iter().find(|(found, _)| **found == *name);
         found.map(|(_, value)| &**value)
+    }
+
+    /// For a channel that only plays to the phone: what the phone shows and hears stays as it was.
+    #[must_use]
+    pub fn for_playback(&self) -> Self {
+        const KEPT: [&str; 4] = [
+            "CALLERID(",
+            "CONNECTEDLINE(",
+            "CHANNEL(language)",
+            "CHANNEL(musicclass)",
+        ];
+        let mut settings = self.settings.clone();
+        settings.retain(|(name, _)| KEPT.iter().any(|start| name.starts_with(start)));
+        Self {
+            settings,
+            codecs: self.codecs.clone(),
+            is_complete: true,
+            ..Self::default()
+        }
     }
 
     /// About what its lists take in memory.
@@ -243,17 +273,33 @@ impl QueueCall {
     /// The line that `app_queue` writes for a call that ends at the Unix time `now`.
     pub fn end(&self, now: u64, is_by_caller: bool) -> QueueLogEntry {
         let position = self.position;
+        let header = |name: &str, value: &dyn ToString| (name.into(), value.to_string().into());
+        let mut ami_event = vec![header("Queue", &self.queue), header("Uniqueid", &self.id)];
         let (agent, event, message) = if let Some(agent) = &self.agent {
             let waited = agent.connected_at.saturating_sub(self.entered_at);
             let talked = now.saturating_sub(agent.connected_at);
-            let event = if is_by_caller {
-                "COMPLETECALLER"
+            let (event, reason) = if is_by_caller {
+                ("COMPLETECALLER", "caller")
             } else {
-                "COMPLETEAGENT"
+                ("COMPLETEAGENT", "agent")
             };
+            ami_event.extend(agent.channel_headers.iter().cloned().chain([
+                header("UserEvent", &"PbxHaAgentComplete"),
+                header("MemberName", &agent.name),
+                header("Interface", &agent.interface),
+                header("HoldTime", &waited),
+                header("TalkTime", &talked),
+                header("Reason", &reason),
+            ]));
             (&*agent.name, event, format!("{waited}|{talked}|{position}"))
         } else {
             let waited = now.saturating_sub(self.entered_at);
+            ami_event.extend([
+                header("UserEvent", &"PbxHaQueueCallerAbandon"),
+                header("Position", &position),
+                header("OriginalPosition", &position),
+                header("HoldTime", &waited),
+            ]);
             ("NONE", "ABANDON", format!("{position}|{position}|{waited}"))
         };
         QueueLogEntry {
@@ -262,6 +308,7 @@ impl QueueCall {
             agent: agent.into(),
             event,
             message,
+            ami_event,
         }
     }
 }

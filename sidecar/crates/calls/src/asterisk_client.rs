@@ -11,14 +11,14 @@ use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::redial::{Redial, Unrecoverable};
+use pbx_call_state::redial::{Destination, Redial, Unrecoverable};
 use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
 use pbx_support::fs;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::channels::{self, Channels, Effect, Question};
+use super::channels::{self, Channels, Continuation, Effect, Question};
 use super::conferences::{Conferences, list};
 use super::dialplan;
 use super::originate::{self, Originator};
@@ -40,6 +40,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 const LIST_INTERVAL: Duration = Duration::from_mins(1);
 /// Time for the last recovered member to enter a conference, before that is locked.
 const LOCK_DELAY: Duration = Duration::from_secs(1);
+/// Time for the AMI hubs to connect, and for the rest of the takeover.
+const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// A result or event from Asterisk.
@@ -63,8 +65,8 @@ pub enum AsteriskEvent {
 pub enum AsteriskRequest {
     /// To take a call over.
     Dial(Box<Redial>),
-    /// To lock and record conferences again: all calls are recovered or given up.
-    RestoreConferences,
+    /// To lock and record conferences again: all members are back or given up, but for those of these.
+    RestoreConferences(Vec<String>),
     /// To flush all pending events.
     Flush,
 }
@@ -91,6 +93,9 @@ pub async fn listen(
         has_recovered_calls: false,
         records,
         restore_at: None,
+        awaited_conferences: Vec::new(),
+        recovered: Vec::new(),
+        announce_at: Instant::now(),
     };
     loop {
         let Err(error) = client.session().await;
@@ -115,6 +120,10 @@ struct AsteriskClient<'a> {
     records: RecordWriter,
     /// When the conferences are restored.
     restore_at: Option<Instant>,
+    awaited_conferences: Vec<String>,
+    /// Channels that AMI clients are told of at `announce_at`.
+    recovered: Vec<Continuation>,
+    announce_at: Instant,
 }
 
 impl AsteriskClient<'_> {
@@ -157,7 +166,7 @@ impl AsteriskClient<'_> {
                 biased;
                 Some(request) = self.requests.recv() => match request {
                     AsteriskRequest::Dial(redial) => self.dial(&ami, *redial).await?,
-                    AsteriskRequest::RestoreConferences => self.restore_at = Some(Instant::now() + LOCK_DELAY),
+                    AsteriskRequest::RestoreConferences(awaited) => (self.restore_at, self.awaited_conferences) = (Some(Instant::now() + LOCK_DELAY), awaited),
                     AsteriskRequest::Flush => {
                         // Asterisk sends the events that wait before it answers.
                         feed.action("Ping", &[]).await?;
@@ -170,7 +179,7 @@ impl AsteriskClient<'_> {
                 },
                 () = self.conferences.due(), if recovers => self.scan_conferences(&ami).await?,
                 () = sleep_until(self.restore_at.unwrap_or(list_at)), if self.restore_at.is_some() => {
-                    self.conferences.restore(&ami).await?;
+                    self.conferences.restore(&ami, &self.awaited_conferences).await?;
                     self.restore_at = None;
                 }
                 event = events.recv() => match event {
@@ -183,6 +192,7 @@ impl AsteriskClient<'_> {
                     }
                     None => return Err(AmiError::Lost { action: "an event".to_owned() }),
                 },
+                () = sleep_until(self.announce_at), if !self.recovered.is_empty() => self.announce_recovered(&ami).await?,
                 () = sleep_until(recheck_at), if self.channels.needs_recheck() => {
                     self.channels.recheck();
                     self.report(&ami).await?;
@@ -205,13 +215,29 @@ impl AsteriskClient<'_> {
         if let Some(application) = &redial.first.application {
             self.conferences.on_redial(application);
         }
-        self.has_recovered_calls = true;
+        let is_recovery = redial.destination != Destination::Hangup;
+        self.has_recovered_calls |= is_recovery;
         let (leg, dialplan) = (redial.leg.clone(), self.dialplan());
         let placed =
             self.originator
                 .originate(ami, (&self.settings, &dialplan), &mut self.channels, redial);
-        if let Some(reason) = placed.await? {
+        if let Some(reason) = placed.await?.filter(|_| is_recovery) {
             self.emit(AsteriskEvent::Unrecoverable(leg, reason)).await;
+        }
+        Ok(())
+    }
+
+    /// The AMI hubs make an event of each.
+    async fn announce_recovered(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        for one in std::mem::take(&mut self.recovered) {
+            let headers = [
+                ("UserEvent", "PbxHaRecovered"),
+                ("Channel", &one.channel),
+                ("Uniqueid", &one.unique_id),
+                ("OldChannel", &one.old_channel),
+                ("OldUniqueid", &one.old_unique_id),
+            ];
+            dialplan::is_accepted(ami.action("UserEvent", &headers).await)?;
         }
         Ok(())
     }
@@ -259,6 +285,10 @@ impl AsteriskClient<'_> {
         for effect in self.channels.take_effects() {
             match effect {
                 Effect::Record(channel, recording) => recordings.push((channel, recording)),
+                Effect::Announce(continuation) => {
+                    self.recovered.push(continuation);
+                    self.announce_at = Instant::now() + ANNOUNCE_DELAY;
+                }
                 Effect::QueueLog(entry) => self.records.push(Record::QueueLog(entry)),
             }
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
-use pbx_call_state::application::{Application, Member};
+use pbx_call_state::application::{Application, CONFBRIDGE, Member};
 use tokio::time::{Instant, sleep_until};
 
 use crate::dialplan::is_accepted;
@@ -13,8 +13,9 @@ use crate::dialplan::is_accepted;
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Conferences {
-    /// By name in lower case: whether the whole conference was muted and locked when its members were listed.
-    listed: BTreeMap<String, [bool; 2]>,
+    /// By name in lower case: whether the whole conference was muted and locked when its members were listed, and how many there were. A member
+    /// raises no event until its entry prompts are over.
+    listed: BTreeMap<String, ([bool; 2], Option<u32>)>,
     /// The conferences that are being recorded, in lower case.
     recorded: BTreeSet<String>,
     /// Actions for recovered conferences, which wait until all members are back.
@@ -38,6 +39,14 @@ impl Conferences {
 
     /// Has the next scan list the members of the event's conference, if it has one.
     pub fn on_event(&mut self, event: &Message) {
+        // An attended transfer raises the conference's events before the new channel takes its place.
+        if event.event() == Some("Newexten")
+            && event
+                .get("Application")
+                .is_some_and(|it| it.eq_ignore_ascii_case(CONFBRIDGE))
+        {
+            self.invalidate();
+        }
         let is_of_conference = event.event().is_some_and(|it| it.starts_with("Confbridge"));
         let Some(name) = event.get("Conference").filter(|_| is_of_conference) else {
             return;
@@ -70,9 +79,13 @@ impl Conferences {
         }
     }
 
-    /// All members are back. Asterisk refuses to start a recording that the bridge profile has started.
-    pub async fn restore(&mut self, ami: &Ami) -> Result<(), AmiError> {
-        while let Some((action, name)) = self.restorations.pop_first() {
+    /// All members are back, but for those of the `awaited` conferences. Asterisk refuses to start a recording that the bridge profile has started.
+    pub async fn restore(&mut self, ami: &Ami, awaited: &[String]) -> Result<(), AmiError> {
+        let is_due = |(action, name): &(&str, Box<str>)| {
+            *action != "ConfbridgeLock" || !awaited.iter().any(|it| it.eq_ignore_ascii_case(name))
+        };
+        let due: Vec<_> = self.restorations.extract_if(.., is_due).collect();
+        for (action, name) in due {
             is_accepted(ami.action(action, &[("Conference", &name)]).await)?;
         }
         Ok(())
@@ -96,7 +109,8 @@ impl Conferences {
                 name.to_lowercase(),
                 [is_set(&room, "Muted"), is_set(&room, "Locked")],
             );
-            if before.get(&key) != Some(&flags) {
+            let state = (flags, room.get("Parties").and_then(|it| it.parse().ok()));
+            if before.get(&key) != Some(&state) {
                 let rows = list(ami, "ConfbridgeList", &[("Conference", name)]).await?;
                 members.extend(rows.iter().filter_map(|row| {
                     let member = Member {
@@ -111,7 +125,7 @@ impl Conferences {
                     Some((row.only("Channel")?.into(), member))
                 }));
             }
-            self.listed.insert(key, flags);
+            self.listed.insert(key, state);
         }
         (self.is_stale, self.scan_at) = (false, Instant::now() + SCAN_INTERVAL);
         Ok(members)

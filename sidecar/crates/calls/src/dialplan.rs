@@ -40,6 +40,14 @@ pub const END_CONSULTATION: u32 = 140;
 pub const HELD: u32 = 150;
 /// Stays answered for as long, without a CDR.
 pub const IN_USE: u32 = 160;
+/// As [`CONVERSATION`], for a partner that gets a new dialog. If it declines `Replaces`, `PBXHA_RING` is dialled.
+pub const NEW_DIALOG: u32 = 170;
+/// Goes to the owner's fallback context.
+pub const PARTNER_LOST: u32 = 176;
+/// Plays to a party whose partner is not back yet.
+pub const WAIT: u32 = 180;
+/// Two short beeps every three seconds. A tone by name would need indications.conf.
+const WAIT_TONE: &str = "425/150,0/150,425/150,0/2550";
 const APPLICATIONS: u32 = 200;
 /// Seconds for Asterisk to update its device states and bridges, after the phones of other calls have answered.
 const SETTLE_TIME: &str = "0.2";
@@ -81,16 +89,55 @@ pub async fn is_installed(ami: &Ami) -> Result<bool, AmiError> {
 
 type Steps = Vec<(&'static str, String)>;
 
+const IF_ANSWERED: &str = r#"$["${DIALSTATUS}"="ANSWER"]?${PBXHA_NEXT}"#;
+
+fn step(name: &'static str, data: &str) -> (&'static str, String) {
+    (name, data.to_owned())
+}
+
+/// A `GotoIf` or `GosubIf` to one of the owner's contexts.
+fn if_exists(name: &'static str, context: &str) -> (&'static str, String) {
+    (
+        name,
+        format!("${{DIALPLAN_EXISTS({context},s,1)}}?{context},s,1"),
+    )
+}
+
+fn sections_for_connections(settings: &CallsSpec) -> [(u32, Steps); 3] {
+    let rings = r#"$["${PBXHA_RING:0:1}"="P" & ("${DIALSTATUS}"="NOANSWER" | ${HANGUPCAUSE}=17 | ${HANGUPCAUSE}=21)]"#;
+    let new_dialog = vec![
+        step("Dial", "${PBXHA_DATA}"),
+        step("GotoIf", IF_ANSWERED),
+        ("GotoIf", format!("{rings}?:{PARTNER_LOST}")),
+        step("Wait", SETTLE_TIME),
+        step("Dial", "${PBXHA_RING}"),
+        step("GotoIf", IF_ANSWERED),
+    ];
+    let mut partner_lost = vec![step("Set", "PBXHA_PARTNER_LOST=1")];
+    partner_lost.extend(
+        settings
+            .fallback_context
+            .as_deref()
+            .map(|it| if_exists("GotoIf", it)),
+    );
+    partner_lost.push(step("Hangup", ""));
+    let mut wait = vec![step("Set", "CDR_PROP(disable)=1")];
+    wait.extend(
+        settings
+            .waiting_context
+            .as_deref()
+            .map(|it| if_exists("GosubIf", it)),
+    );
+    wait.extend([step("PlayTones", WAIT_TONE), step("Wait", "3600")]);
+    [
+        (NEW_DIALOG, new_dialog),
+        (PARTNER_LOST, partner_lost),
+        (WAIT, wait),
+    ]
+}
+
 fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
-    let step = |name, data: &str| (name, data.to_owned());
     let (hangup, next) = (step("Hangup", ""), step("Goto", "${PBXHA_NEXT}"));
-    let gosub = settings.gosub_context.iter();
-    let gosub = gosub.map(|it| {
-        (
-            "GosubIf",
-            format!("${{DIALPLAN_EXISTS({it},s,1)}}?{it},s,1"),
-        )
-    });
     let mut restore = vec![
         ("Gosub", format!("{ASSIGN}(${{PBXHA_PLACEHOLDERS}})")),
         step("Goto", "${PBXHA_RETURN}"),
@@ -98,7 +145,12 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
         step("MSet", "${PBXHA_${PBXHA_LIST}}"),
         step("Goto", "${PBXHA_GOTO}"),
     ];
-    restore.extend(gosub);
+    restore.extend(
+        settings
+            .gosub_context
+            .as_deref()
+            .map(|it| if_exists("GosubIf", it)),
+    );
     restore.extend([
         ("Set", format!("{RECOVERED}=${{{SEED}}}")),
         step("Goto", "${PBXHA_RUN}"),
@@ -122,7 +174,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
             vec![
                 step("Dial", "${PBXHA_DATA}"),
                 // A partner who does not come back is no reason to try the next trunk.
-                step("GotoIf", r#"$["${DIALSTATUS}"="ANSWER"]?${PBXHA_NEXT}"#),
+                step("GotoIf", IF_ANSWERED),
                 hangup.clone(),
             ],
         ),
@@ -159,6 +211,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
                 .collect(),
         ),
     ];
+    sections.extend(sections_for_connections(settings));
     sections.extend(REPEATABLE.into_iter().filter_map(|name| {
         // A member's profile must not count in a later conference.
         let clear = (name == CONFBRIDGE).then(|| step("Set", "CONFBRIDGE(user,clear)=yes"));
@@ -237,6 +290,8 @@ mod tests {
     fn sections_do_not_overlap() {
         let settings = CallsSpec {
             gosub_context: Some("own".into()),
+            fallback_context: Some("own".into()),
+            waiting_context: Some("own".into()),
             ..CallsSpec::default()
         };
         for pair in sections(&settings).windows(2) {

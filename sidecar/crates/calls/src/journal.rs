@@ -103,6 +103,7 @@ impl Journal {
             (self.file, self.written_bytes, self.list_bytes) = (Some(self.create()?), 0, None);
         }
         batch.legs.retain(Leg::is_answered);
+        batch.connections = None;
         for leg in batch.legs.iter_mut().filter(|_| !self.is_in_memory) {
             leg.snapshot = None;
         }

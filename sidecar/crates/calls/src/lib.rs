@@ -10,8 +10,9 @@
 //!   carry), `conferences` (their members' state), `batching` (fewer wake-ups under load).
 //! - Replication: `replication_stream` (to the peers), `journal` (to a file).
 //! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over),
-//!   `sip_sender` (messages to phones), `relay_socket` and `relay_tcp` (the relay's
-//!   UDP and TCP), `record_writer` (CDRs and `queue_log`), `traffic_watch` (when the address has arrived).
+//!   `sip_sender` (messages to phones), `relay_socket`, `relay_tcp` and `relay_tls` (the relay's
+//!   transports), `websockets` (requests to browsers), `record_writer` (CDRs and `queue_log`).
+//! - From the network: `traffic_watch` (when the address has arrived) and `connection_watch` (what a successor resets), by `packet_filter`.
 //! - [`metrics`], which `reporting` updates.
 //!
 //! If any of these fails, the rest of the sidecar keeps working.
@@ -23,13 +24,16 @@ mod batching;
 mod capture;
 mod channels;
 mod conferences;
+mod connection_watch;
 mod dialplan;
 mod journal;
 pub mod metrics;
 mod originate;
+mod packet_filter;
 mod record_writer;
 mod relay_socket;
 mod relay_tcp;
+mod relay_tls;
 mod replication_stream;
 mod reporting;
 mod restore;
@@ -37,6 +41,7 @@ mod restore;
 mod sample_tests;
 mod sip_sender;
 mod traffic_watch;
+mod websockets;
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -46,10 +51,13 @@ use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::config::{HTTP_PORT, Transport};
+use pbx_call_state::connection::ProbeOutcome;
 use pbx_call_state::external_address::ExternalAddresses;
 use pbx_call_state::leg_store::Batch;
+use pbx_call_state::relay::{HOLD_481_REQUEST, RELAY_PORT, TURN_REFERS_REQUEST};
+use pbx_call_state::resets::SocketPair;
 use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast};
-use pbx_call_state::{Step, Tracker, tracker};
+use pbx_call_state::{Step, Tracker, recovery, tracker};
 use pbx_crds::calls::CallsSpec;
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::clock::{now, unix_time};
@@ -62,6 +70,7 @@ use tokio::task::AbortHandle;
 use self::asterisk_client::{AsteriskEvent, AsteriskRequest};
 use self::batching::Batching;
 use self::capture::HepCapture;
+use self::connection_watch::ConnectionWatch;
 use self::journal::{Journal, JournalNeed};
 use self::record_writer::{Record, RecordWriter};
 use self::relay_socket::RelaySocket;
@@ -70,12 +79,13 @@ use self::reporting::MetricsReporter;
 use self::sip_sender::SipSender;
 pub use self::traffic_watch::Traffic;
 use self::traffic_watch::TrafficWatch;
+pub use self::websockets::Websockets;
 use crate::metrics::CallMetrics;
 
 /// Capacity of the loop's event queue; senders wait when it is full.
 const EVENT_QUEUE_CAPACITY: usize = 64;
-/// Capacity of the request queue to Asterisk; above the number of concurrent recoveries.
-const REQUEST_QUEUE_CAPACITY: usize = 64;
+/// Capacity of the request queue to Asterisk. Phones that ring again are not paced as other recoveries are.
+const REQUEST_QUEUE_CAPACITY: usize = 4096;
 const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Notice of a switchover away from this node.
@@ -108,8 +118,14 @@ pub struct Inputs {
     pub seats: Vec<usize>,
     /// In mode Host, where this node serves: the VIPs, or else the machine's own address.
     pub vips: Vec<IpAddr>,
-    /// Without VIPs, the fenced UDP ports of the machine's own address.
-    pub fenced_ports: Option<Vec<RangeInclusive<u16>>>,
+    /// That is the machine's own.
+    pub has_own_address: bool,
+    /// The UDP ports at which it serves there.
+    pub udp_ports: Vec<RangeInclusive<u16>>,
+    /// The TCP ports.
+    pub tcp_ports: Vec<RangeInclusive<u16>>,
+    /// Those of WebRTC phones.
+    pub websockets: Websockets,
     /// Whether the phones' traffic has arrived.
     pub traffic: watch::Receiver<Traffic>,
     /// Signals the first packet of that traffic.
@@ -145,8 +161,12 @@ enum Event {
     ServerResolved(u64, SocketAddr),
     /// A connection has come to the relay's TCP port.
     Accepted(TcpStream, SocketAddr),
-    /// Whether the relay's connection to this address was accepted.
-    Probed(SocketAddr, bool),
+    /// What became of the relay's connection to this address.
+    Probed(SocketAddr, ProbeOutcome),
+    /// Why its handshake has failed.
+    TlsFailed(SocketAddr, std::io::Error),
+    /// This node's connections at its service addresses.
+    Connections(Vec<SocketPair>),
     /// A SIP message on one of the relay's connections.
     TcpMessage(SocketAddr, Vec<u8>),
 }
@@ -190,37 +210,52 @@ fn tracker(inputs: &Inputs) -> (Tracker, Vec<IpAddr>) {
         Some(pod_ip) if inputs.settings.recover => Tracker::at_pod_address(pod_ip),
         _ => Tracker::new(addresses.clone()),
     };
-    if inputs.settings.fallback_context.is_some() {
-        tracker.enable_fallback();
-    }
+    tracker.set_settings(recovery::Settings {
+        has_fallback: inputs.settings.fallback_context.is_some(),
+        rings_again: inputs.settings.ring_again,
+        reconnect_timeout: inputs.settings.reconnect_timeout(),
+    });
     // Websockets come through the sidecar's proxy.
     tracker.add_port(HTTP_PORT);
     (tracker, addresses)
 }
 
+/// Starts the tasks that work while this node is active; returns the queue to each peer.
+fn start_tasks(
+    inputs: &Inputs,
+    is_active: &watch::Sender<bool>,
+    events: &mpsc::Sender<Event>,
+) -> Vec<(usize, mpsc::Sender<Batch>)> {
+    let connections = ConnectionWatch {
+        addresses: inputs.vips.clone(),
+        ports: inputs.tcp_ports.clone(),
+        events: events.clone(),
+    };
+    tokio::spawn(connections.run(is_active.subscribe()));
+    let start_sender = |&seat| {
+        let (batch_tx, batch_rx) = mpsc::channel(1);
+        tokio::spawn(replication_stream::run_sender(
+            inputs.dialer.clone(),
+            seat,
+            inputs.settings.recover,
+            is_active.subscribe(),
+            batch_rx,
+            events.clone(),
+        ));
+        (seat, batch_tx)
+    };
+    inputs.seats.iter().map(start_sender).collect()
+}
+
 async fn run(mut inputs: Inputs, batching: Batching) {
     let (tracker, addresses) = tracker(&inputs);
     let (events, mut event_rx) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-    let (is_active, active_rx) = watch::channel(false);
+    let is_active = watch::Sender::new(false);
+    let batch_senders = start_tasks(&inputs, &is_active, &events);
     tokio::spawn(replication_stream::run_receiver(
         inputs.incoming,
         events.clone(),
     ));
-    let mut batch_senders = Vec::new();
-    for seat in inputs.seats {
-        let (batch_tx, batch_rx) = mpsc::channel(1);
-        let (dialer, active_rx, events) =
-            (inputs.dialer.clone(), active_rx.clone(), events.clone());
-        tokio::spawn(replication_stream::run_sender(
-            dialer,
-            seat,
-            inputs.settings.recover,
-            active_rx,
-            batch_rx,
-            events,
-        ));
-        batch_senders.push((seat, batch_tx));
-    }
     let mut call_task = CallTask {
         tracker,
         relay_socket: RelaySocket::open(&addresses),
@@ -228,11 +263,9 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         is_in_pod: inputs.pod.is_some(),
         settings: inputs.settings,
         capture: HepCapture::open(),
-        has_own_address: inputs.fenced_ports.is_some(),
-        traffic_watch: TrafficWatch::new(
-            inputs.vips.clone(),
-            inputs.fenced_ports.unwrap_or_else(|| vec![1..=u16::MAX]),
-        ),
+        has_own_address: inputs.has_own_address,
+        websockets: inputs.websockets,
+        traffic_watch: TrafficWatch::new(inputs.vips.clone(), inputs.udp_ports),
         sip_sender: SipSender::new(inputs.vips),
         is_active,
         batch_senders,
@@ -285,7 +318,8 @@ async fn run(mut inputs: Inputs, batching: Batching) {
             }
             Some(handover) = inputs.handovers.recv() => call_task.on_handover(handover),
             Some(reply) = inputs.count_requests.recv() => drop(reply.send(call_task.tracker.summary())),
-            () = call_task.capture.wait() => call_task.read_hep_packets(),
+            // A phone may register before this loop has seen the promotion.
+            () = call_task.capture.wait() => if !inputs.role.has_changed().unwrap_or(false) { call_task.read_hep_packets() },
             () = call_task.relay_socket.wait() => call_task.relay_socket.read(now(), &mut call_task.tracker),
             () = call_task.sip_sender.wait() => call_task.sip_sender.read(now(), &mut call_task.tracker),
             () = tokio::time::sleep(wait) => {}
@@ -314,6 +348,7 @@ struct CallTask {
     capture: HepCapture,
     relay_socket: RelaySocket,
     connections: RelayConnections,
+    websockets: Websockets,
     /// A pod has no raw sockets.
     is_in_pod: bool,
     /// No address floats, so the dead Asterisk may have had another public address.
@@ -400,8 +435,9 @@ impl CallTask {
             self.capture.set_server(None);
         }
         let Some(process) = process else { return };
+        let transports = &process.built_config.snapshot.transports;
+        self.connections.set_transports(transports);
         if self.has_own_address {
-            let transports = &process.built_config.snapshot.transports;
             self.tracker
                 .set_external_addresses(external_addresses(transports));
         }
@@ -461,9 +497,12 @@ impl CallTask {
         match event {
             Event::Opened(seat, known) => self.tracker.on_opened(now(), seat, known),
             Event::Accepted(stream, remote) if self.tracker.accepts_tcp_from(remote.ip()) => {
-                self.connections.adopt(stream, remote);
+                self.connections
+                    .adopt(stream, remote, self.tracker.tls_peer_at(remote.ip()));
             }
-            Event::Probed(address, listens) => self.tracker.on_probed(address, listens),
+            Event::Probed(address, outcome) => self.tracker.on_probed(now(), address, outcome),
+            Event::TlsFailed(peer, error) => self.metrics.on_tls_failed(peer, &error),
+            Event::Connections(connections) => self.tracker.set_connections(connections),
             Event::TcpMessage(from, bytes) => self.tracker.on_tcp_message(now(), from, &bytes),
             Event::Sent(seat) => self.tracker.on_sent(seat),
             Event::Closed(seat) => self.tracker.on_closed(seat),
@@ -562,16 +601,21 @@ impl CallTask {
                     }
                 }
                 Step::Teardown(leg) => self.sip_sender.send_teardown(&leg),
-                Step::Probe(from, to) => self.connections.ensure_connected(from, to),
+                Step::Probe(probe) => self.connections.probe(probe),
+                Step::SendOnWebsocket(address, request) => self.websockets.send(address, request),
+                Step::RestoreConferences(awaited) => {
+                    self.send_request(AsteriskRequest::RestoreConferences(awaited));
+                }
                 // The phone notices at its next keepalive instead.
-                Step::ResetConnection(leg) => drop(self.sip_sender.reset_connection(&leg)),
+                Step::ResetConnection(pair) => drop(self.sip_sender.reset_connection(pair)),
                 Step::WriteCdrs(cdrs) => {
                     for cdr in cdrs {
                         self.records.push(Record::Cdr(cdr));
                     }
                 }
                 Step::WriteQueueLog(entry) => self.records.push(Record::QueueLog(entry)),
-                Step::Hold481 => RelaySocket::hold_481(),
+                Step::Hold481 => RelaySocket::ask_fence(&HOLD_481_REQUEST, RELAY_PORT),
+                Step::TurnRefers(port) => RelaySocket::ask_fence(&TURN_REFERS_REQUEST, port),
                 Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
                 Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),
                 Step::Send(outgoing) => self.sip_sender.send_raw(&outgoing),
@@ -584,7 +628,7 @@ impl CallTask {
                 Step::Lost(loss) => {
                     if loss.calls > 0 {
                         self.metrics.on_lost(loss);
-                        self.send_request(AsteriskRequest::RestoreConferences);
+                        self.send_request(AsteriskRequest::RestoreConferences(Vec::new()));
                     }
                     if loss.is_promotion {
                         self.losses.send_replace(Some(loss));

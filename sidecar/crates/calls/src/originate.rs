@@ -78,6 +78,7 @@ impl Originator {
             now: unix_time(),
             dialplan: &dialplan.hash,
             fallback_context: settings.fallback_context.as_deref(),
+            reconnect_timeout: settings.reconnect_timeout(),
             seeds,
             has_direct_media,
             has_transfer_context: self.has_transfer_context,
@@ -87,7 +88,7 @@ impl Originator {
             .iter()
             .map(|(name, value)| (*name, &**value))
             .collect();
-        if !is_accepted(ami.action("Originate", &headers).await)? {
+        if !is_accepted(ami.action("Originate", &headers).await)? && settings.recover {
             dialplan::install(ami, settings).await?;
             is_accepted(ami.action("Originate", &headers).await)?;
         }

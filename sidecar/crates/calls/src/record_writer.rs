@@ -217,7 +217,15 @@ async fn write_queue_log(ami: &Ami, entry: &QueueLogEntry) -> Result<(), AmiErro
         ("Event", entry.event),
         ("Message", &entry.message),
     ];
-    ami.action("QueueLog", &headers).await.map(drop)
+    ami.action("QueueLog", &headers).await?;
+    let event: Vec<_> = entry
+        .ami_event
+        .iter()
+        .map(|(name, value)| (&**name, &**value))
+        .collect();
+    // The line is written, and must not be repeated for the event's sake.
+    let _ = ami.action("UserEvent", &event).await;
+    Ok(())
 }
 
 /// A caller chooses the numbers, and must not choose the context that is dialled.
@@ -319,7 +327,7 @@ mod tests {
         }
         assert_eq!(
             manager.received(),
-            ["Getvar", "Getvar", "QueueLog", "Setvar"]
+            ["Getvar", "Getvar", "QueueLog", "Setvar", "UserEvent"]
         );
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use pbx_call_state::Tracker;
-use pbx_call_state::relay::{HOLD_481_REQUEST, OutgoingMessage, RELAY_PORT};
+use pbx_call_state::relay::{OutgoingMessage, RELAY_PORT};
 use pbx_core::BootTime;
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
@@ -46,11 +46,10 @@ impl RelaySocket {
         }
     }
 
-    /// Has the fence hold back Asterisk's 481 responses. Its rule drops the request, which the sender sees as an error.
-    pub fn hold_481() {
+    /// Sends the fence one of the relay's requests. Its rule drops the datagram, which the sender sees as an error.
+    pub fn ask_fence(request: &[u8], port: u16) {
         let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0));
-        let _ =
-            socket.and_then(|it| it.send_to(&HOLD_481_REQUEST, (Ipv4Addr::LOCALHOST, RELAY_PORT)));
+        let _ = socket.and_then(|it| it.send_to(request, (Ipv4Addr::LOCALHOST, port)));
     }
 
     /// Waits until the socket is readable.

@@ -1,5 +1,7 @@
 //! The calls' metrics, and the log lines that go with them.
 
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use pbx_call_state::Tracker;
@@ -79,6 +81,11 @@ impl MetricsReporter {
         }
     }
 
+    pub fn on_tls_failed(&self, peer: SocketAddr, error: &io::Error) {
+        tracing::warn!(%peer, %error, "the relay's TLS handshake has failed, so calls over TLS may be lost without a BYE");
+        count_reason(&self.metrics.refused, "Tls");
+    }
+
     pub fn on_ambiguous(&self, count: u64) {
         let reason = Reason {
             reason: "LineBreak",
@@ -100,13 +107,13 @@ impl MetricsReporter {
     }
 
     pub fn on_redial(&self, redial: &Redial) {
-        if redial.destination == Destination::Fallback {
+        if matches!(
+            redial.destination,
+            Destination::Fallback | Destination::PartnerLost
+        ) {
             self.metrics.fallback.inc();
         }
-        let partner = match &redial.destination {
-            Destination::Partner(partner) => partner.snapshot.as_deref(),
-            _ => None,
-        };
+        let partner = redial.partner().and_then(|it| it.snapshot.as_deref());
         let mut snapshots = redial.first.snapshot.as_deref().into_iter().chain(partner);
         if let Some(snapshot) = snapshots.find(|it| !it.is_complete) {
             self.metrics.incomplete.inc();
@@ -123,6 +130,7 @@ impl MetricsReporter {
             Unrecoverable::OutboundProxy => "OutboundProxy",
             Unrecoverable::LongUri => "LongUri",
             Unrecoverable::MuteUnknown => "MuteUnknown",
+            Unrecoverable::Fax => "Fax",
         };
         tracing::warn!(
             reason,

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use pbx_call_state::application::{Application, DIAL, GOTO, PRESENTATION, QUEUE};
-use pbx_call_state::recovery::RECOVERY_TIMEOUT;
+use pbx_call_state::recovery::{RECOVERY_TIMEOUT, RING_TIMEOUT};
 use pbx_call_state::redial::{Destination, Party, Redial};
 use pbx_call_state::snapshot::{ChannelSnapshot, DialplanStep, Frame};
 use pbx_syntax::arguments::{
@@ -27,6 +27,8 @@ const MAX_ASSIGNMENTS: usize = 60;
 /// sequence numbers, but a frame that was queued before it began leaves with the same SSRC and Asterisk's own random sequence number
 /// (`bridge_p2p_rtp_write`). baresip then drops all audio as late, for up to 11 minutes. A takeover has such frames: both phones are already sending.
 const NO_NATIVE_BRIDGE: &str = "FRAME_DROP(RX)";
+/// Where Asterisk looks up the number to which a phone redirects a call. The sidecar's context lets none in.
+const FORWARD_CONTEXT: &str = "FORWARD_CONTEXT";
 
 /// What a redial's headers depend on.
 pub struct Circumstances<'a> {
@@ -35,6 +37,7 @@ pub struct Circumstances<'a> {
     /// The hash of this Asterisk's dialplan.
     pub dialplan: &'a str,
     pub fallback_context: Option<&'a str>,
+    pub reconnect_timeout: Duration,
     /// The value of [`SEED`] for the first and the second channel.
     pub seeds: [u64; 2],
     /// Both endpoints have `direct_media`, which needs the native bridge.
@@ -99,10 +102,6 @@ struct Builder<'a> {
 pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static str, String)> {
     let unknown = ChannelSnapshot::default();
     let snapshot = redial.first.snapshot.as_deref().unwrap_or(&unknown);
-    let partner = match &redial.destination {
-        Destination::Partner(partner) => Some(&**partner),
-        _ => None,
-    };
     let mut builder = Builder {
         circumstances,
         redial,
@@ -110,29 +109,31 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
         variables: Assignments::default(),
         lists: 0,
     };
-    builder.variables = builder.state_of(&redial.first, partner, circumstances.seeds[0]);
-    builder.add_location();
-    let run = builder.add_destination();
-    builder.variables.set("PBXHA_RUN", run);
-    builder.variables.set("PBXHA_LIST", builder.lists + 1);
-    let first_step = if snapshot.frames.is_empty() {
-        dialplan::RESTORED
-    } else {
-        dialplan::PUSH_FRAME
-    };
-    let priority = builder.add_pbx_timeouts(first_step);
-    builder.add_frames(&snapshot.frames);
-    // Asterisk sets the variables from the last to the first.
-    builder.variables.0.reverse();
-    let extension = Some(&*snapshot.extension).filter(|it| !["", "h", "T"].contains(it));
+    builder.variables = builder.state_of(&redial.first, redial.partner(), circumstances.seeds[0]);
     let mut headers = vec![
         ("Channel", redial.first.dial_string.clone()),
-        ("Timeout", RECOVERY_TIMEOUT.as_millis().to_string()),
+        (
+            "Timeout",
+            answer_timeout(&redial.first).as_millis().to_string(),
+        ),
         ("Async", "true".to_owned()),
-        ("Context", CONTEXT.to_owned()),
-        ("Exten", extension.unwrap_or("s").to_owned()),
-        ("Priority", priority.to_string()),
     ];
+    match builder.add_steps() {
+        Some(priority) => {
+            let extension = Some(&*snapshot.extension).filter(|it| !["", "h", "T"].contains(it));
+            headers.extend([
+                ("Context", CONTEXT.to_owned()),
+                ("Exten", extension.unwrap_or("s").to_owned()),
+                ("Priority", priority.to_string()),
+            ]);
+        }
+        None => headers.push(("Application", "Hangup".to_owned())),
+    }
+    if redial.first.replacement.is_some() {
+        builder.variables.set(FORWARD_CONTEXT, CONTEXT);
+    }
+    // Asterisk sets the variables from the last to the first.
+    builder.variables.0.reverse();
     headers.extend(
         redial
             .channel_id
@@ -147,13 +148,48 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
     headers
 }
 
+fn answer_timeout(party: &Party) -> Duration {
+    if party.rings() {
+        RING_TIMEOUT
+    } else {
+        RECOVERY_TIMEOUT
+    }
+}
+
 impl Builder<'_> {
+    /// Returns the priority at which the first channel begins; `None` if it only hangs up, for which there may be no dialplan.
+    fn add_steps(&mut self) -> Option<u32> {
+        if let destination @ (Destination::Wait | Destination::Hangup) = &self.redial.destination {
+            self.variables.set("CDR_PROP(disable)", 1);
+            // In case nobody ends the wait.
+            let limit =
+                self.circumstances.reconnect_timeout + (RING_TIMEOUT + RECOVERY_TIMEOUT) * 2;
+            self.variables.set("TIMEOUT(absolute)", limit.as_secs());
+            return (*destination == Destination::Wait).then_some(dialplan::WAIT);
+        }
+        self.add_location();
+        let run = self.add_destination();
+        self.variables.set("PBXHA_RUN", run);
+        self.variables.set("PBXHA_LIST", self.lists + 1);
+        let frames = &self.snapshot.frames;
+        let priority = self.add_after_answer(if frames.is_empty() {
+            dialplan::RESTORED
+        } else {
+            dialplan::PUSH_FRAME
+        });
+        self.add_frames(frames);
+        Some(priority)
+    }
+
     /// What a phone's channel gets before it is dialled.
     fn state_of(&self, party: &Party, partner: Option<&Party>, seed: u64) -> Assignments {
         let mut state = Assignments::default();
         state.set(SEED, seed);
         if let Some(snapshot) = &party.snapshot {
             state.extend(snapshot.variables.iter().chain(&snapshot.settings));
+            if !snapshot.channel.is_empty() {
+                state.set("PBXHA_OLD_UNIQUEID", &snapshot.unique_id);
+            }
             let handlers = snapshot.hangup_handlers.iter();
             state.0.extend(
                 handlers.map(|it| ("CHANNEL(hangup_handler_push)".to_owned(), it.to_string())),
@@ -206,7 +242,16 @@ impl Builder<'_> {
         };
         let variables = &mut self.variables;
         variables.set("PBXHA_CONTEXT", &step.context);
-        if self.redial.destination == Destination::Fallback {
+        let may_lose_partner = self
+            .redial
+            .partner()
+            .is_some_and(|it| it.replacement.is_some());
+        if may_lose_partner
+            || matches!(
+                self.redial.destination,
+                Destination::Fallback | Destination::PartnerLost
+            )
+        {
             variables.set("PBXHA_EXTEN", &step.extension);
             variables.set("PBXHA_PRIORITY", step.priority);
             variables.set("PBXHA_APPLICATION", &step.application);
@@ -241,6 +286,8 @@ impl Builder<'_> {
                     .set("PBXHA_GROUP", format!("{id}@{HELD_CATEGORY}"));
                 dialplan::HELD
             }
+            Destination::PartnerLost => dialplan::PARTNER_LOST,
+            Destination::Wait | Destination::Hangup => dialplan::HANGUP,
             Destination::Fallback => match self.circumstances.fallback_context {
                 Some(context) => return format!("{context},s,1"),
                 None => dialplan::HANGUP,
@@ -311,20 +358,38 @@ impl Builder<'_> {
         state.set("PBXHA_RUN", dialplan::RETURN);
         let first_list = self.add_lists("_", &state, dialplan::RESTORED);
         // Each side has its connected line already, and an update would name the partner's endpoint.
-        let predial = format!("Ib({CONTEXT}^s^{}({first_list}))", dialplan::PREDIAL);
-        let (dial_string, timeout) = (escape(&partner.dial_string), RECOVERY_TIMEOUT.as_secs());
-        let options = escape(&options);
+        let predial = format!("Iib({CONTEXT}^s^{}({first_list}))", dialplan::PREDIAL);
+        let arguments = |dial_string: &str, timeout: Duration| {
+            format!(
+                "{},{},{predial}{}",
+                escape(dial_string),
+                timeout.as_secs(),
+                escape(&options)
+            )
+        };
         self.variables.set(
             "PBXHA_DATA",
-            format!("{dial_string},{timeout},{predial}{options}"),
+            arguments(&partner.dial_string, answer_timeout(partner)),
         );
+        if let Some(dial_string) = partner
+            .replacement
+            .as_ref()
+            .and_then(|it| it.if_declined.as_ref())
+        {
+            self.variables
+                .set("PBXHA_RING", arguments(dial_string, RING_TIMEOUT));
+        }
         self.set_next(next_step.as_deref());
         self.keep_transfer_context(
             self.snapshot
                 .setting("CHANNEL(dtmf_features)")
                 .is_some_and(|it| it.contains('T')),
         );
-        dialplan::CONVERSATION
+        if partner.replacement.is_some() {
+            dialplan::NEW_DIALOG
+        } else {
+            dialplan::CONVERSATION
+        }
     }
 
     /// Dial passes the first channel's account code and inheritable variables on. The partner needs none of those again, and keeps none that it lacked.
@@ -405,18 +470,28 @@ impl Builder<'_> {
         }
     }
 
-    /// Asterisk takes these only while a channel runs the dialplan. Returns the priority at which the first channel begins, in place of `then`.
-    fn add_pbx_timeouts(&mut self, then: u32) -> u32 {
+    /// What the first channel gets only once it has answered. Returns the priority at which it begins, in place of `then`.
+    fn add_after_answer(&mut self, then: u32) -> u32 {
+        // Asterisk takes these only while a channel runs the dialplan.
         let is_of_pbx = |(name, _): &mut (String, String)| {
             ["TIMEOUT(digit)", "TIMEOUT(response)"]
                 .iter()
                 .any(|it| it.eq_ignore_ascii_case(name))
         };
-        let timeouts = Assignments(self.variables.0.extract_if(.., is_of_pbx).collect());
-        if timeouts.0.is_empty() {
+        let mut late = Assignments(self.variables.0.extract_if(.., is_of_pbx).collect());
+        if self.redial.first.replacement.is_some() {
+            late.set(FORWARD_CONTEXT, "");
+            late.extend(
+                self.snapshot
+                    .variables
+                    .iter()
+                    .filter(|(name, _)| bare(name) == FORWARD_CONTEXT),
+            );
+        }
+        if late.0.is_empty() {
             return then;
         }
-        self.add_lists("", &timeouts, then);
+        self.add_lists("", &late, then);
         dialplan::ASSIGN
     }
 

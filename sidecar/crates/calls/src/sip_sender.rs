@@ -5,19 +5,16 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
 
-use pbx_call_state::connection::Connection;
 use pbx_call_state::hep::HepPacket;
 use pbx_call_state::relay::OutgoingMessage;
+use pbx_call_state::resets::SocketPair;
 use pbx_call_state::{Leg, Tracker};
 use pbx_core::BootTime;
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 
 const MAX_RESPONSE_BYTES: usize = 1 << 16;
-/// The first ACK may go to the dead machine, and Linux sends one such ACK in half a second.
-const RESET_RETRY_DELAY: Duration = Duration::from_millis(600);
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 pub const UDP_HEADER_BYTES: usize = 8;
@@ -84,7 +81,10 @@ impl SipSender {
     }
 
     fn send_from_asterisk_port(&mut self, leg: &Leg) -> io::Result<()> {
-        let source = SocketAddr::new(self.source(leg)?, leg.local_address.port());
+        let source = SocketAddr::new(
+            self.source(leg.local_address.ip(), leg.next_hop)?,
+            leg.local_address.port(),
+        );
         let socket = self.raw_socket(source.ip())?;
         send(socket, source, leg.next_hop, &leg.teardown_message(source))
     }
@@ -112,24 +112,20 @@ impl SipSender {
         if let Err(error) = send_with_ip_header(outgoing)
             && !std::mem::replace(&mut self.has_warned, true)
         {
-            tracing::warn!(from = %outgoing.from, %error, "cannot replay an INVITE: a ringing call is not recovered");
+            tracing::warn!(from = %outgoing.from, %error, "cannot pass a phone's request on to Asterisk: a ringing call or a transfer fails");
         }
     }
 
     /// A phone does not notice that its PBX's machine is gone until it sends something. It answers a segment with a wrong number by an ACK (RFC 9293,
     /// 3.10.7.4), and this machine, which does not know the connection, answers that by a reset. Linux's NAT drops most such segments, but lets a
     /// SYN-ACK pass, so each is sent in both forms.
-    pub fn reset_connection(&self, leg: &Leg) -> io::Result<()> {
+    pub fn reset_connection(&self, (local, remote): SocketPair) -> io::Result<()> {
         const ACK: u8 = 0x10;
         const SYN: u8 = 0x02;
-        // A websocket's other end is the sidecar's proxy.
-        let is_outside = |connection: &Connection| {
-            !self.vips.is_empty() && !connection.remote.ip().is_loopback()
-        };
-        let Some(Connection { remote, port, .. }) = leg.connection.filter(is_outside) else {
+        if self.vips.is_empty() {
             return Ok(());
-        };
-        let (from, to) = (self.source(leg)?, remote.ip());
+        }
+        let (from, port, to) = (self.source(local.ip(), remote)?, local.port(), remote.ip());
         let segments = [ACK, SYN | ACK].map(|flags| {
             // Sequence and acknowledgement numbers, header length, flags, window, checksum and urgent pointer.
             let tail = [0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags, 4, 0, 0, 0, 0, 0];
@@ -139,22 +135,12 @@ impl SipSender {
             segment[16..18].copy_from_slice(&sum);
             segment
         });
-        let send = move || {
-            let (socket, to) = (
-                open_raw(from, Protocol::TCP)?,
-                SocketAddr::new(to, 0).into(),
-            );
-            let sent = segments
-                .each_ref()
-                .map(|segment| socket.send_to(segment, &to));
-            sent.into_iter().try_for_each(|result| result.map(drop))
-        };
-        send()?;
-        tokio::spawn(async move {
-            tokio::time::sleep(RESET_RETRY_DELAY).await;
-            send()
-        });
-        Ok(())
+        let (socket, to) = (
+            open_raw(from, Protocol::TCP)?,
+            SocketAddr::new(to, 0).into(),
+        );
+        let sent = segments.map(|segment| socket.send_to(&segment, &to));
+        sent.into_iter().try_for_each(|result| result.map(drop))
     }
 
     fn raw_socket(&mut self, ip: IpAddr) -> io::Result<&Socket> {
@@ -181,14 +167,13 @@ impl SipSender {
     }
 
     /// The address that the phone knows, if it has moved here; or the VIP, or else what the route prefers, as Asterisk does.
-    fn source(&self, leg: &Leg) -> io::Result<IpAddr> {
-        let known = leg.local_address.ip();
-        let is_same_family = |ip: &&IpAddr| ip.is_ipv4() == leg.next_hop.is_ipv4();
+    fn source(&self, known: IpAddr, remote: SocketAddr) -> io::Result<IpAddr> {
+        let is_same_family = |ip: &&IpAddr| ip.is_ipv4() == remote.is_ipv4();
         if is_same_family(&&known) && std::net::UdpSocket::bind((known, 0)).is_ok() {
             return Ok(known);
         }
         let vip = self.vips.iter().find(is_same_family);
-        vip.map_or_else(|| preferred_source(leg.next_hop), |ip| Ok(*ip))
+        vip.map_or_else(|| preferred_source(remote), |ip| Ok(*ip))
     }
 }
 

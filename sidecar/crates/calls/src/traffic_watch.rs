@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use pbx_call_state::Tracker;
-use socket2::{Protocol, SockFilter};
+use socket2::Protocol;
 use tokio::net::UdpSocket;
 
-use crate::sip_sender::{UDP_HEADER_BYTES, open_raw};
+use crate::packet_filter::{open_filtered, wait_readable};
+use crate::sip_sender::UDP_HEADER_BYTES;
 
 /// The longest IPv4 header, UDP's, and the beginning of the payload.
 const CAPTURED_BYTES: usize = 96;
@@ -52,10 +53,7 @@ impl TrafficWatch {
             self.sockets.clear();
         } else if self.sockets.is_empty() {
             let opened = self.addresses.iter().filter_map(|ip| {
-                let socket = open_raw(*ip, Protocol::UDP).and_then(|socket| {
-                    socket.attach_filter(&filter(*ip, &self.ports))?;
-                    UdpSocket::from_std(socket.into())
-                });
+                let socket = open_filtered(*ip, Protocol::UDP, &self.ports);
                 let warn = |error: &io::Error| tracing::warn!(%ip, %error, "cannot watch for the traffic: this node waits for all of network.waitForTraffic");
                 socket.inspect_err(warn).ok()
             });
@@ -65,12 +63,7 @@ impl TrafficWatch {
 
     /// Waits until a socket is readable.
     pub async fn wait(&self) {
-        std::future::poll_fn(|context| {
-            let mut ready = self.sockets.iter().map(|it| it.poll_recv_ready(context));
-            let ready = ready.find(std::task::Poll::is_ready);
-            ready.unwrap_or(std::task::Poll::Pending).map(drop)
-        })
-        .await;
+        wait_readable(&self.sockets).await;
     }
 
     /// Whether one of the received datagrams proves that the traffic is here.
@@ -91,33 +84,4 @@ impl TrafficWatch {
         }
         false
     }
-}
-
-/// Accepts the datagrams to `ports`. The machine's own address also gets heartbeats, and all traffic of an overlay network.
-fn filter(ip: IpAddr, ports: &[RangeInclusive<u16>]) -> Vec<SockFilter> {
-    const LOAD_IPV4_HEADER_LENGTH: u16 = 0xb1;
-    const LOAD_INDEX: u16 = 0x01;
-    const LOAD_HALF_WORD_AT_INDEX: u16 = 0x48;
-    const JUMP_IF_AT_LEAST: u16 = 0x35;
-    const JUMP_IF_ABOVE: u16 = 0x25;
-    const RETURN: u16 = 0x06;
-    const DESTINATION_PORT_OFFSET: u32 = 2;
-    let find_udp_header = if ip.is_ipv4() {
-        LOAD_IPV4_HEADER_LENGTH
-    } else {
-        LOAD_INDEX
-    };
-    let mut program = vec![
-        SockFilter::new(find_udp_header, 0, 0, 0),
-        SockFilter::new(LOAD_HALF_WORD_AT_INDEX, 0, 0, DESTINATION_PORT_OFFSET),
-    ];
-    for range in ports {
-        program.extend([
-            SockFilter::new(JUMP_IF_AT_LEAST, 0, 2, (*range.start()).into()),
-            SockFilter::new(JUMP_IF_ABOVE, 1, 0, (*range.end()).into()),
-            SockFilter::new(RETURN, 0, 0, u32::MAX),
-        ]);
-    }
-    program.push(SockFilter::new(RETURN, 0, 0, 0));
-    program
 }

@@ -80,10 +80,13 @@ impl VipPlan {
         vips.chain(self.own_address).collect()
     }
 
-    /// The fenced UDP ports.
-    pub fn udp_ports(&self) -> Vec<RangeInclusive<u16>> {
-        let udp = self.ports.iter().filter(|it| it.protocol == Protocol::Udp);
-        udp.map(|range| range.first..=range.last).collect()
+    /// The ports at which this node serves: all of a floating address, or else the fenced ones.
+    pub fn service_ports(&self, protocol: Protocol) -> Vec<RangeInclusive<u16>> {
+        if !self.addresses.is_empty() {
+            return vec![1..=u16::MAX];
+        }
+        let fenced = self.ports.iter().filter(|it| it.protocol == protocol);
+        fenced.map(|range| range.first..=range.last).collect()
     }
 
     /// The links of the announced addresses, each once, in the order of the file.

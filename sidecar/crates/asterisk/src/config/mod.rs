@@ -101,7 +101,7 @@ pub(crate) use snapshot::{config_dir_of, is_linked_to_standby};
 pub use source_archive::build_with_sources;
 pub use takeover::{Replacements, Takeover, take_over};
 use template::Template;
-pub use transports::Transport;
+pub use transports::{TlsOptions, Transport};
 use tree::{OnUnresolved, Tree};
 pub use trunks::Trunks;
 pub(crate) use trunks_static::{StaticAors, has_aors_in_database, static_aors};

@@ -37,7 +37,7 @@ pub const SELF_ENDPOINT: &str = "pbx-ha-self";
 /// SIP, its OPTIONS and its registrations: what the sidecar asks Asterisk for. With `autoload = no`, Asterisk 22 does not load what a module depends on
 /// (its symbols are then missing), so dependencies are listed too. The last eight are ARI's, for the registrations of phones, and those that capture
 /// SIP messages (`hep.rs`).
-const NEEDED_MODULES: [&str; 29] = [
+const NEEDED_MODULES: [&str; 30] = [
     "res_pjproject.so",
     "res_sorcery_astdb.so",
     "res_sorcery_config.so",
@@ -49,6 +49,7 @@ const NEEDED_MODULES: [&str; 29] = [
     // Functions and applications, which do nothing unless they are called (`requirements.rs`).
     "app_bridgeaddchan.so",
     "app_dial.so",
+    "app_playtones.so",
     "app_stack.so",
     "func_callerid.so",
     "func_cdr.so",

@@ -25,6 +25,63 @@ pub struct Transport {
     pub key_pair: Option<(String, String)>,
     /// It has the passphrase of that key.
     pub has_password: bool,
+    /// `None` unless it is for TLS.
+    pub tls: Option<TlsOptions>,
+}
+
+/// How a TLS transport checks its peers. The fields have the names of its options.
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each is an option of its own"
+)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TlsOptions {
+    /// A file of trusted certificates.
+    pub ca_list_file: Option<String>,
+    /// A folder of such files.
+    pub ca_list_path: Option<String>,
+    /// For outgoing connections.
+    pub verify_server: bool,
+    /// A name such as `*.example.com` counts.
+    pub allow_wildcard_certs: bool,
+    /// For incoming connections.
+    pub verify_client: bool,
+    /// A client without a certificate is refused.
+    pub require_client_cert: bool,
+    /// `method = tlsv1_3`.
+    pub requires_tls_1_3: bool,
+    /// The port that peers beyond NAT know.
+    pub external_signaling_port: Option<u16>,
+}
+
+impl TlsOptions {
+    fn of(section: &Section) -> Option<Self> {
+        let is = |name, wanted: &str| {
+            option(section, name).is_some_and(|it| it.eq_ignore_ascii_case(wanted))
+        };
+        // As `ast_true`.
+        let is_true = |name| {
+            ["yes", "true", "y", "t", "1", "on"]
+                .iter()
+                .any(|it| is(name, it))
+        };
+        is("protocol", "tls").then(|| Self {
+            ca_list_file: option(section, "ca_list_file"),
+            ca_list_path: option(section, "ca_list_path"),
+            verify_server: is_true("verify_server"),
+            allow_wildcard_certs: is_true("allow_wildcard_certs"),
+            verify_client: is_true("verify_client"),
+            require_client_cert: is_true("require_client_cert"),
+            requires_tls_1_3: is("method", "tlsv1_3"),
+            external_signaling_port: option(section, "external_signaling_port")
+                .and_then(|it| it.parse().ok()),
+        })
+    }
+}
+
+fn option(section: &Section, name: &'static str) -> Option<String> {
+    let value = section.values(name).last();
+    value.filter(|value| !value.is_empty()).map(str::to_owned)
 }
 
 /// The transports in the files. Those in a database are not known here.
@@ -32,10 +89,6 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
     let sections = pjsip.sections.iter();
     let of_transports =
         sections.filter(|section| !section.is_template && section.is_of_type("transport"));
-    let option = |section: &Section, name| {
-        let value = section.values(name).last();
-        value.filter(|value| !value.is_empty()).map(str::to_owned)
-    };
     let transports = of_transports.map(|section| Transport {
         name: raw_text::to_lossy(&section.name),
         address: section.values("bind").last().and_then(address_of),
@@ -43,8 +96,8 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
         external_media_address: option(section, "external_media_address"),
         port: port_of(section),
         has_password: option(section, "password").is_some(),
-        key_pair: option(section, "protocol")
-            .filter(|protocol| protocol.eq_ignore_ascii_case("tls"))
+        tls: TlsOptions::of(section),
+        key_pair: TlsOptions::of(section)
             .and_then(|_| option(section, "cert_file").zip(option(section, "priv_key_file"))),
     });
     transports.collect()

@@ -1,9 +1,14 @@
 //! Which calls of a dead PBX the new one takes over, how many at a time, and which it gives up.
 //!
-//! The PBX dials one phone of a call, and when that has answered the other: both by way of the [relay](crate::relay), so that neither rings. A call with a
-//! [connection](crate::connection) waits until its phones are found.
+//! The PBX dials one phone of a call, and when that has answered the other: both by way of the [relay](crate::relay), so that neither rings.
+//!
+//! ```text
+//!  legs ── plan ──► searching ── search ──► ready or deferred ──► attempt ──► recovered or given up
+//! ```
 
+mod attempt;
 mod plan;
+mod search;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -13,22 +18,23 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use self::attempt::Attempt;
 use self::plan::{Call, Kind};
 use crate::application::{Application, CONFBRIDGE, PARK};
-use crate::connection::{PhoneSearch, Reachability};
-use crate::dialog_tracker::CapturedMessage;
+use crate::connection::ProbeOutcome;
 use crate::external_address::ExternalAddresses;
 use crate::leg::Leg;
 use crate::leg_store::{LegStore, Relayed};
-use crate::message::{Message, StartLine};
 use crate::redial::{
     Destination, Party, Redial, Unrecoverable, is_past_channel_id, unique_channel_id,
 };
-use crate::relay::{RELAY_PORT, RelayDialog, RelayedLeg, route_token};
+use crate::relay::{OutgoingMessage, RELAY_PORT, RelayedLeg};
 
 /// Concurrent recoveries. With more, a PBX on two processors falls behind SIP's retransmission timers, which slows it further.
 const MAX_CONCURRENT: usize = 16;
-/// Time limit for a phone to connect again, and then for both phones of a call to answer.
+/// How long a phone rings that gets its call back that way.
+pub const RING_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time limit for a phone to answer by itself.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
 pub const BRIDGE_DELAY: Duration = Duration::from_millis(500);
@@ -47,16 +53,33 @@ pub enum Due {
     GiveUp(Vec<Arc<str>>),
     /// Nor are these, for this reason.
     Refuse(Vec<Arc<str>>, Unrecoverable),
+    /// Send a message to the PBX.
+    Send(Box<OutgoingMessage>),
+    /// This leg's phone is about to ring again, and should not be busy with the old dialog.
+    EndOldDialog(Arc<str>),
+    /// The only calls that are left wait for their phones, some of them for these conferences.
+    Settled(Vec<String>),
 }
 
-#[derive(Debug)]
-struct Attempt {
-    legs: LegNames,
-    kind: Kind,
-    is_recovered: Vec<bool>,
-    /// For each leg, the Call-ID of the INVITE that replaces it.
-    replacing_call_ids: Vec<Option<Box<str>>>,
-    deadline: BootTime,
+/// What the owner has chosen.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// There is a context for callers who cannot be put back.
+    pub has_fallback: bool,
+    /// A phone that does not take `Replaces` rings.
+    pub rings_again: bool,
+    /// How long a call waits for a phone to connect again.
+    pub reconnect_timeout: Duration,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            has_fallback: false,
+            rings_again: false,
+            reconnect_timeout: RECOVERY_TIMEOUT,
+        }
+    }
 }
 
 /// The calls that are being taken over.
@@ -68,13 +91,20 @@ pub struct Recovery {
     is_fenced: bool,
     /// This PBX's own, where they may differ from the dead PBX's.
     external: Option<ExternalAddresses>,
-    /// The owner has named a context for callers who cannot be put back.
-    has_fallback: bool,
-    search: PhoneSearch,
+    pub(crate) settings: Settings,
+    /// What the phones' own ports have shown.
+    probes: BTreeMap<SocketAddr, ProbeOutcome>,
     /// Calls with a phone that is not found yet.
     searching: Vec<Call>,
-    search_deadline: BootTime,
-    waiting: VecDeque<Call>,
+    began_at: BootTime,
+    /// When those calls are looked at again.
+    review_at: BootTime,
+    /// Their legs that are dialled for [`Destination::Wait`], and whether each has answered.
+    waiting: BTreeMap<Arc<str>, bool>,
+    /// Calls were dialled since the last [`Due::Settled`].
+    is_unsettled: bool,
+    due: VecDeque<Due>,
+    ready: VecDeque<Call>,
     /// Calls that follow all others, from `deferred_at` on.
     deferred: VecDeque<Call>,
     deferred_at: BootTime,
@@ -85,6 +115,8 @@ pub struct Recovery {
     bridged_at: BootTime,
     /// Legs by the Call-ID that the PBX has with the relay.
     legs: BTreeMap<Box<str>, Arc<str>>,
+    /// By that Call-ID, the relay's own UPDATEs that wait for the PBX's ACK. One that overtakes the phone's answer is refused with 491.
+    pub(crate) updates: BTreeMap<Box<str>, OutgoingMessage>,
 }
 
 impl Recovery {
@@ -102,11 +134,6 @@ impl Recovery {
     /// Phones are told these addresses instead of the dead PBX's; `None`: those of the dead PBX.
     pub fn set_external_addresses(&mut self, external: Option<ExternalAddresses>) {
         self.external = external;
-    }
-
-    /// Callers who cannot be put back are dialled too, for [`Destination::Fallback`].
-    pub fn enable_fallback(&mut self) {
-        self.has_fallback = true;
     }
 
     /// Whether calls are recovered at all.
@@ -182,80 +209,15 @@ impl Recovery {
         lost: Vec<Arc<str>>,
     ) -> Vec<Arc<str>> {
         store.preserve_queue_order();
-        self.used_channel_ids.clear();
         let (calls, others) = self.group(store, lost);
-        for call in calls {
-            for name in &call.legs {
-                store.claim(name);
-                if store.get(name).is_some_and(|leg| !leg.is_udp) {
-                    self.search.begin(name.clone());
-                }
-            }
-            self.searching.push(call);
+        if !calls.is_empty() {
+            (self.began_at, self.review_at, self.is_unsettled) = (now, now, true);
         }
-        self.search_deadline = now.after(RECOVERY_TIMEOUT);
-        self.queue_found();
+        for name in calls.iter().flat_map(|call| &call.legs) {
+            store.claim(name);
+        }
+        self.searching.extend(calls);
         others
-    }
-
-    /// A connection to a phone's own port was accepted, or failed.
-    pub fn on_probed(&mut self, store: &LegStore, address: SocketAddr, listens: bool) {
-        self.search.on_probed(store, address, listens);
-        self.queue_found();
-    }
-
-    /// Follows the registrations of phones that are being searched for, and the INVITEs that replace their dialogs.
-    pub fn on_captured(
-        &mut self,
-        now: BootTime,
-        store: &mut LegStore,
-        captured: &CapturedMessage,
-    ) -> Option<()> {
-        if captured.is_udp || self.is_finished() {
-            return None;
-        }
-        let message = &captured.message;
-        let call_id = message.get("call-id")?;
-        let mut legs = self
-            .attempts
-            .iter_mut()
-            .flat_map(|attempt| attempt.legs.iter().zip(&mut attempt.replacing_call_ids));
-        match (&message.start, message.cseq()?.1, captured.is_outgoing) {
-            (_, "REGISTER", _) => {
-                self.search.on_register(store, captured);
-                self.queue_found();
-            }
-            (StartLine::Request(_), "INVITE", true) => {
-                let old = message.get("replaces")?.split(';').next();
-                let (_, replacing_call_id) =
-                    legs.find(|(name, _)| name.split(' ').next() == old)?;
-                *replacing_call_id = Some(call_id.into());
-            }
-            (StartLine::Response(status @ 200..), "INVITE", false) => {
-                let name = legs
-                    .find(|(_, new)| new.as_deref() == Some(call_id))?
-                    .0
-                    .clone();
-                if *status < 300 {
-                    store.end(&name);
-                }
-                self.on_final_response(now, &name, *status);
-            }
-            _ => {}
-        }
-        Some(())
-    }
-
-    fn queue_found(&mut self) {
-        let is_decided =
-            |call: &mut Call| !call.legs.iter().any(|name| self.search.is_pending(name));
-        for call in self.searching.extract_if(.., is_decided) {
-            if call.kind.is_deferred() {
-                self.deferred.push_back(call);
-            } else {
-                self.waiting.push_back(call);
-            }
-        }
     }
 
     /// The number of calls that a successor could take over, by a description that follows "3 calls".
@@ -266,7 +228,7 @@ impl Recovery {
                 .get(&call.legs[0])
                 .and_then(|leg| leg.application.as_ref());
             let kind = match (call.kind, application.map(|application| &*application.name)) {
-                (Kind::ThirdParty, _) => continue,
+                (Kind::ThirdParty | Kind::PartnerLost | Kind::Wait, _) => continue,
                 _ if self.obstacle(store, &call).is_some() => continue,
                 (Kind::Conversation { .. }, _) => "between two parties",
                 (Kind::Queued, _) => "waiting in a queue",
@@ -291,7 +253,11 @@ impl Recovery {
             if leg.application.is_some() && resumed_application(store, leg).is_none() {
                 return Some(Unrecoverable::MuteUnknown);
             }
-            self.party(leg)?
+            let step = leg.snapshot.as_ref().and_then(|it| it.step.as_ref());
+            if leg.is_fax || step.is_some_and(|it| it.runs("ReceiveFAX") || it.runs("SendFAX")) {
+                return Some(Unrecoverable::Fax);
+            }
+            self.party(leg, call.kind)?
                 .is_too_long()
                 .then_some(Unrecoverable::LongUri)
         })
@@ -306,21 +272,21 @@ impl Recovery {
                 None => others.push(name),
             }
         }
-        let (calls, unpaired) = plan::group(&legs, self.has_fallback);
+        let (calls, unpaired) = plan::group(&legs, self.settings.has_fallback);
         others.extend(unpaired);
         (calls, others)
     }
 
     fn redial(&mut self, store: &LegStore, call: &Call) -> Option<Redial> {
         let leg = store.get(call.legs.first()?)?;
-        let mut first = self.party(leg)?;
+        let mut first = self.party(leg, call.kind)?;
         let destination = match call.kind {
             Kind::Conversation { .. } => {
                 let other = store.get(call.legs.get(1)?)?;
                 first.is_withheld = other.is_partner_withheld();
                 Destination::Partner(Box::new(Party {
                     is_withheld: leg.is_partner_withheld(),
-                    ..self.party(other)?
+                    ..self.party(other, call.kind)?
                 }))
             }
             Kind::Queued | Kind::Application => {
@@ -330,6 +296,8 @@ impl Recovery {
             Kind::ThirdParty => Destination::Bridge(unique_channel_id(leg.linkedid.as_ref()?)),
             Kind::Held => Destination::Held,
             Kind::Fallback => Destination::Fallback,
+            Kind::PartnerLost => Destination::PartnerLost,
+            Kind::Wait => return Some(Redial::without_state(leg, first, Destination::Wait)),
         };
         let name = leg
             .linkedid
@@ -358,50 +326,45 @@ impl Recovery {
         self.used_channel_ids.insert(id.clone()).then_some(id)
     }
 
-    fn party(&self, leg: &Leg) -> Option<Party> {
-        match self.search.reachability(&leg.name()) {
-            None | Some(Reachability::Relayed) => {
-                Party::relayed(leg, self.relay_of(leg)?, self.is_fenced)
-            }
-            Some(Reachability::Direct(address)) => Party::replaced(leg, *address),
-            Some(_) => None,
-        }
-    }
-
-    fn may_recover(&self, leg: &Leg) -> bool {
-        let relayed = leg
-            .destination()
-            .and_then(|_| Party::relayed(leg, self.relay_of(leg)?, self.is_fenced));
-        relayed.is_some() || (self.is_enabled() && Party::replaced(leg, leg.next_hop).is_some())
-    }
-
-    /// Whether a leg is to be taken over, and its phone has not agreed yet.
+    /// Whether a leg is to be taken over, and its phone is not back in its call yet.
     pub fn is_pending(&self, name: &str) -> bool {
-        let dialled = self
-            .attempts
-            .iter()
-            .flat_map(|attempt| attempt.legs.iter().zip(&attempt.is_recovered));
-        let dialled = dialled.filter_map(|(leg, is_recovered)| (!is_recovered).then_some(leg));
+        let dialled = self.attempts.iter().flat_map(Attempt::unanswered);
         let queued = self
             .searching
             .iter()
-            .chain(&self.waiting)
+            .chain(&self.ready)
             .chain(&self.deferred);
         let queued = queued.flat_map(|call| &call.legs);
         dialled.chain(queued).any(|leg| **leg == *name)
     }
 
-    /// Whether there is nothing left to take over.
-    pub fn is_finished(&self) -> bool {
-        self.searching.is_empty()
-            && self.waiting.is_empty()
-            && self.deferred.is_empty()
-            && self.attempts.is_empty()
+    /// Whether a pending leg has a channel in which it waits for its partner.
+    pub fn is_waiting(&self, name: &str) -> bool {
+        self.waiting.get(name) == Some(&true)
     }
 
-    /// From when on all recovered calls are in their bridges; `None` while calls are being taken over.
+    /// Whether there is nothing left to take over.
+    pub fn is_finished(&self) -> bool {
+        self.is_settled() && self.searching.is_empty() && self.attempts.is_empty()
+    }
+
+    /// Whether all calls that are left wait for a phone to connect or to be answered.
+    fn is_settled(&self) -> bool {
+        self.ready.is_empty()
+            && self.deferred.is_empty()
+            && self.due.is_empty()
+            && self.concurrent() == 0
+    }
+
+    fn concurrent(&self) -> usize {
+        self.attempts.iter().filter(|it| !it.rings()).count()
+    }
+
+    /// From when on all recovered calls are in their bridges; `None` while calls are being dialled.
     pub fn bridged_at(&self) -> Option<BootTime> {
-        self.is_finished().then_some(self.bridged_at)
+        let search = self.searching.first().map(|_| self.wait_at());
+        self.is_settled()
+            .then(|| self.bridged_at.max(search.unwrap_or_default()))
     }
 
     /// Returns and resets the number of recovered calls.
@@ -411,110 +374,71 @@ impl Recovery {
 
     /// Abandons all recoveries: the PBX has exited, or another node is active.
     pub fn clear(&mut self) {
-        self.search = PhoneSearch::default();
-        self.searching.clear();
-        self.waiting.clear();
-        self.deferred.clear();
-        self.attempts.clear();
-        self.legs.clear();
+        *self = Self {
+            addresses: std::mem::take(&mut self.addresses),
+            is_fenced: self.is_fenced,
+            external: self.external.take(),
+            settings: self.settings,
+            recovered: self.recovered,
+            ..Self::default()
+        };
     }
 
     /// The next due action, if any.
-    pub fn next(&mut self, now: BootTime, store: &LegStore) -> Option<Due> {
-        if now >= self.search_deadline
-            && let Some(call) = self.searching.pop()
-        {
-            return Some(Due::GiveUp(call.legs));
+    pub fn next(&mut self, now: BootTime, store: &mut LegStore) -> Option<Due> {
+        self.end_failed_attempts(now, store);
+        if now >= self.review_at {
+            self.review(now, store);
         }
-        let has_failed = |attempt: &Attempt| {
-            // A phone ends the dialog that is being replaced, and stays in the call.
-            let mut legs = attempt.legs.iter().zip(&attempt.replacing_call_ids);
-            attempt.deadline <= now
-                || legs.any(|(name, new)| new.is_none() && store.get(name).is_none())
-        };
-        if let Some(at) = self.attempts.iter().position(has_failed) {
-            let Attempt {
-                legs, is_recovered, ..
-            } = self.attempts.swap_remove(at);
-            // The PBX itself hangs up legs that were already recovered.
-            let missing = legs
-                .into_iter()
-                .zip(is_recovered)
-                .filter(|(_, is_recovered)| !is_recovered);
-            return Some(Due::GiveUp(missing.map(|(name, _)| name).collect()));
+        while self.due.is_empty() && self.concurrent() < MAX_CONCURRENT {
+            let call = match self.ready.pop_front() {
+                Some(call) => call,
+                None if self.deferred_due().is_some_and(|at| at <= now) => {
+                    self.deferred.pop_front()?
+                }
+                None => break,
+            };
+            match self.redial(store, &call) {
+                Some(redial) => self.begin_attempt(now, call, redial),
+                None => self.give_up(store, call.legs, None),
+            }
         }
-        if self.attempts.len() == MAX_CONCURRENT {
-            return None;
+        self.due.pop_front()
+    }
+
+    fn give_up(&mut self, store: &LegStore, legs: LegNames, reason: Option<Unrecoverable>) {
+        for name in &legs {
+            self.end_wait(store, name);
         }
-        let call = match self.waiting.pop_front() {
-            Some(call) => call,
-            None if self.deferred_due().is_some_and(|at| at <= now) => self.deferred.pop_front()?,
-            None => return None,
-        };
-        if let Some(reason) = self.obstacle(store, &call) {
-            return Some(Due::Refuse(call.legs, reason));
-        }
-        let Some(redial) = self.redial(store, &call) else {
-            return Some(Due::GiveUp(call.legs));
-        };
-        if !call.kind.is_deferred() {
-            self.deferred_at = now.after(DEFERRAL_TIMEOUT);
-        }
-        self.attempts.push(Attempt {
-            is_recovered: vec![false; call.legs.len()],
-            replacing_call_ids: vec![None; call.legs.len()],
-            legs: call.legs,
-            kind: call.kind,
-            deadline: now.after(RECOVERY_TIMEOUT),
+        self.due.push_back(match reason {
+            Some(reason) => Due::Refuse(legs, reason),
+            None => Due::GiveUp(legs),
         });
-        Some(Due::Dial(Box::new(redial)))
     }
 
     /// When the next call that follows all others is dialled, unless it waits for something else than the time.
     fn deferred_due(&self) -> Option<BootTime> {
-        let is_awaited = |call: &Call| call.kind == Kind::Conversation { is_awaited: true };
-        let is_blocked =
-            self.attempts.len() == MAX_CONCURRENT || self.searching.iter().any(is_awaited);
-        (!self.deferred.is_empty() && !is_blocked).then_some(self.deferred_at)
+        if self.deferred.is_empty() || self.concurrent() >= MAX_CONCURRENT {
+            return None;
+        }
+        // From then on an agent is in use while it waits, or else is not registered.
+        let is_awaited = |call: &&Call| call.kind == Kind::Conversation { is_awaited: true };
+        let search = self
+            .searching
+            .iter()
+            .find(is_awaited)
+            .map(|_| self.wait_at());
+        Some(self.deferred_at.max(search.unwrap_or_default()))
     }
 
     /// When the next action is due.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let search = self.searching.first().map(|_| self.search_deadline);
+        let has_review = !self.searching.is_empty() || self.attempts.iter().any(Attempt::rings);
         let attempts = self.attempts.iter().map(|attempt| attempt.deadline);
-        attempts.chain(search).chain(self.deferred_due()).min()
-    }
-
-    /// The leg that a message from the PBX belongs to. The first INVITE creates the leg's relay dialog.
-    pub fn leg_of(
-        &mut self,
-        store: &mut LegStore,
-        pbx: SocketAddr,
-        message: &Message,
-    ) -> Option<Leg> {
-        let call_id = message.get("call-id")?;
-        if let Some(name) = self.legs.get(call_id) {
-            let mut leg = store.get(name)?.clone();
-            let relay_dialog = leg.relay_dialog.as_mut()?;
-            // The response has to take the request's connection.
-            if !leg.is_udp
-                && relay_dialog.pbx != pbx
-                && matches!(message.start, StartLine::Request(_))
-            {
-                relay_dialog.pbx = pbx;
-                store.upsert(leg.clone(), true);
-            }
-            return Some(leg);
-        }
-        let suffix = format!(" {}", route_token(message)?);
-        let mut names = self.attempts.iter().flat_map(|attempt| &attempt.legs);
-        let name = names.find(|name| name.ends_with(&suffix))?.clone();
-        let mut leg = store.get(&name)?.clone();
-        let relay_dialog = RelayDialog::begin(&leg, pbx, message)?;
-        self.legs.insert(relay_dialog.call_id.clone(), name);
-        leg.relay_dialog = Some(Box::new(relay_dialog));
-        store.upsert(leg.clone(), true);
-        Some(leg)
+        attempts
+            .chain(has_review.then_some(self.review_at))
+            .chain(self.deferred_due())
+            .min()
     }
 
     /// The name of the leg that the PBX knows by this Call-ID.
@@ -530,43 +454,27 @@ impl Recovery {
         }
     }
 
-    /// A phone has sent a final response to the PBX's INVITE.
-    pub fn on_final_response(&mut self, now: BootTime, name: &str, status: u16) {
-        let mut attempts = self.attempts.iter_mut().enumerate();
-        let found = attempts.find_map(|(at, one)| {
-            let leg = one.legs.iter().position(|known| **known == *name)?;
-            Some((at, leg, one))
-        });
-        let Some((at, leg, attempt)) = found else {
-            return;
-        };
-        self.bridged_at = now.after(BRIDGE_DELAY);
-        match status {
-            200..300 => attempt.is_recovered[leg] = true,
-            // The PBX retries with credentials.
-            401 | 407 => return,
-            _ => attempt.deadline = now,
-        }
-        if attempt.is_recovered.contains(&false) {
-            return;
-        }
-        self.recovered += u32::from(self.attempts.swap_remove(at).kind != Kind::ThirdParty);
-        if self.attempts.iter().all(|it| it.kind.is_deferred()) {
-            self.deferred_at = self.deferred_at.min(now);
-        }
+    /// The sidecar has restarted during the recovery of this leg. Its channel is ended, and may keep its ID for a moment.
+    pub fn on_interrupted(&mut self, leg: &Leg) {
+        self.hang_up_channel(leg);
+        self.used_channel_ids
+            .extend(leg.linkedid.as_deref().map(unique_channel_id));
     }
 
-    /// Gives up the call of this leg at the next step.
-    pub fn abandon(&mut self, now: BootTime, name: &Arc<str>) {
-        let mut attempts = self.attempts.iter_mut();
-        if let Some(attempt) = attempts.find(|one| one.legs.contains(name)) {
-            attempt.deadline = now;
-        }
+    /// Ends the PBX's side of a relayed leg.
+    pub fn hang_up_channel(&mut self, leg: &Leg) -> Option<()> {
+        let relayed = self.relayed(leg)?;
+        self.legs.remove(&relayed.relay_dialog.call_id);
+        self.due
+            .push_back(Due::Send(Box::new(relayed.build_bye()?)));
+        Some(())
     }
 
     /// Forgets legs that are no longer in `store`.
     pub fn forget_ended(&mut self, store: &LegStore) {
         self.legs.retain(|_, name| store.get(name).is_some());
+        self.updates
+            .retain(|call_id, _| self.legs.contains_key(call_id));
     }
 }
 

@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pbx_core::BootTime;
+
 use crate::leg::Leg;
 
 /// What one order to the PBX recovers.
@@ -14,6 +16,25 @@ pub(super) struct Call {
     pub(super) kind: Kind,
     /// The name of the call whose caller waits for the end of this one.
     pub(super) holds: Option<Box<str>>,
+    /// Its own name, unless it joins or waits for another call.
+    pub(super) name: Option<Box<str>>,
+    /// The name of that other call.
+    pub(super) follows: Option<Box<str>>,
+    /// It is not dialled earlier.
+    pub(super) not_before: BootTime,
+}
+
+impl Call {
+    pub(super) fn new(kind: Kind, legs: Vec<Arc<str>>) -> Self {
+        Self {
+            legs,
+            kind,
+            holds: None,
+            name: None,
+            follows: None,
+            not_before: BootTime::default(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +51,10 @@ pub(super) enum Kind {
     Held,
     /// A caller who cannot be put back.
     Fallback,
+    /// A party whose partner has not come back.
+    PartnerLost,
+    /// A party whose partner is not back yet. Its leg stays in that call too.
+    Wait,
 }
 
 impl Kind {
@@ -41,10 +66,15 @@ impl Kind {
 
 /// The calls among `legs`, and the legs that are in none. Conversations come first, then marked users of conferences and the heads of the queues.
 pub(super) fn group(legs: &[(Arc<str>, &Leg)], has_fallback: bool) -> (Vec<Call>, Vec<Arc<str>>) {
-    let call = |kind, legs: &[&(Arc<str>, &Leg)]| Call {
-        legs: legs.iter().map(|(name, _)| name.clone()).collect(),
-        kind,
-        holds: None,
+    let call = |kind, legs: &[&(Arc<str>, &Leg)]| {
+        let mut call = Call::new(kind, legs.iter().map(|(name, _)| name.clone()).collect());
+        let (_, leg) = legs[0];
+        match kind {
+            Kind::ThirdParty => call.follows.clone_from(&leg.linkedid),
+            Kind::Held => call.follows = leg.snapshot.as_ref().and_then(|it| it.held_by.clone()),
+            _ => call.name.clone_from(&leg.linkedid),
+        }
+        call
     };
     let (mut by_name, mut single, mut unpaired) =
         (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());

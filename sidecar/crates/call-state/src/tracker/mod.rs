@@ -8,6 +8,7 @@
 //!
 //! Only the active sends to phones: another node may own their calls by now. See [`recovery`] and [`teardown`].
 
+mod connections;
 mod predecessor;
 mod relaying;
 mod restart;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+pub use self::connections::Probe;
 use self::predecessor::Succession;
 use self::restart::Restoration;
 use self::traffic_wait::TrafficWait;
@@ -34,6 +36,7 @@ use crate::recovery::{self, Recovery};
 use crate::redial::{Redial, Unrecoverable};
 use crate::refusals::{RefusedCounts, ResponseLimiter};
 use crate::relay::{OutgoingMessage, RELAY_PORT};
+use crate::resets::{Resets, SocketPair};
 use crate::snapshot::QueueLogEntry;
 use crate::teardown::{self, Due, TeardownSchedule};
 use crate::transfer::DelayedRefers;
@@ -103,7 +106,7 @@ pub enum TeardownOutcome {
     Acknowledged,
     /// The phone has not answered.
     TimedOut,
-    /// The connection closed when the PBX died. Only a phone that listens on TCP was sent a BYE.
+    /// The connection closed when the PBX died. The phone is told if it listens, or when it connects again.
     ConnectionLost,
 }
 
@@ -131,19 +134,25 @@ pub enum Step {
     Teardown(Box<Leg>),
     /// Have the PBX take a call over.
     Dial(Box<Redial>),
-    /// Make the phone notice that this leg's connection is dead.
-    ResetConnection(Box<Leg>),
-    /// Connect from the first address to a phone's port, then call [`Tracker::on_probed`].
-    Probe(IpAddr, SocketAddr),
+    /// Make the remote end notice that this connection is dead.
+    ResetConnection(SocketPair),
+    /// Connect to a phone's port, then call [`Tracker::on_probed`].
+    Probe(Probe),
+    /// Send a request on the websocket that the PBX knows by this address.
+    SendOnWebsocket(SocketAddr, Vec<u8>),
+    /// Have the PBX record and lock conferences again. These still expect members, and stay unlocked.
+    RestoreConferences(Vec<String>),
     /// Have the PBX write the records that the dead one did not.
     WriteCdrs(Vec<Cdr>),
     /// Have the PBX write the end of a lost call into `queue_log`.
     WriteQueueLog(QueueLogEntry),
     /// Have the fence hold back the PBX's 481 responses, for [`HOLD_481_TIME`](crate::relay::HOLD_481_TIME) from now.
     Hold481,
+    /// Have the fence turn the REFERs for this UDP port to the relay, for as long.
+    TurnRefers(u16),
     /// Send a SIP message.
     Send(Box<OutgoingMessage>),
-    /// Give a caller's INVITE to this node's PBX, with the caller's source address.
+    /// Give a phone's request to this node's PBX, with the phone's source address.
     Replay(Box<OutgoingMessage>),
     /// Report the loss, now that the number of recovered calls is known.
     Lost(CallLoss),
@@ -162,6 +171,11 @@ pub struct Tracker {
     teardowns: TeardownSchedule,
     recovery: Recovery,
     transfers: DelayedRefers,
+    /// The ports whose REFERs the fence was asked to turn to the relay.
+    turned_ports: BTreeSet<u16>,
+    resets: Resets,
+    /// Lost legs whose phones are told when they connect again, and when each was given up.
+    untold: VecDeque<(BootTime, Leg)>,
     refused: RefusedCounts,
     response_limiter: ResponseLimiter,
     /// A loss that is not reported yet, because calls are still being taken over.
@@ -212,9 +226,9 @@ impl Tracker {
         }
     }
 
-    /// Callers who cannot be put back are dialled too, for the owner's context.
-    pub fn enable_fallback(&mut self) {
-        self.recovery.enable_fallback();
+    /// Sets what the owner has chosen.
+    pub fn set_settings(&mut self, settings: recovery::Settings) {
+        self.recovery.settings = settings;
     }
 
     /// Without floating addresses: this PBX's external addresses, or `None` if they are not known.
@@ -232,16 +246,6 @@ impl Tracker {
         self.store.set_clock(clock);
     }
 
-    /// Whether the relay has a use for a TCP connection with this address.
-    pub fn accepts_tcp_from(&self, remote: IpAddr) -> bool {
-        self.role.is_active && (self.local_ips.contains(&remote) || self.store.has_tcp_leg(remote))
-    }
-
-    /// The result of [`Step::Probe`].
-    pub fn on_probed(&mut self, address: SocketAddr, listens: bool) {
-        self.recovery.on_probed(&self.store, address, listens);
-    }
-
     /// The PBX was not asked to place the [`Step::Dial`] of this leg.
     pub fn on_unrecoverable(&mut self, now: BootTime, leg: &Arc<str>, reason: Unrecoverable) {
         self.recovery.abandon(now, leg);
@@ -255,7 +259,12 @@ impl Tracker {
         if role.is_active {
             self.store.begin_epoch(role.epoch);
         }
+        if role.is_active != before.is_active {
+            self.resets.on_role_change(role.is_active);
+            self.untold.clear();
+        }
         if role.is_active && !before.is_active {
+            self.store.forget_new_connections();
             self.learning_until = Some(now.after(recovery::RECOVERY_TIMEOUT));
             // The fence begins by itself when it opens.
             self.held_481_at = self.recovery.is_fenced().then_some(now);
@@ -412,10 +421,14 @@ impl Tracker {
             let recovered = self.recovery.take_recovered().min(loss.calls);
             self.steps
                 .push_back(Step::Lost(CallLoss { recovered, ..loss }));
-            if !self.cdrs.is_empty() {
-                self.steps
-                    .push_back(Step::WriteCdrs(std::mem::take(&mut self.cdrs)));
-            }
+            self.write_cdrs();
+        }
+    }
+
+    fn write_cdrs(&mut self) {
+        if !self.cdrs.is_empty() {
+            self.steps
+                .push_back(Step::WriteCdrs(std::mem::take(&mut self.cdrs)));
         }
     }
 
@@ -461,8 +474,11 @@ impl Tracker {
             if self.relay_captured(now, &captured) {
                 continue;
             }
-            self.recovery.on_captured(now, &mut self.store, &captured);
+            if let Some(registration) = self.dialogs.devices.on_message(&captured) {
+                self.on_registered(now, &registration);
+            }
             self.on_captured(now, &captured);
+            self.recovery.on_captured(now, &mut self.store, &captured);
         }
         true
     }
@@ -518,6 +534,7 @@ impl Tracker {
         self.store.retain_listed(call_ids);
         self.restoration.channels = Some(call_ids.clone());
         self.recovery.forget_ended(&self.store);
+        self.keep_connections(now);
         self.schedule_replication(now);
     }
 
@@ -534,6 +551,9 @@ impl Tracker {
             .filter(|_| batch.is_complete)
             .map(|it| (it, now));
         self.is_source_draining = batch.is_draining;
+        if let Some(connections) = batch.connections {
+            self.resets.set_connections(connections);
+        }
         if batch.begins_list {
             self.is_listing = true;
             self.store.begin_list();
@@ -581,8 +601,25 @@ impl Tracker {
                 return Some(step);
             }
         }
-        while let Some(due) = self.recovery.next(now, &self.store) {
+        if let Some(pair) = self.resets.next(now) {
+            return Some(Step::ResetConnection(pair));
+        }
+        while let Some(due) = self.recovery.next(now, &mut self.store) {
             match due {
+                recovery::Due::Send(message) => return Some(Step::Send(message)),
+                recovery::Due::EndOldDialog(name) => {
+                    if let Some(bye) = self
+                        .store
+                        .get(&name)
+                        .and_then(connections::bye_on_websocket)
+                    {
+                        return Some(bye);
+                    }
+                }
+                recovery::Due::Settled(awaited) => {
+                    self.steps.push_back(Step::RestoreConferences(awaited));
+                    self.write_cdrs();
+                }
                 recovery::Due::Dial(redial) => return Some(Step::Dial(redial)),
                 recovery::Due::GiveUp(names) => self.tear_down(now, names),
                 recovery::Due::Refuse(names, reason) => {
@@ -612,6 +649,7 @@ impl Tracker {
             is_draining: handover == Some(HandoverMode::Drain),
             needs_ack: handover == Some(HandoverMode::Recover),
             revision: self.revision(),
+            connections: self.resets.news_for(seat, batch.begins_list),
             ..batch
         };
         Some(Step::Replicate(seat, batch))
@@ -634,6 +672,7 @@ impl Tracker {
         Some(OutgoingMessage {
             from: leg.next_hop,
             is_udp: true,
+            tls: None,
             to: SocketAddr::new(self.recovery.relay_of(leg)?.ip(), leg.local_address.port()),
             message: Message::parse(&to_bytes(invite)).ok()?,
         })
@@ -644,6 +683,7 @@ impl Tracker {
         let due = [
             self.teardowns.next_deadline(),
             self.recovery.next_deadline(),
+            self.resets.next_deadline(),
             self.recovery
                 .bridged_at()
                 .filter(|_| !self.transfers.is_empty()),
@@ -696,7 +736,7 @@ impl Tracker {
             self.schedule_replication(now);
             return;
         }
-        let (orphaned, known) = self.store.mark_lost();
+        let (orphaned, known) = self.store.mark_lost(|name| self.recovery.is_pending(name));
         let legs = orphaned.iter().filter_map(|name| self.store.get(name));
         let legs = legs.filter(|leg| leg.is_answered());
         let (joined, single): (Vec<&Leg>, Vec<&Leg>) = legs.partition(|leg| leg.linkedid.is_some());
@@ -708,7 +748,6 @@ impl Tracker {
             legs: (joined.len() + single.len()) as u32,
             is_promotion,
         };
-        // A PBX that finishes its boot during the recovery brings the same legs here again, without their times.
         self.loss = self.loss.or((loss.legs > 0).then_some(loss));
         // A callee that has answered and is in no call yet, as at a prompt to confirm, is a part of its caller's record.
         let has_record =
@@ -717,33 +756,15 @@ impl Tracker {
         let cdrs = build_cdrs(legs.filter(|leg| has_record(leg)), self.store.clock());
         self.cdrs.extend(cdrs);
         let mut others = self.recovery.begin(now, &mut self.store, orphaned.clone());
-        self.probe_phones(&orphaned);
+        self.look_for_phones(now, &orphaned);
+        if self.recovery.is_fenced() && !self.recovery.is_finished() {
+            self.turn_refers();
+        }
         self.report_loss();
         // After a restart in place these are being torn down already.
         others.extend(known.into_iter().filter(|_| is_promotion));
         self.tear_down(now, others);
         self.schedule_replication(now);
-    }
-
-    /// Resets the dead connections of these legs, and tries the ports of the phones whose calls may be recovered.
-    fn probe_phones(&mut self, names: &[Arc<str>]) {
-        let mut reset = BTreeSet::new();
-        for leg in names.iter().filter_map(|name| self.store.get(name)) {
-            if leg
-                .connection
-                .is_some_and(|connection| reset.insert(connection.remote))
-            {
-                self.steps
-                    .push_back(Step::ResetConnection(Box::new(leg.clone())));
-            }
-            if let (false, Some(address), Some(relay)) = (
-                leg.is_lost,
-                leg.listen_address(),
-                self.recovery.relay_of(leg),
-            ) {
-                self.steps.push_back(Step::Probe(relay.ip(), address));
-            }
-        }
     }
 
     /// Schedules the messages that end these calls and subscriptions.
@@ -754,9 +775,10 @@ impl Tracker {
             let queue_call = leg.and_then(|leg| leg.snapshot.as_ref()?.queue_call.as_ref());
             let end = queue_call.map(|call| call.end(self.store.clock(), true));
             self.steps.extend(end.map(Step::WriteQueueLog));
+            if let Some(leg) = leg.filter(|leg| !leg.is_udp && leg.is_answered()) {
+                self.tell_of_loss(now, leg.clone());
+            }
             if !self.store.give_up(&name) {
-                let bye = self.store.get(&name).and_then(bye_over_tcp);
-                self.steps.extend(bye.map(Box::new).map(Step::Send));
                 self.end(&name, TeardownOutcome::ConnectionLost);
             } else if self.store.get(&name).is_some_and(|leg| leg.event.is_some()) {
                 subscriptions.push(name);
@@ -806,15 +828,6 @@ impl Tracker {
         }
         Some(is_local(from))
     }
-}
-
-fn bye_over_tcp(leg: &Leg) -> Option<OutgoingMessage> {
-    Some(OutgoingMessage {
-        from: leg.local_address,
-        to: leg.destination().filter(|_| leg.is_answered())?,
-        is_udp: false,
-        message: Message::parse(&leg.teardown_message(leg.local_address)).ok()?,
-    })
 }
 
 #[cfg(test)]

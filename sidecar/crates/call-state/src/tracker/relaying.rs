@@ -3,17 +3,18 @@
 //! A 481 would make the phone hang up. The new PBX gives that answer to a request in an old dialog, so the fence holds back all its 481s while such
 //! dialogs exist. Their captured requests are handled here, and the 481s for all other dialogs are sent again.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use pbx_core::BootTime;
 
-use super::{Step, Tracker};
+use super::{SIP_PORT, Step, Tracker};
 use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
 use crate::message::{Message, StartLine};
 use crate::relay::{
-    HOLD_481_TIME, OutgoingMessage, RelayDialog, UNKNOWN_DIALOG, accepts_own_update,
+    HOLD_481_TIME, OutgoingMessage, RelayDialog, UNKNOWN_DIALOG, accepts_own_request,
 };
 use crate::transfer;
 
@@ -51,17 +52,67 @@ impl Tracker {
         let handled = if is_pbx {
             self.on_pbx_message(now, from, &captured.message)
         } else {
-            self.on_phone_message(now, &captured)
+            self.on_turned_refer(now, &captured)
+                .or_else(|| self.on_phone_message(now, &captured))
         };
         if handled.is_none() {
             self.reject_unknown(now, &captured, is_pbx);
         }
     }
 
+    /// A REFER in a dialog that the PBX knows may name a recovered one, which it does not know. So the fence turns all REFERs here, and such a one
+    /// goes on to the PBX's port.
+    fn on_turned_refer(&mut self, now: BootTime, request: &CapturedMessage) -> Option<()> {
+        let is_refer =
+            matches!(&request.message.start, StartLine::Request(method) if **method == *"REFER");
+        (is_refer && request.is_udp && request.remote.is_ipv4() && self.recovery.is_fenced())
+            .then_some(())?;
+        let mut message = request.message.clone();
+        let leg = self.leg_of_phone(&message);
+        let port = self.turned_ports.first().copied().unwrap_or(SIP_PORT);
+        let pbx = leg.map_or(SocketAddr::new(request.local.ip(), port), |leg| {
+            leg.local_address
+        });
+        if self
+            .on_phone_message(
+                now,
+                &CapturedMessage {
+                    local: pbx,
+                    ..request.clone()
+                },
+            )
+            .is_some()
+        {
+            return Some(());
+        }
+        self.translate_replaces(&mut message);
+        self.steps.push_back(Step::Replay(Box::new(OutgoingMessage {
+            from: request.remote,
+            to: SocketAddr::new(
+                self.recovery.relay_near(pbx, request.remote)?.ip(),
+                pbx.port(),
+            ),
+            is_udp: true,
+            tls: None,
+            message,
+        })));
+        Some(())
+    }
+
+    /// The PBX refuses a transfer to a call that is not back yet, since it does not know that name.
+    fn translate_replaces(&self, message: &mut Message) -> Option<()> {
+        let name = transfer::replaced_leg(message).filter(|it| !self.recovery.is_pending(it))?;
+        transfer::translate_replaces(message, self.store.get(&name)?)
+    }
+
     /// Returns whether a captured message belongs to a dialog that the PBX does not know. A phone responds to the PBX's port, and sends its requests there
     /// until it learns the relay's Contact.
     pub(super) fn relay_captured(&mut self, now: BootTime, captured: &CapturedMessage) -> bool {
-        if !captured.is_udp || !self.role.is_active {
+        if !self.role.is_active {
+            return false;
+        }
+        if !captured.is_udp {
+            self.on_bye_past_relay(captured);
             return false;
         }
         if captured.is_outgoing {
@@ -72,6 +123,15 @@ impl Tracker {
             return is_481;
         }
         self.on_phone_message(now, captured).is_some()
+    }
+
+    /// A peer may send its BYE on a connection with the PBX itself, whose 481 ends the call for that peer alone.
+    fn on_bye_past_relay(&mut self, captured: &CapturedMessage) -> Option<()> {
+        let is_bye =
+            matches!(&captured.message.start, StartLine::Request(method) if **method == *"BYE");
+        (is_bye && !captured.is_outgoing).then_some(())?;
+        let leg = self.leg_of_phone(&captured.message)?.clone();
+        self.recovery.hang_up_channel(&leg)
     }
 
     /// Sends a 481 that the fence may have held back, unless its dialog goes on or may still become known.
@@ -109,6 +169,13 @@ impl Tracker {
     pub(super) fn hold_481(&mut self, now: BootTime) {
         self.held_481_at = Some(now);
         self.steps.push_back(Step::Hold481);
+        self.turn_refers();
+    }
+
+    pub(super) fn turn_refers(&mut self) {
+        let ports: BTreeSet<u16> = self.store.iter().filter_map(turned_port).collect();
+        self.turned_ports.extend(&ports);
+        self.steps.extend(ports.into_iter().map(Step::TurnRefers));
     }
 
     /// `None` unless the message's leg is being taken over, or has been.
@@ -117,12 +184,16 @@ impl Tracker {
             .leg_of_phone(&captured.message)
             .filter(|leg| !leg.is_lost)?;
         let (name, has_relay_dialog) = (leg.name(), leg.relay_dialog.is_some());
-        let is_awaited = self.recovery.is_pending(&name)
+        let is_pending = self.recovery.is_pending(&name)
             || (self.recovery.is_enabled() && leg.is_postponed && leg.is_answered());
+        let is_awaited = is_pending && !self.recovery.is_waiting(&name);
         (is_awaited || has_relay_dialog).then_some(())?;
         match (&captured.message.start, captured.message.cseq()?.1) {
             (StartLine::Request(_), "REFER") if !self.may_transfer(now) => {
                 self.transfers.insert(name, captured);
+            }
+            (StartLine::Request(_), "REFER") if is_pending && !is_awaited => {
+                self.respond(captured, 491, "Request Pending");
             }
             (StartLine::Request(_), "INVITE" | "UPDATE") if is_awaited => {
                 self.respond(captured, 491, "Request Pending");
@@ -158,7 +229,8 @@ impl Tracker {
         if is_current && (!is_hidden || captured.message.get("rseq").is_some()) {
             self.forward_to_pbx(now, captured)?;
             if status >= 200 {
-                self.recovery.on_final_response(now, &leg.name(), status);
+                self.recovery
+                    .on_final_response(now, &mut self.store, &leg.name(), status);
                 self.report_loss();
             }
         } else if status >= 200 {
@@ -211,6 +283,8 @@ impl Tracker {
                 from: SocketAddr::new(relay.ip(), request.local.port()),
                 to: request.remote,
                 is_udp: request.is_udp,
+                // A response opens no connection.
+                tls: None,
                 message: request.message.response(status, reason),
             }))
         }));
@@ -229,7 +303,7 @@ impl Tracker {
 
     /// Relays a message from this node's PBX to a phone.
     fn on_pbx_message(&mut self, now: BootTime, pbx: SocketAddr, message: &Message) -> Option<()> {
-        if accepts_own_update(message) {
+        if accepts_own_request(message) {
             return Some(());
         }
         let mut leg = self.recovery.leg_of(&mut self.store, pbx, message)?;
@@ -252,6 +326,10 @@ impl Tracker {
             },
         );
         self.steps.push_back(Step::Send(Box::new(outgoing)));
+        if message.cseq()?.1 == "ACK" {
+            let update = self.recovery.updates.remove(message.get("call-id")?);
+            self.steps.extend(update.map(Box::new).map(Step::Send));
+        }
         Some(())
     }
 
@@ -261,10 +339,7 @@ impl Tracker {
             .recovery
             .relayed(self.leg_of_phone(&captured.message)?)?;
         let mut message = captured.message.clone();
-        let replaced = transfer::replaced_leg(&message).and_then(|name| self.store.get(&name));
-        if let Some(replaced) = replaced {
-            transfer::translate_replaces(&mut message, replaced);
-        }
+        self.translate_replaces(&mut message);
         let outgoing = relayed.from_phone(captured.remote, captured.local.port(), message)?;
         let is_answer = matches!(outgoing.message.start, StartLine::Response(200..300))
             && !outgoing.message.body.is_empty();
@@ -272,11 +347,20 @@ impl Tracker {
             .then(|| (relayed.build_update(&outgoing), relayed.leg.clone()));
         self.steps.push_back(Step::Send(Box::new(outgoing)));
         if let Some((update, mut leg)) = update {
-            self.steps.push_back(Step::Send(Box::new(update)));
-            leg.relay_dialog.as_mut()?.is_renumbered = false;
+            let relay_dialog = leg.relay_dialog.as_mut()?;
+            relay_dialog.is_renumbered = false;
+            self.recovery
+                .updates
+                .insert(relay_dialog.call_id.clone(), update);
             self.store.upsert(leg, true);
         }
         self.on_captured(now, captured);
         Some(())
     }
+}
+
+/// Only an IPv4 packet can be given to the PBX with its sender's address.
+fn turned_port(leg: &Leg) -> Option<u16> {
+    let is_relayed = leg.relay_dialog.is_some() || leg.is_recovering;
+    (is_relayed && leg.is_udp && leg.next_hop.is_ipv4()).then(|| leg.local_address.port())
 }

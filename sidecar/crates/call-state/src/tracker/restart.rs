@@ -36,18 +36,23 @@ impl Tracker {
             if self.store.iter().any(|leg| leg.is_postponed) {
                 self.on_pbx_lost(now, true);
             }
+            self.keep_connections(now);
         }
         self.store.on_opened(seat);
         self.schedule_replication(now);
     }
 
     /// Restores a leg after the sidecar restarted while its PBX kept running.
-    fn restore_leg(&mut self, now: BootTime, leg: Leg) {
+    fn restore_leg(&mut self, now: BootTime, mut leg: Leg) {
         let name = leg.name();
         let is_first = self.restoration.returned.insert(name.clone());
         // A ringing leg may have been answered while the sidecar was away.
         if !is_first || leg.ringing.is_some() || self.store.get(&name).is_some() {
             return;
+        }
+        if leg.is_recovering && !leg.is_postponed {
+            self.recovery.on_interrupted(&leg);
+            (leg.is_postponed, leg.relay_dialog, leg.answered_at) = (true, None, 0);
         }
         if leg.is_postponed {
             return self.store.upsert(leg, false);

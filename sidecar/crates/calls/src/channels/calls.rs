@@ -161,7 +161,10 @@ impl Channels {
         })
     }
 
-    fn update(&self, (name, phone): Named, snapshot: ChannelSnapshot) -> ChannelUpdate {
+    fn update(&self, (name, phone): Named, mut snapshot: ChannelSnapshot) -> ChannelUpdate {
+        if let Some(status) = phone.status().filter(|_| self.settings.recover) {
+            (snapshot.channel, snapshot.unique_id) = (name.into(), status.unique_id.clone());
+        }
         // Until a restarted sidecar knows the leg, it knows less than the leg does.
         let is_better = phone.history == History::Known || !self.settings.recover;
         ChannelUpdate {

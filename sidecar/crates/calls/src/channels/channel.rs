@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pbx_asterisk::ami_client::Message;
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK};
+use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK, QUEUE};
 use pbx_call_state::snapshot::{
     Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, Recording, TimeLimit,
 };
@@ -78,6 +78,8 @@ pub struct Channel {
     pub is_running: bool,
     /// Starts of `MixMonitor` that the sidecar has asked for itself.
     pub own_recording_starts: usize,
+    /// Takes effect with its next step.
+    pub expected_masquerade: Option<Box<Masquerade>>,
     /// The newest step, also one of a handler.
     last_step: DialplanStep,
     /// The newest `Newexten` outside handlers, as Asterisk has sent it.
@@ -89,13 +91,23 @@ pub struct Channel {
     /// The Unix times at which `state.step` began, and at which the channel entered its bridge.
     step_at: Duration,
     bridged_at: Duration,
-    /// Its event, like those of conferences, may overtake those of the steps before it.
+    /// Its event, like those of conferences, may overtake those of the steps and of the bridge before it.
     parking: Option<Application>,
     /// It has taken no step since its snapshot was restored, which came with this application.
     restored: Option<Restored>,
 }
 
+/// What stays with the dialplan when another channel takes the place of the one that runs it (`channel_do_masquerade`).
 #[derive(Debug)]
+pub struct Masquerade {
+    announced: DialplanStep,
+    state: ChannelSnapshot,
+    variables: Variables,
+    step_at: Duration,
+    restored: Option<Restored>,
+}
+
+#[derive(Clone, Debug)]
 struct Restored {
     application: Option<Box<Application>>,
 }
@@ -144,6 +156,14 @@ impl Channel {
     /// Asterisk raises the event when context, extension or priority change (`channel_newexten`). A transfer or a redirect changes them while the old
     /// application still runs. Then the event names that one, none follows for the first step of the target, and `Status` has to tell its application.
     pub fn on_newexten(&mut self, now: Duration, mut step: DialplanStep) -> Option<()> {
+        if let Some(masquerade) = self
+            .expected_masquerade
+            .take()
+            .filter(|it| it.announced == step)
+        {
+            self.on_masquerade(*masquerade);
+            return Some(());
+        }
         let is_dialled = *step.data == *OUTGOING_LINE;
         if !self.variables.is_in_handler() {
             let old = std::mem::replace(&mut self.announced, step.clone());
@@ -164,6 +184,34 @@ impl Channel {
             }
         }
         (!is_dialled).then(|| self.on_step(now, Some(steps::unwrapped(step))))
+    }
+
+    pub fn masquerade(&self) -> Masquerade {
+        Masquerade {
+            announced: self.announced.clone(),
+            state: self.state.clone(),
+            variables: self.variables.clone(),
+            step_at: self.step_at,
+            restored: self.restored.clone(),
+        }
+    }
+
+    /// The channel keeps its hangup handlers and recordings, and those of its variables that the other one lacks.
+    fn on_masquerade(&mut self, other: Masquerade) {
+        let own = std::mem::replace(&mut self.state, other.state);
+        self.state.hangup_handlers = own.hangup_handlers;
+        self.state.recordings.extend(own.recordings);
+        self.state.is_complete &= own.is_complete;
+        let own = std::mem::replace(&mut self.variables, other.variables);
+        self.variables.add_missing(own);
+        (self.last_step, self.announced) = (other.announced.clone(), other.announced);
+        self.is_recovered |= other.restored.is_some();
+        (self.step_at, self.restored) = (other.step_at, other.restored);
+        (
+            self.is_running,
+            self.has_left_bridge,
+            self.is_leaving_bridge,
+        ) = (false, false, self.bridge.is_some());
     }
 
     /// Whether it was redirected, and `Status` has not named the new application yet.
@@ -255,10 +303,10 @@ impl Channel {
         (self.state.step, self.is_running) = (None, false);
     }
 
-    pub fn on_bridge_leave(&mut self, bridge: Box<str>) {
+    pub fn on_bridge_leave(&mut self, bridge: Box<str>, is_conversation: bool) {
         let is_transferred = std::mem::take(&mut self.is_leaving_bridge);
         (self.previous_bridge, self.has_left_bridge) = (Some(bridge), !is_transferred);
-        self.parking = None;
+        self.parking.take_if(|_| !is_conversation);
     }
 
     pub fn on_status(&mut self, status: Status) {
@@ -378,7 +426,11 @@ impl Channel {
     }
 
     pub fn on_agent_connect(&mut self, now: Duration, event: &Message) -> Option<()> {
+        let names = ["Channel", "Linkedid", "DestChannel", "DestUniqueid"].into_iter();
         self.state.queue_call.as_mut()?.agent = Some(Agent {
+            channel_headers: names
+                .filter_map(|name| Some((name.into(), event.only(name)?.into())))
+                .collect(),
             name: event.only("MemberName")?.into(),
             interface: event.only("Interface")?.into(),
             connected_at: now.as_secs(),
@@ -424,6 +476,11 @@ impl Channel {
         self.restored.is_some()
     }
 
+    /// Whether another channel's Dial has made it.
+    pub fn is_dialled(&self) -> bool {
+        self.announced.runs("AppDial")
+    }
+
     /// Whether Originate has put it straight into a conference. Those whom Page has called leave with the caller, who is not put back.
     fn is_originated(&self) -> bool {
         *self.announced.data == *OUTGOING_LINE
@@ -448,7 +505,8 @@ impl Channel {
                 let is_same = *status.step.context == *CONTEXT
                     || [PARK, GOTO].contains(&&*application.name)
                     || status.step.runs(&application.name);
-                let mut application = is_same.then(|| application.clone())?;
+                let mut application =
+                    (is_same && !self.was_moved_from(application)).then(|| application.clone())?;
                 application.member = self.member.or(application.member);
                 return Some(application);
             }
@@ -474,6 +532,11 @@ impl Channel {
             }
         };
         application.variables.extend(status.own.iter().cloned());
-        application.is_valid().then_some(application)
+        (application.is_valid() && !self.was_moved_from(&application)).then_some(application)
+    }
+
+    /// A transfer can put a channel into a parking lot or another such bridge, while its Dial or Queue has not returned.
+    fn was_moved_from(&self, application: &Application) -> bool {
+        self.bridge.is_some() && [DIAL, QUEUE].contains(&&*application.name)
     }
 }

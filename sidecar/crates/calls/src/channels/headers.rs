@@ -20,7 +20,7 @@ const STATUS: [&str; 16] = [
     "Readformat", "Readtrans", "Writeformat", "Writetrans", "Callgroup", "Pickupgroup", "Seconds",
 ];
 /// What no event tells. Asterisk reads these with the channel locked, so none may wait for another thread, as `CHANNEL(pjsip,…)` and `CDR()` do.
-pub const FUNCTIONS: &str = "CALLERID(pres),CONNECTEDLINE(pres),CALLERID(ani),CALLERID(rdnis),CHANNEL(musicclass),CHANNEL(dtmf_features),GROUP_LIST()";
+pub const FUNCTIONS: &str = "CALLERID(pres),CONNECTEDLINE(pres),CALLERID(ani),CALLERID(rdnis),CHANNEL(musicclass),CHANNEL(peeraccount),CHANNEL(dtmf_features),GROUP_LIST()";
 
 /// A channel at one moment.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ pub struct Status {
     pub step: DialplanStep,
     /// Caller ID, language, account code and music class.
     pub own: Vec<Assignment>,
-    /// What only a dialplan reads: the dialled number, ANI and RDNIS.
+    /// What only the first channel of a call needs: the dialled number, ANI, RDNIS and the peer account.
     pub numbers: Vec<Assignment>,
     pub connected_line: Vec<Assignment>,
     /// Letters such as `T` and `K`.
@@ -99,6 +99,7 @@ impl Status {
                     ("CALLERID(dnid)", header("DNID")),
                     ("CALLERID(ani)", function("CALLERID(ani)")),
                     ("CALLERID(rdnis)", function("CALLERID(rdnis)")),
+                    ("CHANNEL(peeraccount)", function("CHANNEL(peeraccount)")),
                 ],
             ),
             // The option `i` sends no update.

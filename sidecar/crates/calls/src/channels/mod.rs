@@ -39,11 +39,11 @@ const MAX_RECHECKS: u8 = 20;
 /// The events to listen to. To count and end calls, bridges are enough.
 pub fn events(recovers: bool) -> &'static [&'static str] {
     #[rustfmt::skip]
-    const ALL: [&str; 27] = [
+    const ALL: [&str; 30] = [
         "BridgeEnter", "BridgeLeave", "Hangup", "AgentComplete", "AgentConnect", "ConfbridgeJoin", "ConfbridgeLeave", "ConfbridgeMute",
         "ConfbridgeRecord", "ConfbridgeStopRecord", "ConfbridgeUnmute", "HangupHandlerPop", "HangupHandlerPush", "HangupRequest", "MixMonitorMute",
         "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
-        "NewAccountCode", "Pickup", "AGIExecStart",
+        "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer",
     ];
     if recovers { &ALL } else { &ALL[..3] }
 }
@@ -83,6 +83,17 @@ pub enum Effect {
     Record(Box<str>, Recording),
     /// Write the end of the conversation.
     QueueLog(QueueLogEntry),
+    /// Tell AMI clients.
+    Announce(Continuation),
+}
+
+/// Which channel of the dead Asterisk a new one continues.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Continuation {
+    pub channel: Box<str>,
+    pub unique_id: Box<str>,
+    pub old_channel: Box<str>,
+    pub old_unique_id: Box<str>,
 }
 
 #[derive(Debug, Default)]
@@ -134,7 +145,14 @@ impl Channels {
 
     /// `now` is the Unix time.
     pub fn on_event(&mut self, now: Duration, event: &Message) -> Option<()> {
-        let kind = event.event()?;
+        let kind = match event.event()? {
+            // After an attended transfer the caller takes the place of the phone that has dialled the lot.
+            "ParkedCallSwap" => "ParkedCall",
+            kind => kind,
+        };
+        if kind == "AttendedTransfer" {
+            return self.on_attended_transfer(event);
+        }
         if kind == "ConfbridgeLeave" {
             self.by_name.get_mut(event.only("Channel")?)?.member = None;
         }
@@ -394,11 +412,7 @@ impl Channels {
         };
         self.ambiguous += u64::from(!is_clean);
         if kind == "VarSet" && is_clean {
-            return self.on_variable(
-                name,
-                event.get("Variable")?,
-                &headers::unescape(event.get("Value")?),
-            );
+            return self.on_variable(name, event);
         }
         let channel = self
             .by_name
@@ -431,6 +445,21 @@ impl Channels {
         Some(())
     }
 
+    /// After a transfer to an application, or to a phone that still rings, the transferee runs the dialplan of the transferer's channel.
+    fn on_attended_transfer(&mut self, event: &Message) -> Option<()> {
+        (event.only("DestType")? == "App").then_some(())?;
+        let names = ["OrigTransfererChannel", "SecondTransfererChannel"].map(|it| event.only(it));
+        let mut transferers = names.into_iter().filter_map(|name| self.by_name.get(name?));
+        let masquerade = transferers
+            .find(|it| self.conversation_of(it).is_none())?
+            .masquerade();
+        let transferee = event
+            .only("TransfereeChannel")
+            .or(event.only("TransferTargetChannel"))?;
+        self.by_name.get_mut(transferee)?.expected_masquerade = Some(Box::new(masquerade));
+        Some(())
+    }
+
     fn on_step(&mut self, now: Duration, name: &str, event: &Message) -> Option<()> {
         let application = event.get("Application").filter(|it| !it.is_empty())?;
         let step = headers::step(event, application, event.get("AppData")?)?;
@@ -449,7 +478,11 @@ impl Channels {
         Some(())
     }
 
-    fn on_variable(&mut self, name: &str, variable: &str, value: &str) -> Option<()> {
+    fn on_variable(&mut self, name: &str, event: &Message) -> Option<()> {
+        let (variable, value) = (
+            event.get("Variable")?,
+            &*headers::unescape(event.get("Value")?),
+        );
         let is_kept = self.may_keep(name, variable, value);
         let channel = self.by_name.get_mut(name)?;
         match variable {
@@ -458,8 +491,17 @@ impl Channels {
                 let known = value
                     .parse()
                     .ok()
-                    .and_then(|number| self.seeds.remove(&number));
-                channel.restore(known.unwrap_or_default());
+                    .and_then(|number| self.seeds.get(&number));
+                // The seed stays: a phone that declines `Replaces` is dialled again.
+                channel.restore(known.cloned().unwrap_or_default());
+                if !channel.state.channel.is_empty() {
+                    self.effects.push(Effect::Announce(Continuation {
+                        channel: name.into(),
+                        unique_id: event.get("Uniqueid").unwrap_or_default().into(),
+                        old_channel: channel.state.channel.clone(),
+                        old_unique_id: channel.state.unique_id.clone(),
+                    }));
+                }
                 let recordings = &mut channel.state.recordings;
                 channel.own_recording_starts = recordings.len();
                 for recording in recordings {
@@ -523,7 +565,11 @@ impl Channels {
     fn leave(&mut self, now: Duration, name: &str) -> Option<()> {
         let channel = self.by_name.get_mut(name)?;
         let id = channel.bridge.take()?;
-        channel.on_bridge_leave(id.clone());
+        let is_conversation = self
+            .bridges
+            .get(&id)
+            .is_some_and(|it| it.kind != BridgeKind::Other);
+        channel.on_bridge_leave(id.clone(), is_conversation);
         self.end_queue_call(now, name);
         let bridge = self.bridges.get_mut(&id)?;
         bridge.members.remove(name);
@@ -550,7 +596,12 @@ impl Channels {
 
     fn end_queue_call(&mut self, now: Duration, name: &str) -> Option<()> {
         let channel = self.by_name.get_mut(name)?;
-        let call = channel.state.queue_call.take_if(|call| call.is_recovered)?;
+        // A second phone has its state before it answers. If it does not, it is dialled again, or the tracker ends its call.
+        let is_unanswered = channel.is_dialled() && channel.previous_bridge.is_none();
+        let call = channel
+            .state
+            .queue_call
+            .take_if(|call| call.is_recovered && !is_unanswered)?;
         self.effects.push(Effect::QueueLog(
             call.end(now.as_secs(), channel.has_hung_up != call.is_with_agent),
         ));
@@ -588,6 +639,7 @@ impl Channels {
                 it.bridge.is_some()
                     || it.state.step.is_some()
                     || it.is_reported
+                    || it.member.is_some()
                     || it.is_restored()
                     || it.history == History::Missed
             };

@@ -10,7 +10,7 @@ const ARGC: &str = "ARGC";
 /// Asterisk has no limit; a dialplan that gets here has a Gosub without Return in a loop.
 const MAX_FRAMES: usize = 32;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Variables {
     plain: Vec<Assignment>,
     /// A frame without `return_to` is one that an application has pushed, as for a pre-dial handler.
@@ -84,6 +84,16 @@ impl Variables {
             Some(value) => assign(&mut self.plain, &mut self.size, name, Some(value)),
             None => self.omit(name),
         }
+    }
+
+    /// Adds those of another channel that are not set here, without its frames.
+    pub fn add_missing(&mut self, other: Self) {
+        for (name, value) in &other.plain {
+            if self.get(bare(name)).is_none() {
+                self.put(name, Some(value));
+            }
+        }
+        self.omitted = self.omitted.take().or(other.omitted);
     }
 
     /// `ClearHash` raises no `VarSet`. The names are those of `func_strings.c`.

@@ -26,7 +26,9 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use pbx_call_state::relay::{HOLD_481_REQUEST, HOLD_481_TIME, RELAY_PORT, RELAY_USER};
+use pbx_call_state::relay::{
+    HOLD_481_REQUEST, HOLD_481_TIME, RELAY_PORT, RELAY_USER, TURN_REFERS_REQUEST,
+};
 
 use pbx_crds::cluster::Protocol;
 
@@ -40,6 +42,8 @@ const PRIORITY: i32 = -310;
 const LINK_PRIORITY: i32 = -500;
 /// Before iptables' source NAT, which is at 100.
 const SOURCE_PRIORITY: i32 = 90;
+/// After the host's firewall, which need not know the relay's port.
+const LATE_PRIORITY: i32 = 250;
 
 /// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
 const KEY: &str = "meta mark & 0x0";
@@ -110,6 +114,7 @@ fn write_address_table(
     if plan.recovers_calls {
         write_481_filter(text, &table, plan, secrets);
         write_relay_redirect(text, &table, plan);
+        write_refer_redirect(text, &table, plan);
     }
     line(
         text,
@@ -242,6 +247,37 @@ fn write_relay_redirect(text: &mut String, table: &str, plan: &VipPlan) {
                 ),
             );
         }
+    }
+}
+
+/// Turns incoming REFERs to the relay, at the ports that the tracker of calls names while recovered calls last. The relay passes them on over loopback,
+/// so it must get none that a firewall would have kept from Asterisk's port.
+fn write_refer_redirect(text: &mut String, table: &str, plan: &VipPlan) {
+    line(
+        text,
+        &format!("add set {table} refers {{ typeof udp dport; flags dynamic, timeout; }}"),
+    );
+    let (is_request, seconds) = (
+        payload_begins(&TURN_REFERS_REQUEST),
+        HOLD_481_TIME.as_secs(),
+    );
+    let renew = format!("update @refers {{ udp dport timeout {seconds}s }}");
+    line(
+        text,
+        &format!("add rule {table} out oifname \"lo\" meta l4proto udp {is_request} {renew} drop"),
+    );
+    let hook = format!(" {{ type filter hook input priority {LATE_PRIORITY}; policy accept; }}");
+    add_chain(text, &format!("{table} refer"), &hook);
+    let rule = format!(
+        "add rule {table} refer iifname != \"lo\" ip protocol udp {}",
+        payload_begins(b"REFER ")
+    );
+    line(text, &format!("{rule} udp dport {RELAY_PORT} drop"));
+    for ip in plan.service_addresses().iter().filter(|ip| ip.is_ipv4()) {
+        line(
+            text,
+            &format!("{rule} ip daddr {ip} udp dport @refers udp dport set {RELAY_PORT}"),
+        );
     }
 }
 

@@ -9,6 +9,7 @@ use crate::hep::tests::packet;
 use crate::redial::{Destination, Party};
 
 mod billing;
+mod connections;
 mod dialog;
 mod external_address;
 mod mute;
@@ -97,8 +98,8 @@ fn steps(tracker: &mut Tracker, now: BootTime) -> Vec<Step> {
         if let Step::Replicate(seat, _) = &step {
             tracker.on_sent(*seat);
         }
-        // The tests in `dialog` ask for this step themselves.
-        steps.extend((step != Step::Hold481).then_some(step));
+        // The tests in `dialog` ask for these steps themselves.
+        steps.extend((!matches!(step, Step::Hold481 | Step::TurnRefers(_))).then_some(step));
     }
     steps
 }
@@ -1037,6 +1038,7 @@ fn lost_tls_call() -> Tracker {
     tracker.set_local_ips([local_ip].into());
     tracker.on_role_change(at(0), active(1));
     tracker.set_clock(1000);
+    connections::register(&mut tracker, ALICE, "");
     let (alice, more) = (
         "<sip:alice@h>;tag=a",
         "CSeq: 1 INVITE\r\nk: timer, replaces\r\nm: <sip:desk@10.0.0.5>",
@@ -1121,7 +1123,7 @@ fn recovery_by_replaces_delays_transfers_too() {
         (true, "INVITE sip:desk@h SIP/2.0", "2", invite),
         (false, "SIP/2.0 200 OK", "2", invite),
     ] {
-        assert_eq!(tracker.recovery.bridged_at(), None);
+        assert!(tracker.recovery.bridged_at().is_none_or(|it| it > at(500)));
         let text = message(start, alice, alice, id, more);
         over_tls(&mut tracker, "192.0.2.21:4", is_out, &text);
     }
@@ -1131,11 +1133,13 @@ fn recovery_by_replaces_delays_transfers_too() {
 #[test]
 fn call_without_reconnect_is_lost_and_gets_a_cdr() {
     let mut tracker = lost_tls_call();
-    assert_eq!(tracker.next_deadline(), Some(at(5000)));
+    let [.., Step::WriteCdrs(records)] = &steps(&mut tracker, at(1000))[..] else {
+        panic!("the records wait for the phone")
+    };
     let [
+        ..,
         Step::Ended(TeardownOutcome::ConnectionLost),
         Step::Lost(loss),
-        Step::WriteCdrs(records),
     ] = &steps(&mut tracker, at(5000))[..]
     else {
         panic!("not given up")

@@ -1,0 +1,352 @@
+//! A call that the PBX is dialling: which of its INVITEs is for which leg, and what the phones answer.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pbx_core::BootTime;
+
+use super::plan::{Call, Kind};
+use super::{BRIDGE_DELAY, DEFERRAL_TIMEOUT, Due, RECOVERY_TIMEOUT, RING_TIMEOUT, Recovery};
+use crate::address::tag;
+use crate::dialog_tracker::CapturedMessage;
+use crate::leg::{Leg, name};
+use crate::leg_store::{ChannelUpdate, LegStore};
+use crate::message::{Message, StartLine};
+use crate::redial::{Party, RING_AGAIN_HEADER, Redial};
+use crate::relay::{RelayDialog, route_token};
+
+/// The responses by which a phone declines `Replaces`: Asterisk takes them for no answer, or for the causes 17 and 21. After a 481 its call is over.
+const DECLINED: [u16; 5] = [403, 480, 486, 600, 603];
+/// The PBX gives up an INVITE of its own before the sidecar does, so that its CANCEL is seen.
+const CANCEL_MARGIN: Duration = Duration::from_secs(2);
+/// For the PBX to free the ID of a channel that has failed.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) call: Call,
+    pub(super) deadline: BootTime,
+    /// One for each leg of the call.
+    invites: Vec<Invite>,
+    channel_id: Option<Box<str>>,
+}
+
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[derive(Debug, Default)]
+struct Invite {
+    /// `None` until the PBX has sent it.
+    call_id: Option<Box<str>>,
+    /// The leg that it replaces. The phone may end that dialog before it answers.
+    replaced: Option<Box<Leg>>,
+    is_relayed: bool,
+    rings: bool,
+    rings_if_declined: bool,
+    is_answered: bool,
+}
+
+impl Invite {
+    fn to(party: &Party) -> Self {
+        Self {
+            is_relayed: party.replacement.is_none(),
+            rings: party.rings(),
+            rings_if_declined: party
+                .replacement
+                .as_ref()
+                .is_some_and(|it| it.if_declined.is_some()),
+            ..Self::default()
+        }
+    }
+}
+
+impl Attempt {
+    /// Whether it waits for a person.
+    pub(super) fn rings(&self) -> bool {
+        self.invites.iter().any(|it| it.rings && !it.is_answered)
+    }
+
+    pub(super) fn unanswered(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.legs()
+            .filter(|(_, it)| !it.is_answered)
+            .map(|(name, _)| name)
+    }
+
+    fn legs(&self) -> impl Iterator<Item = (&Arc<str>, &Invite)> {
+        self.call.legs.iter().zip(&self.invites)
+    }
+
+    fn has_hangup(&self, store: &LegStore) -> bool {
+        self.legs()
+            .any(|(name, it)| it.replaced.is_none() && store.get(name).is_none())
+    }
+
+    /// The PBX dials the next phone.
+    fn restart_timer(&mut self, now: BootTime) {
+        let timeout = match self.invites.iter().find(|it| !it.is_answered) {
+            Some(next) if next.rings => RING_TIMEOUT + CANCEL_MARGIN,
+            Some(next) if !next.is_relayed => RECOVERY_TIMEOUT + CANCEL_MARGIN,
+            _ => RECOVERY_TIMEOUT,
+        };
+        self.deadline = self.deadline.max(now.after(timeout));
+    }
+}
+
+impl Recovery {
+    pub(super) fn begin_attempt(&mut self, now: BootTime, call: Call, redial: Redial) {
+        if !call.kind.is_deferred() {
+            self.deferred_at = now.after(DEFERRAL_TIMEOUT);
+        }
+        let parties = [&redial.first].into_iter().chain(redial.partner());
+        let mut attempt = Attempt {
+            call,
+            deadline: now,
+            invites: parties.map(Invite::to).collect(),
+            channel_id: redial.channel_id.clone(),
+        };
+        attempt.restart_timer(now);
+        let rung = attempt.legs().filter(|(_, it)| it.rings);
+        self.due
+            .extend(rung.map(|(name, _)| Due::EndOldDialog(name.clone())));
+        self.due.push_back(Due::Dial(Box::new(redial)));
+        self.attempts.push(attempt);
+    }
+
+    pub(super) fn end_failed_attempts(&mut self, now: BootTime, store: &mut LegStore) {
+        while let Some(at) = self
+            .attempts
+            .iter()
+            .position(|it| it.deadline <= now || it.has_hangup(store))
+        {
+            let attempt = self.end_attempt(now, store, at);
+            let (first, invite) = (attempt.call.legs[0].clone(), &attempt.invites[0]);
+            if invite.replaced.is_some() && !invite.is_answered && !attempt.has_hangup(store) {
+                self.on_phone_lost(store, attempt.call, Some(&first));
+            } else {
+                // The PBX itself sees to a leg that has answered.
+                self.give_up(store, attempt.unanswered().cloned().collect(), None);
+            }
+        }
+    }
+
+    fn end_attempt(&mut self, now: BootTime, store: &mut LegStore, at: usize) -> Attempt {
+        let attempt = self.attempts.swap_remove(at);
+        for (name, _) in attempt.legs().filter(|(_, it)| it.is_answered) {
+            if attempt.call.kind == Kind::Wait {
+                self.waiting.insert(name.clone(), true);
+            } else {
+                store.update(name, |leg| leg.is_recovering = false);
+            }
+        }
+        if attempt.call.kind == Kind::Wait {
+            self.review_at = now;
+        }
+        self.is_unsettled = true;
+        attempt
+    }
+
+    /// The places of an attempt and of its leg.
+    fn find(&self, is_wanted: impl Fn(&str, &Invite) -> bool) -> Option<(usize, usize)> {
+        let mut attempts = self.attempts.iter().enumerate();
+        attempts.find_map(|(at, attempt)| {
+            Some((
+                at,
+                attempt.legs().position(|(name, it)| is_wanted(name, it))?,
+            ))
+        })
+    }
+
+    /// The leg that a message from the PBX to the relay belongs to. The first INVITE creates the leg's relay dialog.
+    pub fn leg_of(
+        &mut self,
+        store: &mut LegStore,
+        pbx: SocketAddr,
+        message: &Message,
+    ) -> Option<Leg> {
+        let call_id = message.get("call-id")?;
+        if let Some(name) = self.legs.get(call_id) {
+            let mut leg = store.get(name)?.clone();
+            let relay_dialog = leg.relay_dialog.as_mut()?;
+            // The response has to take the request's connection.
+            if !leg.is_udp
+                && relay_dialog.pbx != pbx
+                && matches!(message.start, StartLine::Request(_))
+            {
+                relay_dialog.pbx = pbx;
+                store.upsert(leg.clone(), true);
+            }
+            return Some(leg);
+        }
+        let suffix = format!(" {}", route_token(message)?);
+        let (at, place) = self.find(|name, it| name.ends_with(&suffix) && it.call_id.is_none())?;
+        let attempt = &mut self.attempts[at];
+        let name = attempt.call.legs[place].clone();
+        let mut leg = store.get(&name)?.clone();
+        let relay_dialog = RelayDialog::begin(&leg, pbx, message)?;
+        attempt.invites[place].call_id = Some(call_id.into());
+        if self.is_waiting(&name) {
+            self.end_wait(store, &name);
+        }
+        self.legs.insert(call_id.into(), name);
+        leg.relay_dialog = Some(Box::new(relay_dialog));
+        store.upsert(leg.clone(), true);
+        Some(leg)
+    }
+
+    /// Follows the INVITEs that the PBX sends to phones itself. `store` has the leg that the message begins.
+    pub fn on_captured(
+        &mut self,
+        now: BootTime,
+        store: &mut LegStore,
+        captured: &CapturedMessage,
+    ) -> Option<()> {
+        let message = &captured.message;
+        (!captured.is_udp && !self.attempts.is_empty()).then_some(())?;
+        let call_id = message.get("call-id")?;
+        let is_open =
+            |_: &str, it: &Invite| it.call_id.as_deref() == Some(call_id) && !it.is_answered;
+        match (&message.start, message.cseq()?.1, captured.is_outgoing) {
+            // A JsSIP page that does not handle `Replaces` sends no final response.
+            (StartLine::Request(_), "CANCEL", true) => {
+                self.on_declined(now, store, self.find(is_open)?)?;
+            }
+            (StartLine::Request(_), "INVITE", true) => {
+                let old = message
+                    .get("replaces")
+                    .or(message.get(RING_AGAIN_HEADER))?
+                    .split(';')
+                    .next();
+                let (at, place) = self.find(|name, _| name.split(' ').next() == old)?;
+                let Attempt { call, invites, .. } = &mut self.attempts[at];
+                invites[place].replaced = Some(Box::new(store.get(&call.legs[place])?.clone()));
+                invites[place].call_id = Some(call_id.into());
+            }
+            (&StartLine::Response(status @ 200..), "INVITE", false) => {
+                let (at, place) = self.find(is_open)?;
+                if status < 300 {
+                    let new = name(call_id, tag(message.get("from")?).unwrap_or_default());
+                    self.on_replaced(store, (at, place), &new.into());
+                }
+                let name = self.attempts[at].call.legs[place].clone();
+                if !DECLINED.contains(&status)
+                    || self.on_declined(now, store, (at, place)).is_none()
+                {
+                    self.on_final_response(now, store, &name, status);
+                }
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// The `new` leg takes the place of the old one, in its call too.
+    fn on_replaced(
+        &mut self,
+        store: &mut LegStore,
+        (at, place): (usize, usize),
+        new: &Arc<str>,
+    ) -> Option<()> {
+        let attempt = &mut self.attempts[at];
+        let old = attempt.invites[place].replaced.as_deref()?;
+        let old_name = std::mem::replace(&mut attempt.call.legs[place], new.clone());
+        store.end(&old_name);
+        self.waiting.remove(&old_name);
+        let names = self.searching.iter_mut().flat_map(|call| &mut call.legs);
+        names
+            .filter(|it| **it == old_name)
+            .for_each(|it| *it = new.clone());
+        let mut leg = store.get(new)?.clone();
+        if leg.linkedid.is_none() {
+            ChannelUpdate::of(old).apply(&mut leg);
+        }
+        let (connection, before) = (leg.connection.as_mut()?, old.connection?);
+        (connection.supports_replaces, connection.new_remote) =
+            (before.supports_replaces, before.new_remote);
+        leg.is_recovering = true;
+        store.upsert(leg, true);
+        Some(())
+    }
+
+    /// `None` unless the phone rings instead. The PBX's dialplan does that for the second phone of a call.
+    fn on_declined(
+        &mut self,
+        now: BootTime,
+        store: &mut LegStore,
+        (at, place): (usize, usize),
+    ) -> Option<()> {
+        let attempt = &mut self.attempts[at];
+        let (name, is_wait) = (
+            attempt.call.legs[place].clone(),
+            attempt.call.kind == Kind::Wait,
+        );
+        (is_wait || attempt.invites[place].rings_if_declined).then_some(())?;
+        store.update(&name, |leg| {
+            if let Some(connection) = &mut leg.connection {
+                connection.supports_replaces = false;
+            }
+        });
+        if place > 0 {
+            attempt.invites[place] = Invite {
+                rings: true,
+                ..Invite::default()
+            };
+            attempt.restart_timer(now);
+            self.due.push_back(Due::EndOldDialog(name));
+            return Some(());
+        }
+        let Attempt {
+            call, channel_id, ..
+        } = self.end_attempt(now, store, at);
+        self.waiting.remove(&name);
+        self.used_channel_ids
+            .remove(&channel_id.unwrap_or_default());
+        if !is_wait {
+            self.searching.insert(
+                0,
+                Call {
+                    not_before: now.after(RETRY_DELAY),
+                    ..call
+                },
+            );
+        }
+        Some(())
+    }
+
+    /// A phone has sent a final response to the PBX's INVITE.
+    pub fn on_final_response(
+        &mut self,
+        now: BootTime,
+        store: &mut LegStore,
+        name: &str,
+        status: u16,
+    ) {
+        let Some((at, place)) = self.find(|known, _| known == name) else {
+            return;
+        };
+        let attempt = &mut self.attempts[at];
+        self.bridged_at = now.after(BRIDGE_DELAY);
+        match status {
+            200..300 => attempt.invites[place].is_answered = true,
+            // The PBX retries with credentials.
+            401 | 407 => return,
+            _ => return attempt.deadline = now,
+        }
+        if attempt.unanswered().next().is_some() {
+            return attempt.restart_timer(now);
+        }
+        let kind = self.end_attempt(now, store, at).call.kind;
+        self.recovered += u32::from(!matches!(
+            kind,
+            Kind::ThirdParty | Kind::PartnerLost | Kind::Wait
+        ));
+        if self.attempts.iter().all(|it| it.call.kind.is_deferred()) {
+            self.deferred_at = self.deferred_at.min(now);
+        }
+    }
+
+    /// Gives up the call of this leg at the next step.
+    pub fn abandon(&mut self, now: BootTime, name: &str) {
+        if let Some((at, _)) = self.find(|known, _| known == name) {
+            self.attempts[at].deadline = now;
+        }
+    }
+}

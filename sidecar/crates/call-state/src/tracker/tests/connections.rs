@@ -1,0 +1,114 @@
+//! Which device gets a call back, what is reset and when, and faxes.
+
+use super::*;
+
+/// Alice's phone registers with these further headers.
+pub(super) fn register(tracker: &mut Tracker, from: &str, more: &str) -> Vec<Step> {
+    let more = format!("CSeq: 1 REGISTER\r\nm: <sip:desk@10.0.0.5>{more}");
+    let text = |start| message(start, "<sip:alice@h>", "<sip:alice@h>", "r", &more);
+    over_tls(tracker, from, false, &text("REGISTER sip:h SIP/2.0"));
+    over_tls(tracker, from, true, &text("SIP/2.0 200 OK"))
+}
+
+fn is_dialled(steps: &[Step]) -> bool {
+    steps.iter().any(|it| matches!(it, Step::Dial(_)))
+}
+
+#[test]
+fn another_device_behind_the_same_router_does_not_get_the_call() {
+    let mut tracker = lost_tls_call();
+    for more in ["\r\nUser-Agent: other", ";expires=0"] {
+        assert_eq!(register(&mut tracker, "192.0.2.21:1", more), []);
+    }
+    assert!(is_dialled(&register(
+        &mut tracker,
+        "192.0.2.21:2",
+        ";+sip.instance=1"
+    )));
+}
+
+#[test]
+fn a_registration_counts_while_the_pbx_boots_and_ends_with_that_pbx() {
+    let mut tracker = lost_tls_call();
+    tracker.on_pbx_ended(at(0));
+    register(&mut tracker, "192.0.2.21:1", "");
+    tracker.on_pbx_started(at(0));
+    assert!(is_dialled(&steps(&mut tracker, at(0))));
+    assert!(!is_dialled(&restart_pbx(&mut tracker, at(0))));
+}
+
+#[test]
+fn neither_an_outside_number_nor_a_spy_is_rung_again() {
+    let rings = |change: fn(&mut Leg)| {
+        let mut tracker = lost_tls_call();
+        tracker.set_settings(recovery::Settings {
+            rings_again: true,
+            has_fallback: true,
+            ..recovery::Settings::default()
+        });
+        tracker.store.update(&"1 p".into(), |leg| {
+            leg.connection.as_mut().unwrap().supports_replaces = false;
+            change(leg);
+        });
+        restart_pbx(&mut tracker, at(0));
+        is_dialled(&register(&mut tracker, "192.0.2.21:1", ""))
+    };
+    assert!(rings(|_| {}));
+    assert!(!rings(|leg| leg.remote = "<sip:5550100@h>".into()));
+    assert!(!rings(|leg| {
+        leg.application = None;
+        leg.snapshot = serde_json::from_str(r#"{"step": {"application": "ChanSpy"}}"#).unwrap();
+    }));
+}
+
+#[test]
+fn connections_of_calls_are_reset_first_and_a_thousand_others_within_four_seconds() {
+    let pair = |local: u16, remote: u16| {
+        (
+            SocketAddr::from(([192, 0, 2, 50], local)),
+            SocketAddr::from(([192, 0, 2, 21], remote)),
+        )
+    };
+    let (mut primary, mut successor) = (lost_tls_call(), tracker(RoleState::default()));
+    primary.set_connections(
+        (5000..6000)
+            .map(|port| pair(5060, port))
+            .chain([pair(8089, 1)])
+            .collect(),
+    );
+    primary.on_opened(at(0), 1, Vec::new());
+    replicate(&mut primary, &mut successor, at(5));
+    successor.on_role_change(at(0), active(2));
+    let mut resets = |ms| {
+        let mut steps = steps(&mut successor, at(ms));
+        steps.retain(|it| matches!(it, Step::ResetConnection(_)));
+        steps
+    };
+    assert_eq!(resets(0), [Step::ResetConnection(pair(5060, 5060))]);
+    assert_eq!(resets(250), [Step::ResetConnection(pair(8089, 1))]);
+    assert_eq!(resets(550).len(), 100);
+    assert!(resets(4000).contains(&Step::ResetConnection(pair(5060, 5999))));
+}
+
+#[test]
+fn a_fax_ends_at_once() {
+    let mut legs = legs_of_call();
+    assert!(!crate::sdp::is_fax(
+        "m=audio 4000 RTP/AVP 0\r\nm=image 0 udptl t38"
+    ));
+    legs[1].is_fax = crate::sdp::is_fax("m=audio 0 RTP/AVP 0\r\nm=image 4000 udptl t38");
+    let (_, steps) = promoted_with(legs);
+    assert_eq!(steps[0], Step::Unrecoverable(Unrecoverable::Fax));
+    assert_eq!(byes(&steps).len(), 2);
+}
+
+#[test]
+fn a_restarted_sidecar_takes_up_an_unfinished_recovery() {
+    let (mut successor, dialled) = promoted_with(legs_of_call());
+    accept_reinvite(&mut successor, ALICE, &dial_strings(&dialled)[0], "1");
+    let (mut restarted, _) = promoted_with(Vec::new());
+    restarted.on_opened(at(30), 1, successor.store.batches(2));
+    let steps = steps(&mut restarted, at(30));
+    assert!(sent(&steps).2.starts_with("BYE sip:pbx@"), "{steps:?}");
+    assert!(dial_strings(&steps).contains(&dial_strings(&dialled)[1]));
+}
