@@ -1,4 +1,4 @@
-//! A real WebRTC phone: a `JsSIP` page in Chromium (`assets/clients/webrtc_phone.js`). The page reports each step it takes. The
+//! A real WebRTC phone: a `JsSIP` or SIP.js page in Chromium (`assets/clients/webrtc_phone.js`). The page reports each step it takes. The
 //! browser exits on drop.
 
 use std::fs;
@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use tempfile::NamedTempFile;
 
 use crate::browser::Browser;
-use crate::clients::{asset, jssip};
+use crate::clients::{asset, jssip, sip_js};
 use crate::netns::Host;
 use crate::progress::output_of;
 
@@ -33,6 +33,17 @@ pub struct Account<'a> {
     pub echo: &'a str,
 }
 
+/// What the page is made of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Library {
+    /// With the manual's lines.
+    JsSip,
+    /// Without them.
+    UnchangedJsSip,
+    /// With the manual's lines.
+    SipJs,
+}
+
 /// The phone.
 #[derive(Debug)]
 pub struct BrowserPhone {
@@ -43,12 +54,38 @@ pub struct BrowserPhone {
 impl BrowserPhone {
     /// Opens the page on `host`, in a browser that trusts no server but the one with this `certificate` (a PEM file).
     pub fn start(host: &Host, account: Account<'_>, certificate: &Path) -> Result<Self> {
+        Self::start_with(Library::JsSip, host, account, certificate)
+    }
+
+    /// Like [`Self::start`], with any library.
+    pub fn start_with(
+        library: Library,
+        host: &Host,
+        account: Account<'_>,
+        certificate: &Path,
+    ) -> Result<Self> {
+        let manual = fs::read_to_string(pbx_testkit::repository().join("docs/webrtc.md"))?;
+        let mut examples = manual
+            .split("```js")
+            .skip(1)
+            .filter_map(|it| it.split("```").next());
+        let (bundle, lines) = match library {
+            Library::JsSip => (jssip()?, examples.next()),
+            Library::UnchangedJsSip => (jssip()?, Some("")),
+            Library::SipJs => (sip_js()?, examples.nth(1)),
+        };
+        let lines = lines.context("the manual lacks the example")?;
         let page = NamedTempFile::with_suffix(".html").context("make the page")?;
-        let scripts = [jssip()?, asset("webrtc_phone.js")];
-        let scripts =
-            scripts.map(|path| format!("<script src=\"file://{}\"></script>", path.display()));
-        fs::write(&page, format!("<!doctype html>{}", scripts.concat()))
-            .context("write the page")?;
+        let scripts = [bundle, asset("webrtc_phone.js")]
+            .map(|path| format!("<script src=\"file://{}\"></script>", path.display()));
+        fs::write(
+            &page,
+            format!(
+                "<!doctype html>{}<script>{lines}start();</script>",
+                scripts.concat()
+            ),
+        )
+        .context("write the page")?;
         let Account {
             server,
             user,

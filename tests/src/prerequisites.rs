@@ -33,6 +33,8 @@ pub fn install() -> Result<()> {
     clients::python("")?;
     clients::node("")?;
     clients::jssip()?;
+    clients::sip_js()?;
+    clients::pjsip_phone()?;
     clients::debian("fail2ban")?;
     crate::release_folder::Registry::program()?;
     clients::debian("prometheus")?;

@@ -213,6 +213,25 @@ impl Softphone {
         Ok(heads.any(|head| head.contains("\nSIP/2.0 200 ") && head.contains(" REGISTER\n")))
     }
 
+    /// The start lines and headers of the messages that it has received after `mark`, which moves behind them.
+    pub fn received_since(&self, mark: &mut usize) -> Result<Vec<String>> {
+        let (output, receiver, mut heads) =
+            (self.output()?, format!(" -> {}:", self.address), Vec::new());
+        let next = |mark: usize| {
+            output[mark..]
+                .split_once(&receiver)?
+                .1
+                .split_once('\n')?
+                .1
+                .split_once("\n\n")
+        };
+        while let Some((head, rest)) = next(*mark) {
+            heads.push(head.to_owned());
+            *mark = output.len() - rest.len();
+        }
+        Ok(heads)
+    }
+
     /// The dialog of the phone's latest answered outgoing call.
     pub fn last_placed(&self) -> Result<DialogId> {
         let output = self.output()?;

@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use pbx_tests::bare_hosts::BareSettings;
 use pbx_tests::images::Profile;
 use pbx_tests::measure::Goal;
 use pbx_tests::recovery::{FailoverTrigger, Recovery, SingleCallOutcome, SoftphoneKind};
+use pbx_tests::tls_phones::TlsOffice;
 
 use super::measured::{Definition, Measured, Values, chosen, count, figure};
 use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
-const FIGURES: [Definition; 32] = [
+const FIGURES: [Definition; 34] = [
     figure(
         "calls.one.back_ms",
         "one call, `kill -9` of the active's Asterisk → both phones have agreed to go on through the new one",
@@ -206,6 +208,18 @@ const FIGURES: [Definition; 32] = [
         "×",
         Goal::Median(1.25),
     ),
+    figure(
+        "calls.idle_tls.reset_ms",
+        "1,000 idle phones over TLS, the active's machine loses its power: promoted → the last connection is reset",
+        "ms",
+        Goal::Max(5000.0),
+    ),
+    figure(
+        "calls.pjsip_tls.lost",
+        "20 calls of PJSIP over TLS with its default settings, the same loss: calls that did not go on",
+        "calls",
+        Goal::Max(0.0),
+    ),
 ];
 
 /// Command-line options.
@@ -225,7 +239,7 @@ pub(crate) struct Arguments {
     /// Planned moves, each beside a crash with as many calls
     #[arg(long, default_value_t = 5)]
     planned: usize,
-    /// Runs with a thousand calls, with 24 kills in a row, of the cost, and (three times as many) with a power loss and with two kills
+    /// Runs with a thousand calls, with 24 kills in a row, of the cost, over TLS, and (three times as many) with a power loss and with two kills
     #[arg(long, default_value_t = 1)]
     long: usize,
     /// Measure the release build, which takes minutes longer to compile
@@ -234,37 +248,59 @@ pub(crate) struct Arguments {
 }
 
 /// A name, the number of runs, and one run.
-type Group = (
-    &'static str,
-    fn(&Arguments) -> usize,
-    fn(&mut Recovery) -> Result<Values>,
-);
+type Group = (&'static str, fn(&Arguments) -> usize, Run);
 
-const GROUPS: [Group; 12] = [
-    ("one", |asked| asked.runs, single_call),
-    ("baresip", |asked| asked.runs / 2, baresip),
-    ("linphone", |asked| asked.runs / 2, linphone),
-    ("hundred", |asked| asked.hundreds, hundred),
-    ("audio", |asked| asked.hundreds, hundred_with_audio),
-    ("planned", |asked| asked.planned, planned),
-    ("node_off", |asked| 3 * asked.long, node_off),
-    ("twice", |asked| 3 * asked.long, two_failovers),
-    ("cost", |asked| asked.long, cost),
-    ("failover", |asked| asked.runs, failover),
-    ("leak", |asked| asked.long, leak),
-    ("thousand", |asked| asked.long, thousand),
+#[derive(Clone, Copy)]
+enum Run {
+    /// The runs of a group share their hosts.
+    Udp(fn(&mut Recovery) -> Result<Values>),
+    /// Each run has hosts of its own, with this many phones.
+    Tls(usize, fn(&TlsOffice, usize) -> Result<Values>),
+}
+
+const GROUPS: [Group; 14] = [
+    ("one", |asked| asked.runs, Run::Udp(single_call)),
+    ("baresip", |asked| asked.runs / 2, Run::Udp(baresip)),
+    ("linphone", |asked| asked.runs / 2, Run::Udp(linphone)),
+    ("hundred", |asked| asked.hundreds, Run::Udp(hundred)),
+    (
+        "audio",
+        |asked| asked.hundreds,
+        Run::Udp(hundred_with_audio),
+    ),
+    ("planned", |asked| asked.planned, Run::Udp(planned)),
+    ("node_off", |asked| 3 * asked.long, Run::Udp(node_off)),
+    ("twice", |asked| 3 * asked.long, Run::Udp(two_failovers)),
+    ("cost", |asked| asked.long, Run::Udp(cost)),
+    ("failover", |asked| asked.runs, Run::Udp(failover)),
+    ("leak", |asked| asked.long, Run::Udp(leak)),
+    ("thousand", |asked| asked.long, Run::Udp(thousand)),
+    ("idle_tls", |asked| asked.long, Run::Tls(1000, idle_tls)),
+    ("pjsip_tls", |asked| asked.long, Run::Tls(20, pjsip_tls)),
 ];
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let groups = chosen(&GROUPS, &arguments.only, |group| group.0)?;
     let mut measured = Measured::default();
-    for (name, runs, measure) in groups {
-        // New hosts, since a sidecar waits up to 30 s before it restarts an Asterisk that has crashed repeatedly soon after starting.
-        let mut recovery = Recovery::start(HOSTS, Profile::measured(arguments.release))?;
-        measured.repeat(&FIGURES, &format!("calls.{name}."), runs(arguments), || {
-            measure(&mut recovery)
-        });
+    let profile = Profile::measured(arguments.release);
+    for (name, runs, run) in groups {
+        let (prefix, runs) = (format!("calls.{name}."), runs(arguments));
+        match *run {
+            Run::Udp(measure) => {
+                // New hosts, since a sidecar waits up to 30 s before it restarts an Asterisk that has crashed repeatedly soon after starting.
+                let mut recovery = Recovery::start(HOSTS, profile)?;
+                measured.repeat(&FIGURES, &prefix, runs, || measure(&mut recovery));
+            }
+            Run::Tls(phones, measure) => measured.repeat(&FIGURES, &prefix, runs, || {
+                let settings = BareSettings {
+                    profile,
+                    has_ami_hub: false,
+                    ..BareSettings::plain(HOSTS, 3)
+                };
+                measure(&TlsOffice::start(settings, phones, ["", ""])?, phones)
+            }),
+        }
     }
     // Single promotions vary fivefold, so the ratio of one pair says little.
     let [with, without] =
@@ -372,6 +408,20 @@ fn thousand(recovery: &mut Recovery) -> Result<Values> {
         ("calls.thousand.all_ms", all),
         ("calls.thousand.ratio", all / 10.0 / hundred),
     ])
+}
+
+fn idle_tls(office: &TlsOffice, phones: usize) -> Result<Values> {
+    Ok(vec![(
+        "calls.idle_tls.reset_ms",
+        office.reset_idle_phones(phones)?,
+    )])
+}
+
+fn pjsip_tls(office: &TlsOffice, phones: usize) -> Result<Values> {
+    Ok(vec![(
+        "calls.pjsip_tls.lost",
+        count(office.lost_pjsip_calls(phones)?),
+    )])
 }
 
 /// The number of lost calls, and the milliseconds until half and until all of the others were recovered.

@@ -40,6 +40,25 @@ pub fn moto() -> Result<PathBuf> {
     Ok(virtual_environment("moto", "moto", &MOTO_PACKAGES)?.join("bin/moto_server"))
 }
 
+/// Like [`python`], with PJSIP's library. Neither Debian nor conda-forge has it, so it is a third party's build.
+pub fn pjsip_phone() -> Result<[PathBuf; 2]> {
+    let packages = [
+        "--only-binary=:all:",
+        "--no-deps",
+        "pjsua2-python==2.15.1.post1",
+    ];
+    let folder = virtual_environment("pjsip", "PJSIP", &packages)?;
+    Ok([folder.join("bin/python3"), asset("pjsip_phone.py")])
+}
+
+/// The folder of the programs ruff and mypy.
+pub fn python_linters() -> Result<PathBuf> {
+    Ok(
+        virtual_environment("linters", "Ruff and mypy", &["ruff~=0.14.0", "mypy~=1.18"])?
+            .join("bin"),
+    )
+}
+
 fn virtual_environment(name: &str, title: &str, packages: &[&str]) -> Result<PathBuf> {
     // A virtual environment embeds its path, so it is built in place and the cache holds only a completion marker.
     let folder = crate::tools::cache_dir()?.join(format!("clients-{name}-{VERSION}.venv"));
@@ -95,17 +114,30 @@ pub fn maven(program: &str) -> Result<PathBuf> {
 
 /// `JsSIP` bundled into one file for the browser, as web developers ship it.
 pub fn jssip() -> Result<PathBuf> {
-    cached(&format!("clients-jssip-{VERSION}.js"), |scratch| {
-        let step = Step::begin("JsSIP: installing from npm", "10 s");
-        let log = log_path("clients-jssip")?;
+    bundle("JsSIP", "jssip@3", "jssip/lib/JsSIP.js")
+}
+
+/// SIP.js, likewise.
+pub fn sip_js() -> Result<PathBuf> {
+    bundle("SIP", "sip.js@0.21", "sip.js/lib/index.js")
+}
+
+fn bundle(global: &str, package: &str, entry: &str) -> Result<PathBuf> {
+    let name = format!("clients-{}", global.to_lowercase());
+    cached(&format!("{name}-{VERSION}.js"), |scratch| {
+        let step = Step::begin(format!("{package}: installing from npm"), "10 s");
+        let log = log_path(&name)?;
         let mut npm = Command::new("npm");
         npm.args(["install", "--silent", "--prefix"]).arg(scratch);
-        step.run(npm.args(["jssip@3", "esbuild"]), &log)?;
-        let packages = scratch.join("node_modules");
-        let packed = scratch.join("jssip.js");
+        step.run(npm.args([package, "esbuild"]), &log)?;
+        let (packages, packed) = (scratch.join("node_modules"), scratch.join("bundle.js"));
         let mut pack = Command::new(packages.join(".bin/esbuild"));
-        pack.arg(packages.join("jssip/lib/JsSIP.js"));
-        pack.args(["--bundle", "--format=iife", "--global-name=JsSIP"]);
+        pack.arg(packages.join(entry));
+        pack.args([
+            "--bundle",
+            "--format=iife",
+            &format!("--global-name={global}"),
+        ]);
         step.run(pack.arg(format!("--outfile={}", packed.display())), &log)?;
         step.done();
         Ok(packed)

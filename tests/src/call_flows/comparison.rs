@@ -13,7 +13,7 @@ use super::flow::Flow;
 use super::model::Model;
 use super::office::{HEALTHY_TIMEOUT, Office};
 use super::records::Records;
-use super::step::{PHONES, Phone, Step};
+use super::step::{PHONES, Phone, Step, Transport};
 use super::tones::Period;
 use crate::cluster::wait_until;
 use crate::maintenance::wait_for_other;
@@ -37,10 +37,10 @@ pub(super) struct Comparison {
 
 impl Comparison {
     /// `name` has at most 7 bytes.
-    pub(super) fn start(name: &str) -> Result<Self> {
+    pub(super) fn start(name: &str, transport: Transport) -> Result<Self> {
         let (control, killed) = thread::scope(|scope| {
-            let control = scope.spawn(|| Office::start(&format!("{name}c")));
-            let killed = Office::start(&format!("{name}k"));
+            let control = scope.spawn(|| Office::start(&format!("{name}c"), transport));
+            let killed = Office::start(&format!("{name}k"), transport);
             (control.join(), killed)
         });
         Ok(Self {

@@ -87,7 +87,9 @@ fn unmatched_calls<'a>(
         record.end >= kill.at && !exemptions::is_record_of_dead_part(record)
     });
     let known = parties(control, |_| true);
-    let mut unknown = &parties(killed, |_| true) - &known;
+    let mut unknown = &parties(killed, |record| {
+        !exemptions::is_dead_part_of_waiting_caller(flow, record)
+    }) - &known;
     unknown.retain(|written| {
         !due.iter()
             .any(|due| exemptions::has_dst_of_later_transfer(flow, due, written))

@@ -3,7 +3,7 @@
 use super::flow::Flow;
 use super::model::{Model, PhoneState};
 use super::records::{CallRecord, Parties};
-use super::step::{Phone, Step};
+use super::step::{PHONES, Phone, Step, Transport};
 
 /// A call that is on hold at the kill has no music until it is resumed.
 pub(super) fn hold_has_no_music(at_kill: &Model, phone: Phone) -> bool {
@@ -75,6 +75,36 @@ pub(super) fn either_caller_gets_the_free_agent(at_kill: &Model) -> bool {
     at_kill.has_free_agent_and_two_callers()
 }
 
+/// A phone that is rung again shows the present caller, and not the one who has transferred it. The generator puts no kill at such a moment.
+pub(super) fn second_ring_names_the_transferee(at_kill: &Model) -> bool {
+    at_kill.rings_for_transferee()
+}
+
+/// Asterisk's own record says `NO ANSWER` if a queue's caller hangs up while an agent's phone rings. The takeover's record counts the caller as answered.
+pub(super) fn is_dead_part_of_waiting_caller(flow: &Flow, record: &CallRecord) -> bool {
+    let mut model = Model::default();
+    flow.before.iter().for_each(|step| model.apply(*step));
+    is_record_of_dead_part(record)
+        && model
+            .queues_with_callers()
+            .any(|agent| record.parties.dst == format!("40{agent}"))
+}
+
+/// An INVITE over a connection ends with that connection. The generator puts no kill at such a moment.
+pub(super) fn ringing_call_needs_udp(at_kill: &Model, transport: Transport) -> bool {
+    let connected = PHONES
+        .into_iter()
+        .filter(|it| transport.of(*it) != Transport::Udp);
+    connected
+        .map(|it| at_kill.phone_state(it))
+        .any(|it| it.incoming + it.outgoing > 0)
+}
+
+/// Only over UDP can a REFER in a new call name one that has had a re-INVITE. The generator draws no other.
+pub(super) fn refer_in_new_call_needs_udp(step: Step, transport: Transport) -> bool {
+    matches!(step, Step::TransferInConsultation(phone) if transport.of(phone) != Transport::Udp)
+}
+
 /// After a blind transfer of a recovered caller, the record of the conversation before it may have the `dst` of the transfer's target.
 pub(super) fn has_dst_of_later_transfer(flow: &Flow, due: &Parties, written: &Parties) -> bool {
     let is_target = |step: &Step| matches!(step, Step::BlindTransfer(_, to) if to.number().to_string() == written.dst);
@@ -132,7 +162,10 @@ pub(super) fn is_handler_with_variable_of_phone(flow: &Flow, control: &str, kill
 fn queues_left_by_transfer<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {
     let (mut model, mut queues) = (Model::default(), Vec::new());
     for &step in steps {
-        if let Step::BlindTransfer(phone, _) | Step::AttendedTransfer(phone) = step {
+        if let Step::BlindTransfer(phone, _)
+        | Step::AttendedTransfer(phone)
+        | Step::TransferInConsultation(phone) = step
+        {
             queues.extend(
                 model
                     .local_queue_of(phone)

@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::exemptions;
 use super::model::Model;
-use super::step::{Step, Target};
+use super::step::{Step, Target, Transport};
 
 /// The steps of a generated flow before it begins to end its calls.
 const FREE_STEPS: usize = 7;
@@ -17,6 +17,8 @@ const FREE_STEPS: usize = 7;
 pub struct Flow {
     /// Names the flow in a failure.
     pub name: String,
+    /// That of two of the phones.
+    pub transport: Transport,
     /// The steps before the kill.
     pub before: Vec<Step>,
     /// The steps after the kill.
@@ -31,11 +33,20 @@ impl Flow {
             state = Sha256::digest(state);
             usize::from(u16::from_be_bytes([state[0], state[1]])) % limit
         };
+        let transport = [
+            Transport::Udp,
+            Transport::Udp,
+            Transport::Tcp,
+            Transport::Tls,
+        ][below(4)];
         let (mut model, mut steps, mut moments) = (Model::default(), Vec::new(), Vec::new());
         while steps.len() < FREE_STEPS || !model.is_idle() {
             let is_free = steps.len() < FREE_STEPS;
             let mut kinds = BTreeMap::<_, Vec<Step>>::new();
-            for step in model.possible_steps() {
+            let possible = model.possible_steps().into_iter();
+            for step in
+                possible.filter(|it| !exemptions::refer_in_new_call_needs_udp(*it, transport))
+            {
                 if is_free
                     || matches!(
                         step,
@@ -53,15 +64,21 @@ impl Flow {
             let step = of_kind[below(of_kind.len())];
             model.apply(step);
             steps.push(step);
-            if is_free && !model.is_idle() && !exemptions::either_caller_gets_the_free_agent(&model)
-            {
+            let is_exempt = exemptions::either_caller_gets_the_free_agent(&model)
+                || exemptions::second_ring_names_the_transferee(&model)
+                || exemptions::ringing_call_needs_udp(&model, transport);
+            if (is_free || moments.is_empty()) && !model.is_idle() && !is_exempt {
                 moments.push(steps.len());
             }
+        }
+        if moments.is_empty() {
+            moments.push(0);
         }
         // The later of two draws: the first moments of all flows are much alike.
         let moment = moments[below(moments.len()).max(below(moments.len()))];
         Self {
             name: format!("seed {seed}"),
+            transport,
             after: steps.split_off(moment),
             before: steps,
         }
@@ -72,8 +89,8 @@ impl fmt::Display for Flow {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "{}: {:?}, kill, {:?}",
-            self.name, self.before, self.after
+            "{}, {:?}: {:?}, kill, {:?}",
+            self.name, self.transport, self.before, self.after
         )
     }
 }
@@ -90,8 +107,8 @@ fn kind(step: Step) -> (&'static str, usize) {
         Step::Hold(_) => ("hold", 7),
         Step::Resume(_) => ("resume", 4),
         Step::Consult(..) => ("consult", 14),
-        Step::AttendedTransfer(_) => ("attended transfer", 20),
-        Step::BlindTransfer(_, Target::Park) => ("park", 3),
+        Step::AttendedTransfer(_) | Step::TransferInConsultation(_) => ("attended transfer", 20),
+        Step::BlindTransfer(_, Target::Park | Target::ParkingExtension) => ("park", 3),
         Step::BlindTransfer(..) => ("blind transfer", 5),
         Step::ToggleMute(_) => ("mute", 10),
         Step::HangUp(_) => ("hang up", 1),

@@ -24,7 +24,7 @@ pub(crate) mod tones;
 
 use comparison::Comparison;
 pub use flow::Flow;
-pub use step::{Entry, Phone, Role, Route, Step, Target};
+pub use step::{Entry, Phone, Role, Route, Step, Target, Transport};
 
 /// Generates the flows of these seeds, or of the one in `PBX_SEED`.
 pub fn generate(seeds: Range<u64>) -> Result<Vec<Flow>> {
@@ -39,13 +39,19 @@ pub fn generate(seeds: Range<u64>) -> Result<Vec<Flow>> {
 pub fn compare(name: &str, flows: &[Flow]) -> Result<()> {
     let has_kill = env::var_os("PBX_NO_KILL").is_none();
     let (mut offices, mut failures) = (None, Vec::new());
+    let mut flows = Vec::from_iter(flows);
+    flows.sort_by_key(|flow| flow.transport);
     for flow in flows {
-        let mut comparison = offices.take().map_or_else(|| Comparison::start(name), Ok)?;
+        let running = offices
+            .take()
+            .filter(|(transport, _)| *transport == flow.transport);
+        let mut comparison =
+            running.map_or_else(|| Comparison::start(name, flow.transport), |(_, it)| Ok(it))?;
         let began = Instant::now();
         match comparison.run(flow, has_kill) {
             Ok(()) => {
                 eprintln!("{flow}\n  agrees, in {:.0?}", began.elapsed());
-                offices = Some(comparison);
+                offices = Some((flow.transport, comparison));
             }
             Err(error) => {
                 eprintln!("{flow}\n  differs {error:#}");

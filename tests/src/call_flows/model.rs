@@ -16,6 +16,8 @@ struct Call {
     state: State,
     /// The agent whose queue the caller has entered behind Local channels.
     local_queue: Option<Phone>,
+    /// The caller has taken the place of the phone that dialled.
+    is_handed_over: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -125,6 +127,21 @@ impl Model {
         AGENTS.into_iter().any(has_both)
     }
 
+    /// Whether a phone rings for a caller who has taken the place of the one that dialled.
+    pub(super) fn rings_for_transferee(&self) -> bool {
+        self.calls
+            .iter()
+            .any(|call| call.is_handed_over && !call.ringing().is_empty())
+    }
+
+    /// The agents for whom callers wait.
+    pub(super) fn queues_with_callers(&self) -> impl Iterator<Item = Phone> {
+        self.calls.iter().filter_map(|call| match call.state {
+            State::Queued { agent, .. } => Some(agent),
+            _ => None,
+        })
+    }
+
     /// The phone that has put `phone` on hold.
     pub(super) fn holder_of(&self, phone: Phone) -> Option<Phone> {
         let holder = self.calls_of(phone).find_map(Call::holder);
@@ -200,9 +217,14 @@ impl Model {
                     state => unreachable!("{step:?} in {state:?}"),
                 }
             }
-            Step::AttendedTransfer(phone) => {
-                let [held, consulted] = [(); 2].map(|()| self.remove(phone).other(phone));
-                self.connect(held, consulted);
+            Step::AttendedTransfer(phone) | Step::TransferInConsultation(phone) => {
+                let (held, at) = (self.remove(phone).other(phone), self.position(phone));
+                if self.calls[at].parties().len() == 2 {
+                    let consulted = self.remove(phone).other(phone);
+                    self.connect(held, consulted);
+                } else {
+                    (self.calls[at].caller, self.calls[at].is_handed_over) = (held, true);
+                }
             }
             Step::BlindTransfer(phone, target) => {
                 let other = self.remove(phone).other(phone);
@@ -231,22 +253,26 @@ impl Model {
             .iter()
             .find(|party| self.calls_of(**party).count() == 2)
         {
-            let is_consulting = call.holder().is_none() && parties.len() == 2;
-            return Vec::from_iter(is_consulting.then_some(Step::AttendedTransfer(phone)));
+            let is_consulting =
+                call.holder().is_none() && !matches!(call.state, State::Ringing { .. });
+            let transfers = [
+                Step::AttendedTransfer(phone),
+                Step::TransferInConsultation(phone),
+            ];
+            return transfers.into_iter().filter(|_| is_consulting).collect();
         }
         let mut steps = Vec::new();
         for &phone in &parties {
             steps.push(Step::HangUp(phone));
-            let mut targets = self.phone_targets(phone);
+            let mut targets = [self.phone_targets(phone), application_targets(&parties)].concat();
+            if self.calls.iter().all(|call| call.state != State::Parked) {
+                targets.extend([Target::Park, Target::ParkingExtension]);
+            }
             if call.holder() == Some(phone) {
                 steps.push(Step::Resume(phone));
                 steps.extend(targets.into_iter().map(|to| Step::Consult(phone, to)));
             } else if call.holder().is_none() && parties.len() == 2 {
                 steps.push(Step::Hold(phone));
-                targets.extend(application_targets(&parties));
-                if self.calls.iter().all(|call| call.state != State::Parked) {
-                    targets.push(Target::Park);
-                }
                 steps.extend(targets.into_iter().map(|to| Step::BlindTransfer(phone, to)));
             } else if self.confers(phone) {
                 steps.push(Step::ToggleMute(phone));
@@ -293,7 +319,7 @@ impl Model {
                 role,
                 is_muted: role == Role::StartsMuted,
             },
-            Target::Park => State::Parked,
+            Target::Park | Target::ParkingExtension => State::Parked,
             Target::Pickup(phone) => {
                 let other = self.remove(phone).caller;
                 return self.connect(other, caller);
@@ -315,6 +341,7 @@ impl Model {
             caller,
             state,
             local_queue,
+            is_handed_over: false,
         });
     }
 
@@ -327,6 +354,7 @@ impl Model {
             caller,
             state,
             local_queue: None,
+            is_handed_over: false,
         });
     }
 

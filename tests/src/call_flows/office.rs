@@ -4,14 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, mem};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use pbx_crds::calls::CallsSpec;
 
 use super::model::PhoneState;
 use super::reception::Reception;
-use super::step::{PHONES, Phone, Step};
+use super::step::{PHONES, Phone, Step, Transport};
 use super::tones::{self, MUSIC_HERTZ, Period};
-use crate::bare_hosts::{BareHosts, BareSettings, PBX};
+use crate::bare_hosts::{BareHosts, BareSettings, PBX, VIP};
+use crate::certificate::server_pem;
 use crate::softphone::Softphone;
 
 pub(super) const HEALTHY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -28,17 +29,21 @@ pub(super) struct Office {
     /// Each phone's established calls when it was last observed.
     established: [usize; PHONES.len()],
     period: Period,
+    transport: Transport,
     pub(super) hosts: BareHosts,
 }
 
 impl Office {
-    pub(super) fn start(name: &str) -> Result<Self> {
-        let mut files = Vec::new();
+    pub(super) fn start(name: &str, transport: Transport) -> Result<Self> {
+        let mut files = vec![("tls.pem".to_owned(), server_pem(&format!("IP:{VIP}"))?)];
         let folder = pbx_testkit::repository().join("tests/src/call_flows/asterisk");
         for file in fs::read_dir(folder).context("list Asterisk's files")? {
             let file = file?;
             let text = fs::read_to_string(file.path()).context("read a file of Asterisk")?;
-            files.push((file.file_name().to_string_lossy().into_owned(), text));
+            files.push((
+                file.file_name().to_string_lossy().into_owned(),
+                text.replace("TRANSPORT", transport.name()),
+            ));
         }
         let hosts = BareHosts::start_with(BareSettings {
             calls: CallsSpec {
@@ -56,6 +61,7 @@ impl Office {
             receptions: Vec::new(),
             established: [0; PHONES.len()],
             period: Period::BeforeKill,
+            transport,
             hosts,
         };
         for root in office.roots() {
@@ -73,8 +79,10 @@ impl Office {
                 .context("write a phone's tone")?;
             }
             let host = office.hosts.host(office.hosts.count() + index(phone));
-            let account =
-                format!("<sip:10{phone}@{PBX}>;answermode=manual;audio_codecs=L16/8000/1");
+            let account = format!(
+                "<sip:10{phone}@{}>;answermode=manual;audio_codecs=L16/8000/1",
+                office.server(phone)
+            );
             let softphone = Softphone::start_configured(
                 &host.path(),
                 host.address,
@@ -112,6 +120,10 @@ impl Office {
         self.phones[index(phone)].ask(&command).map(drop)
     }
 
+    fn server(&self, phone: Phone) -> String {
+        format!("{VIP};transport={}", self.transport.of(phone).name())
+    }
+
     fn voice_file(&self, phone: Phone, period: Period) -> PathBuf {
         self.hosts
             .folder(0)
@@ -120,27 +132,27 @@ impl Office {
 
     pub(super) fn perform(&self, step: Step) -> Result<()> {
         let (phone, command) = match step {
-            Step::Dial(phone, to) | Step::Consult(phone, to) => {
-                (phone, format!("dial sip:{}@{PBX}", to.number()))
-            }
+            Step::Dial(phone, to) | Step::Consult(phone, to) => (
+                phone,
+                format!("dial sip:{}@{}", to.number(), self.server(phone)),
+            ),
             Step::Answer(phone) => (phone, "accept".into()),
             Step::Hold(phone) => (phone, "hold".into()),
             Step::Resume(phone) => (phone, "resume".into()),
             Step::BlindTransfer(phone, to) => {
                 (phone, format!("transfer sip:{}@{PBX}", to.number()))
             }
-            Step::AttendedTransfer(phone) => {
-                let held = self
-                    .reception(phone)
-                    .open_dialogs()
-                    .next()
-                    .context("no call is on hold")?;
-                let softphone = &self.phones[index(phone)];
-                let consulted = softphone.last_placed()?;
-                softphone.ask(&format!("callfind {}", held.call_id))?;
+            Step::AttendedTransfer(phone) | Step::TransferInConsultation(phone) => {
+                let (referred, replaced) =
+                    match self.reception(phone).open_dialogs().collect::<Vec<_>>()[..] {
+                        [held, newer] if step == Step::AttendedTransfer(phone) => (held, newer),
+                        [held, newer] => (newer, held),
+                        _ => bail!("phone {phone} has no two calls"),
+                    };
+                self.phones[index(phone)].ask(&format!("callfind {}", referred.call_id))?;
                 let replaces = format!(
                     "{}%3Bto-tag%3D{}%3Bfrom-tag%3D{}",
-                    consulted.call_id, consulted.other_tag, consulted.own_tag
+                    replaced.call_id, replaced.remote_tag, replaced.own_tag
                 );
                 (phone, format!("transfer sip:{PBX}?Replaces={replaces}"))
             }
@@ -158,7 +170,7 @@ impl Office {
         if mem::replace(&mut self.established[index(phone)], established) < established {
             self.set_tone(phone)?;
         }
-        let samples = self.receptions[index(phone)].receive();
+        let samples = self.receptions[index(phone)].receive(&self.phones[index(phone)])?;
         Ok(PhoneState {
             established,
             incoming,

@@ -1,4 +1,4 @@
-//! What reaches a phone, read from its host's link: the audio, and the other party's identity in each dialog.
+//! What reaches a phone: the audio on its host's link, and from its log the other party's identity in each dialog.
 
 use std::io::Read as _;
 
@@ -9,6 +9,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::tones::FRAME_SAMPLES;
 use crate::netns::{Host, run_in};
 use crate::probe::udp_payload;
+use crate::softphone::Softphone;
 
 /// `ETH_P_IP` in network order, which shows incoming packets only (packet(7)).
 const INCOMING_IP: u16 = 0x0800_u16.to_be();
@@ -20,6 +21,8 @@ const RTP_HEADER_BYTES: usize = 12;
 #[derive(Debug)]
 pub(super) struct Reception {
     socket: Socket,
+    /// How much of the phone's log has been read.
+    mark: usize,
     /// Oldest first, also those that have ended.
     pub(super) dialogs: Vec<Dialog>,
 }
@@ -27,6 +30,8 @@ pub(super) struct Reception {
 #[derive(Debug, Default)]
 pub(super) struct Dialog {
     pub(super) call_id: String,
+    pub(super) own_tag: String,
+    pub(super) remote_tag: String,
     pub(super) has_ended: bool,
     pub(super) identity: Identity,
 }
@@ -48,27 +53,27 @@ impl Reception {
         setsockopt(&socket, RcvBufForce, &BUFFER_BYTES).context("enlarge the packet socket")?;
         Ok(Self {
             socket,
+            mark: 0,
             dialogs: Vec::new(),
         })
     }
 
-    /// Reads the packets since the last call into the dialogs, and returns their audio.
-    pub(super) fn receive(&mut self) -> Vec<i16> {
+    /// Reads the messages since the last call into the dialogs, and returns the audio.
+    pub(super) fn receive(&mut self, phone: &Softphone) -> Result<Vec<i16>> {
+        for message in phone.received_since(&mut self.mark)? {
+            self.read_sip(&message);
+        }
         let (mut samples, mut buffer) = (Vec::new(), [0; 4096]);
         while let Ok(length) = self.socket.read(&mut buffer) {
-            match udp_payload(&buffer[..length]) {
-                // Version 2, and a frame of L16 (RFC 3551, 4.5.11).
-                Some((_, rtp @ [0x80, ..]))
-                    if rtp.len() == RTP_HEADER_BYTES + 2 * FRAME_SAMPLES =>
-                {
-                    let (pairs, _) = rtp[RTP_HEADER_BYTES..].as_chunks();
-                    samples.extend(pairs.iter().copied().map(i16::from_be_bytes));
-                }
-                Some((_, other)) => drop(self.read_sip(&String::from_utf8_lossy(other))),
-                None => {}
+            // Version 2, and a frame of L16 (RFC 3551, 4.5.11).
+            if let Some((_, rtp @ [0x80, ..])) = udp_payload(&buffer[..length])
+                && rtp.len() == RTP_HEADER_BYTES + 2 * FRAME_SAMPLES
+            {
+                let (pairs, _) = rtp[RTP_HEADER_BYTES..].as_chunks();
+                samples.extend(pairs.iter().copied().map(i16::from_be_bytes));
             }
         }
-        samples
+        Ok(samples)
     }
 
     /// The dialogs that have not ended, oldest first.
@@ -95,11 +100,16 @@ impl Reception {
             .iter_mut()
             .find(|known| known.call_id == call_id)?;
         dialog.has_ended |= matches!(method, "BYE" | "CANCEL");
-        dialog.identity.remote = address(if message.starts_with("SIP/") {
-            "To"
+        let (own, remote) = if message.starts_with("SIP/") {
+            ("From", "To")
         } else {
-            "From"
-        })?;
+            ("To", "From")
+        };
+        let tag = |name| Some(header(name)?.split(";tag=").nth(1)?.to_owned());
+        if let Some(tags) = tag(own).zip(tag(remote)) {
+            (dialog.own_tag, dialog.remote_tag) = tags;
+        }
+        dialog.identity.remote = address(remote)?;
         dialog.identity.asserted = Some((
             address("P-Asserted-Identity")?,
             header("Privacy").map(str::to_owned),

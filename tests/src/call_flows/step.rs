@@ -7,6 +7,32 @@ pub(super) const PHONES: [Phone; 4] = [1, 2, 3, 4];
 /// Each has a queue of its own. The second is a member by a Local channel.
 pub(super) const AGENTS: [Phone; 2] = [1, 2];
 
+/// What the phones 101 and 103 use. The others use UDP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Transport {
+    /// UDP.
+    Udp,
+    /// TCP.
+    Tcp,
+    /// TLS.
+    Tls,
+}
+
+impl Transport {
+    pub(super) fn of(self, phone: Phone) -> Self {
+        if phone % 2 == 1 { self } else { Self::Udp }
+    }
+
+    /// In a URI, and in pjsip.conf.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Udp => "udp",
+            Self::Tcp => "tcp",
+            Self::Tls => "tls",
+        }
+    }
+}
+
 /// An action of the phone that is named first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -22,6 +48,8 @@ pub enum Step {
     Consult(Phone, Target),
     /// Connects the party on hold with the consulted one.
     AttendedTransfer(Phone),
+    /// The same by a REFER in the newer call.
+    TransferInConsultation(Phone),
     /// Sends the other party to a target.
     BlindTransfer(Phone, Target),
     /// Presses the conference's key for mute.
@@ -45,6 +73,8 @@ pub enum Target {
     Conference(Role, Entry),
     /// The parking lot.
     Park,
+    /// The same by the lot's own extension.
+    ParkingExtension,
     /// The parked call.
     Unpark,
 }
@@ -96,6 +126,7 @@ impl Target {
             Self::Queue(agent, entry) => 400 + entry as u16 + u16::from(agent),
             Self::Conference(role, entry) => role as u16 + entry as u16,
             Self::Park => 600,
+            Self::ParkingExtension => 700,
             Self::Unpark => 701,
         }
     }

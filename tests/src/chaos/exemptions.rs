@@ -51,8 +51,7 @@ exemptions! {
     RESTORED "restored" 10 "A restore brings back what was deleted."
     NO_QUORUM "no quorum" 20 "No node serves while no majority of the votes is up, or no node is fit to serve."
     TRAFFIC "traffic does not follow" 15 "A Service follows the role only while the API server and kube-proxy work."
-    INTERRUPTED_RECOVERY "interrupted recovery" 2 "If the new active's sidecar ends during a takeover, the calls that it has not yet recovered are lost."
-    CONNECTION "TCP and TLS" 50 "A call over TCP or TLS ends if its phone is not back within five seconds of a takeover."
+    CONNECTION "TCP and TLS" 30 "In mode Pod, a call over TCP or TLS can end at a takeover, since nothing resets its connection."
 }
 
 pub(super) fn of_overlap(history: &History, at: Ms) -> Option<&'static Exemption> {
@@ -159,15 +158,9 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
 
 pub(super) fn of_lost_call(history: &History, call: &CallOutcome) -> Option<&'static Exemption> {
     let is_taken_over = history.interruptions().next().is_some();
-    let is_interrupted = history.events.len() > 1
-        && history.with(EndsSidecar).any(|event| {
-            history
-                .interruptions()
-                .any(|span| reaches(&span, WINDOW, &event.span))
-        });
+    let is_in_pod = matches!(history.layout, Layout::Kubernetes { .. });
     of_outage(history, &history.cluster.longest_gap())
-        .or(is_interrupted.then_some(INTERRUPTED_RECOVERY))
-        .or((call.has_connection && is_taken_over).then_some(CONNECTION))
+        .or((call.has_connection && is_taken_over && is_in_pod).then_some(CONNECTION))
 }
 
 /// No single trouble excuses an outage that a plain Asterisk does not have, unless it befalls all nodes.

@@ -8,17 +8,18 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::joined;
-use super::setup::OfficeNetwork;
+use super::setup::{OfficeNetwork, new_certificate};
 use crate::call::{Call, Caller};
 use crate::cluster::wait_until;
 use crate::linphone::Linphone;
 use crate::netns::Host;
 use crate::phone::Phone;
+use crate::pjsip_phone::{Kind, PjsipPhone};
 use crate::softphone::{Softphone, has_audio};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// A recovery may still be under way when the work ends.
-const LAST_CHANCE: Duration = Duration::from_secs(4);
+const LAST_CHANCE: Duration = Duration::from_secs(6);
 const LISTENING: Duration = Duration::from_millis(400);
 
 /// What became of a call.
@@ -38,9 +39,11 @@ pub(super) struct Phones {
     /// Those of the desk, the agent, the remote phone and the provider.
     hosts: [Host; 4],
     desk: Phone,
-    /// These two are restarted after a lost call, as their users would do.
+    /// These are restarted after a lost call, as their users would do.
     agent: Option<Softphone>,
     remote: Option<Linphone>,
+    /// A phone whose partner has to wait for it, and a trunk over TLS.
+    pjsip: [Option<PjsipPhone>; 2],
     callers: Vec<Call>,
 }
 
@@ -58,13 +61,14 @@ impl Phones {
             desk: Phone::start(&network.desk.path(), network.desk.address, "101")?,
             agent: None,
             remote: None,
+            pjsip: [None, None],
             callers: Vec::new(),
         })
     }
 
     pub(super) fn place_calls(&mut self) -> Result<()> {
         self.try_calls().inspect_err(|_| {
-            (self.agent, self.remote) = (None, None);
+            (self.agent, self.remote, self.pjsip) = (None, None, [None, None]);
             self.callers.drain(..).for_each(|call| drop(call.hang_up()));
         })
     }
@@ -87,7 +91,31 @@ impl Phones {
             .take()
             .map_or_else(|| Linphone::start(remote, "103", &server, ""), Ok)?;
         self.remote.insert(linphone).ask("call 100")?;
-        for (host, number) in [(desk, "101"), (desk, "400"), (outside, "900")] {
+        let [home, trunk] = &mut self.pjsip;
+        if home.is_none() {
+            *home = Some(PjsipPhone::start(
+                desk,
+                *pbx.ip(),
+                "104",
+                Kind::PhoneWithRetry(2),
+            )?);
+        }
+        let start_trunk = || {
+            PjsipPhone::start(
+                outside,
+                *pbx.ip(),
+                "5550100",
+                Kind::Trunk(&new_certificate()?),
+            )
+        };
+        let started = trunk.take().map_or_else(start_trunk, Ok)?;
+        trunk.insert(started).ask("dial 901")?;
+        for (host, number) in [
+            (desk, "101"),
+            (desk, "400"),
+            (outside, "900"),
+            (desk, "104"),
+        ] {
             let caller = Caller {
                 follows_contact: true,
                 ..Caller::default()
@@ -106,20 +134,30 @@ impl Phones {
         ] {
             wait_until("audio", TIMEOUT, || has_audio(&host.path())).context(name)?;
         }
-        Ok(())
+        self.pjsip
+            .iter()
+            .flatten()
+            .try_for_each(PjsipPhone::wait_audio)
     }
 
     /// Keeps the calls up until `is_over`, and then ends them.
     pub(super) fn talk(&mut self, is_over: &AtomicBool) -> Vec<CallOutcome> {
         let (desk, [_, agent, remote, _]) = (&self.desk, &self.hosts);
         let hears = |host: &Host| has_audio(&host.path()).unwrap_or(false);
+        let pjsip_hears = |at: usize| {
+            self.pjsip[at]
+                .as_ref()
+                .is_some_and(|it| it.hears().unwrap_or(false))
+        };
         let mut callers = self.callers.drain(..);
-        let others: [(_, _, &(dyn Fn() -> bool + Sync)); 4] = [
+        let others: [(_, _, &(dyn Fn() -> bool + Sync)); 6] = [
             ("recorded call over UDP", false, &|| {
                 is_audible(|| desk.take_audio_gap())
             }),
             ("caller who waits in a queue", false, &|| true),
             ("trunk's call to an agent over TCP", true, &|| hears(agent)),
+            ("call to PJSIP over TLS", true, &|| pjsip_hears(0)),
+            ("trunk's call over TLS", true, &|| pjsip_hears(1)),
             ("call over TLS", true, &|| hears(remote)),
         ];
         let outcomes = thread::scope(|scope| {
@@ -133,7 +171,10 @@ impl Phones {
             });
             threads.map(joined)
         });
-        let [.., of_agent, of_remote] = &outcomes;
+        let [.., of_agent, of_home, of_trunk, of_remote] = &outcomes;
+        for (phone, outcome) in self.pjsip.iter_mut().zip([of_home, of_trunk]) {
+            phone.take_if(|phone| phone.ask("hangup").is_err() || !outcome.has_lived);
+        }
         self.agent
             .take_if(|phone| !of_agent.has_lived || phone.wait_calls(0).is_err());
         self.remote

@@ -1,14 +1,13 @@
 //! What the office needs before its PBX starts: hosts for its phones, a provider, a name server, and Asterisk's files.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::Ipv4Addr;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use pbx_testkit::ami_client::SECRET;
 
 use super::write_load;
-use crate::certificate::self_signed;
+use crate::certificate::server_pem;
 use crate::netns::Host;
 use crate::networks::Daemon;
 use crate::provider::Provider;
@@ -99,9 +98,7 @@ pub fn files(bind: Ipv4Addr, provider: &str) -> Result<BTreeMap<&'static str, St
 
 /// The content of `tls.pem`.
 pub fn new_certificate() -> Result<String> {
-    let folder = tempfile::tempdir().context("make a folder")?;
-    let made = self_signed(folder.path(), Ipv4Addr::LOCALHOST.into())?;
-    Ok(fs::read_to_string(made.certificate)? + &fs::read_to_string(made.key)?)
+    server_pem("IP:127.0.0.1")
 }
 
 /// The users of pbx-ha's AMI hub.

@@ -1,9 +1,11 @@
-//! The linters of the workflows and of the release's shell script: actionlint and `ShellCheck`, from PATH or from conda-forge.
+//! The linters of the workflows and of the release's shell script: actionlint and `ShellCheck`, from PATH or from conda-forge. Ruff and mypy
+//! check the PJSIP phone.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use pbx_tests::clients;
 use pbx_tests::progress::{Step, output_of};
 use pbx_tests::test_cluster::repository;
 use pbx_tests::tools::{cached, log_path};
@@ -20,6 +22,7 @@ const SCRIPTS: [&str; 5] = [
 ];
 
 pub(super) fn lint(tally: &mut Tally) {
+    tally.check("PJSIP phone: Ruff and mypy", "5 s", check_python);
     let title = "Workflows and scripts";
     let is_installed = |program| output_of(Command::new(program).arg("--version")).is_ok();
     if LINTERS.into_iter().all(is_installed) {
@@ -41,7 +44,24 @@ fn check([actionlint, shellcheck]: &[PathBuf; 2]) -> Result<()> {
     }
     let mut scripts = Command::new(shellcheck);
     scripts.args(SCRIPTS);
-    for mut linter in [workflows, scripts] {
+    run([workflows, scripts])
+}
+
+fn check_python() -> Result<()> {
+    let folder = clients::python_linters()?;
+    let linters = [
+        ("ruff", ["check", "--no-cache"]),
+        ("mypy", ["--strict", "--cache-dir=/dev/null"]),
+    ];
+    run(linters.map(|(program, arguments)| {
+        let mut linter = Command::new(folder.join(program));
+        linter.args(arguments).arg(clients::asset("pjsip_phone.py"));
+        linter
+    }))
+}
+
+fn run(linters: [Command; 2]) -> Result<()> {
+    for mut linter in linters {
         let output = linter.current_dir(repository()).output()?;
         let said = [output.stdout, output.stderr].concat();
         ensure!(

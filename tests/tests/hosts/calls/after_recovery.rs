@@ -17,7 +17,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for both phones of a call to be recovered, if they ever are.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);
-const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\n";
+const DIALPLAN: &str =
+    "[default]\ninclude => parkedcalls\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\n";
 /// Any audio will do.
 const MUSIC: &str = "[default]\nmode=files\ndirectory=/usr/share/asterisk/sounds/en\n";
 const SESSION_TIMERS: &str = "timers=always\ntimers_sess_expires=90\n";
@@ -92,6 +93,26 @@ fn wait_two_way_audio(phones: [&Softphone; 2]) {
 fn establish_call(from: &Softphone, to: &Softphone, number: &str) {
     from.ask(&format!("dial sip:{number}@{PBX}")).unwrap();
     wait_two_way_audio([from, to]);
+}
+
+#[test]
+fn a_caller_who_was_transferred_to_the_parking_lot_stays_parked() {
+    let fixture = Fixture::start("parked", "");
+    let [alice, bob, carol] = &fixture.phones;
+    establish_call(alice, bob, "101");
+    bob.ask(&format!("transfer sip:700@{PBX}")).unwrap();
+    bob.wait_calls(0).unwrap();
+    fixture.hosts.wait_calls_replicated(WAIT_TIMEOUT).unwrap();
+    let active = fixture.fail_over(1);
+    wait_until("the parked call", RECOVERY_TIMEOUT, || {
+        Ok(fixture
+            .hosts
+            .console(active, "parking show default")?
+            .contains("PJSIP/100-"))
+    })
+    .unwrap();
+    establish_call(carol, alice, "701");
+    fixture.end_call(carol, alice);
 }
 
 #[test]

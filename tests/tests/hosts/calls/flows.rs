@@ -1,10 +1,10 @@
 //! Whole flows of calls with a kill of Asterisk between two steps, judged against the same flow without the kill.
 
 use pbx_tests::call_flows::Step::{
-    Answer, AttendedTransfer, BlindTransfer, Consult, Dial, HangUp, Hold,
+    Answer, AttendedTransfer, BlindTransfer, Consult, Dial, HangUp, Hold, TransferInConsultation,
 };
 use pbx_tests::call_flows::Target::{Extension, Queue, RingGroup};
-use pbx_tests::call_flows::{Entry, Flow, Route, compare, generate};
+use pbx_tests::call_flows::{Entry, Flow, Route, Transport, compare, generate};
 
 /// The dialplan is `tests/src/call_flows/asterisk/extensions.conf`.
 #[test]
@@ -12,6 +12,7 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
     let flows = [
         Flow {
             name: "a ring group and follow-me".into(),
+            transport: Transport::Udp,
             before: vec![
                 Dial(4, RingGroup(1, 2)),
                 Answer(1),
@@ -27,6 +28,7 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
         },
         Flow {
             name: "an agent behind Local channels, and a caller who waits".into(),
+            transport: Transport::Udp,
             before: vec![
                 Dial(4, Queue(2, Entry::Direct)),
                 Answer(2),
@@ -36,6 +38,7 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
         },
         Flow {
             name: "an attended transfer of two recovered calls".into(),
+            transport: Transport::Udp,
             before: vec![
                 Dial(1, Extension(2, Route::Plain)),
                 Answer(2),
@@ -45,12 +48,60 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
             ],
             after: vec![AttendedTransfer(1), HangUp(2)],
         },
+        Flow {
+            name: "a recovered call is transferred by a REFER in a new call".into(),
+            transport: Transport::Udp,
+            before: vec![Dial(4, Extension(1, Route::Plain)), Answer(1)],
+            after: vec![
+                Hold(1),
+                Consult(1, Extension(3, Route::Plain)),
+                Answer(3),
+                TransferInConsultation(1),
+                HangUp(3),
+            ],
+        },
     ];
     compare("styled", &[&flows[..], &generate(0..2).unwrap()].concat()).unwrap();
 }
 
 mod extended {
+    use pbx_tests::call_flows::Role;
+    use pbx_tests::call_flows::Target::{Conference, ParkingExtension, Unpark};
+
     use super::*;
+
+    #[test]
+    fn callers_who_were_handed_to_applications_are_the_same_after_a_kill() {
+        let flows = [
+            (
+                ParkingExtension,
+                vec![HangUp(2), Dial(2, Unpark), HangUp(2)],
+            ),
+            (
+                Conference(Role::Member, Entry::Direct),
+                vec![HangUp(2), HangUp(4)],
+            ),
+            (
+                Queue(2, Entry::Direct),
+                vec![HangUp(2), Answer(2), HangUp(4)],
+            ),
+        ];
+        let flows = flows.map(|(target, after)| Flow {
+            name: format!("{target:?}"),
+            transport: Transport::Udp,
+            before: vec![
+                Dial(4, Extension(1, Route::Plain)),
+                Answer(1),
+                Dial(2, Extension(3, Route::Plain)),
+                Answer(3),
+                Hold(1),
+                Consult(1, target),
+                AttendedTransfer(1),
+            ],
+            after,
+        });
+        compare("handed", &flows).unwrap();
+    }
 
     #[test]
     fn ten_generated_flows_are_the_same_after_a_kill() {

@@ -161,6 +161,24 @@ mod extended {
     use super::*;
 
     #[test]
+    fn an_invited_member_goes_on_during_its_entry_prompt() {
+        let profile = "[default_user]\ntype=user\nannouncement=demo-instruct\n";
+        let office = Office::start(
+            "prompt",
+            CallsSpec::default(),
+            &[("confbridge.conf", profile)],
+        );
+        for phone in ["PJSIP/100", "PJSIP/101"] {
+            office.console(&format!(
+                "channel originate {phone} application ConfBridge room"
+            ));
+            office.wait_printed("confbridge list room", &[phone]);
+        }
+        office.fail_over(&mut [], 2);
+        office.wait_printed("confbridge list room", &["PJSIP/100", "PJSIP/101"]);
+    }
+
+    #[test]
     fn redirected_caller_invited_member_and_timeout_extension_go_on() {
         let office = Office::start("redirect", CallsSpec::default(), &FILES);
         let mut redirected = office.call("101");

@@ -1,6 +1,5 @@
 //! Calls over TCP, TLS, IPv6 and trunks outlive their Asterisk, and each segment of a call has its CDR. WebRTC is in `interfaces/webrtc.rs`.
 
-use std::fmt::Display;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -14,6 +13,7 @@ use pbx_tests::netns::HOST_LINK;
 use pbx_tests::plain_asterisk::PlainAsterisk;
 use pbx_tests::progress::output_of;
 use pbx_tests::softphone::{Softphone, has_audio};
+use pbx_tests::tls_phones::tls_transport;
 use rustix::process::Signal;
 
 use super::fixture::long_deadtime;
@@ -69,12 +69,6 @@ fn hosts_with(settings: BareSettings, recover: bool, endpoint_options: &str) -> 
     })
     .unwrap();
     hosts
-}
-
-fn tls_transport(address: impl Display) -> String {
-    format!(
-        "[tls]\ntype=transport\nprotocol=tls\nbind={address}:5061\nmethod=tlsv1_2\ncert_file=/etc/asterisk/tls.pem\npriv_key_file=/etc/asterisk/tls.pem\n"
-    )
 }
 
 /// The phone 100 or 101.
@@ -268,6 +262,9 @@ fn fail_over_trunk_calls(name: &str, failovers: u32) {
     let files = [
         ("pjsip.conf", pjsip.into()),
         ("extensions.conf", echo.into()),
+        // The samples have an extension `s`, which a provider need not have.
+        ("extensions.ael", Vec::new()),
+        ("extensions.lua", Vec::new()),
         (
             "tls.pem",
             fs::read(hosts.folder(0).join("user/tls.pem")).unwrap(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pbx_crds::calls::CallsSpec;
 use pbx_crds::cluster::PbxCluster;
 use pbx_tests::bare_hosts::{ARI_PATH, BareHosts, BareSettings, VIP};
-use pbx_tests::browser_phone::{Account, BrowserPhone};
+use pbx_tests::browser_phone::{Account, BrowserPhone, Library};
 use pbx_tests::netns::Host;
 use pbx_tests::progress::output_of;
 use serde::Deserialize as _;
@@ -21,18 +21,19 @@ const EXAMPLE: &str = include_str!("../../../../examples/webrtc.yaml");
 const MODULES: &str = include_str!("../../../../docker/asterisk-modules.conf");
 const ARI_MODULES: [&str; 3] = ["res_ari", "res_stasis", "res_websocket_client"];
 
-#[test]
-fn webrtc_call_survives_switchover_and_failover() {
+/// The hosts, their active, and a phone that is in a call.
+fn start(name: &str, library: Library) -> (BareHosts, usize, BrowserPhone) {
     let hosts = BareHosts::start_with(BareSettings {
         has_vip: true,
         clients: 1,
         has_webrtc: true,
         calls: CallsSpec {
             recover: true,
+            ring_again: library == Library::UnchangedJsSip,
             ..CallsSpec::default()
         },
         files: files(),
-        ..BareSettings::plain("webrtc", 3)
+        ..BareSettings::plain(name, 3)
     })
     .unwrap();
     let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
@@ -43,10 +44,36 @@ fn webrtc_call_survives_switchover_and_failover() {
         password: "change-me-200",
         echo: "600",
     };
-    let phone = BrowserPhone::start(client, account, &hosts.certificate()).unwrap();
+    let phone = BrowserPhone::start_with(library, client, account, &hosts.certificate()).unwrap();
     for step in ["registered", "answered", "heard", "ended", "heard"] {
         phone.wait_for(step, STEP_TIMEOUT).unwrap();
     }
+    hosts.wait_calls_replicated(WAIT_TIMEOUT).unwrap();
+    (hosts, first, phone)
+}
+
+#[test]
+fn sip_js_call_survives_a_loss_of_power() {
+    let (hosts, active, phone) = start("sipjs", Library::SipJs);
+    hosts.crash(active).unwrap();
+    for step in ["replaced", "heard"] {
+        phone.wait_for(step, STEP_TIMEOUT).unwrap();
+    }
+}
+
+#[test]
+fn a_page_that_ignores_replaces_gets_a_bye_and_is_rung_again() {
+    let (hosts, active, phone) = start("jsring", Library::UnchangedJsSip);
+    hosts.kill_asterisk(active).unwrap();
+    for step in ["ended", "rung", "heard"] {
+        phone.wait_for(step, STEP_TIMEOUT).unwrap();
+    }
+}
+
+#[test]
+fn webrtc_call_survives_switchover_and_failover() {
+    let (hosts, first, phone) = start("webrtc", Library::JsSip);
+    let client = hosts.lan().hosts().last().unwrap();
     assert_unlisted_paths_are_refused(client, &VIP.to_string());
     assert_listed_paths_reach_asterisk(client, &VIP.to_string());
     let standby = (0..hosts.count()).find(|index| *index != first).unwrap();
