@@ -93,6 +93,13 @@ impl Comparison {
             ));
             Ok(found)
         });
+        if ended.is_err() {
+            for (name, roots) in [("control", self.control.roots()), ("killed", roots)] {
+                for record in Records::read(&roots, began)?.calls {
+                    eprintln!("{name}: {record:?}");
+                }
+            }
+        }
         ended.context("at the end")
     }
 

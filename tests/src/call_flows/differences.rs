@@ -25,6 +25,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     });
     let queue_calls = unmatched(queue_calls, |control, killed| {
         exemptions::is_queue_call_with_other_end(flow, control, killed)
+            || exemptions::is_queue_call_of_transferee(control, killed)
     });
     let mut recordings = unmatched(both.map(recordings), PartialEq::eq);
     for side in &mut recordings {
@@ -95,6 +96,12 @@ fn unmatched_calls<'a>(
             .any(|due| exemptions::has_dst_of_later_transfer(flow, due, written))
     });
     unknown.retain(|written| !exemptions::has_dst_of_called_phone(flow, written));
+    unknown.retain(|written| {
+        !control
+            .calls
+            .iter()
+            .any(|local| exemptions::is_record_of_phone_for_local_channel(flow, local, written))
+    });
     let mut missing = &due - &written;
     missing.retain(|due| {
         !written

@@ -44,7 +44,10 @@ pub(super) fn is_record_of_other_part(one: &CallRecord, other: &CallRecord) -> b
     );
     let overlaps = one.answer.max(other.answer) < Some(one.end.min(other.end));
     let is_other_pair = one.lastapp == "ConfBridge" && one.dstchannel != other.dstchannel;
-    !is_copy && (!overlaps || is_other_pair)
+    // After an attended transfer, chance decides whether Asterisk adds one without a partner, also without a kill.
+    let is_of_transfer =
+        one.channel == other.channel && one.dstchannel.is_empty() != other.dstchannel.is_empty();
+    !is_copy && (!overlaps || is_other_pair || is_of_transfer)
 }
 
 /// Local channels are not recreated, so they get no further records.
@@ -60,6 +63,27 @@ pub(super) fn is_h_of_local_channel(hangup: &str) -> bool {
 /// A transfer that would have sent a Local channel through the dialplan sends the phone's channel instead, and `h` runs for that one.
 pub(super) fn is_h_of_phone_for_local_channel(control: &str, killed: &str) -> bool {
     is_h_of_local_channel(control) && control.replacen("Local", "PJSIP", 1) == killed
+}
+
+/// That phone's channel then gets the Local channel's record, with its own account code.
+pub(super) fn is_record_of_phone_for_local_channel(
+    flow: &Flow,
+    control: &CallRecord,
+    written: &Parties,
+) -> bool {
+    is_record_of_local_channel(control)
+        && control.parties.dst == written.dst
+        && control.parties.src == written.src
+        && is_target_of_later_transfer(flow, written)
+}
+
+/// Asterisk logs `ENTERQUEUE` under the ID of the phone that transfers a caller to a queue. After the kill that caller enters under its own.
+pub(super) fn is_queue_call_of_transferee(control: &[String], killed: &[String]) -> bool {
+    let is_enter = |event: &String| event.starts_with("ENTERQUEUE ");
+    !control.iter().any(is_enter)
+        && killed
+            .split_first()
+            .is_some_and(|(first, rest)| is_enter(first) && rest == control)
 }
 
 /// A caller who waits in a queue at the kill enters it a second time, under the same call ID.
@@ -107,8 +131,14 @@ pub(super) fn refer_in_new_call_needs_udp(step: Step, transport: Transport) -> b
 
 /// After a blind transfer of a recovered caller, the record of the conversation before it may have the `dst` of the transfer's target.
 pub(super) fn has_dst_of_later_transfer(flow: &Flow, due: &Parties, written: &Parties) -> bool {
+    due.src == written.src
+        && due.account == written.account
+        && is_target_of_later_transfer(flow, written)
+}
+
+fn is_target_of_later_transfer(flow: &Flow, written: &Parties) -> bool {
     let is_target = |step: &Step| matches!(step, Step::BlindTransfer(_, to) if to.number().to_string() == written.dst);
-    due.src == written.src && due.account == written.account && flow.after.iter().any(is_target)
+    flow.after.iter().any(is_target)
 }
 
 /// A caller who reached a queue behind Local channels and transfers the agent away ends the queue call, which lasts longer without the kill.

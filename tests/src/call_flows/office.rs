@@ -35,7 +35,8 @@ pub(super) struct Office {
 
 impl Office {
     pub(super) fn start(name: &str, transport: Transport) -> Result<Self> {
-        let mut files = vec![("tls.pem".to_owned(), server_pem(&format!("IP:{VIP}"))?)];
+        let certificate = server_pem(&format!("IP:{VIP}"))?;
+        let mut files = vec![("tls.pem".to_owned(), certificate.clone())];
         let folder = pbx_testkit::repository().join("tests/src/call_flows/asterisk");
         for file in fs::read_dir(folder).context("list Asterisk's files")? {
             let file = file?;
@@ -64,6 +65,10 @@ impl Office {
             transport,
             hosts,
         };
+        // Asterisk opens a connection to call a phone.
+        let pem = office.hosts.folder(0).join("phone.pem");
+        fs::write(&pem, certificate).context("write the phones' certificate")?;
+        let settings = format!("{PHONE_SETTINGS}sip_certificate {}\n", pem.display());
         for root in office.roots() {
             fs::write(root.join("tmp/music.sln"), tones::second_of(MUSIC_HERTZ))
                 .context("write the music")?;
@@ -88,7 +93,7 @@ impl Office {
                 host.address,
                 host.address.into(),
                 &account,
-                PHONE_SETTINGS,
+                &settings,
             )?;
             office.phones.push(softphone);
             office.receptions.push(Reception::open(host)?);
