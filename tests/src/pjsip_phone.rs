@@ -38,6 +38,8 @@ pub struct State {
     pub calls: usize,
     /// All that it has had. `Replaces` makes a further one, and a re-INVITE does not.
     pub dialogs: usize,
+    /// How often it has rung.
+    pub rings: usize,
     is_registered: bool,
     packets: u64,
 }

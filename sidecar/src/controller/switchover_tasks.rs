@@ -29,6 +29,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long to wait for the peers to acknowledge the calls. Without that, the new active would end calls that stay here, and miss the newest calls that move.
 const CALL_REPLICATION_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// A stream is open again at most two seconds after its peer has returned.
+const CALL_STREAM_TIMEOUT: Duration = Duration::from_millis(2500);
+
 /// Before a draining Asterisk is killed, its last call's record is written and AstDB is committed, which happens once a second.
 const LAST_CALL_DELAY: Duration = Duration::from_secs(2);
 
@@ -70,10 +73,12 @@ impl SuccessorWait {
             endpoints.pod_deletion_delay(context),
             data::sync(context, asterisk, to),
         );
+        let call_stream = wait_for_call_stream(context, to.or_else(|| context.best_standby()));
         let task = context.spawn(async move {
             if waits {
                 delay.await;
             }
+            let _ = tokio::time::timeout(CALL_STREAM_TIMEOUT, call_stream).await;
             TaskEvent::SuccessorSynced(sync.await)
         });
         // The answer for a move that was called off says nothing of this one.
@@ -164,6 +169,26 @@ pub(super) fn replicate_calls(context: &Context) {
         let forecast = acked.await;
         TaskEvent::CallsReplicated(forecast)
     });
+}
+
+/// A standby that was cut off is ready before it gets the calls again. It would take over those that it knew then.
+fn wait_for_call_stream(
+    context: &Context,
+    successor: Option<Seat>,
+) -> impl Future<Output = Option<()>> + use<> {
+    let requests = context.channels.call_count_requests.clone();
+    async move {
+        loop {
+            let (reply, summary) = oneshot::channel();
+            requests.send(reply).await.ok()?;
+            let summary = summary.await.ok()?;
+            if summary.by_kind.is_empty() || summary.connected_seats.contains(&successor?.0.into())
+            {
+                return Some(());
+            }
+            tokio::time::sleep(CALL_REPLICATION_TIMEOUT / 4).await;
+        }
+    }
 }
 
 /// Resolves when the peers have acknowledged what happens to the calls; `None` if they did not in time.

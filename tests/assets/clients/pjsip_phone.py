@@ -19,8 +19,11 @@ class Call(pj.Call):  # type: ignore[misc]
         self.state = pj.PJSIP_INV_STATE_NULL
         phone.calls.append(self)
 
-    def onCallState(self, _event: object) -> None:
+    def onCallState(self, event: object) -> None:
         self.state = self.getInfo().state
+        # The library reports no media for a call that is answered at once.
+        if self.state == pj.PJSIP_INV_STATE_CONFIRMED:
+            self.onCallMediaState(event)
 
     def onCallMediaState(self, _event: object) -> None:
         if self.getInfo().media[0].status == pj.PJSUA_CALL_MEDIA_ACTIVE:
@@ -58,9 +61,11 @@ class Phone(pj.Account):  # type: ignore[misc]
             config.regConfig.firstRetryIntervalSec = options.retry
             config.regConfig.retryIntervalSec = options.retry
             config.regConfig.randomRetryIntervalSec = 0
+        self.rings = 0
         self.create(config)
 
     def onIncomingCall(self, event: pj.OnIncomingCallParam) -> None:
+        self.rings += 1
         Call(self, event.callId).answer(audio_only(200))
 
     def run(self, verb: str, *numbers: str) -> dict[str, int]:
@@ -70,9 +75,12 @@ class Phone(pj.Account):  # type: ignore[misc]
         for call in established:
             if verb == "hangup":
                 call.hangup(audio_only())
+            elif verb == "hold":
+                call.setHold(audio_only())
         return {
             "is_registered": self.getInfo().regIsActive,
             "calls": len(established),
+            "rings": self.rings,
             "dialogs": len(self.calls),
             "packets": sum(call.received_packets() for call in established if verb == "status"),
         }

@@ -29,9 +29,16 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     });
     let mut recordings = unmatched(both.map(recordings), PartialEq::eq);
     for side in &mut recordings {
-        side.retain(|name| !exemptions::is_recording_of_left_queue(flow, name));
+        side.retain(|name| {
+            !exemptions::is_recording_of_left_queue(flow, name)
+                && !exemptions::is_voice_of_member_behind_local_channel(flow, name)
+        });
     }
     let hangups = unmatched(both.map(|records| records.hangups.clone()), PartialEq::eq);
+    let hangups = unmatched(hangups, |control, killed| {
+        exemptions::has_mixed_variables(flow)
+            && control.split(' ').next() == killed.split(' ').next()
+    });
     let mut hangups = unmatched(hangups, |control, killed| {
         exemptions::is_h_of_phone_for_local_channel(control, killed)
             || exemptions::is_handler_with_variable_of_phone(flow, control, killed)
@@ -45,7 +52,8 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     let found = [
         (dead_parts != calls)
             .then(|| format!("{dead_parts} call records up to the kill, for {calls} calls")),
-        describe("call records", &unmatched_calls(flow, both, kill)),
+        describe("call records", &unmatched_calls(flow, both, kill))
+            .filter(|_| !exemptions::is_handed_to_conference(flow)),
         describe("doubled call records", &[Vec::new(), doubled_calls(both)]),
         describe("queue_log", &queue_calls),
         describe("hangup handlers and h", &hangups),

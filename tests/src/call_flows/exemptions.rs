@@ -3,7 +3,7 @@
 use super::flow::Flow;
 use super::model::{Model, PhoneState};
 use super::records::{CallRecord, Parties};
-use super::step::{PHONES, Phone, Step, Transport};
+use super::step::{Entry, PHONES, Phone, Step, Target, Transport};
 
 /// A call that is on hold at the kill has no music until it is resumed.
 pub(super) fn hold_has_no_music(at_kill: &Model, phone: Phone) -> bool {
@@ -187,6 +187,47 @@ pub(super) fn is_handler_with_variable_of_phone(flow: &Flow, control: &str, kill
         .iter()
         .any(|queue| control.starts_with(&format!("handler-{queue} ")))
         && one.eq(other)
+}
+
+/// An attended transfer into a conference gives the transferee the variables and the record of the transferer's channel. Without the kill a Local
+/// channel may get them, and the order of the members decides who has a record. So the parties of the records are not compared.
+pub(super) fn is_handed_to_conference(flow: &Flow) -> bool {
+    flow.before
+        .iter()
+        .chain(&flow.after)
+        .any(|it| matches!(it, Step::Consult(_, Target::Conference(..))))
+}
+
+/// There, and after a parked agent is fetched, handlers and `h` may read the variables of a Local channel, or lack them. Only their names are compared.
+pub(super) fn has_mixed_variables(flow: &Flow) -> bool {
+    let has_unpark = flow
+        .before
+        .iter()
+        .any(|it| matches!(it, Step::Dial(_, Target::Unpark)));
+    is_handed_to_conference(flow)
+        || (has_unpark && !queues_left_by_transfer(flow.before.iter()).is_empty())
+}
+
+/// Asterisk does not record the voice of a member who is muted or alone. Without the kill that member is a Local channel, and the phone is recorded.
+pub(super) fn is_voice_of_member_behind_local_channel(flow: &Flow, recording: &str) -> bool {
+    let is_sent_there = |step: &Step| {
+        matches!(
+            step,
+            Step::BlindTransfer(_, Target::Conference(_, Entry::Local))
+        )
+    };
+    flow.before.iter().any(is_sent_there) && !recording.ends_with("without its first part")
+}
+
+/// If the consulted conference was behind Local channels, the transferee's phone goes on showing the transferer. The generator puts no kill at such a moment.
+pub(super) fn transferee_keeps_its_display(steps: &[Step]) -> bool {
+    let mut since_transfer = steps.iter().rev().take_while(|it| {
+        !matches!(
+            it,
+            Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
+        )
+    });
+    since_transfer.any(|it| matches!(it, Step::Consult(_, Target::Conference(_, Entry::Local))))
 }
 
 fn queues_left_by_transfer<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {

@@ -66,6 +66,7 @@ impl Flow {
             steps.push(step);
             let is_exempt = exemptions::either_caller_gets_the_free_agent(&model)
                 || exemptions::second_ring_names_the_transferee(&model)
+                || exemptions::transferee_keeps_its_display(&steps)
                 || exemptions::ringing_call_needs_udp(&model, transport);
             if (is_free || moments.is_empty()) && !model.is_idle() && !is_exempt {
                 moments.push(steps.len());

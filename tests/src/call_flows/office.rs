@@ -155,11 +155,11 @@ impl Office {
                         _ => bail!("phone {phone} has no two calls"),
                     };
                 self.phones[index(phone)].ask(&format!("callfind {}", referred.call_id))?;
-                let replaces = format!(
+                let dialog = format!(
                     "{}%3Bto-tag%3D{}%3Bfrom-tag%3D{}",
                     replaced.call_id, replaced.remote_tag, replaced.own_tag
                 );
-                (phone, format!("transfer sip:{PBX}?Replaces={replaces}"))
+                (phone, format!("transfer sip:{PBX}?Replaces={dialog}"))
             }
             Step::ToggleMute(phone) => (phone, "sndcode 1".into()),
             Step::HangUp(phone) => (phone, "hangup".into()),

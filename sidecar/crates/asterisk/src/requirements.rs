@@ -134,7 +134,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Recovery, Module("pbx_config"), &[Action(&["DialplanExtensionAdd"])]),
     (F::Recovery, Module("app_bridgeaddchan"), &[Application(&["BridgeAdd"])]),
     (F::Recovery, Module("app_dial"), &[Application(&["Dial"])]),
-    (F::Recovery, Module("app_playtones"), &[Application(&["PlayTones"])]),
+    (F::Recovery, Module("app_playtones"), &[Application(&["PlayTones", "StopPlayTones"])]),
     (F::Recovery, Module("app_stack"), &[Application(&["Gosub", "GosubIf", "Return"]), Function(&["LOCAL"])]),
     (F::Recovery, Module("func_callerid"), &[Function(&["CALLERID", "CONNECTEDLINE"])]),
     (F::Recovery, Module("func_dialplan"), &[Function(&["DIALPLAN_EXISTS"])]),
@@ -154,7 +154,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Recovery, Optional("res_pjsip_header_funcs"), &[Function(&["PJSIP_HEADER"])]),
     (F::Recovery, Optional("res_parking"), &[Application(&["Park"]), Event("ParkedCall", Some("ast_parked_call_type")), Event("ParkedCallSwap", Some("ast_parked_call_type"))]),
     (F::Recovery, Optional("app_confbridge"), &[
-        Action(&["ConfbridgeList", "ConfbridgeListRooms", "ConfbridgeLock", "ConfbridgeStartRecord"]),
+        Action(&["ConfbridgeList", "ConfbridgeListRooms", "ConfbridgeLock", "ConfbridgeStartRecord", "ConfbridgeUnlock"]),
         Function(&["CONFBRIDGE"]),
         Event("ConfbridgeJoin", Some("confbridge_join_type")),
         Event("ConfbridgeLeave", Some("confbridge_leave_type")),

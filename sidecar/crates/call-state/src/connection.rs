@@ -36,6 +36,9 @@ pub struct Connection {
     /// Nothing was seen to register from the other end's IP address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_trunk: bool,
+    /// The phone has the call on hold, or has dropped it over a request that the PBX refused. `Replaces` would open its microphone, or fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_recall: bool,
     /// The device that has registered on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<Fingerprint>,
@@ -51,6 +54,8 @@ pub struct TlsPeer {
     pub transport_port: u16,
     /// The peer's certificate has to be valid for one of these hosts. Empty if the peer is this node's PBX.
     pub hosts: Vec<Box<str>>,
+    /// The hosts of this endpoint's static contacts count too.
+    pub endpoint: Option<Box<str>>,
 }
 
 /// What a connection to the port of a phone or trunk has shown.

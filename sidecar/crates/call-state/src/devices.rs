@@ -21,7 +21,7 @@ const MAX_USER_BYTES: usize = 128;
 #[serde(rename_all = "camelCase")]
 pub struct Fingerprint {
     user_agent: u64,
-    /// Of `+sip.instance`, which PJSIP sends only in its first REGISTER.
+    /// Of `+sip.instance`, which PJSIP leaves out of a Contact that it has rewritten for NAT.
     instance: Option<u64>,
 }
 
@@ -68,7 +68,9 @@ impl Registration {
             remote: request.remote,
             fingerprint: Fingerprint {
                 user_agent: fnv1a(message.get("user-agent").unwrap_or_default()),
-                instance: parameter(contact, "+sip.instance").map(fnv1a),
+                instance: entries(message.all("contact"))
+                    .find_map(|it| parameter(it, "+sip.instance"))
+                    .map(fnv1a),
             },
             aor: aor.into(),
             contact_user: contact_user.into(),
@@ -99,8 +101,10 @@ impl Devices {
                 None
             }
             (&StartLine::Response(status @ 200..), true) => {
-                let accepted = self.pending.remove(&key).filter(|_| status == 200)?;
+                let mut accepted = self.pending.remove(&key).filter(|_| status == 200)?;
                 let key = (accepted.remote, accepted.contact_user.clone());
+                let earlier = self.fingerprints.get(&key).and_then(|it| it.instance);
+                accepted.fingerprint.instance = accepted.fingerprint.instance.or(earlier);
                 insert(&mut self.fingerprints, key, accepted.fingerprint);
                 Some(accepted)
             }

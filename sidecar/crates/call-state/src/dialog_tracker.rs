@@ -301,6 +301,7 @@ fn establish_dialog(
                 port: captured.local.port(),
                 supports_replaces: invite.supports_replaces || supports_replaces(captured),
                 is_trunk: false,
+                needs_recall: false,
                 device: None,
                 new_remote: None,
             }),
@@ -384,6 +385,10 @@ fn on_in_dialog(
         .filter(|_| is_request && !captured.is_outgoing)
     {
         (connection.remote, connection.port) = (captured.remote, captured.local.port());
+    }
+    if let Some(connection) = leg.connection.as_mut().filter(|_| !captured.is_outgoing) {
+        connection.needs_recall =
+            sdp::is_hold(&captured.message.body).unwrap_or(connection.needs_recall);
     }
     if let Some(sdp) = pbx_sdp(captured) {
         (leg.sdp_origin, leg.sdp_media) = (sdp.origin, sdp.media);

@@ -212,6 +212,7 @@ impl Leg {
             let uris = [self.next_uri()].into_iter().chain(dialled);
             Box::new(TlsPeer {
                 transport_port: self.local_address.port(),
+                endpoint: self.endpoint.clone(),
                 hosts: uris
                     .map(|it| split_host(it).unwrap_or_default().0.into())
                     .collect(),

@@ -9,6 +9,7 @@ use pbx_core::MAX_NODES;
 use serde::{Deserialize, Serialize};
 
 use crate::application::Application;
+use crate::connection::Connection;
 use crate::devices::Registration;
 use crate::leg::Leg;
 use crate::resets::SocketPair;
@@ -362,6 +363,18 @@ impl LegStore {
         }
     }
 
+    pub(crate) fn update_connection(
+        &mut self,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut Connection),
+    ) {
+        self.update(name, |leg| {
+            if let Some(connection) = &mut leg.connection {
+                change(connection);
+            }
+        });
+    }
+
     /// Notes the new connection in the legs that the registered device had with a dead PBX.
     pub(crate) fn on_registered(&mut self, registration: &Registration) {
         let entries = self.entries.iter();
@@ -369,11 +382,7 @@ impl LegStore {
             (!it.is_local || it.leg.is_recovering) && registration.is_of(&it.leg)
         });
         for name in own.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.update(&name, |leg| {
-                if let Some(connection) = &mut leg.connection {
-                    connection.new_remote = Some(registration.remote);
-                }
-            });
+            self.update_connection(&name, |it| it.new_remote = Some(registration.remote));
         }
     }
 
@@ -656,6 +665,13 @@ impl LegStore {
     pub fn is_replicated(&self) -> bool {
         let mut peers = self.peers.iter().flatten();
         peers.all(|peer| peer.is_idle && !peer.has_pending())
+    }
+
+    /// The seats of the connected peers.
+    pub fn connected_seats(&self) -> Vec<usize> {
+        (0..MAX_NODES)
+            .filter(|seat| self.peers[*seat].is_some())
+            .collect()
     }
 
     /// Whether an idle peer has pending changes.

@@ -2,10 +2,12 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::address::{uri, user};
 use crate::application::Application;
 use crate::leg::Leg;
+use crate::recovery::{RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
 use crate::relay::{is_dial_safe, placeholder_target, relay_dial_string};
 use crate::snapshot::ChannelSnapshot;
 use crate::transfer::percent_encode;
@@ -72,8 +74,8 @@ pub struct Replacement {
     pub has_new_domain: bool,
     /// The value of `Replaces`, if it is too long for the dial string.
     pub header: Option<String>,
-    /// The INVITE has no `Replaces`, so the phone rings.
-    pub rings: bool,
+    /// The INVITE has no `Replaces`, so the phone rings, for this long.
+    pub ring_timeout: Option<Duration>,
     /// The dial string that rings the phone if it declines `Replaces`.
     pub if_declined: Option<String>,
 }
@@ -164,7 +166,8 @@ impl Party {
                 percent_encode(&leg.call_id)
             )
         });
-        let (dial_string, header) = if !connection.supports_replaces {
+        let rings = !connection.supports_replaces || (may_ring && connection.needs_recall);
+        let (dial_string, header) = if rings {
             (ringing.take()?, None)
         } else if replacing.len() <= MAX_DIAL_STRING {
             (replacing, None)
@@ -180,7 +183,11 @@ impl Party {
                 number: number.unwrap_or("anonymous").into(),
                 has_new_domain: leg.listen_address() != Some(address),
                 header,
-                rings: !connection.supports_replaces,
+                ring_timeout: rings.then_some(if connection.needs_recall {
+                    RECALL_TIMEOUT
+                } else {
+                    RING_TIMEOUT
+                }),
                 if_declined: ringing,
             }),
             ..Self::of(leg)
@@ -189,7 +196,16 @@ impl Party {
 
     /// Whether somebody has to answer the phone.
     pub fn rings(&self) -> bool {
-        self.replacement.as_ref().is_some_and(|it| it.rings)
+        self.ring_timeout().is_some()
+    }
+
+    /// How long the PBX waits for the answer.
+    pub fn answer_timeout(&self) -> Duration {
+        self.ring_timeout().unwrap_or(RECOVERY_TIMEOUT)
+    }
+
+    fn ring_timeout(&self) -> Option<Duration> {
+        self.replacement.as_ref()?.ring_timeout
     }
 
     pub(crate) fn is_too_long(&self) -> bool {

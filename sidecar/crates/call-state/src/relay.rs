@@ -287,6 +287,7 @@ impl RelayedLeg<'_> {
         let tls = self.leg.tls_peer().map(|peer| {
             Box::new(TlsPeer {
                 hosts: Vec::new(),
+                endpoint: None,
                 ..*peer
             })
         });

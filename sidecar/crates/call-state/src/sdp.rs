@@ -125,6 +125,17 @@ pub fn is_fax(body: &str) -> bool {
     has("m=image ") && !has("m=audio ")
 }
 
+/// Whether the sender wants to hear nothing (RFC 3264, 8.4); `None` without audio.
+pub fn is_hold(body: &str) -> Option<bool> {
+    let (audio, _) = sections(body).find(|(_, line)| line.starts_with("m=audio "))?;
+    let lines = sections(body).filter(|(media, _)| media.is_none() || *media == audio);
+    Some(lines.fold(false, |is_hold, (_, line)| match line {
+        "a=sendonly" | "a=inactive" => true,
+        "a=sendrecv" | "a=recvonly" => false,
+        _ => is_hold,
+    }))
+}
+
 /// The session version of an SDP.
 pub fn version(body: &str) -> Option<u64> {
     let origin = body.lines().find_map(|line| line.strip_prefix("o="))?;

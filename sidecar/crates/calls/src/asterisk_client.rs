@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::channels::{self, Channels, Continuation, Effect, Question};
-use super::conferences::{Conferences, list};
+use super::conferences::{Conferences, ENTRY_DELAY, list};
 use super::dialplan;
 use super::originate::{self, Originator};
 use super::record_writer::{Record, RecordWriter};
@@ -38,8 +38,6 @@ const DIALPLAN_INTERVAL: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// An active lists its channels this often: HEP packets are datagrams, and may be lost.
 const LIST_INTERVAL: Duration = Duration::from_mins(1);
-/// Time for the last recovered member to enter a conference, before that is locked.
-const LOCK_DELAY: Duration = Duration::from_secs(1);
 /// Time for the AMI hubs to connect, and for the rest of the takeover.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -65,8 +63,8 @@ pub enum AsteriskEvent {
 pub enum AsteriskRequest {
     /// To take a call over.
     Dial(Box<Redial>),
-    /// To lock and record conferences again: all members are back or given up, but for those of these.
-    RestoreConferences(Vec<String>),
+    /// To record conferences again: all members who could be reached are back.
+    RestoreConferences,
     /// To flush all pending events.
     Flush,
 }
@@ -93,7 +91,6 @@ pub async fn listen(
         has_recovered_calls: false,
         records,
         restore_at: None,
-        awaited_conferences: Vec::new(),
         recovered: Vec::new(),
         announce_at: Instant::now(),
     };
@@ -120,7 +117,6 @@ struct AsteriskClient<'a> {
     records: RecordWriter,
     /// When the conferences are restored.
     restore_at: Option<Instant>,
-    awaited_conferences: Vec<String>,
     /// Channels that AMI clients are told of at `announce_at`.
     recovered: Vec<Continuation>,
     announce_at: Instant,
@@ -151,7 +147,8 @@ impl AsteriskClient<'_> {
                 ("Filter", channels::IGNORED_VARIABLES),
             ];
             feed.action("Filter", &filter).await?;
-            self.keep_dialplan(&ami).await?;
+            // A running Asterisk may have that of another release, or for other settings.
+            dialplan::install(&ami, &self.settings).await?;
         }
         // Before any event: a restarted sidecar first takes its channels' state from the legs.
         self.list(&ami).await?;
@@ -166,7 +163,7 @@ impl AsteriskClient<'_> {
                 biased;
                 Some(request) = self.requests.recv() => match request {
                     AsteriskRequest::Dial(redial) => self.dial(&ami, *redial).await?,
-                    AsteriskRequest::RestoreConferences(awaited) => (self.restore_at, self.awaited_conferences) = (Some(Instant::now() + LOCK_DELAY), awaited),
+                    AsteriskRequest::RestoreConferences => self.restore_at = Some(Instant::now() + ENTRY_DELAY),
                     AsteriskRequest::Flush => {
                         // Asterisk sends the events that wait before it answers.
                         feed.action("Ping", &[]).await?;
@@ -179,7 +176,7 @@ impl AsteriskClient<'_> {
                 },
                 () = self.conferences.due(), if recovers => self.scan_conferences(&ami).await?,
                 () = sleep_until(self.restore_at.unwrap_or(list_at)), if self.restore_at.is_some() => {
-                    self.conferences.restore(&ami, &self.awaited_conferences).await?;
+                    self.conferences.restore(&ami).await?;
                     self.restore_at = None;
                 }
                 event = events.recv() => match event {

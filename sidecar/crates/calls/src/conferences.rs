@@ -7,7 +7,10 @@ use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_call_state::application::{Application, CONFBRIDGE, Member};
 use tokio::time::{Instant, sleep_until};
 
-use crate::dialplan::is_accepted;
+use crate::dialplan::{UNLOCK, is_accepted};
+
+/// Time for the last recovered member to enter a conference, before that is locked or recorded.
+pub const ENTRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The pause between two scans, which also merges the events of a large conference.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
@@ -18,8 +21,10 @@ pub struct Conferences {
     listed: BTreeMap<String, ([bool; 2], Option<u32>)>,
     /// The conferences that are being recorded, in lower case.
     recorded: BTreeSet<String>,
-    /// Actions for recovered conferences, which wait until all members are back.
-    restorations: BTreeSet<(&'static str, Box<str>)>,
+    /// The recovered conferences that were being recorded.
+    to_record: BTreeSet<String>,
+    /// The locked conferences that a member is about to enter again, in lower case, and when each is locked once more.
+    entered: BTreeMap<String, Instant>,
     /// There may be conferences that are not listed.
     is_stale: bool,
     scan_at: Instant,
@@ -31,7 +36,8 @@ impl Conferences {
         Self {
             listed: BTreeMap::new(),
             recorded: BTreeSet::new(),
-            restorations: BTreeSet::new(),
+            to_record: BTreeSet::new(),
+            entered: BTreeMap::new(),
             is_stale: true,
             scan_at: Instant::now(),
         }
@@ -39,6 +45,13 @@ impl Conferences {
 
     /// Has the next scan list the members of the event's conference, if it has one.
     pub fn on_event(&mut self, event: &Message) {
+        if event.event() == Some("VarSet")
+            && event.only("Variable") == Some(UNLOCK)
+            && let Some(name) = event.only("Value")
+        {
+            self.entered
+                .insert(name.to_lowercase(), Instant::now() + ENTRY_DELAY);
+        }
         // An attended transfer raises the conference's events before the new channel takes its place.
         if event.event() == Some("Newexten")
             && event
@@ -68,32 +81,40 @@ impl Conferences {
 
     /// A caller is put back into this application.
     pub fn on_redial(&mut self, application: &Application) {
-        if let Some((name, member)) = application.conference().zip(application.member) {
-            let actions = [
-                ("ConfbridgeLock", member.is_locked),
-                ("ConfbridgeStartRecord", member.is_recorded),
-            ];
-            let due = actions.into_iter().filter(|(_, is_due)| *is_due);
-            self.restorations
-                .extend(due.map(|(action, _)| (action, name.as_str().into())));
+        if application.member.is_some_and(|it| it.is_recorded) {
+            self.to_record.extend(application.conference());
         }
     }
 
-    /// All members are back, but for those of the `awaited` conferences. Asterisk refuses to start a recording that the bridge profile has started.
-    pub async fn restore(&mut self, ami: &Ami, awaited: &[String]) -> Result<(), AmiError> {
-        let is_due = |(action, name): &(&str, Box<str>)| {
-            *action != "ConfbridgeLock" || !awaited.iter().any(|it| it.eq_ignore_ascii_case(name))
-        };
-        let due: Vec<_> = self.restorations.extract_if(.., is_due).collect();
-        for (action, name) in due {
-            is_accepted(ami.action(action, &[("Conference", &name)]).await)?;
+    /// Asterisk refuses to start a recording that the bridge profile has started.
+    pub async fn restore(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        for name in std::mem::take(&mut self.to_record) {
+            is_accepted(
+                ami.action("ConfbridgeStartRecord", &[("Conference", &name)])
+                    .await,
+            )?;
         }
+        Ok(())
+    }
+
+    /// Only an administrator gets into a locked conference, so it is unlocked for a moment for each member who comes back.
+    async fn restore_locks(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        let now = Instant::now();
+        for (name, lock_at) in &self.entered {
+            let action = if *lock_at <= now {
+                "ConfbridgeLock"
+            } else {
+                "ConfbridgeUnlock"
+            };
+            is_accepted(ami.action(action, &[("Conference", name)]).await)?;
+        }
+        self.entered.retain(|_, lock_at| *lock_at > now);
         Ok(())
     }
 
     /// Waits until a scan is due, which is never while there is no conference.
     pub async fn due(&self) {
-        if !self.is_stale && self.listed.is_empty() {
+        if !self.is_stale && self.listed.is_empty() && self.entered.is_empty() {
             std::future::pending::<()>().await;
         }
         sleep_until(self.scan_at).await;
@@ -101,13 +122,17 @@ impl Conferences {
 
     /// The members of all conferences that have changed, by channel.
     pub async fn scan(&mut self, ami: &Ami) -> Result<Vec<(Box<str>, Member)>, AmiError> {
+        self.restore_locks(ami).await?;
         let before = std::mem::take(&mut self.listed);
         let mut members = Vec::new();
         for room in list(ami, "ConfbridgeListRooms", &[]).await? {
             let name = room.get("Conference").unwrap_or_default();
             let (key, flags) = (
                 name.to_lowercase(),
-                [is_set(&room, "Muted"), is_set(&room, "Locked")],
+                [
+                    is_set(&room, "Muted"),
+                    is_set(&room, "Locked") || self.entered.contains_key(&name.to_lowercase()),
+                ],
             );
             let state = (flags, room.get("Parties").and_then(|it| it.parse().ok()));
             if before.get(&key) != Some(&state) {

@@ -14,6 +14,8 @@ pub const CONTEXT: &str = "pbxha-calls";
 pub const SEED: &str = "PBXHA_SEED";
 /// Set once that state is restored.
 pub const RECOVERED: &str = "PBXHA_RECOVERED";
+/// Set to the name of a locked conference by a member who is about to enter it again.
+pub const UNLOCK: &str = "PBXHA_UNLOCK";
 /// The category of the group that keeps a caller waiting for a consultation.
 pub const HELD_CATEGORY: &str = "pbxha-held";
 /// The category of the group that keeps an agent's Local channel in use.
@@ -46,6 +48,10 @@ pub const NEW_DIALOG: u32 = 170;
 pub const PARTNER_LOST: u32 = 176;
 /// Plays to a party whose partner is not back yet.
 pub const WAIT: u32 = 180;
+/// Waits until the sidecar has unlocked `PBXHA_CONFERENCE`, and enters it.
+pub const LOCKED_CONFERENCE: u32 = 185;
+/// Until the Unix time `PBXHA_UNTIL`, tries a queue again that is empty: its agents may not have registered yet.
+const AFTER_QUEUE: u32 = 192;
 /// Two short beeps every three seconds. A tone by name would need indications.conf.
 const WAIT_TONE: &str = "425/150,0/150,425/150,0/2550";
 const APPLICATIONS: u32 = 200;
@@ -103,7 +109,7 @@ fn if_exists(name: &'static str, context: &str) -> (&'static str, String) {
     )
 }
 
-fn sections_for_connections(settings: &CallsSpec) -> [(u32, Steps); 3] {
+fn sections_for_connections(settings: &CallsSpec) -> [(u32, Steps); 5] {
     let rings = r#"$["${PBXHA_RING:0:1}"="P" & ("${DIALSTATUS}"="NOANSWER" | ${HANGUPCAUSE}=17 | ${HANGUPCAUSE}=21)]"#;
     let new_dialog = vec![
         step("Dial", "${PBXHA_DATA}"),
@@ -129,10 +135,37 @@ fn sections_for_connections(settings: &CallsSpec) -> [(u32, Steps); 3] {
             .map(|it| if_exists("GosubIf", it)),
     );
     wait.extend([step("PlayTones", WAIT_TONE), step("Wait", "3600")]);
+    let enter = |name| {
+        (
+            "Goto",
+            application_priority(name).unwrap_or(HANGUP).to_string(),
+        )
+    };
+    let is_locked =
+        r#"$["${CONFBRIDGE_INFO(locked,${PBXHA_CONFERENCE})}"="1" & ${EPOCH}<${PBXHA_UNTIL}]"#;
+    let locked_conference = vec![
+        step("Set", "PBXHA_UNTIL=$[${EPOCH}+5]"),
+        ("Set", format!("{UNLOCK}=${{PBXHA_CONFERENCE}}")),
+        ("GotoIf", format!("{is_locked}?:{}", LOCKED_CONFERENCE + 5)),
+        step("Wait", SETTLE_TIME),
+        ("Goto", (LOCKED_CONFERENCE + 1).to_string()),
+        enter(CONFBRIDGE),
+    ];
+    let is_empty = r#"$["${QUEUESTATUS:-5}"="EMPTY" & ${EPOCH}<0${PBXHA_UNTIL}]"#;
+    let after_queue = vec![
+        ("GotoIf", format!("{is_empty}?{}", AFTER_QUEUE + 2)),
+        step("Goto", "${PBXHA_NEXT}"),
+        step("PlayTones", WAIT_TONE),
+        step("Wait", "2.8"),
+        step("StopPlayTones", ""),
+        enter(QUEUE),
+    ];
     [
         (NEW_DIALOG, new_dialog),
         (PARTNER_LOST, partner_lost),
         (WAIT, wait),
+        (LOCKED_CONFERENCE, locked_conference),
+        (AFTER_QUEUE, after_queue),
     ]
 }
 
@@ -220,7 +253,11 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
             settle,
             Some(step(name, "${PBXHA_DATA}")),
             clear,
-            Some(next.clone()),
+            Some(if name == QUEUE {
+                ("Goto", AFTER_QUEUE.to_string())
+            } else {
+                next.clone()
+            }),
         ];
         let steps = steps.into_iter().flatten();
         Some((application_priority(name)?, steps.collect()))

@@ -603,8 +603,8 @@ impl CallTask {
                 Step::Teardown(leg) => self.sip_sender.send_teardown(&leg),
                 Step::Probe(probe) => self.connections.probe(probe),
                 Step::SendOnWebsocket(address, request) => self.websockets.send(address, request),
-                Step::RestoreConferences(awaited) => {
-                    self.send_request(AsteriskRequest::RestoreConferences(awaited));
+                Step::RestoreConferences => {
+                    self.send_request(AsteriskRequest::RestoreConferences);
                 }
                 // The phone notices at its next keepalive instead.
                 Step::ResetConnection(pair) => drop(self.sip_sender.reset_connection(pair)),
@@ -628,7 +628,7 @@ impl CallTask {
                 Step::Lost(loss) => {
                     if loss.calls > 0 {
                         self.metrics.on_lost(loss);
-                        self.send_request(AsteriskRequest::RestoreConferences(Vec::new()));
+                        self.send_request(AsteriskRequest::RestoreConferences);
                     }
                     if loss.is_promotion {
                         self.losses.send_replace(Some(loss));

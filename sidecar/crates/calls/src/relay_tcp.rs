@@ -104,6 +104,7 @@ impl RelayConnections {
             let own = TlsPeer {
                 transport_port,
                 hosts: Vec::new(),
+                endpoint: None,
             };
             Some(self.ensure_connected(from, SocketAddr::new(from, port), Some(&own)))
         });
@@ -211,7 +212,10 @@ impl Connection {
         let transport = self.transport(from, &peer).await;
         let stream = timeout(TLS_TIMEOUT, connect_from_relay_port(from, self.remote)).await??;
         let handshake = async {
-            let mut stream = transport?.connect(stream, &peer.hosts).await?;
+            let transport = transport?;
+            let mut stream = transport
+                .connect(stream, &transport.hosts_of(&peer))
+                .await?;
             if peer.hosts.is_empty() {
                 greet_asterisk(&mut stream).await?;
             }

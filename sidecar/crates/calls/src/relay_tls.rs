@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use pbx_asterisk::config::{TlsOptions, Transport};
+use pbx_call_state::address::split_host;
+use pbx_call_state::connection::TlsPeer;
 use pbx_support::fs;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -66,6 +68,19 @@ impl TlsTransport {
             key_pair: transport.key_pair.clone(),
             provider: Arc::new(ring::default_provider()),
         })
+    }
+
+    /// A provider's Contact often has an IP address, and its certificate only the name that the owner has configured.
+    pub fn hosts_of(&self, peer: &TlsPeer) -> Vec<Box<str>> {
+        let contacts = peer
+            .endpoint
+            .as_deref()
+            .and_then(|it| self.options.contacts.get(it));
+        let configured = contacts
+            .into_iter()
+            .flatten()
+            .filter_map(|it| Some(split_host(it)?.0.into()));
+        peer.hosts.iter().cloned().chain(configured).collect()
     }
 
     /// The handshake with a server that is one of `hosts`. Without any it is this node's Asterisk, which needs no check.

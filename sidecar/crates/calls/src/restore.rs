@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use pbx_call_state::application::{Application, DIAL, GOTO, PRESENTATION, QUEUE};
-use pbx_call_state::recovery::{RECOVERY_TIMEOUT, RING_TIMEOUT};
+use pbx_call_state::recovery::{RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
 use pbx_call_state::redial::{Destination, Party, Redial};
 use pbx_call_state::snapshot::{ChannelSnapshot, DialplanStep, Frame};
 use pbx_syntax::arguments::{
@@ -114,7 +114,7 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
         ("Channel", redial.first.dial_string.clone()),
         (
             "Timeout",
-            answer_timeout(&redial.first).as_millis().to_string(),
+            redial.first.answer_timeout().as_millis().to_string(),
         ),
         ("Async", "true".to_owned()),
     ];
@@ -148,14 +148,6 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
     headers
 }
 
-fn answer_timeout(party: &Party) -> Duration {
-    if party.rings() {
-        RING_TIMEOUT
-    } else {
-        RECOVERY_TIMEOUT
-    }
-}
-
 impl Builder<'_> {
     /// Returns the priority at which the first channel begins; `None` if it only hangs up, for which there may be no dialplan.
     fn add_steps(&mut self) -> Option<u32> {
@@ -163,7 +155,7 @@ impl Builder<'_> {
             self.variables.set("CDR_PROP(disable)", 1);
             // In case nobody ends the wait.
             let limit =
-                self.circumstances.reconnect_timeout + (RING_TIMEOUT + RECOVERY_TIMEOUT) * 2;
+                self.circumstances.reconnect_timeout + (RECALL_TIMEOUT + RECOVERY_TIMEOUT) * 2;
             self.variables.set("TIMEOUT(absolute)", limit.as_secs());
             return (*destination == Destination::Wait).then_some(dialplan::WAIT);
         }
@@ -312,6 +304,8 @@ impl Builder<'_> {
         }
         if application.queue().is_some() {
             self.variables.set("QUEUE_PRIO", application.queue_priority);
+            let until = self.circumstances.now + self.circumstances.reconnect_timeout;
+            self.variables.set("PBXHA_UNTIL", until.as_secs());
         }
         let mut data = application.data.to_string();
         if is_dial && self.redial.held_channel_id.is_some() {
@@ -328,6 +322,13 @@ impl Builder<'_> {
         self.variables.set("PBXHA_DATA", data);
         self.set_next(goes_on.then_some(&application.next_step).map(|it| &**it));
         self.keep_transfer_context(is_dial || application.queue().is_some());
+        if let Some(name) = application
+            .conference()
+            .filter(|_| application.member.is_some_and(|it| it.is_locked))
+        {
+            self.variables.set("PBXHA_CONFERENCE", name);
+            return dialplan::LOCKED_CONFERENCE;
+        }
         dialplan::application_priority(&application.name).unwrap_or(dialplan::HANGUP)
     }
 
@@ -369,7 +370,7 @@ impl Builder<'_> {
         };
         self.variables.set(
             "PBXHA_DATA",
-            arguments(&partner.dial_string, answer_timeout(partner)),
+            arguments(&partner.dial_string, partner.answer_timeout()),
         );
         if let Some(dial_string) = partner
             .replacement

@@ -147,11 +147,84 @@ fn a_phone_without_replaces_is_rung_again() {
 }
 
 #[test]
+fn a_call_rings_back_that_was_put_on_hold_before_the_failover_or_during_the_wait() {
+    let office = office("recall", "{}");
+    let (remote, desk) = (pjsip(&office, "2000", 3), desk(&office));
+    remote.ask("dial 2001").unwrap();
+    remote.wait_audio().unwrap();
+    let wait_rings = |count| {
+        wait_until("the ring", TIMEOUT, || {
+            Ok(remote.ask("status")?.rings == count)
+        })
+        .unwrap();
+    };
+    let active = kill(&office);
+    wait_channels(&office, active, &["!Up!Wait!"]);
+    remote.ask("hold").unwrap();
+    wait_rings(1);
+    wait_conversation(&office, active);
+    remote.wait_audio().unwrap();
+
+    remote.ask("hold").unwrap();
+    wait_until("the hold", TIMEOUT, || Ok(!remote.hears()?)).unwrap();
+    let active = kill(&office);
+    wait_rings(2);
+    wait_conversation(&office, active);
+    desk.wait_audio(true).unwrap();
+}
+
+#[test]
+fn a_conference_stays_locked_and_a_queue_keeps_its_caller_while_a_phone_is_away() {
+    let mut settings = settings("away", "{}");
+    let queue = "[help]\njoinempty=unavailable\nringinuse=no\nmember => PJSIP/2000\n";
+    settings.files.extend([
+        ("queues.conf".into(), queue.into()),
+        (
+            "confbridge.conf".into(),
+            "[default_user]\ntype=user\nquiet=yes\n".into(),
+        ),
+    ]);
+    let dialplan =
+        "exten => 700,1,ConfBridge(room)\nexten => 701,1,Answer()\n same => n,Queue(help)\n";
+    let office = TlsOffice::start(settings, 3, ["", dialplan]).unwrap();
+    let (remote, desk, host) = (pjsip(&office, "2000", 6), desk(&office), office.client(2));
+    let caller = Softphone::start(&host.path(), host.address, "2002", PBX).unwrap();
+    let wait_for = |host, command, words: &str| {
+        let shown = || {
+            anyhow::Ok(
+                office
+                    .hosts
+                    .console(host, command)?
+                    .split_whitespace()
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            )
+        };
+        wait_until(words, TIMEOUT, || Ok(shown()?.contains(words))).unwrap();
+    };
+    let active = office.hosts.wait_healthy(TIMEOUT).unwrap();
+    remote.ask("dial 700").unwrap();
+    desk.ask("dial 700").unwrap();
+    wait_for(active, "confbridge list", "room 2 0 No");
+    office
+        .hosts
+        .console(active, "confbridge lock room")
+        .unwrap();
+    caller.ask("dial 701").unwrap();
+    wait_for(active, "queue show help", "(wait: 0:01");
+    let active = kill(&office);
+    wait_for(active, "confbridge list", "room 1 0 Yes");
+    wait_for(active, "confbridge list", "room 2 0 Yes");
+    wait_for(active, "queue show help", "has 1 calls");
+}
+
+#[test]
 fn a_tls_trunk_gets_its_reinvite_and_its_bye_only_if_its_certificate_is_trusted() {
-    let [trusted, forged] = [(); 2].map(|()| server_pem("IP:198.18.65.4").unwrap());
+    let [trusted, forged] = [(); 2].map(|()| server_pem("DNS:provider.invalid").unwrap());
     let mut settings = settings("tlstrunk", "{}");
     settings.files.push(("ca.pem".into(), trusted.clone()));
-    let pjsip = "verify_server=yes\nca_list_file=/etc/asterisk/ca.pem\n[2000](+type=endpoint)\ntransport=tls\nrewrite_contact=no\n";
+    let pjsip = "verify_server=yes\nca_list_file=/etc/asterisk/ca.pem\n[2000](+type=endpoint)\ntransport=tls\nrewrite_contact=no\n\
+        [2000](+type=aor)\ncontact=sip:provider.invalid\\;transport=tls\n";
     let spy = "exten => 700,1,Answer()\n same => n,ChanSpy(none,q)\n";
     let office = TlsOffice::start(settings, 2, [pjsip, spy]).unwrap();
     let call = |pem, number| {

@@ -1,5 +1,6 @@
 //! Which SIP transports the files ask for. Pure.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use pbx_crds::service::Protocol;
@@ -52,6 +53,8 @@ pub struct TlsOptions {
     pub requires_tls_1_3: bool,
     /// The port that peers beyond NAT know.
     pub external_signaling_port: Option<u16>,
+    /// By endpoint, the static contacts of its AORs. Asterisk verifies their hosts when it calls that endpoint.
+    pub contacts: BTreeMap<String, Vec<String>>,
 }
 
 impl TlsOptions {
@@ -75,6 +78,7 @@ impl TlsOptions {
             requires_tls_1_3: is("method", "tlsv1_3"),
             external_signaling_port: option(section, "external_signaling_port")
                 .and_then(|it| it.parse().ok()),
+            contacts: BTreeMap::new(),
         })
     }
 }
@@ -96,11 +100,43 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
         external_media_address: option(section, "external_media_address"),
         port: port_of(section),
         has_password: option(section, "password").is_some(),
-        tls: TlsOptions::of(section),
+        tls: TlsOptions::of(section).map(|it| TlsOptions {
+            contacts: static_contacts(pjsip),
+            ..it
+        }),
         key_pair: TlsOptions::of(section)
             .and_then(|_| option(section, "cert_file").zip(option(section, "priv_key_file"))),
     });
     transports.collect()
+}
+
+fn static_contacts(pjsip: &Tree) -> BTreeMap<String, Vec<String>> {
+    let list = |section: &Section, name| -> Vec<String> {
+        section
+            .values(name)
+            .flat_map(|it| it.split(','))
+            .map(|it| it.trim().to_owned())
+            .collect()
+    };
+    let of_type = |kind| {
+        pjsip
+            .sections
+            .iter()
+            .filter(move |it| !it.is_template && it.is_of_type(kind))
+    };
+    let aors: BTreeMap<_, _> = of_type("aor")
+        .map(|it| (&*it.name, list(it, "contact")))
+        .collect();
+    let endpoints = of_type("endpoint").filter_map(|endpoint| {
+        let contacts: Vec<_> = list(endpoint, "aors")
+            .iter()
+            .filter_map(|it| aors.get(&**it))
+            .flatten()
+            .cloned()
+            .collect();
+        (!contacts.is_empty()).then(|| (raw_text::to_lossy(&endpoint.name), contacts))
+    });
+    endpoints.collect()
 }
 
 /// Parses the IP address of `192.0.2.1`, `192.0.2.1:5060`, `2001:db8::1` or `[2001:db8::1]:5060`; `None` for a host name.

@@ -32,14 +32,13 @@ pub(super) struct Attempt {
     channel_id: Option<Box<str>>,
 }
 
-#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Debug, Default)]
 struct Invite {
     /// `None` until the PBX has sent it.
     call_id: Option<Box<str>>,
     /// The leg that it replaces. The phone may end that dialog before it answers.
     replaced: Option<Box<Leg>>,
-    is_relayed: bool,
+    timeout: Duration,
     rings: bool,
     rings_if_declined: bool,
     is_answered: bool,
@@ -48,7 +47,8 @@ struct Invite {
 impl Invite {
     fn to(party: &Party) -> Self {
         Self {
-            is_relayed: party.replacement.is_none(),
+            timeout: party.answer_timeout()
+                + CANCEL_MARGIN * u32::from(party.replacement.is_some()),
             rings: party.rings(),
             rings_if_declined: party
                 .replacement
@@ -82,11 +82,8 @@ impl Attempt {
 
     /// The PBX dials the next phone.
     fn restart_timer(&mut self, now: BootTime) {
-        let timeout = match self.invites.iter().find(|it| !it.is_answered) {
-            Some(next) if next.rings => RING_TIMEOUT + CANCEL_MARGIN,
-            Some(next) if !next.is_relayed => RECOVERY_TIMEOUT + CANCEL_MARGIN,
-            _ => RECOVERY_TIMEOUT,
-        };
+        let next = self.invites.iter().find(|it| !it.is_answered);
+        let timeout = next.map_or(RECOVERY_TIMEOUT, |it| it.timeout);
         self.deadline = self.deadline.max(now.after(timeout));
     }
 }
@@ -134,7 +131,11 @@ impl Recovery {
             if attempt.call.kind == Kind::Wait {
                 self.waiting.insert(name.clone(), true);
             } else {
-                store.update(name, |leg| leg.is_recovering = false);
+                // The time of a wait is not billed.
+                let clock = store.clock();
+                store.update(name, |leg| {
+                    (leg.is_recovering, leg.answered_at) = (false, clock);
+                });
             }
         }
         if attempt.call.kind == Kind::Wait {
@@ -227,6 +228,10 @@ impl Recovery {
                     self.on_replaced(store, (at, place), &new.into());
                 }
                 let name = self.attempts[at].call.legs[place].clone();
+                // It may be another device that looks the same. The right one is then told when it is back.
+                if status == 481 {
+                    store.update_connection(&name, |it| it.new_remote = None);
+                }
                 if !DECLINED.contains(&status)
                     || self.on_declined(now, store, (at, place)).is_none()
                 {
@@ -279,14 +284,11 @@ impl Recovery {
             attempt.call.kind == Kind::Wait,
         );
         (is_wait || attempt.invites[place].rings_if_declined).then_some(())?;
-        store.update(&name, |leg| {
-            if let Some(connection) = &mut leg.connection {
-                connection.supports_replaces = false;
-            }
-        });
+        store.update_connection(&name, |it| it.supports_replaces = false);
         if place > 0 {
             attempt.invites[place] = Invite {
                 rings: true,
+                timeout: RING_TIMEOUT + CANCEL_MARGIN,
                 ..Invite::default()
             };
             attempt.restart_timer(now);

@@ -34,6 +34,8 @@ use crate::relay::{OutgoingMessage, RELAY_PORT, RelayedLeg};
 const MAX_CONCURRENT: usize = 16;
 /// How long a phone rings that gets its call back that way.
 pub const RING_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for a call on hold: the user may be in a consultation.
+pub const RECALL_TIMEOUT: Duration = Duration::from_mins(2);
 /// Time limit for a phone to answer by itself.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
@@ -57,8 +59,8 @@ pub enum Due {
     Send(Box<OutgoingMessage>),
     /// This leg's phone is about to ring again, and should not be busy with the old dialog.
     EndOldDialog(Arc<str>),
-    /// The only calls that are left wait for their phones, some of them for these conferences.
-    Settled(Vec<String>),
+    /// The only calls that are left wait for their phones.
+    Settled,
 }
 
 /// What the owner has chosen.
@@ -101,6 +103,8 @@ pub struct Recovery {
     review_at: BootTime,
     /// Their legs that are dialled for [`Destination::Wait`], and whether each has answered.
     waiting: BTreeMap<Arc<str>, bool>,
+    /// When the PBX has refused a request that a leg's phone sent on a new connection.
+    refused_at: BTreeMap<Arc<str>, BootTime>,
     /// Calls were dialled since the last [`Due::Settled`].
     is_unsettled: bool,
     due: VecDeque<Due>,

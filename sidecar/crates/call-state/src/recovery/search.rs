@@ -4,7 +4,7 @@
 //! |---|---|
 //! | accepts the relay's connection | a re-INVITE. Over TLS only a trunk, and a phone without `Replaces` |
 //! | accepts connections, or registers again | the PBX's own INVITE with `Replaces` (RFC 3891), if it has announced that |
-//! | registers again | by the owner's choice, an INVITE that rings |
+//! | registers again | by the owner's choice, an INVITE that rings. A call on hold never gets `Replaces`, and rings in its place |
 //!
 //! A partner that waits is dialled twice: for a channel that only plays to it, and then for the call. So the call is restored as any other is.
 
@@ -17,15 +17,19 @@ use pbx_core::BootTime;
 
 use super::plan::{Call, Kind};
 use super::{Due, Recovery};
-use crate::address::{uri, user};
+use crate::address::{tag, uri, user};
 use crate::connection::{ProbeOutcome, Transport};
-use crate::leg::Leg;
+use crate::dialog_tracker::CapturedMessage;
+use crate::leg::{Leg, name};
 use crate::leg_store::LegStore;
+use crate::message::StartLine;
 use crate::redial::Party;
 use crate::tracker::Probe;
 
 /// Many phones are back sooner, and their partners are spared the tone.
 const WAIT_DELAY: Duration = Duration::from_secs(1);
+/// A later BYE is a person's.
+const FORCED_BYE_DELAY: Duration = Duration::from_secs(1);
 /// How soon a hangup during the search is noticed.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -83,12 +87,46 @@ impl Recovery {
         relayed.is_some() || (self.is_enabled() && replaced().is_some())
     }
 
-    /// Pages and spies are among the callers who cannot be put back. A gateway registers as a phone does, but its dialog names an outside number.
+    /// Pages and spies are among the callers who cannot be put back.
     fn may_ring(&self, leg: &Leg, kind: Kind) -> bool {
-        let own_names = [leg.endpoint.as_deref(), user(&leg.remote_target)];
-        self.settings.rings_again
+        (self.settings.rings_again || is_recalled(leg))
             && !matches!(kind, Kind::Fallback | Kind::PartnerLost | Kind::Wait)
-            && own_names.contains(&user(uri(&leg.remote)))
+            && is_extension(leg)
+    }
+
+    /// The PBX answers a hold or a session refresh in an old dialog with 481, and no fence holds that back on a connection. PJSIP and baresip then
+    /// send a BYE. Returns whether this is that BYE or its response, and so no hangup.
+    pub fn is_forced_bye(
+        &mut self,
+        now: BootTime,
+        store: &mut LegStore,
+        captured: &CapturedMessage,
+    ) -> bool {
+        let message = &captured.message;
+        let pending = || {
+            let name = name(message.get("call-id")?, tag(message.get("to")?)?);
+            let leg = store.get(&name)?;
+            (leg.is_recovering && leg.relay_dialog.is_none())
+                .then_some((Arc::from(name), message.cseq()?.1))
+        };
+        match pending() {
+            Some((name, "INVITE" | "UPDATE" | "INFO" | "REFER"))
+                if message.start == StartLine::Response(481) =>
+            {
+                self.refused_at.insert(name, now);
+                false
+            }
+            Some((name, "BYE"))
+                if self
+                    .refused_at
+                    .get(&name)
+                    .is_some_and(|at| now.since(*at) < FORCED_BYE_DELAY) =>
+            {
+                store.update_connection(&name, |it| it.needs_recall = true);
+                true
+            }
+            _ => false,
+        }
     }
 
     fn reachability(&self, leg: &Leg, kind: Kind) -> Reachability {
@@ -102,7 +140,9 @@ impl Recovery {
         let open_port = port.filter(|_| probe > Some(ProbeOutcome::Closed));
         let address = match probe {
             Some(ProbeOutcome::Connected) if prefers_relay(leg) => return Reachability::Relayed,
-            _ if connection.supports_replaces => connection.new_remote.or(open_port),
+            _ if connection.supports_replaces && !is_recalled(leg) => {
+                connection.new_remote.or(open_port)
+            }
             None => None,
             Some(_) if self.may_ring(leg, kind) => connection.new_remote,
             Some(_) => return Reachability::Unreachable,
@@ -128,14 +168,7 @@ impl Recovery {
         }
         if self.is_unsettled && now >= self.wait_at() && self.is_settled() && !self.is_finished() {
             self.is_unsettled = false;
-            let calls = self
-                .searching
-                .iter()
-                .chain(self.attempts.iter().map(|it| &it.call));
-            let conference =
-                |call: &Call| store.get(&call.legs[0])?.application.as_ref()?.conference();
-            self.due
-                .push_back(Due::Settled(calls.filter_map(conference).collect()));
+            self.due.push_back(Due::Settled);
         }
     }
 
@@ -247,4 +280,16 @@ impl Recovery {
 fn prefers_relay(leg: &Leg) -> bool {
     leg.connection
         .is_some_and(|it| it.transport == Transport::Tcp || it.is_trunk || !it.supports_replaces)
+}
+
+/// A gateway registers as a phone does, but its dialog names an outside number.
+fn is_extension(leg: &Leg) -> bool {
+    [leg.endpoint.as_deref(), user(&leg.remote_target)].contains(&user(uri(&leg.remote)))
+}
+
+/// Whether it rings although it takes `Replaces`.
+fn is_recalled(leg: &Leg) -> bool {
+    leg.connection
+        .is_some_and(|it| it.supports_replaces && it.needs_recall)
+        && is_extension(leg)
 }

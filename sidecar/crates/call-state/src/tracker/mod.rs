@@ -97,6 +97,8 @@ pub struct CallSummary {
     pub by_kind: Vec<CallsOfKind>,
     /// Those that were recovered before, by name.
     pub relayed: BTreeMap<Box<str>, RelayedCall>,
+    /// The seats of the peers that get them.
+    pub connected_seats: Vec<usize>,
 }
 
 /// How a lost leg has ended.
@@ -140,8 +142,8 @@ pub enum Step {
     Probe(Probe),
     /// Send a request on the websocket that the PBX knows by this address.
     SendOnWebsocket(SocketAddr, Vec<u8>),
-    /// Have the PBX record and lock conferences again. These still expect members, and stay unlocked.
-    RestoreConferences(Vec<String>),
+    /// Have the PBX record conferences again.
+    RestoreConferences,
     /// Have the PBX write the records that the dead one did not.
     WriteCdrs(Vec<Cdr>),
     /// Have the PBX write the end of a lost call into `queue_log`.
@@ -363,6 +365,7 @@ impl Tracker {
         CallSummary {
             by_kind: self.calls_by_kind(),
             relayed: self.store.relayed_calls(),
+            connected_seats: self.store.connected_seats(),
         }
     }
 
@@ -616,8 +619,8 @@ impl Tracker {
                         return Some(bye);
                     }
                 }
-                recovery::Due::Settled(awaited) => {
-                    self.steps.push_back(Step::RestoreConferences(awaited));
+                recovery::Due::Settled => {
+                    self.steps.push_back(Step::RestoreConferences);
                     self.write_cdrs();
                 }
                 recovery::Due::Dial(redial) => return Some(Step::Dial(redial)),
@@ -753,7 +756,10 @@ impl Tracker {
         let has_record =
             |leg: &Leg| leg.linkedid.is_some() || leg.is_caller || !self.recovery.is_enabled();
         let legs = orphaned.iter().filter_map(|name| self.store.get(name));
-        let cdrs = build_cdrs(legs.filter(|leg| has_record(leg)), self.store.clock());
+        let cdrs = build_cdrs(
+            legs.filter(|leg| has_record(leg) && !leg.is_recovering),
+            self.store.clock(),
+        );
         self.cdrs.extend(cdrs);
         let mut others = self.recovery.begin(now, &mut self.store, orphaned.clone());
         self.look_for_phones(now, &orphaned);

@@ -113,7 +113,7 @@ impl Tracker {
         }
         if !captured.is_udp {
             self.on_bye_past_relay(captured);
-            return false;
+            return self.recovery.is_forced_bye(now, &mut self.store, captured);
         }
         if captured.is_outgoing {
             let is_481 = captured.message.start == StartLine::Response(481);

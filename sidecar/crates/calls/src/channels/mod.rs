@@ -451,11 +451,22 @@ impl Channels {
         let names = ["OrigTransfererChannel", "SecondTransfererChannel"].map(|it| event.only(it));
         let mut transferers = names.into_iter().filter_map(|name| self.by_name.get(name?));
         let masquerade = transferers
-            .find(|it| self.conversation_of(it).is_none())?
+            .find(|it| self.conversation_of(it).is_none() && it.previous_bridge.is_none())?
             .masquerade();
         let transferee = event
             .only("TransfereeChannel")
             .or(event.only("TransferTargetChannel"))?;
+        self.by_name.get_mut(transferee)?.expected_masquerade = Some(Box::new(masquerade));
+        Some(())
+    }
+
+    /// That event can come after the transferee's next step. `ATTENDEDTRANSFER` comes before, but names only the transferer's first channel.
+    fn on_transferer_named(&mut self, transferee: &str, first_channel: &str) -> Option<()> {
+        let endpoint = calls::endpoint(first_channel)?;
+        let own = self.by_name.iter().filter(|(name, it)| {
+            calls::endpoint(name) == Some(endpoint) && self.conversation_of(it).is_none()
+        });
+        let masquerade = own.max_by_key(|(_, it)| it.number)?.1.masquerade();
         self.by_name.get_mut(transferee)?.expected_masquerade = Some(Box::new(masquerade));
         Some(())
     }
@@ -483,6 +494,9 @@ impl Channels {
             event.get("Variable")?,
             &*headers::unescape(event.get("Value")?),
         );
+        if variable == "ATTENDEDTRANSFER" {
+            self.on_transferer_named(name, value);
+        }
         let is_kept = self.may_keep(name, variable, value);
         let channel = self.by_name.get_mut(name)?;
         match variable {

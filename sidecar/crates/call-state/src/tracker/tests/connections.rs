@@ -112,3 +112,23 @@ fn a_restarted_sidecar_takes_up_an_unfinished_recovery() {
     assert!(sent(&steps).2.starts_with("BYE sip:pbx@"), "{steps:?}");
     assert!(dial_strings(&steps).contains(&dial_strings(&dialled)[1]));
 }
+
+#[test]
+fn a_bye_during_the_wait_is_a_hangup_unless_the_pbx_has_caused_it() {
+    for is_refused in [false, true] {
+        let mut tracker = lost_tls_call();
+        let mut send = |is_out, start, cseq| {
+            let text = message(start, "<sip:alice@h>;tag=a", "<sip:5@h>;tag=p", "1", cseq);
+            over_tls(&mut tracker, "192.0.2.21:1", is_out, &text);
+        };
+        if is_refused {
+            send(true, "SIP/2.0 481 Unknown", "CSeq: 2 INVITE");
+        }
+        send(false, "BYE sip:h SIP/2.0", "CSeq: 3 BYE");
+        let steps = register(&mut tracker, "192.0.2.21:1", "");
+        let rings = steps
+            .iter()
+            .any(|it| matches!(it, Step::Dial(redial) if redial.first.rings()));
+        assert_eq!((rings, tracker.legs()), (is_refused, is_refused.into()));
+    }
+}
