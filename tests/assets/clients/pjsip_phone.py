@@ -1,4 +1,4 @@
-"""A softphone or trunk over TLS, made of PJSIP's library pjsua2. It answers every call and plays a tone.
+"""A softphone or trunk over TLS, made of PJSIP's library pjsua2. It answers every call and sends silence.
 
 Each line of its input is `dial NUMBER`, `hangup` or `status`, and is answered by its state in JSON.
 """
@@ -19,15 +19,8 @@ class Call(pj.Call):  # type: ignore[misc]
         self.state = pj.PJSIP_INV_STATE_NULL
         phone.calls.append(self)
 
-    def onCallState(self, event: object) -> None:
+    def onCallState(self, _event: object) -> None:
         self.state = self.getInfo().state
-        # The library reports no media for a call that is answered at once.
-        if self.state == pj.PJSIP_INV_STATE_CONFIRMED:
-            self.onCallMediaState(event)
-
-    def onCallMediaState(self, _event: object) -> None:
-        if self.getInfo().media[0].status == pj.PJSUA_CALL_MEDIA_ACTIVE:
-            self.phone.tone.startTransmit(self.getAudioMedia(0))
 
     def onCallReplaceRequest(self, event: pj.OnCallReplaceRequestParam) -> None:
         event.newCall = Call(self.phone)
@@ -44,11 +37,6 @@ class Phone(pj.Account):  # type: ignore[misc]
         super().__init__()
         self.server = f"{options.server}:5061;transport=tls"
         self.calls: list[Call] = []
-        self.tone = pj.ToneGenerator()
-        self.tone.createToneGenerator(8000)
-        note = pj.ToneDesc()
-        note.freq1, note.on_msec = 700, 1000
-        self.tone.play(pj.ToneDescVector([note]), True)
         config = pj.AccountConfig()
         config.idUri = f"sip:{options.user}@{options.server}"
         config.mediaConfig.transportConfig.boundAddress = options.address
@@ -97,6 +85,8 @@ def start_library(options: argparse.Namespace) -> pj.Endpoint:
     endpoint.libCreate()
     config.uaConfig.threadCnt, config.uaConfig.mainThreadOnly = 0, True
     config.medConfig.clockRate, config.medConfig.ecTailLen, config.medConfig.noVad = 8000, 0, True
+    # Without a sound device it sends no RTP.
+    config.medConfig.sndAutoCloseTime = -1
     endpoint.libInit(config)
     transport.boundAddress = options.address
     if options.trunk:
