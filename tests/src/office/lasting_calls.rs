@@ -104,7 +104,7 @@ impl Phones {
             PjsipPhone::start(
                 outside,
                 *pbx.ip(),
-                "5550100",
+                "carrier",
                 Kind::Trunk(&new_certificate()?),
             )
         };
