@@ -100,7 +100,8 @@ fn the_other_party_hears_a_tone_until_the_phone_is_back_also_through_a_restart_o
 }
 
 #[test]
-fn a_remote_phone_waits_for_another_and_reaches_the_fallback_context_and_the_late_one_is_told() {
+fn a_remote_phone_waits_for_another_and_reaches_the_fallback_context_and_the_late_one_is_notified()
+{
     let office = office(
         "late",
         "{reconnectTimeout: 6s, waitingContext: waiting, fallbackContext: alone}",

@@ -18,7 +18,7 @@ use crate::relay::OutgoingMessage;
 use crate::resets::SocketPair;
 
 /// By then a person has hung up a silent call.
-const UNTOLD_TIMEOUT: Duration = Duration::from_mins(15);
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// A connection for the relay to open.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,8 +76,8 @@ impl Tracker {
 
     /// The PBX cannot open a TLS connection to the relay, and a trunk's firewall may not. So the relay opens again those that have closed.
     pub(super) fn keep_connections(&mut self, now: BootTime) {
-        self.untold
-            .retain(|(since, _)| now.since(*since) < UNTOLD_TIMEOUT);
+        self.unnotified
+            .retain(|(since, _)| now.since(*since) < NOTIFICATION_TIMEOUT);
         if self.role.is_active {
             self.probe(|leg| {
                 leg.uses(Transport::Tls) && leg.relay_dialog.is_some() && !leg.is_postponed
@@ -99,7 +99,7 @@ impl Tracker {
         }
         self.store.on_registered(registration);
         self.recovery.on_registered(now);
-        self.untold.retain_mut(|(_, leg)| {
+        self.unnotified.retain_mut(|(_, leg)| {
             let is_back = registration.is_of(leg);
             if let Some(connection) = leg.connection.as_mut().filter(|_| is_back) {
                 connection.new_remote = Some(registration.remote);
@@ -110,16 +110,16 @@ impl Tracker {
     }
 
     /// Ends the dialog of a leg with a connection, now or when its phone is back.
-    pub(super) fn tell_of_loss(&mut self, now: BootTime, mut leg: Leg) {
+    pub(super) fn notify_phone(&mut self, now: BootTime, mut leg: Leg) {
         self.steps.extend(bye_to_own_port(&leg));
         if leg.relay_dialog.is_some() {
             return;
         }
         if leg.connection.is_some_and(|it| it.new_remote.is_some()) {
             self.steps.extend(end_on_new_connection(&leg));
-        } else if self.untold.len() < MAX_LEGS {
+        } else if self.unnotified.len() < MAX_LEGS {
             leg.snapshot = leg.snapshot.map(|it| Arc::new(it.for_playback()));
-            self.untold.push_back((now, leg));
+            self.unnotified.push_back((now, leg));
         }
     }
 }

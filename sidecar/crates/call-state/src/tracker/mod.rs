@@ -177,7 +177,7 @@ pub struct Tracker {
     turned_ports: BTreeSet<u16>,
     resets: Resets,
     /// Lost legs whose phones are told when they connect again, and when each was given up.
-    untold: VecDeque<(BootTime, Leg)>,
+    unnotified: VecDeque<(BootTime, Leg)>,
     refused: RefusedCounts,
     response_limiter: ResponseLimiter,
     /// A loss that is not reported yet, because calls are still being taken over.
@@ -263,7 +263,7 @@ impl Tracker {
         }
         if role.is_active != before.is_active {
             self.resets.on_role_change(role.is_active);
-            self.untold.clear();
+            self.unnotified.clear();
         }
         if role.is_active && !before.is_active {
             self.store.forget_new_connections();
@@ -782,7 +782,7 @@ impl Tracker {
             let end = queue_call.map(|call| call.end(self.store.clock(), true));
             self.steps.extend(end.map(Step::WriteQueueLog));
             if let Some(leg) = leg.filter(|leg| !leg.is_udp && leg.is_answered()) {
-                self.tell_of_loss(now, leg.clone());
+                self.notify_phone(now, leg.clone());
             }
             if !self.store.give_up(&name) {
                 self.end(&name, TeardownOutcome::ConnectionLost);
