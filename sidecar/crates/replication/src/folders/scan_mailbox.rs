@@ -11,7 +11,7 @@ use pbx_support::fs;
 
 use super::item::FileItem;
 use super::layout::{Folder, Leaf};
-use super::mailbox::{FoundMessage, Identified, Listing};
+use super::mailbox::{FoundMessage, Identified, Listing, message_paths};
 use super::scan::{ScanError, check_limit, is_gone};
 use super::schedule::Task;
 use super::store::FolderStore;
@@ -70,6 +70,11 @@ impl FolderStore {
         }
         let origin = self.checked_origin(index, mailbox.root, origin);
         let (task, mut result) = (Task::Mailbox(mailbox.clone()), Ok(()));
+        let torn: Vec<_> = changed.iter().map(|(one, _)| *one).collect();
+        if !origin.is_reset() && finish_renumbering(&path, &listing, &torn, index)? {
+            self.schedule.push(task);
+            return Err(ScanError::Unsettled);
+        }
         for messages in alike {
             let same_text = self.layout.key(mailbox, Leaf::Message(&messages[0].hash));
             let has_version = index
@@ -124,6 +129,48 @@ impl FolderStore {
         }
         result
     }
+}
+
+/// Asterisk renumbers a message by renaming its audio and then its text, also over a deleted message (`close_mailbox`). If it is killed in between,
+/// the text without audio would replace the peers' copies. Returns whether one of the `changed` messages was in that state.
+fn finish_renumbering(
+    mailbox: &Path,
+    listing: &Listing,
+    changed: &[&Identified],
+    index: &Index<FileItem>,
+) -> Result<bool, ScanError> {
+    let known_files = |one: &Identified| Some(&index.get(&one.key)?.stored()?.message()?.files);
+    let new_number = |one: &Identified| {
+        let own = &one.found.message;
+        let mut known = known_files(one)?.iter();
+        let audio = known.find(|(suffix, _)| own.files.iter().all(|(it, _)| it != suffix))?;
+        let overwritten = changed
+            .iter()
+            .filter(|other| known_files(other).is_some_and(|files| !files.contains(audio)));
+        let mut places = listing
+            .orphans
+            .iter()
+            .chain(overwritten.map(|other| &other.found));
+        let place = places
+            .find(|it| it.message.folder == own.folder && it.message.files.contains(audio))?;
+        Some(place.number)
+    };
+    let Some((found, number)) = changed
+        .iter()
+        .find_map(|one| Some((&one.found, new_number(one)?)))
+    else {
+        return Ok(false);
+    };
+    for (from, to) in found
+        .paths()
+        .iter()
+        .zip(message_paths(&found.message, number))
+    {
+        let from = mailbox.join(from);
+        fs::rename(&from, mailbox.join(to)).map_err(io_error_at(&from))?;
+    }
+    tracing::warn!(mailbox = %mailbox.display(), number, "finished the interrupted renumbering of a message");
+    Ok(true)
 }
 
 /// Gives each of these messages a time that no other with its text has. Indexes and peers of every release then tell them apart.

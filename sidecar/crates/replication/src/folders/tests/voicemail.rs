@@ -209,6 +209,23 @@ async fn truncated_message_is_repaired_at_the_start_of_the_active() {
 }
 
 #[tokio::test]
+async fn message_keeps_its_audio_if_asterisk_dies_while_renumbering() {
+    let pair = Pair::serving(VOICEMAIL).await;
+    let messages = [(INBOX_0, "deleted"), (INBOX_1, "two"), (INBOX_2, "three")];
+    for (name, text) in messages {
+        pair.leave(0, name, text);
+    }
+    pair.expect_messages(&messages).await;
+    let audio = |name| pair.path(0, &format!("{name}.wav"));
+    pair.rename(0, INBOX_1, INBOX_0);
+    fs::rename(audio(INBOX_2), audio(INBOX_1)).unwrap();
+    pair.expect_messages(&[(INBOX_0, "two"), (INBOX_1, "three")])
+        .await;
+    fs::rename(audio(INBOX_1), audio(INBOX_0)).unwrap();
+    pair.expect_messages(&[(INBOX_0, "three")]).await;
+}
+
+#[tokio::test]
 async fn locked_mailbox_waits_and_only_a_stale_lock_is_removed() {
     let pair = Pair::serving(VOICEMAIL).await;
     pair.write(0, "default/100/INBOX/.lock", "");
