@@ -177,7 +177,8 @@ fn a_call_rings_back_that_was_put_on_hold_before_the_failover_or_during_the_wait
 #[test]
 fn a_conference_stays_locked_and_a_queue_keeps_its_caller_while_a_phone_is_away() {
     let mut settings = settings("away", "{}");
-    let queue = "[help]\njoinempty=unavailable\nringinuse=no\nmember => PJSIP/2000\n";
+    // The agent is paused, so the caller goes on waiting.
+    let queue = "[help]\njoinempty=unavailable\nmember => PJSIP/2000,0,agent,PJSIP/2000,no,0,yes\n";
     settings.files.extend([
         ("queues.conf".into(), queue.into()),
         (

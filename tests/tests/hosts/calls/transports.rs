@@ -263,8 +263,8 @@ fn fail_over_trunk_calls(name: &str, failovers: u32) {
         ("pjsip.conf", pjsip.into()),
         ("extensions.conf", echo.into()),
         // The samples have an extension `s`, which a provider need not have.
-        ("extensions.ael", Vec::new()),
-        ("extensions.lua", Vec::new()),
+        ("extensions.ael", "context none {}\n".into()),
+        ("extensions.lua", "extensions = {}\n".into()),
         (
             "tls.pem",
             fs::read(hosts.folder(0).join("user/tls.pem")).unwrap(),
