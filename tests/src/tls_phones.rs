@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// Longer than the active takes to list a thousand connections again.
 const REPLICATION_TIME: Duration = Duration::from_secs(2);
 const FIRST_NUMBER: usize = 2000;
-const DIALPLAN: &str = "[default]\nexten => 600,1,Answer()\n same => n,Echo()\nexten => _2XXX,1,Dial(PJSIP/${EXTEN},10)\n";
+const DIALPLAN: &str = "[default]\nexten => 600,1,Answer()\n same => n,Echo()\nexten => _2X.,1,Dial(PJSIP/${EXTEN},10)\n";
 
 /// Hosts that recover calls, with endpoints from 2000 on, and an echo at 600.
 #[derive(Debug)]
