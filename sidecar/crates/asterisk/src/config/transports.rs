@@ -7,6 +7,7 @@ use pbx_crds::service::Protocol;
 
 use super::super::raw_text;
 use super::media_address::opens_socket;
+use super::parser;
 use super::tree::{Section, Tree};
 
 /// A `type=transport` of pjsip.conf.
@@ -62,12 +63,7 @@ impl TlsOptions {
         let is = |name, wanted: &str| {
             option(section, name).is_some_and(|it| it.eq_ignore_ascii_case(wanted))
         };
-        // As `ast_true`.
-        let is_true = |name| {
-            ["yes", "true", "y", "t", "1", "on"]
-                .iter()
-                .any(|it| is(name, it))
-        };
+        let is_true = |name| option(section, name).is_some_and(|it| parser::is_true(&it));
         is("protocol", "tls").then(|| Self {
             ca_list_file: option(section, "ca_list_file"),
             ca_list_path: option(section, "ca_list_path"),
