@@ -80,6 +80,8 @@ pub struct Channel {
     pub own_recording_starts: usize,
     /// Takes effect with its next step.
     pub expected_masquerade: Option<Box<Masquerade>>,
+    /// Another channel's Dial has made it. The steps of a pre-dial handler hide that in `announced`.
+    is_callee: bool,
     /// The newest step, also one of a handler.
     last_step: DialplanStep,
     /// The newest `Newexten` outside handlers, as Asterisk has sent it.
@@ -165,6 +167,7 @@ impl Channel {
             return Some(());
         }
         let is_dialled = *step.data == *OUTGOING_LINE;
+        self.is_callee |= step.runs("AppDial");
         if !self.variables.is_in_handler() {
             let old = std::mem::replace(&mut self.announced, step.clone());
             // The return from a handler.
@@ -476,14 +479,9 @@ impl Channel {
         self.restored.is_some()
     }
 
-    /// Whether another channel's Dial has made it.
-    pub fn is_dialled(&self) -> bool {
-        self.announced.runs("AppDial")
-    }
-
     /// Whether it was dialled, and has not been in a bridge yet.
     pub fn awaits_bridge(&self) -> bool {
-        self.is_dialled() && self.previous_bridge.is_none()
+        self.is_callee && self.previous_bridge.is_none()
     }
 
     /// Whether Originate has put it straight into a conference. Those whom Page has called leave with the caller, who is not put back.

@@ -337,9 +337,17 @@ fn a_number_that_cannot_be_sent_back_is_named_as_omitted() {
 #[test]
 fn recovered_callee_stays_in_its_call_between_its_answer_and_the_bridge() {
     let mut pbx = Pbx::new(&[ALICE, BOB]);
-    pbx.set(BOB, &[(SEED, "1"), (RECOVERED, "1")]);
     pbx.step(BOB, "AppDial", "(Outgoing Line)");
-    pbx.event("Newstate", BOB, "");
+    pbx.set(BOB, &[(SEED, "1"), (RECOVERED, "1")]);
+    // The last step of Dial's pre-dial handler.
+    let step = format!(
+        "Event: Newexten\r\nPrivilege: call,all\r\n{}Extension: 10\r\nApplication: Return\r\nAppData: \r\n\r\n",
+        pbx.headers(BOB)
+    );
+    pbx.send(&step.replace(
+        "Context: in",
+        &format!("Context: {}", crate::dialplan::CONTEXT),
+    ));
     assert_eq!(pbx.updates().get(BOB), None);
     pbx.step(ALICE, "Dial", "PJSIP/bob");
     pbx.bridge("BridgeEnter", "a", &[BOB, ALICE]);
