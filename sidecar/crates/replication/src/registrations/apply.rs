@@ -99,6 +99,15 @@ impl Applier {
         self.backlog.front().is_none() && self.in_flight.is_none()
     }
 
+    /// Whether the request in flight is for this contact. What Asterisk reports until it is done was read before it.
+    pub fn is_writing(&self, id: &str) -> bool {
+        match &self.in_flight {
+            Some(ContactRequest::Put(registration)) => *registration.id == *id,
+            Some(ContactRequest::Remove(removed)) => **removed == *id,
+            _ => false,
+        }
+    }
+
     /// Whether the registration belongs in Asterisk in the current role.
     pub fn is_wanted(&self, id: &str, entry: &Entry, is_active: bool) -> bool {
         let Some(fields) = &entry.fields else {

@@ -222,7 +222,7 @@ async fn read_contact(ami: &Ami, id: &str) -> Result<Option<String>, AmiError> {
         .await
     {
         Ok(answer) => answer.entries,
-        Err(AmiError::Refused { .. }) => return Ok(None),
+        Err(error @ AmiError::Refused { .. }) if !error.is_shutting_down() => return Ok(None),
         Err(error) => return Err(error),
     };
     let value = entries.first().and_then(|entry| entry.get("Val"));
@@ -294,5 +294,15 @@ mod tests {
         });
         let ami = manager.connect(AMI_TIMEOUT).await;
         assert_eq!(read_contact(&ami, "100;@0").await.unwrap(), Some(json));
+    }
+
+    /// It still answers REGISTER, and the standbys would remove the phone.
+    #[tokio::test]
+    async fn contact_has_not_ended_because_asterisk_is_shutting_down() {
+        let manager = FakeManager::start(|_| {
+            "Response: Error\r\nMessage: Asterisk is shutting down\r\n\r\n".to_owned()
+        });
+        let ami = manager.connect(AMI_TIMEOUT).await;
+        assert!(read_contact(&ami, "100;@0").await.is_err());
     }
 }

@@ -42,6 +42,18 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Whether Asterisk's contact is no news from the phone, but what a pending write removes or refreshes. `is_writing`: that write is in flight.
+    pub fn supersedes(&self, found: &Registration, service_time: u32, is_writing: bool) -> bool {
+        let seconds_left = self.expires_at.saturating_sub(service_time);
+        if self.fields.is_none() {
+            (is_writing || self.state != ContactState::Absent)
+                && found.seconds_left.abs_diff(seconds_left) <= ROUNDING_SECONDS
+        } else {
+            (is_writing || self.state == ContactState::Outdated)
+                && found.seconds_left.saturating_add(ROUNDING_SECONDS) < seconds_left
+        }
+    }
+
     /// The registration as sent to peers and Asterisk, at `service_time`.
     pub fn registration(&self, id: &str, service_time: u32) -> Option<Registration> {
         Some(Registration {

@@ -200,6 +200,12 @@ impl RegistrationReplica {
             return;
         }
         let service_time = self.clock.seconds(now);
+        let is_writing = self.applier.as_ref().is_some_and(|it| it.is_writing(id));
+        if let Some((entry, found)) = self.change_log.get(id).zip(found.as_ref())
+            && entry.supersedes(found, service_time, is_writing)
+        {
+            return;
+        }
         let known = self.change_log.get(id).filter(|one| one.fields.is_some());
         let seconds_left = known.map(|known| known.expires_at.saturating_sub(service_time));
         // Neither an expiry nor the result of OPTIONS is news from the phone.
@@ -213,7 +219,12 @@ impl RegistrationReplica {
         }
         if let Some(found) = found {
             self.upsert(service_time, found);
-            self.change_log.set_state(id, ContactState::Current);
+            let state = if is_by_phone && is_writing {
+                ContactState::Outdated
+            } else {
+                ContactState::Current
+            };
+            self.change_log.set_state(id, state);
         } else if self
             .change_log
             .get(id)

@@ -525,3 +525,58 @@ fn what_phones_register_before_the_first_list_of_an_active_is_kept() {
     node.boot(at(2), &[]);
     assert_eq!(node.asterisk.len(), 3);
 }
+
+/// Asterisk is read and written in turns, so a list or an event can be older than the last request.
+#[test]
+fn contact_that_is_being_removed_does_not_displace_the_late_one_of_the_old_active() {
+    for is_event in [false, true] {
+        let (mut active, mut standby) = pair(&["100"]);
+        let old = phone("100", "");
+        active.register(at(1), &old);
+        deliver(at(1), &mut active, &mut standby);
+        let late = |registrations, ended| Batch {
+            epoch: ACTIVE.epoch,
+            registrations,
+            ended,
+            ..Batch::default()
+        };
+        let replica = &mut standby.replica;
+        replica.on_batch(at(2), late(vec![], vec![old.id.clone()]));
+        replica.on_role_change(at(2), ACTIVE);
+        let remove = Step::Request(ContactRequest::Remove(Arc::from(&*old.id)));
+        assert_eq!(replica.next_step(at(2)), Some(remove));
+        if is_event {
+            replica.on_registration(at(2), &old.id, Some(old.clone()));
+        } else {
+            replica.on_list(at(2), vec![old.clone()]);
+        }
+        standby.asterisk.clear();
+        replica.on_done(at(2), true);
+        let new = Registration {
+            id: "100;@2".into(),
+            ..old
+        };
+        replica.on_batch(at(2), late(vec![new], vec![]));
+        standby.run(at(2));
+        assert_eq!(Vec::from_iter(standby.asterisk.keys()), ["100;@2"]);
+        assert_eq!(standby.replica.count(), 1);
+    }
+}
+
+#[test]
+fn phone_that_registers_while_its_contact_is_being_removed_is_written_again() {
+    let (mut active, mut standby) = pair(&["100"]);
+    active.register(at(1), &phone("100", ""));
+    deliver(at(1), &mut active, &mut standby);
+    active.replica.on_registration(at(20), "100;@1", None);
+    active.run(at(20));
+    let replica = &mut standby.replica;
+    replica.on_batch(at(20), active.sent.remove(0));
+    replica.on_role_change(at(20), ACTIVE);
+    assert!(replica.next_step(at(20)).is_some());
+    replica.on_registration(at(20), "100;@1", Some(phone("100", "")));
+    standby.asterisk.clear();
+    replica.on_done(at(20), true);
+    standby.run(at(20));
+    assert_eq!(standby.names(), ["100"]);
+}
