@@ -5,11 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::packages::{self, COMPILER};
 use crate::progress::{Step, output_of};
-use crate::tools::{cached, is_installed, log_path, make_executable};
+use crate::tools::{cached, conda_create, go_module, is_installed, log_path, make_executable};
 
 /// The newest builds that conda-forge has.
 const PREBUILT_VERSION: &str = "1.34.3";
@@ -94,10 +94,8 @@ fn prebuilt() -> Result<Option<PathBuf>> {
             "30 s",
         );
         let prefix = scratch.join("prefix");
-        let mut create = Command::new("micromamba");
-        create.args(["create", "--yes", "--channel", "conda-forge", "--prefix"]);
         step.run(
-            create.arg(&prefix).args(parts).args(PREBUILT),
+            conda_create(&prefix).args(parts).args(PREBUILT),
             &log_path("kube-prebuilt")?,
         )
         .with_context(|| format!("to compile them instead, set {COMPILE_VARIABLE}=1"))?;
@@ -164,13 +162,8 @@ fn build_coredns(step: &Step, folder: &Path) -> Result<()> {
 /// The text of Kubernetes' own go.mod, from the module proxy.
 fn upstream_go_mod() -> Result<String> {
     let module = format!("k8s.io/kubernetes@v{KUBERNETES_VERSION}");
-    let answer = output_of(Command::new("go").args(["mod", "download", "-json", &module]))
-        .context("download Kubernetes from the Go module proxy")?;
-    let answer: serde_json::Value = serde_json::from_str(&answer).context("read Go's answer")?;
-    let path = answer["GoMod"]
-        .as_str()
-        .ok_or_else(|| anyhow!("Go's answer names no GoMod"))?;
-    fs::read_to_string(path).with_context(|| format!("read {path}"))
+    let path = go_module(&module)?.join("go.mod");
+    fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
 }
 
 /// A go.mod for our binary. Kubernetes replaces its staging modules by folders of its own tree;

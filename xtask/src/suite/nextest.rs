@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use pbx_tests::progress::{Step, output_of};
-use pbx_tests::tools::{cached, cargo, is_installed, log_path};
+use pbx_tests::tools::{cached, cargo, conda_create, is_installed, log_path};
 
 use super::WORKSPACE;
 use super::tally::Tally;
@@ -135,16 +135,17 @@ fn install() -> Result<PathBuf> {
     cached(&format!("cargo-nextest-{VERSION}"), |scratch| {
         let step = Step::begin("cargo-nextest: installing, once", "10 s, or 10 minutes");
         let prefix = scratch.join("prefix");
-        let mut install = Command::new("micromamba");
+        let mut install;
         if is_installed("micromamba") {
-            install.args(["create", "--yes", "--channel", "conda-forge"]);
-            install.args([&format!("cargo-nextest={VERSION}"), "--prefix"]);
+            install = conda_create(&prefix);
+            install.arg(format!("cargo-nextest={VERSION}"));
         } else {
             install = cargo();
             install.args(["install", "--locked", "--debug"]);
             install.args([&format!("cargo-nextest@{VERSION}"), "--root"]);
+            install.arg(&prefix);
         }
-        step.run(install.arg(&prefix), &log_path("cargo-nextest")?)?;
+        step.run(&mut install, &log_path("cargo-nextest")?)?;
         step.done();
         Ok(prefix)
     })

@@ -10,10 +10,9 @@ use super::plan::{Vip, VipPlan};
 pub fn check(plan: &VipPlan, root: &Path) -> Vec<String> {
     let ipv6 = plan.addresses.iter().filter(|address| address.ip.is_ipv6());
     let interfaces: BTreeSet<&str> = ipv6.map(Vip::device).collect();
-    let off = interfaces.into_iter().filter(|interface| {
-        let path = root.join("ipv6/conf").join(interface).join("disable_ipv6");
-        fs::read_to_string(path).is_ok_and(|text| text.trim() == "1")
-    });
+    let off = interfaces
+        .into_iter()
+        .filter(|interface| is_on(root.join("ipv6/conf").join(interface).join("disable_ipv6")));
     off.map(|interface| {
         format!(
             "IPv6 is off on {interface}, which has a floating IPv6 address: sysctl -w net.ipv6.conf.{interface}.disable_ipv6=0"
@@ -24,8 +23,13 @@ pub fn check(plan: &VipPlan, root: &Path) -> Vec<String> {
 
 /// Whether the kernel keeps the secondary addresses of `interface`, or of `all`, when their primary one is deleted.
 pub(crate) fn promotes_secondaries(interface: &str) -> bool {
-    let path = format!("/proc/sys/net/ipv4/conf/{interface}/promote_secondaries");
-    std::fs::read_to_string(path).is_ok_and(|value| value.trim() == "1")
+    is_on(format!(
+        "/proc/sys/net/ipv4/conf/{interface}/promote_secondaries"
+    ))
+}
+
+fn is_on(setting: impl AsRef<Path>) -> bool {
+    fs::read_to_string(setting).is_ok_and(|value| value.trim() == "1")
 }
 
 #[cfg(test)]
