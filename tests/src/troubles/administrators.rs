@@ -41,6 +41,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("upgrade", &[OnServers, OnActive, OnAll, Instant, Planned, StopsNode, StopsVote], upgrade),
     Trouble::new("rollout", &[OnKubernetes, OnAll, Instant, Planned, EndsPod, StopsNode, StopsVote], roll_out),
     Trouble::new("scale", &[OnKubernetes, Planned], scale),
+    Trouble::new("hibernate", &[OnKubernetes, OnAll, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], hibernate),
 ];
 
 fn run<'a>(site: &'a dyn Site, node: usize, commands: &[&str]) -> Result<Heal<'a>> {
@@ -182,4 +183,15 @@ fn scale(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     let scale = |count| pods.kubectl(&format!("scale pbx {NAME} --replicas={count}"));
     scale(3)?;
     Ok(Box::new(move || scale(2)))
+}
+
+/// A cluster without volumes refuses it.
+fn hibernate(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let pbx = &only::<Pods>(site)?.pbx;
+    let set = |is_on: bool| {
+        let patch = json!({"spec": {"hibernate": is_on}});
+        pbx.patch("pbxcluster", NAME, &patch.to_string())
+    };
+    set(true)?;
+    Ok(Box::new(move || set(false)))
 }

@@ -30,6 +30,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("freeze-kube-proxy", &[OnKubernetes, StopsTraffic], |site, _| freeze_daemon(site, &format!("proxy-{}", only::<Pods>(site)?.router))),
     Trouble::new("freeze-operator", &[OnKubernetes], |site, _| stop(&operator(site)?).map(by_dropping)),
     Trouble::new("kill-operator", &[OnKubernetes, Instant], |site, _| operator(site)?.iter().try_for_each(|one| one.signal(Signal::KILL)).map(by_dropping)),
+    Trouble::new("replace-operator", &[OnKubernetes, Instant, Planned], replace_operator),
     Trouble::new("drain", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], drain),
     Trouble::new("delete-pod", &[OnKubernetes, Instant, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod", &site.name(node))),
     Trouble::new("force-delete-pod", &[OnKubernetes, Instant, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod --force", &site.name(node))),
@@ -55,6 +56,19 @@ fn operator(site: &dyn Site) -> Result<Vec<Process>> {
         .filter(|pod| pod.namespace == OPERATOR_NAMESPACE)
         .flat_map(|pod| pod.processes())
         .collect())
+}
+
+/// The new pod has another address and another key, which the sidecars have to learn.
+fn replace_operator(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let words = [
+        "delete",
+        "pods",
+        "--all",
+        "--wait=false",
+        "--namespace",
+        OPERATOR_NAMESPACE,
+    ];
+    cluster(site)?.kubectl(&words).map(by_dropping)
 }
 
 fn freeze_daemon<'a>(site: &'a dyn Site, name: &str) -> Result<Heal<'a>> {
