@@ -1,14 +1,15 @@
-//! The active saves each configuration that serves in a Secret, once, in case all pods are lost while the user's files are refused. Kubernetes only.
+//! The active saves each configuration that serves in a Secret, in case all pods are lost while the user's files are refused. Kubernetes only.
+//!
+//! Each new active writes it again. It cannot know what the Secret has: kubelet's mount may be a minute old.
 
-use std::path::Path;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use pbx_asterisk::BuiltConfig;
-use pbx_asterisk::config::{ConfigError, Snapshot, compress, pack};
+use pbx_asterisk::config::{Snapshot, compress, pack};
 use pbx_core::BootTime;
 use pbx_crds::error_chain::chain;
-use pbx_crds::last_good::{self, LIMIT_BYTES};
+use pbx_crds::last_good::LIMIT_BYTES;
 use pbx_crds::report::{CONFIG_NOT_KEPT, Problem};
 use tokio::task::spawn_blocking;
 
@@ -50,6 +51,11 @@ pub(super) struct LastGoodWriter {
 }
 
 impl LastGoodWriter {
+    /// Another active may save another configuration.
+    fn on_role(&mut self, is_active: bool) {
+        self.settled.take_if(|_| !is_active);
+    }
+
     /// Returns whether to save now. `serving` is the active's configuration, if that works fully.
     fn on_tick(&mut self, now: BootTime, serving: Option<&str>) -> bool {
         let Some(hash) = serving.filter(|hash| !self.is_settled(hash)) else {
@@ -106,6 +112,7 @@ impl LastGoodWriter {
         else {
             return;
         };
+        self.on_role(context.is_active());
         let serving = context.active_epoch.and(good);
         let serving = serving.filter(|one| !self.is_settled(&one.snapshot.hash));
         let (serving, client) = (
@@ -147,11 +154,10 @@ async fn save(
     snapshot: Snapshot,
 ) -> SaveOutcome {
     let hash = snapshot.hash.clone();
-    let packing = spawn_blocking(move || packed(&snapshot));
+    let packing = spawn_blocking(move || pack(&snapshot).map(|bundle| compress(&bundle)));
     let packed = match packing.await.expect("packing a snapshot does not panic") {
-        Ok(Some(packed)) if packed.len() > MAX_BYTES => return SaveOutcome::TooLarge(packed.len()),
-        Ok(Some(packed)) => packed,
-        Ok(None) => return SaveOutcome::Saved,
+        Ok(packed) if packed.len() > MAX_BYTES => return SaveOutcome::TooLarge(packed.len()),
+        Ok(packed) => packed,
         Err(error) => {
             tracing::warn!(error = %chain(&error), "cannot pack the last good configuration");
             return SaveOutcome::Failed;
@@ -173,15 +179,6 @@ async fn save(
             SaveOutcome::Failed
         }
     }
-}
-
-/// Packs and compresses the snapshot; `None` if the Secret already has it.
-fn packed(snapshot: &Snapshot) -> Result<Option<Vec<u8>>, ConfigError> {
-    let mounted = secret::read_hash(Path::new(last_good::DIR));
-    if mounted.as_ref() == Some(&snapshot.hash) {
-        return Ok(None);
-    }
-    pack(snapshot).map(|bundle| Some(compress(&bundle)))
 }
 
 #[cfg(test)]
@@ -206,6 +203,16 @@ mod tests {
         assert!(!writer.on_tick(at(1000), Some("a")));
         assert!(!writer.on_tick(at(1001), Some("b")));
         assert!(writer.on_tick(at(1011), Some("b")));
+    }
+
+    #[test]
+    fn config_is_saved_again_after_another_node_was_active() {
+        let mut writer = LastGoodWriter::default();
+        writer.on_finished(NOW, "a".into(), SaveOutcome::Saved);
+        writer.on_role(false);
+        writer.on_role(true);
+        assert!(!writer.on_tick(at(1), Some("a")));
+        assert!(writer.on_tick(at(11), Some("a")));
     }
 
     #[test]

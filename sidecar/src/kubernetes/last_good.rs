@@ -34,19 +34,10 @@ pub struct SavedConfig {
 pub fn read(dir: &Path) -> Option<SavedConfig> {
     let at = fs::read_to_string(dir.join(last_good::KEPT_AT)).ok()?;
     Some(SavedConfig {
-        hash: read_hash(dir)?,
+        hash: fs::read_to_string(dir.join(last_good::HASH)).ok()?,
         saved_at: at.parse().ok()?,
         packed: fs::read(dir.join(last_good::CONFIGURATION)).ok()?,
     })
-}
-
-/// Reads only the hash of the saved configuration.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "Asterisk cannot change this path"
-)]
-pub fn read_hash(dir: &Path) -> Option<String> {
-    fs::read_to_string(dir.join(last_good::HASH)).ok()
 }
 
 /// Replaces the Secret of `cluster`. Fails if the operator has not created it; an unrelated Secret of that name is protected by its different type.
