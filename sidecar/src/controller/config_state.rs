@@ -14,7 +14,7 @@ use pbx_asterisk::rollout::{
 use pbx_core::{BootTime, Seat};
 use pbx_crds::report::Problem;
 
-const WAITING: &str = "ConfigWaiting";
+pub(super) const WAITING: &str = "ConfigWaiting";
 /// How long a new active puts off a reload while it recovers calls. A reload removes the dialplan that they are recovered with.
 const RECOVERY_HOLD: Duration = Duration::from_secs(5);
 
@@ -100,6 +100,8 @@ pub(super) struct ConfigState<C = BuiltConfig> {
     rollout: Rollout,
     is_reloading: bool,
     problem: Option<Problem>,
+    /// It has started without files, as a server that joins does, and has had none since.
+    awaits_files: bool,
     /// Why the last trial or reload failed. It is the problem again whenever the same files are built.
     rejection: Option<Problem>,
     /// Why the user's files are refused, while the candidate is the current configuration with new values. It outlasts that candidate's trial.
@@ -123,6 +125,7 @@ impl<C: ConfigVersion> ConfigState<C> {
             rollout: Rollout::default(),
             is_reloading: false,
             problem: None,
+            awaits_files: false,
             rejection: None,
             refusal: None,
             last_announced: None,
@@ -177,7 +180,8 @@ impl<C: ConfigVersion> ConfigState<C> {
     pub(super) fn refusal(&self) -> Option<&str> {
         let problem = self
             .problem()
-            .filter(|it| it.reason != WAITING && self.queued.as_ref().is_none_or(Result::is_err));
+            .filter(|it| it.reason != WAITING || self.awaits_files)
+            .filter(|_| self.queued.as_ref().is_none_or(Result::is_err));
         problem.map(|problem| &*problem.message)
     }
 
@@ -231,6 +235,7 @@ impl<C: ConfigVersion> ConfigState<C> {
 
     /// Takes a configuration built from the user's changed files.
     pub(super) fn on_built(&mut self, now: BootTime, built: C) -> Option<ConfigAction> {
+        self.awaits_files = false;
         if self.previous.is_some() {
             self.queued = Some(Ok(built));
             return None;
@@ -264,7 +269,14 @@ impl<C: ConfigVersion> ConfigState<C> {
 
     /// The user's files cannot be built.
     pub(super) fn on_build_failed(&mut self, error: &ConfigError) {
-        self.problem = Some(problem("ConfigInvalid", error.to_string()));
+        self.awaits_files = matches!(error, ConfigError::NoFiles { .. })
+            && (self.awaits_files || self.current.is_none());
+        let reason = if self.awaits_files {
+            WAITING
+        } else {
+            "ConfigInvalid"
+        };
+        self.problem = Some(problem(reason, error.to_string()));
         self.queued = self.previous.as_ref().and(self.problem.clone()).map(Err);
     }
 
@@ -626,6 +638,20 @@ mod tests {
 
     fn reason(configs: &ConfigState<FakeConfig>) -> Option<&str> {
         configs.problem().map(|problem| problem.reason.as_str())
+    }
+
+    #[test]
+    fn missing_files_are_awaited_at_the_start_and_a_mistake_later() {
+        let error = ConfigError::NoFiles {
+            path: "/etc/asterisk".into(),
+        };
+        let mut configs = ConfigState::new("pbx-a");
+        configs.on_build_failed(&error);
+        assert_eq!(reason(&configs), Some("ConfigWaiting"));
+        assert!(configs.refusal().is_some());
+        configs.on_built(NOW, FakeConfig("old"));
+        configs.on_build_failed(&error);
+        assert_eq!(reason(&configs), Some("ConfigInvalid"));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::TaskEvent;
-use super::config_state::ConfigState;
+use super::config_state::{ConfigState, WAITING};
 use super::context::Context;
 use crate::config::ValidatedConfig;
 use crate::kubernetes::last_good as secret;
@@ -95,8 +95,14 @@ impl LastGood {
                     (None, Some(problem)) => &problem.message,
                     (None, None) => "the files are refused",
                 };
+                let is_joining = configs.problem().is_some_and(|it| it.reason == WAITING);
                 let problem = Problem {
-                    reason: "ConfigRejected".into(),
+                    reason: if is_joining {
+                        WAITING
+                    } else {
+                        "ConfigRejected"
+                    }
+                    .into(),
                     message: format!(
                         "{why}; until that is mended, {} runs with the last good configuration, {hash} {}",
                         context.config.node, fallback.from
