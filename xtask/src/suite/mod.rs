@@ -37,8 +37,9 @@ const EXTENDED: &str = "test(/(^|::)extended::/)";
 /// Unit tests that a plain `cargo test` ignores: they need root, or also a real Asterisk.
 const AS_ROOT: &str = "test(as_root)";
 const WITH_ASTERISK: &str = "test(/(^|::)with_asterisk::/)";
-/// Unit tests that run clients from Debian's packages.
-const WITH_CLIENTS: &str = "(binary(=haast_clients) + binary(=heartbeat_clients))";
+/// Unit tests that run clients from Debian's packages. Those of Heartbeat also need a mount namespace.
+const HAAST_CLIENTS: &str = "binary(=haast_clients)";
+const HEARTBEAT_CLIENTS: &str = "binary(=heartbeat_clients)";
 const TUTORIAL: &str = "binary(=kubernetes) & test(/^manual::tutorial::/)";
 /// Tests of programs that no package source has: the module, and the variable that names the installed program.
 const INSTALLED: [(&str, &str); 1] = [("fluentd", "FLUENTD")];
@@ -168,14 +169,14 @@ impl Run<'_> {
             return Ok(());
         }
         let mut unit = format!("not {END_TO_END}");
-        if !rustix::process::geteuid().is_root()
-            && let Err(error) = pbx_tests::linux_ha::ensure()
-        {
-            self.skip(
-                &self.unit_tests("unit", WITH_CLIENTS, false),
-                &format!("{error:#}"),
-            )?;
-            unit = format!("({unit}) - {WITH_CLIENTS}");
+        if !rustix::process::geteuid().is_root() {
+            let mut skipped = vec![(HEARTBEAT_CLIENTS, "they need root".to_owned())];
+            let missing = pbx_tests::linux_ha::ensure().err();
+            skipped.extend(missing.map(|error| (HAAST_CLIENTS, format!("{error:#}"))));
+            for (tests, reason) in skipped {
+                self.skip(&self.unit_tests("unit", tests, false), &reason)?;
+                unit = format!("({unit}) - {tests}");
+            }
         }
         let unit = self.unit_tests("unit", &unit, false);
         self.nextest.run(&unit, &[], self.tally)?;

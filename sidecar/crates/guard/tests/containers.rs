@@ -349,6 +349,17 @@ fn a_persistent_volume_follows_the_image_and_keeps_user_changes() {
     let upgraded = Upgraded::new();
     assert_eq!(upgraded.read("old").unwrap(), "first");
     let sounds = upgraded.volume.join("sounds");
+    // Only root writes into a read-only folder.
+    let set_mode = |mode| {
+        for folder in [&sounds, &upgraded.image.join("sounds")] {
+            fs::set_permissions(folder, fs::Permissions::from_mode(mode)).unwrap();
+        }
+    };
+    assert_eq!(
+        fs::metadata(&sounds).unwrap().permissions().mode() & 0o777,
+        0o555
+    );
+    set_mode(0o755);
     fs::write(sounds.join("changed"), "by a person").unwrap();
     fs::write(sounds.join("recorded"), "by a person").unwrap();
     fs::remove_file(sounds.join("removed")).unwrap();
@@ -356,6 +367,7 @@ fn a_persistent_volume_follows_the_image_and_keeps_user_changes() {
     for name in ["old", "changed", "removed", "new", "recorded"] {
         upgraded.write(name, "second");
     }
+    set_mode(0o555);
     // The second time there is nothing to do.
     for _ in 0..2 {
         upgraded.seed();

@@ -558,7 +558,7 @@ fn contact_that_is_being_removed_does_not_displace_the_late_one_of_the_old_activ
         };
         replica.on_batch(at(2), late(vec![new], vec![]));
         standby.run(at(2));
-        assert_eq!(Vec::from_iter(standby.asterisk.keys()), ["100;@2"]);
+        assert_eq!(ids(&standby), ["100;@2"]);
         assert_eq!(standby.replica.count(), 1);
     }
 }
