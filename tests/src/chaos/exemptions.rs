@@ -51,6 +51,7 @@ exemptions! {
     SIDECAR_RESTART "deleted at a restart" 5 "A file that is deleted within two seconds before the active's sidecar is killed or reloaded can come back."
     RESTORED "restored" 10 "A restore brings back what was deleted."
     NO_QUORUM "no quorum" 20 "No node serves while no majority of the votes is up, or no node is fit to serve."
+    HIBERNATED "hibernated" 10 "A hibernated cluster has no calls."
     TRAFFIC "traffic does not follow" 15 "A Service follows the role only while the API server and kube-proxy work."
     CONNECTION "TCP and TLS" 30 "In mode Pod, a call over TCP or TLS can end at a takeover, since nothing resets its connection."
 }
@@ -192,7 +193,9 @@ pub(super) fn of_outage(history: &History, gap: &Range<Ms>) -> Option<&'static E
     let is_double = history.events.len() > 1;
     let is_own_doing = !is_double && history.has(Planned);
     let healed = history.events.iter().map(|event| event.span.end).max()?;
+    let has_volumes = matches!(layout, Layout::Kubernetes { has_volumes: true });
     first([
+        (has_volumes && history.has(Trait::Hibernates), HIBERNATED),
         ((lost_votes > 1 || has_no_node) && !is_own_doing, NO_QUORUM),
         (is_double && history.has(StopsTraffic), TRAFFIC),
     ])

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Trait::{
-    ChangesFiles, EndsPod, EndsSidecar, Instant, OnActive, OnAll, OnKubernetes, OnPlain, OnServers,
-    Planned, RestoresData, StopsCopies, StopsNode, StopsVote, Visible,
+    ChangesFiles, EndsPod, EndsSidecar, Hibernates, Instant, OnActive, OnAll, OnKubernetes,
+    OnPlain, OnServers, Planned, RestoresData, StopsCopies, StopsNode, StopsVote, Visible,
 };
 use super::{Trouble, by_dropping, by_scripts};
 use crate::clock::now_ms;
@@ -41,7 +41,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("upgrade", &[OnServers, OnActive, OnAll, Instant, Planned, StopsNode, StopsVote], upgrade),
     Trouble::new("rollout", &[OnKubernetes, OnAll, Instant, Planned, EndsPod, StopsNode, StopsVote], roll_out),
     Trouble::new("scale", &[OnKubernetes, Planned], scale),
-    Trouble::new("hibernate", &[OnKubernetes, OnAll, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], hibernate),
+    Trouble::new("hibernate", &[OnKubernetes, OnAll, Planned, Hibernates, EndsPod, StopsNode, StopsVote, StopsCopies], hibernate),
 ];
 
 fn run<'a>(site: &'a dyn Site, node: usize, commands: &[&str]) -> Result<Heal<'a>> {

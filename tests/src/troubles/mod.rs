@@ -67,6 +67,8 @@ pub enum Trait {
     StopsWrites,
     /// A move of the role does not move the traffic.
     StopsTraffic,
+    /// The owner asks for an outage, which only a cluster with volumes grants.
+    Hibernates,
     /// Names are not resolved.
     StopsDns,
     /// The office's database does not answer. Only such an office can have the trouble.
