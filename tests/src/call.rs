@@ -36,6 +36,10 @@ pub struct Call {
     /// The session ends unless it is refreshed.
     is_timed: bool,
     caller: Caller,
+    /// How often it was put on hold or resumed: it is on hold while this is odd.
+    hold_changes: u32,
+    /// The extension to which it is being transferred.
+    transfer_target: Option<String>,
 }
 
 /// A caller's identity in the SIP headers.
@@ -161,6 +165,8 @@ impl Call {
             requests: AtomicU32::new(0),
             is_timed,
             caller,
+            hold_changes: 0,
+            transfer_target: None,
         };
         let (status, answer) = call.ask("INVITE", &call.session())?;
         ensure!(status == 200, "the call to {extension} got {status}");
@@ -187,7 +193,41 @@ impl Call {
 
     fn session(&self) -> String {
         let port = self.sound.as_ref().map_or(NO_AUDIO, RtpEndpoint::port);
-        session(self.client, port)
+        let origin = format!("o=- 1 {} ", self.hold_changes + 1);
+        let direction = ["", "a=sendonly\r\n"][self.hold_changes as usize % 2];
+        session(self.client, port).replacen("o=- 1 1 ", &origin, 1) + direction
+    }
+
+    /// Puts the call on hold, or resumes it. After a refusal it is as it was.
+    pub fn toggle_hold(&mut self) -> Result<()> {
+        self.hold_changes += 1;
+        let answered = self
+            .ask("INVITE", &self.session())
+            .and_then(|(status, answer)| {
+                ensure!(status == 200, "the re-INVITE got {status}");
+                Ok(answer)
+            });
+        let answer = answered.inspect_err(|_| self.hold_changes += 1)?;
+        self.follow(&answer);
+        self.send(&self.request("ACK", self.requests.load(Ordering::Relaxed), ""))
+    }
+
+    /// Transfers the other party to `extension`, and leaves the call once that has answered.
+    pub fn transfer(mut self, extension: &str) -> Result<()> {
+        self.transfer_target = Some(extension.into());
+        let transferred = self.ask("REFER", "").and_then(|(status, _)| {
+            ensure!(status == 202, "the transfer got {status}");
+            loop {
+                let (message, from) = self.wait_for("NOTIFY", ANSWER_TIMEOUT)?;
+                self.agree(&message, from, "")?;
+                if message.contains("\r\n\r\nSIP/2.0 200") {
+                    return Ok(());
+                }
+            }
+        });
+        // The other side may have ended the call first.
+        self.hang_up().ok();
+        transferred
     }
 
     /// Hangs up; fails if the call was already gone.
@@ -370,6 +410,10 @@ impl Call {
         );
         if self.is_timed && ["INVITE", "UPDATE"].contains(&method) {
             write!(text, "{SESSION};refresher=uac\r\n").expect("a text can grow");
+        }
+        if let Some(extension) = self.transfer_target.as_ref().filter(|_| method == "REFER") {
+            write!(text, "Refer-To: <sip:{extension}@{}>\r\n", self.target.ip())
+                .expect("a text can grow");
         }
         self.describe(&mut text, body);
         text
