@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
@@ -24,6 +25,7 @@ pub const NAMES: [&str; 5] = [
 const DYNAMIC: &str = "dynamic";
 
 static BUILDS_ON_DEMAND: AtomicBool = AtomicBool::new(false);
+static OWN_FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
 /// Lets the fixtures of this process call cargo. For benchmarks, never for tests.
 pub fn build_on_demand() {
@@ -53,6 +55,11 @@ pub fn build_into(target: &Path) -> Result<()> {
     copy(&build_programs(Profile::Local)?, target)
 }
 
+/// Like [`build_into`], for the fixtures of this very process, which cannot set [`VARIABLE`] for itself. Only the first `target` counts.
+pub fn build_for_this_process(target: &Path) -> Result<()> {
+    build_into(OWN_FOLDER.get_or_init(|| target.into()))
+}
+
 /// Like [`build_into`], for [`dynamic_folder`].
 pub fn build_dynamic_into(target: &Path) -> Result<()> {
     copy(&build_dynamic_programs()?, &target.join(DYNAMIC))
@@ -63,8 +70,9 @@ fn prebuilt(part: &str) -> Result<PathBuf> {
         "tests build no programs: run this one by `cargo xtask test --filter NAME`, \
          or set {VARIABLE} to a folder with pbx-sidecar, pbx-guard and pbx-ami"
     );
-    let base = std::env::var_os(VARIABLE).with_context(|| remedy.clone())?;
-    let folder = Path::new(&base).join(part);
+    let named = || std::env::var_os(VARIABLE).map(PathBuf::from);
+    let base = OWN_FOLDER.get().cloned().or_else(named);
+    let folder = base.with_context(|| remedy.clone())?.join(part);
     ensure!(
         folder.join("pbx-sidecar").exists(),
         "{} has no pbx-sidecar; {remedy}",
