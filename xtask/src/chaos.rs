@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
+use pbx_crds::ShortDuration;
 use pbx_tests::chaos::{self, Layout, Run, Schedule};
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::Cluster;
-use pbx_tests::images::Profile;
+use pbx_tests::site::{Network, Settings};
 use pbx_tests::test_cluster::{self, NODES, repository};
 use pbx_tests::{prerequisites, programs};
 
@@ -41,6 +42,12 @@ pub(crate) struct Arguments {
     /// On Kubernetes: each node has a volume
     #[arg(long)]
     volumes: bool,
+    /// Leaves calls.recover off
+    #[arg(long)]
+    no_call_recovery: bool,
+    /// Sets failover.suspendLimit. With 0s the judge still expects the default, and so finds the calls that then end
+    #[arg(long)]
+    suspend_limit: Option<ShortDuration>,
     /// After a violation, do not look for the fewest troubles that cause it
     #[arg(long)]
     no_shrink: bool,
@@ -49,20 +56,29 @@ pub(crate) struct Arguments {
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 enum Platform {
     Servers,
+    /// In mode Pod, behind a Service
     Kubernetes,
+    /// In mode Host, with a floating address and volumes
+    KubernetesHost,
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let is_plain = !arguments.database && !arguments.gui;
     let layout = match (arguments.on, arguments.voter, arguments.volumes) {
         (Platform::Servers, has_voter, false) => Layout::Servers {
             has_voter,
             has_database: arguments.database,
             has_gui: arguments.gui,
         },
-        (Platform::Kubernetes, false, has_volumes) if !arguments.database && !arguments.gui => {
-            Layout::Kubernetes { has_volumes }
+        (Platform::Kubernetes, false, has_volumes) if is_plain => {
+            Layout::Kubernetes(Network::Pod { has_volumes })
         }
+        (Platform::KubernetesHost, false, _) if is_plain => Layout::Kubernetes(Network::Host),
         _ => bail!("--voter, --database and --gui go with servers, and --volumes with kubernetes"),
+    };
+    let settings = Settings {
+        recovers_calls: !arguments.no_call_recovery,
+        suspend_limit: arguments.suspend_limit,
     };
     let soak = arguments
         .hours
@@ -73,21 +89,21 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         let seed = arguments.seed.unwrap_or(fresh);
         println!("--seed {seed}");
         match soak {
-            Some(duration) => Schedule::draw_for_soak(seed, duration, layout),
-            None => Schedule::draw(seed, arguments.troubles, layout),
+            Some(duration) => Schedule::draw_for_soak(seed, duration, layout, settings),
+            None => Schedule::draw(seed, arguments.troubles, layout, settings),
         }
     });
     schedule.ensure_fits(layout)?;
     prerequisites::install()?;
-    if std::env::var_os(programs::VARIABLE).is_none() {
-        programs::build_on_demand();
-    }
-    if arguments.on == Platform::Kubernetes {
-        test_cluster::ready_on(Cluster::up(NODES)?, &programs::folder(Profile::Local)?)?;
+    let copies = tempfile::tempdir().context("make a folder for the programs")?;
+    programs::build_for_this_process(copies.path())?;
+    if arguments.on != Platform::Servers {
+        test_cluster::ready_on(Cluster::up(NODES)?, copies.path())?;
     }
     let run = Run {
         name: format!("c{fresh}"),
         layout,
+        settings,
         folder: repository()
             .canonicalize()?
             .join(format!("target/chaos/{fresh}")),
@@ -108,7 +124,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         match fewest {
             Some(fewest) => println!(
                 "the fewest troubles that fail:\n  {}",
-                fewest.command(layout)
+                fewest.command(layout, settings)
             ),
             None => println!("the first violation did not happen again"),
         }

@@ -1,6 +1,7 @@
 //! The five checks of a history. They know nothing of how pbx-ha should react to a trouble. No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::exemptions::{self, Exemption};
 use super::history::{History, Outcome, length};
@@ -83,7 +84,7 @@ const BLAME: &[(&[&str], &[Trait])] = &[
 pub enum Check {
     /// Two nodes never answer.
     OneActive = 1,
-    /// Nothing acknowledged is lost, doubled or brought back.
+    /// Nothing acknowledged is lost, doubled, changed or brought back.
     Data,
     /// Nothing goes worse than with a plain Asterisk.
     NeverWorse,
@@ -179,41 +180,48 @@ fn never_worse(history: &History) -> Vec<Objection> {
             )
         })
         .collect();
-    let (gap, plain) = (
-        history.cluster.longest_gap(),
-        length(&history.control.longest_gap()),
-    );
-    if length(&gap) > plain + ONE_FAILOVER * history.events.len().max(1) as Ms {
+    let plain = length(&history.control.longest_gap());
+    let allowed = ONE_FAILOVER * history.events.len().max(1) as Ms;
+    for gap in history
+        .cluster
+        .gaps()
+        .filter(|gap| length(gap) > plain + allowed)
+    {
         let text = format!(
             "no new call for {} ms from {}; plain: {plain} ms",
             length(&gap),
             history.clock(gap.start)
         );
-        found.push((text, exemptions::of_outage(history, &gap)));
+        found.push((text, exemptions::of_outage(history, &gap, allowed)));
     }
     // What is never acknowledged escapes the second check.
     let plain = unserved_requests(&history.control);
-    for (kind, exists) in unserved_requests(&history.cluster).difference(&plain) {
-        let verb = if *exists { "store" } else { "delete" };
-        let text = format!("no request to {verb} a {kind:?} was acknowledged");
-        found.push((text, exemptions::of_outage(history, &gap)));
+    for (request @ (kind, exists), tried) in unserved_requests(&history.cluster) {
+        if !plain.contains_key(&request) {
+            let verb = if exists { "store" } else { "delete" };
+            let text = format!("no request to {verb} a {kind:?} was acknowledged");
+            found.push((text, exemptions::of_outage(history, &tried, allowed)));
+        }
     }
     found
 }
 
-/// The kinds of writes that were tried several times, and never acknowledged.
-fn unserved_requests(outcome: &Outcome) -> BTreeSet<(Kind, bool)> {
-    let mut acknowledgements = BTreeMap::<_, Vec<_>>::new();
+/// The kinds of writes that were tried several times and never acknowledged, from the first try to the last.
+fn unserved_requests(outcome: &Outcome) -> BTreeMap<(Kind, bool), Range<Ms>> {
+    let mut requests = BTreeMap::<_, Vec<_>>::new();
     for write in &outcome.activity.writes {
-        acknowledgements
-            .entry((write.item.kind, write.exists))
-            .or_default()
-            .push(write.acknowledged);
+        let of_kind = requests.entry((write.item.kind, write.exists));
+        of_kind.or_default().push(write);
     }
-    // Recordings are deleted on the disk, and not by the PBX.
-    acknowledgements.remove(&(Kind::Recording, false));
-    acknowledgements.retain(|_, all| all.len() > 2 && all.iter().all(Option::is_none));
-    acknowledgements.into_keys().collect()
+    // These are deleted on the disk, and not by the PBX.
+    requests.remove(&(Kind::Recording, false));
+    requests.remove(&(Kind::Note, false));
+    requests.retain(|_, all| all.len() > 2 && all.iter().all(|it| it.acknowledged.is_none()));
+    let tried = requests.into_iter().filter_map(|(request, all)| {
+        let times = all.iter().map(|write| write.sent);
+        Some((request, times.clone().min()?..times.max()?))
+    });
+    tried.collect()
 }
 
 fn false_health(history: &History) -> Vec<Objection> {
@@ -236,7 +244,7 @@ fn false_health(history: &History) -> Vec<Objection> {
                     "healthy at {at}, with no new call since {}",
                     history.clock(gap.start)
                 ),
-                exemptions::of_hidden_outage(history),
+                exemptions::of_hidden_outage(history, &gap),
             ));
         }
     }
@@ -247,7 +255,7 @@ fn false_health(history: &History) -> Vec<Objection> {
             .chain(history.with(OpensFence))
             .filter(|other| !std::ptr::eq(*other, event));
         let may_have_ended =
-            others.any(|other| other.node == event.node || other.trouble.is(Trait::OnAll));
+            others.any(|other| other.befalls(event.node) || other.is(Trait::InTurn));
         if let Some(at) = healthy_in(event.held.start + STALENESS_SHOWN, event.held.end)
             .filter(|_| !may_have_ended)
         {

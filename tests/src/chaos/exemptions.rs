@@ -2,25 +2,26 @@
 
 use std::ops::Range;
 
-use super::history::{History, How, Mismatch, reaches};
-use super::schedule::Layout;
+use super::causes::End;
+use super::history::{Event, History, How, Mismatch, length, reaches};
 use crate::clock::Ms;
 use crate::office::CallOutcome;
 use crate::office::data::Kind;
 use crate::troubles::Trait::{
-    self, EndsPod, EndsSidecar, LosesDisk, MovesFiles, OpensFence, Planned, RestoresData, StopsApi,
-    StopsCopies, StopsDatabase, StopsDns, StopsNode, StopsTraffic, StopsVote, StopsWrites,
+    EndsSidecar, Hibernates, LosesDisk, MovesFiles, OnOthers, OpensFence, Planned, RestoresData,
+    StopsCopies, StopsDatabase, StopsDns, StopsNode, StopsWrites,
 };
-use crate::troubles::Trouble;
 
 /// The changes that a crash may lose.
 const WINDOW: Ms = 2000;
 /// What Asterisk takes to write a call record after its BYE, and the probe to notice.
 const SAVING: Ms = 100;
+/// For which flushed rules are missing, and in which a new active reads AstDB.
+const MOMENT: Ms = 1000;
 /// How long the sidecar watches for the rest of a snapshot, and its last scan.
 pub(super) const REPAIR_TIME: Ms = 11_000;
-/// After the last vote is back: the Lease's longest hold, and the start of a node.
-const QUORUM_BACK: Ms = 25_000;
+/// How far back the trouble `restore-trash` goes, and the time that a deletion takes to reach the trash.
+const RESTORED_TIME: Ms = 10_000 + WINDOW;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Exemption {
@@ -40,170 +41,293 @@ macro_rules! exemptions {
 
 exemptions! {
     FLUSHED_RULES "flushed rules" 5 "After its nftables rules were flushed, a standby can answer for up to a second."
-    LAST_SECONDS "last seconds" 50 "A crash can lose the last two seconds of changes."
-    UNFINISHED "unfinished call" 70 "A call that a takeover interrupts may leave no message, two messages, or a further call record."
+    LAST_SECONDS "last seconds" 50 "A crash of the active can lose the last two seconds of changes."
+    UNFINISHED "unfinished call" 70 "A call that a takeover interrupts may leave no message or recording, two messages, or a further call record. One that ends in that instant may leave no record."
     UNSEEN_END "end not replicated" 5 "A call that ends while the standby is cut off gets a second call record, if that standby then takes over."
-    FRESH_KEY "key deleted at a move" 10 "A key that is deleted in the first moment after a move can come back."
-    ONLY_COPY "only copy" 10 "Data is lost if every disk that has it is lost."
+    FRESH_KEY "key deleted at a move" 10 "A key that is deleted in the first second after a takeover can come back."
+    ONLY_COPY "only copy" 10 "Data is lost if every disk that has it is lost, unless a rollout has taken the last."
     CANNOT_WRITE "cannot write" 15 "An active that cannot write loses what is saved until the role has moved."
-    NO_TABLE "contact not stored" 50 "While its table of contacts is away, Asterisk can acknowledge a registration that it has not stored."
+    NO_TABLE "contact not stored" 50 "While its database is away, Asterisk can acknowledge a registration that it has not stored."
     REPAIR "deleted during a repair" 10 "A file that is deleted or moved within ten seconds of a rollback or mount can come back in its old place."
     SIDECAR_RESTART "deleted at a restart" 5 "A file that is deleted within two seconds before the active's sidecar is killed or reloaded can come back."
-    RESTORED "restored" 10 "A restore brings back what was deleted."
-    NO_QUORUM "no quorum" 20 "No node serves while no majority of the votes is up, or no node is fit to serve."
+    RESTORED "restored" 10 "A restore brings back what was deleted or overwritten since its backup, or is in the trash."
+    NO_QUORUM "no quorum" 30 "New calls are refused while no majority of the votes is up, or no node is fit to serve."
     HIBERNATED "hibernated" 10 "A hibernated cluster has no calls."
-    TRAFFIC "traffic does not follow" 15 "A Service follows the role only while the API server and kube-proxy work."
+    TRAFFIC "traffic does not follow" 15 "A Service follows a move of the role only while the API server and kube-proxy work."
     CONNECTION "TCP and TLS" 30 "In mode Pod, a call over TCP or TLS can end at a takeover, since nothing resets its connection."
+    MOVED "another node serves" 80 "A call that cannot be recovered ends when a trouble of the active, or a person, moves the role to another node."
+    ENDED "Asterisk ended" 15 "A call that cannot be recovered ends when a trouble ends its Asterisk, guard or pod."
+    HUNG "hung Asterisk" 5 "A call that cannot be recovered ends when its Asterisk hangs for a second or more, also if no other node takes over."
+    FROZEN_LEASH "frozen leash" 10 "A call that cannot be recovered ends when the leash cannot run at the deadline."
+    LIMIT "suspension limit" 10 "A call that cannot be recovered ends when no node can serve for as long as `failover.suspendLimit`."
+    DOUBT "doubt" 15 "A call that cannot be recovered ends when a voter that is needed has lost its record, or has voted for another node."
+    CALLS_UNKNOWN "calls not known" 5 "A node that has lost its record while there was no quorum knows no calls to recover."
 }
 
 pub(super) fn of_overlap(history: &History, at: Ms) -> Option<&'static Exemption> {
-    let follows = |cause, slack| {
-        history
-            .with(cause)
-            .any(|event| reaches(&event.span, slack, &(at..at)))
-    };
+    let is_flushed = history.with(OpensFence).any(|event| {
+        let may_be_standby =
+            !event.was_active || history.reasons_to_move().any(|it| !it.is(OpensFence));
+        may_be_standby && reaches(&event.span, MOMENT, &(at..at))
+    });
     first([
-        (follows(OpensFence, 1000), FLUSHED_RULES),
-        (follows(StopsTraffic, QUORUM_BACK), TRAFFIC),
+        (is_flushed, FLUSHED_RULES),
+        (
+            history.misrouting().iter().any(|span| span.contains(&at)),
+            TRAFFIC,
+        ),
     ])
 }
 
 pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'static Exemption> {
-    let Mismatch { item, how, written } = mismatch;
-    let precedes = |slack, span: &Range<Ms>| {
-        written
-            .as_ref()
-            .is_some_and(|written| reaches(written, slack, span))
-    };
-    let precedes_takeover = |slack| history.interruptions().any(|span| precedes(slack, &span));
-    let is_during = |cause| {
-        history
-            .with(cause)
-            .any(|event| precedes(WINDOW, &event.span))
-    };
-    let is_in_astdb = matches!(item.kind, Kind::Key | Kind::Registration);
-    let is_only_dns = |trouble: &Trouble| trouble.is(StopsDns) && !trouble.is(StopsNode);
-    let is_crash = history
-        .events
-        .iter()
-        .any(|event| !event.trouble.is(Planned) && !is_only_dns(event.trouble));
-    let erasing = erasing(history);
-    let mut erasures = erasing
-        .iter()
-        .flat_map(|cause| history.with(*cause))
-        .filter(|event| !event.trouble.is(Planned));
-    let precedes_erasure = erasures.any(|event| {
-        precedes(WINDOW, &(event.span.start..event.held.start))
-            || precedes(WINDOW, &(event.held.end..event.span.end))
-    });
-    let erased = (0..history.layout.asterisks())
-        .filter(|node| history.befell(*node, erasing))
-        .count();
-    // A file on a disk that comes back is merged, so only a deletion or an uncommitted key is lost without the disk.
-    let is_volatile = is_in_astdb || *how == How::Returned;
-    let is_in_repair = history.with(LosesDisk).any(|event| {
-        !is_in_astdb && precedes(0, &(event.span.start..event.span.end + REPAIR_TIME))
-    });
+    let (kind, how) = (mismatch.item.kind, mismatch.how);
+    let takeovers = history.takeovers();
+    let is_file = matches!(kind, Kind::Message | Kind::Recording | Kind::Note);
+    let is_not_stored = kind == Kind::Registration
+        && history
+            .with(StopsDatabase)
+            .any(|it| mismatch.precedes(SAVING, &it.span));
     let is_end_unseen = history.with(StopsCopies).any(|event| {
-        precedes(0, &event.span)
+        mismatch.precedes(0, &event.span)
             && history
-                .interruptions()
+                .moves()
                 .any(|span| reaches(&event.span, WINDOW, &span))
     });
-    let plain_lost_too = !history.control.mismatches.is_empty();
-    let follows_takeover = history
-        .interruptions()
-        .any(|span| precedes(0, &(span.start..span.end + 1000)));
+    let is_before_restart = history
+        .with(EndsSidecar)
+        .any(|event| has_served(history, event) && mismatch.precedes(WINDOW, &event.span));
+    let follows_takeover = takeovers
+        .iter()
+        .any(|span| mismatch.precedes(0, &(span.start..span.end + MOMENT)));
+    let has_no_copy = history.without_copy().iter().any(|span| {
+        (span.start == 0 && mismatch.written.is_none()) || mismatch.precedes(WINDOW, span)
+    });
+    let is_misrouted = history
+        .misrouting()
+        .iter()
+        .any(|span| mismatch.precedes(0, span));
     first([
+        (how == How::Lost && is_not_stored, NO_TABLE),
         (
-            item.kind == Kind::Registration && is_during(StopsDatabase),
-            NO_TABLE,
+            takeovers.iter().any(|span| is_unfinished(mismatch, span)),
+            UNFINISHED,
         ),
-        (!is_volatile && precedes_takeover(SAVING), UNFINISHED),
         (
-            *how != How::Doubled
-                && (precedes_erasure || (is_crash && is_volatile && precedes_takeover(WINDOW))),
+            how != How::Doubled && precedes_crash(history, mismatch),
             LAST_SECONDS,
         ),
         (
-            *how == How::Doubled && item.kind == Kind::CallRecord && is_end_unseen,
+            how == How::Doubled && kind == Kind::CallRecord && is_end_unseen,
             UNSEEN_END,
         ),
         (
-            *how == How::Returned && !is_in_astdb && is_during(EndsSidecar),
+            how == How::Returned && is_file && is_before_restart,
             SIDECAR_RESTART,
         ),
         (
-            *how == How::Returned && is_in_astdb && follows_takeover,
+            how == How::Returned && kind == Kind::Key && follows_takeover,
             FRESH_KEY,
         ),
         (
-            is_during(StopsWrites) && (plain_lost_too || history.events.len() > 1),
+            how != How::Doubled && could_not_write(history, mismatch),
             CANNOT_WRITE,
         ),
-        (*how == How::Returned && is_in_repair, REPAIR),
+        (is_file && is_in_repair(history, mismatch), REPAIR),
         (
-            *how == How::Doubled
-                && item.kind == Kind::Recording
-                && history.has(MovesFiles)
-                && history.has(LosesDisk),
-            REPAIR,
+            matches!(how, How::Returned | How::Changed) && is_restored(history, mismatch),
+            RESTORED,
         ),
-        (*how == How::Returned && history.has(RestoresData), RESTORED),
-        (
-            history.events.len() > 1
-                && (erased == history.layout.asterisks() || (erased > 0 && is_during(StopsCopies))),
-            ONLY_COPY,
-        ),
-        (is_during(StopsTraffic) && history.events.len() > 1, TRAFFIC),
+        (how != How::Doubled && has_no_copy, ONLY_COPY),
+        (how != How::Doubled && is_misrouted, TRAFFIC),
     ])
+}
+
+impl Mismatch {
+    /// Whether it was written during `span`, or up to `slack` before.
+    fn precedes(&self, slack: Ms, span: &Range<Ms>) -> bool {
+        self.written
+            .as_ref()
+            .is_some_and(|written| reaches(written, slack, span))
+    }
+}
+
+/// Whether the trouble's node was the active, or may have become it before the trouble was over.
+fn has_served(history: &History, event: &Event) -> bool {
+    event.befalls_active() || history.moves().any(|span| span.end < event.span.end)
+}
+
+fn is_unfinished(mismatch: &Mismatch, takeover: &Range<Ms>) -> bool {
+    let has_ended = mismatch
+        .written
+        .as_ref()
+        .is_some_and(|it| it.end <= takeover.end);
+    let is_named = match (mismatch.item.kind, mismatch.how) {
+        (Kind::Message, How::Lost | How::Doubled)
+        | (Kind::Recording, How::Lost)
+        | (Kind::CallRecord, How::Doubled) => true,
+        (Kind::CallRecord, How::Lost) => has_ended,
+        _ => false,
+    };
+    is_named && mismatch.precedes(SAVING, takeover)
+}
+
+fn precedes_crash(history: &History, mismatch: &Mismatch) -> bool {
+    let mut erasures = history
+        .erasures()
+        .filter(|it| !it.is(Planned) && has_served(history, it));
+    let precedes_erasure = erasures.any(|event| {
+        mismatch.precedes(WINDOW, &(event.span.start..event.held.start))
+            || mismatch.precedes(WINDOW, &(event.held.end..event.span.end))
+    });
+    // A new file on a disk that comes back is merged. Anything else is lost without the disk too.
+    let is_volatile = matches!(
+        mismatch.item.kind,
+        Kind::Key | Kind::Registration | Kind::Extension
+    ) || mismatch.how != How::Lost;
+    let is_crash = |takeover: &Range<Ms>| {
+        history.events.iter().any(|event| {
+            let is_only_dns = event.is(StopsDns) && !event.is(StopsNode);
+            let stops_active = event.befalls_active()
+                || event.is(OnOthers)
+                || history.moves().any(|span| span.end < takeover.start)
+                || history
+                    .without_quorum()
+                    .iter()
+                    .any(|it| reaches(it, 0, takeover));
+            !event.is(Planned)
+                && !is_only_dns
+                && stops_active
+                && reaches(&history.effect(event), 0, takeover)
+        })
+    };
+    let takeovers = history.takeovers();
+    precedes_erasure
+        || (is_volatile
+            && takeovers
+                .iter()
+                .any(|it| mismatch.precedes(WINDOW, it) && is_crash(it)))
+}
+
+/// With one trouble, a loss that the control does not have is none that the disk has caused.
+fn could_not_write(history: &History, mismatch: &Mismatch) -> bool {
+    let is_possible = !history.control.mismatches.is_empty() || history.events.len() > 1;
+    let mut faults = history
+        .with(StopsWrites)
+        .filter(|it| mismatch.precedes(WINDOW, &it.span));
+    is_possible
+        && faults.any(|event| {
+            let mut answers = history
+                .answers
+                .iter()
+                .filter(|(_, node)| *node == event.name);
+            answers.any(|(at, _)| mismatch.precedes(0, &(at.ms()..at.ms() + SAVING)))
+        })
+}
+
+fn is_in_repair(history: &History, mismatch: &Mismatch) -> bool {
+    // A disk that is replaced has nothing to bring back.
+    let rollbacks = history.with(LosesDisk).filter(|it| !it.is(StopsCopies));
+    let mut repairs = rollbacks
+        .flat_map(|event| {
+            [
+                event.span.start..event.held.start,
+                event.held.end..event.span.end,
+            ]
+        })
+        .map(|moment| moment.start.saturating_sub(REPAIR_TIME)..moment.end + REPAIR_TIME);
+    repairs.any(|repair| match (mismatch.how, mismatch.item.kind) {
+        (How::Returned, _) => mismatch.precedes(0, &repair),
+        (How::Doubled, Kind::Recording) => history
+            .with(MovesFiles)
+            .any(|it| reaches(&it.span, 0, &repair)),
+        _ => false,
+    })
+}
+
+fn is_restored(history: &History, mismatch: &Mismatch) -> bool {
+    history.with(RestoresData).any(|event| {
+        let may_be_of_last_round = event.span.start < history.span().start + RESTORED_TIME;
+        mismatch.precedes(RESTORED_TIME, &event.span)
+            || (mismatch.written.is_none() && may_be_of_last_round)
+    })
 }
 
 /// The status rightly reports for a day what was lost with its only copy.
 pub(super) fn of_unhealed(history: &History) -> Option<&'static Exemption> {
     let is_only_missing = history.statuses.last()?.is_healthy_but_for("DataMissing");
-    let has_erased = erasing(history).iter().any(|cause| history.has(*cause));
-    let is_double = history.events.len() > 1 && history.has(StopsCopies);
-    (is_only_missing && has_erased && is_double).then_some(ONLY_COPY)
+    (is_only_missing && !history.without_copy().is_empty()).then_some(ONLY_COPY)
 }
 
-/// The traits of the troubles that take a node's data.
-fn erasing(history: &History) -> &'static [Trait] {
-    match history.layout {
-        Layout::Kubernetes { has_volumes: false } => &[LosesDisk, EndsPod],
-        _ => &[LosesDisk],
+/// A missing quorum alone ends no call: its Asterisk is suspended, and goes on.
+pub(super) fn of_lost_call(history: &History, call: &CallOutcome) -> Option<&'static Exemption> {
+    let has_moved = history.moves().next().is_some();
+    let is_justified = has_moved && history.reasons_to_move().next().is_some();
+    let end = history.end_of_asterisk();
+    if !hibernations(history).is_empty() {
+        return Some(HIBERNATED);
+    }
+    if history.settings.recovers_calls && call.is_recoverable {
+        let has_lost_connection =
+            call.has_connection && history.layout.has_service() && (is_justified || end.is_some());
+        return first([
+            (has_lost_connection, CONNECTION),
+            (has_moved && !history.misrouting().is_empty(), TRAFFIC),
+            (has_moved && history.needs_restarted_voter(), CALLS_UNKNOWN),
+        ]);
+    }
+    match end {
+        _ if is_justified => Some(MOVED),
+        Some(End::Trouble) => Some(ENDED),
+        Some(End::Hang) => Some(HUNG),
+        Some(End::FrozenLeash) => Some(FROZEN_LEASH),
+        Some(End::Limit) => Some(LIMIT),
+        Some(End::Doubt) => Some(DOUBT),
+        None => None,
     }
 }
 
-pub(super) fn of_lost_call(history: &History, call: &CallOutcome) -> Option<&'static Exemption> {
-    let is_taken_over = history.interruptions().next().is_some();
-    let is_in_pod = matches!(history.layout, Layout::Kubernetes { .. });
-    of_outage(history, &history.cluster.longest_gap())
-        .or((call.has_connection && is_taken_over && is_in_pod).then_some(CONNECTION))
-}
-
-/// No single trouble excuses an outage that a plain Asterisk does not have, unless it befalls all nodes.
-pub(super) fn of_outage(history: &History, gap: &Range<Ms>) -> Option<&'static Exemption> {
-    let layout = history.layout;
-    let lost_votes = (0..layout.nodes())
-        .filter(|node| history.befell(*node, &[StopsVote]))
-        .count()
-        + usize::from(history.has(StopsApi));
-    let has_no_node = (0..layout.asterisks()).all(|node| history.befell(node, &[StopsNode]));
-    let is_double = history.events.len() > 1;
-    let is_own_doing = !is_double && history.has(Planned);
-    let healed = history.events.iter().map(|event| event.span.end).max()?;
-    let has_volumes = matches!(layout, Layout::Kubernetes { has_volumes: true });
+/// An exemption takes its own time off a gap. The rest may be longer than what the control has outside that time by `allowed`.
+pub(super) fn of_outage(
+    history: &History,
+    gap: &Range<Ms>,
+    allowed: Ms,
+) -> Option<&'static Exemption> {
+    let mut excused = Vec::new();
+    let mut covers = |more: Vec<Range<Ms>>| {
+        let is_concerned = more.iter().any(|span| reaches(span, 0, gap));
+        excused.extend(more);
+        let plain = history
+            .control
+            .gaps()
+            .map(|it| outside(&it, &excused))
+            .max();
+        is_concerned && outside(gap, &excused) <= plain.unwrap_or(0) + allowed
+    };
     first([
-        (has_volumes && history.has(Trait::Hibernates), HIBERNATED),
-        ((lost_votes > 1 || has_no_node) && !is_own_doing, NO_QUORUM),
-        (is_double && history.has(StopsTraffic), TRAFFIC),
+        (covers(hibernations(history)), HIBERNATED),
+        (covers(history.without_service()), NO_QUORUM),
+        (covers(history.misrouting()), TRAFFIC),
     ])
-    .filter(|_| gap.end < healed + QUORUM_BACK)
 }
 
-pub(super) fn of_hidden_outage(history: &History) -> Option<&'static Exemption> {
-    history.has(StopsTraffic).then_some(TRAFFIC)
+pub(super) fn of_hidden_outage(history: &History, gap: &Range<Ms>) -> Option<&'static Exemption> {
+    (outside(gap, &history.misrouting()) <= 2 * WINDOW).then_some(TRAFFIC)
+}
+
+/// A cluster without volumes refuses to hibernate.
+fn hibernations(history: &History) -> Vec<Range<Ms>> {
+    let granted = history
+        .with(Hibernates)
+        .filter(|_| history.layout.has_disks());
+    granted.map(|event| history.effect(event)).collect()
+}
+
+/// How much of `span` lies in none of `others`.
+fn outside(span: &Range<Ms>, others: &[Range<Ms>]) -> Ms {
+    let covered = span
+        .clone()
+        .filter(|at| others.iter().any(|other| other.contains(at)));
+    length(span) - covered.count() as Ms
 }
 
 fn first<const N: usize>(cases: [(bool, &'static Exemption); N]) -> Option<&'static Exemption> {

@@ -8,6 +8,7 @@ use super::status::Status;
 use crate::clock::{Moment, Ms};
 use crate::office::Activity;
 use crate::office::data::{Inventory, Item, Kind, Write};
+use crate::site::Settings;
 use crate::troubles::{Trait, Trouble};
 
 /// No Asterisk starts again faster.
@@ -20,6 +21,7 @@ pub(super) struct History {
     /// By the clock of the logs.
     pub(super) began: jiff::Timestamp,
     pub(super) layout: Layout,
+    pub(super) settings: Settings,
     pub(super) events: Vec<Event>,
     /// The troubles that could not happen, and why.
     pub(super) skipped: Vec<String>,
@@ -40,6 +42,10 @@ pub(super) struct History {
 pub(super) struct Event {
     pub(super) trouble: &'static Trouble,
     pub(super) node: usize,
+    /// That node's name.
+    pub(super) name: String,
+    /// That node served when the round or the trouble began.
+    pub(super) was_active: bool,
     pub(super) span: Range<Ms>,
     /// The part of that in which it was fully in place.
     pub(super) held: Range<Ms>,
@@ -52,7 +58,7 @@ pub(super) struct Outcome {
     pub(super) mismatches: Vec<Mismatch>,
 }
 
-/// An item that the active has, or lacks, against what was acknowledged.
+/// An item that the active has, lacks or has otherwise, against what was acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct Mismatch {
     pub(super) item: Item,
@@ -66,6 +72,24 @@ pub(super) enum How {
     Lost,
     Doubled,
     Returned,
+    /// It has another content.
+    Changed,
+}
+
+impl Event {
+    pub(super) fn is(&self, wanted: Trait) -> bool {
+        self.trouble.is(wanted)
+    }
+
+    /// No node is named for a trouble that befalls them in turn.
+    pub(super) fn befalls(&self, node: usize) -> bool {
+        !self.is(Trait::InTurn)
+            && (self.is(Trait::OnAll) || (node == self.node) != self.is(Trait::OnOthers))
+    }
+
+    pub(super) fn befalls_active(&self) -> bool {
+        self.is(Trait::OnAll) || (self.was_active && self.befalls(self.node))
+    }
 }
 
 impl History {
@@ -77,12 +101,6 @@ impl History {
 
     pub(super) fn has(&self, wanted: Trait) -> bool {
         self.with(wanted).next().is_some()
-    }
-
-    /// Whether a trouble with one of these traits has befallen the node.
-    pub(super) fn befell(&self, node: usize, traits: &[Trait]) -> bool {
-        let mut events = traits.iter().flat_map(|one| self.with(*one));
-        events.any(|event| event.node == node || event.trouble.is(Trait::OnAll))
     }
 
     /// The recordings of the calls that began during a trouble with this trait.
@@ -97,7 +115,15 @@ impl History {
             .map(|write| &write.item)
     }
 
-    /// From the last answer of one Asterisk to the first of the next.
+    /// From the last answer of one node to the first of another.
+    pub(super) fn moves(&self) -> impl Iterator<Item = Range<Ms>> {
+        let pairs = self.answers.array_windows();
+        pairs
+            .filter(|[last, next]| last.1 != next.1)
+            .map(|[last, next]| last.0.ms()..next.0.ms())
+    }
+
+    /// The moves, and the times in which the serving node did not answer.
     pub(super) fn interruptions(&self) -> impl Iterator<Item = Range<Ms>> {
         let pairs = self.answers.array_windows();
         pairs
@@ -150,11 +176,21 @@ impl Outcome {
             };
             let has_expired = item.kind == Kind::Registration
                 && write.is_none_or(|write| write.sent + CONTACT_LIFETIME < now);
+            let is_changed = match write {
+                Some(write) => write
+                    .content
+                    .as_ref()
+                    .is_some_and(|it| after.contents(item) != [it]),
+                None => after.contents(item) != before.contents(item),
+            };
             let how = match (wanted, after.count(item)) {
                 _ if has_expired => return None,
                 (1.., 0) => How::Lost,
+                // None is deleted, and an Apply completes one that a crash has left unfinished.
+                (0, 1..) if item.kind == Kind::Extension => return None,
                 (0, 1..) => How::Returned,
                 (_, found) if found > wanted => How::Doubled,
+                (_, found) if found == wanted && is_changed => How::Changed,
                 _ => return None,
             };
             Some(Mismatch {

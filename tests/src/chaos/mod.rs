@@ -1,7 +1,7 @@
 //! Lets troubles befall an office at work, beside the same office on a plain Asterisk, and judges what happened (docs/chaos.md).
 //!
 //! Reading order: [`schedule`] draws rounds of troubles; [`round`] runs one and writes its [`history`]; [`checks`] judges that, with the
-//! [`exemptions`]; [`report`] and [`timeline`] show the result. [`status`] reads the status, [`usage`] is for the soak test.
+//! [`exemptions`], which rest on [`causes`]; [`report`] and [`timeline`] show the result. [`status`] reads the status, [`usage`] is for the soak test.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
+use crate::site::Settings;
+
+mod causes;
 mod checks;
+#[cfg(test)]
+mod exemption_tests;
 mod exemptions;
 mod history;
 mod report;
@@ -33,6 +38,8 @@ pub struct Run {
     pub name: String,
     /// The installation under test. On Kubernetes the chart must be installed.
     pub layout: Layout,
+    /// What its owner has chosen.
+    pub settings: Settings,
     /// Gets the report and the logs.
     pub folder: PathBuf,
     /// The run ends after this time, and watches what the programs use.
@@ -43,7 +50,11 @@ impl Run {
     /// Runs all rounds. After one that the cluster has not recovered from, the next gets a new cluster.
     pub fn execute(&self, schedule: &Schedule) -> Result<Report> {
         fs::create_dir_all(&self.folder).context("create the report's folder")?;
-        let (mut report, mut kept, began) = (Report::new(self.layout), None, Instant::now());
+        let (mut report, mut kept, began) = (
+            Report::new(self.layout, self.settings),
+            None,
+            Instant::now(),
+        );
         let mut usage = usage::Usage::default();
         for round in &schedule.0 {
             if self.soak.is_some_and(|duration| began.elapsed() > duration) {

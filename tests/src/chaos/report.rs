@@ -7,6 +7,7 @@ use super::exemptions::{self, Exemption};
 use super::history::{History, length};
 use super::schedule::{Layout, Schedule, Step};
 use super::timeline::{escape, timeline};
+use crate::site::Settings;
 
 /// Of each check's violations in a round.
 const SHOWN: usize = 5;
@@ -17,6 +18,7 @@ const SLACK: usize = 3;
 #[derive(Debug)]
 pub struct Report {
     layout: Layout,
+    settings: Settings,
     rounds: Vec<Round>,
     /// The lines of a soak test, and whether each shows growth.
     pub(super) usage: Vec<(String, bool)>,
@@ -47,9 +49,10 @@ impl Round {
 }
 
 impl Report {
-    pub(super) fn new(layout: Layout) -> Self {
+    pub(super) fn new(layout: Layout, settings: Settings) -> Self {
         Self {
             layout,
+            settings,
             rounds: Vec::new(),
             usage: Vec::new(),
         }
@@ -190,7 +193,11 @@ impl fmt::Display for Report {
             failed.len()
         )?;
         for round in failed {
-            write!(f, "\n  {}", round.schedule.command(self.layout))?;
+            write!(
+                f,
+                "\n  {}",
+                round.schedule.command(self.layout, self.settings)
+            )?;
         }
         self.counts().try_for_each(|(line, is_too_high)| {
             write!(f, "\n{}{line}", if is_too_high { "TOO MUCH: " } else { "" })

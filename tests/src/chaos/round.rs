@@ -17,9 +17,9 @@ use super::schedule::{Layout, Step};
 use super::status::Status;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
-use crate::office::data::{Inventory, Item, Kind};
+use crate::office::data::{Inventory, Item};
 use crate::office::{Office, StopOnDrop, joined};
-use crate::site::{OfficeSite, Pods, Servers, Setup, Site, only};
+use crate::site::{Network, OfficeSite, Pods, Servers, Settings, Setup, Site, only};
 use crate::troubles::Trait;
 
 /// The office works for this long before the first trouble, and after the last.
@@ -32,6 +32,7 @@ const PAUSE: Duration = Duration::from_millis(700);
 /// The cluster and the control.
 pub(super) struct Experiment {
     layout: Layout,
+    settings: Settings,
     cluster: Subject,
     control: Subject,
     /// The last status, in which the cluster was whole.
@@ -59,7 +60,13 @@ impl Subject {
 
     fn control(run: &Run) -> Result<Self> {
         let name = format!("{}p", run.name);
-        let site = Servers::start(&name, Setup::Plain, run.layout.has_database(), false)?;
+        let site = Servers::start(
+            &name,
+            Setup::Plain,
+            run.layout.has_database(),
+            false,
+            run.settings,
+        )?;
         let mut control = Self::new(Box::new(site))?;
         control
             .office
@@ -83,10 +90,16 @@ impl Experiment {
                 } else {
                     Setup::Three
                 };
-                Box::new(Servers::start(&run.name, setup, has_database, has_gui)?)
+                Box::new(Servers::start(
+                    &run.name,
+                    setup,
+                    has_database,
+                    has_gui,
+                    run.settings,
+                )?)
             }
-            Layout::Kubernetes { has_volumes } => {
-                Box::new(Pods::start(Cluster::attach()?, has_volumes)?)
+            Layout::Kubernetes(mode) => {
+                Box::new(Pods::start(Cluster::attach()?, mode, run.settings)?)
             }
         })?;
         let status = retry(RECOVERY_LIMIT, || {
@@ -96,6 +109,7 @@ impl Experiment {
         cluster.site.save_logs(&run.folder)?;
         Ok(Self {
             layout: run.layout,
+            settings: run.settings,
             cluster,
             control,
             status: status.context("start the cluster")?,
@@ -118,6 +132,7 @@ impl Experiment {
             active: active_in(&*cluster.site, &self.status)?,
             history: Mutex::new(History {
                 layout: self.layout,
+                settings: self.settings,
                 began: jiff::Timestamp::now(),
                 statuses: vec![self.status.clone()],
                 ..History::default()
@@ -126,7 +141,8 @@ impl Experiment {
         let (plain, worked) = control.office.work(&control.stored, || {
             cluster.office.work(&cluster.stored, || scene.play(steps))
         })?;
-        let (activity, status) = worked?;
+        let (mut activity, status) = worked?;
+        activity.writes.extend(cluster.site.take_gui_writes());
         let mut history = scene.history().clone();
         history.answers = answers()?;
         history.answers.sort();
@@ -192,17 +208,12 @@ impl Experiment {
             let found = last.insert(copies[active].clone());
             history.cluster.compare(stored, found, now_ms());
             let differences = copies.iter().enumerate().filter_map(|(node, copy)| {
-                let mut items = found
-                    .0
-                    .keys()
-                    .chain(copy.0.keys())
-                    .filter(|item| item.kind != Kind::Registration);
-                let item = items.find(|item| copy.count(item) != found.count(item))?;
+                let item = copy.first_difference(found)?;
                 Some(format!(
-                    "{} has {item:?} {} times, and the active {}",
+                    "{} has {item:?} as {:?}, and the active as {:?}",
                     site.name(node),
-                    copy.count(item),
-                    found.count(item)
+                    copy.contents(item),
+                    found.contents(item)
                 ))
             });
             history.stale_copies = differences.collect();
@@ -303,14 +314,14 @@ impl Scene<'_> {
             by_role
         }
         .context("there is no such node")?;
-        let is_shared =
-            step.trouble.is(Trait::OnAll) || node == self.active || Some(node) == serving;
+        let was_active = node == self.active || Some(node) == serving;
+        let is_shared = step.trouble.is(Trait::OnAll) || was_active;
         thread::scope(|scope| {
             if is_shared && step.trouble.is(Trait::OnPlain) {
                 // A control that misses a trouble only makes the comparison stricter.
-                scope.spawn(|| befall(self.control, 0, step).is_ok());
+                scope.spawn(|| befall(self.control, 0, true, step).is_ok());
             }
-            match befall(self.site, node, step) {
+            match befall(self.site, node, was_active, step) {
                 Ok((event, healed)) => {
                     self.history().events.push(event);
                     healed.with_context(|| format!("heal {step}"))?;
@@ -323,7 +334,12 @@ impl Scene<'_> {
 }
 
 /// Fails if the trouble cannot begin. Otherwise returns also whether it was healed.
-fn befall(site: &dyn Site, node: usize, step: &Step) -> Result<(Event, Result<()>)> {
+fn befall(
+    site: &dyn Site,
+    node: usize,
+    was_active: bool,
+    step: &Step,
+) -> Result<(Event, Result<()>)> {
     let (trouble, began) = (step.trouble, now_ms());
     let heal = (trouble.begin)(site, node)?;
     let held = now_ms()..now_ms() + step.lasts;
@@ -333,6 +349,8 @@ fn befall(site: &dyn Site, node: usize, step: &Step) -> Result<(Event, Result<()
         Event {
             trouble,
             node,
+            name: site.name(node),
+            was_active,
             span: began..now_ms(),
             held,
         },
@@ -348,7 +366,9 @@ fn whole(site: &dyn OfficeSite, status: Status) -> Result<Status> {
             // The step that docs/troubleshooting.md names.
             pods.pbx.wait_healthy()?;
         }
-        trunk = pods.pbx.serving_address()?.into();
+        if pods.mode != Network::Host {
+            trunk = pods.pbx.serving_address()?.into();
+        }
     }
     ensure!(
         status.ready && status.says_healthy(),

@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 
+use super::causes::suspend_limit;
 use crate::clock::Ms;
+use crate::site::{Network, Settings};
 use crate::troubles::{Trait, Trouble};
 
 /// The nodes by their roles when a round begins. The third is a voter or another standby.
@@ -16,6 +18,8 @@ const ROLES: [&str; 3] = ["active", "standby", "third"];
 const DURATIONS: [Ms; 10] = [
     300, 1000, 1500, 3000, 3000, 5000, 7000, 7000, 14_000, 36_000,
 ];
+/// By so much a trouble outlasts the limit of a suspension.
+const BEYOND_LIMIT: Ms = 5000;
 /// A second trouble begins within one of these after the first.
 const DELAYS: [Ms; 3] = [300, 1500, 5000];
 /// The troubles of a database or a GUI come so many times more, which makes them about a third of all.
@@ -34,10 +38,7 @@ pub enum Layout {
         has_gui: bool,
     },
     /// Two pods.
-    Kubernetes {
-        /// Their data outlives them.
-        has_volumes: bool,
-    },
+    Kubernetes(Network),
 }
 
 impl Default for Layout {
@@ -52,7 +53,16 @@ impl Default for Layout {
 
 impl Layout {
     pub(super) fn is_kubernetes(self) -> bool {
-        matches!(self, Self::Kubernetes { .. })
+        matches!(self, Self::Kubernetes(_))
+    }
+
+    pub(super) fn has_service(self) -> bool {
+        matches!(self, Self::Kubernetes(Network::Pod { .. }))
+    }
+
+    /// Whether a node's data outlives its programs.
+    pub(super) fn has_disks(self) -> bool {
+        self != Self::Kubernetes(Network::Pod { has_volumes: false })
     }
 
     pub(super) fn nodes(self) -> usize {
@@ -94,7 +104,10 @@ impl Layout {
         if trouble.is(Trait::StopsDatabase) {
             return self.has_database();
         }
-        if self == (Self::Kubernetes { has_volumes: false }) && trouble.is(Trait::LosesDisk) {
+        if trouble.is(Trait::WithService) {
+            return self.has_service();
+        }
+        if !self.has_disks() && trouble.is(Trait::LosesDisk) {
             return false;
         }
         !trouble.is(if self.is_kubernetes() {
@@ -121,12 +134,17 @@ pub struct Schedule(pub(super) Vec<Vec<Step>>);
 
 impl Schedule {
     /// Draws `count` troubles, one or two to a round.
-    pub fn draw(seed: u64, count: usize, layout: Layout) -> Self {
-        Self::draw_from(seed, count, layout, |_| true)
+    pub fn draw(seed: u64, count: usize, layout: Layout, settings: Settings) -> Self {
+        Self::draw_from(seed, count, layout, settings, |_| true)
     }
 
     /// More than fit into `duration`, of those that end no sidecar: a restart would hide a leak.
-    pub fn draw_for_soak(seed: u64, duration: Duration, layout: Layout) -> Self {
+    pub fn draw_for_soak(
+        seed: u64,
+        duration: Duration,
+        layout: Layout,
+        settings: Settings,
+    ) -> Self {
         let ends_sidecar = |trouble: &Trouble| {
             let is_network = ["partition", "block", "link"]
                 .iter()
@@ -135,9 +153,13 @@ impl Schedule {
                 || trouble.name.ends_with("guard")
                 || (trouble.is(Trait::StopsVote) && !is_network)
         };
-        Self::draw_from(seed, duration.as_secs() as usize, layout, |trouble| {
-            !ends_sidecar(trouble)
-        })
+        Self::draw_from(
+            seed,
+            duration.as_secs() as usize,
+            layout,
+            settings,
+            |trouble| !ends_sidecar(trouble),
+        )
     }
 
     /// No trouble comes again before all have come.
@@ -145,6 +167,7 @@ impl Schedule {
         seed: u64,
         count: usize,
         layout: Layout,
+        settings: Settings,
         is_wanted: impl Fn(&Trouble) -> bool,
     ) -> Self {
         let (mut random, mut left, mut rounds) =
@@ -172,10 +195,10 @@ impl Schedule {
                     random.usize(1..nodes)
                 },
                 begins: 0,
-                lasts: random
-                    .choice(DURATIONS)
-                    .filter(|_| !trouble.is(Trait::Instant))
-                    .unwrap_or(0),
+                lasts: match random.choice(DURATIONS) {
+                    _ if trouble.is(Trait::OutlastsLimit) => suspend_limit(settings) + BEYOND_LIMIT,
+                    drawn => drawn.filter(|_| !trouble.is(Trait::Instant)).unwrap_or(0),
+                },
             };
             let latest = random.choice(DELAYS).unwrap_or(0);
             match rounds
@@ -197,14 +220,14 @@ impl Schedule {
         for step in self.0.iter().flatten() {
             ensure!(
                 layout.can_have(step.trouble) && step.role < layout.nodes(),
-                "{step} needs the other value of --on, --volumes or --database"
+                "{step} needs another value of --on, --volumes or --database"
             );
         }
         Ok(())
     }
 
     /// The command that runs it.
-    pub fn command(&self, layout: Layout) -> String {
+    pub fn command(&self, layout: Layout, settings: Settings) -> String {
         let on = match layout {
             Layout::Servers {
                 has_voter: false, ..
@@ -212,8 +235,9 @@ impl Schedule {
             Layout::Servers {
                 has_voter: true, ..
             } => "servers --voter",
-            Layout::Kubernetes { has_volumes: false } => "kubernetes",
-            Layout::Kubernetes { has_volumes: true } => "kubernetes --volumes",
+            Layout::Kubernetes(Network::Pod { has_volumes: false }) => "kubernetes",
+            Layout::Kubernetes(Network::Pod { has_volumes: true }) => "kubernetes --volumes",
+            Layout::Kubernetes(Network::Host) => "kubernetes-host",
         };
         let database = if layout.has_database() {
             " --database"
@@ -221,7 +245,16 @@ impl Schedule {
             ""
         };
         let gui = if layout.has_gui() { " --gui" } else { "" };
-        format!("cargo xtask chaos --on {on}{database}{gui} --schedule {self}")
+        let recovery = if settings.recovers_calls {
+            ""
+        } else {
+            " --no-call-recovery"
+        };
+        let limit = settings
+            .suspend_limit
+            .map(|limit| format!(" --suspend-limit {limit}"))
+            .unwrap_or_default();
+        format!("cargo xtask chaos --on {on}{database}{gui}{recovery}{limit} --schedule {self}")
     }
 }
 

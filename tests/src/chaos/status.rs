@@ -1,5 +1,6 @@
 //! The status as an administrator sees it, by `pbxctl status` or `kubectl pbx status`.
 
+use anyhow::Context as _;
 use pbx_crds::report::Problem;
 use serde::Deserialize;
 
@@ -9,7 +10,7 @@ use crate::site::Site;
 /// These tell of something past, and stay for a stated time or until a person has looked.
 const NOTICES: [&str; 3] = ["DataReset", "DataKeptAside", "DataLost"];
 
-/// One answer. That of a command that failed is empty.
+/// One answer. That of a command that failed has only the error, as its state.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Status {
@@ -25,14 +26,18 @@ pub(super) struct Status {
 impl Status {
     pub(super) fn ask(site: &dyn Site, node: usize) -> Self {
         let asked = now_ms();
-        let answer = site
-            .ctl(node, "status -o json")
-            .ok()
-            .and_then(|ran| serde_json::from_str(&ran.output).ok());
+        let answer = site.ctl(node, "status -o json").and_then(|ran| {
+            serde_json::from_str(&ran.output)
+                .with_context(|| format!("exit code {}: {}", ran.code, ran.errors.trim()))
+        });
+        let unknown = |error| Self {
+            state: format!("unknown: {error:#}"),
+            ..Self::default()
+        };
         Self {
             asked,
             answered: now_ms(),
-            ..answer.unwrap_or_default()
+            ..answer.unwrap_or_else(unknown)
         }
     }
 

@@ -9,12 +9,13 @@ use super::status::Status;
 use super::*;
 use crate::clock::{Moment, Ms};
 use crate::office::CallOutcome;
-use crate::office::data::{Inventory, Item, Kind, Write};
+use crate::office::data::{Inventory, Item, Kind, Occurrence, Write};
+use crate::site::Network;
 use crate::troubles::Trouble;
 
 const TAKEOVER: Ms = 10_000;
 
-fn answer(at: Ms, node: &str) -> (Moment, String) {
+pub(super) fn answer(at: Ms, node: &str) -> (Moment, String) {
     (Moment(at * 1_000_000), node.into())
 }
 
@@ -29,6 +30,8 @@ fn history(troubles: &[&str]) -> History {
         history.events.push(Event {
             trouble: Trouble::named(name).unwrap(),
             node,
+            name: ["a", "b"][node].into(),
+            was_active: node == 0,
             held: span.clone(),
             span,
         });
@@ -42,6 +45,7 @@ fn history(troubles: &[&str]) -> History {
     history.cluster.activity.calls = vec![CallOutcome {
         name: "call",
         has_connection: false,
+        is_recoverable: true,
         has_lived: true,
     }];
     history.control = history.cluster.clone();
@@ -49,7 +53,7 @@ fn history(troubles: &[&str]) -> History {
     history
 }
 
-fn status(at: Ms, reasons: &[&str]) -> Status {
+pub(super) fn status(at: Ms, reasons: &[&str]) -> Status {
     let problems = reasons.iter().map(|reason| Problem {
         reason: (*reason).into(),
         message: String::new(),
@@ -71,7 +75,7 @@ fn violations(history: &History) -> Vec<Check> {
         .collect()
 }
 
-fn refuse(outcome: &mut history::Outcome, span: Range<Ms>) {
+pub(super) fn refuse(outcome: &mut history::Outcome, span: Range<Ms>) {
     outcome.activity.served.retain(|at| !span.contains(at));
 }
 
@@ -83,6 +87,7 @@ fn second_node_that_answers_is_a_violation_unless_its_rules_were_just_flushed() 
         ("restart-firewall", 52_010, 1),
     ] {
         let mut history = history(&[trouble]);
+        history.events[0].was_active = false;
         history.answers.push(answer(at, "a"));
         history.answers.sort();
         assert_eq!(
@@ -106,10 +111,11 @@ fn only_a_crash_has_a_window_and_only_for_what_no_disk_has() {
     ] {
         let (mut history, item, at) =
             (history(&[trouble]), Item::new(kind, "1000"), TAKEOVER - age);
-        let after = Inventory([(item.clone(), vec![String::new(); found])].into());
+        let after = Inventory([(item.clone(), vec![Occurrence::default(); found])].into());
         history.cluster.activity.writes.push(Write {
             item,
             exists,
+            content: None,
             sent: at,
             acknowledged: Some(at),
         });
@@ -125,10 +131,10 @@ fn only_a_crash_has_a_window_and_only_for_what_no_disk_has() {
 }
 
 #[test]
-fn lost_call_and_outage_are_violations_unless_plain_has_them_or_the_quorum_is_gone() {
+fn lost_call_and_outage_are_violations_unless_plain_has_them() {
     for (troubles, expected) in [
         (&["partition"][..], 2),
-        (&["partition", "power-off"], 0),
+        (&["partition", "link-down"], 1),
         (&["upgrade"], 2),
     ] {
         let mut history = history(troubles);
@@ -168,15 +174,15 @@ fn status_may_neither_hide_a_trouble_nor_blame_another() {
 #[test]
 fn exemption_that_is_used_too_often_fails_the_run() {
     let (mut report, mut history) = (
-        Report::new(Layout::default()),
+        Report::new(Layout::default(), Settings::default()),
         history(&["partition", "power-off"]),
     );
     history.cluster.activity.calls[0].has_lived = false;
-    let verdicts = [(); 6].map(|()| {
+    let verdicts = [(); 4].map(|()| {
         report.add(&[], &history);
         report.has_passed()
     });
-    assert_eq!(verdicts, [true, true, true, false, false, false]);
+    assert_eq!(verdicts, [true, true, true, false]);
 }
 
 #[test]
@@ -192,14 +198,72 @@ fn the_manual_states_each_exemption() {
 
 #[test]
 fn drawn_schedule_fits_its_layout_and_can_be_typed_again() {
-    for layout in [Layout::default(), Layout::Kubernetes { has_volumes: true }] {
-        let text = Schedule::draw(7, 200, layout).to_string();
+    for layout in [Layout::default(), Layout::Kubernetes(Network::Host)] {
+        let text = Schedule::draw(7, 200, layout, Settings::default()).to_string();
         let typed: Schedule = text.parse().unwrap();
         typed.ensure_fits(layout).unwrap();
         assert_eq!((typed.0.concat().len(), typed.to_string()), (200, text));
     }
     for wrong in ["", "drill@nobody", "drill:9-1", "earthquake"] {
         assert!(wrong.parse::<Schedule>().is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn long_outage_is_drawn_beyond_the_limit_and_the_command_has_the_settings() {
+    for (limit, expected) in [("10s", 15_000), ("0s", 65_000)] {
+        let settings = Settings {
+            recovers_calls: false,
+            suspend_limit: Some(limit.parse().unwrap()),
+        };
+        let schedule = Schedule::draw(7, 200, Layout::default(), settings);
+        let mut steps = schedule.0.iter().flatten();
+        let outage = steps.find(|step| step.trouble.name == "long-outage");
+        assert_eq!(outage.unwrap().lasts, expected);
+        let command = schedule.command(Layout::default(), settings);
+        assert!(command.contains(&format!(" --no-call-recovery --suspend-limit {limit} ")));
+    }
+}
+
+#[test]
+fn other_content_and_a_lost_extension_are_violations() {
+    let stored = |item: &Item, content: &str| {
+        let content = content.into();
+        let occurrence = Occurrence {
+            content,
+            ..Occurrence::default()
+        };
+        Inventory([(item.clone(), vec![occurrence])].into())
+    };
+    for (kind, overwritten, found, expected) in [
+        (Kind::Note, Some("new"), Some("new"), 0),
+        (Kind::Note, Some("new"), Some("old"), 1),
+        (Kind::Key, Some("new"), Some("old"), 1),
+        (Kind::Message, None, Some("old"), 0),
+        (Kind::Message, None, Some("other"), 1),
+        (Kind::Extension, None, None, 1),
+    ] {
+        let (mut history, item) = (history(&["kill-asterisk"]), Item::new(kind, "1000"));
+        history
+            .cluster
+            .activity
+            .writes
+            .extend(overwritten.map(|content| Write {
+                item: item.clone(),
+                exists: true,
+                content: Some(content.into()),
+                sent: 1000,
+                acknowledged: Some(1000),
+            }));
+        let after = found.map(|it| stored(&item, it)).unwrap_or_default();
+        history
+            .cluster
+            .compare(&stored(&item, "old"), &after, 60_000);
+        assert_eq!(
+            violations(&history),
+            [Check::Data].repeat(expected),
+            "{kind:?} {found:?}"
+        );
     }
 }
 
@@ -237,6 +301,7 @@ fn a_client_that_is_never_answered_fares_worse_than_with_the_control() {
     let unanswered = |sent| Write {
         item: Item::new(Kind::Message, &sent),
         exists: false,
+        content: None,
         sent,
         acknowledged: None,
     };

@@ -145,7 +145,7 @@ pub(crate) fn is_stopped(pid: u32) -> bool {
     let state = stat
         .rsplit_once(") ")
         .and_then(|(_, fields)| fields.chars().next());
-    matches!(state, None | Some('T' | 'Z' | 'X'))
+    matches!(state, None | Some('T' | 't' | 'Z' | 'X'))
 }
 
 /// This process's start time. Under `cargo run` that is cargo's start, since cargo compiles and then execs the program.

@@ -1,5 +1,6 @@
-//! The office's AMI client. It sets keys, deletes old keys and messages, and connects again after an error.
+//! The office's AMI client. It sets and overwrites keys, deletes old keys and messages, and connects again after an error.
 
+use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,8 +15,10 @@ use crate::netns::{Host, run_in};
 
 const PAUSE: Duration = Duration::from_millis(150);
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Of this many actions one sets a key and one deletes a message. The others delete keys.
+/// Of this many actions one sets a key, one deletes a message and one overwrites a key. The others delete keys.
 const CYCLE: usize = 8;
+/// So many of its keys wait to be overwritten.
+const WAITING: usize = 1;
 
 pub(super) fn work(
     desk: &Host,
@@ -26,18 +29,20 @@ pub(super) fn work(
     run_in(&desk.path(), || {
         let (mut keys, mut messages) = (stored.expired(Kind::Key), stored.expired(Kind::Message));
         let (mut client, mut writes) = (None, Vec::new());
+        let mut own = VecDeque::new();
         for turn in (0..CYCLE)
             .cycle()
             .take_while(|_| !is_over.load(Ordering::Relaxed))
         {
             std::thread::sleep(PAUSE);
-            let new = Item::new(Kind::Key, &(now_ms() * 1000));
+            let value = (now_ms() * 1000).to_string();
             let next = match turn {
-                0 => Some(("DBPut", &new, "")),
+                0 => Some(("DBPut", Item::new(Kind::Key, &value), "")),
                 1 => messages
                     .next()
-                    .map(|(item, id)| ("VoicemailRemove", item, id)),
-                _ => keys.next().map(|(item, _)| ("DBDel", item, "")),
+                    .map(|(item, id)| ("VoicemailRemove", item.clone(), id)),
+                2 if own.len() > WAITING => own.pop_front().map(|item| ("DBPut", item, "")),
+                _ => keys.next().map(|(item, _)| ("DBDel", item.clone(), "")),
             };
             let Some((action, item, id)) = next else {
                 continue;
@@ -49,12 +54,18 @@ pub(super) fn work(
                     ("Folder", "INBOX"),
                     ("ID", id),
                 ],
-                _ => &[("Family", "load"), ("Key", &item.name), ("Val", "ami")],
+                _ => &[("Family", "load"), ("Key", &item.name), ("Val", &value)],
             };
-            writes.push(Write::of(item.clone(), turn == 0, || {
+            let write = Write::of(item.clone(), action == "DBPut", || {
                 let response = request(&mut client, pbx, action, headers);
                 response.is_ok_and(|text| text.starts_with("Response: Success"))
-            }));
+            });
+            // One that was not acknowledged may still take effect after its successor.
+            own.extend((turn == 0 && write.acknowledged.is_some()).then_some(item));
+            writes.push(Write {
+                content: write.exists.then_some(value),
+                ..write
+            });
         }
         writes
     })

@@ -1,4 +1,5 @@
-//! Calls with audio that are to outlast a trouble. One has lived if all its phones still receive audio at the end.
+//! Calls with audio that are to outlast a trouble. One has lived if all its phones still receive audio at the end,
+//! when one call is first resumed and another transferred.
 
 use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// A recovery may still be under way when the work ends.
 const LAST_CHANCE: Duration = Duration::from_secs(6);
 const LISTENING: Duration = Duration::from_millis(400);
+/// Linphone would hang up after 30 s without audio, and so hide whether the PBX has kept its call.
+const LONG_RTP_TIMEOUT: &str = "[rtp]\nnortp_timeout=900";
+const ECHO: &str = "100";
 
 /// What became of a call.
 #[derive(Clone, Debug)]
@@ -29,8 +33,22 @@ pub struct CallOutcome {
     pub name: &'static str,
     /// One of its phones uses TCP or TLS.
     pub has_connection: bool,
+    /// It is in an application that `calls.recover` can resume.
+    pub is_recoverable: bool,
     /// Whether it went on to the end.
     pub has_lived: bool,
+}
+
+/// What sets a call apart.
+#[derive(Clone, Copy, PartialEq)]
+enum Manner {
+    OverUdp,
+    OverConnection,
+    InScript,
+    /// Its caller has put it on hold, and resumes it at the end.
+    Held,
+    /// At the end its caller transfers the other party to an echo.
+    Transferred,
 }
 
 #[derive(Debug)]
@@ -38,7 +56,8 @@ pub(super) struct Phones {
     pbx: SocketAddrV4,
     /// Those of the desk, the agent, the remote phone and the provider.
     hosts: [Host; 4],
-    desk: Phone,
+    /// The phones of the recorded, the held and the transferred call.
+    desks: [Phone; 3],
     /// These are restarted after a lost call, as their users would do.
     agent: Option<Softphone>,
     remote: Option<Linphone>,
@@ -49,6 +68,10 @@ pub(super) struct Phones {
 
 impl Phones {
     pub(super) fn new(network: &OfficeNetwork, pbx: SocketAddrV4) -> Result<Self> {
+        let desk = |number, port| {
+            let own = SocketAddrV4::new(network.desk.address, port);
+            Phone::start_at(&network.desk.path(), own, number)
+        };
         Ok(Self {
             pbx,
             hosts: [
@@ -58,7 +81,7 @@ impl Phones {
                 &network.outside,
             ]
             .map(Host::clone),
-            desk: Phone::start(&network.desk.path(), network.desk.address, "101")?,
+            desks: [desk("101", 5060)?, desk("105", 5105)?, desk("106", 5106)?],
             agent: None,
             remote: None,
             pjsip: [None, None],
@@ -75,7 +98,9 @@ impl Phones {
 
     fn try_calls(&mut self) -> Result<()> {
         let (pbx, [desk, agent, remote, outside]) = (self.pbx, &self.hosts);
-        self.desk.register(pbx, 3600)?;
+        for phone in &self.desks {
+            phone.register(pbx, 3600)?;
+        }
         if self.agent.is_none() {
             let account = format!("<sip:102@{pbx};transport=tcp>;answermode=auto");
             self.agent = Some(Softphone::start_as(
@@ -86,10 +111,10 @@ impl Phones {
             )?);
         }
         let server = format!("{}:5061;transport=tls", pbx.ip());
-        let linphone = self
-            .remote
-            .take()
-            .map_or_else(|| Linphone::start(remote, "103", &server, ""), Ok)?;
+        let linphone = self.remote.take().map_or_else(
+            || Linphone::start(remote, "103", &server, LONG_RTP_TIMEOUT),
+            Ok,
+        )?;
         self.remote.insert(linphone).ask("call 100")?;
         let [home, trunk] = &mut self.pjsip;
         if home.is_none() {
@@ -115,6 +140,9 @@ impl Phones {
             (desk, "400"),
             (outside, "900"),
             (desk, "104"),
+            (desk, "300"),
+            (desk, "106"),
+            (desk, "105"),
         ] {
             let caller = Caller {
                 follows_contact: true,
@@ -128,6 +156,11 @@ impl Phones {
                 number,
             )?);
         }
+        let held = self.callers.last_mut().context("no call was placed")?;
+        wait_until("audio", TIMEOUT, || {
+            Ok(is_audible(|| held.take_audio_gap()))
+        })?;
+        held.toggle_hold()?;
         for (host, name) in [
             (agent, "the agent over TCP"),
             (remote, "the phone over TLS"),
@@ -142,7 +175,7 @@ impl Phones {
 
     /// Keeps the calls up until `is_over`, and then ends them.
     pub(super) fn talk(&mut self, is_over: &AtomicBool) -> Vec<CallOutcome> {
-        let (desk, [_, agent, remote, _]) = (&self.desk, &self.hosts);
+        let ([recorded, held, transferred], [_, agent, remote, _]) = (&self.desks, &self.hosts);
         let hears = |host: &Host| has_audio(&host.path()).unwrap_or(false);
         let pjsip_hears = |at: usize| {
             self.pjsip[at]
@@ -150,28 +183,34 @@ impl Phones {
                 .is_some_and(|it| it.hears().unwrap_or(false))
         };
         let mut callers = self.callers.drain(..);
-        let others: [(_, _, &(dyn Fn() -> bool + Sync)); 6] = [
-            ("recorded call over UDP", false, &|| {
-                is_audible(|| desk.take_audio_gap())
-            }),
-            ("caller who waits in a queue", false, &|| true),
-            ("trunk's call to an agent over TCP", true, &|| hears(agent)),
-            ("call to PJSIP over TLS", true, &|| pjsip_hears(0)),
-            ("trunk's call over TLS", true, &|| pjsip_hears(1)),
-            ("call over TLS", true, &|| hears(remote)),
+        let desk_hears = |phone: &Phone| is_audible(|| phone.take_audio_gap());
+        #[rustfmt::skip]
+        let others: [(_, _, &(dyn Fn() -> bool + Sync)); 9] = [
+            ("recorded call over UDP", Manner::OverUdp, &|| desk_hears(recorded)),
+            ("caller who waits in a queue", Manner::OverUdp, &|| true),
+            ("trunk's call to an agent over TCP", Manner::OverConnection, &|| hears(agent)),
+            ("call to PJSIP over TLS", Manner::OverConnection, &|| pjsip_hears(0)),
+            ("caller in an AGI script", Manner::InScript, &|| true),
+            ("call that is transferred", Manner::Transferred, &|| desk_hears(transferred)),
+            ("call on hold", Manner::Held, &|| desk_hears(held)),
+            ("trunk's call over TLS", Manner::OverConnection, &|| pjsip_hears(1)),
+            ("call over TLS", Manner::OverConnection, &|| hears(remote)),
         ];
         let outcomes = thread::scope(|scope| {
-            let threads = others.map(|(name, has_connection, other_hears)| {
+            let threads = others.map(|(name, manner, other_hears)| {
                 let caller = callers.next();
                 scope.spawn(move || CallOutcome {
                     name,
-                    has_connection,
-                    has_lived: lives(caller, other_hears, is_over),
+                    has_connection: manner == Manner::OverConnection,
+                    is_recoverable: manner != Manner::InScript,
+                    has_lived: lives(caller, manner, other_hears, is_over),
                 })
             });
             threads.map(joined)
         });
-        let [.., of_agent, of_home, of_trunk, of_remote] = &outcomes;
+        // Its caller has left. A phone that has lost its call has none to end.
+        transferred.hang_up().ok();
+        let [_, _, of_agent, of_home, .., of_trunk, of_remote] = &outcomes;
         for (phone, outcome) in self.pjsip.iter_mut().zip([of_home, of_trunk]) {
             phone.take_if(|phone| phone.ask("hangup").is_err() || !outcome.has_lived);
         }
@@ -183,23 +222,42 @@ impl Phones {
     }
 }
 
-fn lives(mut caller: Option<Call>, other_hears: &dyn Fn() -> bool, is_over: &AtomicBool) -> bool {
+fn lives(
+    mut caller: Option<Call>,
+    manner: Manner,
+    other_hears: &dyn Fn() -> bool,
+    is_over: &AtomicBool,
+) -> bool {
     while !is_over.load(Ordering::Relaxed) {
         match &mut caller {
             Some(call) => call.accept_reinvites(LISTENING),
             None => thread::sleep(LISTENING),
         }
     }
+    let mut is_held = manner == Manner::Held;
     let heard = wait_until("audio", LAST_CHANCE, || {
+        is_held = is_held
+            && caller
+                .as_mut()
+                .is_some_and(|call| call.toggle_hold().is_err());
         let hears = caller
             .as_ref()
-            .is_none_or(|call| is_audible(|| call.take_audio_gap()));
+            .is_none_or(|call| !is_held && is_audible(|| call.take_audio_gap()));
         if let Some(call) = caller.as_mut().filter(|_| !hears) {
             call.accept_reinvites(LISTENING);
         }
         Ok(hears && other_hears())
     });
-    caller.is_none_or(|call| call.hang_up().is_ok()) && heard.is_ok()
+    match caller {
+        Some(call) if manner == Manner::Transferred && heard.is_ok() => {
+            call.transfer(ECHO).is_ok() && {
+                // The caller's last audio must not be taken for the echo.
+                thread::sleep(LISTENING);
+                wait_until("the echo", LAST_CHANCE, || Ok(other_hears())).is_ok()
+            }
+        }
+        _ => caller.is_none_or(|call| call.hang_up().is_ok()) && heard.is_ok(),
+    }
 }
 
 /// The second reading is the time since the last packet.

@@ -1,4 +1,4 @@
-//! An office at work on any PBX: phones over UDP, TCP and TLS, a trunk, queues, recordings, voicemail, keys of AstDB and an AMI client.
+//! An office at work on any PBX: phones over UDP, TCP and TLS, a trunk, queues, recordings, voicemail, notes, keys of AstDB and an AMI client.
 //! It notes what it did and what was acknowledged, and judges nothing.
 //!
 //! For a test that needs one kind of work alone there are [`conversations`] with audio, a [`call_load`] and a [`write_load`].
@@ -92,7 +92,7 @@ impl Office {
             let calls = scope.spawn(|| phones.talk(is_over));
             let messages = scope.spawn(|| leave_messages(desk, *pbx, is_over));
             let actions = scope.spawn(|| ami_user::work(desk, *pbx.ip(), stored, is_over));
-            let mut writes = delete_recordings(stored);
+            let mut writes = delete_files(stored);
             let result = {
                 let _stop = StopOnDrop(is_over);
                 action()
@@ -150,6 +150,7 @@ fn leave_messages(desk: &Host, pbx: SocketAddrV4, is_over: &AtomicBool) -> Vec<W
             [Kind::Message, Kind::Recording, Kind::CallRecord].map(|kind| Write {
                 item: Item::new(kind, &sent),
                 exists: true,
+                content: None,
                 sent,
                 acknowledged: is_done.then(now_ms),
             }),
@@ -160,10 +161,10 @@ fn leave_messages(desk: &Host, pbx: SocketAddrV4, is_over: &AtomicBool) -> Vec<W
 }
 
 /// What a nightly job on the active does.
-fn delete_recordings(stored: &Inventory) -> Vec<Write> {
-    let expired = stored.expired(Kind::Recording);
+fn delete_files(stored: &Inventory) -> Vec<Write> {
+    let expired = [Kind::Recording, Kind::Note].map(|kind| stored.expired(kind));
     let delete = |(item, path): (&Item, &str)| {
         Write::of(item.clone(), false, || std::fs::remove_file(path).is_ok())
     };
-    expired.map(delete).collect()
+    expired.into_iter().flatten().map(delete).collect()
 }

@@ -23,6 +23,10 @@ pub const EXTENSIONS: &str = "exten => _sX.,1,Set(DB(load/${EXTEN:1})=${ENTITYID
 const PHONES: usize = 500;
 /// A key with an even number is deleted this many rounds later.
 const KEY_LIFETIME: usize = 4;
+/// Of this many rounds, one writes a note and another overwrites an earlier one. Neither registers a phone.
+const ROUNDS_PER_NOTE: usize = 5;
+/// A note is overwritten this many rounds later.
+const NOTE_LIFETIME: usize = 12;
 /// Answers that show that the load runs.
 const WARM_UP: usize = 15;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,11 +60,13 @@ pub struct WriteLoad {
     /// A round sets a key and registers a phone; every other one deletes a key.
     round_time: Duration,
     round: usize,
-    /// A phone registers in one of this many rounds, which must divide the number of phones.
+    /// A phone registers in one of this many rounds, which must divide the number of phones. The rounds between write the office's notes.
     pub(super) rounds_per_phone: usize,
     /// Whether each key must exist.
     keys: BTreeMap<usize, bool>,
     contacts: BTreeSet<usize>,
+    /// The notes that were acknowledged and are not yet overwritten.
+    notes: BTreeSet<usize>,
     /// Each request by its Call-ID.
     log: BTreeMap<String, Write>,
     /// How many requests were acknowledged in all.
@@ -84,6 +90,7 @@ impl WriteLoad {
             rounds_per_phone: 1,
             keys: BTreeMap::new(),
             contacts: BTreeSet::new(),
+            notes: BTreeSet::new(),
             log: BTreeMap::new(),
             acknowledged: 0,
         })
@@ -178,9 +185,16 @@ impl WriteLoad {
         self.round += usize::from(kind == 's');
         let (round, old) = (self.round, self.round - KEY_LIFETIME);
         let to = format!("<sip:p{}@{}>", round % PHONES, self.target);
+        let kind = match (kind, round % self.rounds_per_phone, round % ROUNDS_PER_NOTE) {
+            ('r', 1.., 1) => 'f',
+            ('r', 1.., _) if self.notes.remove(&(round - NOTE_LIFETIME)) => 'o',
+            ('r', 1.., _) => return Ok(()),
+            _ => kind,
+        };
         let (method, stored, number) = match kind {
             's' => ("INVITE", Kind::Key, round),
-            'r' if round % self.rounds_per_phone > 0 => return Ok(()),
+            'f' => ("INVITE", Kind::Note, round),
+            'o' => ("INVITE", Kind::Note, round - NOTE_LIFETIME),
             'r' => {
                 self.contacts.remove(&(round - PHONES));
                 ("REGISTER", Kind::Registration, round)
@@ -189,10 +203,11 @@ impl WriteLoad {
             _ => return Ok(()),
         };
         let id = format!("{kind}{number}");
-        self.log.insert(
-            id.clone(),
-            Write::of(Item::new(stored, &number), kind != 'd', || false),
-        );
+        let write = Write {
+            content: (stored == Kind::Note).then(|| id.clone()),
+            ..Write::of(Item::new(stored, &number), kind != 'd', || false)
+        };
+        self.log.insert(id.clone(), write);
         self.send(method, &id, &to)
     }
 
@@ -207,6 +222,8 @@ impl WriteLoad {
         // A response may be repeated after its key was deleted.
         let may_be_deleted = number % 2 == 0 && number + KEY_LIFETIME <= self.round;
         match (kind, status) {
+            ("f", 486) if number + NOTE_LIFETIME > self.round => drop(self.notes.insert(number)),
+            ("f" | "o", 486) => {}
             ("s", 486) if may_be_deleted => {}
             ("s" | "d", 486) => drop(self.keys.insert(number, kind == "s")),
             ("r", 200) => drop(self.contacts.insert(number)),

@@ -8,12 +8,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use pbx_crds::ShortDuration;
 
 use crate::clock::Moment;
 use crate::cluster::Process;
 use crate::ctl::Ran;
 use crate::netns::{Host, command_in};
-use crate::office::data::Inventory;
+use crate::office::data::{Inventory, Write};
 use crate::office::setup::OfficeNetwork;
 use crate::progress::output_of;
 use crate::test_cluster::TestCluster;
@@ -23,8 +24,8 @@ mod pods;
 mod servers;
 mod test_cluster;
 
-pub use pods::Pods;
 pub(crate) use pods::kubectl;
+pub use pods::{Network, Pods};
 pub use servers::{Servers, Setup};
 pub use test_cluster::seat;
 
@@ -38,6 +39,24 @@ const PROBE_LIMIT: Duration = Duration::from_mins(15);
 pub type Heal<'a> = Box<dyn FnMut() -> Result<()> + Send + 'a>;
 /// Ends a probe, and returns which node answered when.
 pub type Answers = Box<dyn FnOnce() -> Result<Vec<(Moment, String)>>>;
+
+/// What the owner of a cluster has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// `calls.recover`.
+    pub recovers_calls: bool,
+    /// `failover.suspendLimit`, if it is set.
+    pub suspend_limit: Option<ShortDuration>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            recovers_calls: true,
+            suspend_limit: None,
+        }
+    }
+}
 
 /// The machines and processes of an installation.
 pub trait Site: Any + Sync {
@@ -79,6 +98,16 @@ pub trait OfficeSite: Site {
         Ok(String::new())
     }
 
+    /// The extensions that a node has in both the GUI's database and its files.
+    fn extensions(&self, _node: usize) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    /// What people have asked the GUI to save since the last call.
+    fn take_gui_writes(&self) -> Vec<Write> {
+        Vec::new()
+    }
+
     /// The office's data on a node.
     fn inventory(&self, node: usize) -> Result<Inventory> {
         let spool = path_of(&Program::Asterisk.one(self, node)?, SPOOL);
@@ -87,6 +116,7 @@ pub trait OfficeSite: Site {
             &console(self, node, "database show")?,
             &self.contacts_in_table()?,
             &self.call_records(node)?,
+            &self.extensions(node)?,
         ))
     }
 }

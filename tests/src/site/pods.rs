@@ -1,4 +1,4 @@
-//! The office's PBX on the local Kubernetes, with two nodes behind a Service. The third machine runs none of its pods: it is the phones' router.
+//! The office's PBX on the local Kubernetes, with two nodes behind a Service or at a floating address. The third machine runs none of its pods: it is the phones' router.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -10,13 +10,15 @@ use anyhow::{Context, Result};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{Answers, Heal, OfficeSite, PROBE_INTERVAL, PROBE_LIMIT, Site, collected_call_records};
+use super::{
+    Answers, Heal, OfficeSite, PROBE_INTERVAL, PROBE_LIMIT, Settings, Site, collected_call_records,
+};
 use crate::cluster::pods::RunningPod;
 use crate::cluster::{Cluster, NodeId, Process};
 use crate::ctl::{Ran, plugin_command};
-use crate::netns::{Host, Lan};
+use crate::netns::{HOST_LINK, Host, Lan};
 use crate::office::setup::{self, OfficeNetwork};
-use crate::probe::{ProbeSettings, ServiceProbe};
+use crate::probe::{ProbeSettings, ServiceProbe, VipProbe, VipProbeSettings};
 use crate::progress::output_of;
 use crate::test_cluster::{self, CONFIG_MAP, NAME, NAMESPACE, SIP_PORT, TestCluster};
 
@@ -25,6 +27,19 @@ const PHONES: Ipv4Addr = Ipv4Addr::new(198, 18, 250, 0);
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 18, 250, 253);
 const PHONES_LINK: &str = "ph";
 const CLASS: &str = "pbxha-office";
+const VIP: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 201);
+
+/// How phones reach the pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Network {
+    /// Mode Pod: by a Service.
+    Pod {
+        /// The pods' data outlives them.
+        has_volumes: bool,
+    },
+    /// Mode Host: at a floating address. The pods have volumes, without which no files are replicated.
+    Host,
+}
 
 /// The PBX and its phones' network, gone when dropped.
 pub struct Pods {
@@ -32,6 +47,8 @@ pub struct Pods {
     pub pbx: TestCluster,
     /// The machine whose kube-proxy the phones depend on.
     pub router: NodeId,
+    /// How phones reach it.
+    pub mode: Network,
     address: Ipv4Addr,
     network: OfficeNetwork,
     folder: TempDir,
@@ -40,7 +57,7 @@ pub struct Pods {
 
 impl Pods {
     /// Replaces the PBX of a cluster that has the chart installed.
-    pub fn start(cluster: Cluster, has_volumes: bool) -> Result<Self> {
+    pub fn start(cluster: Cluster, mode: Network, settings: Settings) -> Result<Self> {
         remove(&cluster)?;
         let router = *cluster.nodes().last().context("the cluster has no nodes")?;
         let lan = Lan::create("phones", PHONES, setup::HOSTS)?;
@@ -51,6 +68,7 @@ impl Pods {
         let mut site = Self {
             pbx: TestCluster::watch(cluster)?,
             router,
+            mode,
             address: Ipv4Addr::UNSPECIFIED,
             network: OfficeNetwork::start(lan.hosts())?,
             folder: tempfile::tempdir().context("make a folder")?,
@@ -60,17 +78,22 @@ impl Pods {
             site.add_route(machine)?;
             site.add_volume()?;
         }
-        site.apply(has_volumes)?;
+        if mode == Network::Host {
+            site.kubectl(&format!(
+                "label namespace {NAMESPACE} --overwrite pod-security.kubernetes.io/enforce=privileged"
+            ))?;
+            site.address = VIP;
+        }
+        site.apply(settings)?;
         site.pbx.wait_healthy()?;
-        site.address = *site.pbx.service()?.ip();
+        if mode != Network::Host {
+            site.address = *site.pbx.service()?.ip();
+        }
         Ok(site)
     }
 
-    fn apply(&self, has_volumes: bool) -> Result<()> {
-        let files = setup::files(
-            Ipv4Addr::UNSPECIFIED,
-            &self.network.outside.address.to_string(),
-        )?;
+    fn apply(&self, settings: Settings) -> Result<()> {
+        let files = setup::files(self.address, &self.network.outside.address.to_string())?;
         let elsewhere = json!({"key": "kubernetes.io/hostname", "operator": "NotIn", "values": [self.router.to_string()]});
         let ports = [
             ("sip", SIP_PORT, "UDP"),
@@ -81,6 +104,13 @@ impl Pods {
         let ports = ports.map(
             |(name, port, protocol)| json!({"name": name, "port": port, "protocol": protocol}),
         );
+        let network = match self.mode {
+            Network::Pod { .. } => json!({"service": {"ports": ports}}),
+            Network::Host => {
+                json!({"mode": "Host", "vip": [{"address": format!("{VIP}/24"), "interface": HOST_LINK}]})
+            }
+        };
+        let has_volumes = self.mode != Network::Pod { has_volumes: false };
         let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
             {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": files},
             {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "hub-users"}, "stringData": {"users.yaml": setup::hub_users()}},
@@ -90,9 +120,10 @@ impl Pods {
                     "storage": has_volumes.then(|| json!({"size": "1Gi", "storageClassName": CLASS})),
                     "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": [elsewhere]}]}}},
                 },
-                "calls": {"recover": true},
+                "calls": {"recover": settings.recovers_calls},
+                "failover": settings.suspend_limit.map(|limit| json!({"suspendLimit": limit.to_string()})),
                 "doors": {"ami": {"enabled": true, "usersSecret": "hub-users"}},
-                "network": {"service": {"ports": ports}},
+                "network": network,
             }},
         ]});
         self.pbx
@@ -122,6 +153,27 @@ impl Pods {
         Ok(())
     }
 
+    /// Each machine that can run a pod also asks itself, which only an open fence lets it do.
+    fn probe_floating_address(&self) -> Result<Answers> {
+        let mut machines = self.pbx.cluster.nodes().to_vec();
+        machines.retain(|machine| *machine != self.router);
+        let probe = VipProbe::start(VipProbeSettings {
+            target: SocketAddrV4::new(VIP, SIP_PORT),
+            client: self.router.host().path(),
+            observer: self.router.host().path(),
+            nodes: machines.iter().map(|it| it.host().path()).collect(),
+            hardware: machines.iter().map(|it| it.host().mac()).collect(),
+            interval: PROBE_INTERVAL,
+            limit: PROBE_LIMIT,
+        })?;
+        Ok(Box::new(move || {
+            let answers = probe.finish()?.answers.into_iter();
+            Ok(answers
+                .map(|one| (one.at, machines[one.by].to_string()))
+                .collect())
+        }))
+    }
+
     /// The running pod of a node.
     pub fn pod(&self, node: usize) -> Result<RunningPod> {
         self.pbx.pod_at(node)
@@ -146,6 +198,8 @@ pub(crate) fn kubectl(cluster: &Cluster, words: &str) -> Result<()> {
 fn remove(cluster: &Cluster) -> Result<()> {
     cluster.repair()?;
     test_cluster::remove(cluster)?;
+    // Restricts the namespace again after mode Host.
+    test_cluster::create_namespace(cluster, NAMESPACE)?;
     kubectl(cluster, "delete pvc --all --timeout=60s")?;
     kubectl(
         cluster,
@@ -228,6 +282,9 @@ impl OfficeSite for Pods {
     }
 
     fn probe(&self) -> Result<Answers> {
+        if self.mode == Network::Host {
+            return self.probe_floating_address();
+        }
         let probe = ServiceProbe::start(ProbeSettings {
             namespace: self.router.host().path(),
             client: self.router.address(),

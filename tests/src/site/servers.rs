@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -11,13 +12,15 @@ use pbx_crds::report::ReportedRole;
 use tempfile::TempDir;
 
 use super::{
-    Answers, Heal, OfficeSite, PROBE_INTERVAL, PROBE_LIMIT, SPOOL, Site, collected_call_records,
+    Answers, Heal, OfficeSite, PROBE_INTERVAL, PROBE_LIMIT, SPOOL, Settings, Site,
+    collected_call_records,
 };
 use crate::cluster::{Process, wait_until};
 use crate::ctl::Ran;
 use crate::database::{Database, Engine, append};
 use crate::failover::{broadcast_neighbour, clients, probe_settings};
 use crate::netns::{Host, Lan, processes_in};
+use crate::office::data::{Item, Kind, Write};
 use crate::office::setup::{self, OfficeNetwork};
 use crate::probe::{VipProbe, VipProbeSettings};
 use crate::systemd_server::{self, Server};
@@ -56,12 +59,19 @@ pub struct Servers {
     /// The servers' hosts come first.
     pub lan: Lan,
     package: Option<PathBuf>,
+    gui_writes: Mutex<Vec<Write>>,
     _folder: TempDir,
 }
 
 impl Servers {
     /// Boots and sets them up. `name` (at most 8 bytes) must be unique to the caller.
-    pub fn start(name: &str, setup: Setup, has_database: bool, has_gui: bool) -> Result<Self> {
+    pub fn start(
+        name: &str,
+        setup: Setup,
+        has_database: bool,
+        has_gui: bool,
+        settings: Settings,
+    ) -> Result<Self> {
         let count = if setup == Setup::Plain { 1 } else { 3 };
         // The last two hosts are the probe's client and observer. A database comes before them.
         let lan = Lan::create(
@@ -82,6 +92,7 @@ impl Servers {
             package: (count > 1)
                 .then(|| systemd_server::package(folder.path()))
                 .transpose()?,
+            gui_writes: Mutex::default(),
             _folder: folder,
             lan,
         };
@@ -128,7 +139,7 @@ impl Servers {
         match setup {
             // With real-time priority it would take the processors from the cluster that it is compared with.
             Setup::Plain => drop(first.run("sed -i 's/ -p / /' /usr/lib/systemd/system/asterisk.service; systemctl enable --now asterisk")?),
-            Setup::WithVoter | Setup::Three => site.form_cluster()?,
+            Setup::WithVoter | Setup::Three => site.form_cluster(settings)?,
         }
         Ok(site)
     }
@@ -147,7 +158,7 @@ impl Servers {
         Ok(())
     }
 
-    fn form_cluster(&self) -> Result<()> {
+    fn form_cluster(&self, settings: Settings) -> Result<()> {
         let [a, b, c] =
             [0, 1, 2].map(|node| format!("{}={}", self.name(node), self.all[node].host.address));
         let voter = if self.setup == Setup::WithVoter {
@@ -155,15 +166,44 @@ impl Servers {
         } else {
             ""
         };
+        let recovery = if settings.recovers_calls {
+            ""
+        } else {
+            "--no-call-recovery"
+        };
         self.all[0].run(&format!(
-            "pbxctl init --yes --vip {VIP} {a} {b} {voter} {c}"
+            "pbxctl init --yes {recovery} --vip {VIP} {a} {b} {voter} {c}"
         ))?;
         for node in [2, 1] {
             let file = format!("{}.join", self.name(node));
             self.all[node].receive(&self.all[0].home(&file)?)?;
             self.all[node].run(&format!("pbxctl join {file}"))?;
         }
+        if let Some(limit) = settings.suspend_limit {
+            let set = format!(
+                "echo 'failover: {{suspendLimit: {limit}}}' >> /etc/pbx-ha/sidecar.yaml; systemctl restart pbx-ha-sidecar"
+            );
+            for server in self.all.iter().rev() {
+                server.run(&set)?;
+            }
+        }
         broadcast_neighbour(&self.lan, SocketAddrV4::new(VIP, SIP_PORT))
+    }
+
+    /// Adds an extension in the active's GUI, and notes whether that was acknowledged.
+    pub fn add_extension(&self, number: u64) -> Result<()> {
+        let (active, mut added) = (self.active()?, Ok(()));
+        let write = Write::of(Item::new(Kind::Extension, &number), true, || {
+            added = active.add_extension(number).map(drop);
+            added.is_ok()
+        });
+        self.gui_writes().push(write);
+        added
+    }
+
+    fn gui_writes(&self) -> MutexGuard<'_, Vec<Write>> {
+        let writes = self.gui_writes.lock();
+        writes.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The server that says that it is active.
@@ -295,6 +335,21 @@ impl OfficeSite for Servers {
     fn contacts_in_table(&self) -> Result<String> {
         let read = |database: &Database| database.sql("select uri from ps_contacts");
         self.database.as_ref().map_or(Ok(String::new()), read)
+    }
+
+    fn extensions(&self, node: usize) -> Result<Vec<String>> {
+        if !self.has_gui {
+            return Ok(Vec::new());
+        }
+        let server = &self.all[node];
+        let file = server.run("cat /etc/asterisk/pjsip.endpoint.conf")?;
+        let rows = server.sql("select extension from asterisk.users")?;
+        let in_both = rows.lines().filter(|it| file.contains(&format!("[{it}]")));
+        Ok(in_both.map(str::to_owned).collect())
+    }
+
+    fn take_gui_writes(&self) -> Vec<Write> {
+        std::mem::take(&mut self.gui_writes())
     }
 
     fn probe(&self) -> Result<Answers> {

@@ -6,8 +6,9 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Trait::{
-    ChangesFiles, EndsPod, EndsSidecar, Hibernates, Instant, OnActive, OnAll, OnKubernetes,
-    OnPlain, OnServers, Planned, RestoresData, StopsCopies, StopsNode, StopsVote, Visible,
+    ChangesFiles, EndsAsterisk, EndsPod, EndsSidecar, Hibernates, InTurn, Instant, LosesRecord,
+    MovesRole, OnActive, OnAll, OnKubernetes, OnPlain, OnServers, Planned, RestoresData,
+    StopsCopies, StopsNode, StopsTakeovers, StopsVote, Visible,
 };
 use super::{Trouble, by_dropping, by_scripts};
 use crate::clock::now_ms;
@@ -20,28 +21,28 @@ const CANCEL_AFTER: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
-    Trouble::new("switchover", &[Instant, Planned], |site, node| run(site, node, &["switchover"])),
-    Trouble::new("switchover-move", &[Instant, Planned], |site, node| run(site, node, &["switchover --strategy Move"])),
-    Trouble::new("switchover-immediate", &[Instant, Planned], |site, node| run(site, node, &["switchover --strategy Immediate"])),
-    Trouble::new("drill", &[Instant, Planned], |site, node| call_off(site, node, "drill")),
-    Trouble::new("switchover-when-idle", &[Instant, Planned], |site, node| call_off(site, node, "switchover --strategy WhenIdle")),
-    Trouble::new("pause", &[OnAll, Planned, StopsNode], |site, node| until(site, node, "pause", "resume".into())),
-    Trouble::new("fence", &[Planned, StopsNode], |site, node| until(site, node, &format!("fence {}", site.name(node)), format!("unfence {}", site.name(node)))),
+    Trouble::new("switchover", &[Instant, Planned, MovesRole], |site, node| run(site, node, &["switchover"])),
+    Trouble::new("switchover-move", &[Instant, Planned, MovesRole], |site, node| run(site, node, &["switchover --strategy Move"])),
+    Trouble::new("switchover-immediate", &[Instant, Planned, MovesRole], |site, node| run(site, node, &["switchover --strategy Immediate"])),
+    Trouble::new("drill", &[Instant, Planned, MovesRole], |site, node| call_off(site, node, "drill")),
+    Trouble::new("switchover-when-idle", &[Instant, Planned, MovesRole], |site, node| call_off(site, node, "switchover --strategy WhenIdle")),
+    Trouble::new("pause", &[OnAll, Planned, StopsTakeovers], |site, node| until(site, node, "pause", "resume".into())),
+    Trouble::new("fence", &[Planned, StopsNode, EndsAsterisk], |site, node| until(site, node, &format!("fence {}", site.name(node)), format!("unfence {}", site.name(node)))),
     Trouble::new("diagnose", &[Instant, Planned], |site, node| run(site, node, &["check", "why", "history", "logs", "report", "trash", "console -- core show channels"])),
     Trouble::new("backup-restore", &[Planned, RestoresData], back_up),
     Trouble::new("restore-trash", &[Instant, Planned, RestoresData], |site, node| run(site, node, &["trash restore --since 10s"])),
     Trouble::new("rotate-key", &[Planned], rotate_key),
     Trouble::new("good-file", &[OnPlain, OnAll, Planned, ChangesFiles], edit_dialplan),
     Trouble::new("bad-file", &[OnPlain, OnAll, Planned, ChangesFiles], |site, _| Ok(edit(site, "mistyped.conf", "[mistyped\n", "[mistyped]\n".into()))),
-    Trouble::new("renew-certificate", &[OnAll, Planned, ChangesFiles], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text.clone(), text))),
-    Trouble::new("bad-certificate", &[OnAll, Planned, ChangesFiles, Visible], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text[..text.len() / 2], text.clone()))),
+    Trouble::new("renew-certificate", &[OnAll, Planned, ChangesFiles, MovesRole], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text.clone(), text))),
+    Trouble::new("bad-certificate", &[OnAll, Planned, ChangesFiles, Visible, MovesRole], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text[..text.len() / 2], text.clone()))),
     Trouble::new("core-reload", &[OnPlain, OnActive, Instant, Planned], |site, node| console(site, node, "core reload").map(by_dropping)),
     Trouble::new("reload-sidecar", &[OnServers, Instant, Planned, EndsSidecar], |site, node| by_scripts(site, node, "systemctl reload pbx-ha-sidecar", "")),
-    Trouble::new("stop-service", &[OnServers, OnPlain, Planned, StopsNode, StopsVote, StopsCopies, Visible], stop_service),
-    Trouble::new("upgrade", &[OnServers, OnActive, OnAll, Instant, Planned, StopsNode, StopsVote], upgrade),
-    Trouble::new("rollout", &[OnKubernetes, OnAll, Instant, Planned, EndsPod, StopsNode, StopsVote], roll_out),
+    Trouble::new("stop-service", &[OnServers, OnPlain, Planned, StopsNode, StopsVote, StopsCopies, Visible, EndsAsterisk], stop_service),
+    Trouble::new("upgrade", &[OnServers, OnActive, Instant, Planned, StopsNode, StopsVote, InTurn, MovesRole], upgrade),
+    Trouble::new("rollout", &[OnKubernetes, Instant, Planned, EndsPod, StopsNode, StopsVote, InTurn, MovesRole, LosesRecord], roll_out),
     Trouble::new("scale", &[OnKubernetes, Planned], scale),
-    Trouble::new("hibernate", &[OnKubernetes, OnAll, Planned, Hibernates, EndsPod, StopsNode, StopsVote, StopsCopies], hibernate),
+    Trouble::new("hibernate", &[OnKubernetes, OnAll, Planned, Hibernates], hibernate),
 ];
 
 fn run<'a>(site: &'a dyn Site, node: usize, commands: &[&str]) -> Result<Heal<'a>> {

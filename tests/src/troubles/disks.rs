@@ -1,11 +1,12 @@
-//! Disks of servers that fill up, turn read-only, are mounted late or rolled back, and folders that are moved.
+//! Disks that fill up, are slow, turn read-only, are mounted late or rolled back, and folders that are moved.
 
 use anyhow::Result;
 
 use super::Trait::{
-    Instant, LosesDisk, MovesFiles, OnActive, OnPlain, OnServers, Planned, StopsCopies, StopsNode,
-    StopsVote, StopsWrites, Visible,
+    EndsAsterisk, Instant, LosesDisk, LosesRecord, MovesFiles, OnActive, OnPlain, OnServers,
+    Planned, StopsCopies, StopsNode, StopsVote, StopsWrites, Visible,
 };
+use super::slow_disk::SlowDisk;
 use super::{Trouble, by_dropping, by_scripts};
 use crate::site::{Heal, Program, SPOOL, Servers, Site, only, path_of};
 
@@ -14,9 +15,10 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("disk-full", &[OnServers, OnPlain, StopsWrites, StopsCopies, Visible], |site, node| shrink(site, node, "size", "-B1 --output=used")),
     Trouble::new("no-inodes", &[OnServers, OnPlain, StopsWrites, StopsCopies, Visible], |site, node| shrink(site, node, "nr_inodes", "--output=iused")),
     Trouble::new("read-only", &[OnServers, OnPlain, StopsWrites, StopsCopies, Visible], |site, node| mount(site, node, &format!("--bind -o ro {SPOOL}"), "")),
+    Trouble::new("slow-disk", &[OnPlain], slow_down),
     Trouble::new("late-mount", &[OnServers, OnPlain, LosesDisk], |site, node| mount(site, node, "-t tmpfs -o mode=777 disk", "/monitor")),
     Trouble::new("spool-snapshot", &[OnServers, OnPlain, LosesDisk], roll_spool_back),
-    Trouble::new("machine-snapshot", &[OnServers, OnPlain, LosesDisk, StopsNode, StopsVote], roll_machine_back),
+    Trouble::new("machine-snapshot", &[OnServers, OnPlain, LosesDisk, StopsNode, StopsVote, EndsAsterisk, LosesRecord], roll_machine_back),
     Trouble::new("move-folder", &[OnPlain, OnActive, Instant, Planned, MovesFiles], move_folder),
 ];
 
@@ -31,6 +33,12 @@ fn shrink<'a>(site: &'a dyn Site, node: usize, limit: &'a str, column: &str) -> 
         repetition.wait()?;
         server.run_on_disk(&format!("mount -o remount,{limit}=2G ."))
     }))
+}
+
+fn slow_down(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let asterisk = Program::Asterisk.one(site, node)?;
+    SlowDisk::begin(&[SPOOL, "/var/lib/asterisk"].map(|folder| path_of(&asterisk, folder)))
+        .map(by_dropping)
 }
 
 /// Hides the spool or a folder of it. An empty folder in a disk's place is what Asterisk sees until that disk is mounted.

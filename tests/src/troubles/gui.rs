@@ -15,18 +15,18 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("gui-runner-killed", &[WithGui, StopsCopies], |site, node| by_scripts(site, node, "systemctl kill --signal KILL pbx-ha-services", "systemctl start pbx-ha-services")),
 ];
 
-/// A person adds an extension, and tries again if the GUI fails. It is over once every server has the same extensions and files as the active.
+/// A person adds an extension, and tries again until the GUI has said that it is saved. It is over once every server has the same extensions
+/// and files as the active.
 fn apply(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     let (servers, number) = (only::<Servers>(site)?, now_ms());
-    let add = move || servers.active()?.add_extension(number);
-    add().ok();
+    let mut is_saved = servers.add_extension(number).is_ok();
     Ok(Box::new(move || {
-        let state = "mariadb --batch --execute 'select extension from asterisk.users order by 1'; cat /etc/asterisk/pjsip.endpoint.conf";
-        let active = servers.active()?;
-        if active.run(state)?.matches(&number.to_string()).count() < 2 {
-            add()?;
+        if !is_saved {
+            servers.add_extension(number)?;
+            is_saved = true;
         }
-        let wanted = active.run(state)?;
+        let state = "mariadb --batch --execute 'select extension from asterisk.users order by 1'; cat /etc/asterisk/pjsip.endpoint.conf";
+        let wanted = servers.active()?.run(state)?;
         for (node, server) in servers.all[..servers.asterisks()].iter().enumerate() {
             ensure!(
                 server.run(state)? == wanted,

@@ -7,8 +7,8 @@ use pbx_crds::names;
 use rustix::process::Signal;
 
 use super::Trait::{
-    EndsPod, Instant, LosesDisk, OnKubernetes, Planned, StopsApi, StopsCopies, StopsNode,
-    StopsTraffic, StopsVote,
+    EmptiesService, EndsAsterisk, EndsPod, Instant, LosesDisk, LosesRecord, OnAll, OnKubernetes,
+    Planned, StopsApi, StopsCopies, StopsNode, StopsTraffic, StopsVote, WithService,
 };
 use super::freeze::stop;
 use super::throttle::Throttle;
@@ -22,28 +22,28 @@ const LONGEST_HOLD: Duration = Duration::from_millis(15_200);
 
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
-    Trouble::new("api-down", &[OnKubernetes, StopsApi, StopsTraffic], stop_api),
-    Trouble::new("api-slow", &[OnKubernetes, StopsApi, StopsTraffic], |site, _| Ok(by_dropping(Throttle::begin(cluster(site)?.daemon("etcd")?, 100)))),
+    Trouble::new("api-down", &[OnKubernetes, StopsApi, StopsTraffic, OnAll], stop_api),
+    Trouble::new("api-slow", &[OnKubernetes, StopsApi, StopsTraffic, OnAll], |site, _| Ok(by_dropping(Throttle::begin(cluster(site)?.daemon("etcd")?, 100)))),
     Trouble::new("api-cut", &[OnKubernetes, StopsApi], cut_api),
-    Trouble::new("etcd-restored", &[OnKubernetes, StopsApi, StopsTraffic], restore_etcd),
-    Trouble::new("freeze-kubelet", &[OnKubernetes, StopsNode], |site, node| freeze_daemon(site, &format!("kubelet-{}", on_kubernetes(site)?.pod_at(node)?.node))),
-    Trouble::new("freeze-kube-proxy", &[OnKubernetes, StopsTraffic], |site, _| freeze_daemon(site, &format!("proxy-{}", only::<Pods>(site)?.router))),
+    Trouble::new("etcd-restored", &[OnKubernetes, StopsApi, StopsTraffic, OnAll, LosesRecord], restore_etcd),
+    Trouble::new("freeze-kubelet", &[OnKubernetes], |site, node| freeze_daemon(site, &format!("kubelet-{}", on_kubernetes(site)?.pod_at(node)?.node))),
+    Trouble::new("freeze-kube-proxy", &[OnKubernetes, StopsTraffic, WithService], |site, _| freeze_daemon(site, &format!("proxy-{}", only::<Pods>(site)?.router))),
     Trouble::new("freeze-operator", &[OnKubernetes], |site, _| stop(&operator(site)?).map(by_dropping)),
     Trouble::new("kill-operator", &[OnKubernetes, Instant], |site, _| operator(site)?.iter().try_for_each(|one| one.signal(Signal::KILL)).map(by_dropping)),
     Trouble::new("replace-operator", &[OnKubernetes, Instant, Planned], replace_operator),
-    Trouble::new("drain", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], drain),
-    Trouble::new("delete-pod", &[OnKubernetes, Instant, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod", &site.name(node))),
-    Trouble::new("force-delete-pod", &[OnKubernetes, Instant, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod --force", &site.name(node))),
-    Trouble::new("delete-claim", &[OnKubernetes, Instant, Planned, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies], delete_claim),
-    Trouble::new("delete-lease", &[OnKubernetes, Instant, StopsApi], delete_lease),
-    Trouble::new("delete-secret", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], delete_secret),
-    Trouble::new("delete-slice", &[OnKubernetes, Instant], |site, _| delete(site, "endpointslice", &names::endpoint_slice(NAME))),
+    Trouble::new("drain", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], drain),
+    Trouble::new("delete-pod", &[OnKubernetes, Instant, Planned, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], |site, node| delete(site, "pod", &site.name(node))),
+    Trouble::new("force-delete-pod", &[OnKubernetes, Instant, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], |site, node| delete(site, "pod --force", &site.name(node))),
+    Trouble::new("delete-claim", &[OnKubernetes, Instant, Planned, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], delete_claim),
+    Trouble::new("delete-lease", &[OnKubernetes, Instant, StopsApi, OnAll, LosesRecord], delete_lease),
+    Trouble::new("delete-secret", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], delete_secret),
+    Trouble::new("delete-slice", &[OnKubernetes, Instant, WithService, EmptiesService], |site, _| delete(site, "endpointslice", &names::endpoint_slice(NAME))),
 ];
 
 /// Nobody restarts kubelet and kube-proxy afterwards, so they may take a minute to reconnect.
 #[rustfmt::skip]
 pub(super) const VARIANTS: &[Trouble] = &[
-    Trouble::new("api-down-with-backoff", &[OnKubernetes, StopsApi, StopsTraffic], stop_api_alone),
+    Trouble::new("api-down-with-backoff", &[OnKubernetes, StopsApi, StopsTraffic, OnAll], stop_api_alone),
 ];
 
 fn cluster(site: &dyn Site) -> Result<&Cluster> {
@@ -91,7 +91,7 @@ fn stop_api_alone(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     Ok(Box::new(|| cluster.start_apiserver()))
 }
 
-fn cut_api(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+pub(super) fn cut_api(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     let (cluster, machine) = (cluster(site)?, on_kubernetes(site)?.pod_at(node)?.node);
     cluster.cut_api(machine)?;
     Ok(Box::new(move || cluster.heal_api(machine)))

@@ -3,18 +3,19 @@
 use anyhow::{Result, ensure};
 
 use super::Trait::{
-    Instant, LosesDisk, OnAll, OnPlain, OnServers, Planned, StopsCopies, StopsNode, StopsVote,
-    Visible,
+    EndsAsterisk, Instant, LosesDisk, LosesRecord, OnActive, OnAll, OnOthers, OnPlain, OnServers,
+    Planned, StopsCopies, StopsNode, StopsVote, Visible,
 };
-use super::{Trouble, on_all};
+use super::{Trouble, on_all, on_others};
 use crate::site::{Heal, OfficeSite as _, Servers, Site, only};
 
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
-    Trouble::new("power-off", &[OnPlain, StopsNode, StopsVote, StopsCopies, Visible], power_off),
-    Trouble::new("all-off", &[OnPlain, OnAll, StopsNode, StopsVote, Visible], |site, node| on_all(site, node, power_off)),
-    Trouble::new("reboot", &[OnServers, OnPlain, Instant, Planned, StopsNode, StopsVote, StopsCopies], reboot),
-    Trouble::new("replace-server", &[OnServers, StopsNode, StopsVote, StopsCopies, LosesDisk, Visible], replace),
+    Trouble::new("power-off", &[OnPlain, StopsNode, StopsVote, StopsCopies, Visible, EndsAsterisk, LosesRecord], power_off),
+    Trouble::new("all-off", &[OnPlain, OnAll, StopsNode, StopsVote, Visible, EndsAsterisk, LosesRecord], |site, node| on_all(site, node, power_off)),
+    Trouble::new("others-off", &[OnServers, OnActive, OnOthers, StopsNode, StopsVote, StopsCopies, Visible, EndsAsterisk, LosesRecord], |site, node| on_others(site, node, power_off)),
+    Trouble::new("reboot", &[OnServers, OnPlain, Instant, Planned, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], reboot),
+    Trouble::new("replace-server", &[OnServers, StopsNode, StopsVote, StopsCopies, LosesDisk, Visible, EndsAsterisk, LosesRecord], replace),
 ];
 
 fn power_off(site: &dyn Site, node: usize) -> Result<Heal<'_>> {

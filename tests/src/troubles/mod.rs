@@ -14,6 +14,7 @@ mod machines;
 mod networks;
 mod ongoing;
 mod processes;
+mod slow_disk;
 
 pub mod deadlock;
 pub mod freeze;
@@ -45,16 +46,36 @@ pub enum Trait {
     OnKubernetes,
     /// Only on servers with a GUI.
     WithGui,
+    /// Only behind a Service.
+    WithService,
     /// It can befall a plain Asterisk too.
     OnPlain,
     /// It befalls all nodes at once.
     OnAll,
+    /// It befalls all nodes, one after the other.
+    InTurn,
+    /// It befalls all other nodes, and on Kubernetes this node's way to the API server.
+    OnOthers,
     /// It makes sense only on the active.
     OnActive,
     /// It is over as soon as it has begun.
     Instant,
+    /// It lasts longer than an Asterisk may be suspended.
+    OutlastsLimit,
     /// A person's orderly action.
     Planned,
+    /// That person asks for a move of the role, or for a change that needs one.
+    MovesRole,
+    /// No standby may take over.
+    StopsTakeovers,
+    /// The node's Asterisk ends, or its guard does, or either runs out of memory.
+    EndsAsterisk,
+    /// The node's Asterisk lives, and may not answer in time.
+    HangsAsterisk,
+    /// The leash of the node's Asterisk may not run in time.
+    StopsLeash,
+    /// The record of the node's votes is gone, or the Lease's content.
+    LosesRecord,
     /// The node cannot serve, or may not.
     StopsNode,
     /// The node's vote may not reach the others in time.
@@ -67,6 +88,8 @@ pub enum Trait {
     StopsWrites,
     /// A move of the role does not move the traffic.
     StopsTraffic,
+    /// The Service has no endpoint until one is written again.
+    EmptiesService,
     /// The owner asks for an outage, which only a cluster with volumes grants.
     Hibernates,
     /// Names are not resolved.
@@ -169,8 +192,18 @@ fn by_scripts<'a>(site: &'a dyn Site, node: usize, begin: &str, heal: &str) -> R
 
 /// Begins a trouble on each node that can have it. They are healed in turn, from the node `first` on.
 fn on_all(site: &dyn Site, first: usize, begin: Begin) -> Result<Heal<'_>> {
-    let nodes = (0..site.nodes()).map(|node| (first + node) % site.nodes());
-    let mut heals: Vec<_> = nodes.filter_map(|node| begin(site, node).ok()).collect();
+    together((0..site.nodes()).map(|node| begin(site, (first + node) % site.nodes())))
+}
+
+/// The same on all nodes but `spared`.
+fn on_others(site: &dyn Site, spared: usize, begin: Begin) -> Result<Heal<'_>> {
+    let others = (0..site.nodes()).filter(|node| *node != spared);
+    together(others.map(|node| begin(site, node)))
+}
+
+/// One trouble of all that could begin.
+fn together<'a>(troubles: impl IntoIterator<Item = Result<Heal<'a>>>) -> Result<Heal<'a>> {
+    let mut heals: Vec<_> = troubles.into_iter().flatten().collect();
     anyhow::ensure!(!heals.is_empty(), "no node can have that trouble now");
     Ok(Box::new(move || {
         heals.iter_mut().try_for_each(|heal| heal())

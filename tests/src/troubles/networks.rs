@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::Trait::{
-    Instant, OnAll, OnKubernetes, OnPlain, OnServers, OpensFence, StopsCopies, StopsDns, StopsNode,
-    StopsVote, Visible,
+    Instant, OnActive, OnAll, OnKubernetes, OnOthers, OnPlain, OnServers, OpensFence,
+    OutlastsLimit, StopsCopies, StopsDns, StopsNode, StopsVote, Visible,
 };
 use super::impairment::{ActiveImpairment, Impairment};
-use super::{Trouble, by_scripts, on_all};
+use super::{Trouble, by_scripts, kubernetes, on_all, on_others, together};
 use crate::clock::Moment;
 use crate::netns::command_in;
 use crate::progress::output_of;
@@ -29,6 +29,9 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("packet-loss", &[OnPlain], |site, node| drop_packets(site, node, &["input"], &["iifname != lo numgen random mod 20 0"])),
     Trouble::new("delay", &[OnServers], |site, node| impair(site, node, Impairment::Distance(Duration::from_millis(40)))),
     Trouble::new("link-down", &[OnPlain, StopsDns, StopsNode, StopsVote, StopsCopies, Visible], cut_link),
+    Trouble::new("all-links-down", &[OnPlain, OnActive, OnAll, StopsDns, StopsNode, StopsVote, StopsCopies, Visible], |site, node| on_all(site, node, cut_link)),
+    Trouble::new("others-away", &[OnActive, OnOthers, StopsDns, StopsNode, StopsVote, StopsCopies, Visible], leave_alone),
+    Trouble::new("long-outage", &[OnActive, OnOthers, OutlastsLimit, StopsDns, StopsNode, StopsVote, StopsCopies, Visible], leave_alone),
     Trouble::new("dns-silent", &[OnPlain, OnAll, StopsDns], |site, node| on_all(site, node, |site, node| drop_packets(site, node, &["input"], &["udp sport 53"]))),
     Trouble::new("restart-firewall", &[OnServers, OnPlain, Instant, OpensFence], |site, node| by_scripts(site, node, "systemctl restart nftables", "")),
     Trouble::new("restart-networkd", &[OnServers, OnPlain, Instant], restart_networkd),
@@ -73,6 +76,14 @@ fn cut_link(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     let machine = site.machine(node)?;
     machine.cut()?;
     Ok(Box::new(move || machine.heal()))
+}
+
+/// Phones still reach the node, and no other vote does.
+fn leave_alone(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    together([
+        kubernetes::cut_api(site, node),
+        on_others(site, node, cut_link),
+    ])
 }
 
 fn impair(site: &dyn Site, node: usize, impairment: Impairment) -> Result<Heal<'_>> {

@@ -8,10 +8,13 @@ use anyhow::Result;
 
 use rustix::process::Signal;
 
-use super::Trait::{EndsSidecar, Instant, OnPlain, StopsCopies, StopsNode, StopsVote};
+use super::Trait::{
+    EndsAsterisk, EndsSidecar, HangsAsterisk, Instant, OnActive, OnAll, OnPlain, StopsCopies,
+    StopsLeash, StopsNode, StopsVote,
+};
 use super::freeze::stop;
 use super::throttle::Throttle;
-use super::{Trouble, by_dropping};
+use super::{Trouble, by_dropping, on_all};
 use crate::cluster::Process;
 use crate::progress::output_of;
 use crate::site::Program::{self, All, Asterisk, Guard, Sidecar};
@@ -22,26 +25,28 @@ const PARTS: u32 = 10;
 
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
-    Trouble::new("kill-asterisk", &[OnPlain, Instant], |site, node| kill(site, node, Asterisk)),
+    Trouble::new("kill-asterisk", &[OnPlain, Instant, EndsAsterisk], |site, node| kill(site, node, Asterisk)),
     Trouble::new("kill-sidecar", &[Instant, EndsSidecar], |site, node| kill(site, node, Sidecar)),
-    Trouble::new("kill-guard", &[Instant, StopsNode], |site, node| kill(site, node, Guard)),
-    Trouble::new("kill-all", &[OnPlain, Instant, StopsNode, StopsVote], |site, node| kill(site, node, All)),
-    Trouble::new("freeze-asterisk", &[OnPlain], |site, node| freeze(site, node, Asterisk)),
+    Trouble::new("kill-guard", &[Instant, StopsNode, EndsAsterisk], |site, node| kill(site, node, Guard)),
+    Trouble::new("kill-all", &[OnPlain, Instant, StopsNode, StopsVote, EndsAsterisk], |site, node| kill(site, node, All)),
+    Trouble::new("freeze-asterisk", &[OnPlain, HangsAsterisk], |site, node| freeze(site, node, Asterisk)),
     Trouble::new("freeze-sidecar", &[StopsNode, StopsVote, StopsCopies], |site, node| freeze(site, node, Sidecar)),
-    Trouble::new("freeze-guard", &[StopsNode], |site, node| freeze(site, node, Guard)),
-    Trouble::new("freeze-all", &[OnPlain, StopsNode, StopsVote, StopsCopies], |site, node| freeze(site, node, All)),
-    Trouble::new("no-memory-asterisk", &[OnPlain], |site, node| deny_memory(site, node, Asterisk)),
+    Trouble::new("freeze-guard", &[StopsNode, StopsLeash], |site, node| freeze(site, node, Guard)),
+    Trouble::new("freeze-all", &[OnPlain, StopsNode, StopsVote, StopsCopies, StopsLeash], |site, node| freeze(site, node, All)),
+    Trouble::new("all-stalled", &[OnPlain, OnActive, OnAll, StopsNode, StopsVote, StopsCopies, StopsLeash], |site, node| on_all(site, node, |site, node| freeze(site, node, All))),
+    Trouble::new("all-sidecars-stalled", &[OnActive, OnAll, StopsNode, StopsVote, StopsCopies], |site, node| on_all(site, node, |site, node| freeze(site, node, Sidecar))),
+    Trouble::new("no-memory-asterisk", &[OnPlain, EndsAsterisk], |site, node| deny_memory(site, node, Asterisk)),
     Trouble::new("no-memory-sidecar", &[EndsSidecar], |site, node| deny_memory(site, node, Sidecar)),
-    Trouble::new("no-memory-guard", &[StopsNode], |site, node| deny_memory(site, node, Guard)),
-    Trouble::new("starve-asterisk", &[OnPlain], |site, node| starve(site, node, Asterisk)),
+    Trouble::new("no-memory-guard", &[StopsNode, EndsAsterisk], |site, node| deny_memory(site, node, Guard)),
+    Trouble::new("starve-asterisk", &[OnPlain, HangsAsterisk], |site, node| starve(site, node, Asterisk)),
     Trouble::new("starve-sidecar", &[], |site, node| starve(site, node, Sidecar)),
-    Trouble::new("starve-guard", &[], |site, node| starve(site, node, Guard)),
+    Trouble::new("starve-guard", &[StopsLeash], |site, node| starve(site, node, Guard)),
 ];
 
 /// All are stopped first, so that none acts on the death of another.
 #[rustfmt::skip]
 pub(super) const VARIANTS: &[Trouble] = &[
-    Trouble::new("kill-all-at-once", &[OnPlain, Instant, StopsNode, StopsVote], |site, node| send(site, node, All, &[Signal::STOP, Signal::KILL])),
+    Trouble::new("kill-all-at-once", &[OnPlain, Instant, StopsNode, StopsVote, EndsAsterisk], |site, node| send(site, node, All, &[Signal::STOP, Signal::KILL])),
 ];
 
 fn kill(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use pbx_tests::chaos::{Layout, Run};
 use pbx_tests::logs;
+use pbx_tests::site::Settings;
 
 fn assert_passes(name: &str, schedule: &str) {
     let has_database = schedule.contains("database");
@@ -15,6 +16,7 @@ fn assert_passes(name: &str, schedule: &str) {
             has_database,
             has_gui: schedule.contains("gui"),
         },
+        settings: Settings::default(),
         folder: logs.join(name),
         soak: None,
     };
