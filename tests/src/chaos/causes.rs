@@ -180,6 +180,13 @@ impl History {
 
     /// Whether there was no quorum while a voter that had lost its record came back.
     pub(super) fn needs_restarted_voter(&self) -> bool {
+        // No pod starts before the API server is back, and then the unchanged Lease makes the majority.
+        if self
+            .with(StopsApi)
+            .any(|it| it.is(OnAll) && !it.is(LosesRecord))
+        {
+            return false;
+        }
         let outages = self.without_quorum();
         let mut restarts = self
             .with(LosesRecord)

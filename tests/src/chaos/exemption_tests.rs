@@ -280,7 +280,7 @@ fn of_calls() -> Vec<Case> {
         ], vec![
             pause("others-off:10000-18000", 10_500..22_000).loses(Udp),
             pause("power-off@standby:5000-30000+partition@third:10000-15000", 10_500..16_000).loses(Agi),
-            pause("power-off@standby:5000-40000+api-down:10000-30000", 10_500..31_000).on(POD).loses(Agi),
+            pause("power-off@standby:5000-20000+api-down:10000-30000", 10_500..31_000).on(POD).loses(Agi),
             pause("partition:10000-15000+partition@standby:10100-15000", 10_500..16_000).loses(Agi),
         ]),
         ("calls not known", vec![round("partition:10000-40000+reboot@standby:10100").moved(15_000).loses(Udp)], vec![
