@@ -86,10 +86,11 @@ fn print(summary: &Summary, start: Instant, is_shortest: bool) {
         );
     }
     println!(
-        "{} worlds, {} steps, {} promotions in {:.0} s",
+        "{} worlds, {} steps, {} promotions, {} resumptions in {:.0} s",
         summary.worlds,
         summary.steps,
         summary.promotions,
+        summary.resumptions,
         start.elapsed().as_secs_f64()
     );
     if let Some((recovery, nodes, seed)) = summary.worst {

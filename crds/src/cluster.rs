@@ -247,6 +247,18 @@ pub struct FailoverSpec {
     /// the role. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart_in_place: bool,
+    /// An active that loses the majority suspends its Asterisk for up to this long, and goes on with all its calls if no other node has served
+    /// meanwhile. 0s: it kills Asterisk at once. Default: 60s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspend_limit: Option<ShortDuration>,
+}
+
+impl FailoverSpec {
+    /// `suspendLimit`, or its default.
+    pub fn suspend_limit(&self) -> std::time::Duration {
+        let default = ShortDuration::from_millis(60_000);
+        self.suspend_limit.unwrap_or(default).get()
+    }
 }
 
 /// The active node's behaviour without a quorum.
@@ -271,6 +283,7 @@ impl Default for FailoverSpec {
             mode: FailoverMode::default(),
             switchover: SwitchoverSpec::default(),
             restart_in_place: false,
+            suspend_limit: None,
         }
     }
 }

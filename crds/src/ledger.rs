@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::status::{ClusterCounts, FailoverRecord, NodeCounts, PbxClusterStatus};
+use crate::suspension::SuspensionRecord;
 
 /// Entries that are kept; older ones are in the counts alone.
 pub const KEPT_ENTRIES: usize = 20;
@@ -28,6 +29,9 @@ pub struct Ledger {
     pub own: BTreeMap<String, OwnCounts>,
     /// The changes after `through_epoch`, by epoch.
     pub entries: BTreeMap<i64, FailoverRecord>,
+    /// The newest suspensions, newest first. Each node reports its own, and sends them to no peer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub suspensions: Vec<SuspensionRecord>,
 }
 
 /// The counts that a node keeps of itself. They only grow.
@@ -53,6 +57,7 @@ impl Ledger {
         let mut ledger = Self {
             through_epoch,
             entries,
+            suspensions: status.suspensions.clone(),
             ..Self::default()
         };
         for node in &status.nodes {
@@ -82,6 +87,17 @@ impl Ledger {
         self.fold_oldest();
     }
 
+    /// Adds a suspension, unless it is known, or older than those that are kept.
+    pub fn record_suspension(&mut self, record: &SuspensionRecord) {
+        if self.suspensions.iter().any(|known| known.is_same(record)) {
+            return;
+        }
+        self.suspensions.push(record.clone());
+        self.suspensions
+            .sort_by_key(|it| std::cmp::Reverse((it.time.0.as_second(), it.epoch, it.duration_ms)));
+        self.suspensions.truncate(KEPT_ENTRIES);
+    }
+
     /// Takes over all that `other` knows; returns whether anything was new.
     pub fn merge(&mut self, other: &Self) -> bool {
         let before = self.clone();
@@ -93,6 +109,9 @@ impl Ledger {
         for record in other.entries.values() {
             self.record(record.clone());
         }
+        for record in &other.suspensions {
+            self.record_suspension(record);
+        }
         for (node, theirs) in &other.own {
             let ours = self.own.entry(node.clone()).or_default();
             ours.asterisk_restarts = ours.asterisk_restarts.max(theirs.asterisk_restarts);
@@ -101,10 +120,11 @@ impl Ledger {
         *self != before
     }
 
-    /// The ledger as release 0.1.0 knows it, which drops the field `exit`. Peers compare digests of this form.
+    /// The ledger as release 0.1.0 knows it, which drops the fields `exit` and `suspensions`. Peers compare digests of this form.
     #[must_use]
     pub fn without_exits(&self) -> Self {
         let mut ledger = self.clone();
+        ledger.suspensions.clear();
         for record in ledger.entries.values_mut() {
             record.exit = None;
         }

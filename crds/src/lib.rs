@@ -65,6 +65,7 @@ pub mod sidecar_doors;
 mod sidecar_network;
 pub mod status;
 pub mod storage;
+pub mod suspension;
 pub mod switchover;
 pub mod timing;
 

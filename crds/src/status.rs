@@ -83,6 +83,9 @@ pub struct PbxClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["epoch".into()]))]
     pub failover_history: Vec<FailoverRecord>,
+    /// The newest 20 times that an active's Asterisk was suspended, newest first. They are no failovers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspensions: Vec<crate::suspension::SuspensionRecord>,
     /// Counts since the cluster was made. They never go back.
     #[serde(default)]
     pub counts: ClusterCounts,
@@ -99,7 +102,7 @@ pub struct NodeStatus {
     pub name: String,
     /// active serves; standby is alive and does not; dead does not answer.
     pub state: NodeState,
-    /// The state in one word: Serving, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, ShuttingDown, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.
+    /// The state in one word: Serving, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, Suspended, ShuttingDown, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.
     pub detail: String,
     /// Since when it is in this state.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -72,6 +72,23 @@ impl Provider {
         bindings.contains(&address)
     }
 
+    /// Whether any address is registered.
+    pub fn has_binding(&self) -> bool {
+        !self
+            .bindings
+            .lock()
+            .expect("nothing panics with the lock")
+            .is_empty()
+    }
+
+    /// Drops all bindings, as a provider does whose OPTIONS go unanswered.
+    pub fn forget_all(&self) {
+        self.bindings
+            .lock()
+            .expect("nothing panics with the lock")
+            .clear();
+    }
+
     /// Whether `host` is registered, and no other.
     pub fn knows_only(&self, host: &Host) -> bool {
         let bindings = self.bindings.lock().expect("nothing panics with the lock");

@@ -59,6 +59,13 @@ groups:
       summary: "{{ $labels.node }} is active and not well."
       description: "pbxha_sensor_failing names the sensor. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
       runbook: docs/health.md#sensors
+  - alert: PbxAsteriskSuspended
+    expr: pbxha_suspended == 1 or increase(pbxha_suspended_seconds_total[10m]) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.node }} had no majority, and suspended its Asterisk. No phone was answered meanwhile."
+      description: "Run: {{ if $labels.namespace }}kubectl pbx why -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl why{{ end }}"
+      runbook: docs/suspension.md#see-it
   - alert: PbxAddressClaimed
     expr: increase(pbxha_address_conflicts_total[10m]) > 0
     labels: {severity: critical}

@@ -1,4 +1,4 @@
-//! `history`: the changes of the active, one a line. Also the ledger and the words that `why` shares.
+//! `history`: the changes of the active, one a line, and the suspensions. Also the ledger and the words that `why` shares.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use pbx_crds::Cause;
 use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::ledger::{KEPT_ENTRIES, Ledger};
 use pbx_crds::status::FailoverRecord;
+use pbx_crds::suspension::SuspensionRecord;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
@@ -36,9 +37,18 @@ pub struct Move {
     pub ends_outage: bool,
 }
 
+/// A suspension, as it is printed.
+#[derive(Serialize)]
+struct Suspension {
+    /// With its namespace.
+    cluster: String,
+    #[serde(flatten)]
+    record: SuspensionRecord,
+}
+
 pub fn run(options: &Options) -> Result<Outcome> {
     let clusters = Cluster::all(options)?;
-    let mut moves = Vec::new();
+    let (mut moves, mut suspended, mut notes) = (Vec::new(), Vec::new(), Vec::new());
     for cluster in &clusters {
         // To ask the sidecars of a fleet would take minutes.
         let statuses = if clusters.len() == 1 {
@@ -58,6 +68,11 @@ pub fn run(options: &Options) -> Result<Outcome> {
         if ledger.through_epoch > 0 && clusters.len() == 1 {
             terminal::note(&format!("Only the newest {KEPT_ENTRIES} moves are kept."));
         }
+        notes.extend(suspensions(&ledger));
+        suspended.extend(ledger.suspensions.iter().map(|record| Suspension {
+            cluster: cluster.full_name(),
+            record: record.clone(),
+        }));
         moves.extend(
             ledger.history().into_iter().map(|record| {
                 Move::new(cluster.full_name(), ends_outage(&ledger, &record), record)
@@ -66,10 +81,21 @@ pub fn run(options: &Options) -> Result<Outcome> {
     }
     moves.sort_by_key(|one| std::cmp::Reverse(one.record.time.0));
     let has_clusters = clusters.len() > 1 || options.kubectl.all_namespaces;
-    options.print(&serde_json::json!({"items": moves}), || {
-        table(&moves, has_clusters, options.is_wide())
-    })?;
+    let all = serde_json::json!({"items": moves, "suspensions": suspended});
+    options.print(&all, || table(&moves, has_clusters, options.is_wide()))?;
+    // Beside the table, which scripts cut into columns.
+    for note in &notes {
+        terminal::note(&terminal::plain(note));
+    }
     Ok(Outcome::Done)
+}
+
+/// A sentence for each suspension, newest first.
+pub fn suspensions(ledger: &Ledger) -> impl Iterator<Item = String> {
+    ledger.suspensions.iter().map(|record| {
+        let time = terminal::local_time(record.time.0);
+        format!("At {time} {}.", record.describe())
+    })
 }
 
 /// All that the resource's status and the nodes know: the status is old while no operator runs, and a node forgets when it boots.

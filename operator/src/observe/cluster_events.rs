@@ -76,6 +76,20 @@ pub fn new_lost_calls(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Clu
     new.failover_history.iter().filter_map(to_event).collect()
 }
 
+/// The suspensions that `new` has and `old` had not, oldest first.
+pub fn new_suspensions(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<ClusterEvent> {
+    let records = new.suspensions.iter().rev();
+    records
+        .filter(|record| !old.suspensions.iter().any(|known| known.is_same(record)))
+        .map(|record| ClusterEvent {
+            type_: EventType::Warning,
+            reason: "AsteriskWasSuspended".into(),
+            message: record.describe(),
+            action: format!("Epoch{}", record.epoch),
+        })
+        .collect()
+}
+
 /// The conditions about the data that `new` has and `old` had not. The message of a second loss has another time.
 pub fn new_data_warnings(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<ClusterEvent> {
     let is_known = |one: &Condition| {

@@ -409,7 +409,8 @@ impl Observer {
         self.publish_role_events(cluster, status);
         let lost_calls = cluster_events::new_lost_calls(&observed.status, status);
         let warnings = cluster_events::new_data_warnings(&observed.status, status);
-        for cluster_event in lost_calls.into_iter().chain(warnings) {
+        let suspensions = cluster_events::new_suspensions(&observed.status, status);
+        for cluster_event in lost_calls.into_iter().chain(warnings).chain(suspensions) {
             self.context.announcer.record(cluster, cluster_event);
         }
         if let Some(cluster_event) = cluster_events::new_config(&observed.status, status) {

@@ -52,6 +52,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         nodes: nodes(observed, active_name.as_deref(), &ledger, now),
         failover_history: history,
         counts: ledger.cluster_counts(),
+        suspensions: ledger.suspensions,
         witness: old.witness.clone(),
         active: active_name,
     };

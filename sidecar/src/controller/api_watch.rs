@@ -130,10 +130,14 @@ async fn probe_api_server(
 }
 
 /// Whether the core should read the Lease. The operator may change the seats or recreate a lost Lease while the core has no other reason to read it.
+/// And a suspended Asterisk needs a Lease that has not changed since the core read it (R18).
 fn needs_lease_read(answer: &ApiAnswer, view: &CoreView) -> bool {
     match (answer, view.seats) {
         (ApiAnswer::Lease(lease), Some(seats)) => {
-            lease.content.holder == Holder::Created || lease.content.seats != seats
+            let is_newer = view
+                .known_lease_version
+                .is_some_and(|known| known < lease.version);
+            lease.content.holder == Holder::Created || lease.content.seats != seats || is_newer
         }
         _ => false,
     }

@@ -87,7 +87,7 @@ impl AsteriskDiagnosis {
                     )
                 });
             }
-            GuardNote::Silent | GuardNote::Terminating { .. } => {}
+            GuardNote::Silent | GuardNote::Terminating { .. } | GuardNote::Suspension(_) => {}
         }
     }
 

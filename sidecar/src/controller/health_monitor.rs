@@ -175,6 +175,20 @@ impl HealthState {
             .update_context(|context| context.asterisk = None);
     }
 
+    /// Asterisk is suspended: the sensors stop probing it. Replication and calls keep their connections.
+    pub(super) fn pause_sensors(&mut self) {
+        self.sensors
+            .update_context(|context| context.asterisk = None);
+    }
+
+    /// What the sensors found while Asterisk stood still says nothing of it.
+    pub(super) fn resume_sensors(&mut self, context: &Context) {
+        let process = context.channels.asterisk.borrow().clone();
+        self.scoreboard.on_asterisk_restart(now());
+        self.sensors
+            .update_context(|context| context.asterisk = process);
+    }
+
     pub(super) fn update_sensor_role(&mut self, context: &Context) {
         let is_active = context.is_active();
         self.sensors

@@ -3,7 +3,7 @@
 //! [`Controller`] only coordinates: in this file (loop, dispatch), [`notices`], [`actions`], [`reload`], [`switchover_steps`], [`fault_moves`] and [`publish`].
 //! The other modules own the state of one concern each, and their methods take the [`context`] and whatever else they need. By topic:
 //!
-//! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`standby_probes`], [`write_fault`], [`database`], [`restart_in_place`], [`shutdown`];
+//! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`standby_probes`], [`write_fault`], [`database`], [`restart_in_place`], [`suspension`], [`shutdown`];
 //! - its configuration: [`config_state`], [`reload`], [`load_checks`], [`managed_version`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - its data: [`data`], [`candidacy`] (the newest data takes over);
 //! - [`traffic`]: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses), [`traffic_wait`];
@@ -53,6 +53,7 @@ mod serving;
 mod settings;
 mod shutdown;
 mod standby_probes;
+mod suspension;
 mod switchover_steps;
 mod switchover_tasks;
 mod traffic;
@@ -100,6 +101,7 @@ use self::serving::ServingState;
 use self::settings::Settings;
 use self::shutdown::Shutdown;
 use self::standby_probes::StandbyProbes;
+use self::suspension::SuspensionState;
 use self::switchover_tasks::SuccessorWait;
 use self::traffic::TrafficState;
 pub use self::vip_events::VipState;
@@ -261,6 +263,7 @@ pub struct Controller {
     /// The planned move.
     switchover: Switchover,
     successor_wait: SuccessorWait,
+    suspension: SuspensionState,
     shutdown: Shutdown,
     published: Published,
 }
@@ -310,6 +313,7 @@ impl Controller {
             data_wait: DataWait::default(),
             switchover: Switchover::default(),
             successor_wait: SuccessorWait::default(),
+            suspension: SuspensionState::default(),
             shutdown: Shutdown::default(),
             published: Published::default(),
             context,
@@ -416,6 +420,19 @@ impl Controller {
 
     /// Does what is due. The order matters: each part sees what the earlier ones did, and the report sees all.
     fn tick(&mut self) {
+        if !self.context.view().is_suspended {
+            self.tick_unless_suspended();
+        } else if self.shutdown.on_tick(false) {
+            // Nothing can be saved or unregistered first.
+            self.context.command(Command::Leave);
+        }
+        self.send_condition();
+        self.publish();
+        self.jobs.broadcast();
+    }
+
+    /// All that judges Asterisk, asks something of it, or acts in the role's name. It waits for a suspended one.
+    fn tick_unless_suspended(&mut self) {
         self.data_wait.tick(&self.context);
         self.asterisk.tick(&self.context, &self.traffic);
         self.tick_graceful_stop();
@@ -445,9 +462,6 @@ impl Controller {
         self.tick_traffic_wait();
         self.tick_redundancy();
         self.tick_vips();
-        self.send_condition();
-        self.publish();
-        self.jobs.broadcast();
     }
 
     fn on_core(&mut self, message: FromCore) {
@@ -572,6 +586,9 @@ impl Controller {
 
     /// Time until the next deadline.
     fn next_wait(&self) -> Duration {
+        if self.context.view().is_suspended {
+            return IDLE;
+        }
         let deadlines = [
             self.asterisk.supervisor.next_deadline(),
             self.health.next_deadline(),

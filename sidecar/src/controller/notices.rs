@@ -89,6 +89,14 @@ impl Controller {
                 self.context.update_ledger_metrics(&self.history);
             }
             Notice::SwitchoverRefused { reason } => self.on_switchover_refused(reason),
+            Notice::Suspended { epoch, cause } => self.on_suspended(epoch, cause),
+            Notice::SuspensionEnded {
+                epoch,
+                end,
+                suspended_us,
+            } => {
+                self.on_suspension_ended(epoch, end, Duration::from_micros(suspended_us));
+            }
             Notice::SeatsChanged => {}
             Notice::Left => {
                 self.shutdown.on_left();
@@ -143,6 +151,9 @@ impl Controller {
     pub(super) fn on_guard(&mut self, note: GuardNote) {
         if self.context.config.file.vote_only {
             return;
+        }
+        if let GuardNote::Suspension(support) = note {
+            return self.suspension.on_support(support);
         }
         self.serving.on_guard(true);
         self.asterisk.supervisor.on_guard(true);
@@ -204,6 +215,7 @@ impl Controller {
                 self.asterisk.supervisor.on_exited(now(), 0);
                 self.published.forget_condition();
             }
+            GuardNote::Suspension(_) => {}
             GuardNote::Silent => self.on_guard_lost(),
             GuardNote::Terminating { grace_ends } => self.on_terminating(Some(grace_ends)),
         }
@@ -351,7 +363,7 @@ impl Controller {
     }
 
     /// A planned move may have unregistered them.
-    fn refresh_trunks(&mut self) {
+    pub(super) fn refresh_trunks(&mut self) {
         if !self.switchover.is_moving() && !self.shutdown.is_started() {
             self.asterisk.reregister_trunks(&self.context);
         }

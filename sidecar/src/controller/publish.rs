@@ -180,6 +180,8 @@ impl Controller {
         let silent_peers = quorum.problem(config, &view, self.api.is_reachable());
         let slow = slow_link_problem(config, &view);
         let timings = timings_problem(config, &view);
+        let suspended = self.suspension.problem(context);
+        let cannot_suspend = self.suspension.warning(context);
         let no_quorum = no_quorum_problem(&view);
         let key_mismatch = key_mismatch_problem(config, &view);
         let traffic = self.traffic.wait.problem(&config.node);
@@ -220,9 +222,9 @@ impl Controller {
             config_hash: configs
                 .effective(context.is_active())
                 .map(|built_config| built_config.snapshot.hash.as_str()),
-            problem: self
-                .asterisk
-                .crash_loop()
+            problem: suspended
+                .as_ref()
+                .or(self.asterisk.crash_loop())
                 .or(configs.fatal_problem())
                 .or(self.traffic.endpoints.problem())
                 .or(self.asterisk.lockout.problem())
@@ -250,6 +252,7 @@ impl Controller {
                 .or(slow.as_ref())
                 .or(timings.as_ref())
                 .or(of_host.as_ref())
+                .or(cannot_suspend.as_ref())
                 .or(self.asterisk.writes.problem())
                 .or(ignored.as_ref())
                 .or(not_saved.as_ref())

@@ -184,6 +184,8 @@ fn lacks_quorum(inputs: &ReportInputs<'_>) -> bool {
 fn detail(inputs: &ReportInputs<'_>) -> &'static str {
     match (inputs.view.role, inputs.phase) {
         (_, _) if inputs.is_terminating => "Leaving",
+        (Role::Suspended, _) => "Suspended",
+        (_, _) if inputs.view.is_suspended => "Suspended",
         (_, Phase::Draining) => "Draining",
         (_, _) if inputs.refuses_calls => "ShuttingDown",
         (Role::Active, Phase::Booted) if inputs.sip_readiness == SipReadiness::NoSip => "NoSip",

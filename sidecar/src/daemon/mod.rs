@@ -11,7 +11,7 @@ use std::time::Duration;
 use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
 use pbx_core::{
     ApiCall, Body, BootTime, CallId, Cause, Command, Effect, FoundAtStart, Holder, Input, Message,
-    Node, Notice, Role, Seat, Settings, Start, TimingChange, View,
+    Node, Notice, Role, Seat, Settings, Start, Timing, TimingChange, View,
 };
 use pbx_crds::timing::Timings;
 use pbx_driver::{Driver, GuardNote, Order, found_at_start};
@@ -153,6 +153,7 @@ pub struct Daemon {
     /// The configured number of nodes, then that of the seat map.
     nodes: u8,
     silence: Duration,
+    suspend_limit: Duration,
     writing: Writing,
     work: PendingWork,
     /// Set when the switchover requested in this step is to drain Asterisk instead of killing it.
@@ -232,11 +233,16 @@ impl Daemon {
             timings: *timings,
             nodes: settings.nodes,
             silence: settings.timing.max_silence(),
+            suspend_limit: config.file.failover.suspend_limit(),
             writing: Writing::default(),
             work,
             drain_until: None,
         };
         daemon.follow_timings(now());
+        daemon.set_suspension(&daemon.timings.range().shortest);
+        // First: the core would not wait for the kill of an Asterisk that it finds suspended.
+        let limit = Input::SuspendLimit(daemon.suspend_limit);
+        daemon.work.inputs.push_front(limit);
         if let Some(event) = initial_state {
             daemon.writing.on_event(&event);
             daemon
@@ -374,6 +380,7 @@ impl Daemon {
         };
         tracing::info!(counted = ?range.shortest.deadtime, lent = ?range.longest.deadtime, "the time of a vote has changed");
         self.work.inputs.push_front(Input::Timings(range));
+        self.set_suspension(&range.shortest);
         self.silence = range.longest.max_silence();
         self.network.set_silence(self.silence);
         coalescing_timer::set_beat_interval(range.shortest.relaxed_keepalive());
@@ -381,6 +388,12 @@ impl Daemon {
         if let Err(error) = self.records.write_timings(&range) {
             tracing::warn!(error = %pbx_crds::error_chain::chain(&error), "cannot record the timings");
         }
+    }
+
+    /// The leash begins to suspend Asterisk when the core would otherwise order its stop.
+    fn set_suspension(&mut self, timing: &Timing) {
+        let (lead, orders) = (timing.stop_lead(), &mut self.work.orders);
+        self.driver.set_suspension(lead, self.suspend_limit, orders);
     }
 
     /// Runs all pending work: effects, then orders, then inputs, which preserves the order within a step.
@@ -422,6 +435,9 @@ impl Daemon {
                 let mut orders = std::mem::take(&mut self.work.orders);
                 self.driver.arm(now, *deadline, &mut orders);
                 self.work.orders = orders;
+            }
+            Effect::Resume { deadline } => {
+                self.driver.resume(now, *deadline, &mut self.work.orders)
             }
             Effect::Stop => self.on_stop(),
             Effect::Notice(notice) => {
@@ -515,8 +531,11 @@ impl Daemon {
             self.network.set_nodes(seats.count);
             self.nodes = seats.count;
         }
-        self.writing
-            .on_role(matches!(view.role, Role::Active | Role::Stopping));
+        self.writing.on_role(matches!(
+            view.role,
+            Role::Active | Role::Stopping | Role::Suspended
+        ));
+        pbx_support::suspension::set_suspended(view.is_suspended);
         // First, so that whoever acts on the view or the role finds it up to date.
         let is_writing = self.writing.is_writing();
         let replace = |published: &mut bool| std::mem::replace(published, is_writing) != is_writing;

@@ -23,6 +23,10 @@ pub struct CoreView {
     pub failback_to: Option<Seat>,
     /// An Asterisk that has served here can still write.
     pub is_writing: bool,
+    /// Its Asterisk is suspended, or is being suspended, or is being killed after that.
+    pub is_suspended: bool,
+    /// As [`View::known_lease_version`].
+    pub known_lease_version: Option<u64>,
     /// Whether it counts on the witness.
     pub holds_witness: bool,
     /// It serves without a quorum (`onQuorumLoss: Continue`).
@@ -49,9 +53,10 @@ pub struct CoreView {
 
 impl From<&CoreView> for RoleState {
     fn from(view: &CoreView) -> Self {
-        let is_active = view.role == Role::Active;
+        let is_active = view.role == Role::Active || view.is_suspended;
         Self {
             is_active,
+            is_suspended: view.is_suspended,
             has_active: is_active || view.active.is_some(),
             epoch: view.epoch,
             node_count: view.seats.map(|seats| seats.count.into()),
@@ -68,6 +73,8 @@ pub fn view_before_start() -> CoreView {
         active: None,
         failback_to: None,
         is_writing: false,
+        is_suspended: false,
+        known_lease_version: None,
         holds_witness: false,
         is_without_quorum: false,
         is_peer_up: [false; pbx_core::MAX_NODES],
@@ -96,6 +103,8 @@ pub(super) fn core_view(
         active: view.active.map(|(seat, _)| seat),
         failback_to: view.failback_to,
         is_writing: false,
+        is_suspended: view.is_suspended,
+        known_lease_version: view.known_lease_version,
         holds_witness: view.holds_witness,
         is_without_quorum: view.is_without_quorum,
         is_peer_up: view.peers.map(|peer| {

@@ -45,6 +45,7 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, routes: &mut Routes) -> O
     let file = &inputs.config.file;
     let local = LocalConnector {
         config_dir: file.asterisk.config_dir.clone(),
+        suspend_limit: file.failover.suspend_limit(),
     };
     // Even without a hub here, a peer's clients may need this node's Asterisk.
     tokio::spawn(serve_peers(routes.subscribe(Service::Ami), local.clone()));
@@ -247,6 +248,19 @@ struct Connectors {
     dialer: Dialer,
 }
 
+impl Connectors {
+    fn to(&self, seat: usize, own: usize) -> Arc<dyn Connector> {
+        if seat == own {
+            return self.local.clone();
+        }
+        Arc::new(PeerConnector {
+            dialer: self.dialer.clone(),
+            seat,
+            suspend_limit: self.local.suspend_limit,
+        })
+    }
+}
+
 /// Points the hub at the active's Asterisk whenever the active changes.
 async fn follow_active(
     mut view: watch::Receiver<Arc<View>>,
@@ -254,6 +268,8 @@ async fn follow_active(
     connector_tx: watch::Sender<Option<Arc<dyn Connector>>>,
 ) {
     let mut known = None;
+    // The hub keeps its connection if the same connector comes back.
+    let mut last: Option<(usize, Arc<dyn Connector>)> = None;
     loop {
         let (active, own) = {
             let view = view.borrow_and_update();
@@ -261,14 +277,10 @@ async fn follow_active(
         };
         if active != known {
             known = active;
-            connector_tx.send_replace(active.map(|seat| -> Arc<dyn Connector> {
-                if seat == own {
-                    return connectors.local.clone();
-                }
-                Arc::new(PeerConnector {
-                    dialer: connectors.dialer.clone(),
-                    seat,
-                })
+            connector_tx.send_replace(active.map(|seat| {
+                last.take_if(|(last_seat, _)| *last_seat != seat);
+                let (_, connector) = last.get_or_insert_with(|| (seat, connectors.to(seat, own)));
+                connector.clone()
             }));
         }
         if view.changed().await.is_err() {
@@ -281,6 +293,7 @@ async fn follow_active(
 #[derive(Clone)]
 struct LocalConnector {
     config_dir: PathBuf,
+    suspend_limit: Duration,
 }
 
 impl LocalConnector {
@@ -309,15 +322,24 @@ impl Connector for LocalConnector {
     fn connect_dedicated(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
         Connector::connect(self)
     }
+
+    fn suspend_limit(&self) -> Duration {
+        self.suspend_limit
+    }
 }
 
 /// A peer's manager.
 struct PeerConnector {
     dialer: Dialer,
     seat: usize,
+    suspend_limit: Duration,
 }
 
 impl Connector for PeerConnector {
+    fn suspend_limit(&self) -> Duration {
+        self.suspend_limit
+    }
+
     fn connect(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
         Box::pin(async {
             let mut stream = self.dialer.open(self.seat, Service::Ami).await?;

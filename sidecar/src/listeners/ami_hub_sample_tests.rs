@@ -27,7 +27,12 @@ async fn start_of_the_stream() {
             .unwrap();
         stream.flush().await.unwrap();
     });
-    let (_, account) = PeerConnector { dialer, seat: 1 }.connect().await.unwrap();
+    let connector = PeerConnector {
+        dialer,
+        seat: 1,
+        suspend_limit: std::time::Duration::ZERO,
+    };
+    let (_, account) = connector.connect().await.unwrap();
     assert_eq!(
         (&*account.user, account.secret.as_bytes()),
         ("pbx-ha", &b"secret"[..])

@@ -21,7 +21,7 @@ use pbx_api::OnDropped;
 use pbx_api::tls::TlsStream;
 use pbx_asterisk::config::{HTTP_PORT, MAX_WEB_CLIENTS};
 use pbx_calls::Websockets;
-use pbx_core::Role;
+use pbx_support::role::RoleState;
 use socket2::SockRef;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -108,7 +108,8 @@ pub fn router(
 /// Publishes only whether this node is active, so that phones' connections are not woken by every change of a peer.
 async fn follow_role(mut core: watch::Receiver<CoreView>, active: watch::Sender<bool>) {
     loop {
-        let now = core.borrow_and_update().role == Role::Active;
+        // The phones of a suspended Asterisk keep their connections.
+        let now = RoleState::from(&*core.borrow_and_update()).is_active;
         active.send_if_modified(|known| std::mem::replace(known, now) != now);
         if core.changed().await.is_err() {
             return;

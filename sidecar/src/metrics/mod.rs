@@ -37,6 +37,12 @@ pub struct Metrics {
     pub asterisk_starts: Counter,
     /// Restarts of the active's Asterisk in place: each ends its calls.
     pub asterisk_restarts: Counter,
+    /// 1 while this node's Asterisk is suspended.
+    pub suspended: Gauge,
+    /// Suspensions that have ended, by outcome.
+    pub suspensions: Family<Reason, Counter>,
+    /// Their total length.
+    pub suspended_seconds: Counter<f64, AtomicU64>,
     /// 1 while this node is active and another could take over.
     pub redundant: Gauge,
     /// Kinds of data that have a problem, by its reason.
@@ -105,6 +111,13 @@ impl Metrics {
                 "asterisk_restarts",
                 "Restarts that end calls",
             ),
+            suspended: register(
+                metrics_registry,
+                "suspended",
+                "1 while Asterisk is suspended",
+            ),
+            suspensions: register(metrics_registry, "suspensions", "Suspensions, by outcome"),
+            suspended_seconds: register(metrics_registry, "suspended_seconds", "Their length"),
             redundant: register(
                 metrics_registry,
                 "redundant",

@@ -14,6 +14,7 @@ use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::error_chain::chain;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::status::FailoverRecord;
+use pbx_crds::suspension::SuspensionRecord;
 use pbx_peer::heartbeat::codec::MAX_PAYLOAD_BYTES;
 use sha2::{Digest, Sha256};
 
@@ -195,6 +196,12 @@ impl History {
         self.save();
     }
 
+    /// A suspension of this node's Asterisk has ended.
+    pub fn on_suspension(&mut self, record: &SuspensionRecord) {
+        self.ledger.record_suspension(record);
+        self.save();
+    }
+
     /// A move that was asked for does not happen.
     pub fn on_suppressed(&mut self) {
         self.ledger
@@ -268,7 +275,7 @@ fn to_json(ledger: &Ledger) -> Vec<u8> {
 }
 
 /// Rounded up, so that a non-zero duration never shows as zero.
-fn ceil_ms(duration: Duration) -> i64 {
+pub fn ceil_ms(duration: Duration) -> i64 {
     duration.as_micros().div_ceil(1000) as i64
 }
 

@@ -32,6 +32,16 @@ impl Process {
             .with_context(|| format!("send {signal:?} to {} {:?}", self.pid, self.program()))
     }
 
+    /// Whether it lives, and its tracer holds all its threads (state `t` of proc(5)).
+    pub fn is_suspended(&self) -> bool {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid));
+        let stats = threads.into_iter().flatten().flatten();
+        let mut stats = stats
+            .map(|thread| fs::read_to_string(thread.path().join("stat")))
+            .peekable();
+        stats.peek().is_some() && stats.all(|stat| stat.is_ok_and(|stat| stat.contains(") t ")))
+    }
+
     /// A memory field of the process's status, in KiB, such as `VmRSS` (resident) or `VmHWM` (peak resident).
     pub fn memory_kib(&self, name: &str) -> Result<f64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid));

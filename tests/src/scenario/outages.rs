@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pbx_crds::names;
 use pbx_crds::quorum::LONGEST_HOLD_MS;
+use pbx_crds::suspension::SuspensionOutcome;
 use pbx_crds::switchover::SwitchoverState;
 use serde_json::json;
 
@@ -252,7 +253,7 @@ fn kill_during(office: &TestCluster, outage: &Outage) -> Result<Moment> {
 }
 
 /// Removes the standby's pod, waits until the active has the long hold of the witness, and stops the API server for `length`: the
-/// active continues with the same Asterisk and the same call. Returns the longest time without an answer of the pod, in milliseconds.
+/// active continues with the same Asterisk and the same call, after a suspension if that hold ends. Returns the longest time without an answer of the pod, in milliseconds.
 pub fn api_blip_alone(office: &TestCluster, length: Duration) -> Result<f64> {
     let before = office.wait_healthy()?;
     cordon_all(office, true)?;
@@ -288,9 +289,23 @@ fn blip(office: &TestCluster, before: &View, length: Duration) -> Result<f64> {
     let restarted = heal();
     let log = probe.finish()?;
     restarted?;
+    office
+        .watcher
+        .wait_until("an active", ALONE_TIMEOUT, |view| {
+            view.status.active.is_some()
+        })?;
     call.hang_up().context("the call did not live through it")?;
     let after = office.watcher.view();
     role_stayed(office, before, &after, stopped_at)?;
+    if length > Duration::from_millis(LONGEST_HOLD_MS) {
+        let known = before.status.suspensions.len();
+        office
+            .watcher
+            .wait_until("the suspension in the status", ALONE_TIMEOUT, |view| {
+                let all = &view.status.suspensions;
+                all.len() > known && all[0].outcome == SuspensionOutcome::Resumed
+            })?;
+    }
     ensure!(
         office.asterisk_of(&pod)?.pid == asterisk.pid,
         "Asterisk was restarted during an outage of the API"

@@ -3358,6 +3358,14 @@ spec:
                       Where moving the traffic is slow: an Asterisk that has died is started again on its node, and only a second death within five minutes moves
                       the role. Default: false.
                     type: boolean
+                  suspendLimit:
+                    description: |-
+                      An active that loses the majority suspends its Asterisk for up to this long, and goes on with all its calls if no other node has served
+                      meanwhile. 0s: it kills Asterisk at once. Default: 60s.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^([0-9]{1,6}(ms|s|m|h))+$
+                    type: string
                   switchover:
                     default:
                       strategy: Immediate
@@ -4800,7 +4808,7 @@ spec:
                       - reason
                       x-kubernetes-list-type: map
                     detail:
-                      description: 'The state in one word: Serving, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, ShuttingDown, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.'
+                      description: 'The state in one word: Serving, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, Suspended, ShuttingDown, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.'
                       type: string
                     epoch:
                       description: The highest epoch that it has seen.
@@ -4922,6 +4930,63 @@ spec:
                 description: The label selector of the pods, for the scale subresource.
                 nullable: true
                 type: string
+              suspensions:
+                description: The newest 20 times that an active's Asterisk was suspended, newest first. They are no failovers.
+                items:
+                  description: One suspension of an active's Asterisk that has ended.
+                  properties:
+                    cause:
+                      description: 'QuorumLost: the votes did not arrive. GuardExpired: the node''s sidecar or guard did not run in time.'
+                      enum:
+                      - Startup
+                      - AsteriskExited
+                      - AsteriskHung
+                      - HealthFailed
+                      - NodeSilent
+                      - PodDeleted
+                      - Switchover
+                      - Drill
+                      - Preferred
+                      - QuorumLost
+                      - GuardExpired
+                      - SidecarRestarted
+                      - Contention
+                      - TrafficFailed
+                      type: string
+                    durationMs:
+                      description: How long Asterisk stood still, in milliseconds.
+                      format: int64
+                      type: integer
+                    epoch:
+                      description: The epoch that this node had served under.
+                      format: int64
+                      type: integer
+                    node:
+                      description: The node whose Asterisk was suspended.
+                      type: string
+                    outcome:
+                      description: How it ended.
+                      enum:
+                      - Resumed
+                      - Limit
+                      - Doubt
+                      - OtherActive
+                      - Leaving
+                      - Exited
+                      type: string
+                    time:
+                      description: When it began, by the clock of its node.
+                      format: date-time
+                      type: string
+                  required:
+                  - cause
+                  - durationMs
+                  - epoch
+                  - node
+                  - outcome
+                  - time
+                  type: object
+                type: array
               switchover:
                 description: The planned move that is under way, or the last one.
                 nullable: true

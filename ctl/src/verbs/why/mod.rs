@@ -34,6 +34,9 @@ use crate::{Outcome, terminal};
 /// What a node or Kubernetes noted this close to a move belongs to it.
 const NEAR: SignedDuration = SignedDuration::from_secs(30);
 
+/// The newest ones; `history` has all.
+const SUSPENSIONS_TOLD: usize = 3;
+
 #[derive(Args)]
 pub struct Arguments {
     /// The move's epoch, as `history` shows it [default: the last move]
@@ -73,6 +76,7 @@ pub fn answer(cluster: &Cluster, statuses: &Statuses, epoch: Option<i64>) -> Res
         Some(_) => {}
     }
     notes.extend(history::reached(statuses).filter_map(|status| restarts(&status.report, &ledger)));
+    notes.extend(history::suspensions(&ledger).take(SUSPENSIONS_TOLD));
     notes.extend(history::why_incomplete(cluster, statuses));
     notes.push(present(statuses));
     Ok(Answer { story, notes })
@@ -368,6 +372,9 @@ fn present(statuses: &Statuses) -> String {
             Ok("Ready" | "Cold") => format!("{node} stands by"),
             Ok(detail @ ("Restarting" | "NoSip")) => {
                 format!("{node} is active but answers no phone ({detail})")
+            }
+            Ok("Suspended") => {
+                format!("{node} keeps its Asterisk suspended until it has a majority again")
             }
             Ok(pbx_crds::report::VOTER) => format!("{node} only votes"),
             Ok(detail) => format!("{node} is not ready ({detail})"),

@@ -284,6 +284,12 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     inputs.role.mark_changed();
     call_task.on_traffic(&inputs.traffic);
     loop {
+        // Nothing may be sent to phones, and nothing changes in a suspended Asterisk.
+        if inputs.role.borrow().is_suspended {
+            let _ = inputs.role.wait_for(|role| !role.is_suspended).await;
+            call_task.on_role_change(*inputs.role.borrow_and_update());
+            call_task.on_traffic(&inputs.traffic);
+        }
         if call_task.batching.take_paused() {
             // The peers get all changes of the pause at once, in one batch. First the other tasks pass on what Asterisk has sent.
             tokio::task::yield_now().await;

@@ -43,6 +43,8 @@ pub(crate) enum AfterStop {
     GiveWay,
     /// No action: Asterisk was armed by an unknown earlier incarnation.
     Nothing,
+    /// The leash is suspending Asterisk by itself, and no stop is ordered (R17).
+    Suspend,
 }
 
 impl Asterisk {
@@ -59,6 +61,16 @@ impl Asterisk {
     pub(crate) fn is_giving_way(&self) -> bool {
         self.stopping
             .is_some_and(|stopping| stopping.then == AfterStop::GiveWay)
+    }
+
+    /// Whether this node waits for the leash to suspend Asterisk.
+    pub(crate) fn is_suspending(&self) -> bool {
+        self.stopping
+            .is_some_and(|stopping| stopping.then == AfterStop::Suspend)
+    }
+
+    pub(crate) fn is_restarting(&self) -> bool {
+        self.restarting.is_some()
     }
 
     pub(crate) fn is_inherited(&self) -> bool {
@@ -93,6 +105,7 @@ impl Asterisk {
         rebase: &crate::Rebase<'_>,
         deadline_horizon: std::time::Duration,
         restart_horizon: std::time::Duration,
+        stop_horizon: std::time::Duration,
     ) {
         self.ordered = self
             .ordered
@@ -105,7 +118,7 @@ impl Asterisk {
             .map(|at| rebase.shift_own(at, restart_horizon));
         if let Some(stopping) = &mut self.stopping {
             stopping.cause = Cause::Startup;
-            stopping.since = rebase.now;
+            stopping.since = rebase.shift_own(stopping.since, stop_horizon);
         }
     }
 
@@ -126,6 +139,7 @@ impl Node {
             GuardEvent::Stopped => self.on_asterisk_gone(now, now, effects),
             GuardEvent::Adopted { deadline } => self.on_adopted(now, deadline, effects),
             GuardEvent::Silent => self.on_guard_silent(now, effects),
+            GuardEvent::Suspended { deadline } => self.on_suspended(now, deadline, effects),
         }
     }
 
@@ -146,7 +160,6 @@ impl Node {
         if holds(Rule::StopFirst) {
             self.asterisk.stopping = Some(stopping);
         } else {
-            self.asterisk = Asterisk::default();
             self.after_stop(now, stopping, effects);
         }
     }
@@ -165,7 +178,7 @@ impl Node {
     ) {
         let deadline = self.deadline_to_arm(now);
         self.save_record(effects);
-        self.asterisk.order(deadline);
+        self.order_deadline(deadline);
         self.asterisk.restarting = Some(now);
         effects.push(Effect::RestartInPlace { deadline });
         let bid = self.bid.as_ref().expect("authority needs a bid");
@@ -175,26 +188,61 @@ impl Node {
         }
     }
 
-    /// Stops Asterisk before the authority expires. If the guard does not confirm the stop, relies on the kernel's timer.
-    pub(crate) fn tick_asterisk(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
-        let Some(deadline) = self.asterisk.ordered else {
-            return;
+    /// A deadline is on its way to the guard. From here on this node may serve, so it attests nothing for another (R18).
+    pub(crate) fn order_deadline(&mut self, deadline: BootTime) {
+        self.asterisk.order(deadline);
+        self.suspension.last_vote = None;
+    }
+
+    /// When this node stops waiting for the guard's word on a stop or a suspension.
+    ///
+    /// A confirmed timer fires at the deadline at the latest, and the guard refuses an order once its deadline has passed (R3). So after the kill
+    /// margin Asterisk is dead or suspended. A suspended one is to be dead before this node votes (R17), which only the guard can confirm. If
+    /// that stays silent, the order to kill precedes any later order, and so this Asterisk never runs again.
+    fn stop_times_out_at(&self) -> Option<BootTime> {
+        let (stopping, timing) = (self.asterisk.stopping?, &self.settings.timing);
+        let deadline = self.asterisk.ordered.unwrap_or_default();
+        let may_be_suspended = self.suspension.suspended.is_some()
+            || (self.is_suspension_enabled()
+                && !self.leaves_time_to_serve(stopping.since, deadline));
+        let answered_by = if may_be_suspended {
+            stopping.since.after(timing.warntime)
+        } else {
+            BootTime::default()
         };
-        if self.asterisk.is_stopping() {
-            // A confirmed timer fires at `deadline` at the latest, so the kernel has killed Asterisk by now. The guard refuses an
-            // unconfirmed order once its deadline has passed (R3).
-            if now >= deadline.after(self.settings.timing.kill_margin) {
-                self.on_asterisk_gone(now, deadline, effects);
+        Some(deadline.after(timing.kill_margin).max(answered_by))
+    }
+
+    /// Stops Asterisk before the authority expires, or leaves it to the leash. If the guard confirms neither, relies on the kernel's timer.
+    pub(crate) fn tick_asterisk(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+        if let Some(times_out_at) = self.stop_times_out_at() {
+            if now >= times_out_at && self.asterisk.is_suspending() {
+                self.begin_stop(now, AfterStop::KeepBid, Cause::QuorumLost, effects);
+            } else if now >= times_out_at {
+                self.on_asterisk_gone(now, now, effects);
             }
             return;
         }
+        let Some(deadline) = self.asterisk.ordered else {
+            return;
+        };
         if self.asterisk.restarting.is_some() && self.asterisk.confirmed.is_some() {
             self.tick_restart(now, effects);
         }
         let is_expiring = !self.leaves_time_to_serve(now, deadline);
         let can_extend = self.has_time_to_serve(now) && self.deadline_to_arm(now) > deadline;
-        if is_expiring && !can_extend && !self.asterisk.is_stopping() {
-            self.begin_stop(now, AfterStop::KeepBid, Cause::QuorumLost, effects);
+        if !is_expiring || can_extend || self.asterisk.is_stopping() {
+            return;
+        }
+        let cause = Cause::QuorumLost;
+        if self.may_suspend() {
+            self.asterisk.stopping = Some(Stopping {
+                then: AfterStop::Suspend,
+                cause,
+                since: now,
+            });
+        } else {
+            self.begin_stop(now, AfterStop::KeepBid, cause, effects);
         }
     }
 
@@ -205,6 +253,9 @@ impl Node {
             schedule(deadline.before(timing.stop_lead()));
             schedule(deadline.after(timing.kill_margin));
         }
+        if let Some(times_out_at) = self.stop_times_out_at() {
+            schedule(times_out_at);
+        }
         if let Some(since) = self.asterisk.restarting {
             schedule(since.after(self.restart_timeout()));
         }
@@ -214,6 +265,9 @@ impl Node {
         let Some(ordered) = self.asterisk.ordered else {
             return;
         };
+        if self.precedes_resumption(deadline) {
+            return;
+        }
         self.asterisk.ordered = Some(ordered.max(deadline));
         self.asterisk.confirmed = self.asterisk.confirmed.max(Some(deadline));
         if !self.asterisk.is_stopping() && self.leaves_time_to_serve(now, deadline) {
@@ -223,6 +277,9 @@ impl Node {
 
     /// Serving begins with the confirmed deadline, not before (R3).
     fn promote(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+        if self.suspension.suspended.is_some() {
+            return self.on_resumed(now, effects);
+        }
         let Some(bid) = &mut self.bid else { return };
         if bid.promoted_at.is_some() {
             return;
@@ -246,6 +303,7 @@ impl Node {
             Some(deadline) if self.asterisk.ordered.is_some() => {
                 self.on_armed(now, deadline, effects);
             }
+            Some(_) if self.suspension.suspended.is_some() => {}
             Some(deadline) => {
                 self.asterisk.resume(deadline);
                 let then = if self.bid.is_some() {
@@ -256,7 +314,9 @@ impl Node {
                 self.begin_stop(now, then, Cause::SidecarRestarted, effects);
             }
             // A timer is never disarmed, so the armed Asterisk must have exited.
-            None if self.asterisk.confirmed.is_some() => self.on_asterisk_gone(now, now, effects),
+            None if self.asterisk.confirmed.is_some() || self.suspension.suspended.is_some() => {
+                self.on_asterisk_gone(now, now, effects);
+            }
             None => {}
         }
     }
@@ -273,6 +333,10 @@ impl Node {
     /// Asterisk has certainly exited: runs the pending action in the same step.
     fn on_asterisk_gone(&mut self, now: BootTime, at: BootTime, effects: &mut Vec<Effect>) {
         self.condition.is_ready = false;
+        if let Some(suspended) = self.suspension.suspended.take() {
+            let stopping = std::mem::take(&mut self.asterisk).stopping;
+            return self.after_suspended_stop(now, suspended, stopping, effects);
+        }
         if self.asterisk.is_idle() {
             return;
         }
@@ -289,17 +353,22 @@ impl Node {
             },
             since: at.min(now),
         });
-        self.asterisk = Asterisk::default();
         self.after_stop(now, stopping, effects);
     }
 
     fn after_stop(&mut self, now: BootTime, stopped: Stopping, effects: &mut Vec<Effect>) {
+        self.asterisk = Asterisk::default();
+        if let Some(suspended) = self.suspension.suspended.take() {
+            return self.after_suspended_stop(now, suspended, Some(stopped), effects);
+        }
         let Stopping { then, cause, since } = stopped;
         match then {
             AfterStop::HandOver(to) => {
                 self.hand_over_or_restart(now, to, (cause, since), effects);
             }
-            AfterStop::KeepBid => self.demote_and_keep_bid(now, cause, effects),
+            AfterStop::KeepBid | AfterStop::Suspend => {
+                self.demote_and_keep_bid(now, cause, effects);
+            }
             AfterStop::GiveWay => self.give_up_bid(now, cause, effects),
             AfterStop::Nothing => {}
         }

@@ -118,7 +118,7 @@ impl Node {
 
     /// Arms or extends the kernel's deadline when the votes allow it.
     pub(crate) fn push_deadline(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
-        if !self.has_time_to_serve(now) || self.asterisk.is_stopping() {
+        if !self.has_time_to_serve(now) || self.asterisk.is_stopping() || self.awaits_resumption() {
             return;
         }
         let deadline = self.deadline_to_arm(now);
@@ -128,7 +128,7 @@ impl Node {
         };
         if is_due {
             self.save_record(effects);
-            self.asterisk.order(deadline);
+            self.order_deadline(deadline);
             effects.push(Effect::Arm { deadline });
         }
     }
@@ -146,7 +146,7 @@ impl Node {
     }
 
     /// The Q-th latest expiry (Q = quorum) among the votes of this node, the counted peers and the witness.
-    fn authority_by(
+    pub(crate) fn authority_by(
         &self,
         now: BootTime,
         witness_until: BootTime,

@@ -14,6 +14,9 @@ impl Node {
             return;
         }
         self.next_beat_at = now.after(self.beat_interval(now));
+        if self.claims_suspension() {
+            return self.send_while_suspended(now, effects);
+        }
         let (epoch, body) = match &self.bid {
             Some(bid) => (
                 bid.epoch,
@@ -29,6 +32,25 @@ impl Node {
                 self.send(now, seat, epoch, body, effects);
             }
         }
+    }
+
+    /// Asks only peers that it hears: votes whose acks do not arrive would be kept from a node that could serve.
+    fn send_while_suspended(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+        let epoch = self.bid.map_or(self.highest_epoch, |bid| bid.epoch);
+        for seat in self.peer_seats() {
+            let body = if self.bid.is_some() && self.hears(now, seat) {
+                Body::SuspendedBeat
+            } else {
+                Body::SuspendedHello
+            };
+            self.send(now, seat, epoch, body, effects);
+        }
+    }
+
+    /// Whether the peer is not silent.
+    pub(crate) fn hears(&self, now: BootTime, seat: Seat) -> bool {
+        self.peer(seat)
+            .is_seen_within(now, self.longest().max_silence())
     }
 
     /// Any message proves liveness, so a standby's acks replace its hellos, which halves its packets.
@@ -100,7 +122,7 @@ impl Node {
 
     /// A node without a bid need not wake for hellos while its acks replace them.
     fn postpone_hello(&mut self) {
-        if self.bid.is_none() && !self.is_leaving() {
+        if self.bid.is_none() && !self.is_leaving() && !self.awaits_resumption() {
             let due_at = self.peer_seats().map(|seat| self.hello_due_at(seat)).min();
             self.next_beat_at = due_at.unwrap_or(self.next_beat_at);
         }
@@ -208,9 +230,13 @@ impl Node {
         }
     }
 
-    /// The condition advertised to peers. A node that cannot vote or is leaving reports not ready, so that it is not chosen as successor.
+    /// The condition advertised to peers. A node that cannot vote, is leaving, is suspended or is cut off (R19) reports not ready, so that it is not chosen as successor.
     fn advertised_condition(&self, now: BootTime) -> PeerCondition {
-        let is_ready = self.condition.is_ready && !self.is_leaving() && self.can_vote(now);
+        let is_ready = self.condition.is_ready
+            && !self.is_leaving()
+            && self.can_vote(now)
+            && !self.claims_suspension()
+            && !self.is_cut_off();
         PeerCondition {
             is_ready,
             ..self.own_condition()

@@ -55,8 +55,14 @@ impl Bid {
 }
 
 impl Node {
-    /// R2, R6: an ack counts for exactly the epoch of the present bid, from the beat's send time.
-    pub(crate) fn on_ack(&mut self, now: BootTime, ack: &Message, beat_sent_at: BootTime) {
+    /// R2, R6: an ack counts for exactly the epoch of the present bid, from the beat's send time. `since` is what it attests (R18).
+    pub(crate) fn on_ack(
+        &mut self,
+        now: BootTime,
+        ack: &Message,
+        beat_sent_at: BootTime,
+        since: Option<Epoch>,
+    ) {
         let counts_until = if holds(Rule::SendTime) {
             beat_sent_at
         } else {
@@ -67,7 +73,10 @@ impl Node {
         let Some(bid) = &mut self.bid else { return };
         if bid.epoch == ack.epoch && beat_sent_at <= now && !is_struck {
             let counted = &mut bid.counted[usize::from(ack.from.0)];
-            *counted = counts_until.max(*counted);
+            if counts_until >= *counted {
+                *counted = counts_until;
+                self.note_vote_counted(ack, since);
+            }
             self.postpone_beat_if_acked(beat_sent_at);
         }
     }
@@ -186,7 +195,8 @@ impl Node {
             }
             return;
         }
-        if self.authority(now) > now {
+        // A suspended node that hears no peer asks none for its vote, so there is nothing to back off for.
+        if self.authority(now) > now || (self.awaits_resumption() && !self.hears_any_peer(now)) {
             self.bid.as_mut().expect("checked").last_quorum_at = now;
         }
         let is_raise_due = |bid: Bid| bid.raise_at.is_some_and(|at| now >= at);
@@ -196,7 +206,7 @@ impl Node {
         if !self.asterisk.is_idle() {
             return;
         }
-        if !self.condition.is_ready || self.is_leaving() {
+        if !self.has_asterisk_ready() || self.is_leaving() {
             return self.tick_unready_bid(now, effects);
         }
         if self.has_bid_timed_out(now) {
@@ -226,9 +236,19 @@ impl Node {
         self.can_vote(now)
             && (self.grant.is_none() || !holds(Rule::OneGrant))
             && self.asterisk.is_idle()
-            && self.condition.is_ready
+            && self.has_asterisk_ready()
             && !self.is_leaving()
             && !self.is_held_back_from_vacancy()
+            && self.waits_for_former_active_until().is_none()
+    }
+
+    /// Whether Asterisk would serve with a deadline. The shell cannot judge a suspended one.
+    fn has_asterisk_ready(&self) -> bool {
+        self.condition.is_ready || self.awaits_resumption()
+    }
+
+    fn hears_any_peer(&self, now: BootTime) -> bool {
+        self.peer_seats().any(|seat| self.hears(now, seat))
     }
 
     /// Whether another node has failed and automatic takeover is held back.
@@ -277,7 +297,7 @@ impl Node {
         let timing = &self.settings.timing;
         let is_overdue = self.bid.is_some_and(|bid| now >= bid.times_out_at(timing));
         is_overdue
-            && !(self.has_witness() && self.condition.is_ready && self.has_recent_api_answer(now))
+            && !(self.has_witness() && self.has_asterisk_ready() && self.has_recent_api_answer(now))
     }
 
     /// Drops a failed bid and backs off, which frees its voters for another candidate.

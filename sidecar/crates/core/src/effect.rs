@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BootTime, CallId, Cause, Epoch, LeaseWrite, Message, Record, Seat};
+use crate::{BootTime, CallId, Cause, Epoch, LeaseWrite, Message, Record, Seat, SuspensionEnd};
 
 /// One thing for the shell to do. The shell carries out all effects of a step, in order, before the next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,6 +34,11 @@ pub enum Effect {
     },
     /// Something the rest of the sidecar acts on.
     Notice(Notice),
+    /// Let the suspended Asterisk go on. Confirmed by [`crate::GuardEvent::Armed`]; if it comes too late, by [`crate::GuardEvent::Suspended`].
+    Resume {
+        /// The kernel's timer is set to it first.
+        deadline: BootTime,
+    },
 }
 
 /// A call to the API server.
@@ -95,6 +100,22 @@ pub enum Notice {
     SeatsChanged,
     /// This node has stopped, and has vacated its seat or announced that it leaves. The sidecar may exit.
     Left,
+    /// This node's Asterisk is suspended: the node does not serve, and is not demoted either (R17).
+    Suspended {
+        /// The epoch it has served under.
+        epoch: Epoch,
+        /// [`Cause::QuorumLost`], or [`Cause::GuardExpired`] if sidecar or guard did not run in time.
+        cause: Cause,
+    },
+    /// The suspension is over. Unless Asterisk was resumed, [`Notice::Demoted`] follows.
+    SuspensionEnded {
+        /// The epoch that this node serves under, or has served under.
+        epoch: Epoch,
+        /// How it has ended.
+        end: SuspensionEnd,
+        /// How long Asterisk has stood still, microseconds.
+        suspended_us: u64,
+    },
 }
 
 /// Why a move that could have happened did not.

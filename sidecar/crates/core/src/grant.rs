@@ -50,8 +50,14 @@ impl Node {
         is_active: bool,
         effects: &mut Vec<Effect>,
     ) {
-        if !self.yields_to(now, beat, is_active, effects) || !self.may_grant(beat) {
-            return self.refuse(now, beat, is_active, effects);
+        let is_suspended = beat.body == Body::SuspendedBeat;
+        let has_calls = is_active || is_suspended;
+        let is_too_early = !has_calls && self.keeps_vote_from(beat);
+        if is_too_early || !self.yields_to(now, beat, has_calls, effects) || !self.may_grant(beat) {
+            return self.refuse(now, beat, has_calls, effects);
+        }
+        if is_suspended {
+            self.known_active = None;
         }
         if is_active {
             self.known_active = Some((beat.from, beat.epoch));
@@ -67,8 +73,16 @@ impl Node {
             self.forget_successor(now, successor);
         }
         self.grant_vote(now, beat.from, beat.occupant, beat.incarnation, beat.epoch);
-        let body = Body::Ack {
-            beat_sent_at: beat.sent_at,
+        self.note_former_active(beat);
+        let beat_sent_at = beat.sent_at;
+        let body = if is_suspended {
+            let since = self.voted_since();
+            Body::Attestation {
+                beat_sent_at,
+                since,
+            }
+        } else {
+            Body::Ack { beat_sent_at }
         };
         self.send(now, beat.from, beat.epoch, body, effects);
         self.send_hellos_with_ack(now, beat.from, effects);
@@ -134,6 +148,7 @@ impl Node {
         epoch: Epoch,
     ) {
         self.raise_highest_epoch(epoch, Some((candidate, incarnation)));
+        self.note_vote_given((candidate, occupant, incarnation), epoch);
         self.last_granted_at = now;
         let expires_at = now.after(self.longest().deadtime);
         self.grant = Some(Grant {
@@ -171,18 +186,18 @@ impl Node {
         }
     }
 
-    /// R11: a candidate that is not serving drops its bid for an active or a better candidate.
+    /// R11: a candidate that is not serving drops its bid for an active, a suspended node or a better candidate.
     fn yields_to(
         &mut self,
         now: BootTime,
         beat: &Message,
-        is_active: bool,
+        has_calls: bool,
         effects: &mut Vec<Effect>,
     ) -> bool {
         if self.bid.is_none() {
             return true;
         }
-        if !self.asterisk.is_idle() || !(is_active || self.is_better(beat.from)) {
+        if !self.asterisk.is_idle() || !(has_calls || self.is_better(beat.from)) {
             return false;
         }
         self.drop_bid(now, effects);
@@ -210,7 +225,7 @@ impl Node {
         &mut self,
         now: BootTime,
         beat: &Message,
-        is_active: bool,
+        has_calls: bool,
         effects: &mut Vec<Effect>,
     ) {
         if self.bid.is_none() && self.grant.is_none() {
@@ -218,7 +233,7 @@ impl Node {
                 self.highest_epoch = self.next_epoch();
                 self.highest_epoch_of = None;
             }
-            if is_active || self.is_better(beat.from) {
+            if has_calls || self.is_better(beat.from) {
                 let raised_by = now.after(self.settings.timing.keepalive * 2);
                 self.may_bid_at = self.may_bid_at.max(raised_by);
             }

@@ -1,5 +1,7 @@
 //! The core's inputs, its only source of information.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{BootTime, Cause, Epoch, LeaseView, Message, Seat, TimingRange};
@@ -26,6 +28,8 @@ pub enum Input {
     Command(Command),
     /// The timings that nodes may be using, from a [`crate::TimingChange`] (R16).
     Timings(TimingRange),
+    /// How long the leash keeps a suspended Asterisk (R17). Zero, as at the start: it suspends none.
+    SuspendLimit(Duration),
 }
 
 /// Numbers the calls to the API; one is outstanding at a time (R14).
@@ -68,6 +72,11 @@ pub enum GuardEvent {
     },
     /// The guard has not confirmed a first deadline in time: it is frozen or gone. That says nothing of Asterisk.
     Silent,
+    /// All of Asterisk's threads stand, and will until [`crate::Effect::Resume`] or the kill.
+    Suspended {
+        /// The last deadline that the leash has taken, or was asked to resume under.
+        deadline: BootTime,
+    },
 }
 
 /// This node's fitness to serve.

@@ -44,6 +44,12 @@ impl Node {
                 "R13: a departed node does not vote"
             );
         }
+        if self.suspension.suspended.is_some() {
+            assert!(
+                self.grant.is_none(),
+                "R17: a suspended Asterisk is killed before its node votes"
+            );
+        }
         if let Some(successor) = &self.successor {
             let vote = self.grant.expect("R5: the successor has the vote");
             assert!(

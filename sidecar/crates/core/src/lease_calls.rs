@@ -152,6 +152,7 @@ impl Node {
         match answer {
             ApiAnswer::Lease(lease) => self.on_lease(now, call, lease, effects),
             ApiAnswer::Missing => {
+                self.note_lease(None);
                 self.witness.record_answer(now);
                 self.witness.seen = None;
                 self.witness.record_read(now);
@@ -200,6 +201,7 @@ impl Node {
     ) {
         let is_stored = self.is_stored(lease);
         self.witness.record_answer(now);
+        self.note_lease(Some(lease));
         self.observe(now, lease);
         match call.purpose {
             CallPurpose::Read => self.witness.record_read(now),

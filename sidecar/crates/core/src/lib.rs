@@ -8,7 +8,7 @@
 //! candidate for deadtime, and the candidate's beats renew it. A candidate with a quorum of votes is *active*, and gives the kernel a
 //! deadline by which Asterisk is killed: a little before the votes run out, each counted from the moment that the beat was *sent*. So nodes
 //! need no common clock, and a standby can take over without the old active's consent by waiting for the votes to expire. `RULES.md` lists
-//! the rules that make this safe (R1 to R16), and each rule's function carries its number.
+//! the rules that make this safe (R1 to R19), and each rule's function carries its number.
 //!
 //! # Contract with the shell
 //! - All effects of a step are carried out, in order, before the next step; the buffer is cleared by the caller.
@@ -21,24 +21,28 @@
 //! - The shell starts a standby's Asterisk, without a deadline. The core arms, stops and restarts. After [`Effect::Stop`] the shell starts
 //!   it again when it sees fit. The shell paces [`Effect::RestartInPlace`] in a crash loop: the core goes on as long as the authority
 //!   lasts, since no other node could serve.
+//! - After [`Input::SuspendLimit`] the leash may suspend Asterisk instead of letting the kernel kill it. Nothing but [`Effect::Resume`] ends that.
 //! - A [`Input::Tick`] at [`Node::next_deadline`], or earlier; later ones cost time, never safety.
 //!
 //! # Reading order
 //! `identity`, `time`, `timing`, `settings`, `cause` (basic types); `input`, `effect`, `message`, `lease`, `record` (inputs and outputs);
 //! `node` (state and step); `peer`, `beat` (receiving and sending); `grant`, `bid`, `authority` (votes);
-//! `asterisk` (deadline and stop), `handover`, `rivals`; `witness`, `lease_calls`, `observation` (the Lease); `seats`, `seat_count`, `leave` (who votes);
+//! `asterisk` (deadline and stop), `handover`, `rivals`; `suspension`, `attestation`, `former_active` (a pause ends no call);
+//! `witness`, `lease_calls`, `observation` (the Lease); `seats`, `seat_count`, `leave` (who votes);
 //! `timing_change`; `view`, `node_view`, `ballot` (snapshots); `invariants`; `rule`, `rebase` (for mutation tests and the model checker).
 //!
 //! # What is not here
 //! Traffic, trunks, health, drains, notices to people: the shell acts on [`Notice`]s.
 
 mod asterisk;
+mod attestation;
 mod authority;
 mod ballot;
 mod beat;
 mod bid;
 mod cause;
 mod effect;
+mod former_active;
 mod grant;
 mod handover;
 mod identity;
@@ -66,6 +70,7 @@ mod sample_tests;
 mod seat_count;
 mod seats;
 mod settings;
+mod suspension;
 mod time;
 mod timing;
 mod timing_change;
@@ -86,6 +91,7 @@ pub use record::Record;
 #[cfg(feature = "mutation")]
 pub use rule::{Rule, drop_rule};
 pub use settings::{FoundAtStart, OnQuorumLoss, Settings, Start};
+pub use suspension::{SuspensionEnd, SuspensionState};
 pub use time::BootTime;
 pub use timing::{Timing, TimingProblem};
 pub use timing_change::{TimingChange, TimingRange};

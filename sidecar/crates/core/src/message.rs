@@ -73,6 +73,17 @@ pub enum Body {
     Leave,
     /// Other votes cover the active's deadline, so the leaving receiver may stop voting.
     Dismiss,
+    /// The sender's Asterisk is suspended, and the sender asks this receiver for no vote (R17).
+    SuspendedHello,
+    /// The sender's Asterisk is suspended, and the sender bids to resume it.
+    SuspendedBeat,
+    /// The answer to a [`Body::SuspendedBeat`]: a vote like [`Body::Ack`], with what the sender attests (R18).
+    Attestation {
+        /// `sent_at` of the beat, the candidate's own clock.
+        beat_sent_at: BootTime,
+        /// Since its vote at this epoch the sender has neither served nor voted for another node.
+        since: Epoch,
+    },
 }
 
 /// Why a vote is refused.

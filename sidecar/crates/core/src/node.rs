@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::asterisk::Asterisk;
+use crate::asterisk::{AfterStop, Asterisk};
 use crate::bid::{Bid, Vacancy};
 use crate::grant::Grant;
 use crate::handover::Successor;
@@ -18,7 +18,7 @@ use crate::seats::Membership;
 use crate::settings::{FoundAtStart, Settings, Start};
 use crate::{
     BootTime, Cause, Command, Condition, Effect, Epoch, Incarnation, Input, MAX_NODES, Notice,
-    Record, Seat, Timing,
+    Record, Seat, SuspensionState, Timing,
 };
 
 /// One voter and candidate of the quorum lease.
@@ -60,6 +60,8 @@ pub struct Node {
     /// While the timings change (R16); `settings` then has the shortest.
     #[serde(skip)]
     pub(crate) longest: Option<Timing>,
+    #[serde(skip)]
+    pub(crate) suspension: SuspensionState,
 }
 
 impl Node {
@@ -92,6 +94,8 @@ impl Node {
         let now = now.max(self.stepped_at);
         self.stepped_at = now;
         self.expire_grant(now);
+        self.track_lapse(now);
+        self.track_silence(now, effects);
         self.apply(now, &input, effects);
         self.run_due_work(now, effects);
         self.check_invariants();
@@ -112,6 +116,7 @@ impl Node {
         schedule(self.next_beat_at);
         self.schedule_vote_ticks(&mut schedule);
         self.schedule_asterisk_ticks(&mut schedule);
+        self.schedule_suspension_ticks(&mut schedule);
         self.schedule_witness_ticks(&mut schedule);
         self.schedule_leaving_ticks(&mut schedule);
         earliest
@@ -148,6 +153,7 @@ impl Node {
             leaving: None,
             recorded: None,
             longest: None,
+            suspension: SuspensionState::default(),
         };
         if !holds(Rule::Quarantine) {
             node.quarantine_until = now;
@@ -175,8 +181,22 @@ impl Node {
             return self.adopt_orphaned_asterisk(now, guard, effects);
         }
         self.grant = record.grant.map(|grant| self.resumed_grant(now, grant));
+        if let Some((seat, occupant, incarnation, epoch)) = record.grant {
+            self.note_vote_given((seat, occupant, incarnation), epoch);
+        }
         match (record.bid, guard) {
             (None, _) => self.adopt_orphaned_asterisk(now, guard, effects),
+            // It is suspended or dying, and what the voters had said is lost (R18).
+            (
+                Some(_),
+                FoundAtStart::Running {
+                    deadline: Some(deadline),
+                },
+            ) if deadline <= now => {
+                self.resume_bid(now, self.next_epoch(), false);
+                self.asterisk.resume(deadline);
+                self.begin_stop(now, AfterStop::KeepBid, Cause::SidecarRestarted, effects);
+            }
             (
                 Some(epoch),
                 FoundAtStart::Running {
@@ -221,6 +241,7 @@ impl Node {
             Input::Condition(condition) => self.on_condition(now, condition),
             Input::Command(command) => self.on_command(now, command, effects),
             Input::Timings(ref range) => self.on_timings(now, range),
+            Input::SuspendLimit(limit) => self.suspension.limit = limit,
         }
     }
 
@@ -238,7 +259,9 @@ impl Node {
     fn run_due_work(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         self.tick_asterisk(now, effects);
         self.tick_seats(now, effects);
+        self.tick_suspension(now, effects);
         self.tick_leaving(now, effects);
+        self.wait_if_reconnected(now, effects);
         self.tick_bid(now, effects);
         self.tick_handover(now, effects);
         self.push_deadline(now, effects);

@@ -6,15 +6,22 @@ use crate::{BootTime, MAX_NODES, PeerView, Role, Seat, View};
 impl Node {
     /// A snapshot of this node at `now`.
     pub fn view(&self, now: BootTime) -> View {
+        let suspended = self.suspension.suspended;
+        let holds_witness = self.bid.is_some_and(|bid| bid.witness_until > now);
         View {
+            is_suspended: suspended.is_some() || self.asterisk.is_suspending(),
+            known_lease_version: (self.has_witness() && !holds_witness)
+                .then(|| self.witness.seen.map_or(0, |seen| seen.lease.version)),
             role: self.role(now),
-            epoch: self.bid.map(|bid| bid.epoch),
+            epoch: suspended
+                .map(|it| it.epoch)
+                .or(self.bid.map(|bid| bid.epoch)),
             highest_epoch: self.highest_epoch,
             active: self.active(),
             failback_to: self.failback_to(now),
             authority_until: self.authority(now),
             deadline: self.asterisk.confirmed_deadline(),
-            holds_witness: self.bid.is_some_and(|bid| bid.witness_until > now),
+            holds_witness,
             is_without_quorum: self.is_without_quorum(now),
             is_alone: self.is_alone(now),
             confirmed: self.confirmed(now),
@@ -31,6 +38,8 @@ impl Node {
             Role::Left
         } else if self.asterisk.is_stopping() {
             Role::Stopping
+        } else if self.suspension.suspended.is_some() {
+            Role::Suspended
         } else if self.bid.is_some_and(|bid| bid.promoted_at.is_some()) {
             Role::Active
         } else if self.is_leaving() {

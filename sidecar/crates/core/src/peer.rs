@@ -97,6 +97,9 @@ impl Node {
         }
         self.raise_incarnation(now, message, effects);
         let timing = *self.longest();
+        if self.claims_suspension() && !self.hears(now, message.from) {
+            self.next_beat_at = now;
+        }
         let peer = &mut self.peers[usize::from(message.from.0)];
         if peer.occupant == Some(message.occupant) && message.incarnation < peer.incarnation {
             return;
@@ -115,10 +118,17 @@ impl Node {
             // This is how a struck node finds out: its peers consider the seat empty or reassigned.
             return self.witness.request_seat_map_read(now);
         }
-        if self.can_vote(now) {
-            if order != Ordering::Less {
-                self.check_for_rival(now, message, claim, effects);
-            }
+        if !self.can_vote(now) {
+            return;
+        }
+        if order != Ordering::Less {
+            self.check_for_rival(now, message, claim, effects);
+            self.note_former_active(message);
+        }
+        self.wait_if_reconnected(now, effects);
+        if !self.awaits_resumption()
+            || !self.on_message_while_suspended(now, message, claim, effects)
+        {
             self.dispatch_message(now, message, effects);
         }
     }
@@ -169,7 +179,11 @@ impl Node {
     ) {
         let serves = match message.body {
             Body::Beat { is_active } => is_active,
+            Body::SuspendedBeat => false,
             Body::Nack { because } if because != Refusal::EpochTooLow => {
+                if self.awaits_resumption() {
+                    self.suspension.evidence.forget_voter(message.from);
+                }
                 because == Refusal::Serving
             }
             _ => return,
@@ -182,8 +196,15 @@ impl Node {
             Body::Beat { is_active } if !self.is_struck(message.from) => {
                 self.on_beat(now, message, is_active, effects);
             }
-            Body::Hello | Body::Beat { .. } => {}
-            Body::Ack { beat_sent_at } => self.on_ack(now, message, beat_sent_at),
+            Body::SuspendedBeat if !self.is_struck(message.from) => {
+                self.on_beat(now, message, false, effects);
+            }
+            Body::Hello | Body::SuspendedHello | Body::Beat { .. } | Body::SuspendedBeat => {}
+            Body::Ack { beat_sent_at } => self.on_ack(now, message, beat_sent_at, None),
+            Body::Attestation {
+                beat_sent_at,
+                since,
+            } => self.on_ack(now, message, beat_sent_at, Some(since)),
             Body::Nack { because } => self.on_nack(now, message, because, effects),
             Body::Handover {
                 echo,

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use crate::former_active::Wait;
 use crate::node::Node;
 use crate::{BootTime, CallId, Cause, MAX_NODES, Timing};
 
@@ -62,7 +63,17 @@ impl Node {
         let timing = *self.longest();
         self.stepped_at = rebase.now;
         self.booted_at = rebase.shift_own(self.booted_at, timing.quarantine());
-        self.last_granted_at = rebase.shift_own(self.last_granted_at, timing.quarantine());
+        let awaited = self.suspension.limit + timing.quarantine() + timing.keepalive;
+        let is_awaited = self
+            .suspension
+            .last_vote
+            .is_some_and(|vote| vote.wait != Wait::Over);
+        let horizon = if is_awaited {
+            awaited
+        } else {
+            timing.quarantine()
+        };
+        self.last_granted_at = rebase.shift_own(self.last_granted_at, horizon);
         let deferral = timing.rank_delay * MAX_NODES as u32;
         self.quarantine_until = rebase.shift_own(self.quarantine_until, deferral);
         self.may_bid_at = rebase.shift_own(self.may_bid_at, deferral);
@@ -74,8 +85,14 @@ impl Node {
         self.rebase_votes(rebase, &timing);
         self.rebase_peers(rebase, &timing);
         self.rebase_witness(rebase, &timing);
+        let stop_horizon = if self.is_suspension_enabled() {
+            timing.warntime
+        } else {
+            Duration::ZERO
+        };
         self.asterisk
-            .rebase(rebase, timing.kill_margin * 2, MAX_TIMEOUT);
+            .rebase(rebase, timing.kill_margin * 2, MAX_TIMEOUT, stop_horizon);
+        self.rebase_suspension(rebase);
         let leave_limit = self.leave_limit();
         if let Some(leaving) = &mut self.leaving {
             leaving.rebase(rebase, leave_limit + MAX_TIMEOUT);
@@ -104,7 +121,10 @@ impl Node {
     }
 
     fn rebase_peers(&mut self, rebase: &Rebase<'_>, timing: &Timing) {
-        let silence = timing.max_silence().max(timing.keepalive * 3);
+        let silence = timing
+            .max_silence()
+            .max(timing.keepalive * 3)
+            .max(timing.deadtime);
         for (peer, by) in self.peers.iter_mut().zip(rebase.peers_by) {
             peer.last_seen_at = peer.last_seen_at.map(|at| rebase.shift_own(at, silence));
             // Beyond the latest hello.

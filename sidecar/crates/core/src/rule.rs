@@ -27,6 +27,12 @@ pub enum Rule {
     YieldToRivals,
     /// R16: while the timings change, a node counts by the shortest and lends by the longest.
     TimingRange,
+    /// R17: a suspended Asterisk is killed before its node votes for another.
+    KillBeforeVoting,
+    /// R18: a suspended Asterisk is resumed only on votes that attest that no other node has served.
+    AttestVotes,
+    /// R18: the witness attests that only by an unchanged Lease.
+    AttestWitness,
 }
 
 #[cfg(not(feature = "mutation"))]

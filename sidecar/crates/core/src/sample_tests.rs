@@ -337,6 +337,7 @@ fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node 
     };
     Node {
         longest: None,
+        suspension: crate::SuspensionState::default(),
         settings: settings(OnQuorumLoss::Demote),
         incarnation: INCARNATION,
         former_incarnation: Some(Incarnation(14)),

@@ -182,6 +182,7 @@ impl Node {
         }
         self.membership.struck[index] = false;
         self.peers[index] = Peer::default();
+        self.suspension.evidence.forget_voter(seat);
         self.witness.reset_hint_backoff();
     }
 

@@ -14,6 +14,7 @@ use crate::{BootTime, Epoch, Incarnation, MAX_NODES, PeerCondition, Seat, Seats}
 ///                          └───────────────┘ │                         ▼ deadline is confirmed
 ///                                            └── Stopping ◄───────── Active
 ///                       handed over, released                (stops Asterisk before giving up)
+///  Active ── its votes end ──► Suspended ── attested quorum ──► Active; otherwise Stopping
 ///  any ── Leave, or its seat was given away ──► Leaving ──► Left
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -32,6 +33,8 @@ pub enum Role {
     Leaving,
     /// Has left the cluster: sends and grants nothing.
     Left,
+    /// Has served until its votes ended. Its Asterisk is suspended, and goes on if this node gets them back (R17).
+    Suspended,
 }
 
 /// A node at one moment.
@@ -40,7 +43,7 @@ pub enum Role {
 pub struct View {
     /// The node's role.
     pub role: Role,
-    /// The epoch of its bid; `None` without one.
+    /// The epoch under which its suspended Asterisk has served, else that of its bid; `None` without one.
     pub epoch: Option<Epoch>,
     /// The highest epoch that it has seen.
     pub highest_epoch: Epoch,
@@ -52,6 +55,11 @@ pub struct View {
     pub authority_until: BootTime,
     /// The kernel's deadline as confirmed.
     pub deadline: Option<BootTime>,
+    /// Its Asterisk is suspended, or the leash is about to report that. It stays so while a suspended Asterisk is being killed.
+    pub is_suspended: bool,
+    /// The resourceVersion of the Lease as it was read last; `None` without a witness, and while the node renews the Lease itself. The shell has
+    /// the core read a newer one, since only a Lease that the core knows can attest that it is unchanged (R18).
+    pub known_lease_version: Option<u64>,
     /// It counts on the witness.
     pub holds_witness: bool,
     /// The node serves without a quorum (`onQuorumLoss: Continue`), so another node may serve too.

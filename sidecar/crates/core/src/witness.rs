@@ -115,7 +115,7 @@ impl Node {
         if self.witness.hinted {
             read
         } else if self.needs_witness(now) {
-            if self.may_take(now, seen) {
+            if self.may_take(now, seen) && !self.is_cut_off() {
                 return self
                     .is_take_due(now, &content)
                     .then(|| self.take_call(now, &content));

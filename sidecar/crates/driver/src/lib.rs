@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use pbx_core::{BootTime, FoundAtStart, GuardEvent};
-use pbx_guard::protocol::{Command, Event, ExitKind, RunId, StartRefusal};
+use pbx_guard::deadline::SuspendPolicy;
+use pbx_guard::protocol::{Command, Event, ExitKind, NO_RUN, RunId, StartRefusal};
 
 /// A run shorter than this counts towards a crash loop.
 const QUICK_EXIT_THRESHOLD: Duration = Duration::from_secs(10);
@@ -50,11 +51,25 @@ pub enum GuardNote {
     Draining,
     /// The guard does not answer. It reports what runs when it does again.
     Silent,
+    /// What the guard can do about a lost majority. Only told if suspensions are wanted.
+    Suspension(SuspensionSupport),
     /// The pod is terminating.
     Terminating {
         /// When everything is killed.
         grace_ends: BootTime,
     },
+}
+
+/// How a guard suspends Asterisk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SuspensionSupport {
+    /// By ptrace, as far as is known.
+    #[default]
+    Full,
+    /// It has just sent SIGSTOP, since it may not trace Asterisk.
+    BySignal,
+    /// Not at all: it is of a release before 0.4.0.
+    None,
 }
 
 /// The state that the guard has confirmed.
@@ -76,6 +91,15 @@ enum RunState {
     Ending,
 }
 
+/// Whether the guard on the present connection was asked if it can suspend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Inquiry {
+    NotAsked,
+    /// No answer yet, or a refusal.
+    Asked,
+    Confirmed,
+}
+
 /// The driver's state machine.
 #[derive(Debug)]
 pub struct Driver {
@@ -91,6 +115,12 @@ pub struct Driver {
     answer_due_at: Option<BootTime>,
     quick_exits: u32,
     not_before: BootTime,
+    /// The run and the deadline of an order to resume that is not answered yet.
+    resuming: Option<(RunId, BootTime)>,
+    /// The run that was last reported to the core as suspended.
+    suspended: Option<RunId>,
+    policy: SuspendPolicy,
+    inquiry: Inquiry,
 }
 
 impl Default for Driver {
@@ -104,6 +134,10 @@ impl Default for Driver {
             answer_due_at: None,
             quick_exits: 0,
             not_before: BootTime(0),
+            resuming: None,
+            suspended: None,
+            policy: SuspendPolicy::default(),
+            inquiry: Inquiry::NotAsked,
         }
     }
 }
@@ -140,6 +174,28 @@ impl Driver {
         }
         if self.awaits_first_confirmation() {
             self.answer_due_at.get_or_insert(now.after(ANSWER_TIMEOUT));
+        }
+    }
+
+    /// The core lets the suspended Asterisk go on until `deadline`.
+    pub fn resume(&mut self, now: BootTime, deadline: BootTime, orders: &mut Vec<Order>) {
+        self.resuming = self.suspended.map(|run| (run, deadline));
+        self.wanted = Some(deadline);
+        self.answer_due_at.get_or_insert(now.after(ANSWER_TIMEOUT));
+        if let RunState::Running(run) = self.state {
+            let deadline_ns = deadline.0;
+            orders.push(Order::Send(Command::Resume { run, deadline_ns }));
+        }
+    }
+
+    /// From now on the leash begins to suspend Asterisk `lead` before its deadline, for at most `limit`.
+    pub fn set_suspension(&mut self, lead: Duration, limit: Duration, orders: &mut Vec<Order>) {
+        self.policy = SuspendPolicy {
+            lead_ns: lead.as_nanos() as u64,
+            limit_ns: limit.as_nanos() as u64,
+        };
+        if self.inquiry == Inquiry::Confirmed {
+            orders.push(Order::Send(Command::SetSuspension(self.policy)));
         }
     }
 
@@ -235,6 +291,7 @@ impl Driver {
 
     /// The connection is gone: nothing is known, nothing is assumed.
     pub fn on_disconnected(&mut self) {
+        self.inquiry = Inquiry::NotAsked;
         self.state = RunState::Unknown;
         self.confirmed = None;
     }
@@ -276,10 +333,26 @@ impl Driver {
         match event {
             Event::State {
                 run, deadline_ns, ..
-            } => self.on_state(run, deadline_ns, orders),
+            } => {
+                self.ask_for_suspension(run, orders);
+                self.on_state(run, deadline_ns, orders);
+            }
+            Event::CanSuspend => self.on_suspension_supported(orders),
+            Event::ArmRefused { run: NO_RUN, .. } => {
+                orders.push(Order::Note(GuardNote::Suspension(SuspensionSupport::None)));
+            }
+            Event::Suspended {
+                run,
+                deadline_ns,
+                is_traced,
+            } => {
+                self.on_suspended(run, BootTime(deadline_ns), is_traced, orders);
+            }
             Event::Started { run, .. } => self.on_started(now, run, orders),
             Event::Armed { run, deadline_ns } => {
                 self.confirmed = Some((run, now));
+                self.resuming
+                    .take_if(|order| *order <= (run, BootTime(deadline_ns)));
                 self.on_armed(run, BootTime(deadline_ns), orders);
             }
             Event::StartRefused { reason } => self.on_start_refused(reason, orders),
@@ -303,6 +376,48 @@ impl Driver {
                     grace_ends: BootTime(grace_ends_ns),
                 }));
             }
+        }
+    }
+
+    fn ask_for_suspension(&mut self, run: Option<RunId>, orders: &mut Vec<Order>) {
+        if self.inquiry == Inquiry::NotAsked && self.policy.limit_ns != 0 {
+            self.inquiry = Inquiry::Asked;
+            orders.push(Order::Send(Command::AskSuspension));
+            // A guard that has suspended a run knows the command, and needs the policy before an order to resume that run.
+            if run.is_some() && run == self.suspended {
+                orders.push(Order::Send(Command::SetSuspension(self.policy)));
+            }
+        }
+    }
+
+    fn on_suspension_supported(&mut self, orders: &mut Vec<Order>) {
+        self.inquiry = Inquiry::Confirmed;
+        orders.push(Order::Send(Command::SetSuspension(self.policy)));
+        orders.push(Order::Note(GuardNote::Suspension(SuspensionSupport::Full)));
+    }
+
+    fn on_suspended(
+        &mut self,
+        run: RunId,
+        deadline: BootTime,
+        is_traced: bool,
+        orders: &mut Vec<Order>,
+    ) {
+        let precedes_order = self.resuming.is_some_and(|order| (run, deadline) < order);
+        match self.state {
+            _ if precedes_order => {}
+            RunState::Running(current) if current == run && !self.is_stop_wanted => {
+                (self.wanted, self.confirmed) = (None, None);
+                (self.suspended, self.resuming) = (Some(run), None);
+                orders.push(Order::Core(GuardEvent::Suspended { deadline }));
+                orders.extend((!is_traced).then_some(Order::Note(GuardNote::Suspension(
+                    SuspensionSupport::BySignal,
+                ))));
+            }
+            // The role is given up, so nothing will resume it.
+            RunState::Closing(current, _) if current == run => self.stop(orders),
+            RunState::Draining(current) if current == run => self.end_drain(orders),
+            _ => {}
         }
     }
 
@@ -339,9 +454,10 @@ impl Driver {
         if self.is_stop_wanted {
             orders.push(Order::Send(Command::Stop { run }));
         } else if let Some(wanted) = self.wanted.filter(|wanted| Some(*wanted) != deadline) {
-            orders.push(Order::Send(Command::Arm {
-                run,
-                deadline_ns: wanted.0,
+            let deadline_ns = wanted.0;
+            orders.push(Order::Send(match self.resuming {
+                Some((resumed, _)) if resumed == run => Command::Resume { run, deadline_ns },
+                _ => Command::Arm { run, deadline_ns },
             }));
         }
     }

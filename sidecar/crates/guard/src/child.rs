@@ -59,22 +59,61 @@ pub fn spawn_with_pdeathsig(command: &[OsString]) -> io::Result<Pid> {
 /// Lowers all threads of a process to a tenth of the normal CPU share under contention.
 pub fn lower_priority(pid: Pid) {
     const NICE: i32 = 10;
-    let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()));
-    let ids = threads.into_iter().flatten().filter_map(|thread| {
-        let name = thread.ok()?.file_name();
-        Pid::from_raw(name.to_str()?.parse().ok()?)
-    });
-    for id in ids {
+    for id in threads_of(pid) {
         // The thread may have exited meanwhile, which is fine.
         let _ = setpriority_process(Some(id), NICE);
     }
 }
 
+/// The threads of a process; none if it is gone.
+pub(crate) fn threads_of(pid: Pid) -> impl Iterator<Item = Pid> {
+    let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()));
+    threads.into_iter().flatten().filter_map(|thread| {
+        let name = thread.ok()?.file_name();
+        Pid::from_raw(name.to_str()?.parse().ok()?)
+    })
+}
+
+/// Sends a signal to all descendants of this process but `spared`, each before its children are looked up.
+pub(crate) fn signal_descendants(signal: Signal, spared: [Pid; 2]) {
+    let mut parents = vec![getpid()];
+    while let Some(parent) = parents.pop() {
+        for thread in threads_of(parent) {
+            let (parent, thread) = (parent.as_raw_nonzero(), thread.as_raw_nonzero());
+            let children = fs::read_to_string(format!("/proc/{parent}/task/{thread}/children"));
+            for child in parse_pids(&children.unwrap_or_default()) {
+                if !spared.contains(&child) {
+                    // It has ended, or runs as another user.
+                    let _ = kill_process(child, signal);
+                }
+                parents.push(child);
+            }
+        }
+    }
+}
+
+fn parse_pids(list: &str) -> impl Iterator<Item = Pid> {
+    list.split_ascii_whitespace()
+        .filter_map(|pid| Pid::from_raw(pid.parse().ok()?))
+}
+
 /// Reaps one dead child, if there is one; never waits.
 pub fn reap() -> Reaped {
+    wait_without_blocking(WaitOptions::empty())
+}
+
+/// Like [`reap`], but also returns children and traced threads that have stopped or been continued.
+pub(crate) fn next_change() -> Option<(Pid, WaitStatus)> {
+    match wait_without_blocking(WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
+        Reaped::Dead(pid, status) => Some((pid, status)),
+        Reaped::AllAlive | Reaped::NoChild => None,
+    }
+}
+
+fn wait_without_blocking(options: WaitOptions) -> Reaped {
     loop {
         // Not `waitpid(None, ..)`: that is the own process group only, and an orphan may have left it.
-        match wait(WaitOptions::NOHANG) {
+        match wait(options | WaitOptions::NOHANG) {
             Ok(Some((pid, status))) => return Reaped::Dead(pid, status),
             Ok(None) => return Reaped::AllAlive,
             Err(Errno::INTR) => {}
@@ -97,10 +136,7 @@ pub fn exit_kind(status: WaitStatus) -> ExitKind {
 /// no right to kill do not count.
 pub fn kill_children() -> io::Result<usize> {
     let children = fs::read_to_string("/proc/thread-self/children")?;
-    let pids = children
-        .split_ascii_whitespace()
-        .filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
-    Ok(pids
+    Ok(parse_pids(&children)
         .filter(|&pid| kill_process(pid, Signal::KILL).is_ok())
         .count())
 }

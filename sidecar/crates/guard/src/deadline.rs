@@ -20,6 +20,29 @@ pub struct Deadline {
     at_ns: u64,
 }
 
+/// Whether and when the leash suspends Asterisk instead of letting the kernel kill it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SuspendPolicy {
+    /// How long before the deadline it begins to stop the threads.
+    pub lead_ns: u64,
+    /// How long after the last thread has stopped the kernel kills; 0: nothing is suspended.
+    pub limit_ns: u64,
+}
+
+impl SuspendPolicy {
+    /// When the threads are to be stopped, if at all.
+    pub fn suspend_at_ns(self, deadline: Deadline) -> Option<u64> {
+        let applies = self.limit_ns != 0 && !deadline.is_unarmed();
+        applies.then(|| deadline.at_ns.saturating_sub(self.lead_ns))
+    }
+
+    /// Whether a suspended Asterisk may run under this deadline: not if it would have to be stopped again at once.
+    pub fn allows_resumption(self, deadline_ns: u64, now_ns: u64) -> bool {
+        self.suspend_at_ns(Deadline::at(deadline_ns))
+            .is_some_and(|at_ns| at_ns > now_ns)
+    }
+}
+
 /// The decision on a requested deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -135,6 +158,20 @@ mod tests {
     fn no_deadline_is_accepted_after_expiry() {
         assert_eq!(Deadline::at(100).check(1_000, 99), Verdict::Later);
         assert_eq!(Deadline::at(100).check(1_000, 100), Verdict::Passed);
+    }
+
+    #[test]
+    fn only_an_armed_asterisk_with_a_limit_is_suspended() {
+        let policy = |limit_ns| SuspendPolicy {
+            lead_ns: 10,
+            limit_ns,
+        };
+        assert_eq!(policy(500).suspend_at_ns(Deadline::at(100)), Some(90));
+        assert_eq!(policy(500).suspend_at_ns(Deadline::UNARMED), None);
+        assert_eq!(policy(0).suspend_at_ns(Deadline::at(100)), None);
+        assert!(policy(500).allows_resumption(100, 89));
+        assert!(!policy(500).allows_resumption(100, 90));
+        assert!(!policy(0).allows_resumption(100, 1));
     }
 
     #[test]

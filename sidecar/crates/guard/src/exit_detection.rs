@@ -14,6 +14,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
+use crate::child::threads_of;
+
 /// Any one of them would do; more are quicker, since threads end in no order.
 pub(crate) const WATCHED_THREADS: usize = 3;
 /// `PIDFD_THREAD` of linux/pidfd.h, which is `O_EXCL`; rustix has no name for it.
@@ -44,13 +46,7 @@ impl ExitWatch {
         if !self.threads.is_empty() {
             return;
         }
-        let process = self.process.as_raw_nonzero().get();
-        let Ok(tasks) = fs::read_dir(format!("/proc/{process}/task")) else {
-            return;
-        };
-        let threads = tasks
-            .filter_map(|task| task.ok()?.file_name().to_str()?.parse().ok())
-            .filter_map(Pid::from_raw)
+        let threads = threads_of(self.process)
             // The first thread's descriptor shows no more than the process's own.
             .filter(|&thread| thread != self.process)
             .filter_map(|thread| pidfd_open(thread, PIDFD_THREAD).ok());
@@ -71,14 +67,21 @@ impl ExitWatch {
 }
 
 /// Whether `/proc/PID/stat` shows that the process is exiting, with a code other than 0. The kernel shows a code only once
-/// every thread carries the signal (`SIGNAL_GROUP_EXIT`), or while the process is stopped.
+/// every thread carries the signal (`SIGNAL_GROUP_EXIT`), or while the process is stopped: by a signal, or by a tracer (state `t`).
 fn is_fatal(stat: &str) -> bool {
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let exit_code = after_name
         .split_ascii_whitespace()
         .nth(EXIT_CODE_INDEX)
         .and_then(|field| field.parse::<i32>().ok());
-    exit_code.is_some_and(|code| code != 0 && !STOP_SIGNALS.contains(&code))
+    let is_traced = after_name.trim_start().starts_with('t');
+    let is_stop = |code: i32| STOP_SIGNALS.contains(&code) || is_interrupt(code);
+    !is_traced && exit_code.is_some_and(|code| code != 0 && !is_stop(code))
+}
+
+/// State and code are not read in one step. An exit code has no signal beside it.
+fn is_interrupt(code: i32) -> bool {
+    code >> 8 == libc::PTRACE_EVENT_STOP && !libc::WIFEXITED(code)
 }
 
 #[cfg(test)]
@@ -99,6 +102,9 @@ mod tests {
             ('Z', 256, true),
             ('T', libc::SIGSTOP, false),
             ('T', libc::SIGTTOU, false),
+            ('t', libc::SIGURG, false),
+            ('R', libc::PTRACE_EVENT_STOP << 8 | libc::SIGTRAP, false),
+            ('Z', 128 << 8, true),
         ];
         for (state, code, expected) in cases {
             assert_eq!(is_fatal(&stat(state, code)), expected, "{state} {code}");

@@ -4,24 +4,31 @@
 //! Three mechanisms, none of which needs a process to act: the timer kills the leash; the leash's death kills Asterisk (`PR_SET_PDEATHSIG`); the
 //! guard's death kills the leash. It is a process of its own because PID 1 is immune to its own timer, and so that any image of Asterisk
 //! works. The guard's socket is its standard input. Any error ends the leash, so an armed Asterisk never runs on without a deadline.
+//!
+//! Shortly before the deadline the leash tries to suspend Asterisk (R17). Only when the kernel has confirmed that all threads stand does it move
+//! the timer, to the limit. So a leash that does not run in time changes nothing: the kernel kills at the deadline.
 
 use std::ffi::OsString;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 use thiserror::Error;
 
-use crate::boot_now_ns;
-use crate::child::{Reaped, exit_kind, reap, spawn_with_pdeathsig};
-use crate::deadline::{Deadline, Verdict};
+use crate::child::{exit_kind, next_change, spawn_with_pdeathsig};
+use crate::deadline::{Deadline, SuspendPolicy, Verdict};
 use crate::leash_link::{Order, Received, Report, receive_packet, send_packet};
 use crate::memory::lock_memory;
 use crate::protocol::ExitKind;
 use crate::schedule::raise_priority;
+use crate::signals::Signals;
+use crate::thread_stop::{Method, ThreadStop};
 use crate::timer::KillTimer;
+use crate::{boot_now_ns, timespec_until};
+
+/// While threads are being stopped: a thread that has ended untraced raises no signal.
+const STOP_POLL_INTERVAL_NS: u64 = 1_000_000;
 
 /// Why a leash failed before Asterisk exited.
 #[derive(Debug, Error)]
@@ -44,6 +51,11 @@ pub enum LeashError {
     /// The guard is gone, or the leash was started by another process.
     #[error("no guard on standard input: a leash is started by the guard only")]
     GuardGone,
+    /// SIGCONT has ended a suspension by SIGSTOP.
+    #[error(
+        "the suspended Asterisk was woken by SIGCONT, and is killed: let the guard use ptrace, which SIGCONT does not end"
+    )]
+    Woken,
 }
 
 impl LeashError {
@@ -56,6 +68,7 @@ impl LeashError {
             Self::Watch(_) => "Watch",
             Self::Poll(_) => "Poll",
             Self::GuardGone => "GuardGone",
+            Self::Woken => "Woken",
         }
     }
 }
@@ -68,13 +81,16 @@ pub fn run(command: &[OsString]) -> Result<(), LeashError> {
     // If the guard died before this, its end of the socket is closed, which `serve` sees.
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(|e| LeashError::Tie(e.into()))?;
     let timer = KillTimer::new().map_err(LeashError::CreateTimer)?;
+    let signals = Signals::block().map_err(LeashError::Watch)?;
     let mut leash = Leash {
         link: io::stdin(),
         timer,
         deadline: Deadline::UNARMED,
+        policy: SuspendPolicy::default(),
+        suspension: None,
     };
     match leash.launch(command)? {
-        Some(asterisk) => leash.serve(asterisk),
+        Some(asterisk) => leash.serve(asterisk, &signals),
         None => Ok(()),
     }
 }
@@ -83,6 +99,9 @@ struct Leash {
     link: io::Stdin,
     timer: KillTimer,
     deadline: Deadline,
+    policy: SuspendPolicy,
+    /// While Asterisk is suspended: when the kernel kills it, and how its threads were stopped.
+    suspension: Option<(u64, Method)>,
 }
 
 impl Leash {
@@ -118,42 +137,106 @@ impl Leash {
         loop {
             match receive_packet(&self.link) {
                 Received::Packet(Order::Launch { deadline_ns }) => return Ok(deadline_ns),
-                Received::Packet(Order::Arm { .. }) | Received::Closed => {
+                Received::Packet(Order::Arm { .. } | Order::Resume { .. }) | Received::Closed => {
                     return Err(LeashError::GuardGone);
                 }
                 Received::Empty => {
-                    wait(&mut [PollFd::new(&self.link, PollFlags::IN)])?;
+                    wait(&mut [PollFd::new(&self.link, PollFlags::IN)], None)?;
                 }
             }
         }
     }
 
     /// Takes orders until Asterisk has ended, and reports how.
-    fn serve(&mut self, asterisk: Pid) -> Result<(), LeashError> {
-        let watch: OwnedFd =
-            pidfd_open(asterisk, PidfdFlags::empty()).map_err(|e| LeashError::Watch(e.into()))?;
+    fn serve(&mut self, asterisk: Pid, signals: &Signals) -> Result<(), LeashError> {
+        let mut threads = ThreadStop::new(asterisk);
         lock_memory();
         loop {
             let mut ready = [
                 PollFd::new(&self.link, PollFlags::IN),
-                PollFd::from_borrowed_fd(watch.as_fd(), PollFlags::IN),
+                PollFd::new(signals, PollFlags::IN),
             ];
-            wait(&mut ready)?;
-            let has_ended = !ready[1].revents().is_empty();
-            self.handle_orders()?;
-            if has_ended && let Reaped::Dead(_, status) = reap() {
-                return self.report(match exit_kind(status) {
-                    ExitKind::Code(code) | ExitKind::SpawnError(code) => Report::Exited { code },
-                    ExitKind::Signal(signal) => Report::Killed { signal },
-                });
+            wait(&mut ready, self.next_wakeup_ns())?;
+            if !ready[1].revents().is_empty() {
+                // The guard alone decides when Asterisk ends.
+                let _ = signals.take();
+                if let Some(end) = read_changes(asterisk, &mut threads) {
+                    return self.report(end);
+                }
             }
+            if self.suspension.is_some() && threads.was_woken() {
+                // The leash's end would kill it too, but only after the log.
+                let _ = kill_process(asterisk, Signal::KILL);
+                return Err(LeashError::Woken);
+            }
+            self.handle_orders(&mut threads)?;
+            self.suspend_if_due(&mut threads)?;
         }
     }
 
-    fn handle_orders(&mut self) -> Result<(), LeashError> {
+    fn suspend_at_ns(&self) -> Option<u64> {
+        let at_ns = self.policy.suspend_at_ns(self.deadline);
+        at_ns.filter(|_| self.suspension.is_none())
+    }
+
+    fn next_wakeup_ns(&self) -> Option<u64> {
+        let (at_ns, now_ns) = (self.suspend_at_ns()?, boot_now_ns());
+        Some(if at_ns > now_ns {
+            at_ns
+        } else {
+            now_ns + STOP_POLL_INTERVAL_NS
+        })
+    }
+
+    /// A later deadline that comes before the last thread stands lets the others go again.
+    fn suspend_if_due(&mut self, threads: &mut ThreadStop) -> Result<(), LeashError> {
+        if self.suspension.is_some() {
+            return Ok(());
+        }
+        if self
+            .suspend_at_ns()
+            .is_none_or(|at_ns| at_ns > boot_now_ns())
+        {
+            threads.release();
+            return Ok(());
+        }
+        let Some(method) = threads.stop() else {
+            return Ok(());
+        };
+        // If the deadline has passed meanwhile, the timer has sent its signal, and nothing below is executed.
+        let limit_at_ns = boot_now_ns().saturating_add(self.policy.limit_ns);
+        self.timer.set(limit_at_ns).map_err(LeashError::SetTimer)?;
+        self.suspension = Some((limit_at_ns, method));
+        self.report_suspension(self.deadline.as_ns())
+    }
+
+    fn report_suspension(&self, deadline_ns: u64) -> Result<(), LeashError> {
+        let Some((limit_at_ns, method)) = self.suspension else {
+            return Ok(());
+        };
+        self.report(Report::Suspended {
+            deadline_ns,
+            limit_at_ns,
+            is_traced: method == Method::Ptrace,
+        })?;
+        // The guard does not wake for reports that it has not asked for, but for this signal.
+        let woken = getppid().map(|guard| kill_process(guard, Signal::CHILD));
+        woken.and_then(Result::ok).ok_or(LeashError::GuardGone)
+    }
+
+    fn handle_orders(&mut self, threads: &mut ThreadStop) -> Result<(), LeashError> {
         loop {
             match receive_packet(&self.link) {
-                Received::Packet(Order::Arm { deadline_ns }) => self.arm(deadline_ns)?,
+                Received::Packet(Order::Arm {
+                    deadline_ns,
+                    policy,
+                }) => self.arm(deadline_ns, policy)?,
+                Received::Packet(Order::Resume {
+                    deadline_ns,
+                    policy,
+                }) => {
+                    self.resume(deadline_ns, policy, threads)?;
+                }
                 Received::Packet(Order::Launch { .. }) | Received::Closed => {
                     return Err(LeashError::GuardGone);
                 }
@@ -162,19 +245,42 @@ impl Leash {
         }
     }
 
-    fn arm(&mut self, deadline_ns: u64) -> Result<(), LeashError> {
-        match self.deadline.check(deadline_ns, boot_now_ns()) {
-            Verdict::Passed => self.report(Report::ArmRefused { deadline_ns }),
-            Verdict::Covered => self.report(Report::Armed {
-                effective_ns: self.deadline.as_ns(),
-            }),
-            Verdict::Later => {
-                self.set_timer(deadline_ns)?;
-                self.report(Report::Armed {
-                    effective_ns: deadline_ns,
-                })
-            }
+    fn arm(&mut self, deadline_ns: u64, policy: SuspendPolicy) -> Result<(), LeashError> {
+        let verdict = self.deadline.check(deadline_ns, boot_now_ns());
+        if verdict == Verdict::Passed || self.suspension.is_some() {
+            return self.report(Report::ArmRefused { deadline_ns });
         }
+        if verdict == Verdict::Later {
+            self.set_timer(deadline_ns)?;
+        }
+        self.policy = policy;
+        self.report(Report::Armed {
+            effective_ns: self.deadline.as_ns(),
+        })
+    }
+
+    /// The timer has the new deadline before any thread runs.
+    fn resume(
+        &mut self,
+        deadline_ns: u64,
+        policy: SuspendPolicy,
+        threads: &mut ThreadStop,
+    ) -> Result<(), LeashError> {
+        if self.suspension.is_none() {
+            return self.arm(deadline_ns, policy);
+        }
+        if !policy.allows_resumption(deadline_ns, boot_now_ns()) {
+            self.report(Report::ArmRefused { deadline_ns })?;
+            return self.report_suspension(deadline_ns);
+        }
+        self.set_timer(deadline_ns)?;
+        (self.policy, self.suspension) = (policy, None);
+        // First, since a hundred threads that wake take the processor from the leash.
+        self.report(Report::Armed {
+            effective_ns: deadline_ns,
+        })?;
+        threads.release();
+        Ok(())
     }
 
     fn set_timer(&mut self, deadline_ns: u64) -> Result<(), LeashError> {
@@ -192,8 +298,22 @@ impl Leash {
     }
 }
 
-fn wait(ready: &mut [PollFd<'_>]) -> Result<(), LeashError> {
-    match poll(ready, None) {
+/// Passes on what has become of Asterisk's threads; returns the report of its end, if it has ended.
+fn read_changes(asterisk: Pid, threads: &mut ThreadStop) -> Option<Report> {
+    while let Some((pid, status)) = next_change() {
+        if pid == asterisk && (status.exited() || status.signaled()) {
+            return Some(match exit_kind(status) {
+                ExitKind::Code(code) | ExitKind::SpawnError(code) => Report::Exited { code },
+                ExitKind::Signal(signal) => Report::Killed { signal },
+            });
+        }
+        threads.on_status(pid, status);
+    }
+    None
+}
+
+fn wait(ready: &mut [PollFd<'_>], until_ns: Option<u64>) -> Result<(), LeashError> {
+    match poll(ready, until_ns.map(timespec_until).as_ref()) {
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(LeashError::Poll(error.into())),
     }

@@ -1,4 +1,4 @@
-//! The protocol between guard and leash: one packet of nine bytes per message over a `SOCK_SEQPACKET` pair. Both ends are the same binary,
+//! The protocol between guard and leash: one packet per message over a `SOCK_SEQPACKET` pair. Both ends are the same binary,
 //! so it has no version.
 
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,7 +8,12 @@ use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair,
 };
 
-const PACKET_SIZE: usize = 9;
+use crate::deadline::SuspendPolicy;
+
+/// A tag and its values.
+const PACKET_SIZE: usize = 1 + size_of::<Values>();
+
+type Values = [u64; 3];
 
 /// The guard's orders to the leash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +21,15 @@ pub(crate) enum Order {
     /// Start Asterisk; first arm the deadline unless it is 0.
     Launch { deadline_ns: u64 },
     /// Move the deadline.
-    Arm { deadline_ns: u64 },
+    Arm {
+        deadline_ns: u64,
+        policy: SuspendPolicy,
+    },
+    /// Set the deadline of a suspended Asterisk, and let it go on.
+    Resume {
+        deadline_ns: u64,
+        policy: SuspendPolicy,
+    },
 }
 
 /// The leash's reports to the guard.
@@ -36,12 +49,18 @@ pub(crate) enum Report {
     Exited { code: i32 },
     /// Asterisk was ended by a signal.
     Killed { signal: i32 },
+    /// All threads stand, and the kernel's timer is set to `limit_at_ns`. It answers no order.
+    Suspended {
+        deadline_ns: u64,
+        limit_at_ns: u64,
+        is_traced: bool,
+    },
 }
 
 /// A message as one packet.
 pub(crate) trait Packet: Sized {
-    fn parts(self) -> (u8, u64);
-    fn from_parts(tag: u8, value: u64) -> Option<Self>;
+    fn parts(self) -> (u8, Values);
+    fn from_parts(tag: u8, values: Values) -> Option<Self>;
 }
 
 /// The result of a non-blocking receive.
@@ -63,9 +82,9 @@ pub(crate) fn pair() -> rustix::io::Result<(OwnedFd, OwnedFd)> {
 /// Sends one message; false: the other end does not take it (gone, or so long stopped that the
 /// socket is full).
 pub(crate) fn send_packet(link: impl AsFd, packet: impl Packet) -> bool {
-    let (tag, value) = packet.parts();
+    let (tag, values) = packet.parts();
     let mut bytes = [tag; PACKET_SIZE];
-    bytes[1..].copy_from_slice(&value.to_le_bytes());
+    bytes[1..].copy_from_slice(values.map(u64::to_le_bytes).as_flattened());
     let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
     rustix::io::retry_on_intr(|| send(&link, &bytes, flags)) == Ok(PACKET_SIZE)
 }
@@ -75,8 +94,9 @@ pub(crate) fn receive_packet<P: Packet>(link: impl AsFd) -> Received<P> {
     let mut bytes = [0_u8; PACKET_SIZE];
     match rustix::io::retry_on_intr(|| recv(&link, &mut bytes, RecvFlags::DONTWAIT)) {
         Ok((PACKET_SIZE, _)) => {
-            let [tag, value @ ..] = bytes;
-            P::from_parts(tag, u64::from_le_bytes(value)).map_or(Received::Closed, Received::Packet)
+            let (values, _) = bytes[1..].as_chunks();
+            let values = std::array::from_fn(|index| u64::from_le_bytes(values[index]));
+            P::from_parts(bytes[0], values).map_or(Received::Closed, Received::Packet)
         }
         Err(Errno::AGAIN) => Received::Empty,
         Ok(_) | Err(_) => Received::Closed,
@@ -84,26 +104,42 @@ pub(crate) fn receive_packet<P: Packet>(link: impl AsFd) -> Received<P> {
 }
 
 impl Packet for Order {
-    fn parts(self) -> (u8, u64) {
-        match self {
-            Self::Launch { deadline_ns } => (1, deadline_ns),
-            Self::Arm { deadline_ns } => (2, deadline_ns),
-        }
+    fn parts(self) -> (u8, Values) {
+        let (tag, deadline_ns, policy) = match self {
+            Self::Launch { deadline_ns } => (1, deadline_ns, SuspendPolicy::default()),
+            Self::Arm {
+                deadline_ns,
+                policy,
+            } => (2, deadline_ns, policy),
+            Self::Resume {
+                deadline_ns,
+                policy,
+            } => (3, deadline_ns, policy),
+        };
+        (tag, [deadline_ns, policy.lead_ns, policy.limit_ns])
     }
 
-    fn from_parts(tag: u8, value: u64) -> Option<Self> {
+    fn from_parts(tag: u8, [deadline_ns, lead_ns, limit_ns]: Values) -> Option<Self> {
+        let policy = SuspendPolicy { lead_ns, limit_ns };
         match tag {
-            1 => Some(Self::Launch { deadline_ns: value }),
-            2 => Some(Self::Arm { deadline_ns: value }),
+            1 => Some(Self::Launch { deadline_ns }),
+            2 => Some(Self::Arm {
+                deadline_ns,
+                policy,
+            }),
+            3 => Some(Self::Resume {
+                deadline_ns,
+                policy,
+            }),
             _ => None,
         }
     }
 }
 
 impl Packet for Report {
-    fn parts(self) -> (u8, u64) {
+    fn parts(self) -> (u8, Values) {
         let signed = |value: i32| u64::from(value.cast_unsigned());
-        match self {
+        let (tag, value) = match self {
             Self::LaunchTooLate => (1, 0),
             Self::Spawned { pid } => (2, u64::from(pid)),
             Self::SpawnFailed { errno } => (3, signed(errno)),
@@ -111,10 +147,18 @@ impl Packet for Report {
             Self::ArmRefused { deadline_ns } => (5, deadline_ns),
             Self::Exited { code } => (6, signed(code)),
             Self::Killed { signal } => (7, signed(signal)),
-        }
+            Self::Suspended {
+                deadline_ns,
+                limit_at_ns,
+                is_traced,
+            } => {
+                return (8, [deadline_ns, limit_at_ns, is_traced.into()]);
+            }
+        };
+        (tag, [value, 0, 0])
     }
 
-    fn from_parts(tag: u8, value: u64) -> Option<Self> {
+    fn from_parts(tag: u8, [value, second, third]: Values) -> Option<Self> {
         let low = value as u32;
         match tag {
             1 => Some(Self::LaunchTooLate),
@@ -131,6 +175,11 @@ impl Packet for Report {
             }),
             7 => Some(Self::Killed {
                 signal: low.cast_signed(),
+            }),
+            8 => Some(Self::Suspended {
+                deadline_ns: value,
+                limit_at_ns: second,
+                is_traced: third != 0,
             }),
             _ => None,
         }
@@ -154,6 +203,11 @@ mod tests {
             Report::ArmRefused { deadline_ns: 1 },
             Report::Exited { code: -1 },
             Report::Killed { signal: 9 },
+            Report::Suspended {
+                deadline_ns: 1,
+                limit_at_ns: 2,
+                is_traced: true,
+            },
         ];
         for report in reports {
             assert!(send_packet(&leash, report));
@@ -164,7 +218,7 @@ mod tests {
         assert_eq!(receive_packet::<Report>(&guard), Received::Empty);
         drop(leash);
         assert_eq!(receive_packet::<Report>(&guard), Received::Closed);
-        assert!(!send_packet(&guard, Order::Arm { deadline_ns: 1 }));
+        assert!(!send_packet(&guard, Order::Launch { deadline_ns: 1 }));
     }
 
     #[test]

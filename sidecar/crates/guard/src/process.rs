@@ -14,12 +14,12 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitStatus, kill_process};
 use thiserror::Error;
 
-use crate::child::{exit_kind, kill_children, lower_priority};
-use crate::deadline::Deadline;
+use crate::child::{exit_kind, kill_children, lower_priority, signal_descendants};
+use crate::deadline::{Deadline, SuspendPolicy};
 use crate::exit_detection::ExitWatch;
 use crate::leash_link::{self, Order, Received, Report, receive_packet, send_packet};
 use crate::log::{Level, log};
-use crate::protocol::{ExitKind, RunId};
+use crate::protocol::{Event, ExitKind, RunId};
 
 /// Why no leash could be started.
 #[derive(Debug, Error)]
@@ -74,6 +74,16 @@ enum KillReason {
     Requested,
 }
 
+/// The leash's last word on a suspension.
+#[derive(Clone, Copy, Debug)]
+struct Suspension {
+    deadline_ns: u64,
+    limit: Deadline,
+    is_traced: bool,
+    /// The latest order to resume that the leash has not answered.
+    resumed_until_ns: Option<u64>,
+}
+
 #[derive(Debug)]
 pub(crate) struct AsteriskProcess {
     run: RunId,
@@ -84,6 +94,7 @@ pub(crate) struct AsteriskProcess {
     /// `None` before Asterisk is executed, and once it was seen to end.
     exit_watch: Option<ExitWatch>,
     armed: Deadline,
+    suspension: Option<Suspension>,
     acks: AckCounters,
     /// The latest deadline reported to the sidecar.
     reported: Deadline,
@@ -121,6 +132,7 @@ impl AsteriskProcess {
             asterisk: None,
             exit_watch: None,
             armed: Deadline::UNARMED,
+            suspension: None,
             // The leash answers the deadline of its launch as any other.
             acks: AckCounters {
                 sent: u64::from(deadline_ns != 0),
@@ -147,6 +159,32 @@ impl AsteriskProcess {
     /// The deadline that the leash confirmed.
     pub(crate) fn armed(&self) -> Deadline {
         self.armed
+    }
+
+    /// When the kernel kills: at the deadline, or at the limit of a suspension.
+    pub(crate) fn kill_at(&self) -> Deadline {
+        self.suspension.map_or(self.armed, |it| it.limit)
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.suspension.is_some()
+    }
+
+    /// The event that tells of the suspension, unless an order to resume is on its way.
+    pub(crate) fn suspension_event(&self) -> Option<Event> {
+        let suspension = self.suspension.filter(|it| it.resumed_until_ns.is_none())?;
+        Some(Event::Suspended {
+            run: self.run,
+            deadline_ns: suspension.deadline_ns,
+            is_traced: suspension.is_traced,
+        })
+    }
+
+    /// Stops or continues the programs that Asterisk has started: a script must not write to a shared database beside another active.
+    pub(crate) fn signal_programs(&self, signal: Signal) {
+        if let Some(asterisk) = self.asterisk {
+            signal_descendants(signal, [self.leash, asterisk]);
+        }
     }
 
     pub(crate) fn is_stop_requested(&self) -> bool {
@@ -188,8 +226,37 @@ impl AsteriskProcess {
     }
 
     /// Forwards a deadline to the leash; false if it could not be sent.
-    pub(crate) fn arm(&mut self, deadline_ns: u64, is_answer_awaited: bool) -> bool {
-        let order = Order::Arm { deadline_ns };
+    pub(crate) fn arm(
+        &mut self,
+        deadline_ns: u64,
+        policy: SuspendPolicy,
+        is_answer_awaited: bool,
+    ) -> bool {
+        self.send(
+            Order::Arm {
+                deadline_ns,
+                policy,
+            },
+            is_answer_awaited,
+        )
+    }
+
+    /// Forwards the order to resume; false if it could not be sent.
+    pub(crate) fn resume(&mut self, deadline_ns: u64, policy: SuspendPolicy) -> bool {
+        let is_sent = self.send(
+            Order::Resume {
+                deadline_ns,
+                policy,
+            },
+            true,
+        );
+        if let Some(suspension) = self.suspension.as_mut().filter(|_| is_sent) {
+            suspension.resumed_until_ns = Some(deadline_ns);
+        }
+        is_sent
+    }
+
+    fn send(&mut self, order: Order, is_answer_awaited: bool) -> bool {
         let is_sent = !self.is_killed()
             && self
                 .link
@@ -318,6 +385,20 @@ impl AsteriskProcess {
             Report::Armed { effective_ns } => {
                 self.acks.received += 1;
                 self.armed.raise(effective_ns);
+                self.suspension = None;
+            }
+            Report::Suspended {
+                deadline_ns,
+                limit_at_ns,
+                is_traced,
+            } => {
+                let resumed_until_ns = self.suspension.and_then(|it| it.resumed_until_ns);
+                self.suspension = Some(Suspension {
+                    deadline_ns,
+                    limit: Deadline::at(limit_at_ns),
+                    is_traced,
+                    resumed_until_ns: resumed_until_ns.filter(|until_ns| *until_ns > deadline_ns),
+                });
             }
             Report::ArmRefused { .. } => self.acks.received += 1,
             Report::Exited { code } => self.finish(ExitKind::Code(code)),

@@ -1,7 +1,7 @@
 //! A random world from its seed to its verdict, and many of them on all cores.
 //!
 //! Each world suffers its faults for 25 s, is healed, and has then to serve within [`RECOVERY_TIMEOUT`] and to stay as it is.
-//! Checked on every step: I1, and the core's own invariants; at the end: I2, I3 and I4.
+//! Checked on every step: I1, I8, and the core's own invariants; at the end: I2, I3 and I4.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use pbx_core::{Cause, Epoch, Notice, OnQuorumLoss};
+use pbx_core::{Cause, Epoch, Notice, OnQuorumLoss, SuspensionEnd};
 
 use crate::world::faults::FAULTS_END;
 use crate::world::pod::Pod;
@@ -37,6 +37,8 @@ pub struct Outcome {
     pub steps: u64,
     /// Promotions.
     pub promotions: u64,
+    /// Suspended Asterisks that went on.
+    pub resumptions: u64,
     /// From the last fault to service.
     pub recovery: Duration,
 }
@@ -51,6 +53,14 @@ pub enum Failure {
         at_ms: u64,
         /// The pods that served.
         pods: Vec<usize>,
+    },
+    /// I8.
+    #[error("I8: pod {pod} resumed its Asterisk at {at_ms} ms, after another had served")]
+    ResumedAfterAnother {
+        /// World time.
+        at_ms: u64,
+        /// The pod that resumed it.
+        pod: usize,
     },
     /// I2.
     #[error("I2: epoch {} was promoted by the pods {pods:?}", epoch.0)]
@@ -145,6 +155,8 @@ pub struct Summary {
     pub steps: u64,
     /// Their promotions.
     pub promotions: u64,
+    /// Their resumptions.
+    pub resumptions: u64,
     /// The longest recovery, with its node count and seed.
     pub worst: Option<(Duration, u8, u64)>,
     /// Those that failed, in no order.
@@ -208,6 +220,7 @@ impl Summary {
             Ok(outcome) => {
                 self.steps += outcome.steps;
                 self.promotions += outcome.promotions;
+                self.resumptions += outcome.resumptions;
                 self.worst = self.worst.max(Some((outcome.recovery, nodes, seed)));
             }
             Err(failure) => self.failed.push(FailedSeed {
@@ -231,6 +244,7 @@ fn run_to_verdict(world: &mut World) -> Result<Outcome, Failure> {
     let (promoted, writes) = (promotions(world).count(), world.api.writes);
     world.run_for(STEADY_STATE_MS);
     check_single_active(world)?;
+    check_resumptions(world)?;
     // Two pods of one name may keep taking the seat from each other. In that case only I1 is checked.
     if !world.has_zombie_pod {
         check_seat_count(world)?;
@@ -242,6 +256,10 @@ fn run_to_verdict(world: &mut World) -> Result<Outcome, Failure> {
     Ok(Outcome {
         steps: world.steps,
         promotions: promotions(world).count() as u64,
+        resumptions: world
+            .suspension_ends()
+            .filter(|end| *end == SuspensionEnd::Resumed)
+            .count() as u64,
         recovery,
     })
 }
@@ -252,6 +270,18 @@ fn check_single_active(world: &World) -> Result<(), Failure> {
         Some((at, pods)) => Err(Failure::TwoServe {
             at_ms: at / MS,
             pods: pods.clone(),
+        }),
+    }
+}
+
+/// I8 has the exceptions of I1.
+fn check_resumptions(world: &World) -> Result<(), Failure> {
+    let applies = world.clock_stops == 0 && world.on_quorum_loss == OnQuorumLoss::Demote;
+    match world.stale_resumption.filter(|_| applies) {
+        None => Ok(()),
+        Some((at, pod)) => Err(Failure::ResumedAfterAnother {
+            at_ms: at / MS,
+            pod,
         }),
     }
 }

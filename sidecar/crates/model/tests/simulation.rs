@@ -5,7 +5,7 @@
 use std::thread;
 
 use pbx_model::simulation::{MakeWorld, run_many, run_world};
-use pbx_model::world::faults::{fast_timing_world, random_world};
+use pbx_model::world::faults::{fast_timing_world, random_world, random_world_without_suspension};
 
 fn soak(make: MakeWorld, nodes: u8, seeds: u64) {
     let threads = thread::available_parallelism().map_or(1, usize::from);
@@ -35,7 +35,7 @@ fn four_nodes_never_serve_together_and_recover() {
 #[test]
 fn a_pod_that_is_missing_in_the_copy_of_the_map_keeps_its_seat() {
     for seed in [731_904_270, 731_904_654] {
-        let result = run_world(random_world, 2, seed, false);
+        let result = run_world(random_world_without_suspension, 2, seed, false);
         assert!(result.is_ok(), "seed {seed}: {result:?}");
     }
 }
@@ -44,35 +44,60 @@ fn a_pod_that_is_missing_in_the_copy_of_the_map_keeps_its_seat() {
 /// planned move.
 #[test]
 fn switchover_is_reported_once_though_the_successor_served_only_briefly() {
-    let result = run_world(random_world, 4, 2_609_206_178_069_594, false);
+    let result = run_world(
+        random_world_without_suspension,
+        4,
+        2_609_206_178_069_594,
+        false,
+    );
     assert!(result.is_ok(), "{result:?}");
 }
 
 /// As above, and the pod was replaced by force before the Lease was made again: the watch has shown its seat.
 #[test]
 fn a_pod_that_only_the_watch_has_seen_keeps_its_seat() {
-    let result = run_world(random_world, 3, 541_661_975_023_874, false);
+    let result = run_world(
+        random_world_without_suspension,
+        3,
+        541_661_975_023_874,
+        false,
+    );
     assert!(result.is_ok(), "{result:?}");
 }
 
 /// The Lease was lost on the way from two nodes to three, while the active held it. The two others formed a majority before that hold had ended.
 #[test]
 fn the_third_seat_of_a_recreated_lease_waits_for_the_hold_of_the_lost_one() {
-    let result = run_world(random_world, 3, 3_913_563_480_077_651, false);
+    let result = run_world(
+        random_world_without_suspension,
+        3,
+        3_913_563_480_077_651,
+        false,
+    );
     assert!(result.is_ok(), "{result:?}");
 }
 
 /// A node that was struck while it had the vote as a successor gives the role back: its vote is free then, and the successor forgotten.
 #[test]
 fn a_struck_successor_may_give_the_role_back() {
-    let result = run_world(random_world, 2, 3_900_126_143_000_551, false);
+    let result = run_world(
+        random_world_without_suspension,
+        2,
+        3_900_126_143_000_551,
+        false,
+    );
     assert!(result.is_ok(), "{result:?}");
 }
 
 /// Two pods of one seat keep raising their incarnations above each other, while the Lease names an earlier one.
 #[test]
 fn node_recognizes_its_lease_after_raising_its_incarnation_twice() {
-    let result = run_world(random_world, 2, 3_900_126_143_008_200, false);
+    let result = run_world(
+        random_world_without_suspension,
+        2,
+        3_900_126_143_008_200,
+        false,
+    );
     assert!(result.is_ok(), "{result:?}");
 }
 
@@ -84,6 +109,11 @@ fn three_nodes_with_the_shortest_timing_never_serve_together_and_recover() {
 /// Two pods in one seat raise their incarnations above each other, the active's while its renewal is on the way.
 #[test]
 fn an_active_does_not_take_its_own_renewal_for_a_rivals() {
-    let result = run_world(random_world, 4, 2_330_247_782_050_411, false);
+    let result = run_world(
+        random_world_without_suspension,
+        4,
+        2_330_247_782_050_411,
+        false,
+    );
     assert!(result.is_ok(), "{result:?}");
 }

@@ -1,6 +1,8 @@
 //! The flight recorder's entries and their encoding: [postcard](https://postcard.jamesmunns.com/wire-format) with a length in front.
 
-use pbx_core::{BootTime, CallId, Effect, Epoch, Input, Node, Seat, Settings, Start, Timing};
+use pbx_core::{
+    BootTime, CallId, Effect, Epoch, Input, Node, Seat, Settings, Start, SuspensionState, Timing,
+};
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +47,8 @@ pub enum Entry<N = Box<Node>> {
     },
     /// A checkpoint while the timings change, with [`Node::longest_timing`].
     CheckpointWithTiming(N, Timing),
+    /// A checkpoint since 0.4.0, with [`Node::longest_timing`] and [`Node::suspension_state`].
+    CheckpointWithSuspension(N, Option<Timing>, SuspensionState),
 }
 
 /// Failover events outside the core, from which the latency can be broken down.

@@ -181,9 +181,12 @@ fn entries(mut reader: Reader<'_>) -> Result<Vec<Entry>, FlightError> {
         entries.push(entry);
     }
     match entries.first() {
-        Some(Entry::Start { .. } | Entry::Checkpoint(_) | Entry::CheckpointWithTiming(..)) => {
-            Ok(entries)
-        }
+        Some(
+            Entry::Start { .. }
+            | Entry::Checkpoint(_)
+            | Entry::CheckpointWithTiming(..)
+            | Entry::CheckpointWithSuspension(..),
+        ) => Ok(entries),
         _ => Err(FlightError::NoInitialState),
     }
 }
@@ -225,7 +228,7 @@ pub struct SavedFlight {
     pub name: String,
     /// The epoch that began or ended; zero for a requested dump.
     pub epoch: u64,
-    /// `promoted`, `demoted`, `restarted` or `asked`.
+    /// `promoted`, `demoted`, `restarted`, `resumed` or `asked`.
     pub occasion: String,
     /// The file's size.
     pub bytes: u64,

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use pbx_core::{
     BootTime, Condition, Effect, FoundAtStart, Incarnation, Input, Node, Notice, Occupant, Seat,
-    Seats, Settings, Start, Timing,
+    Seats, Settings, Start, SuspensionEnd, Timing,
 };
 
 use entry::{Entry, Mark};
@@ -70,6 +70,8 @@ pub enum TriggerKind {
     Restarted,
     /// A dump was requested.
     Requested,
+    /// Its suspended Asterisk has gone on.
+    Resumed,
 }
 
 impl TriggerKind {
@@ -80,6 +82,7 @@ impl TriggerKind {
             Self::Demoted => "demoted",
             Self::Restarted => "restarted",
             Self::Requested => "asked",
+            Self::Resumed => "resumed",
         }
     }
 }
@@ -182,7 +185,14 @@ fn trigger(at: BootTime, effect: &Effect) -> Option<Trigger> {
         Notice::Promoted { epoch, .. } => (TriggerKind::Promoted, epoch),
         Notice::Demoted { epoch, .. } => (TriggerKind::Demoted, epoch),
         Notice::RestartedInPlace { epoch, .. } => (TriggerKind::Restarted, epoch),
+        Notice::SuspensionEnded {
+            epoch,
+            end: SuspensionEnd::Resumed,
+            ..
+        } => (TriggerKind::Resumed, epoch),
         Notice::EpochRaised { .. }
+        | Notice::Suspended { .. }
+        | Notice::SuspensionEnded { .. }
         | Notice::Resumed { .. }
         | Notice::SwitchoverRefused { .. }
         | Notice::SeatsChanged

@@ -39,10 +39,9 @@ impl Ring {
         if !is_kept || self.newer.free() < LENGTH_BYTES + MAX_ENTRY_BYTES {
             std::mem::swap(&mut self.older, &mut self.newer);
             self.newer.used = 0;
-            self.newer.push(&match after.longest_timing() {
-                Some(longest) => Entry::CheckpointWithTiming(after, longest),
-                None => Entry::Checkpoint(after),
-            });
+            let (longest, suspension) = (after.longest_timing(), after.suspension_state());
+            self.newer
+                .push(&Entry::CheckpointWithSuspension(after, longest, suspension));
         }
     }
 

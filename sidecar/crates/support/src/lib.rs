@@ -1,4 +1,4 @@
-//! What several of the sidecar's libraries need: clocks and timers ([`clock`]), the node's [`role`], helpers for [`metrics`], the log format ([`mod@log`]),
+//! What several of the sidecar's libraries need: clocks and timers ([`clock`]), the node's [`role`], timeouts that wait out a [`suspension`], helpers for [`metrics`], the log format ([`mod@log`]),
 //! running users' commands ([`command`]), reloading a [`certificate`], files that Asterisk can change ([`fs`]), inotify ([`folder_watch`]), and the [`tcp_table`].
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -11,4 +11,5 @@ pub mod fs;
 pub mod log;
 pub mod metrics;
 pub mod role;
+pub mod suspension;
 pub mod tcp_table;

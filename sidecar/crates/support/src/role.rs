@@ -12,8 +12,10 @@ pub const REPLICATION_DELAY: Duration = Duration::from_millis(250);
 /// The part of the core's state that the libraries follow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RoleState {
-    /// This node is the active.
+    /// This node is the active, or has been until its Asterisk was suspended.
     pub is_active: bool,
+    /// Its Asterisk is suspended: what the role has built up stays, but nothing may be sent to phones.
+    pub is_suspended: bool,
     /// Some node is active.
     pub has_active: bool,
     /// The highest epoch known.

@@ -1,7 +1,7 @@
 //! Joins leash and fence for the core: a deadline is confirmed only when the leash is armed and the fence is open, or known to be broken. Also announces the
 //! addresses at a promotion, and again when neighbours may have learned a wrong mapping, and tells the routes the role.
 
-use pbx_core::{BootTime, Effect, Epoch, GuardEvent, Holder, Notice, Role, View};
+use pbx_core::{BootTime, Effect, Epoch, GuardEvent, Holder, Notice, Role, SuspensionEnd, View};
 use tokio::sync::watch;
 
 use super::announce::Announcers;
@@ -18,6 +18,8 @@ pub struct FenceGate {
     /// The latest deadline that the core ordered for the current run.
     requested_deadline: Option<BootTime>,
     confirmations: Confirmations,
+    /// The fence opens before a suspended Asterisk goes on: behind it, the first things that Asterisk sends would fail.
+    is_resuming: bool,
     defence: Defence,
     /// The send time of the last Lease read, and the holder that it showed.
     witness: Option<(BootTime, Holder)>,
@@ -45,9 +47,20 @@ impl FenceGate {
                 self.requested_deadline = Some(*deadline);
                 return self.open();
             }
+            Effect::Resume { deadline } => {
+                (self.requested_deadline, self.is_resuming) = (Some(*deadline), true);
+                return self.open();
+            }
             Effect::Stop => self.close(),
             // Announce at once. The controller sends the repeats, but may be delayed on a busy host.
-            Effect::Notice(Notice::Promoted { epoch, .. }) => {
+            Effect::Notice(
+                Notice::Promoted { epoch, .. }
+                | Notice::SuspensionEnded {
+                    epoch,
+                    end: SuspensionEnd::Resumed,
+                    ..
+                },
+            ) => {
                 self.announcers.announce();
                 self.serving.send_replace(Some(*epoch));
             }
@@ -58,7 +71,7 @@ impl FenceGate {
                 self.serving
                     .send_modify(|serving| *serving = serving.and(Some(*epoch)));
             }
-            Effect::Notice(Notice::Demoted { .. }) => {
+            Effect::Notice(Notice::Demoted { .. } | Notice::Suspended { .. }) => {
                 self.serving.send_replace(None);
             }
             _ => {}
@@ -77,8 +90,8 @@ impl FenceGate {
                 let confirmed = self.confirmations.on_leash(deadline);
                 if is_first { self.open() } else { confirmed }
             }
-            // Asterisk is gone: stop answering neighbours for the addresses.
-            GuardEvent::Exited { .. } | GuardEvent::Stopped => {
+            // Asterisk no longer serves: stop answering neighbours for the addresses.
+            GuardEvent::Exited { .. } | GuardEvent::Stopped | GuardEvent::Suspended { .. } => {
                 self.close();
                 Some(event)
             }
@@ -149,7 +162,9 @@ impl FenceGate {
 
     fn open(&mut self) -> Option<GuardEvent> {
         // Until the leash is armed this node is not promoted, and what its Asterisk saved would count as a standby's.
-        self.confirmations.leash?;
+        if self.confirmations.leash.is_none() && !self.is_resuming {
+            return None;
+        }
         let (fence, requested_deadline) = (self.fence.as_mut()?, self.requested_deadline?);
         let is_open = fence.open(requested_deadline, self.confirmations.fence.is_none());
         // A node with a broken fence does not bid, but it may have won just before. Unconfirmed, it would keep the votes for ever, and neither
@@ -162,6 +177,7 @@ impl FenceGate {
             fence.close();
         }
         (self.requested_deadline, self.confirmations) = (None, Confirmations::default());
+        self.is_resuming = false;
     }
 }
 

@@ -4,5 +4,6 @@ mod chaos;
 mod fence;
 mod heartbeat_key;
 mod quorum;
+mod suspension;
 mod timings;
 mod vip;

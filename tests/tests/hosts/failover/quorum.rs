@@ -33,14 +33,18 @@ fn three_hosts_fail_over_on_asterisk_crash_and_on_partition() {
         Ok(hosts.actives().iter().any(|index| *index != second))
     })
     .unwrap();
-    // The isolated node must lose quorum, and its Asterisk must be killed, before another node may serve.
-    let present = hosts.asterisk(second).map(|process| process.pid).ok();
-    assert_ne!(present, Some(old.pid));
+    // The isolated node must lose quorum, and its Asterisk must stand still or be dead, before another node may serve.
+    let is_gone = || hosts.asterisk(second).map(|process| process.pid).ok() != Some(old.pid);
+    assert!(old.is_suspended() || is_gone());
     assert!(!hosts.actives().contains(&second));
 
     hosts.host(second).heal().unwrap();
     let third = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_ne!(third, second);
+    assert!(
+        is_gone(),
+        "it is killed once its node hears of the new active"
+    );
     // Records that only the isolated host had are shared after it rejoins.
     wait_until("exact counts on every host", SHORT_TIMEOUT, || {
         Ok((0..hosts.count()).all(|index| {

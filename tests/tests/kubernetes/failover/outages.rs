@@ -41,6 +41,11 @@ mod extended {
     }
 
     #[test]
+    fn lone_active_suspends_its_call_through_an_api_outage_that_outlasts_its_hold() {
+        outages::api_blip_alone(test_cluster(), Duration::from_secs(20)).unwrap();
+    }
+
+    #[test]
     fn failover_works_without_operator_and_is_counted_when_it_returns() {
         outages::operator_down(test_cluster()).unwrap();
         let cause = test_cluster().watcher.view().status.last_cause;

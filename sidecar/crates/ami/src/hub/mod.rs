@@ -349,7 +349,7 @@ impl Hub {
 
     /// The connection to Asterisk is lost. Actions in flight get an unknown outcome, and none is sent again.
     pub fn upstream_lost(&mut self, now: Instant) {
-        let was_ready = self.upstream.is_ready();
+        let was_ready = self.upstream.is_ready() || self.upstream.is_paused();
         self.fatal_error = None;
         for in_flight in self.upstream.lost(now) {
             self.report_unknown(&in_flight);
@@ -360,6 +360,17 @@ impl Hub {
         }
         self.resume(now);
         self.serve_waiting_clients(now);
+    }
+
+    /// The ready connection's Asterisk does not serve, and may go on. Actions wait as they do without a connection, but clients are told of no loss.
+    pub fn pause_upstream(&mut self, now: Instant) {
+        self.upstream.set_paused(true, now);
+    }
+
+    /// That Asterisk serves again.
+    pub fn resume_upstream(&mut self, now: Instant) {
+        self.upstream.set_paused(false, now);
+        self.resume_clients(now);
     }
 
     /// Asterisk has certainly ended: sends a Hangup event for each of its channels.
@@ -433,7 +444,7 @@ impl Hub {
         }
         let unready = self.upstream.unready_since();
         let is_gone = |since| now.saturating_duration_since(since) > RECONNECT_GRACE;
-        if !self.channels.is_empty() && unready.is_some_and(is_gone) {
+        if !self.channels.is_empty() && !self.upstream.is_paused() && unready.is_some_and(is_gone) {
             self.asterisk_is_gone();
         }
         if self.is_hold_expired(now) {

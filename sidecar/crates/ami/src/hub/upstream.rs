@@ -162,6 +162,8 @@ pub(super) struct Upstream {
     id_prefix: String,
     connections: u64,
     phase: Phase,
+    /// Asterisk may be suspended.
+    is_paused: bool,
     since: Instant,
     last_received_at: Instant,
     pinged_at: Instant,
@@ -192,6 +194,7 @@ impl Upstream {
             id_prefix: format!("{id_prefix}-0"),
             connections: 0,
             phase: Phase::Down,
+            is_paused: false,
             since: now,
             last_received_at: now,
             pinged_at: now,
@@ -216,7 +219,17 @@ impl Upstream {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.phase == Phase::Ready
+        self.phase == Phase::Ready && !self.is_paused
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// While paused the connection stays, takes no action, and may be silent.
+    pub(super) fn set_paused(&mut self, is_paused: bool, now: Instant) {
+        self.is_paused = is_paused;
+        (self.since, self.last_received_at) = (now, now);
     }
 
     pub(super) fn unready_since(&self) -> Option<Instant> {
@@ -255,7 +268,7 @@ impl Upstream {
     /// Resets the lost connection, and returns the actions in flight, whose outcome is unknown.
     pub(super) fn lost(&mut self, now: Instant) -> Vec<InFlight> {
         let was_unready = self.unready_since();
-        self.phase = Phase::Down;
+        (self.phase, self.is_paused) = (Phase::Down, false);
         self.since = was_unready.unwrap_or(now);
         self.reader = MessageReader::default();
         self.output = Vec::new();
@@ -549,6 +562,7 @@ impl Upstream {
         let silence = now.saturating_duration_since(self.last_received_at);
         let since_ping = now.saturating_duration_since(self.pinged_at);
         match self.phase {
+            _ if self.is_paused => {}
             Phase::Down => {}
             Phase::AwaitingBanner | Phase::Challenging | Phase::LoggingIn
                 if silence > LOGIN_TIMEOUT =>

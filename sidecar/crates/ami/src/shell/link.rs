@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::Shared;
 use crate::hub::{Account, Hub, Readiness};
 
+const NO_ROUTE: &str = "no asterisk serves";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The initial and the longest pause between two attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -39,9 +40,14 @@ pub trait Connector: Send + Sync {
             "ask the hub of the node that serves",
         ))))
     }
+
+    /// How long this Asterisk may be suspended. For that long the hub keeps its connection while no Asterisk serves.
+    fn suspend_limit(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
-/// The connector for the serving Asterisk, or `None` if there is none. The hub reconnects on every change.
+/// The connector for the serving Asterisk, or `None` if there is none. The hub reconnects when another connector comes.
 pub type Route = watch::Receiver<Option<Arc<dyn Connector>>>;
 
 /// The manager at an address.
@@ -77,7 +83,7 @@ pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
     loop {
         let connector = route.borrow_and_update().clone();
         let Some(connector) = connector else {
-            shared.set_readiness(Readiness::Unready("no asterisk serves".to_owned()));
+            shared.set_readiness(Readiness::Unready(NO_ROUTE.to_owned()));
             if route.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -85,7 +91,7 @@ pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
         };
         let end = tokio::select! {
             end = run_connection(&shared, &*connector) => end,
-            () = changed(&mut route) => Ok(()),
+            () = replaced(&shared, &mut route, &connector) => Ok(()),
         };
         let was_ready = shared.hub.borrow().is_ready();
         shared.apply(Hub::upstream_lost);
@@ -107,6 +113,35 @@ pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
             () = changed(&mut route) => {}
         }
     }
+}
+
+/// Waits until the connection of `connector` is of no more use. A time without any route is waited out, since its Asterisk may only be suspended.
+async fn replaced(shared: &Shared, route: &mut Route, connector: &Arc<dyn Connector>) {
+    loop {
+        changed(route).await;
+        let limit = connector.suspend_limit();
+        if route.borrow_and_update().is_none() && shared.hub.borrow().is_ready() && !limit.is_zero()
+        {
+            let readiness = shared.readiness.borrow().clone();
+            shared.apply(Hub::pause_upstream);
+            shared.set_readiness(Readiness::Unready(NO_ROUTE.to_owned()));
+            let _ = tokio::time::timeout(limit, route.wait_for(Option::is_some)).await;
+            if is_routed_to(route, connector) {
+                shared.apply(Hub::resume_upstream);
+                shared.set_readiness(readiness);
+            }
+        }
+        if !is_routed_to(route, connector) {
+            return;
+        }
+    }
+}
+
+fn is_routed_to(route: &Route, connector: &Arc<dyn Connector>) -> bool {
+    let current = route.borrow();
+    current
+        .as_ref()
+        .is_some_and(|it| Arc::ptr_eq(it, connector))
 }
 
 /// Waits for the route to change; never returns once the sender is dropped.

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
-use rustix::process::{getpid, set_child_subreaper};
+use rustix::process::{Signal, getpid, set_child_subreaper};
 
 use crate::child::{Reaped, reap};
 use crate::connection::{Connection, ConnectionError, listen};
-use crate::deadline::{Termination, Verdict};
+use crate::deadline::{SuspendPolicy, Termination, Verdict};
 use crate::exit_detection::WATCHED_THREADS;
 use crate::leash_link::Report;
 use crate::log::{Level, log, log_error};
@@ -102,6 +102,10 @@ struct Guard {
     root_listener: Option<UnixListener>,
     connection: Option<Connection>,
     process: Option<AsteriskProcess>,
+    /// What the present connection has asked for. `None`: it is of a sidecar that knows no suspension.
+    policy: Option<SuspendPolicy>,
+    /// Those that Asterisk has started, during its suspension.
+    are_programs_stopped: bool,
     last_run: RunId,
     termination: Option<Termination>,
     is_exiting: bool,
@@ -128,6 +132,8 @@ impl Guard {
             listener,
             connection: None,
             process: None,
+            policy: None,
+            are_programs_stopped: false,
             last_run: RunId(0),
             termination: None,
             is_exiting: false,
@@ -183,7 +189,7 @@ impl Guard {
         let process = self.process.as_ref();
         let backup = process
             .filter(|process| !process.is_killed())
-            .and_then(|process| process.armed().backup_kill_at_ns());
+            .and_then(|process| process.kill_at().backup_kill_at_ns());
         let leftovers = process
             .filter(|process| process.is_ending())
             .map(|_| boot_now_ns() + LEFTOVER_POLL_INTERVAL_NS);
@@ -217,6 +223,25 @@ impl Guard {
         while let Some(report) = self.process.as_mut().and_then(AsteriskProcess::next_report) {
             self.on_report(report);
         }
+        self.follow_suspension();
+    }
+
+    /// Asterisk's programs stand while it does.
+    fn follow_suspension(&mut self) {
+        let Some(process) = &self.process else {
+            return self.are_programs_stopped = false;
+        };
+        let is_suspended = process.is_suspended();
+        if std::mem::replace(&mut self.are_programs_stopped, is_suspended) == is_suspended {
+            return;
+        }
+        let (signal, message) = if is_suspended {
+            (Signal::STOP, "Asterisk stands")
+        } else {
+            (Signal::CONT, "Asterisk goes on")
+        };
+        process.signal_programs(signal);
+        log(Level::Warn, message, &[("run", &process.run().0)]);
     }
 
     /// Reports at once if Asterisk is dying, so that a failover need not wait for the process teardown.
@@ -288,6 +313,10 @@ impl Guard {
             Report::ArmRefused { deadline_ns } => {
                 self.emit(Event::ArmRefused { run, deadline_ns });
             }
+            Report::Suspended { .. } => {
+                self.report_unreported_deadline();
+                self.report_suspension();
+            }
             Report::Armed { .. }
             | Report::LaunchTooLate
             | Report::SpawnFailed { .. }
@@ -325,7 +354,7 @@ impl Guard {
     fn accept(&mut self) {
         while let Ok((stream, _)) = self.listener.accept() {
             match Connection::new(stream) {
-                Ok(connection) => self.connection = Some(connection),
+                Ok(connection) => (self.connection, self.policy) = (Some(connection), None),
                 Err(error) => {
                     log(
                         Level::Warn,
@@ -361,6 +390,13 @@ impl Guard {
             }
             Command::Stop { run } => self.on_stop(run),
             Command::Exit => self.begin_exit(),
+            Command::AskSuspension => {
+                self.policy.get_or_insert_default();
+                self.emit(Event::CanSuspend);
+                self.report_suspension();
+            }
+            Command::SetSuspension(policy) => self.policy = Some(policy),
+            Command::Resume { run, deadline_ns } => self.on_resume(run, deadline_ns),
         }
     }
 
@@ -371,6 +407,17 @@ impl Guard {
         self.emit(self.state());
         if let Some(termination) = self.termination {
             self.emit(termination.into());
+        }
+        self.report_suspension();
+    }
+
+    fn report_suspension(&mut self) {
+        let event = self
+            .process
+            .as_ref()
+            .and_then(AsteriskProcess::suspension_event);
+        if let Some(event) = event.filter(|_| self.policy.is_some()) {
+            self.emit(event);
         }
     }
 
@@ -407,12 +454,27 @@ impl Guard {
     }
 
     fn on_arm(&mut self, run: RunId, deadline_ns: u64, is_answer_awaited: bool) {
-        let is_forwarded = self.process.as_mut().is_some_and(|process| {
-            process.run() == run
-                && process.armed().check(deadline_ns, boot_now_ns()) != Verdict::Passed
-                && process.arm(deadline_ns, is_answer_awaited)
+        let policy = self.policy;
+        let process = self.process.as_mut().filter(|process| process.run() == run);
+        let is_forwarded = process.is_some_and(|process| {
+            if process.is_suspended() && policy.is_none() {
+                // This sidecar would never resume it.
+                process.kill();
+            }
+            // An order to resume may be ahead of this one, so the leash judges.
+            let is_in_time = process.is_suspended()
+                || process.armed().check(deadline_ns, boot_now_ns()) != Verdict::Passed;
+            is_in_time && process.arm(deadline_ns, policy.unwrap_or_default(), is_answer_awaited)
         });
         if !is_forwarded {
+            self.emit(Event::ArmRefused { run, deadline_ns });
+        }
+    }
+
+    fn on_resume(&mut self, run: RunId, deadline_ns: u64) {
+        let policy = self.policy.unwrap_or_default();
+        let process = self.process.as_mut().filter(|process| process.run() == run);
+        if !process.is_some_and(|process| process.resume(deadline_ns, policy)) {
             self.emit(Event::ArmRefused { run, deadline_ns });
         }
     }
@@ -454,7 +516,7 @@ impl Guard {
         if let Some(process) = &mut self.process
             && !process.is_killed()
             && process
-                .armed()
+                .kill_at()
                 .backup_kill_at_ns()
                 .is_some_and(|at_ns| at_ns <= now_ns)
         {

@@ -12,7 +12,7 @@
 use thiserror::Error;
 
 use self::frame::{Fields, Frame};
-use crate::deadline::Termination;
+use crate::deadline::{SuspendPolicy, Termination};
 
 mod frame;
 
@@ -29,6 +29,9 @@ pub const MAX_FRAME_SIZE: usize = 128;
 /// guard itself was restarted (until the machine reboots).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunId(pub u64);
+
+/// No run has this number.
+pub const NO_RUN: RunId = RunId(0);
 
 /// The sidecar's orders to the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +65,18 @@ pub enum Command {
     },
     /// Kills Asterisk if it runs, and ends the guard itself once it is gone.
     Exit,
+    /// Asks whether this guard knows the two commands below, and lets it send [`Event::Suspended`] on this connection. A guard before 0.4.0 closes the
+    /// connection at an unknown tag, so this is sent as an [`Command::Arm`] of [`NO_RUN`]. That guard refuses it; a later one answers [`Event::CanSuspend`].
+    AskSuspension,
+    /// Applies to the deadlines that follow on this connection.
+    SetSuspension(SuspendPolicy),
+    /// Sets the deadline of a suspended run, and lets it go on; no other order does. Answered by [`Event::Armed`], or by [`Event::Suspended`] if it comes too late.
+    Resume {
+        /// The run meant.
+        run: RunId,
+        /// Absolute `CLOCK_BOOTTIME` nanoseconds.
+        deadline_ns: u64,
+    },
 }
 
 /// The guard's reports to the sidecar.
@@ -134,6 +149,17 @@ pub enum Event {
         at_ns: u64,
         /// When kubelet will kill everything; the guard stops Asterisk 2 s before.
         grace_ends_ns: u64,
+    },
+    /// The answer to [`Command::AskSuspension`].
+    CanSuspend,
+    /// All threads of Asterisk stand, and the kernel's timer is set to the limit. While that lasts, it also follows [`Event::State`] and [`Event::CanSuspend`].
+    Suspended {
+        /// The run.
+        run: RunId,
+        /// Its last deadline, or that of a [`Command::Resume`] that came too late.
+        deadline_ns: u64,
+        /// The leash holds the threads by ptrace. Otherwise it has sent SIGSTOP, and kills Asterisk if SIGCONT wakes it.
+        is_traced: bool,
     },
 }
 
@@ -228,6 +254,16 @@ impl Command {
             Self::Extend { run, deadline_ns } => {
                 Frame::begin(out, 6).u64(run.0).u64(deadline_ns).end();
             }
+            Self::AskSuspension => Frame::begin(out, 3).u64(NO_RUN.0).u64(0).end(),
+            Self::SetSuspension(policy) => {
+                Frame::begin(out, 7)
+                    .u64(policy.lead_ns)
+                    .u64(policy.limit_ns)
+                    .end();
+            }
+            Self::Resume { run, deadline_ns } => {
+                Frame::begin(out, 8).u64(run.0).u64(deadline_ns).end();
+            }
         }
     }
 
@@ -242,15 +278,23 @@ impl Command {
             2 => Self::Start {
                 deadline_ns: fields.optional_u64()?,
             },
-            3 => Self::Arm {
-                run: RunId(fields.u64()?),
-                deadline_ns: fields.u64()?,
+            3 => match (RunId(fields.u64()?), fields.u64()?) {
+                (NO_RUN, 0) => Self::AskSuspension,
+                (run, deadline_ns) => Self::Arm { run, deadline_ns },
             },
             4 => Self::Stop {
                 run: RunId(fields.u64()?),
             },
             5 => Self::Exit,
             6 => Self::Extend {
+                run: RunId(fields.u64()?),
+                deadline_ns: fields.u64()?,
+            },
+            7 => Self::SetSuspension(SuspendPolicy {
+                lead_ns: fields.u64()?,
+                limit_ns: fields.u64()?,
+            }),
+            8 => Self::Resume {
                 run: RunId(fields.u64()?),
                 deadline_ns: fields.u64()?,
             },
@@ -321,6 +365,18 @@ impl Event {
                     .bool(requested)
                     .end();
             }
+            Self::CanSuspend => Frame::begin(out, 73).end(),
+            Self::Suspended {
+                run,
+                deadline_ns,
+                is_traced,
+            } => {
+                Frame::begin(out, 74)
+                    .u64(run.0)
+                    .u64(deadline_ns)
+                    .bool(is_traced)
+                    .end();
+            }
         }
     }
 
@@ -367,6 +423,12 @@ impl Event {
                 run: RunId(fields.u64()?),
                 at_ns: fields.u64()?,
                 requested: fields.bool()?,
+            },
+            73 => Self::CanSuspend,
+            74 => Self::Suspended {
+                run: RunId(fields.u64()?),
+                deadline_ns: fields.u64()?,
+                is_traced: fields.bool()?,
             },
             tag => return Err(ProtocolError::UnknownTag { tag }),
         };

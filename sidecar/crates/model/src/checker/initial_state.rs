@@ -5,7 +5,7 @@ use pbx_core::{
 };
 
 use super::pod::{HashedPod, Pod};
-use super::scenario::{FaultCounts, InitialState, Scenario};
+use super::scenario::{FaultCounts, InitialState, STEP, Scenario};
 use super::state::State;
 use super::{Action, Process};
 
@@ -40,9 +40,27 @@ impl Scenario {
                 self.start(&mut state, index, false);
             }
         }
+        if matches!(self.initial_state, InitialState::Suspended) {
+            self.cut_off_until_suspended(&mut state);
+        }
         state.packets.clear();
         state.fault_counts = FaultCounts::default();
         state
+    }
+
+    /// No message and no call arrives until seat 0 has suspended its Asterisk, and every vote has expired.
+    fn cut_off_until_suspended(&self, state: &mut State) {
+        let steps = self.timing.deadtime.as_nanos().div_ceil(STEP.as_nanos());
+        for _ in 0..steps {
+            self.apply_action(state, Action::Advance);
+            if self.may_suspend(&state.pods[0]) {
+                self.apply_action(state, Action::Suspend { pod: 0 });
+            }
+            state.packets.clear();
+            state.calls.clear();
+        }
+        let process = state.pods[0].process;
+        assert!(matches!(process, Process::Suspended { .. }), "{process:?}");
     }
 
     /// The highest epoch that is explored.
@@ -111,6 +129,7 @@ impl Scenario {
             fault_counts: FaultCounts::default(),
             has_violated_invariant: false,
             has_ignored_rival: false,
+            has_resumed_after_another: false,
         };
         for seat in 0..self.nodes {
             let mut pod = Pod::new(Seat(seat), Occupant(1_000 + u128::from(seat)));

@@ -12,7 +12,7 @@ mod transitions;
 
 use std::time::{Duration, Instant};
 
-use pbx_core::{CallId, Input, Role, Seat};
+use pbx_core::{CallId, Input, OnQuorumLoss, Role, Seat};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 pub use pod::{HashedPod, NOW, Order, Pod, Process};
@@ -33,6 +33,7 @@ pub enum Action {
     Answer { call: usize },
     LoseAnswer { call: usize },
     Boot { pod: usize },
+    Suspend { pod: usize },
     CrashAsterisk { pod: usize },
     Crash { pod: usize },
     Reboot { pod: usize },
@@ -56,6 +57,8 @@ pub const ONE_SERVES: &str = "at most one serves";
 pub const INVARIANTS_HOLD: &str = "no node violates an invariant";
 /// An active that learns that it is outranked stops at once (R15).
 pub const OUTRANKED_STOPS: &str = "an outranked active stops";
+/// No Asterisk is resumed after another has served (I8).
+pub const NONE_RESUMES_LATE: &str = "no Asterisk is resumed after another has served";
 /// Guards against a vacuous check: the role moves in some run.
 pub const FAILS_OVER: &str = "another serves";
 
@@ -93,18 +96,23 @@ pub fn explore(
         .spawn_bfs()
         .join();
     let discoveries = checker.discoveries();
-    let violation = [ONE_SERVES, INVARIANTS_HOLD, OUTRANKED_STOPS]
-        .iter()
-        .find_map(|name| {
-            let path = discoveries.get(name)?;
-            let actions: Vec<String> = path
-                .clone()
-                .into_actions()
-                .iter()
-                .map(|action| format!("{action:?}"))
-                .collect();
-            Some(format!("violated: {name}\n  {}", actions.join("\n  ")))
-        });
+    let violation = [
+        ONE_SERVES,
+        INVARIANTS_HOLD,
+        OUTRANKED_STOPS,
+        NONE_RESUMES_LATE,
+    ]
+    .iter()
+    .find_map(|name| {
+        let path = discoveries.get(name)?;
+        let actions: Vec<String> = path
+            .clone()
+            .into_actions()
+            .iter()
+            .map(|action| format!("{action:?}"))
+            .collect();
+        Some(format!("violated: {name}\n  {}", actions.join("\n  ")))
+    });
     Exploration {
         states: checker.state_count(),
         unique: checker.unique_state_count(),
@@ -164,6 +172,11 @@ impl Model for Scenario {
                 !state.has_violated_invariant
             }),
             Property::always(OUTRANKED_STOPS, |_, state: &State| !state.has_ignored_rival),
+            Property::always(NONE_RESUMES_LATE, |scenario: &Self, state: &State| {
+                let is_exempt = scenario.on_quorum_loss == OnQuorumLoss::Continue
+                    || state.fault_counts.clock_stops > 0;
+                is_exempt || !state.has_resumed_after_another
+            }),
             Property::sometimes(FAILS_OVER, |_, state: &State| {
                 state.pods[1..].iter().any(|pod| pod.process.is_serving())
             }),
@@ -180,6 +193,10 @@ impl Model for Scenario {
 impl Scenario {
     fn actions_of_pod(&self, state: &State, pod: usize, actions: &mut Vec<Action>) {
         let (it, used, limits) = (&state.pods[pod], &state.fault_counts, &self.limits);
+        // The leash may run while all else stands still, and may fail to run at any time.
+        if self.may_suspend(it) {
+            actions.push(Action::Suspend { pod });
+        }
         if it.is_paused {
             return actions.push(Action::Resume { pod });
         }
@@ -290,6 +307,7 @@ impl Scenario {
             Action::Answer { call } => self.answer_call(state, call, false),
             Action::LoseAnswer { call } => self.answer_call(state, call, true),
             Action::Boot { pod } => self.boot(state, pod),
+            Action::Suspend { pod } => self.suspend(state, pod),
             Action::Reboot { pod } => self.start(state, pod, false),
             Action::ReadSeatMap { pod } => self.read_seat_map(state, pod),
             Action::Report { from, to } => {
@@ -303,6 +321,7 @@ impl Scenario {
             }),
             fault => self.fault(state, fault),
         }
+        state.mark_superseded();
     }
 
     fn fault(&self, state: &mut State, fault: Action) {

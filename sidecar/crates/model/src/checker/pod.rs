@@ -47,13 +47,17 @@ pub enum Order {
     Stop,
     /// Start, armed.
     Restart(BootTime),
+    /// Let a suspended Asterisk go on.
+    Resume(BootTime),
 }
 
 /// Asterisk under its leash.
 ///
 /// ```text
 ///  Dead ─ boot ─► Unarmed ── arm ──► Armed ── deadline ──► Dying ── kill_margin ──► Dead
-///    └────────── restart ──────────────┘                          (still serves)
+///    └────────── restart ────────────┘ │ ▲                        (still serves)
+///                        just before it ▼ │ resume
+///                                    Suspended
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Process {
@@ -65,6 +69,13 @@ pub enum Process {
     Armed(BootTime),
     /// The timer has fired at this deadline; Asterisk may still answer for the time that a kill takes.
     Dying(BootTime),
+    /// All threads stand. The kernel's kill at the limit is one of the ways in which Asterisk dies by itself.
+    Suspended {
+        /// The deadline that it had.
+        deadline: BootTime,
+        /// Another Asterisk has served since.
+        is_superseded: bool,
+    },
 }
 
 impl Process {
@@ -76,7 +87,9 @@ impl Process {
     /// The deadline set in the kernel.
     pub fn deadline(self) -> Option<BootTime> {
         match self {
-            Self::Armed(deadline) | Self::Dying(deadline) => Some(deadline),
+            Self::Armed(deadline) | Self::Dying(deadline) | Self::Suspended { deadline, .. } => {
+                Some(deadline)
+            }
             Self::Dead | Self::Unarmed => None,
         }
     }

@@ -45,6 +45,8 @@ pub enum InitialState {
     Serving,
     /// One node has served alone long enough for the long hold of the witness; the others have just restarted.
     Alone,
+    /// All links have been down for T: the Asterisk that served is suspended.
+    Suspended,
 }
 
 /// One configuration.
@@ -74,6 +76,8 @@ pub struct Scenario {
     pub dropped_rule: Option<Rule>,
     /// As in [`pbx_core::Settings`].
     pub on_quorum_loss: OnQuorumLoss,
+    /// How long a suspended Asterisk is kept; zero: none is suspended.
+    pub suspend_limit: Duration,
     /// The guard takes deadlines that have passed (R3 dropped).
     pub guard_accepts_late_deadlines: bool,
 }
@@ -133,11 +137,12 @@ const BASE: Scenario = Scenario {
     max_raises: 2,
     dropped_rule: None,
     on_quorum_loss: OnQuorumLoss::Demote,
+    suspend_limit: Duration::from_secs(4),
     guard_accepts_late_deadlines: false,
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 23] = [
+pub const SCENARIOS: [Scenario; 29] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -149,6 +154,63 @@ pub const SCENARIOS: [Scenario; 23] = [
         limits: FaultCounts {
             asterisk_crashes: 1,
             duplicates: 1,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "two-killed",
+        suspend_limit: Duration::ZERO,
+        ..BASE
+    },
+    Scenario {
+        name: "suspended-cut",
+        initial_state: InitialState::Suspended,
+        limits: FaultCounts {
+            crashes: 1,
+            ..NO_FAULTS
+        },
+        packets_per_link: 0,
+        ..BASE
+    },
+    Scenario {
+        name: "suspended",
+        initial_state: InitialState::Suspended,
+        limits: FaultCounts {
+            crashes: 1,
+            restarts: 1,
+            duplicates: 1,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "suspended-guard",
+        initial_state: InitialState::Suspended,
+        limits: FaultCounts {
+            pauses: 1,
+            asterisk_crashes: 1,
+            ..NO_FAULTS
+        },
+        slow_guard: true,
+        ..BASE
+    },
+    Scenario {
+        name: "suspended-seats",
+        initial_state: InitialState::Suspended,
+        limits: FaultCounts {
+            replacements: 1,
+            lease_losses: 1,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "three-suspended",
+        nodes: 3,
+        initial_state: InitialState::Suspended,
+        limits: FaultCounts {
+            crashes: 1,
             ..NO_FAULTS
         },
         ..BASE

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use pbx_core::{ApiAnswer, ApiCall, Body, CallId, LeaseView, Message, Node, Role, shift_back};
 
-use super::pod::{HashedPod, NOW, Pod};
+use super::pod::{HashedPod, NOW, Pod, Process};
 use super::scenario::{FaultCounts, Scenario, Ticks};
 
 /// Everything at one moment. All clocks show [`NOW`].
@@ -24,6 +24,8 @@ pub struct State {
     pub has_violated_invariant: bool,
     /// A node kept serving after a beat of an active with a higher epoch (R15).
     pub has_ignored_rival: bool,
+    /// An Asterisk was resumed after another had served (I8).
+    pub has_resumed_after_another: bool,
 }
 
 /// A message on its way.
@@ -125,6 +127,26 @@ impl State {
         }
     }
 
+    /// Notes of each suspended Asterisk whether another serves.
+    pub fn mark_superseded(&mut self) {
+        let is_served = self.pods.iter().any(|pod| pod.process.is_serving());
+        for index in (0..self.pods.len()).filter(|_| is_served) {
+            if let Process::Suspended {
+                deadline,
+                is_superseded: false,
+            } = self.pods[index].process
+            {
+                let is_superseded = true;
+                self.change(index, |pod| {
+                    pod.process = Process::Suspended {
+                        deadline,
+                        is_superseded,
+                    }
+                });
+            }
+        }
+    }
+
     /// Sorts and deduplicates the packets, so that their order does not distinguish states.
     pub fn normalize(&mut self) {
         let key = |packet: &Packet| {
@@ -145,7 +167,11 @@ impl State {
             let by_sender = ticks[usize::from(message.from.0)];
             message.sent_at = shift_back(message.sent_at, by_sender).max(oldest);
             match &mut message.body {
-                Body::Ack { beat_sent_at: echo } | Body::Handover { echo, .. } => {
+                Body::Ack { beat_sent_at: echo }
+                | Body::Attestation {
+                    beat_sent_at: echo, ..
+                }
+                | Body::Handover { echo, .. } => {
                     *echo = shift_back(*echo, by_receiver).max(oldest);
                 }
                 _ => {}

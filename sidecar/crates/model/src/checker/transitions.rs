@@ -3,11 +3,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use pbx_core::{
-    ApiAnswer, ApiCall, CallId, Cause, Command, Condition, Effect, FoundAtStart, GuardEvent,
-    Holder, Incarnation, Input, LeaseContent, LeaseView, LeaseWrite, Node, Occupant, Rebase, Role,
-    Seat, Settings, Start, TimingChange, drop_rule, shift_back,
+    ApiAnswer, ApiCall, BootTime, CallId, Cause, Command, Condition, Effect, FoundAtStart,
+    GuardEvent, Holder, Incarnation, Input, LeaseContent, LeaseView, LeaseWrite, Node, Occupant,
+    Rebase, Role, Seat, Settings, Start, TimingChange, drop_rule, shift_back,
 };
-use pbx_guard::deadline::{Deadline, Verdict};
+use pbx_guard::deadline::{Deadline, SuspendPolicy, Verdict};
 
 use super::pod::{HashedPod, NOW, Order, Pod, Process};
 use super::scenario::{STEP, Scenario, Ticks};
@@ -77,8 +77,19 @@ impl Scenario {
         let mut effects = Vec::new();
         pod.node = Some(Node::new(settings, start, &mut effects));
         Self::abandon_calls(state, index);
+        let process = pod.process;
         self.apply_effects(state, index, pod, effects);
+        self.input(state, index, Input::SuspendLimit(self.suspend_limit));
         self.follow_timings(state, index);
+        if let (Process::Suspended { deadline, .. }, true) =
+            (process, process == state.pods[index].process)
+        {
+            self.input(
+                state,
+                index,
+                Input::Guard(GuardEvent::Suspended { deadline }),
+            );
+        }
     }
 
     /// A sidecar restarts with its record, and with the timings that it does not have.
@@ -146,6 +157,25 @@ impl Scenario {
         state.change(index, |pod| {
             pod.process = Process::Dead;
             pod.guard_events.push(GuardEvent::Exited { at: NOW });
+        });
+        self.flush_guard_events(state, index);
+    }
+
+    /// Whether the leash may have stopped all threads by now.
+    pub(super) fn may_suspend(&self, pod: &Pod) -> bool {
+        let is_due = |deadline: BootTime| deadline <= NOW.after(self.timing.stop_lead());
+        let is_armed = matches!(pod.process, Process::Armed(deadline) if is_due(deadline));
+        is_armed && !self.suspend_limit.is_zero() && !pod.is_clock_stopped
+    }
+
+    pub(super) fn suspend(&self, state: &mut State, index: usize) {
+        state.change(index, |pod| {
+            let deadline = pod.process.deadline().expect("it is armed");
+            pod.process = Process::Suspended {
+                deadline,
+                is_superseded: false,
+            };
+            pod.guard_events.push(GuardEvent::Suspended { deadline });
         });
         self.flush_guard_events(state, index);
     }
@@ -233,12 +263,20 @@ impl Scenario {
 
     /// The guard takes its next order.
     pub(super) fn run_guard_order(&self, state: &mut State, index: usize) {
+        let was_superseded = matches!(
+            state.pods[index].process,
+            Process::Suspended {
+                is_superseded: true,
+                ..
+            }
+        );
         state.change(index, |pod| {
             if !pod.orders.is_empty() {
                 let order = pod.orders.remove(0);
                 self.execute_order(pod, order);
             }
         });
+        state.has_resumed_after_another |= was_superseded && state.pods[index].process.is_serving();
         self.flush_guard_events(state, index);
     }
 
@@ -368,12 +406,15 @@ impl Scenario {
 
     fn age(&self, pod: &mut Pod, by: std::time::Duration) {
         for order in &mut pod.orders {
-            if let Order::Arm(at) | Order::Restart(at) = order {
+            if let Order::Arm(at) | Order::Restart(at) | Order::Resume(at) = order {
                 *at = shift_back(*at, by);
             }
         }
         for event in &mut pod.guard_events {
-            if let GuardEvent::Armed { deadline: at } | GuardEvent::Exited { at } = event {
+            if let GuardEvent::Armed { deadline: at }
+            | GuardEvent::Suspended { deadline: at }
+            | GuardEvent::Exited { at } = event
+            {
                 *at = shift_back(*at, by);
             }
         }
@@ -390,6 +431,13 @@ impl Scenario {
                     Process::Armed(deadline)
                 }
             }
+            Process::Suspended {
+                deadline,
+                is_superseded,
+            } => Process::Suspended {
+                deadline: shift_back(deadline, by).max(NOW),
+                is_superseded,
+            },
             process => process,
         };
     }
@@ -409,6 +457,7 @@ impl Scenario {
                 Effect::Arm { deadline } => pod.order(Order::Arm(deadline)),
                 Effect::Stop => pod.order(Order::Stop),
                 Effect::RestartInPlace { deadline } => pod.order(Order::Restart(deadline)),
+                Effect::Resume { deadline } => pod.order(Order::Resume(deadline)),
                 Effect::Notice(_) => {}
             }
         }
@@ -486,14 +535,31 @@ impl Scenario {
                 pod.process = Process::Dead;
                 pod.guard_events.push(GuardEvent::Stopped);
             }
-            (Order::Arm(_), Process::Dead) => pod.guard_events.push(GuardEvent::Stopped),
+            (Order::Resume(deadline), Process::Suspended { .. }) => {
+                let policy = SuspendPolicy {
+                    lead_ns: self.timing.stop_lead().as_nanos() as u64,
+                    limit_ns: self.suspend_limit.as_nanos() as u64,
+                };
+                if policy.allows_resumption(deadline.0, NOW.0) {
+                    pod.arm(deadline);
+                } else {
+                    pod.guard_events.push(GuardEvent::Suspended { deadline });
+                }
+            }
+            (_, Process::Suspended { .. }) => {}
+            (Order::Arm(_) | Order::Resume(_), Process::Dead) => {
+                pod.guard_events.push(GuardEvent::Stopped);
+            }
             (Order::Restart(deadline), Process::Dead) => {
                 match self.judge(Deadline::UNARMED, deadline) {
                     Verdict::Passed => pod.guard_events.push(GuardEvent::Stopped),
                     _ => pod.arm(deadline),
                 }
             }
-            (Order::Arm(deadline) | Order::Restart(deadline), process) => {
+            (
+                Order::Arm(deadline) | Order::Restart(deadline) | Order::Resume(deadline),
+                process,
+            ) => {
                 let current = process
                     .deadline()
                     .map_or(Deadline::UNARMED, |at| Deadline::at(at.0));
@@ -507,7 +573,7 @@ impl Scenario {
     }
 
     /// The guard's own judgement, unless that rule is dropped.
-    fn judge(&self, current: Deadline, deadline: pbx_core::BootTime) -> Verdict {
+    fn judge(&self, current: Deadline, deadline: BootTime) -> Verdict {
         if self.guard_accepts_late_deadlines {
             Verdict::Later
         } else {
@@ -543,7 +609,7 @@ impl Pod {
         self.orders.push(order);
     }
 
-    fn arm(&mut self, deadline: pbx_core::BootTime) {
+    fn arm(&mut self, deadline: BootTime) {
         self.process = Process::Armed(deadline);
         self.guard_events.push(GuardEvent::Armed { deadline });
     }

@@ -59,6 +59,14 @@ pub enum Event {
         pod: usize,
         timer: u64,
     },
+    /// The leash has stopped the last thread.
+    LeashSuspends {
+        pod: usize,
+        timer: u64,
+    },
+    GuardReportsSuspension {
+        pod: usize,
+    },
     StartStandby {
         pod: usize,
         run: u64,
@@ -131,6 +139,19 @@ pub enum Fault {
     },
     PauseActive {
         for_ns: u64,
+    },
+    /// The active's sidecar and guard do not run, but its leash does.
+    StarveActive {
+        for_ns: u64,
+    },
+    /// The same on all nodes.
+    StarveAll {
+        for_ns: u64,
+    },
+    /// No node reaches another, or the API. Each comes back up to `spread_ns` later.
+    AllLinksDown {
+        for_ns: u64,
+        spread_ns: u64,
     },
     /// The whole machine stands still: processes, clock and the kernel's timers.
     StopClock {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_core::{Cause, Command, Input, MAX_NODES, OnQuorumLoss, Timing};
+use pbx_core::{Cause, Command, Input, MAX_NODES, OnQuorumLoss, Seat, Timing};
 
 use super::event::Event;
 pub use super::event::Fault;
@@ -14,6 +14,11 @@ pub const FAULTS_END: u64 = 25 * SECOND;
 
 /// A world with noise and random faults.
 pub fn random_world(nodes: u8, seed: u64) -> World {
+    random_world_without_suspension(nodes, seed).with_suspension(seed)
+}
+
+/// The same with `suspendLimit: 0s`. A seed that has shown a fault in such a world goes on making that world.
+pub fn random_world_without_suspension(nodes: u8, seed: u64) -> World {
     let mut timing = Timing::default();
     if !seed.is_multiple_of(4) {
         timing.witness_hold_alone = Duration::from_secs(4);
@@ -29,11 +34,12 @@ pub fn random_world(nodes: u8, seed: u64) -> World {
 pub fn fast_timing_world(nodes: u8, seed: u64) -> World {
     let [keepalive, warntime, deadtime] = [5, 10, 30].map(Duration::from_millis);
     let timing = Timing::from_detection(keepalive, warntime, deadtime);
-    faulty_world(nodes, seed, timing, (50, 400))
+    faulty_world(nodes, seed, timing, (50, 400)).with_suspension(seed)
 }
 
 fn faulty_world(nodes: u8, seed: u64, timing: Timing, network_us: (u64, u64)) -> World {
     let mut world = World::with_timing(nodes, seed, timing);
+    world.suspend_limit = Duration::ZERO;
     world.network.is_noisy = true;
     world.network.network_us = network_us;
     world.traffic_needs_api = seed.is_multiple_of(3);
@@ -67,6 +73,30 @@ pub fn same_quorum_size(nodes: u8) -> u8 {
 }
 
 impl World {
+    /// In twelve worlds of thirteen: a limit, faults that end all majorities, and at times a node of an earlier release.
+    fn with_suspension(mut self, seed: u64) -> Self {
+        if seed % 13 == 12 {
+            return self;
+        }
+        self.suspend_limit = Duration::from_secs(self.random.pick(&[2, 60, 60]));
+        if seed % 13 == 11 {
+            self.seat_of_earlier_release = Some(Seat(1));
+        }
+        for _ in 0..self.random.between(0, 4) {
+            let at = self.random.between(2 * SECOND, FAULTS_END - 4 * SECOND);
+            let for_ns = self.random.between(20 * MS, 4 * SECOND);
+            let spread_ns = self.random.between(1, 2 * SECOND);
+            let fault = self.random.pick(&[
+                Fault::StarveActive { for_ns },
+                Fault::StarveAll { for_ns },
+                Fault::AllLinksDown { for_ns, spread_ns },
+                Fault::AllLinksDown { for_ns, spread_ns },
+            ]);
+            self.schedule(at, Event::Fault(fault));
+        }
+        self
+    }
+
     /// Machines that are off for so long that their pods are replaced.
     fn evict_at_random(&mut self) {
         for _ in 0..self.random.between(1, 3) {
@@ -217,6 +247,13 @@ impl World {
             Fault::PauseActive { for_ns } => {
                 self.inject_on_active(|world, pod| world.pause(pod, for_ns));
             }
+            Fault::StarveActive { for_ns } => {
+                self.inject_on_active(|world, pod| world.starve(pod, for_ns));
+            }
+            Fault::StarveAll { for_ns } => {
+                (0..self.pods.len()).for_each(|pod| self.starve(pod, for_ns));
+            }
+            Fault::AllLinksDown { for_ns, spread_ns } => self.isolate_all(for_ns, spread_ns),
             Fault::StopClock { seat, for_ns } => self.stop_clock(self.pod_in(seat), for_ns),
             Fault::StopClockOfActive { for_ns } => {
                 self.inject_on_active(|world, pod| world.stop_clock(pod, for_ns));
@@ -385,8 +422,14 @@ impl World {
         }
     }
 
-    /// Never shortens a running pause: the pod's clock may have been stopped with it.
     fn pause(&mut self, pod: usize, for_ns: u64) {
+        self.starve(pod, for_ns);
+        let p = &mut self.pods[pod];
+        p.leash_paused_until = p.leash_paused_until.max(self.now + for_ns);
+    }
+
+    /// Never shortens a running pause: the pod's clock may have been stopped with it.
+    fn starve(&mut self, pod: usize, for_ns: u64) {
         let until = self.now + for_ns;
         let p = &mut self.pods[pod];
         p.paused_until = p.paused_until.max(until);
@@ -409,6 +452,7 @@ impl World {
         p.clock.offset -= p.clock.local(until).0 - p.clock.local(self.now).0;
         p.paused_until = p.paused_until.max(until);
         p.guard_paused_until = p.guard_paused_until.max(until);
+        p.leash_paused_until = p.leash_paused_until.max(until);
         let timing = &self.timing;
         let longest = timing.witness_hold_alone.max(timing.deadtime);
         p.behind_until = p.clock.local(until).after(longest);
@@ -418,6 +462,20 @@ impl World {
 
     fn cut(&mut self, from: u8, to: u8, for_ns: u64) {
         self.cut_until[usize::from(from)][usize::from(to)] = self.now + for_ns;
+    }
+
+    /// A link is back once both its ends are.
+    fn isolate_all(&mut self, for_ns: u64, spread_ns: u64) {
+        for pod in 0..self.pods.len() {
+            let until = self.now + for_ns + self.random.between(0, spread_ns);
+            let p = &mut self.pods[pod];
+            p.api_cut_until = p.api_cut_until.max(until);
+            let seat = usize::from(p.seat.0);
+            for other in 0..MAX_NODES {
+                self.cut_until[seat][other] = self.cut_until[seat][other].max(until);
+                self.cut_until[other][seat] = self.cut_until[other][seat].max(until);
+            }
+        }
     }
 
     fn isolate(&mut self, pod: usize, for_ns: u64) {

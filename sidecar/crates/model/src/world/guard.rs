@@ -1,7 +1,7 @@
 //! A model of `pbx-guard`: it executes commands, holds one run, and reports its events. The core reaches it through the sidecar's real driver.
 
 use pbx_core::BootTime;
-use pbx_guard::deadline::{Deadline, Verdict};
+use pbx_guard::deadline::{Deadline, SuspendPolicy, Verdict};
 use pbx_guard::protocol::{Command, Event as GuardEvent, ExitKind, RunId, StartRefusal};
 
 use super::event::Event;
@@ -15,6 +15,7 @@ const SIGKILL: i32 = 9;
 
 /// Asterisk under its leash, and what the guard holds of it.
 #[derive(Clone, Copy, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Process {
     /// Alive.
     pub is_running: bool,
@@ -26,6 +27,11 @@ pub struct Process {
     pub run: u64,
     /// Counts the settings of the timer.
     pub timer: u64,
+    /// While all its threads stand: when the kernel kills it.
+    pub suspended_until: Option<BootTime>,
+    /// Another Asterisk has served during its suspension.
+    pub is_superseded: bool,
+    policy: SuspendPolicy,
     /// The sidecar ordered its end.
     is_stop_requested: bool,
     /// The latest deadline reported to the sidecar.
@@ -40,6 +46,9 @@ impl Default for Process {
             deadline: Deadline::UNARMED,
             run: 0,
             timer: 0,
+            suspended_until: None,
+            is_superseded: false,
+            policy: SuspendPolicy::default(),
             is_stop_requested: false,
             reported_deadline: Deadline::UNARMED,
         }
@@ -47,9 +56,19 @@ impl Default for Process {
 }
 
 impl Process {
-    /// Armed and alive. I1 allows at most one such process.
+    /// Armed, alive and not suspended. I1 allows at most one such process.
     pub fn is_serving(&self) -> bool {
-        self.is_running && !self.deadline.is_unarmed()
+        self.is_running && !self.deadline.is_unarmed() && self.suspended_until.is_none()
+    }
+
+    /// Alive, and all its threads stand.
+    pub fn is_suspended(&self) -> bool {
+        self.is_running && self.suspended_until.is_some()
+    }
+
+    fn kill_at(&self) -> BootTime {
+        self.suspended_until
+            .unwrap_or(BootTime(self.deadline.as_ns()))
     }
 
     fn id(&self) -> RunId {
@@ -78,7 +97,17 @@ impl World {
             return;
         }
         match command {
-            Command::Hello => self.send_guard_event(pod, self.guard_state(pod)),
+            Command::Hello => {
+                self.send_guard_event(pod, self.guard_state(pod));
+                self.report_suspension(pod);
+            }
+            Command::AskSuspension => {
+                self.pods[pod].suspend_policy.get_or_insert_default();
+                self.send_guard_event(pod, GuardEvent::CanSuspend);
+                self.report_suspension(pod);
+            }
+            Command::SetSuspension(policy) => self.pods[pod].suspend_policy = Some(policy),
+            Command::Resume { run, deadline_ns } => self.handle_resume(pod, run, deadline_ns),
             Command::Start { deadline_ns } => self.handle_start(pod, deadline_ns),
             Command::Arm { run, deadline_ns } => self.handle_arm(pod, run, deadline_ns, false),
             Command::Extend { run, deadline_ns } => self.handle_arm(pod, run, deadline_ns, true),
@@ -129,7 +158,10 @@ impl World {
         let is_current_run =
             asterisk.is_held && asterisk.id() == run && !asterisk.is_stop_requested;
         let verdict = asterisk.deadline.check(deadline_ns, local.0);
-        if !is_current_run || verdict == Verdict::Passed {
+        if !is_current_run || verdict == Verdict::Passed || asterisk.is_suspended() {
+            if is_current_run && asterisk.is_suspended() && p.suspend_policy.is_none() {
+                self.kill_asterisk(pod);
+            }
             return self.send_guard_event(pod, GuardEvent::ArmRefused { run, deadline_ns });
         }
         if !asterisk.is_running {
@@ -137,13 +169,82 @@ impl World {
             return;
         }
         asterisk.deadline.raise(deadline_ns);
-        if verdict == Verdict::Later {
+        let policy = p.suspend_policy.unwrap_or_default();
+        if std::mem::replace(&mut asterisk.policy, policy) != policy || verdict == Verdict::Later {
             asterisk.timer += 1;
             self.set_timer(pod);
         }
         self.track_serving();
         if !is_withheld {
             self.report_armed(pod);
+        }
+    }
+
+    fn handle_resume(&mut self, pod: usize, run: RunId, deadline_ns: u64) {
+        let p = &mut self.pods[pod];
+        let (policy, local) = (
+            p.suspend_policy.unwrap_or_default(),
+            p.clock.local(self.now),
+        );
+        let asterisk = &mut p.asterisk;
+        if !asterisk.is_suspended() || asterisk.id() != run {
+            return self.handle_arm(pod, run, deadline_ns, false);
+        }
+        if !policy.allows_resumption(deadline_ns, local.0) {
+            return self.send_suspension(pod, deadline_ns);
+        }
+        asterisk.deadline.raise(deadline_ns);
+        (asterisk.suspended_until, asterisk.policy) = (None, policy);
+        asterisk.timer += 1;
+        if asterisk.is_superseded {
+            self.stale_resumption.get_or_insert((self.now, pod));
+        }
+        self.set_timer(pod);
+        self.track_serving();
+        self.report_armed(pod);
+    }
+
+    /// The last thread has stopped. If the deadline has not passed, the leash moves the timer to the limit.
+    pub(super) fn leash_suspends(&mut self, pod: usize, timer: u64) {
+        let p = &mut self.pods[pod];
+        let (asterisk, local) = (&mut p.asterisk, p.clock.local(self.now));
+        let suspend_at = asterisk.policy.suspend_at_ns(asterisk.deadline);
+        let is_in_time = local.0 < asterisk.deadline.as_ns();
+        let Some(suspend_at) = suspend_at.filter(|_| asterisk.timer == timer && is_in_time) else {
+            return;
+        };
+        if suspend_at > local.0 {
+            // The machine stood still in between.
+            let at = p.clock.world(BootTime(suspend_at)).max(self.now + 1);
+            return self.schedule(at, Event::LeashSuspends { pod, timer });
+        }
+        asterisk.suspended_until = Some(BootTime(local.0 + asterisk.policy.limit_ns));
+        asterisk.timer += 1;
+        self.set_timer(pod);
+        self.track_serving();
+        self.schedule(self.now, Event::GuardReportsSuspension { pod });
+    }
+
+    pub(super) fn report_suspension(&mut self, pod: usize) {
+        let asterisk = self.pods[pod].asterisk;
+        if asterisk.is_suspended() {
+            self.report_withheld_deadline(pod);
+            self.send_suspension(pod, asterisk.deadline.as_ns());
+        }
+    }
+
+    fn send_suspension(&mut self, pod: usize, deadline_ns: u64) {
+        let p = &self.pods[pod];
+        if p.suspend_policy.is_some() {
+            let (run, is_traced) = (p.asterisk.id(), true);
+            self.send_guard_event(
+                pod,
+                GuardEvent::Suspended {
+                    run,
+                    deadline_ns,
+                    is_traced,
+                },
+            );
         }
     }
 
@@ -171,10 +272,10 @@ impl World {
     /// The kernel's timer fires even if processes are paused.
     pub(super) fn kernel_kills(&mut self, pod: usize, timer: u64) {
         let p = &self.pods[pod];
-        if p.asterisk.timer != timer || !p.asterisk.is_serving() {
+        if p.asterisk.timer != timer || !p.asterisk.is_running {
             return;
         }
-        let due_at = p.clock.world(BootTime(p.asterisk.deadline.as_ns()));
+        let due_at = p.clock.world(p.asterisk.kill_at());
         if due_at > self.now {
             // The machine stood still in between, and its timer with it.
             return self.schedule(due_at, Event::KernelKills { pod, timer });
@@ -244,11 +345,18 @@ impl World {
     fn set_timer(&mut self, pod: usize) {
         let longest = self.timing_range().shortest.kill_margin.as_nanos() as u64 * 9 / 10;
         let latency = self.random.between(0, longest);
-        let p = &self.pods[pod];
-        let deadline = BootTime(p.asterisk.deadline.as_ns());
-        let at = p.clock.world(deadline) + latency;
-        let timer = p.asterisk.timer;
+        let (clock, asterisk) = (self.pods[pod].clock, self.pods[pod].asterisk);
+        let at = clock.world(asterisk.kill_at()) + latency;
+        let timer = asterisk.timer;
         self.schedule(at, Event::KernelKills { pod, timer });
+        let suspend_at = asterisk.policy.suspend_at_ns(asterisk.deadline);
+        if let Some(suspend_at) = suspend_at.filter(|_| asterisk.is_serving()) {
+            // In a noisy world the threads take too long in one case of six.
+            let sixths = if self.network.is_noisy { 6 } else { 1 };
+            let takes = self.random.between(0, asterisk.policy.lead_ns * sixths / 5);
+            let at = clock.world(BootTime(suspend_at)) + takes;
+            self.schedule(at, Event::LeashSuspends { pod, timer });
+        }
     }
 
     fn send_guard_event(&mut self, pod: usize, event: GuardEvent) {

@@ -85,6 +85,12 @@ pub struct World {
     pub preferred_seat: Option<Seat>,
     /// As in [`Settings`].
     pub on_quorum_loss: OnQuorumLoss,
+    /// How long a suspended Asterisk is kept; zero: none is suspended.
+    pub suspend_limit: Duration,
+    /// The pods in this seat run a release that knows no suspension.
+    pub seat_of_earlier_release: Option<Seat>,
+    /// The first time that an Asterisk was resumed after another had served, and its pod.
+    pub stale_resumption: Option<(u64, usize)>,
     /// All pods, including dead ones.
     pub pods: Vec<Pod>,
     /// The API server.
@@ -169,6 +175,9 @@ impl World {
             traffic_needs_api: false,
             preferred_seat: None,
             on_quorum_loss: OnQuorumLoss::Demote,
+            suspend_limit: Duration::from_mins(1),
+            seat_of_earlier_release: None,
+            stale_resumption: None,
             pods: Vec::new(),
             api: Api::new(nodes, timing.witness_hold_alone),
             status: Api::empty_seats(nodes),
@@ -337,6 +346,8 @@ impl World {
             dead_since: None,
             is_evicted: false,
             paused_until: 0,
+            leash_paused_until: 0,
+            suspend_policy: None,
             behind_until: BootTime::default(),
             guard_paused_until: 0,
             connection: 0,
@@ -362,6 +373,14 @@ impl World {
         TimingRange::of(self.timing, self.previous_timings.iter().copied())
     }
 
+    pub(super) fn suspend_limit_of(&self, pod: usize) -> Duration {
+        if self.seat_of_earlier_release == Some(self.pods[pod].seat) {
+            Duration::ZERO
+        } else {
+            self.suspend_limit
+        }
+    }
+
     /// The guard starts the sidecar again.
     pub fn start_sidecar(&mut self, pod: usize, keeps_record: bool) {
         // The wall clock may be behind that of the former incarnation.
@@ -371,6 +390,7 @@ impl World {
             self.now
         };
         let first = self.guard_state(pod);
+        let suspend_limit = self.suspend_limit_of(pod);
         let p = &mut self.pods[pod];
         if p.dead_since.is_some() || p.is_evicted {
             return;
@@ -378,6 +398,7 @@ impl World {
         p.generation += 1;
         p.connection += 1;
         p.guard_min_connection = p.connection;
+        p.suspend_policy = None;
         p.driver = Driver::default();
         p.inputs.clear();
         p.record = p.record.filter(|_| keeps_record);
@@ -409,8 +430,13 @@ impl World {
         let mut effects = Vec::new();
         p.node = Some(Node::new(settings, start, &mut effects));
         let range = p.timings.poll(start.now, settings.nodes);
+        let is_suspending = !suspend_limit.is_zero();
+        p.inputs
+            .extend(is_suspending.then_some(Input::SuspendLimit(suspend_limit)));
         p.inputs.extend(range.map(Input::Timings));
         let mut orders = Vec::new();
+        let lead = p.timings.range().shortest.stop_lead();
+        p.driver.set_suspension(lead, suspend_limit, &mut orders);
         p.driver.on_event(start.now, first, &mut orders);
         self.apply_effects(pod, &mut effects);
         self.apply_orders(pod, &orders);
@@ -431,6 +457,7 @@ impl World {
         p.record = None;
         p.paused_until = 0;
         p.guard_paused_until = 0;
+        p.leash_paused_until = 0;
         p.guard_min_connection = p.connection;
         self.kill_asterisk(pod);
         self.pods[pod].asterisk.is_held = false;
@@ -477,6 +504,8 @@ impl World {
             } => self.on_guard_event(pod, connection, event),
             Event::Reconnected { pod, connection } => self.reconnected(pod, connection),
             Event::KernelKills { pod, timer } => self.kernel_kills(pod, timer),
+            Event::LeashSuspends { pod, timer } => self.leash_suspends(pod, timer),
+            Event::GuardReportsSuspension { pod } => self.report_suspension(pod),
             Event::StartStandby { pod, run } => self.start_standby(pod, run),
             Event::Booted { pod, run } => self.on_asterisk_booted(pod, run),
             Event::SidecarUp { pod, keeps_record } => self.start_sidecar(pod, keeps_record),
@@ -505,9 +534,13 @@ impl World {
 
     /// A paused process gets everything when it is thawed, in order.
     fn postponed_until(&self, event: &Event) -> Option<u64> {
+        if let Event::LeashSuspends { pod, .. } = event {
+            return Some(self.pods[*pod].leash_paused_until).filter(|until| *until > self.now);
+        }
         if let Event::GuardCommandArrives { pod, .. }
         | Event::GuardDetectsExit { pod, .. }
         | Event::GuardReaps { pod, .. }
+        | Event::GuardReportsSuspension { pod }
         | Event::SidecarUp { pod, .. } = event
         {
             let p = &self.pods[*pod];

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use pbx_core::{BootTime, Condition, Input, Node, Occupant, Record, Seat, TimingChange};
 use pbx_driver::Driver;
+use pbx_guard::deadline::SuspendPolicy;
 
 use super::guard::Process;
 use super::random::Clock;
@@ -43,6 +44,10 @@ pub struct Pod {
     pub is_evicted: bool,
     /// Its processes stand still until then.
     pub paused_until: u64,
+    /// So does its leash, until then.
+    pub leash_paused_until: u64,
+    /// What the guard's present connection has asked for.
+    pub suspend_policy: Option<SuspendPolicy>,
     /// Until this time on its own clock the pod may count expired votes, because the clock was stopped (R15).
     pub behind_until: BootTime,
     /// Its guard stands still until then.

@@ -1,6 +1,6 @@
 //! Tracks which pods serve, their overlaps and the gaps in service.
 
-use pbx_core::OnQuorumLoss;
+use pbx_core::{Notice, OnQuorumLoss, SuspensionEnd};
 
 use super::World;
 
@@ -9,6 +9,13 @@ impl World {
     pub fn track_serving(&mut self) {
         let serving = self.serving();
         self.track_contention(serving.len() > 1);
+        for pod in self
+            .pods
+            .iter_mut()
+            .filter(|pod| pod.asterisk.is_suspended())
+        {
+            pod.asterisk.is_superseded |= !serving.is_empty();
+        }
         let with_authority: Vec<usize> = serving
             .iter()
             .copied()
@@ -50,6 +57,14 @@ impl World {
             (None, OnQuorumLoss::Continue) => false,
         };
         has_quorum && local >= p.behind_until
+    }
+
+    /// How the suspensions so far have ended.
+    pub fn suspension_ends(&self) -> impl Iterator<Item = SuspensionEnd> {
+        self.notices.iter().filter_map(|(.., notice)| match notice {
+            Notice::SuspensionEnded { end, .. } => Some(*end),
+            _ => None,
+        })
     }
 
     /// The time without service since then, if it goes on or has ended after it.

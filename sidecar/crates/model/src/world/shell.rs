@@ -1,7 +1,8 @@
 //! The sidecar's shell in the world: carries out the effects of its node and the orders of its driver.
 
 use pbx_core::{
-    ApiAnswer, ApiCall, CallId, Command, Condition, Effect, Holder, Input, Message, Notice, Seats,
+    ApiAnswer, ApiCall, Body, CallId, Command, Condition, Effect, Holder, Input, Message, Notice,
+    Seats,
 };
 use pbx_driver::{GuardNote, Order};
 use pbx_guard::protocol::{Command as GuardCommand, Event as GuardEvent};
@@ -29,6 +30,9 @@ impl World {
                 Effect::Call { id, call } => self.call(pod, id, call),
                 Effect::Arm { deadline } | Effect::RestartInPlace { deadline } => {
                     self.pods[pod].driver.arm(local, deadline, &mut orders);
+                }
+                Effect::Resume { deadline } => {
+                    self.pods[pod].driver.resume(local, deadline, &mut orders);
                 }
                 Effect::Stop => self.pods[pod].driver.stop(&mut orders),
                 Effect::Notice(notice) => {
@@ -118,6 +122,7 @@ impl World {
         }
         p.connection += 1;
         p.guard_min_connection = p.connection;
+        p.suspend_policy = None;
         p.driver.on_disconnected();
         let connection = p.connection;
         let at = self.now + self.random.between(MS, 25 * MS);
@@ -188,6 +193,12 @@ impl World {
         let range = timings.poll(local, nodes);
         self.pods[pod].timings = timings;
         if let Some(range) = range {
+            let (limit, mut orders) = (self.suspend_limit_of(pod), Vec::new());
+            let lead = range.shortest.stop_lead();
+            self.pods[pod]
+                .driver
+                .set_suspension(lead, limit, &mut orders);
+            self.apply_orders(pod, &orders);
             self.input(pod, Input::Timings(range));
         }
     }
@@ -199,10 +210,17 @@ impl World {
         let (Some(node), Some(lease)) = (&p.node, self.api.lease) else {
             return;
         };
-        let seats = node.view(p.clock.local(self.now)).seats;
+        if !is_due {
+            return;
+        }
+        let view = node.view(p.clock.local(self.now));
         let is_recreated = lease.content.holder == Holder::Created;
-        let differs = |seats: Seats| is_recreated || seats != lease.content.seats;
-        if is_due && seats.is_some_and(differs) {
+        let is_newer = !self.suspend_limit_of(pod).is_zero()
+            && view
+                .known_lease_version
+                .is_some_and(|known| known < lease.version);
+        let differs = |seats: Seats| is_recreated || is_newer || seats != lease.content.seats;
+        if view.seats.is_some_and(differs) {
             self.input(pod, Input::Command(Command::ReadSeatMap));
         }
     }
@@ -309,10 +327,15 @@ impl World {
         } else {
             self.random.between(low, high) * 1_000
         };
-        let event = Event::Deliver {
-            pod,
-            message: *message,
+        // An earlier release ignores the flag that tells these apart on the wire.
+        let is_earlier = self.seat_of_earlier_release == Some(message.to);
+        let body = match message.body {
+            Body::SuspendedHello if is_earlier => Body::Hello,
+            Body::SuspendedBeat if is_earlier => Body::Beat { is_active: false },
+            body => body,
         };
+        let message = Message { body, ..*message };
+        let event = Event::Deliver { pod, message };
         self.schedule(self.now + delay, event);
         if is_noisy && self.random.chance(2) {
             let delay = self.random.between(300_000, 5 * SECOND);

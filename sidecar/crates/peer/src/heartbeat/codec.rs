@@ -47,22 +47,27 @@ pub enum CodecError {
 const KIND_LEDGER: u8 = 100;
 const FLAG_READY: u8 = 1;
 const FLAG_API: u8 = 2;
+/// On a hello or a candidate's beat. Releases before 0.4.0 ignore it, and so answer with a plain ack.
+const FLAG_SUSPENDED: u8 = 4;
 
 /// Appends a message of the core to `out`.
 pub fn encode_core(message: &Message, ledger_digest: u64, probe: Probe, out: &mut Vec<u8>) {
     let kind = match message.body {
-        Body::Hello => 0,
-        Body::Beat { .. } => 1,
+        Body::Hello | Body::SuspendedHello => 0,
+        Body::Beat { .. } | Body::SuspendedBeat => 1,
         Body::Ack { .. } => 2,
         Body::Nack { .. } => 3,
         Body::Handover { .. } => 4,
         Body::Release => 5,
         Body::Leave => 6,
         Body::Dismiss => 7,
+        Body::Attestation { .. } => 8,
     };
+    let is_suspended = matches!(message.body, Body::SuspendedHello | Body::SuspendedBeat);
     let condition = message.condition;
-    let flags =
-        u8::from(condition.is_ready) * FLAG_READY + u8::from(condition.is_api_reachable) * FLAG_API;
+    let flags = u8::from(condition.is_ready) * FLAG_READY
+        + u8::from(condition.is_api_reachable) * FLAG_API
+        + u8::from(is_suspended) * FLAG_SUSPENDED;
     out.extend([kind, message.to.0, flags, condition.rank]);
     out.extend(message.incarnation.0.to_le_bytes());
     out.extend(message.to_incarnation.0.to_le_bytes());
@@ -88,7 +93,15 @@ pub fn encode_core(message: &Message, ledger_digest: u64, probe: Probe, out: &mu
             Refusal::Committed => 1,
             Refusal::Serving => 2,
         }),
-        Body::Hello | Body::Release | Body::Leave | Body::Dismiss => {}
+        Body::SuspendedBeat => out.push(u8::from(false)),
+        Body::Attestation {
+            beat_sent_at,
+            since,
+        } => {
+            out.extend(beat_sent_at.0.to_le_bytes());
+            out.extend(since.0.to_le_bytes());
+        }
+        Body::Hello | Body::SuspendedHello | Body::Release | Body::Leave | Body::Dismiss => {}
     }
 }
 
@@ -119,7 +132,11 @@ pub fn decode(from: Seat, occupant: Occupant, bytes: &[u8]) -> Result<Payload, C
         echo: BootTime(reader.u64()?),
         held_us: reader.u32()?,
     };
-    let body = body(kind, &mut reader)?;
+    let body = match body(kind, &mut reader)? {
+        Body::Hello if flags & FLAG_SUSPENDED != 0 => Body::SuspendedHello,
+        Body::Beat { is_active: false } if flags & FLAG_SUSPENDED != 0 => Body::SuspendedBeat,
+        body => body,
+    };
     if !reader.0.is_empty() {
         return Err(CodecError::Trailing);
     }
@@ -161,6 +178,10 @@ fn body(kind: u8, reader: &mut Reader<'_>) -> Result<Body, CodecError> {
         5 => Body::Release,
         6 => Body::Leave,
         7 => Body::Dismiss,
+        8 => Body::Attestation {
+            beat_sent_at: BootTime(reader.u64()?),
+            since: Epoch(reader.u64()?),
+        },
         _ => return Err(CodecError::Unknown("kind")),
     })
 }
@@ -295,6 +316,12 @@ mod tests {
             Body::Release,
             Body::Leave,
             Body::Dismiss,
+            Body::SuspendedHello,
+            Body::SuspendedBeat,
+            Body::Attestation {
+                beat_sent_at: BootTime(7),
+                since: Epoch(2),
+            },
         ];
         for body in handovers.into_iter().chain(others) {
             let mut bytes = Vec::new();

@@ -45,7 +45,7 @@ impl Detour {
     pub fn on_received(&mut self, now: BootTime, from: Seat, body: Body) {
         let peer = &mut self.peers[usize::from(from.0)];
         match body {
-            Body::Ack { .. } | Body::Nack { .. } => {
+            Body::Ack { .. } | Body::Attestation { .. } | Body::Nack { .. } => {
                 peer.answer_due_at = None;
                 peer.answered_at = Some(now);
             }
@@ -63,7 +63,7 @@ impl Detour {
         }
         self.on_received(now, from, body);
         let peer = &mut self.peers[usize::from(from.0)];
-        peer.awaits_answer |= matches!(body, Body::Beat { .. });
+        peer.awaits_answer |= asks_for_answer(body);
         if body != Body::Hello {
             peer.detoured_at = Some(now);
         }
@@ -84,12 +84,14 @@ impl Detour {
         let peer = &mut self.peers[usize::from(to.0)];
         let is_awaited = std::mem::take(&mut peer.awaits_answer);
         match body {
-            Body::Hello | Body::Ack { .. } | Body::Nack { .. } => is_awaited,
+            Body::Hello | Body::Ack { .. } | Body::Attestation { .. } | Body::Nack { .. } => {
+                is_awaited
+            }
             Body::Handover { .. } | Body::Release | Body::Leave | Body::Dismiss => {
                 is_recent(peer.detoured_at)
             }
-            Body::Beat { is_active } => {
-                if is_active {
+            Body::Beat { .. } | Body::SuspendedBeat | Body::SuspendedHello => {
+                if body == (Body::Beat { is_active: true }) {
                     self.served_at = Some(now);
                 }
                 // Just below the time after which the core repeats a beat, so that the first repetition takes the detour.
@@ -112,6 +114,14 @@ impl Detour {
         let overdue = peers.filter(|peer| peer.answer_due_at.is_some_and(|due| now >= due));
         overdue.count() > usize::from(nodes / 2)
     }
+}
+
+/// A suspended node beats only to peers that it hears, so its hello is answered too.
+fn asks_for_answer(body: Body) -> bool {
+    matches!(
+        body,
+        Body::Beat { .. } | Body::SuspendedBeat | Body::SuspendedHello
+    )
 }
 
 fn is_within(at: Option<BootTime>, now: BootTime, limit: Duration) -> bool {

@@ -80,6 +80,12 @@ impl<'a> Describer<'a> {
                 },
             ),
             Input::Command(command) => self.command(*command),
+            Input::SuspendLimit(limit) => {
+                format!(
+                    "a suspended Asterisk is kept for {}",
+                    format_duration(*limit)
+                )
+            }
             Input::Timings(range) => format!(
                 "votes count for {} and are lent for {}",
                 format_duration(range.shortest.deadtime),
@@ -110,6 +116,12 @@ impl<'a> Describer<'a> {
             }
             Effect::Arm { deadline } => {
                 format!("orders the deadline {}", format_deadline(now, *deadline))
+            }
+            Effect::Resume { deadline } => {
+                format!(
+                    "orders Asterisk to go on, deadline {}",
+                    format_deadline(now, *deadline)
+                )
             }
             Effect::Stop => "orders Asterisk's stop".into(),
             Effect::RestartInPlace { deadline } => {
@@ -186,6 +198,12 @@ impl<'a> Describer<'a> {
             Body::Release => format!("release up to epoch {epoch}"),
             Body::Leave => "it leaves for good".into(),
             Body::Dismiss => "the leaver may go".into(),
+            Body::SuspendedHello => format!("sign of life (epoch {epoch}, suspended)"),
+            Body::SuspendedBeat => format!("beat (epoch {epoch}, suspended)"),
+            Body::Attestation { since, .. } => format!(
+                "acknowledgement (epoch {epoch}), with no vote for another since epoch {}",
+                since.0
+            ),
         }
     }
 
@@ -258,6 +276,15 @@ impl<'a> Describer<'a> {
             }
             Notice::Resumed { epoch } => format!("RESUMED epoch {} from its record", epoch.0),
             Notice::SwitchoverRefused { reason } => format!("switchover refused: {reason:?}"),
+            Notice::Suspended { epoch, cause } => {
+                format!("SUSPENDED under epoch {}: {cause:?}", epoch.0)
+            }
+            Notice::SuspensionEnded {
+                end, suspended_us, ..
+            } => format!(
+                "the suspension ENDS after {}: {end:?}",
+                format_duration(Duration::from_micros(*suspended_us))
+            ),
             Notice::SeatsChanged => "the seats changed".into(),
             Notice::Left => "LEFT for good".into(),
         }
@@ -304,6 +331,7 @@ fn guard(now: BootTime, event: GuardEvent) -> String {
             format_duration(now.since(at))
         ),
         GuardEvent::Stopped => "Asterisk is certainly stopped".into(),
+        GuardEvent::Suspended { .. } => "all threads of Asterisk stand".into(),
         GuardEvent::Silent => "the guard does not answer".into(),
         GuardEvent::Adopted { deadline: None } => "the guard runs Asterisk, slack".into(),
         GuardEvent::Adopted {

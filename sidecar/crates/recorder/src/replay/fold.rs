@@ -59,7 +59,8 @@ pub(crate) fn routine_label(
         | Input::Guard(_)
         | Input::Condition(_)
         | Input::Command(_)
-        | Input::Timings(_) => None,
+        | Input::Timings(_)
+        | Input::SuspendLimit(_) => None,
     }
 }
 
@@ -90,23 +91,31 @@ fn routine_message_label(
             .any(|effect| is_sent(effect, is_ack))
             .then(|| format!("beats of {name} acknowledged")),
         Body::Ack { .. } => Some(format!("acknowledgements of {name}")),
-        Body::Hello => Some(format!("signs of life of {name}")),
-        Body::Nack { .. } | Body::Handover { .. } | Body::Release | Body::Leave | Body::Dismiss => {
-            None
-        }
+        Body::Hello | Body::SuspendedHello => Some(format!("signs of life of {name}")),
+        Body::SuspendedBeat
+        | Body::Attestation { .. }
+        | Body::Nack { .. }
+        | Body::Handover { .. }
+        | Body::Release
+        | Body::Leave
+        | Body::Dismiss => None,
     }
 }
 
 fn is_routine(effect: &Effect) -> bool {
     match effect {
         Effect::Send(message) => {
-            matches!(message.body, Body::Hello) || is_beat(message) || is_ack(message)
+            matches!(message.body, Body::Hello | Body::SuspendedHello)
+                || is_beat(message)
+                || is_ack(message)
         }
         Effect::Call { call, .. } => matches!(call, ApiCall::Read),
         Effect::Arm { .. } => true,
-        Effect::Record(_) | Effect::Stop | Effect::RestartInPlace { .. } | Effect::Notice(_) => {
-            false
-        }
+        Effect::Record(_)
+        | Effect::Resume { .. }
+        | Effect::Stop
+        | Effect::RestartInPlace { .. }
+        | Effect::Notice(_) => false,
     }
 }
 

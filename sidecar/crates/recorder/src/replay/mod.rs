@@ -174,6 +174,14 @@ impl Player<'_> {
                 node.restore_longest_timing(*longest);
                 self.on_checkpoint(&node)
             }
+            Entry::CheckpointWithSuspension(node, longest, suspension) => {
+                let mut node = node.clone();
+                if let Some(longest) = longest {
+                    node.restore_longest_timing(*longest);
+                }
+                node.restore_suspension_state(*suspension);
+                self.on_checkpoint(&node)
+            }
             Entry::Step { at, input, digest } => Some(self.on_step(*at, input, *digest)),
             Entry::Mark { at, mark } => Some(self.on_mark(*at, *mark)),
         }

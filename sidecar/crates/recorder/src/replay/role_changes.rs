@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pbx_core::{ApiAnswer, BootTime, Cause, Effect, Input, Notice};
+use pbx_core::{ApiAnswer, BootTime, Cause, Effect, Input, Notice, SuspensionEnd};
 
 use super::NodeState;
 use super::print::wall_time;
@@ -17,7 +17,7 @@ const STALL_HORIZON: Duration = Duration::from_secs(2);
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoleChange {
-    /// When, by that node's clock.
+    /// When, by that node's clock. A demotion that ends a suspension has the time and the facts of that suspension's beginning.
     pub time: Timestamp,
     /// The epoch that began, or ended.
     pub epoch: u64,
@@ -50,6 +50,8 @@ pub(super) struct Collector<'a> {
     is_api_failing: bool,
     /// The end and the length of the last stall.
     stall: Option<(BootTime, Duration)>,
+    /// The demotion that the present suspension becomes if Asterisk is killed.
+    suspension: Option<RoleChange>,
 }
 
 impl<'a> Collector<'a> {
@@ -61,6 +63,7 @@ impl<'a> Collector<'a> {
             is_booting: false,
             is_api_failing: false,
             stall: None,
+            suspension: None,
         }
     }
 
@@ -81,10 +84,20 @@ impl<'a> Collector<'a> {
         for effect in effects {
             match effect {
                 Effect::Notice(Notice::Promoted { epoch, cause, .. }) => {
-                    self.push(true, epoch.0, *cause, after);
+                    self.push(self.describe(true, epoch.0, *cause, after));
                 }
+                Effect::Notice(Notice::Suspended { epoch, cause }) => {
+                    self.suspension = Some(self.describe(false, epoch.0, *cause, after));
+                }
+                Effect::Notice(Notice::SuspensionEnded {
+                    end: SuspensionEnd::Resumed,
+                    ..
+                }) => self.suspension = None,
                 Effect::Notice(Notice::Demoted { epoch, cause }) => {
-                    self.push(false, epoch.0, *cause, after);
+                    let begun = self.suspension.take();
+                    self.push(
+                        begun.unwrap_or_else(|| self.describe(false, epoch.0, *cause, after)),
+                    );
                 }
                 Effect::Notice(Notice::RestartedInPlace { .. }) => self.awaits_boot = false,
                 _ => {}
@@ -105,7 +118,18 @@ impl<'a> Collector<'a> {
         }
     }
 
-    fn push(&mut self, is_promotion: bool, epoch: u64, cause: Cause, state: &NodeState) {
+    fn push(&mut self, change: RoleChange) {
+        self.changes.push(change);
+        self.awaits_boot = true;
+    }
+
+    fn describe(
+        &self,
+        is_promotion: bool,
+        epoch: u64,
+        cause: Cause,
+        state: &NodeState,
+    ) -> RoleChange {
         let names = |is_chosen: &dyn Fn(usize) -> bool| -> Vec<String> {
             let seats = self
                 .header
@@ -122,7 +146,7 @@ impl<'a> Collector<'a> {
         let stall = self
             .stall
             .filter(|(end, _)| state.at.since(*end) < STALL_HORIZON);
-        let change = RoleChange {
+        RoleChange {
             time: wall_time(self.header, state.at),
             epoch,
             is_promotion,
@@ -139,8 +163,6 @@ impl<'a> Collector<'a> {
             stall: stall.map(|(_, length)| length),
             had_to_boot: self.is_booting,
             booted_at: None,
-        };
-        self.changes.push(change);
-        self.awaits_boot = true;
+        }
     }
 }

@@ -7,8 +7,8 @@ use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, SequentialAmi};
 use pbx_asterisk::queue_log::QueueLog;
 use pbx_crds::error_chain::chain;
-use pbx_support::clock::coalescing_timer::timeout;
 use pbx_support::clock::now;
+use pbx_support::suspension::timeout;
 
 use super::action::Action;
 use super::queries::{self, QueryResult, ReadPosition, Write};
@@ -49,7 +49,8 @@ impl AsteriskClient {
 
     pub async fn read(&mut self, position: ReadPosition) -> Result<QueryResult, ClientError> {
         let lines = timeout(AMI_TIMEOUT, self.query(&position.command())).await;
-        queries::answer(&lines.ok_or(ClientError::TimedOut)??).ok_or(ClientError::CommandFailed)
+        queries::answer(&lines.map_err(|_elapsed| ClientError::TimedOut)??)
+            .ok_or(ClientError::CommandFailed)
     }
 
     async fn query(&mut self, command: &str) -> Result<Vec<String>, AmiError> {

@@ -7,6 +7,7 @@ use super::*;
 
 const ACTIVE: RoleState = RoleState {
     is_active: true,
+    is_suspended: false,
     has_active: true,
     epoch: 7,
     node_count: None,
@@ -17,6 +18,7 @@ const STANDBY: RoleState = RoleState {
 };
 const NO_ACTIVE: RoleState = RoleState {
     is_active: false,
+    is_suspended: false,
     has_active: false,
     epoch: 7,
     node_count: None,

@@ -1,6 +1,6 @@
 //! `pbx-sidecar services`, as root: repeats each service's `lead` or `follow` until its `check` agrees with the role.
 //!
-//! An order to lead holds while the sidecar repeats it. Without a sidecar it holds while the Asterisk of that time lives, which the kernel kills at the end
+//! An order to lead holds while the sidecar repeats it. Without a sidecar it holds while the Asterisk of that time runs, which is killed or suspended at the end
 //! of this node's authority. So a restart of the sidecar changes nothing, and a dead one leaves no leader behind.
 
 use std::collections::BTreeMap;
@@ -152,7 +152,9 @@ async fn follow_orders(
             Some(name) if *name != settings.node => {
                 Some(Goal::Follow(settings.addresses.get(name).copied()))
             }
-            Some(_) if is_fresh || asterisk.as_ref().is_some_and(is_running) => Some(Goal::Lead),
+            Some(_) if is_fresh || asterisk.as_ref().is_some_and(Process::is_running) => {
+                Some(Goal::Lead)
+            }
             None if order.is_none() && is_fresh => None,
             _ => Some(Goal::Follow(None)),
         };
@@ -160,24 +162,37 @@ async fn follow_orders(
         goals.send_if_modified(|known| std::mem::replace(known, goal) != goal);
         if let Ok(Some(next)) = tokio::time::timeout(ORDER_INTERVAL, orders.recv()).await {
             (order, ordered_at) = (Some(next), now());
-            asterisk = asterisk.filter(is_running).or_else(open_asterisk);
+            asterisk = asterisk.filter(Process::is_alive).or_else(open_asterisk);
         }
     }
 }
 
-fn open_asterisk() -> Option<OwnedFd> {
-    pidfd_open(
-        Pid::from_raw(pbx_asterisk::process::pid()?)?,
-        PidfdFlags::empty(),
-    )
-    .ok()
+fn open_asterisk() -> Option<Process> {
+    Process::open(Pid::from_raw(pbx_asterisk::process::pid()?)?)
 }
 
-fn is_running(process: &OwnedFd) -> bool {
-    poll(
-        &mut [PollFd::new(process, PollFlags::IN)],
-        Some(&Timespec::default()),
-    ) == Ok(0)
+struct Process {
+    pid: Pid,
+    descriptor: OwnedFd,
+}
+
+impl Process {
+    fn open(pid: Pid) -> Option<Self> {
+        let descriptor = pidfd_open(pid, PidfdFlags::empty()).ok()?;
+        Some(Self { pid, descriptor })
+    }
+
+    fn is_alive(&self) -> bool {
+        let mut polled = [PollFd::new(&self.descriptor, PollFlags::IN)];
+        poll(&mut polled, Some(&Timespec::default())) == Ok(0)
+    }
+
+    /// Alive, and neither in the state `t` nor `T` of proc(5). It is alive afterwards, so the state was its own.
+    fn is_running(&self) -> bool {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid.as_raw_nonzero()));
+        let state = stat.as_deref().ok().and_then(|stat| stat.rsplit_once(") "));
+        state.is_some_and(|(_, fields)| !fields.starts_with(['t', 'T'])) && self.is_alive()
+    }
 }
 
 async fn keep(
@@ -321,5 +336,30 @@ async fn output_of(command: &[String], limit: Duration) -> Result<String, String
         }
         CommandOutcome::TimedOut => Err(format!("{shown} has not ended within {limit:?}")),
         CommandOutcome::NotStarted(error) => Err(format!("cannot start {shown}: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{Signal, WaitId, WaitIdOptions, kill_process, waitid};
+
+    use super::*;
+
+    #[test]
+    fn a_suspended_process_is_alive_and_does_not_run() {
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
+        let pid = Pid::from_child(&child);
+        let process = Process::open(pid).unwrap();
+        assert!(process.is_running());
+        kill_process(pid, Signal::STOP).unwrap();
+        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED).unwrap();
+        let found = (process.is_alive(), process.is_running());
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(found, (true, false));
+        assert!(!process.is_alive());
     }
 }

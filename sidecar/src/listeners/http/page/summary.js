@@ -9,6 +9,7 @@ const NOT_READY = {
   AsteriskDown: "Asterisk does not run. That is usual for some seconds after the node was active; if it lasts, read the sidecar's log.",
   Quarantined: "The node has just started, and waits until it may vote.",
   Copying: "The node is receiving the active's data.",
+  Suspended: "It has lost its majority. Its Asterisk stands still, and goes on with its calls if the votes come back in time.",
   Alone: "It does not hear the nodes whose votes it would need. Check UDP port 6940.",
   Draining: "It still carries calls from its time as the active.",
   Leaving: "The node is shutting down.",

@@ -1,0 +1,296 @@
+//! R17 to R19: when a suspended Asterisk goes on, and when it is killed.
+
+use std::time::Duration;
+
+use pbx_core::{Notice, Rule, Seat, SuspensionEnd, drop_rule};
+use pbx_model::world::event::Event;
+use pbx_model::world::faults::{FAULTS_END, Fault, random_world};
+use pbx_model::world::{MS, SECOND, World};
+
+const SEEDS: u64 = 40;
+
+/// A cluster in steady state, and its active.
+fn settled(mut world: World) -> (World, usize) {
+    // Each shell has had its core read the present Lease by then.
+    world.run_for(10_500 + world.pods.len() as u64);
+    let phase = world.random.between(0, 400);
+    world.run_for(phase);
+    let active = world.active().expect("a node serves");
+    (world, active)
+}
+
+fn all_links_down(world: &mut World, milliseconds: u64, spread: u64) {
+    let (for_ns, spread_ns) = (milliseconds * MS, spread * MS + 1);
+    world.inject(Fault::AllLinksDown { for_ns, spread_ns });
+}
+
+fn ends(world: &World) -> Vec<SuspensionEnd> {
+    world.suspension_ends().collect()
+}
+
+/// The same Asterisk serves, and no node was promoted or demoted since `since`.
+fn assert_went_on(world: &World, active: usize, since: u64, what: &str) {
+    let is_move =
+        |notice: &Notice| matches!(notice, Notice::Promoted { .. } | Notice::Demoted { .. });
+    let moves = world
+        .notices
+        .iter()
+        .filter(|(at, _, notice)| *at > since && is_move(notice));
+    assert_eq!(
+        moves.collect::<Vec<_>>(),
+        Vec::<&(_, _, _)>::new(),
+        "{what}"
+    );
+    assert_eq!(world.serving(), [active], "{what}");
+    assert_eq!(world.pods[active].asterisk.run, 1, "{what}");
+    assert_eq!(ends(world).last(), Some(&SuspensionEnd::Resumed), "{what}");
+}
+
+#[test]
+fn r17_asterisk_goes_on_after_all_links_were_down() {
+    for (nodes, seed) in (2..=5).flat_map(|nodes| (0..SEEDS).map(move |seed| (nodes, seed))) {
+        let (mut world, active) = settled(World::new(nodes, seed));
+        let (since, outage) = (world.now, world.random.between(1_000, 20_000));
+        // R19: the active's port may come back half a second after the others.
+        all_links_down(&mut world, outage, 500);
+        world.run_for(outage - 1);
+        assert!(world.pods[active].asterisk.is_suspended());
+        world.run_for(3_000);
+        assert_went_on(
+            &world,
+            active,
+            since,
+            &format!("{nodes} nodes, seed {seed}"),
+        );
+    }
+}
+
+#[test]
+fn r17_asterisk_goes_on_after_all_sidecars_have_stalled() {
+    for (nodes, seed) in (2..=3).flat_map(|nodes| (0..SEEDS).map(move |seed| (nodes, seed))) {
+        let (mut world, active) = settled(World::new(nodes, seed));
+        let (since, for_ns) = (world.now, world.random.between(900 * MS, 5 * SECOND));
+        world.inject(Fault::StarveAll { for_ns });
+        let for_ns = for_ns + world.random.between(0, 500 * MS);
+        world.inject(Fault::StarveActive { for_ns });
+        world.run_for(8_000);
+        assert_went_on(
+            &world,
+            active,
+            since,
+            &format!("{nodes} nodes, seed {seed}"),
+        );
+    }
+}
+
+#[test]
+fn r18_the_witness_attests_for_a_lone_node_whose_api_server_stalls() {
+    // The standby is lost long before, or just as the API server stalls.
+    for (alone_ms, seed) in [10_000, 0]
+        .into_iter()
+        .flat_map(|ms| (0..SEEDS).map(move |seed| (ms, seed)))
+    {
+        let (mut world, active) = settled(World::new(2, seed));
+        let since = world.now;
+        world.crash(1 - active);
+        world.run_for(alone_ms);
+        world.inject(Fault::ApiDown {
+            for_ns: 20 * SECOND,
+        });
+        world.run_for(21_000);
+        assert_went_on(
+            &world,
+            active,
+            since,
+            &format!("{alone_ms} ms, seed {seed}"),
+        );
+    }
+}
+
+#[test]
+fn r17_a_slow_guard_needs_no_attestation_since_the_authority_has_never_ended() {
+    let mut world = World::new(3, 1);
+    world.seat_of_earlier_release = Some(Seat(1));
+    let (mut world, active) = settled(world);
+    world.crash(world.pod_in(2));
+    let (since, seat) = (world.now, world.pods[active].seat.0);
+    assert_eq!(seat, 0);
+    world.inject(Fault::PauseGuard {
+        seat,
+        for_ns: 2 * SECOND,
+    });
+    world.run_for(3_000);
+    assert_went_on(&world, active, since, "a guard that stood still");
+}
+
+#[test]
+fn r17_asterisk_is_killed_at_the_limit() {
+    let mut world = World::new(3, 1);
+    world.suspend_limit = Duration::from_secs(3);
+    let (mut world, active) = settled(world);
+    all_links_down(&mut world, 5_000, 0);
+    world.run_for(3_300);
+    assert!(world.pods[active].asterisk.is_suspended());
+    world.run_for(500);
+    assert_eq!(ends(&world), [SuspensionEnd::Limit]);
+    assert!(!world.pods[active].asterisk.is_suspended());
+    assert!(
+        world
+            .run_until_condition(3_000, |world| world.active().is_some())
+            .is_some()
+    );
+}
+
+#[test]
+fn r17_with_a_limit_of_zero_asterisk_is_killed_at_once() {
+    let mut world = World::new(3, 1);
+    world.suspend_limit = Duration::ZERO;
+    let (mut world, active) = settled(world);
+    all_links_down(&mut world, 5_000, 0);
+    world.run_for(800);
+    assert!(!world.pods[active].asterisk.is_suspended());
+    assert_eq!((world.active(), ends(&world)), (None, vec![]));
+}
+
+#[test]
+fn r17_asterisk_is_killed_when_its_node_hears_of_another_active() {
+    for nodes in [2, 3] {
+        let (mut world, active) = settled(World::new(nodes, 1));
+        world.inject(Fault::IsolateActive { for_ns: 3 * SECOND });
+        world.run_for(2_900);
+        assert!(world.pods[active].asterisk.is_suspended());
+        assert!(world.active().is_some());
+        world.run_for(500);
+        assert_eq!(ends(&world), [SuspensionEnd::OtherActive]);
+    }
+}
+
+#[test]
+fn r18_rebooted_voters_and_those_of_an_earlier_release_attest_nothing() {
+    for is_earlier in [false, true] {
+        let mut world = World::new(3, 1);
+        world.seat_of_earlier_release = is_earlier.then_some(Seat(1));
+        let (mut world, active) = settled(world);
+        assert_eq!(world.pods[active].seat, Seat(0));
+        world.crash(world.pod_in(2));
+        if is_earlier {
+            all_links_down(&mut world, 3_000, 0);
+        } else {
+            world.inject(Fault::Crash {
+                seat: 1,
+                for_ns: 2 * SECOND,
+            });
+        }
+        world.run_for(6_000);
+        assert_eq!(ends(&world), [SuspensionEnd::Doubt]);
+        assert!(world.active().is_some());
+    }
+}
+
+#[test]
+fn r18_a_restarted_sidecar_kills_the_asterisk_that_it_finds_suspended() {
+    let (mut world, active) = settled(World::new(3, 1));
+    all_links_down(&mut world, 3_000, 0);
+    world.run_for(2_000);
+    let since = world.now;
+    world.kill_sidecar(active, true);
+    world.run_for(200);
+    assert!(!world.pods[active].asterisk.is_suspended());
+    let serves_on = |(at, _, notice): &(u64, usize, Notice)| {
+        *at > since && matches!(notice, Notice::Resumed { .. })
+    };
+    assert!(
+        !world.notices.iter().any(serves_on),
+        "it would claim the traffic"
+    );
+}
+
+/// An active that still sends, and hears nothing, must not keep the others' votes.
+#[test]
+fn r19_no_other_failover_is_slower() {
+    const LONG: u64 = 60 * SECOND;
+    let faults: [fn(&mut World, u8); 4] = [
+        |world, _| world.inject(Fault::CrashActive { for_ns: LONG }),
+        |world, _| world.inject(Fault::IsolateActive { for_ns: LONG }),
+        |world, _| world.inject(Fault::StarveActive { for_ns: LONG }),
+        |world, to| {
+            let for_ns = LONG;
+            world.inject(Fault::ApiCut { seat: to, for_ns });
+            (0..3).for_each(|from| world.inject(Fault::Cut { from, to, for_ns }));
+        },
+    ];
+    for (index, fault) in faults.into_iter().enumerate() {
+        for nodes in [2, 3] {
+            let slowest = |limit| {
+                let failover = |seed| {
+                    let mut world = World::new(nodes, seed);
+                    world.suspend_limit = limit;
+                    let (mut world, active) = settled(world);
+                    let seat = world.pods[active].seat.0;
+                    fault(&mut world, seat);
+                    let is_moved = |world: &World| world.active().is_some_and(|pod| pod != active);
+                    world
+                        .run_until_condition(10_000, is_moved)
+                        .expect("a failover")
+                };
+                (0..SEEDS).map(failover).max().expect("there are seeds")
+            };
+            let (with, without) = (slowest(Duration::from_mins(1)), slowest(Duration::ZERO));
+            // The calls to the API server take up to 30 ms.
+            let noise = Duration::from_millis(30);
+            assert!(
+                with <= without + noise,
+                "fault {index}, {nodes} nodes: {with:?}, {without:?}"
+            );
+        }
+    }
+}
+
+/// The active is cut off, another serves and then loses its Asterisk or its machine, and the first comes back.
+fn superseding_world(nodes: u8, seed: u64) -> World {
+    let mut world = random_world(nodes, seed * 35);
+    for second in [4, 11, 18] {
+        let (at, for_ns) = (
+            second * SECOND,
+            world.random.between(2 * SECOND, 4 * SECOND),
+        );
+        world.schedule(at, Event::Fault(Fault::IsolateActive { for_ns }));
+        let crash_at = at + for_ns - world.random.between(0, SECOND);
+        let for_ns = 2 * SECOND;
+        world.schedule(crash_at, Event::Fault(Fault::CrashActive { for_ns }));
+    }
+    world
+}
+
+fn first_stale_resumption(rule: Option<Rule>, nodes: u8, seeds: u64) -> Option<u64> {
+    drop_rule(rule);
+    let found = (1..=seeds).find(|seed| {
+        let mut world = superseding_world(nodes, *seed);
+        world.run_until(FAULTS_END);
+        world.stale_resumption.is_some()
+    });
+    drop_rule(None);
+    found
+}
+
+#[test]
+fn i8_no_asterisk_is_resumed_after_another_has_served() {
+    for nodes in 2..=4 {
+        assert_eq!(first_stale_resumption(None, nodes, 300), None);
+    }
+}
+
+#[test]
+fn r17_without_the_kill_before_a_vote_a_superseded_asterisk_is_resumed() {
+    assert!(first_stale_resumption(Some(Rule::KillBeforeVoting), 2, 5_000).is_some());
+}
+
+#[test]
+fn r18_without_attested_votes_a_superseded_asterisk_is_resumed() {
+    assert!(first_stale_resumption(Some(Rule::AttestVotes), 3, 5_000).is_some());
+}
+
+#[test]
+fn r18_without_an_unchanged_lease_a_superseded_asterisk_is_resumed() {
+    assert!(first_stale_resumption(Some(Rule::AttestWitness), 2, 5_000).is_some());
+}
