@@ -11,7 +11,7 @@ use pbx_tests::cluster::{Cluster, own_start};
 use pbx_tests::images::{Profile, build_programs, build_project_images};
 use pbx_tests::measure::{Figure, Goal};
 use pbx_tests::scenario::nodes::{keep_operator_off, power_off_of_active, power_on};
-use pbx_tests::scenario::role_change::{RoleChange, Steps, observe};
+use pbx_tests::scenario::role_change::{MovedAgain, RoleChange, Steps, observe};
 use pbx_tests::test_cluster::{NAMESPACE, NODES, TestCluster, install, load, remove};
 use pbx_tests::tools::{cache_dir, kubectl};
 use pbx_tests::tutorial::{Tutorial, commands};
@@ -67,10 +67,14 @@ fn show(arguments: &Arguments) -> Result<()> {
     let seconds = Moment::now().ms_since(begun_at) / 1000.0;
     println!("All of it took {seconds:.0} s.");
     print_next_steps(&programs)?;
-    write_json(arguments.json.as_deref(), &figures(is_fresh, seconds, &off))
+    write_json(
+        arguments.json.as_deref(),
+        &figures(is_fresh, seconds, off.as_ref()),
+    )
 }
 
-fn show_failovers(office: &TestCluster, programs: &Path) -> Result<RoleChange> {
+/// Returns the times of the second failover, unless a pause of the machine has spoilt them.
+fn show_failovers(office: &TestCluster, programs: &Path) -> Result<Option<RoleChange>> {
     let tutorial = Tutorial::new(&office.cluster, NAMESPACE, programs)?;
     let print = |line: &str| -> Result<()> {
         println!("$ {line}");
@@ -104,8 +108,23 @@ fn show_failovers(office: &TestCluster, programs: &Path) -> Result<RoleChange> {
         cause: &power_off_of_active,
         repair: &repair,
     };
-    let found = observe(office, &steps)?;
-    print_move(&found);
+    let found = match observe(office, &steps) {
+        Ok(found) => {
+            print_move(&found);
+            Some(found)
+        }
+        Err(error) if error.is::<MovedAgain>() => {
+            println!(
+                "A node got no processor time for too long, so the role moved again, and the failover's times cannot be told.\n"
+            );
+            print("kubectl pbx history")?;
+            None
+        }
+        Err(error) => return Err(error),
+    };
+    for suspension in office.wait_healthy()?.status.suspensions.iter().rev() {
+        println!("This machine made it pause: {}.\n", suspension.describe());
+    }
     Ok(found)
 }
 
@@ -166,7 +185,7 @@ fn has_caches() -> Result<bool> {
     Ok(has("kube-") && has("asterisk-"))
 }
 
-fn figures(is_fresh: bool, seconds: f64, off: &RoleChange) -> Vec<Figure> {
+fn figures(is_fresh: bool, seconds: f64, off: Option<&RoleChange>) -> Vec<Figure> {
     let (name, what, goal) = if is_fresh {
         (
             "demo.fresh_s",
@@ -183,14 +202,15 @@ fn figures(is_fresh: bool, seconds: f64, off: &RoleChange) -> Vec<Figure> {
     let one = |name: &str, what: &str, unit: &str, max: f64, value: f64| {
         Figure::new(name, what, unit, Goal::Max(max), &[value], &[])
     };
-    vec![
-        one(name, what, "s", goal, seconds),
+    let promoted = off.map(|off| {
         one(
             "demo.node_off_promoted_ms",
             "from the cut of the active's node, once",
             "ms",
             850.0,
             off.promoted_ms,
-        ),
-    ]
+        )
+    });
+    let all = [Some(one(name, what, "s", goal, seconds)), promoted];
+    all.into_iter().flatten().collect()
 }

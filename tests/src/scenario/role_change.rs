@@ -50,6 +50,16 @@ pub struct RoleChange {
     pub dual: usize,
 }
 
+/// The error of [`observe`] when the role has moved more than once, as a starved machine makes it.
+#[derive(Debug)]
+pub struct MovedAgain(pub u64);
+
+impl std::fmt::Display for MovedAgain {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "one move was caused and {} were counted", self.0)
+    }
+}
+
 /// How a move is made.
 pub struct Steps<'a> {
     /// Triggers the move and returns the time of the trigger.
@@ -69,6 +79,8 @@ pub fn observe(office: &TestCluster, steps: &Steps) -> Result<RoleChange> {
     // Stop the probe even after a failure.
     let log = probe.finish()?;
     let (started_at, after) = done?;
+    let counted = moves(&after) - moves(&before);
+    ensure!(counted <= 1, MovedAgain(counted));
     let seen = office.watcher.seen_since(started_at);
     let notices = notices_since(&office.cluster, NAMESPACE, NAME, started_at)?;
     let found = assemble(
@@ -174,6 +186,10 @@ fn first(seen: &[ObservedChange], is_wanted: impl Fn(&Change) -> bool) -> Option
         .map(|seen| seen.at)
 }
 
+fn moves(view: &View) -> u64 {
+    view.status.counts.failovers + view.status.counts.switchovers
+}
+
 fn check(before: &View, after: &View, found: &RoleChange) -> Result<()> {
     ensure!(
         found.dual == 0,
@@ -182,7 +198,6 @@ fn check(before: &View, after: &View, found: &RoleChange) -> Result<()> {
         found.from,
         found.to
     );
-    let moves = |view: &View| view.status.counts.failovers + view.status.counts.switchovers;
     let counted = moves(after) - moves(before);
     ensure!(
         counted == 1,
