@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::project::{PACKAGES, static_build, target_folder};
+use super::project::{CTL_PACKAGE, PACKAGES, static_build, target_folder};
 use super::{Architecture, Profile, build_programs};
 use crate::progress::{Step, output_of};
 use crate::test_cluster::repository;
@@ -19,6 +19,8 @@ const TARGET: &str = Architecture::Amd64.target();
 pub enum Release {
     /// The working tree.
     Present,
+    /// Version 0.3.0.
+    V0_3,
     /// Version 0.2.0.
     V0_2,
     /// Version 0.1.0.
@@ -31,6 +33,7 @@ impl Release {
     fn commit(self) -> Option<&'static str> {
         match self {
             Self::Present => None,
+            Self::V0_3 => Some("48516c36"),
             Self::V0_2 => Some("02ed2841"),
             Self::V0_1 => Some("2d0b66a"),
             Self::First => Some("8d6c154"),
@@ -40,6 +43,7 @@ impl Release {
     /// The programs of this release that tests or benchmarks run.
     fn programs(self) -> &'static [&'static str] {
         match self {
+            Self::V0_3 => &crate::programs::NAMES,
             Self::V0_2 => &["pbx-operator", "pbx-sidecar", "pbx-guard"],
             Self::V0_1 => &["pbx-sidecar", "pbx-guard"],
             Self::Present | Self::First => &PACKAGES,
@@ -87,6 +91,9 @@ pub fn build_release(release: Release, profile: Profile) -> Result<PathBuf> {
             .env("CARGO_INCREMENTAL", "0")
             .args(["--locked", "--config"])
             .arg(repository().join(".cargo/config.toml"));
+        if release.programs().contains(&"pbxctl") {
+            cargo.args(["--package", CTL_PACKAGE]);
+        }
         for program in release.programs() {
             cargo.args(["--bin", program]);
         }

@@ -74,6 +74,25 @@ mod extended {
             upgrade_and_roll_back("rollcol2", Release::V0_2, StandbyMode::Cold);
         }
     }
+
+    mod release_0_3 {
+        use super::*;
+
+        #[test]
+        fn data_and_a_call_move_from_it_and_back() {
+            move_data_and_a_call("mixed3", Release::V0_3);
+        }
+
+        #[test]
+        fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
+            upgrade_twice("rolling3", Release::V0_3);
+        }
+
+        #[test]
+        fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
+            upgrade_and_roll_back("rollcol3", Release::V0_3, StandbyMode::Cold);
+        }
+    }
 }
 
 fn move_data_and_a_call(name: &str, release: Release) {
