@@ -81,6 +81,9 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
 }
 
 mod extended {
+    use pbx_tests::cluster::wait_until;
+    use pbx_tests::systemd_server::{Server, TIMEOUT};
+
     use super::*;
 
     #[test]
@@ -131,6 +134,72 @@ mod extended {
         wait_follows(&office, 0);
         office.wait_status("mariadb on a");
         first.run("grep 'User 101' /var/lib/pbx-ha-mariadb/set-aside-*; grep 102 /etc/asterisk/extensions_additional.conf").unwrap();
+    }
+
+    /// Runs statements with the GUI's account, which has rights on its two databases only.
+    fn sql_as_gui(server: &Server, statements: &str) {
+        let password = "$(sed -n \"s/.*AMPDBPASS.* = '\\(.*\\)';/\\1/p\" /etc/freepbx.conf)";
+        let client = format!("mariadb --comments -ufreepbxuser -p{password} asterisk");
+        let script = format!("{client} << 'END'\n{statements}\nEND");
+        server.run(&script).unwrap();
+    }
+
+    #[test]
+    fn text_of_a_statement_that_fails_on_the_standby_is_not_run() {
+        let office = start("guiText");
+        let [first, second, _] = &office.servers;
+        // Without strict mode the block size is only a warning, and the standby has that mode.
+        sql_as_gui(
+            first,
+            "set innodb_strict_mode = 0;
+            create table t (a int) /*\nlogged: 0-1-db[$(touch${IFS}/root/ran)]\nMaster_Host:\tx\n*/ key_block_size = 3; drop table t;",
+        );
+        office.wait(1, "test -e ran || ls /var/lib/pbx-ha-mariadb/set-aside-*");
+        assert!(!second.home("ran").unwrap().exists());
+        wait_follows(&office, 1);
+    }
+
+    #[test]
+    fn names_of_columns_and_a_view_run_nothing_as_the_databases_root() {
+        let office = start("guiNames");
+        let [first, second, _] = &office.servers;
+        sql_as_gui(
+            first,
+            "create table cdr (`a\n1);set global max_connections=77;#\nb\\``;` int, n int);
+            create table ran (account text) engine = Aria;
+            delimiter //
+            create function f() returns int sql security invoker begin insert into ran values (current_user()); return 1; end//",
+        );
+        wait_sql(
+            &office,
+            1,
+            "select count(*) from mysql.proc where name = 'f'",
+            "1",
+        );
+        second
+            .sql("insert into asterisk.cdr values (5, 6)")
+            .unwrap();
+        let has_run = "select @@max_connections = 77";
+        wait_until("the record to be handed over", TIMEOUT, || {
+            Ok(second.sql(has_run)? == "1\n"
+                || first.sql("select * from asterisk.cdr")? == "5\t6\n")
+        })
+        .unwrap();
+        assert_eq!(second.sql(has_run).unwrap(), "0\n");
+        wait_follows(&office, 1);
+
+        sql_as_gui(
+            first,
+            "rename table freepbx_settings to old; create sql security invoker view freepbx_settings as select * from old where f();",
+        );
+        let said = first
+            .run("/usr/lib/pbx-ha/gui detect 2>&1 || true")
+            .unwrap();
+        assert_eq!(
+            first.sql("select distinct * from asterisk.ran").unwrap(),
+            ""
+        );
+        assert!(said.contains("freepbx_settings is a view"), "{said}");
     }
 
     #[test]
