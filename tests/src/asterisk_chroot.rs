@@ -155,6 +155,11 @@ pub fn image_for(architecture: Architecture) -> Result<Image> {
     Image::open(&archive)
 }
 
+/// The image's files before they are trimmed, and without its sendmail; made when missing.
+pub fn image_root() -> Result<PathBuf> {
+    with_extras(&rootfs()?)
+}
+
 /// A copy of `plain`, which stays as a server's Debian is.
 fn with_extras(plain: &Path) -> Result<PathBuf> {
     let inputs = Sha256::digest(format!("{}{EXTRAS}", plain.display()));

@@ -28,7 +28,7 @@ pub fn install() -> Result<()> {
         packages::SOFTPHONE,
         linux_ha::CLIENTS,
     ])?;
-    asterisk_chroot::rootfs()?;
+    asterisk_chroot::image_root()?;
     crate::images::nft::files(crate::images::Architecture::NATIVE)?;
     crate::systemd_server::layer()?;
     linux_ha::compile_c_client()?;

@@ -2,6 +2,7 @@
 
 mod declined_modules;
 mod file_actions;
+mod image_mail;
 mod image_modules;
 mod interrupted_trials;
 mod load_errors;
