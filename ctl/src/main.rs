@@ -1,6 +1,6 @@
 //! `pbxctl`, which is `kubectl pbx` when its file is named `kubectl-pbx`: shows a cluster and acts on it.
 //!
-//! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`action`]
+//! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`proof`] (who gets the token), [`action`]
 //! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`archive_file`], [`firewall`].
 //! The sidecars decide; nothing here is needed for a failover.
 
@@ -9,6 +9,7 @@ mod archive_file;
 mod cluster;
 mod firewall;
 mod options;
+mod proof;
 mod sidecar;
 mod terminal;
 mod verbs;

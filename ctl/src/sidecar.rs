@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use pbx_crds::report::Report;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
 use ureq::http::{Method, Request, Response, StatusCode, header};
+use ureq::unversioned::resolver::DefaultResolver;
 use ureq::{Agent, AsSendBody, Body};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::proof::{ProvenConnector, Unproven};
+
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For all requests but [`Sidecar::transfer`].
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// Shorter, since every verb asks all nodes for it, the dead ones too.
@@ -125,6 +128,16 @@ impl Sidecar {
         Self { token, ..self }
     }
 
+    /// With the token of actions, which it sends only on a connection whose other end is known to be this server's sidecar.
+    pub fn with_token_after_proof(self, token: String) -> Self {
+        let (config, connector) = (self.agent.config().clone(), ProvenConnector::new(&token));
+        Self {
+            agent: Agent::with_parts(config, connector, DefaultResolver::default()),
+            token: Some(token),
+            ..self
+        }
+    }
+
     pub fn status(&self) -> Result<Status> {
         let response = self.send(Method::GET, "/v1/status", (), Some(STATUS_TIMEOUT))?;
         self.parse("/v1/status", &self.read(response)?)
@@ -186,10 +199,10 @@ impl Sidecar {
             .configure_request(request.body(body)?)
             .timeout_global(timeout)
             .build();
-        let response = self
-            .agent
-            .run(request)
-            .with_context(|| format!("the sidecar of {} does not answer", self.node))?;
+        let response = match self.agent.run(request) {
+            Err(ureq::Error::Other(error)) if error.is::<Unproven>() => bail!("{error}"),
+            ran => ran.with_context(|| format!("the sidecar of {} does not answer", self.node))?,
+        };
         let status = response.status();
         if status.is_success() {
             return Ok(response);

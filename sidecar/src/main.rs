@@ -32,6 +32,7 @@ use std::sync::Arc;
 use clap::{Parser, Subcommand};
 use pbx_recorder::replay;
 use pbx_replication::services::runner;
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 use crate::address_commands::executor;
 use crate::config::{Environment, ValidatedConfig};
@@ -82,6 +83,10 @@ enum CliCommand {
 
 fn main() -> ExitCode {
     pbx_support::log::init_json();
+    // Before any key is read: on a server Asterisk is the same user, and could have it dumped by a signal.
+    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
+        tracing::warn!(%error, "cannot forbid core dumps, which would hold the keys");
+    }
     let (path, is_check) = match Arguments::parse().command {
         CliCommand::Run { config } => (config, false),
         CliCommand::Check { config } => (config, true),

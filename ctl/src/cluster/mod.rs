@@ -108,7 +108,7 @@ impl Cluster {
         }
     }
 
-    /// The sidecar of `node`, for reading: with a token if the user has one, and the path is fit for it.
+    /// The sidecar of `node`, for reading: with a token that cannot act if the user has one, and the path is fit for it.
     pub fn sidecar(&self, node: &str) -> Result<Sidecar> {
         match self {
             Self::Kubernetes(resource) => {
@@ -124,9 +124,9 @@ impl Cluster {
             Self::Kubernetes(resource) => {
                 Ok(resource.sidecar(node)?.with_token(Some(resource.token()?)))
             }
-            Self::Servers(server) => {
-                Ok(server.local_route(node)?.with_token(Some(server.token()?)))
-            }
+            Self::Servers(server) => Ok(server
+                .local_route(node)?
+                .with_token_after_proof(server.token()?)),
         }
     }
 

@@ -177,7 +177,8 @@ impl Resource {
 
     /// The Secret is asked for once, also if that is refused.
     pub(super) fn reading_token(&self) -> Option<String> {
-        let find = || super::read_token_of_environment().or_else(|| self.token().ok());
+        let own = || Some(pbx_api::token::read_token(self.token().ok()?.as_bytes()));
+        let find = || super::read_token_of_environment().or_else(own);
         self.reading_token.get_or_init(find).clone()
     }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use pbx_api::token::{LOCAL_TOKEN_FILE, read_token};
 use pbx_crds::sidecar_config::SidecarConfig;
 
 use crate::options::Options;
@@ -69,7 +70,7 @@ impl Server {
         }
     }
 
-    /// This server's sidecar, or that of `node` by way of it, with the strongest token that the user has.
+    /// This server's sidecar, or that of `node` by way of it, with a token for reading if the user has one. Asterisk's user may have taken the port.
     pub fn local_route(&self, node: &str) -> Result<Sidecar> {
         let mut address = self.config.http;
         match address.ip() {
@@ -80,6 +81,7 @@ impl Server {
         let token = self
             .token()
             .ok()
+            .map(|token| read_token(token.as_bytes()))
             .or_else(|| self.local_token())
             .or_else(super::read_token_of_environment);
         let client = |node, url| Sidecar::new(node, url).with_token(token.clone());
@@ -100,12 +102,16 @@ impl Server {
 
     /// With this one Asterisk's user, and so a GUI, can read and apply.
     fn local_token(&self) -> Option<String> {
-        fs::read_to_string(
-            self.config
-                .record_dir
-                .join(pbx_api::token::LOCAL_TOKEN_FILE),
-        )
-        .ok()
+        let mut options = fs::File::options();
+        // That user could make it a link to a secret of the reader's, or a pipe.
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::fs::OFlags;
+            let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+            std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, flags);
+        }
+        let path = self.config.record_dir.join(LOCAL_TOKEN_FILE);
+        std::io::read_to_string(options.read(true).open(path).ok()?).ok()
     }
 
     pub fn token(&self) -> Result<String> {

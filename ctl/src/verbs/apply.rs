@@ -86,7 +86,9 @@ fn apply(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         terminal::note("No standby can try the files, so this server reads them at once.");
         request.no_trial = true;
     }
-    let Applied { version, skipped } = sidecar.post("/v1/apply", &request)?;
+    // Asterisk's user has only the local token, with which it reads too.
+    let acting = cluster.authorized(node).unwrap_or_else(|_| sidecar.clone());
+    let Applied { version, skipped } = acting.post("/v1/apply", &request)?;
     let (began, spinner) = (Instant::now(), terminal::spinner("waiting for Asterisk"));
     loop {
         let reports = if request.no_trial {

@@ -8,6 +8,10 @@ use std::time::Duration;
 use pbx_crds::address_commands::{CommandsConfig, DEFAULT_TIMEOUT};
 use pbx_crds::node_values::{PlaceholderError, Values, substitute};
 use pbx_support::command::{CommandOutcome, run_bounded};
+use rustix::thread::{
+    CapabilitySet, capability_is_in_ambient_set, clear_ambient_capability_set,
+    configure_capability_in_ambient_set,
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -97,7 +101,7 @@ impl AddressCommands {
     async fn run_without_capabilities(&self, request: Request) -> Answer {
         let (commands, (mut sender, answer)) = (self.clone(), oneshot::channel());
         let work = move || {
-            let runtime = rustix::thread::clear_ambient_capability_set()
+            let runtime = drop_ambient_capabilities()
                 .map_err(std::io::Error::from)
                 .and_then(|()| {
                     tokio::runtime::Builder::new_current_thread()
@@ -158,6 +162,17 @@ impl AddressCommands {
                 .unwrap_or_else(|| Answer::Failed(failure(&program, code, &stdout, &stderr))),
         }
     }
+}
+
+/// Leaves this thread's children only `CAP_NET_BROADCAST`, which allows them nothing, if the sidecar has it. Asterisk is the same user and lacks it, so it
+/// can neither trace them nor read their environment (ptrace(2), "Ptrace access mode checking").
+fn drop_ambient_capabilities() -> rustix::io::Result<()> {
+    let has_it = capability_is_in_ambient_set(CapabilitySet::NET_BROADCAST)?;
+    clear_ambient_capability_set()?;
+    if has_it {
+        configure_capability_in_ambient_set(CapabilitySet::NET_BROADCAST, true)?;
+    }
+    Ok(())
 }
 
 /// `None` if the command has failed.

@@ -16,6 +16,8 @@ use crate::verbs::init::NOTE;
 /// Each with its number in capabilities(7).
 const FOR_ADDRESSES: [(&str, u8); 2] = [("CAP_NET_ADMIN", 12), ("CAP_NET_RAW", 13)];
 const FOR_DEADLINES: [(&str, u8); 2] = [("CAP_SYS_NICE", 23), ("CAP_IPC_LOCK", 14)];
+/// `CAP_NET_BROADCAST`.
+const FOR_COMMANDS: u8 = 11;
 
 pub fn check(server: &Server) -> Vec<Finding> {
     let config = &server.config;
@@ -35,7 +37,11 @@ pub fn check(server: &Server) -> Vec<Finding> {
     ));
     findings.extend(super::open_port(config.doors.http.require_token));
     if !config.vote_only {
-        findings.push(match effective_capabilities(&server.path) {
+        let effective = effective_capabilities(&server.path);
+        if config.network.iter().any(|it| it.commands.is_some()) {
+            findings.extend(effective.and_then(traceable_commands));
+        }
+        findings.push(match effective {
             Some(effective) => capabilities(effective, config.network.is_some()),
             None => Finding::warning(
                 "rights",
@@ -220,6 +226,14 @@ fn capabilities(effective: u64, has_addresses: bool) -> Finding {
         format!("the sidecar lacks {names}: {cost}"),
     )
     .fix("add to AmbientCapabilities of pbx-ha-sidecar.service")
+}
+
+fn traceable_commands(effective: u64) -> Option<Finding> {
+    let message = "the sidecar lacks CAP_NET_BROADCAST: Asterisk's user can trace network.commands, and so get key, token and their credentials";
+    (effective & (1 << FOR_COMMANDS) == 0).then(|| {
+        Finding::warning("rights", message)
+            .fix("restart pbx-ha-sidecar.service with this release's unit")
+    })
 }
 
 fn nft() -> Finding {

@@ -2,6 +2,7 @@
 //! Two weaker ones go with it: the [`read_token`], and on servers a local one, with which Asterisk's user may read and apply `asterisk.managedDir`.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,6 +19,12 @@ const MAX_BYTES: u64 = 4096;
 
 /// The file in `recordDir` with the local token.
 pub const LOCAL_TOKEN_FILE: &str = "local-token";
+/// The route at which a sidecar gives its [`proof`].
+pub const PROOF_PATH: &str = "/v1/proof";
+/// The request's header with the client's random text.
+pub const CHALLENGE_HEADER: &str = "pbx-ha-challenge";
+/// The answer's header.
+pub const PROOF_HEADER: &str = "pbx-ha-proof";
 
 /// Tokens are compared by their digests, which have a fixed length.
 type Digest = [u8; 32];
@@ -31,6 +38,19 @@ struct Digests {
 /// The token that can only read: the HMAC-SHA-256 of `read` under `token`. So it needs no file of its own, and changes with that token.
 pub fn read_token(token: &[u8]) -> String {
     hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), b"read").as_ref())
+}
+
+/// What a sidecar answers to `challenge`, to show that it knows `token`. It covers the client's and the server's end of the connection, so a program
+/// that has taken the port cannot pass the challenge on to a real sidecar.
+pub fn proof(token: &[u8], challenge: &str, ends: [SocketAddr; 2]) -> String {
+    proof_by_digest(&digest_of(token), challenge, ends)
+}
+
+fn proof_by_digest(token: &Digest, challenge: &str, ends: [SocketAddr; 2]) -> String {
+    // A listener at `[::]` sees IPv4 addresses as mapped ones.
+    let [client, server] = ends.map(|end| SocketAddr::new(end.ip().to_canonical(), end.port()));
+    let text = format!("proof {client} {server} {challenge}");
+    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), text.as_bytes()).as_ref())
 }
 
 /// The token in the value of an `Authorization` header.
@@ -108,6 +128,12 @@ impl Token {
     /// Whether `presented` is the [`read_token`].
     pub fn is_read_token(&self, presented: &[u8]) -> bool {
         is_same(self.known.borrow().map(|it| it.read_token), presented)
+    }
+
+    /// The [`proof`], if there is a token.
+    pub fn proof(&self, challenge: &str, ends: [SocketAddr; 2]) -> Option<String> {
+        let known = (*self.known.borrow())?;
+        Some(proof_by_digest(&known.token, challenge, ends))
     }
 
     /// Whether `presented` is the local token.

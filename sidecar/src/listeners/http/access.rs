@@ -7,7 +7,7 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use pbx_api::token::{Token, bearer};
+use pbx_api::token::{PROOF_PATH, Token, bearer};
 use pbx_crds::report::Report;
 use std::borrow::Cow;
 
@@ -18,7 +18,7 @@ use super::server::OverTls;
 /// Open to all, in every case.
 const PROBES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// They have no data, or their own login.
-const WITHOUT_TOKEN: [&str; 3] = ["/ui", "/sysadm", "/v1/ami/"];
+const WITHOUT_TOKEN: [&str; 4] = ["/ui", "/sysadm", "/v1/ami/", PROOF_PATH];
 /// Tells the peer to which a request is forwarded that this node has checked its token.
 const CHECKED: HeaderName = HeaderName::from_static("pbx-ha-may-read");
 /// For a browser's `EventSource`, which sends no header (RFC 6750, 2.3). Only the read token counts there, since proxies log addresses.

@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::HttpState;
 use super::actions::{ErrorResponse, refused};
-use super::server::{OverTls, serve_connection};
+use super::server::serve_encrypted;
 
 /// Forwarded requests that this node serves at a time.
 const MAX_FORWARDED: usize = 64;
@@ -137,7 +137,7 @@ pub async fn serve_peers(mut incoming: mpsc::Receiver<Incoming>, api: ApiContext
             .get(seat)
             .and_then(|node| node.address);
         let from = SocketAddr::new(address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), 0);
-        let serving = serve_connection(stream, from, router.clone(), OverTls(true));
+        let serving = serve_encrypted(stream, from, router.clone());
         tokio::spawn(async move {
             serving.await;
             drop(permit);

@@ -30,7 +30,7 @@ use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{any, get, post};
 use pbx_api::ApiContext;
-use pbx_api::token::Token;
+use pbx_api::token::{PROOF_PATH, Token};
 use pbx_compat::droonga::Droonga;
 use pbx_compat::sysadm::Sysadm;
 use pbx_crds::names::REPORT_STREAM_PATH;
@@ -165,6 +165,7 @@ pub fn router(inputs: HttpInputs) -> Router {
             "/v1/apply",
             post(server_routes::apply).layer(DefaultBodyLimit::max(MAX_ACTION_BODY_BYTES)),
         )
+        .route(PROOF_PATH, get(server_routes::proof))
         .route("/v1/blocked-ports", get(server_routes::blocked_ports))
         .route("/v1/backup", get(backup::save))
         .route("/v1/call-records/{*file}", get(call_records::read))

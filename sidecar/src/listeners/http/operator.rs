@@ -11,7 +11,7 @@ use pbx_api::OnDropped;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::server::{OverTls, serve_connection};
+use super::server::serve_encrypted;
 use crate::kubernetes::operator_trust::OperatorTrust;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,14 +71,10 @@ impl OperatorPort {
         };
         if self.trust.is_operator(&key).await {
             drop(place);
-            return serve_connection(stream, from, self.router, OverTls(true)).await;
+            return serve_encrypted(stream, from, self.router).await;
         }
         on_dropped.report("NotTheOperator");
         let refusal = Router::new().fallback(StatusCode::FORBIDDEN);
-        let _ = timeout(
-            HANDSHAKE_TIMEOUT,
-            serve_connection(stream, from, refusal, OverTls(true)),
-        )
-        .await;
+        let _ = timeout(HANDSHAKE_TIMEOUT, serve_encrypted(stream, from, refusal)).await;
     }
 }

@@ -36,6 +36,10 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls(pub bool);
 
+/// The sidecar's end of a plain connection.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnAddress(pub Option<SocketAddr>);
+
 /// What a port speaks.
 #[derive(Clone)]
 pub enum Transport {
@@ -79,10 +83,11 @@ pub async fn serve(
                     Box::pin(operator.serve(socket, from, permit, &on_dropped)).await;
                 }
                 Transport::Plain | Transport::PlainAndOperator(_) => {
-                    serve_connection(socket, from, router, OverTls(false)).await;
+                    let own = OwnAddress(socket.local_addr().ok());
+                    serve_connection(socket, from, router, (OverTls(false), own)).await;
                 }
                 Transport::Tls(tls) => match tls.accept(socket).await {
-                    Ok(socket) => serve_connection(socket, from, router, OverTls(true)).await,
+                    Ok(socket) => serve_encrypted(socket, from, router).await,
                     Err(error) => on_dropped.report(error.reason()),
                 },
             }
@@ -106,14 +111,26 @@ fn set_socket_options(socket: &TcpStream) -> std::io::Result<()> {
     socket.set_nodelay(true)
 }
 
-pub(super) async fn serve_connection(
+/// Serves a connection over TLS, or a peer's stream.
+pub(super) fn serve_encrypted(
     socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     from: SocketAddr,
     router: Router,
-    over_tls: OverTls,
+) -> impl Future<Output = ()> {
+    serve_connection(socket, from, router, (OverTls(true), OwnAddress(None)))
+}
+
+async fn serve_connection(
+    socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    from: SocketAddr,
+    router: Router,
+    (over_tls, own): (OverTls, OwnAddress),
 ) {
-    let router = router.layer(axum::Extension(ConnectInfo(from)));
-    let router = router.layer(axum::Extension(over_tls));
+    let router = router.layer((
+        axum::Extension(ConnectInfo(from)),
+        axum::Extension(over_tls),
+        axum::Extension(own),
+    ));
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)

@@ -1,16 +1,19 @@
-//! The routes for plain servers: `POST /v1/apply` and `GET /v1/blocked-ports`. Both need the token; for the first the local one will do.
+//! The routes for plain servers: `POST /v1/apply` and `GET /v1/blocked-ports`, which need the token (for the first the local one will do), and `/v1/proof`.
 
-use axum::Json;
+use std::net::SocketAddr;
+
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use pbx_api::token::bearer;
+use axum::{Extension, Json};
+use pbx_api::token::{CHALLENGE_HEADER, PROOF_HEADER, bearer};
 use pbx_crds::managed_dir::ApplyRequest;
 
 use super::HttpState;
 use super::actions::{authorize, refused};
 use super::backup::error_response;
+use super::server::OwnAddress;
 
 /// Saves `asterisk.managedDir` now, and answers with its version. The report tells what becomes of that.
 pub async fn apply(State(shared): State<HttpState>, headers: HeaderMap, body: Bytes) -> Response {
@@ -46,4 +49,22 @@ pub async fn blocked_ports(State(shared): State<HttpState>, headers: HeaderMap) 
         Ok(()) => Json(shared.host.blocked_ports().await).into_response(),
         Err(refusal) => error_response(&shared, refusal),
     }
+}
+
+/// Shows a client on this machine that this is the sidecar, before that client sends the token on the same connection.
+pub async fn proof(
+    State(shared): State<HttpState>,
+    Extension(ConnectInfo(from)): Extension<ConnectInfo<SocketAddr>>,
+    Extension(OwnAddress(own)): Extension<OwnAddress>,
+    headers: HeaderMap,
+) -> Response {
+    let own = own.filter(|_| from.ip().to_canonical().is_loopback());
+    let challenge = headers.get(CHALLENGE_HEADER);
+    let asked = own.zip(challenge.and_then(|it| it.to_str().ok()));
+    if let Some(proof) = asked.and_then(|(own, text)| shared.token.proof(text, [from, own])) {
+        return (StatusCode::NO_CONTENT, [(PROOF_HEADER, proof)]).into_response();
+    }
+    let message = "a proof needs doors.tokenFile, a plain connection from this machine, and the header pbx-ha-challenge";
+    let (status, body) = refused(StatusCode::FORBIDDEN, "NoProof", message);
+    (status, Json(body)).into_response()
 }
