@@ -86,10 +86,15 @@ pub fn refuse_configured() -> Result<()> {
 }
 
 pub fn asterisk_group() -> Result<u32> {
-    let id = output_of(&["id", "--group", USER]).context(
+    Ok(asterisk_ids("--group")?[0])
+}
+
+/// What `id` prints of Asterisk's user with this option: at least one number.
+pub fn asterisk_ids(option: &str) -> Result<Vec<u32>> {
+    let ids = output_of(&["id", option, USER]).context(
         "there is no user asterisk: install the package pbx-ha, or run adduser --system --group asterisk",
     )?;
-    Ok(id.trim().parse()?)
+    ids.trim().split(' ').map(|id| Ok(id.parse()?)).collect()
 }
 
 /// Writes the files, and stops the plain Asterisk once the sidecar has accepted them.
@@ -214,11 +219,15 @@ pub fn write_folder(folder: &Path, files: &BTreeMap<String, Vec<u8>>) -> Result<
 
 /// Only its owner can read the file.
 pub fn write_file(path: &Path, bytes: &[u8]) -> Result<()> {
-    let written = || -> Result<()> {
+    create_file(path, bytes).map(drop)
+}
+
+/// Like [`write_file`], and keeps it open.
+pub fn create_file(path: &Path, bytes: &[u8]) -> Result<fs::File> {
+    let written = || -> Result<fs::File> {
         let mut file = tempfile::NamedTempFile::new_in(create_parents(path)?)?;
         file.write_all(bytes)?;
-        file.persist(path)?;
-        Ok(())
+        Ok(file.persist(path)?)
     };
     written().with_context(|| format!("cannot write {}", path.display()))
 }

@@ -13,6 +13,7 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
+use super::outside_files::Copied;
 use super::plan::{Node, Plan};
 
 pub const FORMAT: u32 = 2;
@@ -50,12 +51,12 @@ pub struct Contents {
 type Files = BTreeMap<String, Vec<u8>>;
 
 /// Writes the file for `node` into the current folder, and returns its name. A voter gets nothing of Asterisk.
-pub fn write(contents: &Contents, node: &Node, outside_files: &[PathBuf]) -> Result<String> {
+pub fn write(contents: &Contents, node: &Node, outside: &Copied) -> Result<String> {
     let name = format!("{}.join", node.name);
     let written = || -> Result<()> {
         // Its mode is 0600.
         let file = tempfile::NamedTempFile::new_in(".")?;
-        pack(file.as_file(), contents, node, outside_files)?;
+        pack(file.as_file(), contents, node, outside)?;
         // The user who ran sudo is the one who copies it.
         let user = std::env::var("SUDO_UID").ok();
         std::os::unix::fs::fchown(&file, user.and_then(|id| id.parse().ok()), None)?;
@@ -66,7 +67,7 @@ pub fn write(contents: &Contents, node: &Node, outside_files: &[PathBuf]) -> Res
     Ok(name)
 }
 
-fn pack(file: &File, contents: &Contents, node: &Node, outside_files: &[PathBuf]) -> Result<()> {
+fn pack(file: &File, contents: &Contents, node: &Node, outside: &Copied) -> Result<()> {
     let mut archive = Builder::new(GzEncoder::new(file, Compression::fast()));
     let mut append = |path: &Path, bytes: &[u8]| {
         let mut header = Header::new_gnu();
@@ -88,21 +89,36 @@ fn pack(file: &File, contents: &Contents, node: &Node, outside_files: &[PathBuf]
                 append(&Path::new(folder).join(name), bytes)?;
             }
         }
-        for path in outside_files {
-            let name = Path::new(ROOT).join(path.strip_prefix("/")?);
-            let appended = if path.is_dir() {
-                let mut header = Header::new_gnu();
-                header.set_entry_type(EntryType::Symlink);
-                header.set_size(0);
-                header.set_mode(0o777);
-                archive.append_link(&mut header, name, path.canonicalize()?)
-            } else {
-                archive.append_path_with_name(path, name)
-            };
-            appended.with_context(|| format!("cannot copy {}", path.display()))?;
+        let packed = |path: &Path| path.strip_prefix("/").map(|it| Path::new(ROOT).join(it));
+        for (path, target) in &outside.links {
+            let mut header = Header::new_gnu();
+            header.set_entry_type(EntryType::Symlink);
+            header.set_size(0);
+            header.set_mode(0o777);
+            archive
+                .append_link(&mut header, packed(path)?, target)
+                .with_context(|| format!("cannot copy {}", path.display()))?;
+        }
+        for path in &outside.files {
+            let (name, opened) = (packed(path)?, outside.open(path));
+            opened
+                .and_then(|file| append_file(&mut archive, &name, &file))
+                .with_context(|| format!("cannot copy {}", path.display()))?;
         }
     }
     archive.into_inner()?.finish()?;
+    Ok(())
+}
+
+/// `tar` never compares what it copies with the size in the header. So the rest of a file that has grown would be read as further entries.
+fn append_file(archive: &mut Builder<impl io::Write>, name: &Path, file: &File) -> io::Result<()> {
+    let (metadata, mut header) = (file.metadata()?, Header::new_gnu());
+    header.set_metadata(&metadata);
+    let mut content = file.take(metadata.len());
+    archive.append_data(&mut header, name, &mut content)?;
+    if content.limit() > 0 {
+        return Err(io::Error::other("it was changed meanwhile"));
+    }
     Ok(())
 }
 
@@ -199,7 +215,7 @@ mod tests {
         };
         for node in &contents.manifest.plan.nodes {
             let file = tempfile::NamedTempFile::new().unwrap();
-            pack(file.as_file(), &contents, node, &[]).unwrap();
+            pack(file.as_file(), &contents, node, &Copied::default()).unwrap();
             let found = read(file.path()).unwrap();
             assert_eq!(found.manifest.node, node.name);
             let has_file = found.asterisk_files.contains_key("d/pjsip.conf");

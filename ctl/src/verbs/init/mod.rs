@@ -109,6 +109,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     }
     let sidecar_file = plan.sidecar_file(&own, &interfaces)?;
     let outside = outside_files::find(&takeover, &plan.copied_folders)?;
+    confirm_left_out(&outside.left_out, options)?;
     confirm_addresses(&plan, &own, options)?;
     let consequence = "This stops the running Asterisk and ends its calls. Phones are served again once a majority of the servers has joined";
     units::ask_if_asterisk_runs(options, consequence)?;
@@ -175,6 +176,19 @@ fn plan_of(arguments: &Arguments, options: &Options) -> Result<Plan> {
             !arguments.no_call_recovery,
         )?
     })
+}
+
+fn confirm_left_out(paths: &[PathBuf], options: &Options) -> Result<()> {
+    if paths.is_empty() {
+        return Ok(());
+    }
+    let lines: Vec<_> = paths.iter().map(|it| it.to_string_lossy()).collect();
+    let consequence = format!(
+        "The user asterisk cannot read these files, so the other servers do not get them:\n  {}\n\
+         If Asterisk needs one, give that user access first, or copy it yourself",
+        lines.join("\n  ")
+    );
+    terminal::warn_and_confirm(options, &consequence)
 }
 
 fn confirm_addresses(plan: &Plan, own: &Node, options: &Options) -> Result<()> {

@@ -1,4 +1,4 @@
-//! What Asterisk's user cannot get on a server (SECURITY.md): key and token.
+//! What Asterisk's user cannot get on a server (SECURITY.md): key and token, and root's files.
 
 mod extended {
     use std::fs;
@@ -7,7 +7,7 @@ mod extended {
     use pbx_tests::images::{Profile, Release, build_release};
     use pbx_tests::networks::Daemon;
 
-    use super::super::office::{Office, PLAIN};
+    use super::super::office::{INIT, Office, PLAIN};
 
     /// With the capabilities that Asterisk's unit gives.
     const AS_ASTERISK: &str = "setpriv --reuid asterisk --regid asterisk --init-groups --inh-caps +sys_nice,+ipc_lock --ambient-caps +sys_nice,+ipc_lock";
@@ -112,5 +112,32 @@ mod extended {
         assert_relay_gets_no_token(&office);
         server.run("pbxctl switchover --yes").unwrap();
         office.wait_healthy(1);
+    }
+
+    #[test]
+    fn init_copies_no_file_that_only_root_can_read() {
+        let office = Office::boot("ownFiles");
+        let [first, second, _] = &office.servers;
+        first.run(&format!(r"{PLAIN}; cd /root; chmod 700 .
+            for name in linked named; do echo of root | install -m 600 /dev/stdin $name; done; echo of root > open
+            install -d -o asterisk /var/lib/asterisk/{{sounds,keys}}; cd /var/lib/asterisk
+            {AS_ASTERISK} ln -s /root/linked /proc/self/cwd/open sounds
+            printf '[general]\nkey = /root/named\n' > /etc/asterisk/other.conf
+            echo given | install -m 600 /dev/stdin keys/root.key
+            groupadd keys; usermod -aG keys asterisk
+            echo by group | install -m 640 -g keys /dev/stdin /etc/group.key; ln -s /etc/group.key keys")).unwrap();
+        // With an absent voter it changes nothing in any case.
+        let asked = office.refusal(0, &INIT.replace(" --yes", "").replace("169.3", "169.33"));
+        let said = office.form_cluster();
+        let leaked = "grep -rl 'of root' /var/lib/asterisk /root/named 2> /dev/null || true";
+        assert_eq!(second.run(leaked).unwrap(), "");
+        let listed = "do not get them:\n  /root/named\n  /var/lib/asterisk/sounds/linked\n  /var/lib/asterisk/sounds/open\n";
+        assert!(
+            asked.contains(listed) && said.contains(listed),
+            "{asked}{said}"
+        );
+        assert!(asked.contains("yourself. Nothing was changed"), "{asked}");
+        let keys = format!("{AS_ASTERISK} cat /var/lib/asterisk/keys/{{root,group}}.key");
+        assert_eq!(second.run(&keys).unwrap(), "given\nby group\n");
     }
 }
