@@ -17,10 +17,16 @@ fn as_json(yaml: &str) -> String {
 fn reports() {
     assert_round_trip::<Report>(include_str!("samples/0.1.0/reports.jsonl"));
     // The route /status adds this field to the report.
-    let mut status: serde_json::Map<String, serde_json::Value> =
-        serde_json::from_str(include_str!("samples/0.2.0/report.json")).unwrap();
-    status.remove("linkTimes");
-    assert_round_trip::<Report>(&serde_json::to_string(&status).unwrap());
+    for sample in [
+        include_str!("samples/0.2.0/report.json"),
+        include_str!("samples/0.3.0/report.json"),
+        include_str!("samples/0.3.0/report-standby.json"),
+    ] {
+        let mut status: serde_json::Map<String, serde_json::Value> =
+            serde_json::from_str(sample).unwrap();
+        status.remove("linkTimes");
+        assert_round_trip::<Report>(&serde_json::to_string(&status).unwrap());
+    }
 }
 
 /// Peers compare digests of this text, and exchange their ledgers for as long as those differ.
@@ -46,9 +52,13 @@ fn sidecar_configuration() {
     assert_round_trip::<SidecarConfig>(&as_json(include_str!(
         "samples/0.1.0/sidecar-by-operator.yaml"
     )));
-    let of_server: SidecarConfig =
-        serde_yaml::from_str(include_str!("samples/0.2.0/sidecar.yaml")).unwrap();
-    assert_eq!(of_server.nodes.len(), 3);
+    for sample in [
+        include_str!("samples/0.2.0/sidecar.yaml"),
+        include_str!("samples/0.3.0/sidecar.yaml"),
+    ] {
+        let of_server: SidecarConfig = serde_yaml::from_str(sample).unwrap();
+        assert_eq!(of_server.nodes.len(), 3);
+    }
 }
 
 #[test]

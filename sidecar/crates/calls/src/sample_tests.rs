@@ -10,6 +10,7 @@ fn journal() {
     for sample in [
         include_str!("samples/0.1.0/calls-1.jsonl"),
         include_str!("samples/0.2.0/calls-1.jsonl"),
+        include_str!("samples/0.3.0/calls-1.jsonl"),
     ] {
         let folder = tempfile::tempdir().unwrap();
         assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);

@@ -49,6 +49,11 @@ fn recording_replays() {
         "0.2.0",
         "pbx-b",
     );
+    assert_replays(
+        include_bytes!("samples/0.3.0/promoted.pbxflight"),
+        "0.3.0",
+        "pbx-b",
+    );
 }
 
 fn assert_replays(sample: &[u8], release: &str, node: &str) {

@@ -1,4 +1,4 @@
 //! What earlier releases stored and offered, and their programs beside the working tree's.
 
 mod mixed_versions;
-mod samples_0_2;
+mod samples;

@@ -1,7 +1,7 @@
-//! The programs of the working tree on what release 0.2.0 wrote and printed. Formats that one crate can read alone have their samples there.
+//! The programs of the working tree on what releases 0.2.0 and 0.3.0 wrote and printed. Formats that one crate can read alone have their samples there.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,18 +18,57 @@ use pbx_tests::test_cluster::repository;
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// The disk is that of a standby with this seat.
 const UPGRADED: usize = 0;
-/// The day of the samples. The trash and the call records expire by the dates in their folders' names.
-const WRITTEN: &str = "2026-12-27";
 
-fn sample(name: &str) -> PathBuf {
-    let folder = repository().join("tests/tests/hosts/upgrade/samples/0.2.0");
-    folder.join(name)
+/// What one release has written.
+struct Samples {
+    version: &'static str,
+    /// The trash and the call records expire by the dates in their folders' names.
+    written: &'static str,
+    message_bytes: u64,
+    /// How many are in `help.txt`, after `--version`.
+    commands: usize,
+}
+
+const V0_2: Samples = Samples {
+    version: "0.2.0",
+    written: "2026-12-27",
+    message_bytes: 17_964,
+    commands: 29,
+};
+const V0_3: Samples = Samples {
+    version: "0.3.0",
+    written: "2026-12-29",
+    message_bytes: 16_044,
+    commands: 32,
+};
+
+impl Samples {
+    fn path(&self, name: &str) -> PathBuf {
+        let folder = repository().join("tests/tests/hosts/upgrade/samples");
+        folder.join(self.version).join(name)
+    }
 }
 
 #[test]
 fn disk_and_backup_open_whole_and_all_metrics_are_still_there() {
+    open_disk_and_backup("disk02", &V0_2);
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn disk_and_backup_of_0_3_open_whole_and_all_metrics_are_still_there() {
+        let (hosts, active) = open_disk_and_backup("disk03", &V0_3);
+        let standby = (active + 1) % hosts.count();
+        assert_has_metrics(&hosts, standby, &V0_3.path("metrics-standby.txt"));
+    }
+}
+
+/// Also returns the active.
+fn open_disk_and_backup(name: &str, samples: &Samples) -> (BareHosts, usize) {
     let today = jiff::Timestamp::now().strftime("%F").to_string();
-    let hosts = hosts_with_the_disk(&today);
+    let hosts = hosts_with_the_disk(name, samples, &today);
     let active = hosts.wait_healthy(TIMEOUT).unwrap();
     let get = |index: usize, path: &str| {
         let mut curl = hosts.host(index).command("curl");
@@ -39,11 +78,11 @@ fn disk_and_backup_open_whole_and_all_metrics_are_still_there() {
     };
     let message = format!("spool/asterisk/voicemail/{INBOX}/msg0000.wav");
     let files = [
-        (message.as_str(), 17_964),
+        (message.as_str(), samples.message_bytes),
         ("spool/asterisk/monitor/sample.wav", 20_000),
         ("lib/asterisk/sounds/custom/welcome.wav", 8),
     ];
-    let records = fs::read_to_string(sample("call-records-expected.csv")).unwrap();
+    let records = fs::read_to_string(samples.path("call-records-expected.csv")).unwrap();
     for index in 0..hosts.count() {
         let var = hosts.folder(index).join("root/var");
         let has = |(name, bytes): &(&str, u64)| {
@@ -57,47 +96,57 @@ fn disk_and_backup_open_whole_and_all_metrics_are_still_there() {
         .unwrap();
     }
     assert_eq!(hosts.new_messages(active).unwrap(), "1");
-    let trash = fs::read_to_string(sample("trash-expected.json")).unwrap();
+    let trash = fs::read_to_string(samples.path("trash-expected.json")).unwrap();
     let listed: serde_json::Value = serde_json::from_str(&get(UPGRADED, "/v1/trash")).unwrap();
     let mut trash: serde_json::Value = serde_json::from_str(&trash).unwrap();
     // A file has the time of its renamed folder, and a key its own.
     for item in trash["items"].as_array_mut().unwrap() {
         if item["path"].is_string() {
-            let time = item["deletedAt"].as_str().unwrap().replace(WRITTEN, &today);
+            let time = item["deletedAt"]
+                .as_str()
+                .unwrap()
+                .replace(samples.written, &today);
             item["deletedAt"] = time.into();
         }
     }
     assert_serializes(&trash["items"].to_string(), &listed["items"]);
 
     // The backup has the same message, and one more recording.
-    let backup = sample("backup.tar.gz");
+    let backup = samples.path("backup.tar.gz");
     let restore = ["restore", backup.to_str().unwrap(), "--output=json"];
     let report = pbxctl(&hosts, active, &restore).unwrap().json().unwrap();
     assert_eq!(report["messages"]["present"], 1, "{report:#}");
     assert!(spool(&hosts, active).join("monitor/call.wav").exists());
     assert_eq!(hosts.new_messages(active).unwrap(), "1");
 
-    let released = fs::read_to_string(sample("metrics-active.txt")).unwrap();
-    let metrics = hosts.metrics(active).unwrap();
+    assert_has_metrics(&hosts, active, &samples.path("metrics-active.txt"));
+    (hosts, active)
+}
+
+fn assert_has_metrics(hosts: &BareHosts, index: usize, sample: &Path) {
+    let released = fs::read_to_string(sample).unwrap();
+    let metrics = hosts.metrics(index).unwrap();
     let types = released.lines().filter(|line| line.starts_with("# TYPE"));
     let gone: Vec<&str> = types.filter(|line| !metrics.contains(line)).collect();
     assert!(gone.is_empty(), "{gone:?}");
 }
 
 /// One host has the sample's disk, and the others are new.
-fn hosts_with_the_disk(today: &str) -> BareHosts {
+fn hosts_with_the_disk(name: &str, samples: &Samples, today: &str) -> BareHosts {
     let hosts = BareHosts::prepare_with(BareSettings {
         files: vec![
-            ("voicemail.conf".into(), MAILBOX.into()),
+            // The samples' PIN. With another the active would remove secret.conf, and a standby would add that to its trash.
+            ("voicemail.conf".into(), MAILBOX.replace("1234", "1111")),
             ("modules.conf".into(), ONE_VOICEMAIL.into()),
         ],
-        ..BareSettings::plain("disk02", 3)
+        ..BareSettings::plain(name, 3)
     })
     .unwrap();
     let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(sample("standby-disk.tar.gz"));
+    tar.arg("-xzf").arg(samples.path("standby-disk.tar.gz"));
     tar.arg(r"--transform=s,^[a-z]*,var/&/asterisk,");
-    tar.arg(format!("--transform=s,trash/{WRITTEN},trash/{today},"));
+    let written = samples.written;
+    tar.arg(format!("--transform=s,trash/{written},trash/{today},"));
     output_of(tar.arg("-C").arg(hosts.folder(UPGRADED).join("root"))).unwrap();
     for index in 0..hosts.count() {
         let path = hosts.folder(index).join("sidecar.yaml");
@@ -111,11 +160,16 @@ fn hosts_with_the_disk(today: &str) -> BareHosts {
 
 #[test]
 fn all_commands_flags_and_variables_are_still_there() {
+    assert_has_commands(&V0_2);
+    assert_has_commands(&V0_3);
+}
+
+fn assert_has_commands(samples: &Samples) {
     let folder = programs::folder(Profile::Local).unwrap();
-    let released = fs::read_to_string(sample("help.txt")).unwrap();
+    let released = fs::read_to_string(samples.path("help.txt")).unwrap();
     let is_name = |word: &&str| word.starts_with('-') || word.ends_with("=]");
     let commands: Vec<&str> = released.split("\n$ ").skip(1).collect();
-    assert_eq!(commands.len(), 29);
+    assert_eq!(commands.len(), samples.commands);
     for command in commands {
         let (line, printed) = command.split_once('\n').unwrap();
         let mut words = line.split(' ');
