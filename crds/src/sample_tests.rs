@@ -21,6 +21,7 @@ fn reports() {
         include_str!("samples/0.2.0/report.json"),
         include_str!("samples/0.3.0/report.json"),
         include_str!("samples/0.3.0/report-standby.json"),
+        include_str!("samples/0.3.0/report-with-services.json"),
     ] {
         let mut status: serde_json::Map<String, serde_json::Value> =
             serde_json::from_str(sample).unwrap();
@@ -59,6 +60,9 @@ fn sidecar_configuration() {
         let of_server: SidecarConfig = serde_yaml::from_str(sample).unwrap();
         assert_eq!(of_server.nodes.len(), 3);
     }
+    assert_round_trip::<SidecarConfig>(&as_json(include_str!(
+        "samples/0.3.0/sidecar-with-services.yaml"
+    )));
 }
 
 #[test]

@@ -206,6 +206,18 @@ mod tests {
         "plan": {"cluster": "office", "vips": [{"ip": "192.0.2.50", "prefix": null}], "recoversCalls": true, "nodes": [
             {"name": "b", "address": "192.0.2.12", "voteOnly": false}, {"name": "c", "address": "192.0.2.13", "voteOnly": true}]}}"#;
 
+    /// Its key and token are those of a test's cluster.
+    #[test]
+    fn manifest_of_format_2_loses_nothing() {
+        let sample = include_str!("samples/0.3.0/cluster.json");
+        let manifest: Manifest = serde_json::from_str(sample).unwrap();
+        let read = serde_json::to_value(manifest).unwrap();
+        let sample: serde_json::Value = serde_json::from_str(sample).unwrap();
+        for (field, value) in sample["plan"].as_object().unwrap() {
+            assert_eq!(&read["plan"][field], value, "{field}");
+        }
+    }
+
     #[test]
     fn a_voter_gets_no_passwords_and_a_truncated_file_is_refused() {
         let contents = Contents {

@@ -32,6 +32,20 @@ fn archive() {
 }
 
 #[test]
+fn archive_with_a_service() {
+    let sample = &include_bytes!("samples/0.3.0/backup-with-services.tar.gz")[..];
+    let mut kinds = (0, 0);
+    archive_reader::read(sample, |file, _| {
+        let kind = entry_kind(file.path).unwrap();
+        kinds.0 += usize::from(kind == EntryKind::Service);
+        kinds.1 += usize::from(kind == EntryKind::Foreign);
+        Ok(())
+    })
+    .unwrap();
+    assert_eq!(kinds, (1, 0));
+}
+
+#[test]
 fn restore_report() {
     let counts = RestoreCounts {
         restored: 1,

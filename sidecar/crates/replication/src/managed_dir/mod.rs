@@ -7,6 +7,8 @@
 
 mod folder;
 mod follower;
+#[cfg(test)]
+mod sample_tests;
 mod store;
 mod transfer;
 mod version;

@@ -8,5 +8,7 @@ mod contract;
 mod link;
 mod protocol;
 pub mod runner;
+#[cfg(test)]
+mod sample_tests;
 
 pub(crate) use self::link::start;

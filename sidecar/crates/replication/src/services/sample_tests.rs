@@ -1,0 +1,19 @@
+//! What the sidecar, the runner and MariaDB's `check` of a released version said. After an upgrade each may run on for a while.
+
+use pbx_testkit::samples::assert_round_trip;
+
+use super::contract::Check;
+use super::protocol::{Order, States};
+
+#[test]
+fn socket() {
+    assert_round_trip::<Order>(include_str!("samples/0.3.0/orders.jsonl"));
+    assert_round_trip::<States>(include_str!("samples/0.3.0/states.json"));
+}
+
+#[test]
+fn check_means_what_it_meant() {
+    let states: States = serde_json::from_str(include_str!("samples/0.3.0/states.json")).unwrap();
+    let check = Check::parse(include_str!("samples/0.3.0/check.txt")).unwrap();
+    assert_eq!(states["mariadb"].check, Some(check));
+}
