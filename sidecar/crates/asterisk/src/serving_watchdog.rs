@@ -10,6 +10,8 @@ const GUARD_TIMEOUT: Duration = Duration::from_millis(200);
 const DEFAULT_BOOT_TIME: Duration = Duration::from_secs(1);
 /// With cold standbys the other node would have to boot too, so only a hung boot justifies a move.
 const COLD_STANDBY_BOOT_TIME: Duration = Duration::from_secs(30);
+/// That time doubles up to this after each boot that it has cut short. Otherwise nodes with many phones would pass the role on for ever.
+const MAX_COLD_BOOT_TIME: Duration = Duration::from_mins(8);
 
 /// The state of this node's Asterisk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +28,7 @@ pub enum ServingPhase {
 #[derive(Clone, Copy, Debug)]
 pub struct ServingWatchdog {
     deadtime: Duration,
+    has_cold_standbys: bool,
     not_serving_since: Option<BootTime>,
     phase: ServingPhase,
     started_at: Option<BootTime>,
@@ -43,6 +46,7 @@ impl ServingWatchdog {
         };
         Self {
             deadtime,
+            has_cold_standbys,
             not_serving_since: None,
             phase: ServingPhase::Serving,
             started_at: None,
@@ -71,6 +75,14 @@ impl ServingWatchdog {
 
     /// Records the state of the active's Asterisk. A node that is not active counts as `Serving`.
     pub fn on_phase(&mut self, now: BootTime, phase: ServingPhase) {
+        let is_cut_short = self.phase == ServingPhase::Booting
+            && phase == ServingPhase::Serving
+            && self.started_at.is_some()
+            && self.is_overdue(now);
+        if is_cut_short && self.has_cold_standbys {
+            let doubled = MAX_COLD_BOOT_TIME.min(self.allowed_boot_time * 2);
+            self.allowed_boot_time = self.allowed_boot_time.max(doubled);
+        }
         self.phase = phase;
         if phase == ServingPhase::Serving {
             self.not_serving_since = None;
@@ -143,6 +155,18 @@ mod tests {
         assert!(watchdog.is_overdue(at(30_800)), "it hangs");
         watchdog.on_phase(at(31_000), ServingPhase::GuardMissing);
         assert!(watchdog.is_overdue(at(31_000)), "it cannot boot");
+    }
+
+    #[test]
+    fn cold_boot_that_was_cut_short_gets_twice_the_time_next() {
+        for (is_cold, allowed) in [(true, 60_800), (false, 1800)] {
+            let mut watchdog = ServingWatchdog::new(DEADTIME, is_cold);
+            watchdog.on_started(at(0));
+            watchdog.on_phase(at(0), ServingPhase::Booting);
+            watchdog.on_phase(at(31_000), ServingPhase::Serving);
+            watchdog.on_phase(at(100_000), ServingPhase::Booting);
+            assert_eq!(watchdog.next_deadline(at(0)), Some(at(100_000 + allowed)));
+        }
     }
 
     #[test]
