@@ -7,8 +7,9 @@ use anyhow::Result;
 use clap::Args;
 use pbx_tests::bare_hosts::{PBX, VIP};
 use pbx_tests::clock::Moment;
+use pbx_tests::cluster::wait_until;
 use pbx_tests::database::Engine;
-use pbx_tests::database::pbx::{RealtimePbx, Tables, WAIT_TIMEOUT};
+use pbx_tests::database::pbx::{LONG_TIMEOUT, RealtimePbx, Tables};
 use pbx_tests::measure::Goal;
 use pbx_tests::plain_asterisk::PlainAsterisk;
 
@@ -16,6 +17,7 @@ use super::measured::{Definition, Measured, Values, count, figure};
 use super::output::Output;
 
 const IDLE: Duration = Duration::from_secs(20);
+const REGISTER_INTERVAL: Duration = Duration::from_millis(200);
 /// Their names sort before the agent's, so Asterisk comes to that last. The queue gets a member who is not registered.
 const ROWS: &str = "
     insert into ps_endpoints (id, aors, context, allow) select '0' || n, '0' || n, 'office', '!all,ulaw' from generate_series(1, 9998) n;
@@ -25,14 +27,16 @@ const ROWS: &str = "
     create index on ps_contacts (id varchar_pattern_ops); analyze";
 
 #[rustfmt::skip]
-const FIGURES: [Definition; 7] = [
+const FIGURES: [Definition; 9] = [
     figure("database.idle.active", "queries of the idle active", "1/s", Goal::Max(1.0)),
     figure("database.idle.standby", "… of a standby", "1/s", Goal::Max(1.0)),
     figure("database.idle.plain", "… of a plain Asterisk", "1/s", Goal::None),
     figure("database.queue_s", "promotion → the queue's agent answers; contacts in the table", "s", Goal::Median(5.0)),
     figure("database.queue_s.astdb", "… contacts in AstDB, where only the agent has one", "s", Goal::Median(5.0)),
     figure("database.queue_s.plain", "start of a plain Asterisk → the same; contacts in the table", "s", Goal::None),
-    figure("database.call_s", "promotion → a call to a phone is answered; contacts in the table", "s", Goal::None),
+    figure("database.call_s", "promotion → a call to a phone is answered; contacts in the table", "s", Goal::Median(2.0)),
+    figure("database.call_s.astdb", "… contacts in AstDB", "s", Goal::Median(2.0)),
+    figure("database.register_s", "the longest wait for a registration from then until the agent answers; contacts in the table", "s", Goal::Median(2.0)),
 ];
 
 /// Command-line options of the benchmark.
@@ -63,10 +67,10 @@ fn measure(tables: Tables) -> Result<Values> {
         database.sql(ROWS).map(drop)
     })?;
     // The agent registers after the standbys have read their tables.
-    let active = pbx.hosts.wait_healthy(WAIT_TIMEOUT)?;
+    let active = pbx.hosts.wait_healthy(LONG_TIMEOUT)?;
     std::thread::sleep(IDLE);
-    pbx.agent.register(PBX, 3600)?;
-    pbx.wait_answered("400", WAIT_TIMEOUT)?;
+    longest_registration(&pbx, || true)?;
+    pbx.wait_answered("400", LONG_TIMEOUT)?;
     let standbys = [(active + 1) % 3, (active + 2) % 3];
     let [of_active, of_standby] = idle_rates(
         &pbx,
@@ -74,14 +78,23 @@ fn measure(tables: Tables) -> Result<Values> {
     )?;
     let epoch = pbx.hosts.report(active)?.epoch;
     pbx.hosts.crash(active)?;
-    let (_, promoted) = pbx.hosts.catch_promotion(&standbys, epoch, WAIT_TIMEOUT)?;
+    let (_, promoted) = pbx.hosts.catch_promotion(&standbys, epoch, LONG_TIMEOUT)?;
     let answered_after = |extension| {
-        pbx.wait_answered(extension, WAIT_TIMEOUT)?;
+        pbx.wait_answered(extension, LONG_TIMEOUT)?;
         anyhow::Ok(Duration::from_nanos(Moment::now().0 - promoted.0).as_secs_f64())
     };
-    let (call, queue) = (answered_after("101")?, answered_after("400")?);
+    let call = answered_after("101")?;
+    let (queue, register) = std::thread::scope(|scope| {
+        let queue = scope.spawn(|| answered_after("400"));
+        let register = longest_registration(&pbx, || queue.is_finished());
+        (queue.join().expect("dialling does not panic"), register)
+    });
+    let (queue, register) = (queue?, register?);
     if tables == Tables::OfExample {
-        return Ok(vec![("database.queue_s.astdb", queue)]);
+        return Ok(vec![
+            ("database.queue_s.astdb", queue),
+            ("database.call_s.astdb", call),
+        ]);
     }
     standbys
         .into_iter()
@@ -91,9 +104,26 @@ fn measure(tables: Tables) -> Result<Values> {
         ("database.idle.standby", of_standby),
         ("database.queue_s", queue),
         ("database.call_s", call),
+        ("database.register_s", register),
     ];
     values.extend(plain(&pbx)?);
     Ok(values)
+}
+
+/// In seconds. Asterisk may answer the first call, and ignore requests only later in its reload.
+fn longest_registration(pbx: &RealtimePbx, is_over: impl Fn() -> bool) -> Result<f64> {
+    let mut longest = Duration::ZERO;
+    loop {
+        let began = Instant::now();
+        wait_until("the agent to register", LONG_TIMEOUT, || {
+            Ok(pbx.agent.register(PBX, 3600).is_ok())
+        })?;
+        longest = longest.max(began.elapsed());
+        if is_over() {
+            return Ok(longest.as_secs_f64());
+        }
+        std::thread::sleep(REGISTER_INTERVAL);
+    }
 }
 
 /// It runs on the phones' host.
@@ -113,7 +143,7 @@ fn plain(pbx: &RealtimePbx) -> Result<Values> {
         Instant::now(),
     );
     let _asterisk = PlainAsterisk::start(pbx.desk(), &folder, &files.collect::<Vec<_>>())?;
-    pbx.wait_answered_at(own, "400", WAIT_TIMEOUT)?;
+    pbx.wait_answered_at(own, "400", LONG_TIMEOUT)?;
     let queue = began.elapsed().as_secs_f64();
     let [idle] = idle_rates(pbx, [*own.ip()])?;
     Ok(vec![

@@ -16,6 +16,8 @@ use crate::provider::Provider;
 
 /// Enough for Asterisk's start on a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+/// Three of them with 10,000 endpoints each need longer.
+pub const LONG_TIMEOUT: Duration = Duration::from_mins(5);
 const HOSTS: u8 = 3;
 /// The tests' own phones know no password. 200 is an extension of the table.
 const ROWS: &str = "update ps_endpoints set auth = null; insert into extensions values ('office', '200', 1, 'Dial', 'PJSIP/101');";
@@ -84,7 +86,7 @@ impl RealtimePbx {
             database,
             files,
         };
-        pbx.hosts.wait_healthy(WAIT_TIMEOUT)?;
+        pbx.hosts.wait_healthy(LONG_TIMEOUT)?;
         Ok(pbx)
     }
 
