@@ -1,19 +1,27 @@
 //! What the running Asterisk still has to read from its databases, and the calls that wait for that. `pbx_asterisk::database` does the reading.
 
+use std::time::Duration;
+
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
 use pbx_core::BootTime;
 use pbx_crds::health::{DATABASE_DEGRADED, DATABASE_UNREACHABLE};
 use pbx_crds::report::Problem;
+use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::context::Context;
 use super::health_monitor::HealthState;
 use super::{TaskEvent, now};
 
+/// A promotion that has read the shared tables by then is not reported.
+const SLOW_READ: Duration = Duration::from_secs(5);
+
 /// The result of a task of this module.
 pub enum DatabaseEvent {
     /// The databases that calls need have answered the Asterisk that has begun to serve.
     Answered,
+    /// That Asterisk has read the phones of the shared tables.
+    PhonesRead,
     /// The modules that loaded without their database have read it.
     ReadAgain,
 }
@@ -24,6 +32,8 @@ pub(super) struct DatabaseState {
     promotion: Option<AbortHandle>,
     /// From then on lost calls are recovered: when the databases have answered, or at the limit. `None` until this Asterisk serves.
     calls_wait_until: Option<BootTime>,
+    /// While the phones of the shared tables lack their states: from when on that is reported.
+    slow_read_at: Option<BootTime>,
     /// While modules lack what they read when they load.
     reading_again: Option<AbortHandle>,
     /// At the last tick, a database that calls need was away or unread.
@@ -49,27 +59,31 @@ impl DatabaseState {
     ) {
         let limit = context.config.file.calls.reconnect_timeout();
         self.calls_wait_until.get_or_insert(now().after(limit));
+        let reads_phones = !holds_trunks && config.snapshot.databases.shared.has_phones();
+        self.slow_read_at = reads_phones.then(|| now().after(SLOW_READ));
         let events = context.task_events.clone();
         let task = spawn_local(async move {
             config.show_shared_tables(&booted).await;
             // Calls that wait would have their phones connect again, only to be refused.
             let reads_first =
                 !holds_trunks && config.snapshot.databases.shared.needs_reload_for_phones();
+            let has_all_aors = Notify::new();
+            let send = async |event| drop(events.send(TaskEvent::Database(event)).await);
             let for_calls = async {
                 config.wait_for_needed_databases().await;
                 if reads_first {
-                    config.read_shared_tables().await;
+                    has_all_aors.notified().await;
                 }
-                let answered = TaskEvent::Database(DatabaseEvent::Answered);
-                let _ = events.send(answered).await;
-                let read = async {
-                    if !holds_trunks && !reads_first {
-                        config.read_shared_tables().await;
-                    }
-                };
-                tokio::join!(config.remove_dead_contacts(), read);
+                send(DatabaseEvent::Answered).await;
+                config.remove_dead_contacts().await;
             };
-            tokio::join!(for_calls, config.open_queue_log());
+            let read = async {
+                if !holds_trunks {
+                    config.read_shared_tables(&has_all_aors).await;
+                    send(DatabaseEvent::PhonesRead).await;
+                }
+            };
+            tokio::join!(for_calls, read, config.open_queue_log());
         });
         if let Some(earlier) = self.promotion.replace(task.abort_handle()) {
             earlier.abort();
@@ -106,6 +120,7 @@ impl DatabaseState {
     pub(super) fn on_event(&mut self, event: &DatabaseEvent) {
         match event {
             DatabaseEvent::Answered => self.calls_wait_until = self.calls_wait_until.map(|_| now()),
+            DatabaseEvent::PhonesRead => self.slow_read_at = None,
             DatabaseEvent::ReadAgain => self.reading_again = None,
         }
     }
@@ -121,7 +136,12 @@ impl DatabaseState {
     }
 
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
-        self.calls_wait_until.filter(|until| now() < *until)
+        let deadlines = [self.calls_wait_until, self.slow_read_at];
+        deadlines
+            .into_iter()
+            .flatten()
+            .filter(|at| now() < *at)
+            .min()
     }
 
     /// `of_sensor`: why a database that calls do not need is unreachable.
@@ -132,6 +152,9 @@ impl DatabaseState {
             ),
             None if self.is_unread() => format!(
                 "Asterisk on {node} has loaded modules while their database was away: they are reloaded when it answers"
+            ),
+            None if self.slow_read_at.is_some_and(|at| at <= now()) => format!(
+                "Asterisk on {node} is still reading the phones from the database; they register and call, but lamps and queues may take them for unavailable until it ends: if that takes minutes, see whether the contacts' table lacks an index for LIKE on its id"
             ),
             None => return None,
         };

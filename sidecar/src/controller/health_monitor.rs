@@ -195,11 +195,6 @@ impl HealthState {
             .update_context(|context| context.is_active = is_active);
     }
 
-    pub(super) fn update_sensor_reloading(&mut self, is_reloading: bool) {
-        self.sensors
-            .update_context(|context| context.is_reloading = is_reloading);
-    }
-
     /// This Asterisk still answers, so it may have acknowledged writes that a kill would lose.
     pub(super) fn prepare_move(&mut self, context: &Context, asterisk: &AsteriskLifecycle) {
         if std::mem::replace(&mut self.is_preparing_move, true) {

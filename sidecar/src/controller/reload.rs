@@ -7,7 +7,7 @@ use pbx_asterisk::config::ConfigError;
 use pbx_asterisk::rollout::{ReloadOutcome, RolloutInputs, RunEnd};
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
-use pbx_asterisk::{BuiltConfig, RELOAD_TIMEOUT, trial};
+use pbx_asterisk::{BuiltConfig, trial};
 use pbx_core::Seat;
 use pbx_crds::error_chain::chain;
 use pbx_crds::switchover::SwitchoverStrategy;
@@ -88,7 +88,6 @@ impl Controller {
 
     /// Asterisk has read its files again, or could not.
     pub(super) fn on_reloaded(&mut self, outcome: &ReloadOutcome) {
-        self.health.update_sensor_reloading(false);
         self.jobs.end_reload(outcome.failure());
         serving::recheck_readiness(&self.context, &self.asterisk);
         // A standby that found another reload under way has read nothing either.
@@ -112,16 +111,14 @@ impl Controller {
             .effective(true)
             .unwrap_or(&built_config)
             .clone();
-        self.health.update_sensor_reloading(true);
         built_config.snapshot.log_channel().mark_load();
         let check =
             self.asterisk
                 .load_checks
                 .check_reload(&self.context, &booted, &before, &built_config);
         self.context.spawn(async move {
-            let reload = built_config.reload_all(&before);
-            let outcome = match tokio::time::timeout(RELOAD_TIMEOUT, reload).await {
-                Ok(ReloadOutcome::Read) => {
+            let outcome = match built_config.reload_all(&before).await {
+                ReloadOutcome::Read => {
                     let new_errors = check.await;
                     let refused = built_config.refused_trunks(&booted, &before).await;
                     // A standby has judged all other errors.
@@ -130,8 +127,7 @@ impl Controller {
                     });
                     refused.map_or(ReloadOutcome::Read, ReloadOutcome::Refused)
                 }
-                Ok(outcome) => outcome,
-                Err(_) => ReloadOutcome::Refused(format!("no answer within {RELOAD_TIMEOUT:?}")),
+                outcome => outcome,
             };
             TaskEvent::Reloaded(outcome)
         });

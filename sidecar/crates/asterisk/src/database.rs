@@ -9,12 +9,15 @@ use std::time::Duration;
 use pbx_crds::error_chain::chain;
 use pbx_support::{fs, tcp_table};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::ami_client::{Ami, AmiError, Message, SequentialAmi};
 use crate::config::{self, ChangedFiles, Connection, Query};
+use crate::qualify::reload_aors;
+use crate::reloads::UnderWay;
 use crate::trial::LOG_DELAY;
-use crate::{BootedAsterisk, BuiltConfig, RELOAD_ACTION_TIMEOUT, responses};
+use crate::{BootedAsterisk, BuiltConfig, responses};
 
 /// A query on a connection that a database's failover has left dead returns only when TCP gives up. After this time another is made.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,6 +35,7 @@ const CONTACTS_PER_LIST: usize = 100;
 /// The modules that read their database only when they load or reload. `res_odbc` is not among them: its reload drops the connections.
 const PJSIP_READERS: [&str; 2] = ["res_pjsip.so", "res_pjsip_outbound_registration.so"];
 const RECORD_READERS: [&str; 2] = ["cdr_adaptive_odbc.so", "cel_odbc.so"];
+const NO_OVERLOAD_TRIGGER: &str = "taskprocessor_overload_trigger = none\n";
 const CACHED_FAILURE: &str = "Negative connection cache";
 /// Asterisk's source files, and a part of the message by which each says that it has not reached its database, and why.
 const FAILURES: [(&str, &str); 9] = [
@@ -240,24 +244,55 @@ impl BuiltConfig {
         }
     }
 
-    /// Has Asterisk register the trunks of the shared tables, and give each endpoint its state.
-    pub async fn read_shared_tables(&self) {
+    /// Has Asterisk register the trunks of the shared tables, give each endpoint its state, and qualify the contacts. It serves meanwhile.
+    /// `has_all_aors` is notified once it has the AORs of pjsip.conf that a standby lacks.
+    ///
+    /// This cannot be done AOR by AOR: for each one that is new to Asterisk, `pjsip reload qualify aor` reads all endpoints.
+    pub async fn read_shared_tables(&self, has_all_aors: &Notify) {
         let shared = &self.snapshot.databases.shared;
         // The trunks of the files must not wait for the reload of thousands of AORs.
-        let modules: Vec<_> = self
-            .snapshot
-            .trunks
-            .modules_to_reload()
-            .into_iter()
-            .chain(shared.modules())
-            .collect();
-        if shared.modules().next().is_some() {
-            self.repeat_until_reached(
-                |it| it.is_needed,
-                async |ami| ami.reload_modules(&modules).await,
-            )
-            .await;
+        let mut trunk_modules = self.snapshot.trunks.modules_to_reload();
+        trunk_modules.extend(shared.trunk_modules());
+        let reload = async |ami: &Ami| {
+            let mut outcome = ami.reload_modules(&trunk_modules).await;
+            if shared.needs_reload_for_phones() {
+                outcome = outcome.and(reload_aors(ami).await);
+                has_all_aors.notify_one();
+            }
+            if shared.has_phones() {
+                outcome = outcome.and(ami.reload_modules(&["res_pjsip.so"]).await);
+            }
+            outcome
+        };
+        if shared.has_phones() || shared.trunk_modules().next().is_some() {
+            self.reload_phones(reload).await;
             tracing::info!("Asterisk has read the shared tables");
+        }
+    }
+
+    /// Runs a reload to which all AORs of the shared tables may be new. Until it ends, it leaves a task for each contact in a queue. From 5,000 of them
+    /// on, or fewer in the queues of events, Asterisk would take itself for overloaded and ignore every new request.
+    async fn reload_phones(&self, reload: impl AsyncFn(&Ami) -> Result<(), AmiError>) {
+        self.set_reading_options(NO_OVERLOAD_TRIGGER);
+        self.repeat_until_reached(|it| it.is_needed, reload).await;
+        if !self.snapshot.databases.shared.has_phones() {
+            return;
+        }
+        if let Err(error) = self.wait_for_backlog().await {
+            tracing::warn!(%error, "Asterisk is still overloaded after it has read the phones");
+        }
+        self.set_reading_options("");
+        self.repeat_until_reached(|it| it.is_needed, reload_aors)
+            .await;
+    }
+
+    /// They hold from the next reload of PJSIP's files on.
+    fn set_reading_options(&self, options: &str) {
+        let file = config::reading_options_file(&self.snapshot.config_dir);
+        if self.snapshot.databases.shared.has_phones()
+            && let Err(error) = fs::write(file, options)
+        {
+            tracing::error!(%error, "cannot write into asterisk.configDir: Asterisk may ignore requests while it reads the phones, or lack its protection from overload");
         }
     }
 
@@ -273,11 +308,8 @@ impl BuiltConfig {
     pub async fn read_databases_again(&self) {
         // First, so that a database of call records that stays away does not keep the phones' from being read.
         if self.snapshot.databases.is_needed() {
-            self.repeat_until_reached(
-                |it| it.is_needed,
-                async |ami| self.reload_for_calls(ami).await,
-            )
-            .await;
+            self.reload_phones(async |ami| self.reload_for_calls(ami).await)
+                .await;
         }
         self.repeat_until_reached(|_| true, async |ami| self.reload_for_records(ami).await)
             .await;
@@ -320,10 +352,7 @@ impl BuiltConfig {
         loop {
             self.wait_for_databases(is_wanted).await;
             let before = failures_in(&log.since_load()).last().map(str::to_owned);
-            let reloaded = match self.connect_without_events(RELOAD_ACTION_TIMEOUT).await {
-                Ok(ami) => reload(&ami).await,
-                Err(error) => Err(error),
-            };
+            let reloaded = self.run_reload(&reload).await;
             sleep(LOG_DELAY).await;
             let is_logged = failures_in(&log.since_load())
                 .last()
@@ -370,10 +399,11 @@ impl BuiltConfig {
 
     async fn try_remove_dead_contacts(&self) -> Result<(), String> {
         let mut ari = self.shared_contacts_ari()?;
-        let list = async {
-            let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
+        // It gives Asterisk the same work for each contact as a reload does.
+        let list = self.run_reload(async |ami| {
+            let _under_way = UnderWay::begin();
             ami.action("PJSIPShowContacts", &[]).await
-        };
+        });
         let contacts = match list.await {
             // There are none.
             Err(AmiError::Refused { .. }) => return Ok(()),

@@ -1,6 +1,6 @@
 //! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), its last writes ([`flush`]) and trunk registrations around a planned move
-//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
+//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`requirements`] lists what is needed of it, [`last_log_lines`] tells of its end, [`process`] of upgrades below it, [`local_files`] of what
 //! its node lacks. The core decides which node serves; the guard owns the process.
@@ -21,6 +21,7 @@ pub mod process;
 pub mod qualify;
 pub mod queue_log;
 pub mod raw_text;
+pub mod reloads;
 pub mod requirements;
 pub mod responses;
 pub mod rollout;
@@ -55,10 +56,8 @@ const CONNECT_RETRY: Duration = Duration::from_millis(10);
 const AMI_TIMEOUT: Duration = Duration::from_secs(2);
 /// A start that takes longer than this is reported; it is waited for all the same.
 pub const SLOW_BOOT: Duration = Duration::from_secs(30);
-/// Thousands of objects take seconds to read again.
+/// Thousands of objects take seconds to read or to list.
 const RELOAD_ACTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout of a reload, including the wait for another reload to end.
-pub const RELOAD_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The settings from which Asterisk's configuration is built.
 #[derive(Clone, Debug)]
@@ -383,11 +382,10 @@ impl BuiltConfig {
         }
     }
 
-    /// Reloads `modules`. Uses its own connection: with thousands of objects a reload takes many seconds, which would
-    /// exceed the shared connection's timeout and block its other users.
+    /// Reloads `modules`, and waits for as long as that makes progress.
     pub async fn reload(&self, modules: &[&str]) -> Result<(), AmiError> {
-        let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
-        ami.reload_modules(modules).await
+        self.run_reload(async |ami| ami.reload_modules(modules).await)
+            .await
     }
 
     /// Reloads all modules, likewise, and loads those that had declined and whose files differ from `before`.
@@ -398,12 +396,11 @@ impl BuiltConfig {
             Ok(changed) => changed,
             Err(error) => return ReloadOutcome::Refused(chain(&error)),
         };
-        let reload = async {
-            let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
+        let reload = self.run_reload(async |ami| {
             ami.reload_all().await?;
             ami.load_stopped_modules(|module| changed.concern(module))
                 .await
-        };
+        });
         ReloadOutcome::of(reload.await)
     }
 }

@@ -46,12 +46,9 @@ impl BuiltConfig {
         }
     }
 
-    /// Reloads the module that reads AORs without notifying observers; a notification would reset the state of all phones at once.
+    /// Has Asterisk read PJSIP's files again, and leave the states of the phones as they are.
     pub async fn reload_aors(&self) -> Result<(), AmiError> {
-        match self.reload(&["res_pjsip_config_wizard.so"]).await {
-            Err(AmiError::Refused { .. }) => self.reload(&["res_pjsip.so"]).await,
-            answer => answer,
-        }
+        self.run_reload(reload_aors).await
     }
 
     async fn resume_qualifying(&self, aors: &StaticAors) -> Result<(), AmiError> {
@@ -93,6 +90,16 @@ impl BuiltConfig {
             tracing::warn!(error = %chain(&error), "cannot read which AORs have static contacts");
             T::default()
         })
+    }
+}
+
+/// Reloads the module that reads AORs without notifying observers; a notification would reset the state of all phones at once.
+pub(crate) async fn reload_aors(ami: &Ami) -> Result<(), AmiError> {
+    match ami.reload_modules(&["res_pjsip_config_wizard.so"]).await {
+        Err(error @ AmiError::Refused { .. }) if !error.is_reload_under_way() => {
+            ami.reload_modules(&["res_pjsip.so"]).await
+        }
+        answer => answer,
     }
 }
 

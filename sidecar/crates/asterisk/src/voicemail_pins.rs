@@ -24,7 +24,7 @@ use tokio::task::spawn_blocking;
 
 use crate::ami_client::AmiError;
 use crate::config::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF, with_pin};
-use crate::{AsteriskProcess, BuiltConfig, RELOAD_ACTION_TIMEOUT};
+use crate::{AsteriskProcess, BuiltConfig};
 
 const SECRET_CONF: &str = "secret.conf";
 /// Asterisk writes some 300 bytes.
@@ -260,11 +260,8 @@ async fn reload(built_config: &BuiltConfig) -> Result<(), ReloadError> {
     // Even `voicemail reload` does nothing while this file has its size and modification time.
     fs::open(built_config.snapshot.config_dir.join(VOICEMAIL_CONF))?
         .set_modified(SystemTime::now())?;
-    let ami = built_config
-        .connect_without_events(RELOAD_ACTION_TIMEOUT)
-        .await?;
     for module in MODULES {
-        match ami.reload_modules(&[module]).await {
+        match built_config.reload(&[module]).await {
             // A module that does not run reads the PINs when it is loaded.
             Err(error @ AmiError::Refused { .. }) if !error.is_reload_under_way() => {}
             result => return Ok(result?),

@@ -16,8 +16,6 @@ pub struct SensorContext {
     pub asterisk: Option<AsteriskProcess>,
     /// Those of the files that it has loaded last.
     pub databases: Arc<Databases>,
-    /// Asterisk is reloading its configuration: it may be slow to answer.
-    pub is_reloading: bool,
     /// Addresses that only the active can be reached at.
     pub vips: Arc<[IpAddr]>,
     /// Where the sidecar finds the root folder that Asterisk sees; `None` on a node that only votes.

@@ -175,6 +175,8 @@ fn standby_writes_nothing_and_reads_what_it_missed_at_its_start() {
 }
 
 mod extended {
+    use std::cell::Cell;
+
     use pbx_crds::cluster::TrunkPolicy;
     use pbx_tests::bare_hosts::phone_section;
     use pbx_tests::database::append;
@@ -413,6 +415,94 @@ mod extended {
         call.hang_up().unwrap();
         pbx.hosts.crash(active).unwrap();
         pbx.wait_answered("400", WAIT_TIMEOUT).unwrap();
+    }
+
+    /// Contacts enough for Asterisk to take itself for overloaded, behind a view that can make each query of them slow.
+    const MANY_PHONES: &str = "
+        insert into ps_endpoints (id, aors, context, allow) select '0' || n, '0' || n, 'office', '!all,ulaw' from generate_series(1, 900) n;
+        insert into ps_aors (id, max_contacts) select '0' || n, 10 from generate_series(1, 900) n;
+        insert into ps_contacts (id, uri, endpoint, expiration_time)
+          select '0' || n || '^3B@' || m, 'sip:' || m || '@127.0.0.1:9', '0' || n, 4000000000 from generate_series(1, 900) n, generate_series(1, 10) m;
+        alter table ps_contacts rename to contact_rows;
+        create table delay as select 0.0 as seconds;
+        create view ps_contacts as select * from contact_rows where (select pg_sleep(seconds)::text from delay) is not null; analyze";
+
+    /// Cuts the active's power. Its successor takes over 45 s to read the phones, and has 5,000 contacts after 25 s. Returns that successor.
+    fn promote_with_slow_contacts(pbx: &RealtimePbx) -> usize {
+        pbx.wait_answered("500", WAIT_TIMEOUT).unwrap();
+        pbx.agent.register(PBX, 3600).unwrap();
+        pbx.wait_answered("400", WAIT_TIMEOUT).unwrap();
+        let active = pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        pbx.database.sql("update delay set seconds = 0.05").unwrap();
+        pbx.hosts.crash(active).unwrap();
+        wait_for_other(&pbx.hosts, active, WAIT_TIMEOUT).unwrap()
+    }
+
+    /// Calls `meanwhile` until the agent's phone has its state, and asserts that this Asterisk keeps the role.
+    fn wait_phones_read(pbx: &RealtimePbx, active: usize, meanwhile: impl Fn()) {
+        let pid = pbx.hosts.asterisk(active).unwrap().pid;
+        wait_until("the phones to be read", 4 * WAIT_TIMEOUT, || {
+            meanwhile();
+            sleep(Duration::from_secs(1));
+            assert_eq!(pbx.hosts.actives(), [active]);
+            assert_eq!(pbx.hosts.asterisk(active).unwrap().pid, pid);
+            let problem = pbx.hosts.report(active)?.problem;
+            let agent = pbx.hosts.console(active, "pjsip show endpoint 101")?;
+            Ok(problem.is_none() && agent.contains("Not in use"))
+        })
+        .unwrap();
+        pbx.wait_answered("400", WAIT_TIMEOUT).unwrap();
+    }
+
+    #[test]
+    fn new_active_serves_while_it_reads_thousands_of_contacts() {
+        let pbx = RealtimePbx::start_with(
+            "dbMany",
+            Engine::PostgreSql,
+            Tables::All,
+            |database, _, _| database.sql(MANY_PHONES).map(drop),
+        )
+        .unwrap();
+        let successor = promote_with_slow_contacts(&pbx);
+        pbx.wait_answered("101", WAIT_TIMEOUT).unwrap();
+        pbx.wait_problem(successor, DATABASE_DEGRADED, "still reading")
+            .unwrap();
+        // An endpoint of pjsip.conf, beside those of the table.
+        wait_until("the door's phone to register", WAIT_TIMEOUT, || {
+            Ok(pbx.agent.register_as("door", PBX, 60).is_ok())
+        })
+        .unwrap();
+        // One or two of Asterisk's 31 queues of requests may wait behind any reload, so a call gets further attempts.
+        wait_phones_read(&pbx, successor, || {
+            pbx.wait_answered("101", 3 * STALL).unwrap();
+        });
+        let settings = pbx.hosts.console(successor, "pjsip show settings").unwrap();
+        assert!(settings.contains(": pjsip_only"), "{settings}");
+    }
+
+    /// With global options outside pjsip.conf the sidecar cannot keep Asterisk from ignoring requests.
+    #[test]
+    fn asterisk_that_our_reload_overloads_is_not_hung() {
+        let pbx = RealtimePbx::start_with(
+            "dbLoad",
+            Engine::PostgreSql,
+            Tables::All,
+            |database, files, _| {
+                let store = "[res_pjsip](+)\nglobal = config,global.conf,criteria=type=global\n";
+                append(files, "sorcery.conf", store);
+                append(files, "global.conf", "[global]\ntype = global\n");
+                database.sql(MANY_PHONES).map(drop)
+            },
+        )
+        .unwrap();
+        let successor = promote_with_slow_contacts(&pbx);
+        let was_overloaded = Cell::new(false);
+        wait_phones_read(&pbx, successor, || {
+            let alerts = "core show taskprocessor alerted subsystems";
+            let alerts = pbx.hosts.console(successor, alerts).unwrap_or_default();
+            was_overloaded.set(was_overloaded.get() || alerts.contains("pjsip"));
+        });
+        assert!(was_overloaded.get());
     }
 
     #[test]

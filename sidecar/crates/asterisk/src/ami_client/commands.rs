@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::super::reloads::UnderWay;
 use super::super::responses;
 use super::client::{Ami, AmiError};
 
@@ -50,6 +51,7 @@ impl Ami {
         while std::mem::take(&mut has_progress) {
             for module in pending.clone() {
                 let load = [("Module", module.as_str()), ("LoadType", "load")];
+                let _under_way = UnderWay::begin();
                 match self.action("ModuleLoad", &load).await {
                     Err(AmiError::Refused { .. }) => {}
                     Err(error) => return Err(error),
@@ -79,7 +81,10 @@ impl Ami {
     async fn reload(&self, headers: &[(&str, &str)]) -> Result<(), AmiError> {
         let until = Instant::now() + RELOAD_BUSY_TIMEOUT;
         loop {
-            match self.action("Reload", headers).await {
+            let under_way = UnderWay::begin();
+            let answer = self.action("Reload", headers).await;
+            drop(under_way);
+            match answer {
                 Err(error) if error.is_reload_under_way() && Instant::now() < until => {
                     sleep(RELOAD_BUSY_RETRY).await;
                 }

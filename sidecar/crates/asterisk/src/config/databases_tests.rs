@@ -152,6 +152,26 @@ fn standby_sees_no_table_that_it_would_write_to_or_act_on() {
 }
 
 #[test]
+fn only_the_active_includes_the_options_for_reading_the_phones() {
+    let own = "[mine]\ntype=global\ntaskprocessor_overload_trigger=pjsip_only\n";
+    for (pjsip, trunks, header) in [
+        (own, Trunks::ActiveOnly, "[mine](+^type$=^global$)"),
+        ("", Trunks::ActiveOnly, "[pbx-ha-global](+^type$=^global$)"),
+        ("", Trunks::Untouched, "[pbx-ha-global]\ntype = global"),
+    ] {
+        let copies = built(&[REALTIME[0], REALTIME[1], ("pjsip.conf", pjsip)], trunks).1;
+        let text = |files: &Files| String::from_utf8(files["pjsip.conf"].clone()).unwrap();
+        let include = format!("{header}\n#tryinclude \"/run/c/reading-tables.conf\"\n");
+        assert!(
+            text(&copies.active).ends_with(&include),
+            "{}",
+            text(&copies.active)
+        );
+        assert!(!text(&copies.standby).contains("#tryinclude"));
+    }
+}
+
+#[test]
 fn snapshot_of_an_earlier_release_has_no_queries() {
     let files: Files = REALTIME
         .iter()

@@ -110,7 +110,7 @@ pub use replacements::Replacements;
 pub use restart::{RestartReason, needs_restart};
 use run_user::RunUser;
 pub use shared_tables::SharedTables;
-pub(crate) use shared_tables::serving_file;
+pub(crate) use shared_tables::{reading_options_file, serving_file};
 pub use snapshot::{Snapshot, activate, summarize};
 pub(crate) use snapshot::{config_dir_of, is_linked_to_standby};
 pub use source_archive::build_with_sources;

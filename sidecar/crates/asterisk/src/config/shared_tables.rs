@@ -22,7 +22,7 @@ use super::queue_log::QUEUE_LOG;
 use super::sorcery::Stores;
 use super::sources::Files;
 use super::tree::{LineKind, OnUnresolved, Tree};
-use super::trunks::{RoleFiles, Trunks, blank_where, is_variable};
+use super::trunks::{RoleFiles, Trunks, append, blank_where, global_header, is_variable};
 
 const PHONE_OBJECTS: [&str; 3] = ["aor", "contact", "subscription_persistence"];
 const TRUNK_OBJECTS: [&str; 2] = ["registration", "outbound-publish"];
@@ -87,12 +87,17 @@ impl SharedTables {
         self.objects.contains("contact")
     }
 
+    /// Whether the phones' AORs are new to Asterisk's qualifier at a promotion.
+    pub fn has_phones(&self) -> bool {
+        self.has_aors() || self.has_contacts()
+    }
+
     /// Whether they have trunks that register.
     pub fn has_registrations(&self) -> bool {
         self.objects.contains("registration")
     }
 
-    /// Whether some phones are unknown to a new active until it has reloaded PJSIP.
+    /// Whether some phones are unknown to a new active until it has read pjsip.conf again.
     pub fn needs_reload_for_phones(&self) -> bool {
         self.has_aors_in_file
     }
@@ -101,8 +106,8 @@ impl SharedTables {
         self.objects.contains(QUEUE_LOG)
     }
 
-    /// The modules that read them, trunks first.
-    pub(crate) fn modules(&self) -> impl Iterator<Item = &'static str> {
+    /// The modules that read the trunks among them.
+    pub(crate) fn trunk_modules(&self) -> impl Iterator<Item = &'static str> {
         let modules = [
             (
                 self.has_registrations(),
@@ -112,7 +117,6 @@ impl SharedTables {
                 self.objects.contains("outbound-publish"),
                 "res_pjsip_outbound_publish.so",
             ),
-            (self.has_aors() || self.has_contacts(), "res_pjsip.so"),
         ];
         modules
             .into_iter()
@@ -123,6 +127,11 @@ impl SharedTables {
 /// The file with [`SharedTables::serving_mappings`], which exists from a promotion on. A new active that waits for its traffic keeps the standby's copy.
 pub(crate) fn serving_file(config_dir: &Path) -> PathBuf {
     config_dir.with_file_name("serving-tables.conf")
+}
+
+/// The file with global options of PJSIP that hold only while the active reads the phones. It is empty or missing at other times.
+pub(crate) fn reading_options_file(config_dir: &Path) -> PathBuf {
+    config_dir.with_file_name("reading-tables.conf")
 }
 
 /// Changes both copies.
@@ -180,8 +189,22 @@ pub(super) fn split(
             serving_file(config_dir).display()
         ),
     );
+    if stores.families(&["aor", "contact"]).next().is_some() {
+        include_reading_options(active, config_dir)?;
+    }
     if stores.families(&["contact"]).next().is_some() {
         remove_registrar_aors(standby)?;
+    }
+    Ok(())
+}
+
+/// Asterisk has no command that sets a global option. Of two values in the file the last one counts.
+fn include_reading_options(active: &mut Files, config_dir: &Path) -> Result<(), ConfigError> {
+    let tree = Tree::load(active, "pjsip.conf", OnUnresolved::Ignore)?;
+    if let Some(header) = global_header(&tree) {
+        let file = reading_options_file(config_dir);
+        let addition = format!("{header}#tryinclude \"{}\"\n", file.display());
+        append(active, "pjsip.conf", &tree, &addition);
     }
     Ok(())
 }

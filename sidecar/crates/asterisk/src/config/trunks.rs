@@ -372,23 +372,31 @@ fn globals(tree: &Tree) -> String {
         ("max_initial_qualify_time", INITIAL_QUALIFY_SECONDS),
         ("send_contact_status_on_update_registration", "yes"),
     ];
-    let is_global = |section: &Section| !section.is_template && section.is_singleton("global");
-    let users = tree.sections.iter().position(is_global);
+    let users = global_section(tree);
     let is_free =
         |name: &str| users.is_none_or(|at| tree.sections[at].values(name).next().is_none());
     let mut text = String::new();
     for (name, value) in OPTIONS.into_iter().filter(|(name, _)| is_free(name)) {
         let _ = writeln!(text, "{name} = {value}");
     }
-    let head = match users {
-        _ if text.is_empty() => None,
+    let head = global_header(tree).filter(|_| !text.is_empty());
+    head.map_or_else(String::new, |head| head + &text)
+}
+
+fn global_section(tree: &Tree) -> Option<usize> {
+    let is_global = |section: &Section| !section.is_template && section.is_singleton("global");
+    tree.sections.iter().position(is_global)
+}
+
+/// The header under which global options are added to pjsip.conf.
+pub(super) fn global_header(tree: &Tree) -> Option<String> {
+    match global_section(tree) {
         None => Some("[pbx-ha-global]\ntype = global\n".to_owned()),
         Some(at) => {
             let has_type = tree.sections[at].is_of_type("global");
             tree.addition_header(at, if has_type { "^type$=^global$" } else { "" })
         }
-    };
-    head.map_or_else(String::new, |head| head + &text)
+    }
 }
 
 pub(super) fn append(files: &mut Files, name: &str, tree: &Tree, addition: &str) {

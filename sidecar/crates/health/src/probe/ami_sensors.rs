@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_asterisk::ami_client::{AmiError, Response, SequentialAmi};
-use pbx_asterisk::responses;
 use pbx_asterisk::responses::{QueryError, RegistrationState, TaskProcessor, UnknownFormat};
+use pbx_asterisk::{reloads, responses};
 use pbx_core::BootTime;
 
 use super::super::node_state::SensorContext;
@@ -69,7 +69,7 @@ impl ProbeState {
         let response = self.send_action(context, "Command", &command).await;
         evaluate_response(response, |response| {
             let rows = responses::task_processors(response.message.all("Output"))?;
-            let reading = evaluate_processors(&rows, &self.processed);
+            let reading = evaluate_processors(&rows, &self.processed, reloads::is_under_way());
             let processed = rows.into_iter().map(|row| (row.name, row.processed));
             self.processed = processed.collect();
             Ok(reading)
@@ -259,7 +259,12 @@ fn lost_reading(all: usize, names: &[&str], what: &str) -> Reading {
 }
 
 /// Critical if a task processor has reached its high-water mark, or is blocked: it has queued tasks and has processed none since the last reading.
-fn evaluate_processors(rows: &[TaskProcessor], before: &BTreeMap<String, u64>) -> Reading {
+/// A reload of thousands of phones does both, so that is only a warning.
+fn evaluate_processors(
+    rows: &[TaskProcessor],
+    before: &BTreeMap<String, u64>,
+    is_reloading: bool,
+) -> Reading {
     let is_blocked =
         |row: &&TaskProcessor| row.queued > 0 && before.get(&row.name) == Some(&row.processed);
     let is_full = |row: &&TaskProcessor| row.high_water > 0 && row.queued >= row.high_water;
@@ -275,7 +280,11 @@ fn evaluate_processors(rows: &[TaskProcessor], before: &BTreeMap<String, u64>) -
                 blocked.name, blocked.queued
             ))
         });
-    let verdict = worst.as_ref().map_or(Verdict::Good, |_| Verdict::Critical);
+    let verdict = match worst {
+        None => Verdict::Good,
+        Some(_) if is_reloading => Verdict::Warning,
+        Some(_) => Verdict::Critical,
+    };
     Reading {
         verdict,
         text: worst.unwrap_or_else(|| format!("{deepest} tasks in the deepest queue")),
@@ -334,11 +343,13 @@ mod tests {
     #[test]
     fn full_or_blocked_task_processor_is_critical() {
         let before = BTreeMap::from([("a".to_owned(), 7)]);
-        let evaluate = |row| evaluate_processors(&[row], &before);
+        let evaluate = |row| evaluate_processors(&[row], &before, false);
         assert_eq!(evaluate(row(8, 3)).verdict, Verdict::Good);
         assert_eq!(evaluate(row(7, 0)).verdict, Verdict::Good);
         assert_eq!(evaluate(row(7, 3)).verdict, Verdict::Critical);
         let full = evaluate(row(9, 500));
         assert_eq!((full.verdict, full.value), (Verdict::Critical, Some(500.0)));
+        let in_reload = evaluate_processors(&[row(7, 500)], &before, true);
+        assert_eq!(in_reload.verdict, Verdict::Warning);
     }
 }

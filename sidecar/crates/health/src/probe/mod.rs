@@ -9,6 +9,9 @@ mod ping;
 mod sip;
 mod writable;
 
+use std::time::Duration;
+
+use pbx_asterisk::reloads;
 use pbx_crds::health::SensorKind;
 use pbx_replication::DiskThread;
 use pbx_support::clock::sliced_timeout::SlicedTimeout;
@@ -18,6 +21,9 @@ use self::database::DatabaseProbe;
 use super::node_state::SensorContext;
 use super::score::{Reading, Verdict};
 use super::sensors::Sensor;
+
+/// A reload of thousands of objects delays Asterisk's answers; that is expected, and no fault.
+const RELOAD_TIMEOUT_FACTOR: u32 = 5;
 
 /// A sensor and its state between readings.
 pub struct Probe {
@@ -40,15 +46,32 @@ impl Probe {
 
     /// Takes one reading, with the sensor's timeout divided by `timeout_divisor`.
     pub async fn read(&mut self, context: &SensorContext, timeout_divisor: u32) -> Reading {
+        let Sensor { kind, timeout, .. } = self.sensor;
+        if !reloads::is_under_way() {
+            let reading = self.read_within(context, timeout / timeout_divisor).await;
+            if reading.verdict != Verdict::Silent || !reloads::is_under_way() {
+                return reading;
+            }
+        }
+        let limit = timeout * RELOAD_TIMEOUT_FACTOR;
+        let reading = self.read_within(context, limit).await;
+        // SIP shares its threads and its database with the reload, which is given up unless it makes progress. AMI shows whether Asterisk lives.
+        if kind == SensorKind::SipOptions && reading.verdict == Verdict::Silent {
+            return Reading::new(
+                Verdict::Warning,
+                format!("{} during a reload", reading.text),
+            );
+        }
+        reading
+    }
+
+    async fn read_within(&mut self, context: &SensorContext, limit: Duration) -> Reading {
         let Self {
             sensor,
             state,
             databases,
             disk_thread,
         } = self;
-        // A reload of thousands of objects delays Asterisk's answers; that is expected, and no fault.
-        let timeout_factor = if context.is_reloading { 5 } else { 1 };
-        let limit = sensor.timeout * timeout_factor / timeout_divisor;
         if sensor.kind == SensorKind::Command {
             return command::read(&sensor.command, limit).await;
         }

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use pbx_asterisk::config::{SELF_DOMAIN, SELF_ENDPOINT};
-use pbx_asterisk::responses;
 use pbx_asterisk::responses::{QueryError, UnknownFormat};
+use pbx_asterisk::{reloads, responses};
 use pbx_support::clock::{coalescing_timer, now};
 
 use super::super::node_state::SensorContext;
@@ -20,7 +20,7 @@ pub(super) type SipSocket = tokio::net::UdpSocket;
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long overload is tolerated. While a queue is above its high-water mark, Asterisk ignores new UDP requests and relies on their
 /// retransmission (`pjsip_distributor.c`). It catches up within seconds, and a failover would end its calls. Beyond this time it counts as
-/// unresponsive, whatever the reason.
+/// unresponsive, unless a reload of the sidecar's makes progress.
 const OVERLOAD_GRACE: Duration = Duration::from_secs(5);
 /// Overload is also tolerated for this long after an Asterisk begins to serve. Taking over 1,000 calls overloads it for ten seconds on two
 /// processors, and a further failover would bring the same load to the next node.
@@ -107,6 +107,10 @@ async fn probe(
 async fn tolerated_overload(state: &mut ProbeState, context: &SensorContext) -> String {
     let subsystems = state.overloaded(context).await;
     if !subsystems.is_empty() {
+        // The sidecar has asked for that work, and the next node would get the same. The time counts from its end.
+        if reloads::is_under_way() {
+            state.overloaded_since = None;
+        }
         let since = *state.overloaded_since.get_or_insert_with(now);
         let is_taking_over = state
             .serving

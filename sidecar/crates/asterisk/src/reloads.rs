@@ -1,0 +1,160 @@
+//! The reloads that the sidecar asks for. One is waited for as long as it makes progress, and the sensors are patient meanwhile.
+//!
+//! The part of a reload that grows with the number of phones runs in the queues of PJSIP's qualifier, one for each AOR (`sip_options_synchronize_task`).
+//! Their counts of tasks are the measure of progress. Other modules show none.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use pbx_support::suspension::timeout;
+use tokio::time::sleep;
+
+use crate::ami_client::{Ami, AmiError};
+use crate::responses::{self, TaskProcessor};
+use crate::{BuiltConfig, RELOAD_ACTION_TIMEOUT};
+
+/// The limit in spite of progress: the phones' qualifies count too, and may go on beside a reload that is stuck.
+const MAX_RELOAD_TIME: Duration = Duration::from_mins(5);
+/// The list has a row for each AOR, so a reload of ordinary length is not asked for it.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// A reload is given up after so many intervals without progress.
+const MAX_IDLE_INTERVALS: u32 = 3;
+const QUALIFIER_QUEUES: &str = "core show taskprocessors like pjsip/options/";
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A sidecar has one Asterisk, and tasks on several threads reload it.
+static UNDER_WAY: AtomicUsize = AtomicUsize::new(0);
+
+/// Whether Asterisk is at a reload that the sidecar has asked for, and has not given up. To wait for the end of another one does not count: that may be stuck.
+pub fn is_under_way() -> bool {
+    UNDER_WAY.load(Ordering::Relaxed) > 0
+}
+
+/// Counts a reload until it is dropped, also with a task that is aborted.
+pub(crate) struct UnderWay;
+
+impl UnderWay {
+    pub(crate) fn begin() -> Self {
+        UNDER_WAY.fetch_add(1, Ordering::Relaxed);
+        Self
+    }
+}
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        UNDER_WAY.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Compares the qualifier's queues from one interval to the next. Pure.
+#[derive(Debug, Default)]
+struct Progress {
+    /// The number of queues, and of their finished and waiting tasks.
+    last: Option<(usize, u64, u64)>,
+    idle_intervals: u32,
+}
+
+impl Progress {
+    fn on_queues(&mut self, queues: &[TaskProcessor]) {
+        let sum = |count: fn(&TaskProcessor) -> u64| queues.iter().map(count).sum::<u64>();
+        let counts = (queues.len(), sum(|it| it.processed), sum(|it| it.queued));
+        let has_moved = self.last.replace(counts).is_some_and(|last| last != counts);
+        self.idle_intervals = if has_moved {
+            0
+        } else {
+            self.idle_intervals + 1
+        };
+    }
+
+    fn has_stalled(&self) -> bool {
+        self.idle_intervals >= MAX_IDLE_INTERVALS
+    }
+}
+
+impl BuiltConfig {
+    /// Runs `reload` on a connection of its own, since it would block the other users of the shared one.
+    pub(crate) async fn run_reload<T>(
+        &self,
+        reload: impl AsyncFnOnce(&Ami) -> Result<T, AmiError>,
+    ) -> Result<T, AmiError> {
+        let timed_out = |action: &str, deadline| AmiError::TimedOut {
+            action: action.to_owned(),
+            deadline,
+        };
+        let work = async { reload(&self.connect_without_events(MAX_RELOAD_TIME).await?).await };
+        let idle_time = PROGRESS_INTERVAL * MAX_IDLE_INTERVALS;
+        tokio::select! {
+            result = timeout(MAX_RELOAD_TIME, work) => result.unwrap_or_else(|_| Err(timed_out("Reload", MAX_RELOAD_TIME))),
+            () = self.wait_for_stall() => Err(timed_out("Reload, nor make progress with it,", idle_time)),
+        }
+    }
+
+    async fn wait_for_stall(&self) {
+        let mut progress = Progress::default();
+        while !progress.has_stalled() {
+            sleep(PROGRESS_INTERVAL).await;
+            let list = async {
+                let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
+                ami.command(QUALIFIER_QUEUES).await
+            };
+            let lines = match list.await {
+                // That tells nothing of the reload. The sensors judge an Asterisk that answers nothing.
+                Err(AmiError::TimedOut { .. }) => continue,
+                answer => answer.unwrap_or_default(),
+            };
+            let queues = responses::task_processors(lines.iter().map(String::as_str));
+            progress.on_queues(&queues.unwrap_or_default());
+        }
+    }
+
+    /// Returns once no queue is above its high-water mark. A reload of PJSIP leaves a task behind for each contact that was new to it.
+    pub(crate) async fn wait_for_backlog(&self) -> Result<(), AmiError> {
+        self.run_reload(async |ami| {
+            let _under_way = UnderWay::begin();
+            loop {
+                let lines = ami
+                    .command("core show taskprocessor alerted subsystems")
+                    .await?;
+                let alerted = responses::alerted_subsystems(lines.iter().map(String::as_str));
+                if alerted.unwrap_or_default().is_empty() {
+                    return Ok(());
+                }
+                sleep(BACKLOG_POLL_INTERVAL).await;
+            }
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The interval at which the reload is given up, with these finished and waiting tasks of one queue.
+    fn stalls_at(counts: &[(u64, u64)]) -> Option<usize> {
+        let mut progress = Progress::default();
+        let at = counts.iter().position(|&(processed, queued)| {
+            progress.on_queues(&[TaskProcessor {
+                name: "pjsip/options/manage".into(),
+                processed,
+                queued,
+                high_water: 5000,
+            }]);
+            progress.has_stalled()
+        });
+        at.map(|index| index + 1)
+    }
+
+    #[test]
+    fn reload_without_progress_is_given_up_after_three_intervals() {
+        assert_eq!(stalls_at(&[(1, 0); 5]), Some(3));
+        let stops = [(1, 10), (1, 20), (1, 20), (1, 20), (1, 20), (1, 20)];
+        assert_eq!(stalls_at(&stops), Some(5));
+    }
+
+    #[test]
+    fn reload_that_fills_or_empties_its_queue_is_waited_for() {
+        let slow = [(1, 10), (1, 10), (1, 20), (1, 20), (1, 20), (21, 0)];
+        assert_eq!(stalls_at(&slow), None);
+    }
+}
