@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Args;
-use pbx_tests::bare_hosts::{PBX, VIP};
+use pbx_tests::bare_hosts::PBX;
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::database::Engine;
@@ -128,14 +128,15 @@ fn longest_registration(pbx: &RealtimePbx, is_over: impl Fn() -> bool) -> Result
 
 /// It runs on the phones' host.
 fn plain(pbx: &RealtimePbx) -> Result<Values> {
-    let own = SocketAddrV4::new(pbx.desk().address, PBX.port());
+    // The agent's phone has the usual port, and would answer in Asterisk's place.
+    let own = SocketAddrV4::new(pbx.desk().address, PBX.port() + 2);
     let files = pbx.files.iter().map(|(name, text)| {
         let folder = if name == "odbc.ini" {
             "etc"
         } else {
             "etc/asterisk"
         };
-        let text = text.replace(&VIP.to_string(), &own.ip().to_string());
+        let text = text.replace(&PBX.to_string(), &own.to_string());
         (format!("{folder}/{name}"), text.into_bytes())
     });
     let (folder, began) = (
