@@ -6,7 +6,7 @@
 //! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`standby_probes`], [`write_fault`], [`database`], [`restart_in_place`], [`suspension`], [`shutdown`];
 //! - its configuration: [`config_state`], [`reload`], [`load_checks`], [`managed_version`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - its data: [`data`], [`candidacy`] (the newest data takes over);
-//! - [`traffic`]: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses), [`traffic_wait`];
+//! - [`traffic`]: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] and [`link_down`] (floating addresses), [`traffic_wait`];
 //! - a cloud's address: [`address_calls`] and [`address_reconciler`] (the commands `check` and `take`);
 //! - the API server: [`api_server`], [`api_watch`], [`settings`], [`detour`];
 //! - requests: [`jobs`] and [`job_completion`] (from clients), [`manual_requests`], [`forecast`], [`switchover_tasks`];
@@ -39,6 +39,7 @@ mod job_completion;
 mod jobs;
 mod last_good;
 mod last_good_writer;
+mod link_down;
 mod load_checks;
 mod managed_version;
 mod manual_requests;

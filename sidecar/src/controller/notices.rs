@@ -299,7 +299,7 @@ impl Controller {
 
     /// Repeats a handover that was refused.
     pub(super) fn tick_vips(&mut self) {
-        if self.traffic.vips.tick()
+        if self.traffic.vips.tick(&self.context)
             && self.context.has_successor(None)
             && !self.settings.is_held_back()
             && !self.serving.fault_follows_role(&self.context)

@@ -180,8 +180,7 @@ impl Controller {
         let silent_peers = quorum.problem(config, &view, self.api.is_reachable());
         let slow = slow_link_problem(config, &view);
         let timings = timings_problem(config, &view);
-        let suspended = self.suspension.problem(context);
-        let cannot_suspend = self.suspension.warning(context);
+        let [suspended, cannot_suspend] = self.suspension.problems(context);
         let no_quorum = no_quorum_problem(&view);
         let key_mismatch = key_mismatch_problem(config, &view);
         let traffic = self.traffic.wait.problem(&config.node);
@@ -189,8 +188,7 @@ impl Controller {
         let serving = self.serving.problem(context, &self.asterisk.graceful_stop);
         let serving = serving.filter(|_| has_asterisk);
         let [elsewhere, check_failed] = self.traffic.address.problems(context);
-        let load_checks = &self.asterisk.load_checks;
-        let ignored = load_checks.ignored_problem(context, configs);
+        let ignored = self.asterisk.load_checks.ignored_problem(context, configs);
         let unfenced = self.asterisk.unfenced_problem(context);
         let not_saved = self.last_good_writer.problem(context, configs);
         let (replication, behind) = data::copies(context);

@@ -32,7 +32,12 @@ impl SuspensionState {
         self.support = support;
     }
 
-    pub(super) fn problem(&self, context: &Context) -> Option<Problem> {
+    /// The present suspension, and a warning.
+    pub(super) fn problems(&self, context: &Context) -> [Option<Problem>; 2] {
+        [self.problem(context), self.warning(context)]
+    }
+
+    fn problem(&self, context: &Context) -> Option<Problem> {
         let (node, failover) = (&context.config.node, &context.config.file.failover);
         let by_signal = if self.support == SuspensionSupport::BySignal {
             "; the guard may not use ptrace here, so SIGCONT would get Asterisk killed"
@@ -49,7 +54,7 @@ impl SuspensionState {
         })
     }
 
-    pub(super) fn warning(&self, context: &Context) -> Option<Problem> {
+    fn warning(&self, context: &Context) -> Option<Problem> {
         let node = &context.config.node;
         (self.support == SuspensionSupport::None).then(|| Problem {
             reason: CANNOT_SUSPEND.into(),

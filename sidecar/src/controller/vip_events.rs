@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 
 use super::context::Context;
+use super::link_down::LinkDown;
 use super::now;
 use crate::daemon::ToCore;
 
@@ -50,6 +51,8 @@ pub struct VipState {
     problem: Option<Problem>,
     /// Set while phones could not reach this node: when it may next ask for a handover.
     hand_over_at: Option<BootTime>,
+    /// While the link is down.
+    link_down: Option<LinkDown>,
     claimants: Claimants,
     /// The address conflict that `claimants` reports.
     conflict: Option<Problem>,
@@ -70,6 +73,7 @@ impl VipState {
             is_ready: false,
             problem: None,
             hand_over_at: None,
+            link_down: None,
             claimants: Claimants::default(),
             conflict: None,
             route_failure: None,
@@ -117,9 +121,9 @@ impl Vips {
     /// When another holder is forgotten, or a handover is asked for again.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         let vip = self.state.as_ref()?;
-        let handover = vip.hand_over_at.filter(|at| *at > now());
-        handover
-            .into_iter()
+        let link_down = vip.link_down.as_ref().and_then(LinkDown::due_at);
+        (vip.hand_over_at.into_iter().chain(link_down))
+            .filter(|at| *at > now())
             .chain(vip.claimants.next_deadline())
             .min()
     }
@@ -152,7 +156,7 @@ impl Vips {
         match event {
             VipEvent::Ready => {
                 vip.is_ready = true;
-                (vip.problem, vip.hand_over_at) = (None, None);
+                (vip.problem, vip.hand_over_at, vip.link_down) = (None, None, None);
                 // If this node is still active after a moment of not being ready, the neighbours must learn again that the addresses are here.
                 context.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
                 return Some(VipStep::AllowStart);
@@ -164,6 +168,14 @@ impl Vips {
                 vip.hand_over_at
                     .get_or_insert(now().after(READDRESSING_TIME));
             }
+            VipEvent::NotReady(problem) if problem.reason == "LinkDown" => {
+                (vip.is_ready, vip.problem) = (false, Some(problem));
+                vip.hand_over_at.get_or_insert(now());
+                if vip.link_down.is_none() {
+                    vip.link_down = Some(LinkDown::new(now()));
+                    context.send(ToCore::LinkDown);
+                }
+            }
             VipEvent::NotReady(problem) => {
                 vip.is_ready = false;
                 vip.problem = Some(problem);
@@ -172,7 +184,7 @@ impl Vips {
             // The role stays: a move would cut calls that work, and what took this fence often takes the successor's next.
             VipEvent::Unfenced(problem) => {
                 vip.is_ready = false;
-                (vip.problem, vip.hand_over_at) = (Some(problem), None);
+                (vip.problem, vip.hand_over_at, vip.link_down) = (Some(problem), None, None);
             }
             VipEvent::RouteReady(warning) => {
                 (vip.route_failure, vip.route_warning) = (None, warning);
@@ -263,13 +275,17 @@ impl Vips {
     }
 
     /// Forgets machines that have not claimed an address for a while. Returns whether a handover is due again.
-    pub(super) fn tick(&mut self) -> bool {
+    pub(super) fn tick(&mut self, context: &Context) -> bool {
         let Some(vip) = &mut self.state else {
             return false;
         };
         vip.claimants.expire(now());
         vip.conflict = vip.claimants.problem();
-        vip.hand_over_at.is_some_and(|at| at <= now())
+        let may_help = vip.link_down.as_mut().is_none_or(|link_down| {
+            let has_successor = context.has_ready_peer(|seat, view| view.is_peer_heard_anew[seat]);
+            link_down.is_handover_due(now(), has_successor)
+        });
+        may_help && vip.hand_over_at.is_some_and(|at| at <= now())
     }
 
     /// Handles a peer's `FenceReloaded` message; returns false if `json` is something else.

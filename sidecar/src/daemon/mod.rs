@@ -69,6 +69,8 @@ pub enum ToCore {
     Closed(bool),
     /// Kill a draining Asterisk.
     EndDrain,
+    /// The link of a floating address has just gone down, and may have been the only way to the peers.
+    LinkDown,
     /// A peer's address, read from its pod.
     PeerAddress(Seat, SocketAddr),
     /// The timings that a peer reports.
@@ -154,6 +156,7 @@ pub struct Daemon {
     nodes: u8,
     silence: Duration,
     suspend_limit: Duration,
+    link_down_at: Option<BootTime>,
     writing: Writing,
     work: PendingWork,
     /// Set when the switchover requested in this step is to drain Asterisk instead of killing it.
@@ -234,6 +237,7 @@ impl Daemon {
             nodes: settings.nodes,
             silence: settings.timing.max_silence(),
             suspend_limit: config.file.failover.suspend_limit(),
+            link_down_at: None,
             writing: Writing::default(),
             work,
             drain_until: None,
@@ -342,6 +346,7 @@ impl Daemon {
             }
             ToCore::Closed(is_closed) => self.driver.on_closed(is_closed, &mut self.work.orders),
             ToCore::EndDrain => self.driver.end_drain(&mut self.work.orders),
+            ToCore::LinkDown => self.link_down_at = Some(now()),
             ToCore::PeerAddress(seat, address) => self.network.set_peer_address(seat, address),
             ToCore::PeerTimings(seat, timings) => {
                 self.timings
@@ -437,7 +442,7 @@ impl Daemon {
                 self.work.orders = orders;
             }
             Effect::Resume { deadline } => {
-                self.driver.resume(now, *deadline, &mut self.work.orders)
+                self.driver.resume(now, *deadline, &mut self.work.orders);
             }
             Effect::Stop => self.on_stop(),
             Effect::Notice(notice) => {
@@ -540,8 +545,10 @@ impl Daemon {
         let is_writing = self.writing.is_writing();
         let replace = |published: &mut bool| std::mem::replace(published, is_writing) != is_writing;
         self.channels.is_writing.send_if_modified(replace);
+        let is_since_link_down = |at| self.link_down_at.is_some() && at > self.link_down_at;
         let view = CoreView {
             is_writing,
+            is_peer_heard_anew: view.peers.map(|peer| is_since_link_down(peer.last_seen_at)),
             addresses: self.network.addresses(),
             keys: self.network.key_view(now),
             lacks_timings: self.timings.awaited(self.nodes).unwrap_or_default(),

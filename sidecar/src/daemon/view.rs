@@ -35,6 +35,8 @@ pub struct CoreView {
     pub is_peer_up: [bool; pbx_core::MAX_NODES],
     /// Whether each peer is up, and reports that it could take over.
     pub is_peer_ready: [bool; pbx_core::MAX_NODES],
+    /// Whether each peer was heard since [`super::ToCore::LinkDown`].
+    pub is_peer_heard_anew: [bool; pbx_core::MAX_NODES],
     /// Each peer's last reported health rank.
     pub peer_ranks: [u8; pbx_core::MAX_NODES],
     /// Whether each peer was ever seen.
@@ -79,6 +81,7 @@ pub fn view_before_start() -> CoreView {
         is_without_quorum: false,
         is_peer_up: [false; pbx_core::MAX_NODES],
         is_peer_ready: [false; pbx_core::MAX_NODES],
+        is_peer_heard_anew: [false; pbx_core::MAX_NODES],
         peer_ranks: [0; pbx_core::MAX_NODES],
         is_peer_known: [false; pbx_core::MAX_NODES],
         links: LinkViews::default(),
@@ -115,6 +118,7 @@ pub(super) fn core_view(
             let is_fresh = |last_seen_at| now.since(last_seen_at) < silence;
             peer.condition.is_ready && !peer.is_leaving && peer.last_seen_at.is_some_and(is_fresh)
         }),
+        is_peer_heard_anew: [false; pbx_core::MAX_NODES],
         peer_ranks: view.peers.map(|peer| peer.condition.rank),
         is_peer_known: view.peers.map(|peer| peer.last_seen_at.is_some()),
         links,

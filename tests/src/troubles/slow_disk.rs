@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::sys::fanotify::{
-    EventFFlags, Fanotify, FanotifyResponse, InitFlags, MarkFlags, MaskFlags, Response,
+    EventFFlags, Fanotify, FanotifyEvent, FanotifyResponse, InitFlags, MarkFlags, MaskFlags,
+    Response,
 };
 
 const DELAY: Duration = Duration::from_millis(25);
@@ -57,7 +58,7 @@ fn serve(group: &Fanotify, ended: &Receiver<()>) {
         if requests.is_empty() {
             thread::sleep(DELAY / 5);
         }
-        for file in requests.iter().filter_map(|request| request.fd()) {
+        for file in requests.iter().filter_map(FanotifyEvent::fd) {
             if ended.recv_timeout(DELAY) != Err(RecvTimeoutError::Timeout) {
                 return;
             }

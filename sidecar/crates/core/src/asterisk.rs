@@ -65,8 +65,12 @@ impl Asterisk {
 
     /// Whether this node waits for the leash to suspend Asterisk.
     pub(crate) fn is_suspending(&self) -> bool {
-        self.stopping
-            .is_some_and(|stopping| stopping.then == AfterStop::Suspend)
+        self.suspending_for().is_some()
+    }
+
+    pub(crate) fn suspending_for(&self) -> Option<Cause> {
+        let stopping = self.stopping?;
+        (stopping.then == AfterStop::Suspend).then_some(stopping.cause)
     }
 
     pub(crate) fn is_restarting(&self) -> bool {
@@ -234,15 +238,20 @@ impl Node {
         if !is_expiring || can_extend || self.asterisk.is_stopping() {
             return;
         }
-        let cause = Cause::QuorumLost;
         if self.may_suspend() {
+            // A sidecar that runs sees its votes end before the deadline.
+            let cause = if now < deadline {
+                Cause::QuorumLost
+            } else {
+                Cause::GuardExpired
+            };
             self.asterisk.stopping = Some(Stopping {
                 then: AfterStop::Suspend,
                 cause,
                 since: now,
             });
         } else {
-            self.begin_stop(now, AfterStop::KeepBid, cause, effects);
+            self.begin_stop(now, AfterStop::KeepBid, Cause::QuorumLost, effects);
         }
     }
 

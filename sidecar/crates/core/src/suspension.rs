@@ -120,11 +120,10 @@ impl Node {
             return;
         }
         // A sidecar that runs has seen its votes end before the leash reports.
-        let cause = if self.asterisk.is_suspending() {
-            Cause::QuorumLost
-        } else {
-            Cause::GuardExpired
-        };
+        let cause = self
+            .asterisk
+            .suspending_for()
+            .unwrap_or(Cause::GuardExpired);
         if !self.may_suspend() {
             return self.begin_stop(now, AfterStop::KeepBid, cause, effects);
         }

@@ -158,6 +158,32 @@ mod extended {
     const TRUNK: &str = "[itsp]\ntype=registration\nserver_uri=sip:198.18.65.4\nclient_uri=sip:office@198.18.65.4\noutbound_auth=itsp\n\
                          [itsp]\ntype=auth\nusername=office\npassword=secret\n";
 
+    /// The heartbeats go on over a second network, so the active knows whether a standby still has its link.
+    #[test]
+    fn lost_carrier_moves_the_role_only_if_a_standby_has_kept_its_own() {
+        let hosts = BareHosts::start_with(BareSettings {
+            has_second_link: true,
+            ..settings("suspLink")
+        })
+        .unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let (asterisk, phones) = (hosts.asterisk(active).unwrap(), phones(&hosts));
+        let talks = phones.begin().unwrap();
+        (0..HOSTS).for_each(|index| hosts.host(index).cut().unwrap());
+        sleep(Duration::from_secs(3));
+        for after in 1..=HOSTS {
+            hosts.host((active + after) % HOSTS).heal().unwrap();
+            sleep(Duration::from_millis(500));
+        }
+        assert_went_on(&hosts, active, &asterisk, &talks);
+
+        hosts.host(active).cut().unwrap();
+        wait_until("another active", WAIT_TIMEOUT, || {
+            Ok(hosts.actives().iter().any(|index| *index != active))
+        })
+        .unwrap();
+    }
+
     /// Longer than every timeout of the sensors, the hub and the tracking of calls.
     #[test]
     fn long_suspension_ends_no_call_and_no_session_and_trunks_register_again() {
@@ -221,9 +247,13 @@ mod extended {
         let asterisk = hosts.asterisk(active).unwrap();
         let before = hosts.report(active).unwrap().ledger.suspensions.len();
         let others = [1, 2].map(|after| (active + after) % HOSTS);
-        others.iter().for_each(|index| hosts.crash(*index).unwrap());
+        for index in others {
+            hosts.crash(index).unwrap();
+        }
         wait_until("a suspension", WAIT_TIMEOUT, || Ok(asterisk.is_suspended())).unwrap();
-        others.iter().for_each(|index| hosts.boot(*index).unwrap());
+        for index in others {
+            hosts.boot(index).unwrap();
+        }
         assert_eq!(
             wait_suspension(&hosts, active, before + 1).outcome,
             SuspensionOutcome::Doubt
@@ -235,7 +265,7 @@ mod extended {
     #[test]
     fn voters_of_release_0_3_attest_nothing_and_the_cluster_serves_again() {
         let hosts = BareHosts::start_with(BareSettings {
-            release: Release::V0_2,
+            release: Release::V0_3,
             upgraded: vec![0],
             ..settings("suspOld")
         })

@@ -1,4 +1,4 @@
-//! What the sidecar, the runner and MariaDB's `check` of a released version said. After an upgrade each may run on for a while.
+//! What the sidecar, the runner and the database's `check` of a released version said. After an upgrade each may run on for a while.
 
 use pbx_testkit::samples::assert_round_trip;
 
