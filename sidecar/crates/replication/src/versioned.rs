@@ -67,8 +67,9 @@ impl Starter<'_> {
             database: scratch.with_file_name("astdb.sqlite3"),
             scratch,
         });
+        let is_writing = self.is_writing.clone();
         let astdb = self.spawn(DataKind::AstDb, true, keys, None, move || {
-            AstDbStore::new(asterisk, paths, is_hot, trash)
+            AstDbStore::new(asterisk, is_writing, paths, is_hot, trash)
         });
         let config = &self.settings.asterisk;
         let sees_spool = config.voicemail_folder().parent().is_some_and(Path::is_dir);

@@ -73,6 +73,8 @@ struct Session {
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct AstDbStore {
     asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    /// As it is now. The replica learns of a change only between two scans.
+    is_writing: watch::Receiver<bool>,
     paths: Option<DatabasePaths>,
     trash: Trash,
     session: Option<Session>,
@@ -95,12 +97,14 @@ impl AstDbStore {
     /// `is_hot`: this node runs an Asterisk as a standby too.
     pub fn new(
         asterisk: watch::Receiver<Option<AsteriskProcess>>,
+        is_writing: watch::Receiver<bool>,
         paths: Option<DatabasePaths>,
         is_hot: bool,
         trash: Trash,
     ) -> Self {
         Self {
             asterisk,
+            is_writing,
             paths,
             trash,
             session: None,
@@ -217,6 +221,11 @@ impl AstDbStore {
             }
             reader.position = ReadPosition::START;
         }
+        // The reading may have the first writes of the service, which a standby would take for damage.
+        if self.was_promoted_unseen(replica) {
+            session.reader.position = ReadPosition::START;
+            return Ok(());
+        }
         let reading = &session.reader.reading;
         let index = &mut replica.index;
         let has_new_values = reading.values.iter().any(|(key, value)| {
@@ -248,6 +257,10 @@ impl AstDbStore {
         }
         (session.was_read, session.is_fresh, session.polled_at) = (true, true, started_at);
         Ok(())
+    }
+
+    fn was_promoted_unseen(&self, replica: &Replica<KeyValue>) -> bool {
+        *self.is_writing.borrow() && !replica.is_writing()
     }
 
     /// Gives a complete reading to the index. `has_booted`: Asterisk has started since the reading before.
@@ -454,7 +467,9 @@ impl Store for AstDbStore {
             session.poll_at = now().after(interval);
             replace_error(&mut session.read_error, error);
         }
-        let scan = if session.read_error.is_none() {
+        let scan = if self.was_promoted_unseen(replica) {
+            Scan::Running
+        } else if session.read_error.is_none() {
             Scan::Complete
         } else {
             Scan::Unreadable
