@@ -96,7 +96,7 @@ impl Node {
             return self.witness.request_seat_map_read(now);
         }
         self.raise_incarnation(now, message, effects);
-        let timing = *self.longest();
+        let (timing, claim_lifetime) = (*self.longest(), self.claim_lifetime(now));
         if self.claims_suspension() && !self.hears(now, message.from) {
             self.next_beat_at = now;
         }
@@ -106,7 +106,7 @@ impl Node {
         }
         let order = peer.compare_to_newest(message);
         let is_known_incarnation = peer.is_same_incarnation(message);
-        let is_overdue = peer.extra_delay(now, message, timing.clock_drift_ppm) > timing.deadtime;
+        let is_overdue = peer.extra_delay(now, message, timing.clock_drift_ppm) > claim_lifetime;
         let claim = Claim {
             serves: false,
             // An incarnation starts with hellos, in quarantine. A claim without them may be a late packet of a dead incarnation.

@@ -11,6 +11,8 @@
 //!         └─ the votes that are left cover the deadline: goes on
 //! ```
 
+use std::time::Duration;
+
 use crate::asterisk::AfterStop;
 use crate::bid::Vacancy;
 use crate::node::Node;
@@ -26,7 +28,7 @@ pub(crate) struct Claim {
     pub(crate) serves: bool,
     /// This is the sender's newest message, so any of its acks that still count are older.
     pub(crate) is_newest: bool,
-    /// The claim to serve may be stale: the message was delayed for longer than a vote lasts, or is the first of a new incarnation.
+    /// The claim to serve may be stale: the message was delayed for longer than `claim_lifetime`, or is the first of a new incarnation.
     pub(crate) may_be_stale: bool,
 }
 
@@ -53,6 +55,18 @@ impl Node {
             && self.is_outranked_by(message.from, message.epoch);
         if is_outranked || self.has_lost_votes(now) {
             self.stop_for_rival(now, effects);
+        }
+    }
+
+    /// For how long a claim to serve may be delayed. One that was sent before this node's promotion tells of its predecessor, unless that may serve
+    /// on without a quorum.
+    pub(crate) fn claim_lifetime(&self, now: BootTime) -> Duration {
+        let deadtime = self.longest().deadtime;
+        match self.bid.and_then(|bid| bid.promoted_at) {
+            Some(at) if self.settings.on_quorum_loss == OnQuorumLoss::Demote => {
+                deadtime.min(now.since(at))
+            }
+            _ => deadtime,
         }
     }
 

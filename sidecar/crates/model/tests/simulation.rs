@@ -117,3 +117,10 @@ fn an_active_does_not_take_its_own_renewal_for_a_rivals() {
     );
     assert!(result.is_ok(), "{result:?}");
 }
+
+/// The predecessor had raised its epoch, and a copy of its last beat arrives 797 ms late.
+#[test]
+fn an_active_does_not_give_way_to_a_claim_from_before_its_promotion() {
+    let result = run_world(random_world_without_suspension, 3, 5_512_340_009_300, false);
+    assert!(result.is_ok(), "{result:?}");
+}
