@@ -282,7 +282,12 @@ impl Node {
             Cause::AsteriskExited
         };
         match self.choose_successor_for(cause, now, None) {
-            Ok(successor) => self.hand_over(now, successor, bid.origin.cause, now, effects),
+            Ok(successor) => {
+                // After a suspension nobody has served for all its length.
+                let is_vacant = matches!(bid.origin.cause, Cause::QuorumLost | Cause::GuardExpired);
+                let since = if is_vacant { self.vacancy.since } else { now };
+                self.hand_over(now, successor, bid.origin.cause, since, effects);
+            }
             Err(_) if self.is_leaving() => self.drop_bid(now, effects),
             Err(reason) if self.has_time_to_serve(now) => {
                 self.restart_in_place(now, reason, effects);

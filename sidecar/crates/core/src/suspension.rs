@@ -279,6 +279,8 @@ impl Node {
             _ if now.after(self.longest().deadtime) >= limit_at => SuspensionEnd::Limit,
             _ => SuspensionEnd::Exited,
         };
+        // A restart in place may follow in this very step.
+        self.suspension.evidence.on_authority_restored();
         let Suspended { epoch, cause, .. } = suspended;
         effects.push(suspended.ended(now, epoch, end));
         effects.push(Effect::Notice(Notice::Demoted { epoch, cause }));
@@ -286,6 +288,11 @@ impl Node {
             self.give_up_bid(now, cause, effects);
         } else if self.bid.is_some() {
             self.demote_and_keep_bid(now, cause, effects);
+        }
+        // The next promotion's pause counts from when the service ended.
+        self.vacancy.since = suspended.since;
+        if let Some(bid) = &mut self.bid {
+            bid.origin.detection = now.since(suspended.since);
         }
     }
 

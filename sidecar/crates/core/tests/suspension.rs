@@ -188,6 +188,27 @@ fn r18_rebooted_voters_and_those_of_an_earlier_release_attest_nothing() {
 }
 
 #[test]
+fn after_a_kill_in_doubt_the_pause_counts_from_the_suspension_and_the_next_one_is_resumed() {
+    let (mut world, _) = settled(World::new(3, 1));
+    world.crash(world.pod_in(2));
+    let for_ns = 3 * SECOND;
+    world.inject(Fault::Crash { seat: 1, for_ns });
+    world.run_for(9_000);
+    let detection_us = world
+        .notices
+        .iter()
+        .rev()
+        .find_map(|(.., notice)| match notice {
+            Notice::Promoted { detection_us, .. } => Some(*detection_us),
+            _ => None,
+        });
+    assert!(detection_us >= Some(2_000_000), "{detection_us:?}");
+    all_links_down(&mut world, 3_000, 0);
+    world.run_for(6_000);
+    assert_eq!(ends(&world), [SuspensionEnd::Doubt, SuspensionEnd::Resumed]);
+}
+
+#[test]
 fn r18_a_restarted_sidecar_kills_the_asterisk_that_it_finds_suspended() {
     let (mut world, active) = settled(World::new(3, 1));
     all_links_down(&mut world, 3_000, 0);

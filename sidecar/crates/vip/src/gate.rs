@@ -88,7 +88,8 @@ impl FenceGate {
             GuardEvent::Armed { deadline } => {
                 let is_first = self.confirmations.leash.is_none();
                 let confirmed = self.confirmations.on_leash(deadline);
-                if is_first { self.open() } else { confirmed }
+                // For a resumption the fence is open already.
+                is_first.then(|| self.open()).flatten().or(confirmed)
             }
             // Asterisk no longer serves: stop answering neighbours for the addresses.
             GuardEvent::Exited { .. } | GuardEvent::Stopped | GuardEvent::Suspended { .. } => {
