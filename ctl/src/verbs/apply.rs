@@ -67,6 +67,11 @@ fn apply(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         version: arguments.version,
     };
     let own = sidecar.status()?.report;
+    if own.detail == "Suspended" {
+        bail!(
+            "Asterisk on {node} is suspended, since the server has no majority: apply again once `pbxctl status` shows an active"
+        );
+    }
     // Only those that are heard are asked, since an absent one takes seconds.
     let heard = own
         .peers

@@ -180,7 +180,9 @@ impl Controller {
         let silent_peers = quorum.problem(config, &view, self.api.is_reachable());
         let slow = slow_link_problem(config, &view);
         let timings = timings_problem(config, &view);
-        let [suspended, cannot_suspend] = self.suspension.problems(context);
+        let [suspended, old_guard] = self
+            .suspension
+            .problems(context, self.traffic.vips.problem());
         let no_quorum = no_quorum_problem(&view);
         let key_mismatch = key_mismatch_problem(config, &view);
         let traffic = self.traffic.wait.problem(&config.node);
@@ -250,7 +252,7 @@ impl Controller {
                 .or(slow.as_ref())
                 .or(timings.as_ref())
                 .or(of_host.as_ref())
-                .or(cannot_suspend.as_ref())
+                .or(old_guard.as_ref())
                 .or(self.asterisk.writes.problem())
                 .or(ignored.as_ref())
                 .or(not_saved.as_ref())

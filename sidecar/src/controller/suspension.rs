@@ -33,23 +33,31 @@ impl SuspensionState {
     }
 
     /// The present suspension, and a warning.
-    pub(super) fn problems(&self, context: &Context) -> [Option<Problem>; 2] {
-        [self.problem(context), self.warning(context)]
+    pub(super) fn problems(
+        &self,
+        context: &Context,
+        of_network: Option<&Problem>,
+    ) -> [Option<Problem>; 2] {
+        [self.problem(context, of_network), self.warning(context)]
     }
 
-    fn problem(&self, context: &Context) -> Option<Problem> {
+    fn problem(&self, context: &Context, of_network: Option<&Problem>) -> Option<Problem> {
         let (node, failover) = (&context.config.node, &context.config.file.failover);
         let by_signal = if self.support == SuspensionSupport::BySignal {
             "; the guard may not use ptrace here, so SIGCONT would get Asterisk killed"
         } else {
             ""
         };
+        let or_api = context.config.file.kubernetes.as_ref();
+        let or_api = or_api.map_or("", |_| ", or the API server,");
+        let network = || of_network.map_or_else(String::new, |it| format!("; {}", it.message));
         self.current.map(|_| Problem {
             reason: ASTERISK_SUSPENDED.into(),
             message: format!(
-                "{node} has no majority of the votes, and keeps its Asterisk suspended for up to {:?}: its calls go on if the other nodes, or the \
-                 API server, can be reached again in that time{by_signal}",
-                failover.suspend_limit()
+                "{node} has no majority of the votes, and keeps its Asterisk suspended for up to {:?}: its calls go on if the other \
+                 nodes{or_api} can be reached again in that time{}{by_signal}",
+                failover.suspend_limit(),
+                network()
             ),
         })
     }
