@@ -170,6 +170,7 @@ impl Controller {
         self.update_role_metrics(&view);
         let switchover = self.switchover_status();
         let [database, database_warning] = self.database_problems();
+        let [suspended, old_guard] = self.suspension_problems();
         let (server, [service, pending, of_host]) = self.server_inputs();
         let stalled = self.probes.problem(&self.context, &self.health);
         let (context, config) = (&self.context, &self.context.config);
@@ -180,9 +181,6 @@ impl Controller {
         let silent_peers = quorum.problem(config, &view, self.api.is_reachable());
         let slow = slow_link_problem(config, &view);
         let timings = timings_problem(config, &view);
-        let [suspended, old_guard] = self
-            .suspension
-            .problems(context, self.traffic.vips.problem());
         let no_quorum = no_quorum_problem(&view);
         let key_mismatch = key_mismatch_problem(config, &view);
         let traffic = self.traffic.wait.problem(&config.node);

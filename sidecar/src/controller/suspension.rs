@@ -32,15 +32,6 @@ impl SuspensionState {
         self.support = support;
     }
 
-    /// The present suspension, and a warning.
-    pub(super) fn problems(
-        &self,
-        context: &Context,
-        of_network: Option<&Problem>,
-    ) -> [Option<Problem>; 2] {
-        [self.problem(context, of_network), self.warning(context)]
-    }
-
     fn problem(&self, context: &Context, of_network: Option<&Problem>) -> Option<Problem> {
         let (node, failover) = (&context.config.node, &context.config.file.failover);
         let by_signal = if self.support == SuspensionSupport::BySignal {
@@ -75,6 +66,15 @@ impl SuspensionState {
 }
 
 impl Controller {
+    /// The present suspension, and a warning.
+    pub(super) fn suspension_problems(&self) -> [Option<Problem>; 2] {
+        let (state, context) = (&self.suspension, &self.context);
+        [
+            state.problem(context, self.traffic.vips.problem()),
+            state.warning(context),
+        ]
+    }
+
     /// Another node may take the traffic now, so this one stops claiming it.
     pub(super) fn on_suspended(&mut self, epoch: Epoch, cause: Cause) {
         tracing::warn!(?cause, "Asterisk is suspended");

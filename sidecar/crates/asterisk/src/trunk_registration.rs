@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::ami_client::{Ami, AmiError};
 use super::responses::{self, QueryError, Registration, RegistrationState};
@@ -47,10 +47,15 @@ impl BuiltConfig {
         }
     }
 
-    /// Registers the trunks again when the node stays active. Returns once all are registered or rejected, the retries run out, or the connection ends.
+    /// Registers the trunks again when the node stays active. Asterisk unregisters first, and a trunk stays Registered until that is answered. If the
+    /// answer comes late, Asterisk has sent no REGISTER and never will: so the trunks are watched for as long as it may come.
     pub async fn reregister_trunks(&self, booted: &BootedAsterisk) {
+        let began = Instant::now();
         self.reregister_named(booted, &self.trunk_names(&booted.ami).await)
             .await;
+        while self.snapshot.has_registrations() && began.elapsed() < MAX_POLL_DELAY {
+            self.register_lost_trunks(booted).await;
+        }
     }
 
     /// With `trunks: Untouched` a standby has tried behind its fence. It waits for its next retry, or has given up.

@@ -225,6 +225,29 @@ mod extended {
     }
 
     #[test]
+    fn trunk_is_registered_again_when_the_uplink_returns_after_the_servers() {
+        let mut settings = settings("suspLate");
+        settings.files[1].1 += TRUNK;
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let provider = Provider::start(hosts.host(HOSTS)).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let wait_binding = |what| {
+            wait_until(what, WAIT_TIMEOUT, || Ok(provider.has_binding())).unwrap();
+        };
+        wait_binding("the trunk");
+
+        hosts.host(HOSTS).silence().unwrap();
+        cut_all(&hosts, &hosts.asterisk(active).unwrap());
+        sleep(Duration::from_secs(4));
+        heal_all(&hosts, active);
+        wait_suspension(&hosts, active, 1);
+        sleep(Duration::from_secs(5));
+        provider.forget_all();
+        hosts.host(HOSTS).unsilence().unwrap();
+        wait_binding("the trunk to register again");
+    }
+
+    #[test]
     fn suspended_asterisk_is_killed_at_the_limit_and_when_its_voters_have_rebooted() {
         let failover = FailoverSpec {
             suspend_limit: Some(ShortDuration::from_millis(6000)),
