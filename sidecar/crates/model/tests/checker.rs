@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use pbx_core::Rule;
 use pbx_model::checker::{
-    FaultCounts, LONGER_TIMING, NO_FAULTS, ONE_SERVES, OUTRANKED_STOPS, SCENARIOS, Scenario,
-    TIMING, explore,
+    FaultCounts, LONGER_TIMING, NO_FAULTS, NONE_RESUMES_LATE, ONE_SERVES, OUTRANKED_STOPS,
+    SCENARIOS, Scenario, TIMING, explore,
 };
 
 const LIMIT: Duration = Duration::from_mins(1);
@@ -121,4 +121,20 @@ fn r16_with_each_node_on_its_own_timings_two_serve() {
         ..NO_FAULTS
     };
     check_without(Rule::TimingRange, "shorter", limits);
+}
+
+#[test]
+fn r18_without_attestations_a_superseded_asterisk_is_resumed() {
+    for (rule, name) in [
+        (Rule::AttestWitness, "superseded"),
+        (Rule::AttestVotes, "three-superseded"),
+    ] {
+        let broken = Scenario {
+            dropped_rule: Some(rule),
+            ..scenario(name)
+        };
+        let violation = explore(broken, 3_000_000, 2, LIMIT).violation;
+        let violation = violation.unwrap_or_else(|| panic!("{rule:?} can be dropped unnoticed"));
+        assert!(violation.contains(NONE_RESUMES_LATE));
+    }
 }

@@ -40,16 +40,41 @@ impl Scenario {
                 self.start(&mut state, index, false);
             }
         }
-        if matches!(self.initial_state, InitialState::Suspended) {
+        if matches!(
+            self.initial_state,
+            InitialState::Suspended | InitialState::Superseded
+        ) {
             self.cut_off_until_suspended(&mut state);
+        }
+        if self.initial_state == InitialState::Superseded {
+            self.serve_elsewhere(&mut state);
+            self.cut_off(&mut state);
         }
         state.packets.clear();
         state.fault_counts = FaultCounts::default();
         state
     }
 
-    /// No message and no call arrives until seat 0 has suspended its Asterisk, and every vote has expired.
     fn cut_off_until_suspended(&self, state: &mut State) {
+        self.cut_off(state);
+        let process = state.pods[0].process;
+        assert!(matches!(process, Process::Suspended { .. }), "{process:?}");
+    }
+
+    /// All but seat 0 hear each other and the API server, until one of them serves.
+    fn serve_elsewhere(&self, state: &mut State) {
+        for _ in 0..MAX_STEPS {
+            self.apply_action(state, Action::Advance);
+            self.deliver_all(state, Some(0));
+            if state.pods.iter().any(|pod| pod.process.is_serving()) {
+                return;
+            }
+        }
+        panic!("{}: no other node serves: {state:#?}", self.name);
+    }
+
+    /// No message and no call arrives until every vote has expired. Only the leash of seat 0 suspends.
+    fn cut_off(&self, state: &mut State) {
         let steps = self.timing.deadtime.as_nanos().div_ceil(STEP.as_nanos());
         for _ in 0..steps {
             self.apply_action(state, Action::Advance);
@@ -59,8 +84,6 @@ impl Scenario {
             state.packets.clear();
             state.calls.clear();
         }
-        let process = state.pods[0].process;
-        assert!(matches!(process, Process::Suspended { .. }), "{process:?}");
     }
 
     /// The highest epoch that is explored.
@@ -71,7 +94,7 @@ impl Scenario {
 
     fn run_until(&self, state: &mut State, is_done: impl Fn(&State) -> bool) {
         for _ in 0..MAX_STEPS {
-            self.deliver_all(state);
+            self.deliver_all(state, None);
             if is_done(state) {
                 return;
             }
@@ -80,9 +103,16 @@ impl Scenario {
         panic!("{}: the first state is not reached: {state:#?}", self.name);
     }
 
-    /// Delivers everything in flight.
-    fn deliver_all(&self, state: &mut State) {
+    /// Delivers everything in flight, except what concerns the pod that is cut off.
+    fn deliver_all(&self, state: &mut State, cut_off: Option<usize>) {
         loop {
+            if let Some(pod) = cut_off {
+                let seat = state.pods[pod].seat;
+                state
+                    .packets
+                    .retain(|it| it.to != pod && it.message.from != seat);
+                state.calls.retain(|it| it.pod != pod);
+            }
             let to_boot = state.pods.iter().position(|pod| Self::may_boot(pod));
             let to_act = state.pods.iter().position(|pod| !pod.orders.is_empty());
             let action = if let Some(pod) = to_act {

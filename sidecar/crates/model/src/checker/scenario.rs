@@ -47,6 +47,8 @@ pub enum InitialState {
     Alone,
     /// All links have been down for T: the Asterisk that served is suspended.
     Suspended,
+    /// After that another node has served, and then all links have been down again for T.
+    Superseded,
 }
 
 /// One configuration.
@@ -142,7 +144,7 @@ const BASE: Scenario = Scenario {
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 29] = [
+pub const SCENARIOS: [Scenario; 31] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -213,6 +215,19 @@ pub const SCENARIOS: [Scenario; 29] = [
             crashes: 1,
             ..NO_FAULTS
         },
+        ..BASE
+    },
+    Scenario {
+        name: "superseded",
+        initial_state: InitialState::Superseded,
+        max_raises: 8,
+        ..BASE
+    },
+    Scenario {
+        name: "three-superseded",
+        nodes: 3,
+        initial_state: InitialState::Superseded,
+        max_raises: 8,
         ..BASE
     },
     Scenario {
