@@ -117,7 +117,7 @@ impl LeaderElector {
         }
     }
 
-    /// Releases the Lease, so that the next leader need not wait for it to expire.
+    /// Releases the Lease, so that the next leader need not wait for it to expire. For other operators it stays [in use](is_in_use).
     pub async fn release(&self) -> Result<(), LeaderError> {
         let Some(mut lease) = self.get().await? else {
             return Ok(());
@@ -127,6 +127,7 @@ impl LeaderElector {
         }
         let spec = lease.spec.get_or_insert_default();
         spec.holder_identity = Some(String::new());
+        spec.renew_time = Some(MicroTime(Timestamp::now()));
         self.replace(&lease).await
     }
 
@@ -193,9 +194,11 @@ impl LeaderElector {
     }
 }
 
-/// Whether an operator currently holds `lease`.
-pub fn is_held(lease: &Lease, now: Timestamp) -> bool {
-    holder(lease, now).is_some()
+/// Whether the operator of `lease` still runs. It may have no holder: during an upgrade one pod releases it before the next takes it.
+pub fn is_in_use(lease: &Lease, now: Timestamp) -> bool {
+    let hold = SignedDuration::try_from(LEASE_DURATION).expect("seconds fit");
+    let renewed = lease.spec.as_ref().and_then(|it| it.renew_time.as_ref());
+    renewed.is_some_and(|renewed| renewed.0 + hold > now)
 }
 
 fn lease_state(lease: &Lease, identity: &str, now: Timestamp) -> LeaseState {
@@ -210,9 +213,7 @@ fn lease_state(lease: &Lease, identity: &str, now: Timestamp) -> LeaseState {
 fn holder(lease: &Lease, now: Timestamp) -> Option<String> {
     let spec = lease.spec.as_ref()?;
     let holder = spec.holder_identity.clone().filter(|name| !name.is_empty());
-    let hold = SignedDuration::try_from(LEASE_DURATION).expect("seconds fit");
-    let is_in_time = spec.renew_time.as_ref()?.0 + hold > now;
-    holder.filter(|_| is_in_time)
+    holder.filter(|_| is_in_use(lease, now))
 }
 
 #[cfg(test)]
@@ -228,6 +229,14 @@ mod tests {
             }),
             ..Lease::default()
         }
+    }
+
+    #[test]
+    fn a_released_lease_is_in_use_until_it_expires() {
+        let now = Timestamp::from_second(1_800_000_000).unwrap();
+        assert!(is_in_use(&lease("", 14, now), now));
+        assert!(!is_in_use(&lease("", 15, now), now));
+        assert!(!is_in_use(&Lease::default(), now));
     }
 
     #[test]

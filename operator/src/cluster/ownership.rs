@@ -1,7 +1,7 @@
 //! Step 0: decides which operator leads this cluster. Two operators with different settings would replace its pods endlessly.
 //!
 //! The leader is recorded in the binding that lets an operator create the heartbeat key: every release creates that binding, and each operator binds
-//! its own role. That operator leads as long as it holds its own Lease; after that another may replace the binding ([`super::apply`]). Replicas of an
+//! its own role. That operator leads until its own Lease expires; after that another may replace the binding ([`super::apply`]). Replicas of an
 //! operator share a Lease and count as one.
 
 use jiff::Timestamp;
@@ -124,7 +124,7 @@ pub async fn check(context: &Context, cluster: &PbxCluster) -> Result<(), Owners
     let leases = Api::<Lease>::namespaced(client.clone(), &other.namespace);
     let (namespace, lease) = (other.namespace, other.lease);
     match leases.get_opt(&lease).await {
-        Ok(Some(held)) if leader_election::is_held(&held, Timestamp::now()) => {
+        Ok(Some(held)) if leader_election::is_in_use(&held, Timestamp::now()) => {
             Err(OwnershipError::OtherOperator {
                 namespace,
                 lease,
