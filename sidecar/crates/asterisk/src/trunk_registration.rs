@@ -4,7 +4,7 @@
 //! until no trunk is Registered; stopping it earlier would leave the provider with a binding to a node that does not serve. A new active's
 //! registrations are not made here: they come with its files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -20,8 +20,10 @@ const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Asterisk registers a second after it was asked to.
 const FIRST_POLL_DELAY: Duration = Duration::from_secs(3);
-/// A request that is still under way keeps Asterisk from sending another; it is given up after 32 s.
-const MAX_POLL_DELAY: Duration = Duration::from_secs(48);
+/// A request that is still under way keeps Asterisk from sending another; it is given up after 32 s. This is in multiples of the first delay.
+const MAX_DELAY_FACTOR: u32 = 16;
+/// So many polls in the first delay see the second for which a trunk is Unregistered.
+const POLLS_PER_DELAY: u32 = 6;
 
 impl BuiltConfig {
     /// Unregisters the active's trunks before a planned stop.
@@ -47,15 +49,10 @@ impl BuiltConfig {
         }
     }
 
-    /// Registers the trunks again when the node stays active. Asterisk unregisters first, and a trunk stays Registered until that is answered. If the
-    /// answer comes late, Asterisk has sent no REGISTER and never will: so the trunks are watched for as long as it may come.
+    /// Registers the trunks again when the node stays active.
     pub async fn reregister_trunks(&self, booted: &BootedAsterisk) {
-        let began = Instant::now();
         self.reregister_named(booted, &self.trunk_names(&booted.ami).await)
             .await;
-        while self.snapshot.has_registrations() && began.elapsed() < MAX_POLL_DELAY {
-            self.register_lost_trunks(booted).await;
-        }
     }
 
     /// With `trunks: Untouched` a standby has tried behind its fence. It waits for its next retry, or has given up.
@@ -150,21 +147,46 @@ async fn unregister(ami: &Ami, names: &[String]) -> Result<(), QueryError> {
 }
 
 /// Returns the trunks that remain unregistered. Asterisk itself retries rejected ones, as configured in their sections.
+///
+/// Asterisk unregisters first (`ami_register`), and a trunk keeps its state until that is answered. If the answer takes more than a second, Asterisk
+/// sends no REGISTER at all. So a trunk is watched until it has become Registered from another state, or for as long as that answer may come.
 async fn register_with_retries(
     ami: &Ami,
     names: &[String],
     first_delay: Duration,
 ) -> Result<BTreeSet<String>, QueryError> {
-    let mut missing: BTreeSet<String> = names.iter().cloned().collect();
-    let mut pause = first_delay;
-    while !missing.is_empty() && pause <= MAX_POLL_DELAY {
-        let attempted: Vec<String> = missing.into_iter().collect();
-        send_for_each(ami, "PJSIPRegister", &attempted).await?;
-        sleep(pause).await;
-        missing = in_state(ami, &attempted, RegistrationState::Unregistered).await?;
-        pause *= 2;
+    let max_delay = first_delay * MAX_DELAY_FACTOR;
+    let mut was_registered: BTreeMap<&String, bool> = names.iter().map(|it| (it, true)).collect();
+    send_for_each(ami, "PJSIPRegister", names).await?;
+    let (mut asked_at, mut delay) = (Instant::now(), first_delay);
+    loop {
+        sleep(first_delay / POLLS_PER_DELAY).await;
+        let answer = ami.action("PJSIPShowRegistrationsOutbound", &[]).await?;
+        let all = responses::registrations(&answer.entries)?;
+        let states: BTreeMap<&str, _> = all.iter().map(|it| (it.name, &it.state)).collect();
+        let mut missing = Vec::new();
+        was_registered.retain(|name, was_registered| {
+            let Some(state) = states.get(name.as_str()) else {
+                return false;
+            };
+            if **state == RegistrationState::Unregistered {
+                missing.push((*name).clone());
+            }
+            let is_registered = **state == RegistrationState::Registered;
+            std::mem::replace(was_registered, is_registered) || !is_registered
+        });
+        if missing.is_empty() {
+            if was_registered.is_empty() || asked_at.elapsed() >= max_delay {
+                return Ok(BTreeSet::new());
+            }
+        } else if asked_at.elapsed() >= delay {
+            if delay >= max_delay {
+                return Ok(BTreeSet::from_iter(missing));
+            }
+            send_for_each(ami, "PJSIPRegister", &missing).await?;
+            (asked_at, delay) = (Instant::now(), delay * 2);
+        }
     }
-    Ok(missing)
 }
 
 /// Sends `action` for every trunk. A trunk that Asterisk does not know, because it refused the section, is not an error.
@@ -207,7 +229,7 @@ async fn listed(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
     use super::super::ami_client::FakeManager;
     use super::*;
@@ -245,25 +267,40 @@ mod tests {
         );
     }
 
-    /// The first time, the un-REGISTER was still under way, and Asterisk sent nothing.
-    #[tokio::test]
-    async fn a_trunk_that_stays_unregistered_is_registered_again() {
-        let request_count = AtomicU32::new(0);
+    /// How often the trunk is registered, if it is in these states, one for each poll, until the second request has come.
+    async fn requests_for(states: &'static [&'static str]) -> usize {
+        let (polls, requests) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let manager = FakeManager::start(move |action| match action {
             "PJSIPRegister" => {
-                request_count.fetch_add(1, Ordering::Relaxed);
+                requests.fetch_add(1, Ordering::Relaxed);
                 acknowledged("Reregistration sent")
             }
-            _ if request_count.load(Ordering::Relaxed) < 2 => listed("Unregistered"),
-            _ => listed("Registered"),
+            _ if requests.load(Ordering::Relaxed) >= 2 => listed("Registered"),
+            _ => listed(states[polls.fetch_add(1, Ordering::Relaxed).min(states.len() - 1)]),
         });
         let ami = manager.connect(DEADLINE).await;
-        let soon = Duration::from_millis(5);
-        let missing = register_with_retries(&ami, &["trunk".to_owned()], soon)
-            .await
-            .unwrap();
-        assert_eq!(missing, BTreeSet::new());
-        let both = ["PJSIPRegister", "PJSIPShowRegistrationsOutbound"];
-        assert_eq!(manager.received(), [both, both].concat());
+        let delay = Duration::from_millis(200);
+        let missing = register_with_retries(&ami, &["trunk".to_owned()], delay).await;
+        assert_eq!(missing.unwrap(), BTreeSet::new());
+        let received = manager.received();
+        received.iter().filter(|it| *it == "PJSIPRegister").count()
+    }
+
+    #[tokio::test]
+    async fn a_trunk_whose_unregistration_is_answered_late_is_registered_again() {
+        const fn late(state: &str) -> [&str; 9] {
+            let mut states = [state; 9];
+            states[8] = "Unregistered";
+            states
+        }
+        assert_eq!(requests_for(&["Unregistered"]).await, 2);
+        assert_eq!(requests_for(&const { late("Registered") }).await, 2);
+        assert_eq!(requests_for(&const { late("Rejected") }).await, 2);
+    }
+
+    #[tokio::test]
+    async fn a_trunk_that_is_unregistered_by_hand_afterwards_stays_so() {
+        let states = &["Rejected", "Registered", "Unregistered"];
+        assert_eq!(requests_for(states).await, 1);
     }
 }
