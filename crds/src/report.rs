@@ -234,6 +234,9 @@ pub enum ReportedRole {
 /// The `detail` of a server that only votes, and can.
 pub const VOTER: &str = "Voter";
 
+/// The `detail` of a node whose Asterisk is suspended.
+pub const SUSPENDED: &str = "Suspended";
+
 /// Problem reason: the node serves without a quorum (`onQuorumLoss: Continue`). Another node may be doing the same.
 pub const WITHOUT_QUORUM: &str = "WithoutQuorum";
 

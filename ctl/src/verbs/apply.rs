@@ -67,7 +67,7 @@ fn apply(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         version: arguments.version,
     };
     let own = sidecar.status()?.report;
-    if own.detail == "Suspended" {
+    if own.detail == pbx_crds::report::SUSPENDED {
         bail!(
             "Asterisk on {node} is suspended, since the server has no majority: apply again once `pbxctl status` shows an active"
         );

@@ -13,7 +13,7 @@ use pbx_crds::health::HealthStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::managed_dir::ManagedDirReport;
 use pbx_crds::report::{
-    BlockedPort, KeyRotation, LINK_TOO_SLOW, PeerReport, Problem, Report, ReportedRole,
+    BlockedPort, KeyRotation, LINK_TOO_SLOW, PeerReport, Problem, Report, ReportedRole, SUSPENDED,
     TIMINGS_DIFFER, VOTER, WITHOUT_QUORUM,
 };
 use pbx_crds::status::{AsteriskState, AsteriskStatus, LinkState, LinkStatus};
@@ -184,8 +184,9 @@ fn lacks_quorum(inputs: &ReportInputs<'_>) -> bool {
 fn detail(inputs: &ReportInputs<'_>) -> &'static str {
     match (inputs.view.role, inputs.phase) {
         (_, _) if inputs.is_terminating => "Leaving",
-        (Role::Suspended, _) => "Suspended",
-        (_, _) if inputs.view.is_suspended => "Suspended",
+        (Role::Suspended, _) => SUSPENDED,
+        // Also while it is being suspended or killed.
+        (_, _) if inputs.view.is_suspended => SUSPENDED,
         (_, Phase::Draining) => "Draining",
         (_, _) if inputs.refuses_calls => "ShuttingDown",
         (Role::Active, Phase::Booted) if inputs.sip_readiness == SipReadiness::NoSip => "NoSip",

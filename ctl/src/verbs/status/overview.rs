@@ -482,11 +482,14 @@ impl Facts<'_> {
         } else if detail == "Draining" {
             problems.push(problem("Draining", format!("{name} stands by once its last call has ended; `{program} fence {name}` cuts them")));
         } else if !node.ready && node.state.is_some() {
+            // "Ready" tells only of its Asterisk.
+            let detail = match detail.as_str() {
+                "Ready" => String::new(),
+                other => format!(" ({other})"),
+            };
             problems.push(problem(
                 "NotReady",
-                format!(
-                    "{name} is not ready ({detail}): if this lasts, see `{program} logs {name}`"
-                ),
+                format!("{name} is not ready{detail}: if this lasts, see `{program} logs {name}`"),
             ));
         }
         if let Some(health) = node

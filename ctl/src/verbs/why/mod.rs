@@ -373,7 +373,7 @@ fn present(statuses: &Statuses) -> String {
             Ok(detail @ ("Restarting" | "NoSip")) => {
                 format!("{node} is active but answers no phone ({detail})")
             }
-            Ok("Suspended") => {
+            Ok(pbx_crds::report::SUSPENDED) => {
                 format!("{node} keeps its Asterisk suspended until it has a majority again")
             }
             Ok(pbx_crds::report::VOTER) => format!("{node} only votes"),

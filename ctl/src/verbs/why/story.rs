@@ -423,6 +423,10 @@ fn no_counted_calls(evidence: &Evidence) -> String {
     match (&evidence.untracked, evidence.record.calls_before) {
         (Some(why), _) => format!("Calls were not tracked, so some may have been cut off. {why}."),
         (None, Some(_)) => "No answered call is known to have been cut off.".into(),
+        (None, None) if evidence.old_name() == evidence.record.to => format!(
+            "Calls were not counted, so some may have been cut off: {} knew of no calls, or their recovery has not ended.",
+            evidence.record.to
+        ),
         (None, None) => format!(
             "Calls were not counted, so some may have been cut off: {} had not told {} that it tracked them, or their recovery has not ended.",
             evidence.old_name(),
