@@ -150,12 +150,13 @@ impl SplicedLink {
         })
     }
 
-    /// Reattaches the link to the bridge before stopping the relay, since duplicate frames are harmless.
+    /// Reattaches the link to the bridge before stopping the relay, since duplicate frames are harmless. A broadcast then circles through both, and
+    /// keeps the relay busy until its link is deleted.
     fn restore(self, bridge: &str) -> Result<()> {
         ip(&["link", "set", &self.outer_link, "master", bridge])?;
         self.is_over.store(true, Ordering::Relaxed);
-        let result = self.carrier.join();
         ip(&["link", "del", &self.near])?;
+        let result = self.carrier.join();
         result.map_err(|_| anyhow!("the carrier of {} panicked", self.outer_link))?
     }
 }
