@@ -370,7 +370,7 @@ impl Node {
         if let Some(suspended) = self.suspension.suspended.take() {
             return self.after_suspended_stop(now, suspended, Some(stopped), effects);
         }
-        self.suspension.evidence.on_authority_restored();
+        self.suspension.evidence.forget_lapse();
         let Stopping { then, cause, since } = stopped;
         match then {
             AfterStop::HandOver(to) => {

@@ -37,7 +37,7 @@ pub(crate) struct Evidence {
 }
 
 impl Evidence {
-    pub(crate) fn on_authority_restored(&mut self) {
+    pub(crate) fn forget_lapse(&mut self) {
         *self = Self {
             votes: self.votes,
             ..Self::default()
@@ -78,7 +78,7 @@ impl Node {
     pub(crate) fn track_lapse(&mut self, now: BootTime) {
         let has_asterisk = !self.asterisk.is_idle() || self.suspension.suspended.is_some();
         if !has_asterisk {
-            return self.suspension.evidence.on_authority_restored();
+            return self.suspension.evidence.forget_lapse();
         }
         let is_covered = self.asterisk.latest_deadline().is_some_and(|at| at > now);
         if self.suspension.evidence.has_lapsed || is_covered || self.authority(now) > now {

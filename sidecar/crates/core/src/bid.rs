@@ -91,9 +91,30 @@ impl Node {
         because: Refusal,
         effects: &mut Vec<Effect>,
     ) {
+        if because != Refusal::EpochTooLow {
+            self.forget_planned_vacancy(now);
+        }
         let should_raise = because == Refusal::EpochTooLow || self.asterisk.is_idle();
         if should_raise && !self.asterisk.is_giving_way() {
             self.on_epoch_seen(now, nack.epoch, effects);
+        }
+    }
+
+    /// I3: a vote that is another's more than T after a planned move means that a node which this one does not hear has succeeded. The next
+    /// promotion is then a failover.
+    fn forget_planned_vacancy(&mut self, now: BootTime) {
+        let Vacancy { cause, since, .. } = self.vacancy;
+        let is_move = cause.is_planned() && cause != Cause::Startup;
+        if !is_move || now.since(since) <= self.longest().deadtime {
+            return;
+        }
+        self.vacancy = Vacancy {
+            cause: Cause::NodeSilent,
+            from: None,
+            since: now,
+        };
+        if let Some(bid) = self.bid.as_mut().filter(|bid| !bid.has_served) {
+            (bid.origin.cause, bid.origin.from) = (Cause::NodeSilent, None);
         }
     }
 

@@ -200,7 +200,7 @@ impl Node {
         let deadline = self.deadline_to_arm(now);
         self.save_record(effects);
         self.order_deadline(deadline);
-        self.suspension.evidence.on_authority_restored();
+        self.suspension.evidence.forget_lapse();
         self.set_suspension_stage(Stage::Resuming { deadline });
         effects.push(Effect::Resume { deadline });
     }
@@ -280,7 +280,7 @@ impl Node {
             _ => SuspensionEnd::Exited,
         };
         // A restart in place may follow in this very step.
-        self.suspension.evidence.on_authority_restored();
+        self.suspension.evidence.forget_lapse();
         let Suspended { epoch, cause, .. } = suspended;
         effects.push(suspended.ended(now, epoch, end));
         effects.push(Effect::Notice(Notice::Demoted { epoch, cause }));

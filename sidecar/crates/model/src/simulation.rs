@@ -63,12 +63,12 @@ pub enum Failure {
         pod: usize,
     },
     /// I2.
-    #[error("I2: epoch {} was promoted by the pods {pods:?}", epoch.0)]
+    #[error("I2: epoch {} was used for two promotions of pod {pod}", epoch.0)]
     EpochTwice {
         /// The epoch used twice.
         epoch: Epoch,
-        /// The two promoted pods.
-        pods: (usize, usize),
+        /// The pod that was promoted.
+        pod: usize,
     },
     /// I3.
     #[error("I3: {promotions} promotions because of {cause:?}, ordered were {ordered}")]
@@ -323,22 +323,23 @@ fn check_steady_state(world: &World, promoted: usize, writes: u64) -> Result<(),
     }
 }
 
-/// Each epoch names one active, unless a node lost its record in between (I2).
+/// No pod is promoted twice under one epoch, unless it has lost its record in between (I2). Its replacement has no record, and may never
+/// learn of an epoch that the pod has used while it was cut off.
 fn check_epochs(world: &World) -> Result<(), Failure> {
     let mut seen = HashMap::new();
     for promotion in promotions(world) {
-        let Some(before) = seen.insert(promotion.epoch, promotion) else {
+        let Some(before) = seen.insert((promotion.epoch, promotion.pod), promotion) else {
             continue;
         };
         let between = before.at..=promotion.at;
         if !world
             .lost_records
             .iter()
-            .any(|(at, _)| between.contains(at))
+            .any(|(at, pod)| *pod == promotion.pod && between.contains(at))
         {
             return Err(Failure::EpochTwice {
                 epoch: promotion.epoch,
-                pods: (before.pod, promotion.pod),
+                pod: promotion.pod,
             });
         }
     }

@@ -53,7 +53,14 @@ fn switchover_is_reported_once_though_the_successor_served_only_briefly() {
     assert!(result.is_ok(), "{result:?}");
 }
 
-/// As above, and the pod was replaced by force before the Lease was made again: the watch has shown its seat.
+/// A node never heard the successor of a deleted pod, and gave its own promotion that cause again.
+#[test]
+fn a_planned_cause_is_not_kept_while_an_unheard_node_has_the_votes() {
+    let result = run_world(random_world, 4, 6_612_340_173_813, false);
+    assert!(result.is_ok(), "{result:?}");
+}
+
+/// The pod was replaced by force just after it had taken its seat, and before the Lease was made again: the watch has shown its seat.
 #[test]
 fn a_pod_that_only_the_watch_has_seen_keeps_its_seat() {
     let result = run_world(

@@ -267,7 +267,6 @@ impl World {
         }
         self.crash(pod);
         self.pods[pod].dead_since = Some(self.now);
-        self.lost_records.push((self.now, pod));
         let seat = self.pods[pod].seat.0;
         if self.pod_in(seat) == pod {
             let at = self.now + self.random.between(500 * MS, 2 * SECOND);
