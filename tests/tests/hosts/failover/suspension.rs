@@ -78,13 +78,14 @@ fn hub_client(hosts: &BareHosts, index: usize) -> Client {
 
 /// No event has told of a lost Asterisk or of a call's end, up to the answer of Asterisk itself.
 fn assert_hub_lost_nothing(client: &mut Client) {
+    assert_hub_sent_none_of(client, &["Status: Lost", "Event: Hangup"]);
+}
+
+fn assert_hub_sent_none_of(client: &mut Client, texts: &[&str]) {
     client.write(b"Action: CoreStatus\r\n\r\n").unwrap();
     loop {
         let message = client.message().unwrap();
-        assert!(
-            !message.contains("Status: Lost") && !message.contains("Event: Hangup"),
-            "{message}"
-        );
+        assert!(!texts.iter().any(|it| message.contains(it)), "{message}");
         if message.starts_with("Response: ") {
             return assert!(message.contains("CoreCurrentCalls: 4"), "{message}");
         }
@@ -151,6 +152,7 @@ fn calls_go_on_after_the_switch_was_away_and_after_all_sidecars_stood_still() {
 
 mod extended {
     use pbx_tests::images::Release;
+    use pbx_tests::netns::ip;
     use pbx_tests::provider::Provider;
 
     use super::*;
@@ -169,7 +171,11 @@ mod extended {
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let (asterisk, phones) = (hosts.asterisk(active).unwrap(), phones(&hosts));
         let talks = phones.begin().unwrap();
-        (0..HOSTS).for_each(|index| hosts.host(index).cut().unwrap());
+        // In one process, since a switch takes all carriers at once: on a busy machine three are 100 ms apart.
+        let cut = |index| format!("link set {} down\n", hosts.host(index).outer_link);
+        let batch = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&batch, (0..HOSTS).map(cut).collect::<Vec<_>>().concat()).unwrap();
+        ip(&["-batch", batch.path().to_str().unwrap()]).unwrap();
         sleep(Duration::from_secs(3));
         for after in 1..=HOSTS {
             hosts.host((active + after) % HOSTS).heal().unwrap();
@@ -202,6 +208,7 @@ mod extended {
         };
         wait_until("the trunk", WAIT_TIMEOUT, is_registered).unwrap();
         let mut client = hub_client(&hosts, active);
+        let mut at_standby = hub_client(&hosts, (active + 1) % HOSTS);
 
         cut_all(&hosts, &asterisk);
         sleep(Duration::from_secs(45));
@@ -213,6 +220,7 @@ mod extended {
         );
         assert_went_on(&hosts, active, &asterisk, &talks);
         assert_hub_lost_nothing(&mut client);
+        assert_hub_sent_none_of(&mut at_standby, &["Event: Hangup", "Event: Newchannel"]);
         wait_until("the trunk to register again", WAIT_TIMEOUT, || {
             Ok(provider.has_binding())
         })

@@ -362,7 +362,12 @@ impl Hub {
         self.serve_waiting_clients(now);
     }
 
-    /// The ready connection's Asterisk does not serve, and may go on. Actions wait as they do without a connection, but clients are told of no loss.
+    /// Whether the hub waits for an Asterisk that may be suspended.
+    pub fn is_paused(&self) -> bool {
+        self.upstream.is_paused()
+    }
+
+    /// The last connection's Asterisk does not serve, and may go on. Actions wait as they do without a connection, but clients are told of no loss.
     pub fn pause_upstream(&mut self, now: Instant) {
         self.upstream.set_paused(true, now);
     }

@@ -94,6 +94,7 @@ pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
             () = replaced(&shared, &mut route, &connector) => Ok(()),
         };
         let was_ready = shared.hub.borrow().is_ready();
+        let was_paused = shared.hub.borrow().is_paused();
         shared.apply(Hub::upstream_lost);
         pause = if was_ready {
             BACKOFF.0
@@ -103,6 +104,12 @@ pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
         let Err(error) = end else {
             continue;
         };
+        if was_paused && error.kind() != io::ErrorKind::UnexpectedEof {
+            // The stream to a peer ends in an outage that its suspended Asterisk outlasts. The next connection shows which channels are left.
+            wait_for_route(&shared, &mut route, connector.suspend_limit()).await;
+            shared.apply(Hub::resume_upstream);
+            continue;
+        }
         if error.kind() == io::ErrorKind::ConnectionRefused {
             // Nothing listens on the port, so Asterisk's process has ended.
             shared.apply(|hub, _| hub.asterisk_is_gone());
@@ -123,9 +130,7 @@ async fn replaced(shared: &Shared, route: &mut Route, connector: &Arc<dyn Connec
         if route.borrow_and_update().is_none() && shared.hub.borrow().is_ready() && !limit.is_zero()
         {
             let readiness = shared.readiness.borrow().clone();
-            shared.apply(Hub::pause_upstream);
-            shared.set_readiness(Readiness::Unready(NO_ROUTE.to_owned()));
-            let _ = tokio::time::timeout(limit, route.wait_for(Option::is_some)).await;
+            wait_for_route(shared, route, limit).await;
             if is_routed_to(route, connector) {
                 shared.apply(Hub::resume_upstream);
                 shared.set_readiness(readiness);
@@ -135,6 +140,13 @@ async fn replaced(shared: &Shared, route: &mut Route, connector: &Arc<dyn Connec
             return;
         }
     }
+}
+
+/// Pauses the hub, which then keeps its channels, until an Asterisk serves or `limit` has passed.
+async fn wait_for_route(shared: &Shared, route: &mut Route, limit: Duration) {
+    shared.apply(Hub::pause_upstream);
+    shared.set_readiness(Readiness::Unready(NO_ROUTE.to_owned()));
+    let _ = tokio::time::timeout(limit, route.wait_for(Option::is_some)).await;
 }
 
 fn is_routed_to(route: &Route, connector: &Arc<dyn Connector>) -> bool {
