@@ -83,6 +83,9 @@ impl Controller {
 
     /// The active's pod is terminating: treats its calls by the switchover strategy, as far as the grace period allows.
     fn switch_over_before_shutdown(&mut self, grace_ends: BootTime) {
+        let left = grace_ends.since(now()).saturating_sub(SHUTDOWN_RESERVE);
+        // The guard would kill Asterisk at the end of the grace period, with keys that it has not committed.
+        self.switchover.limit_wait(now().after(left));
         // An Asterisk that is stopped hangs up its calls, where one that dies has them recovered.
         let strategy = match self.settings.live().switchover.strategy {
             SwitchoverStrategy::Immediate if self.context.config.file.calls.recover => {
@@ -95,7 +98,6 @@ impl Controller {
             return;
         }
         let configured_timeout = self.settings.live().switchover.timeout.get();
-        let left = grace_ends.since(now()).saturating_sub(SHUTDOWN_RESERVE);
         let switchover_request = SwitchoverRequest {
             timeout: configured_timeout.min(left),
             ..self.settings.switchover_request(

@@ -257,6 +257,17 @@ impl Switchover {
         self.begin(now, request, preconditions)
     }
 
+    /// A move that waits for the end of calls goes ahead at `latest`, if its timeout is later.
+    pub fn limit_wait(&mut self, latest: BootTime) {
+        if let Stage::Waiting { until, .. }
+        | Stage::Syncing {
+            waits_until: Some(until),
+        } = &mut self.stage
+        {
+            *until = latest.min(*until);
+        }
+    }
+
     /// Calls a waiting move off.
     pub fn cancel(&mut self) -> Result<(), SwitchoverError> {
         let state = self.progress.as_ref().map(|progress| progress.state);

@@ -56,6 +56,16 @@ fn a_waiting_move_is_replaced_only_by_one_that_can_begin() {
 }
 
 #[test]
+fn a_limit_shortens_the_wait_for_calls_and_never_lengthens_it() {
+    let mut switchover = started(SwitchoverStrategy::WhenIdle);
+    switchover.limit_wait(at(18_000));
+    switchover.limit_wait(at(40_000));
+    let count = Some(SwitchoverStep::CountCalls);
+    assert_eq!(switchover.on_tick(at(17_999)), count);
+    assert_eq!(switchover.on_tick(at(18_000)), Some(SYNC));
+}
+
+#[test]
 fn an_immediate_move_syncs_unregisters_asks_and_is_done_with_the_demotion() {
     let mut switchover = Switchover::default();
     let first = switchover.begin(NOW, request(SwitchoverStrategy::Immediate), &READY);
