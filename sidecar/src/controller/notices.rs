@@ -157,14 +157,15 @@ impl Controller {
         }
         self.serving.on_guard(true);
         self.asterisk.supervisor.on_guard(true);
-        if self.asterisk.config.current().is_none() {
+        let is_first = self.asterisk.config.current().is_none();
+        if is_first {
             self.configure(matches!(note, GuardNote::Started));
         }
         self.diagnosis
             .on_guard(&self.context, &mut self.history, note);
         match note {
             GuardNote::Started => {
-                self.serving.on_started();
+                self.serving.on_started(is_first);
                 self.context.metrics.asterisk_starts.inc();
                 self.clear_boot();
                 let SupervisorAction::Boot = self.asterisk.supervisor.on_started() else {

@@ -93,8 +93,12 @@ impl ServingState {
         }
     }
 
-    pub(super) fn on_started(&mut self) {
+    /// `was_found`: this Asterisk ran before the sidecar did.
+    pub(super) fn on_started(&mut self, was_found: bool) {
         self.watchdog.on_started(now());
+        if was_found {
+            self.watchdog.on_found_running(now());
+        }
         self.trial.result = TrialResult::Pending;
     }
 

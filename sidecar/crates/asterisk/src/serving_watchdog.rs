@@ -12,6 +12,8 @@ const DEFAULT_BOOT_TIME: Duration = Duration::from_secs(1);
 const COLD_STANDBY_BOOT_TIME: Duration = Duration::from_secs(30);
 /// That time doubles up to this after each boot that it has cut short. Otherwise nodes with many phones would pass the role on for ever.
 const MAX_COLD_BOOT_TIME: Duration = Duration::from_mins(8);
+/// A sidecar that finds Asterisk running has this long to log in and to check it. That Asterisk most likely has calls.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// The state of this node's Asterisk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub struct ServingWatchdog {
     not_serving_since: Option<BootTime>,
     phase: ServingPhase,
     started_at: Option<BootTime>,
+    /// When a sidecar that has restarted began to connect to this Asterisk.
+    found_at: Option<BootTime>,
     min_boot_time: Duration,
     allowed_boot_time: Duration,
 }
@@ -50,6 +54,7 @@ impl ServingWatchdog {
             not_serving_since: None,
             phase: ServingPhase::Serving,
             started_at: None,
+            found_at: None,
             min_boot_time,
             allowed_boot_time: min_boot_time,
         }
@@ -63,11 +68,17 @@ impl ServingWatchdog {
 
     /// Asterisk was started.
     pub fn on_started(&mut self, now: BootTime) {
-        self.started_at = Some(now);
+        (self.started_at, self.found_at) = (Some(now), None);
+    }
+
+    /// That Asterisk ran before this sidecar did. The sidecar's own start, which a slow disk prolongs, is no fault of it.
+    pub fn on_found_running(&mut self, now: BootTime) {
+        self.found_at = Some(now);
     }
 
     /// Asterisk is fully booted. The next boot may take twice as long as this one.
     pub fn on_booted(&mut self, now: BootTime) {
+        self.found_at = None;
         if let Some(started_at) = self.started_at.take() {
             self.allowed_boot_time = self.min_boot_time.max(now.since(started_at) * 2);
         }
@@ -102,11 +113,12 @@ impl ServingWatchdog {
     }
 
     fn overdue_at(&self) -> Option<BootTime> {
-        let timeout = match self.phase {
-            ServingPhase::GuardMissing => GUARD_TIMEOUT,
-            _ => self.deadtime + self.allowed_boot_time,
-        };
-        Some(self.not_serving_since?.after(timeout))
+        let since = self.not_serving_since?;
+        if self.phase == ServingPhase::GuardMissing {
+            return Some(since.after(GUARD_TIMEOUT));
+        }
+        let booted_by = since.after(self.deadtime + self.allowed_boot_time);
+        Some(booted_by).max(self.found_at.map(|at| at.after(RECONNECT_TIME)))
     }
 }
 
@@ -167,6 +179,19 @@ mod tests {
             watchdog.on_phase(at(100_000), ServingPhase::Booting);
             assert_eq!(watchdog.next_deadline(at(0)), Some(at(100_000 + allowed)));
         }
+    }
+
+    #[test]
+    fn slow_start_of_the_sidecar_does_not_count_against_a_running_asterisk() {
+        let mut watchdog = ServingWatchdog::new(DEADTIME, false);
+        watchdog.on_phase(at(0), ServingPhase::GuardMissing);
+        watchdog.on_started(at(3000));
+        watchdog.on_found_running(at(3000));
+        watchdog.on_phase(at(3000), ServingPhase::Booting);
+        assert!(!watchdog.is_overdue(at(7999)));
+        assert!(watchdog.is_overdue(at(8000)));
+        watchdog.on_started(at(4000));
+        assert!(watchdog.is_overdue(at(4000)), "the next one has to boot");
     }
 
     #[test]
