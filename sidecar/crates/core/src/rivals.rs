@@ -77,8 +77,10 @@ impl Node {
         content: &LeaseContent,
         effects: &mut Vec<Effect>,
     ) {
+        // This node may have raised its incarnation several times since it wrote the Lease.
+        let own = self.settings.occupant;
         let is_held_by_other =
-            matches!(content.holder, Holder::Node { .. }) && !self.is_own_lease(content);
+            matches!(content.holder, Holder::Node { occupant, .. } if occupant != own);
         let counts = self.bid.is_some_and(|bid| bid.witness_until > now);
         if !is_held_by_other || !counts || !holds(Rule::YieldToRivals) {
             return;

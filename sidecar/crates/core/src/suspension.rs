@@ -37,6 +37,8 @@ pub(crate) struct Suspended {
     /// The epoch under which it has served.
     pub(crate) epoch: Epoch,
     pub(crate) since: BootTime,
+    /// The leash's last deadline, which it never moves back. One from before a restart of the sidecar may rest on votes that this node does not know.
+    pub(crate) deadline: BootTime,
     pub(crate) cause: Cause,
     pub(crate) stage: Stage,
 }
@@ -130,7 +132,7 @@ impl Node {
         self.asterisk = Asterisk::default();
         self.next_beat_at = now;
         if let Some(suspended) = &mut self.suspension.suspended {
-            suspended.stage = WAITING;
+            (suspended.stage, suspended.deadline) = (WAITING, deadline);
             return;
         }
         let bid = self
@@ -144,6 +146,7 @@ impl Node {
             epoch,
             // A sidecar that did not run learns of it late.
             since: now.min(deadline),
+            deadline,
             cause,
             stage: WAITING,
         });
@@ -179,7 +182,7 @@ impl Node {
             SuspensionEnd::Leaving
         } else if now >= suspended.since.after(self.suspension.limit) {
             SuspensionEnd::Limit
-        } else if self.has_attested_quorum(now) {
+        } else if self.has_attested_quorum(now) && self.deadline_to_arm(now) >= suspended.deadline {
             return self.resume_asterisk(now, effects);
         } else if self.has_other_taken_lease() {
             SuspensionEnd::OtherActive
@@ -323,6 +326,7 @@ impl Node {
         let deadtime = self.longest().deadtime;
         if let Some(suspended) = &mut self.suspension.suspended {
             suspended.since = rebase.shift_own(suspended.since, limit);
+            suspended.deadline = rebase.shift_own(suspended.deadline, Duration::ZERO);
             suspended.cause = Cause::Startup;
             suspended.stage = match suspended.stage {
                 Stage::Waiting { doubted_since } => Stage::Waiting {

@@ -60,6 +60,20 @@ fn a_planned_cause_is_not_kept_while_an_unheard_node_has_the_votes() {
     assert!(result.is_ok(), "{result:?}");
 }
 
+/// A restarted sidecar resumed Asterisk on votes that ended before the deadline that it had inherited.
+#[test]
+fn asterisk_is_not_resumed_with_an_earlier_deadline_than_it_has() {
+    let result = run_world(random_world, 3, 7_712_292_035_916, false);
+    assert!(result.is_ok(), "{result:?}");
+}
+
+/// Two pods of one seat raised their incarnations above each other, and the active took its own Lease for a rival's.
+#[test]
+fn an_active_knows_the_lease_that_it_wrote_under_an_earlier_incarnation() {
+    let result = run_world(random_world, 4, 7_712_293_017_237, false);
+    assert!(result.is_ok(), "{result:?}");
+}
+
 /// The pod was replaced by force just after it had taken its seat, and before the Lease was made again: the watch has shown its seat.
 #[test]
 fn a_pod_that_only_the_watch_has_seen_keeps_its_seat() {
