@@ -106,6 +106,7 @@ impl Starter<'_> {
         FolderInputs {
             layout,
             seat: self.settings.seat,
+            was_serving: self.role.borrow().is_active,
             asterisk: self.asterisk.clone(),
             contents,
             trash: self.trash.clone(),

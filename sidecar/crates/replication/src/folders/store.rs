@@ -46,6 +46,8 @@ const SHARED_REASON: &str = "the active has the same folder";
 pub struct FolderInputs {
     pub layout: Layout,
     pub seat: usize,
+    /// Asterisk has served throughout the restart of this sidecar.
+    pub was_serving: bool,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     pub contents: Streams,
@@ -62,7 +64,7 @@ pub struct FolderInputs {
 pub(super) struct RootState {
     /// `None` before the first scan.
     pub volumes: Option<Volumes>,
-    /// Less than `Service` until the root has been scanned since the start, or since its disk changed.
+    /// Less than `Service` until the root has been scanned since its disk changed, or since a start without a serving Asterisk.
     pub max_origin: Origin,
     pub past: Past,
     pub unflushed: Unflushed,
@@ -76,6 +78,7 @@ pub struct FolderStore {
     pub(super) layout: Arc<Layout>,
     pub(super) roots: Vec<RootState>,
     pub(super) seat: usize,
+    pub(super) was_serving: bool,
     pub(super) inotify: Option<Inotify>,
     pub(super) schedule: Schedule,
     pub(super) fetcher: Fetcher,
@@ -127,6 +130,7 @@ impl FolderStore {
         Self {
             roots: layout.roots.iter().map(root).collect(),
             seat: inputs.seat,
+            was_serving: inputs.was_serving,
             inotify: inotify.ok(),
             schedule: Schedule::default(),
             recent: server.recent.clone(),

@@ -331,6 +331,12 @@ impl FolderStore {
         if cause == Cause::Start && has_other_mounts && volumes.added.is_empty() {
             origin = origin.min(Origin::Exchange);
         }
+        // A sidecar that has kept the role was away for less than deadtime: what is missing on the same disks was deleted in service.
+        let is_resumed = cause == Cause::Start
+            && self.was_serving
+            && expected.is_some()
+            && !has_other_mounts
+            && origin == Origin::Unwatched;
         // Nothing was ever stored here, so all that is here is new.
         if origin == Origin::Exchange && index.with_prefix(&self.marker_key(root)).next().is_none()
         {
@@ -347,7 +353,11 @@ impl FolderStore {
         }
         let (state, device) = (&mut self.roots[root], volumes.device());
         let before = state.volumes.replace(volumes);
-        state.max_origin = state.max_origin.min(origin);
+        state.max_origin = if is_resumed {
+            Origin::Service
+        } else {
+            state.max_origin.min(origin)
+        };
         state.keeps_old_marker |= origin.is_reset();
         state.past.on_reset(cause, state.max_origin);
         if cause == Cause::OtherFolder && device.is_some() {

@@ -71,6 +71,25 @@ async fn deletions_outlive_restarts_of_both_nodes() {
 }
 
 #[tokio::test]
+async fn file_deleted_during_a_restart_stays_deleted_only_if_asterisk_has_served_throughout() {
+    for was_serving in [true, false] {
+        let mut pair = Pair::serving(MONITOR).await;
+        pair.write(0, "old.wav", "old");
+        pair.sync_from(0).await;
+        pair.kill(0).await;
+        fs::remove_file(pair.path(0, "old.wav")).unwrap();
+        pair.write(0, "new.wav", "new");
+        pair.start_as(0, was_serving).await;
+        if was_serving {
+            pair.expect(&[("new.wav", "new")]).await;
+        } else {
+            pair.promote(0).await;
+            pair.expect(&[("new.wav", "new"), ("old.wav", "old")]).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn other_permissions_on_a_returning_node_keep_nothing_from_its_deletion() {
     for is_seen_in_service in [false, true] {
         let mut pair = Pair::serving(MONITOR).await;

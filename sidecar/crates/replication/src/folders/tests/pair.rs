@@ -79,6 +79,11 @@ impl Pair {
     }
 
     pub async fn start(&mut self, seat: usize) {
+        self.start_as(seat, false).await;
+    }
+
+    /// `was_serving`: the sidecar finds an Asterisk that serves.
+    pub async fn start_as(&mut self, seat: usize, was_serving: bool) {
         let mut routes = Routes::default();
         let dialer = Dialer::new(
             self.keys.subscribe(),
@@ -100,6 +105,11 @@ impl Pair {
             metrics: ReplicationMetrics::new(&mut Registry::default()).files,
             listener: tokio::spawn(async move { listeners.serve(socket).await }),
         };
+        if was_serving {
+            let serve = |role: &mut RoleState| (role.is_active, role.epoch) = (true, self.epoch);
+            sidecar.role.send_modify(serve);
+            sidecar.is_writing.send_replace(true);
+        }
         let root = Root {
             name: self.name.into(),
             path: self.roots[seat].clone(),
@@ -110,6 +120,7 @@ impl Pair {
                 is_voicemail: self.name == VOICEMAIL,
             },
             seat,
+            was_serving,
             asterisk: watch::channel(None).1,
             contents,
             trash: Trash::in_folder(self.disks[seat].path()),
