@@ -8,6 +8,7 @@ use pbx_crds::health::{DATABASE_DEGRADED, DATABASE_UNREACHABLE};
 use pbx_crds::report::Problem;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, spawn_local};
+use tokio::time::timeout;
 
 use super::context::Context;
 use super::health_monitor::HealthState;
@@ -15,6 +16,8 @@ use super::{TaskEvent, now};
 
 /// A promotion that has read the shared tables by then is not reported.
 const SLOW_READ: Duration = Duration::from_secs(5);
+/// Queues ring once the phones are read, and would log in an older layout until `queue_log` is open. Its database may be away.
+const QUEUE_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of a task of this module.
 pub enum DatabaseEvent {
@@ -67,7 +70,7 @@ impl DatabaseState {
             // Calls that wait would have their phones connect again, only to be refused.
             let reads_first =
                 !holds_trunks && config.snapshot.databases.shared.needs_reload_for_phones();
-            let has_all_aors = Notify::new();
+            let (has_all_aors, has_queue_log) = (Notify::new(), Notify::new());
             let send = async |event| drop(events.send(TaskEvent::Database(event)).await);
             let for_calls = async {
                 config.wait_for_needed_databases().await;
@@ -79,11 +82,16 @@ impl DatabaseState {
             };
             let read = async {
                 if !holds_trunks {
+                    let _ = timeout(QUEUE_LOG_TIMEOUT, has_queue_log.notified()).await;
                     config.read_shared_tables(&has_all_aors).await;
                     send(DatabaseEvent::PhonesRead).await;
                 }
             };
-            tokio::join!(for_calls, read, config.open_queue_log());
+            let open_queue_log = async {
+                config.open_queue_log().await;
+                has_queue_log.notify_one();
+            };
+            tokio::join!(for_calls, read, open_queue_log);
         });
         if let Some(earlier) = self.promotion.replace(task.abort_handle()) {
             earlier.abort();
