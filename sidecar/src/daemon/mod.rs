@@ -132,6 +132,8 @@ pub struct Channels {
     pub role: watch::Sender<RoleState>,
     /// Whether an Asterisk that has served here can still write, for replication.
     pub is_writing: watch::Sender<bool>,
+    /// [`View::is_acknowledged`], for call tracking.
+    pub is_acknowledged: watch::Sender<bool>,
     /// Dumps of the flight recorder, to be written.
     pub snapshots: mpsc::Sender<RingDump>,
     /// The keys of the streams between the nodes, the newest first.
@@ -543,8 +545,12 @@ impl Daemon {
         pbx_support::suspension::set_suspended(view.is_suspended);
         // First, so that whoever acts on the view or the role finds it up to date.
         let is_writing = self.writing.is_writing();
-        let replace = |published: &mut bool| std::mem::replace(published, is_writing) != is_writing;
-        self.channels.is_writing.send_if_modified(replace);
+        for (channel, value) in [
+            (&self.channels.is_writing, is_writing),
+            (&self.channels.is_acknowledged, view.is_acknowledged),
+        ] {
+            channel.send_if_modified(|published| std::mem::replace(published, value) != value);
+        }
         let is_since_link_down = |at| self.link_down_at.is_some() && at > self.link_down_at;
         let view = CoreView {
             is_writing,

@@ -54,6 +54,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let view = core_channels.view.subscribe();
     let role = core_channels.role.subscribe();
     let is_writing = core_channels.is_writing.subscribe();
+    let is_acknowledged = core_channels.is_acknowledged.subscribe();
     let keys = core_channels.keys.subscribe();
     let announcers = Announcers::default();
     let (gate, fence_watch) = fence(&config, &timings, &metrics, &to_core, announcers.clone())?;
@@ -112,6 +113,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         to_core: channels.to_core.clone(),
         role,
         is_writing,
+        is_acknowledged,
         sync_requests,
         asterisk: channels.asterisk.subscribe(),
         keys,
@@ -153,6 +155,7 @@ fn core_channels(
         view: watch::Sender::new(daemon::view_before_start()),
         role: watch::Sender::default(),
         is_writing: watch::Sender::new(false),
+        is_acknowledged: watch::Sender::new(false),
         snapshots,
         keys: watch::Sender::new(stream_keys(&config.keys)),
     }

@@ -8,6 +8,7 @@ impl Node {
     pub fn view(&self, now: BootTime) -> View {
         let suspended = self.suspension.suspended;
         let holds_witness = self.bid.is_some_and(|bid| bid.witness_until > now);
+        let (confirmed, is_without_quorum) = (self.confirmed(now), self.is_without_quorum(now));
         View {
             is_suspended: suspended.is_some() || self.asterisk.is_suspending(),
             known_lease_version: (self.has_witness() && !holds_witness)
@@ -22,9 +23,12 @@ impl Node {
             authority_until: self.authority(now),
             deadline: self.asterisk.confirmed_deadline(),
             holds_witness,
-            is_without_quorum: self.is_without_quorum(now),
+            is_without_quorum,
             is_alone: self.is_alone(now),
-            confirmed: self.confirmed(now),
+            confirmed,
+            is_acknowledged: self.bid.is_some_and(|bid| {
+                confirmed.by_nodes_at >= bid.origin.decided_at || holds_witness || is_without_quorum
+            }),
             seats: self.membership.seats,
             is_count_mismatched: self.is_count_mismatched(),
             incarnation: self.incarnation,

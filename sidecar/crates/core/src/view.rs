@@ -68,6 +68,8 @@ pub struct View {
     pub is_alone: bool,
     /// Since when a quorum has confirmed its bid; zero without one.
     pub confirmed: Confirmed,
+    /// It has a bid, and waits for no first ack. A handover lets a node serve before a quorum has heard from it (R5).
+    pub is_acknowledged: bool,
     /// The adopted seat map; `None`: not read yet.
     pub seats: Option<Seats>,
     /// The number of seats in the Lease is not the configured one.

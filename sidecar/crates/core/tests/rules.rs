@@ -255,6 +255,22 @@ fn r5_a_successor_counts_the_vote_from_its_own_echoed_stamp() {
 }
 
 #[test]
+fn a_successor_is_acknowledged_once_its_own_beat_is_answered() {
+    let mut harness = NodeHarness::hot_standby(3);
+    let handover = Body::Handover {
+        echo: harness.now,
+        cause: Cause::Switchover,
+        detected_after_us: 0,
+    };
+    harness.advance_ms(5);
+    harness.receive(1, Epoch(9), handover);
+    assert!(harness.armed().is_some() && !harness.view().is_acknowledged);
+    let beat_sent_at = harness.now;
+    harness.receive(1, Epoch(9), Body::Ack { beat_sent_at });
+    assert!(harness.view().is_acknowledged);
+}
+
+#[test]
 fn r6_an_ack_of_another_epoch_counts_nothing() {
     let mut harness = NodeHarness::bidding(3);
     let epoch = harness.view().epoch.unwrap();

@@ -37,6 +37,14 @@ impl Call {
     }
 }
 
+/// A new dialog has taken the place of the `old` one.
+pub(super) fn rename_leg(calls: &mut [Call], old: &str, new: &Arc<str>) {
+    let names = calls.iter_mut().flat_map(|call| &mut call.legs);
+    for name in names.filter(|name| ***name == *old) {
+        name.clone_from(new);
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Two phones. `is_awaited`: one is a queue's agent, or further parties follow.

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
-use super::plan::{Call, Kind};
+use super::plan::{Call, Kind, rename_leg};
 use super::{Due, Recovery};
 use crate::address::{tag, uri, user};
 use crate::connection::{ProbeOutcome, Transport};
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
-use crate::leg_store::LegStore;
+use crate::leg_store::{ChannelUpdate, LegStore};
 use crate::message::StartLine;
 use crate::redial::Party;
 use crate::tracker::Probe;
@@ -61,6 +61,34 @@ impl Recovery {
     /// A phone has registered.
     pub fn on_registered(&mut self, now: BootTime) {
         self.review_at = now;
+    }
+
+    /// A peer knows `theirs` from an active that was cut off from this node. If its phone is still awaited here, takes over the connection and the
+    /// dialog that the phone has had with that active, and returns the leg's name.
+    pub fn learn_from_peer(&mut self, store: &mut LegStore, theirs: &Leg) -> Option<Arc<str>> {
+        let name: Arc<str> = theirs.name().into();
+        let connection = theirs.connection?;
+        let remote = connection.new_remote.unwrap_or(connection.remote);
+        let is_awaited = |name: &str| {
+            self.searching.iter().any(|call| {
+                let leg = call.legs.iter().find(|it| ***it == *name);
+                leg.and_then(|it| store.get(it))
+                    .is_some_and(|leg| self.reachability(leg, call.kind) == Reachability::Pending)
+            })
+        };
+        if !is_awaited(&name) {
+            let old = theirs.replaces.as_deref().filter(|old| is_awaited(old))?;
+            let mut leg = theirs.clone();
+            ChannelUpdate::of(&store.end(old)?).apply(&mut leg);
+            leg.is_postponed = false;
+            store.upsert(leg, false);
+            store.claim(&name);
+            rename_leg(&mut self.searching, old, &name);
+        } else if store.get(&name)?.connection?.remote == remote {
+            return None;
+        }
+        store.update_connection(&name, |it| (it.remote, it.new_remote) = (remote, None));
+        Some(name)
     }
 
     pub(super) fn wait_at(&self) -> BootTime {

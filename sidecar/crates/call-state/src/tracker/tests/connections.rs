@@ -132,3 +132,41 @@ fn a_bye_during_the_wait_is_a_hangup_unless_the_pbx_has_caused_it() {
         assert_eq!((rings, tracker.legs()), (is_refused, is_refused.into()));
     }
 }
+
+/// Alice's phone has registered at an active that was cut off; a third node, which waits for her, then gets that one's greeting.
+fn third_active(is_replaced: bool) -> (Tracker, Vec<Step>) {
+    let (mut cut_off, mut third) = (lost_tls_call(), lost_tls_call());
+    register(&mut cut_off, "192.0.2.21:4", "");
+    if is_replaced {
+        let (pbx, alice) = ("<sip:5@h>;tag=q", "<sip:alice@h>;tag=b");
+        let replaces = "Replaces: 1;to-tag=a;from-tag=p";
+        for (is_out, start, to, more) in [
+            (true, "INVITE sip:desk@h SIP/2.0", "<sip:alice@h>", replaces),
+            (false, "SIP/2.0 200 OK", alice, "m: <sip:desk@10.0.0.5>"),
+        ] {
+            let text = message(start, pbx, to, "2", &format!("CSeq: 1 INVITE\r\n{more}"));
+            over_tls(&mut cut_off, "192.0.2.21:4", is_out, &text);
+        }
+    }
+    cut_off.on_role_change(at(0), RoleState::default());
+    third.on_role_change(at(0), active(3));
+    third.on_opened(at(0), 0, cut_off.greeting_at(at(7000)));
+    let steps = steps(&mut third, at(0));
+    (third, steps)
+}
+
+#[test]
+fn a_phone_that_has_connected_to_a_cut_off_active_is_reset_and_gets_its_present_dialog_replaced() {
+    for (is_replaced, dialog) in [
+        (false, "1%3Bto-tag%3Da%3Bfrom-tag%3Dp"),
+        (true, "2%3Bto-tag%3Db%3Bfrom-tag%3Dq"),
+    ] {
+        let (mut third, steps) = third_active(is_replaced);
+        let pair = (PBX.parse().unwrap(), "192.0.2.21:4".parse().unwrap());
+        assert!(steps.contains(&Step::ResetConnection(pair)), "{steps:?}");
+        assert_eq!(third.legs(), 1);
+        let steps = register(&mut third, "192.0.2.21:5", "");
+        let dial_string = &redial(&steps).first.dial_string;
+        assert!(dial_string.ends_with(dialog), "{dial_string}");
+    }
+}
