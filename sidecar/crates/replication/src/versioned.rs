@@ -103,10 +103,12 @@ impl Starter<'_> {
     }
 
     fn folder_inputs(&self, layout: Layout, contents: Streams) -> FolderInputs {
+        let role = *self.role.borrow();
         FolderInputs {
             layout,
             seat: self.settings.seat,
-            was_serving: self.role.borrow().is_active,
+            // A suspended Asterisk has deleted nothing, however long the sidecar was away.
+            was_serving: role.is_active && !role.is_suspended,
             asterisk: self.asterisk.clone(),
             contents,
             trash: self.trash.clone(),
