@@ -111,9 +111,6 @@ pub struct Leg {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "passage")]
     pub relay_dialog: Option<Box<RelayDialog>>,
-    /// The name of the leg whose place this one has taken in a recovery.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaces: Option<Box<str>>,
     /// The leg is not answered yet. It has no dialog then, and no tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ringing: Option<Box<Ringing>>,
@@ -160,7 +157,6 @@ impl Leg {
             endpoint: None,
             application: None,
             relay_dialog: None,
-            replaces: None,
             ringing: None,
             is_lost: false,
             is_postponed: false,
@@ -279,7 +275,6 @@ impl Leg {
             .into_iter()
             .chain(more)
             .chain(lists)
-            .chain(&self.replaces)
             .chain(ringing)
             .chain(encodings);
         all.map(|text| text.len()).sum::<usize>() <= MAX_TEXT_BYTES

@@ -42,7 +42,7 @@ pub struct Batch {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "isParting")]
     pub is_draining: bool,
-    /// The sender hands over its role once this batch is acknowledged, and the next active takes these calls over.
+    /// The sender waits for an acknowledgement: to hand over its role and these calls, or to replace a dialog.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "isAwaited")]
     pub needs_ack: bool,
@@ -164,6 +164,10 @@ struct PeerQueue {
     is_forced: bool,
     /// The previous batch has been sent to the peer.
     is_idle: bool,
+    /// The last of [`LegStore::request_ack`]'s numbers that a batch has carried.
+    ack_asked: u64,
+    /// The last that the peer has answered.
+    ack_received: u64,
 }
 
 impl PeerQueue {
@@ -246,6 +250,7 @@ pub struct LegStore {
     /// The Unix time in seconds.
     clock: u64,
     revision: u64,
+    ack_requests: u64,
 }
 
 impl LegStore {
@@ -636,6 +641,8 @@ impl LegStore {
                 begins_list: true,
                 is_forced: false,
                 is_idle: true,
+                ack_asked: self.ack_requests,
+                ack_received: self.ack_requests,
             });
         }
     }
@@ -643,7 +650,7 @@ impl LegStore {
     /// The previous batch has been sent to the peer.
     pub fn on_sent(&mut self, seat: usize) {
         if let Some(Some(peer)) = self.peers.get_mut(seat) {
-            peer.is_idle = true;
+            (peer.is_idle, peer.ack_received) = (true, peer.ack_asked);
         }
     }
 
@@ -659,6 +666,18 @@ impl LegStore {
         for peer in self.peers.iter_mut().flatten() {
             peer.is_forced = true;
         }
+    }
+
+    /// Asks every connected peer to acknowledge all changes so far. Returns the number for [`Self::is_acknowledged`].
+    pub(crate) fn request_ack(&mut self) -> u64 {
+        self.force_batch();
+        self.ack_requests += 1;
+        self.ack_requests
+    }
+
+    pub(crate) fn is_acknowledged(&self, request: u64) -> bool {
+        let mut peers = self.peers.iter().flatten();
+        peers.all(|peer| peer.ack_received >= request)
     }
 
     /// Whether every connected peer is up to date.
@@ -703,6 +722,9 @@ impl LegStore {
             }
         }
         batch.is_complete = peer.pending.is_empty();
+        if batch.is_complete && peer.ack_asked < self.ack_requests {
+            (batch.needs_ack, peer.ack_asked) = (true, self.ack_requests);
+        }
         Some((seat, batch))
     }
 

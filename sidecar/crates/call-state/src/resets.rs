@@ -29,6 +29,8 @@ pub struct Resets {
     informed: BTreeSet<usize>,
     /// The previous active's, until the traffic is here.
     dead: Vec<SocketPair>,
+    /// All of the previous active's that this node has learnt of.
+    inherited: BTreeSet<SocketPair>,
     due: BTreeSet<(BootTime, usize, SocketPair)>,
 }
 
@@ -60,6 +62,19 @@ impl Resets {
         } else {
             Vec::new()
         };
+        self.inherited = self.dead.iter().copied().collect();
+    }
+
+    /// The connections that this node has had as the active, until another one has sent its own.
+    pub fn connections(&self) -> &[SocketPair] {
+        &self.connections
+    }
+
+    /// Adds connections of a former active, for the next [`Self::begin`].
+    pub fn inherit(&mut self, connections: &[SocketPair]) {
+        let connections = connections.iter().take(MAX_CONNECTIONS);
+        self.dead
+            .extend(connections.filter(|pair| self.inherited.insert(**pair)));
     }
 
     /// Schedules the resets: of calls at once, then of `others` and of the previous active's remaining connections.

@@ -26,6 +26,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The longest. A reset of a connection that has ended meanwhile does no harm.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
 
+#[derive(Clone)]
 pub struct ConnectionWatch {
     pub addresses: Vec<IpAddr>,
     pub ports: Vec<RangeInclusive<u16>>,
@@ -67,7 +68,7 @@ impl ConnectionWatch {
         }
     }
 
-    fn list(&self) -> Vec<SocketPair> {
+    pub fn list(&self) -> Vec<SocketPair> {
         let is_served = |(local, _): &SocketPair| {
             self.addresses.contains(&local.ip())
                 && self.ports.iter().any(|it| it.contains(&local.port()))

@@ -225,14 +225,10 @@ fn tracker(inputs: &Inputs) -> (Tracker, Vec<IpAddr>) {
 /// Starts the tasks that work while this node is active; returns the queue to each peer.
 fn start_tasks(
     inputs: &Inputs,
+    connections: ConnectionWatch,
     is_active: &watch::Sender<bool>,
     events: &mpsc::Sender<Event>,
 ) -> Vec<(usize, mpsc::Sender<Batch>)> {
-    let connections = ConnectionWatch {
-        addresses: inputs.vips.clone(),
-        ports: inputs.tcp_ports.clone(),
-        events: events.clone(),
-    };
     tokio::spawn(connections.run(is_active.subscribe()));
     let start_sender = |&seat| {
         let (batch_tx, batch_rx) = mpsc::channel(1);
@@ -253,7 +249,12 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     let (tracker, addresses) = tracker(&inputs);
     let (events, mut event_rx) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let is_active = watch::Sender::new(false);
-    let batch_senders = start_tasks(&inputs, &is_active, &events);
+    let connection_watch = ConnectionWatch {
+        addresses: inputs.vips.clone(),
+        ports: inputs.tcp_ports.clone(),
+        events: events.clone(),
+    };
+    let batch_senders = start_tasks(&inputs, connection_watch.clone(), &is_active, &events);
     tokio::spawn(replication_stream::run_receiver(
         inputs.incoming,
         events.clone(),
@@ -289,6 +290,8 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     loop {
         // Nothing may be sent to phones, and nothing changes in a suspended Asterisk.
         if inputs.role.borrow().is_suspended {
+            // If another node takes over, it gets these by the greeting.
+            call_task.tracker.set_connections(connection_watch.list());
             let _ = inputs.role.wait_for(|role| !role.is_suspended).await;
             call_task.on_role_change(*inputs.role.borrow_and_update());
             call_task.on_traffic(&inputs.traffic);

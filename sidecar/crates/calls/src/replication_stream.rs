@@ -1,5 +1,5 @@
 //! The stream that replicates calls from the active to a peer, one JSON message per batch. The receiver greets with the legs that it already knows, marking
-//! the last batch; a peer of an older release hangs up, and is retried periodically. A batch that precedes a handover is acknowledged with one byte once
+//! the last batch; a peer of an older release hangs up, and is retried periodically. A batch that precedes a handover or a `Replaces` is acknowledged with one byte once
 //! applied; an older release does not acknowledge it if the calls are to move.
 
 use std::time::Duration;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
-use super::plan::{Call, Kind, rename_leg};
+use super::plan::{Call, Kind};
 use super::{BRIDGE_DELAY, DEFERRAL_TIMEOUT, Due, RECOVERY_TIMEOUT, RING_TIMEOUT, Recovery};
 use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
@@ -255,9 +255,11 @@ impl Recovery {
         let old_name = std::mem::replace(&mut attempt.call.legs[place], new.clone());
         store.end(&old_name);
         self.waiting.remove(&old_name);
-        rename_leg(&mut self.searching, &old_name, new);
+        let names = self.searching.iter_mut().flat_map(|call| &mut call.legs);
+        names
+            .filter(|it| **it == old_name)
+            .for_each(|it| *it = new.clone());
         let mut leg = store.get(new)?.clone();
-        leg.replaces = Some((*old_name).into());
         if leg.linkedid.is_none() {
             ChannelUpdate::of(old).apply(&mut leg);
         }

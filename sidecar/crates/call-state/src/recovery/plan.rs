@@ -22,6 +22,8 @@ pub(super) struct Call {
     pub(super) follows: Option<Box<str>>,
     /// It is not dialled earlier.
     pub(super) not_before: BootTime,
+    /// The acknowledgement of the peers that it waits for, and until when.
+    pub(super) ack: Option<(u64, BootTime)>,
 }
 
 impl Call {
@@ -33,15 +35,8 @@ impl Call {
             name: None,
             follows: None,
             not_before: BootTime::default(),
+            ack: None,
         }
-    }
-}
-
-/// A new dialog has taken the place of the `old` one.
-pub(super) fn rename_leg(calls: &mut [Call], old: &str, new: &Arc<str>) {
-    let names = calls.iter_mut().flat_map(|call| &mut call.legs);
-    for name in names.filter(|name| ***name == *old) {
-        name.clone_from(new);
     }
 }
 

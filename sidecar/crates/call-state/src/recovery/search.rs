@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
-use super::plan::{Call, Kind, rename_leg};
+use super::plan::{Call, Kind};
 use super::{Due, Recovery};
 use crate::address::{tag, uri, user};
 use crate::connection::{ProbeOutcome, Transport};
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
-use crate::leg_store::{ChannelUpdate, LegStore};
+use crate::leg_store::LegStore;
 use crate::message::StartLine;
 use crate::redial::Party;
 use crate::tracker::Probe;
@@ -30,6 +30,8 @@ use crate::tracker::Probe;
 const WAIT_DELAY: Duration = Duration::from_secs(1);
 /// A later BYE is a person's.
 const FORCED_BYE_DELAY: Duration = Duration::from_secs(1);
+/// Longer than the default deadtime, by which an active that is cut off has stopped.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon a hangup during the search is noticed.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -63,32 +65,11 @@ impl Recovery {
         self.review_at = now;
     }
 
-    /// A peer knows `theirs` from an active that was cut off from this node. If its phone is still awaited here, takes over the connection and the
-    /// dialog that the phone has had with that active, and returns the leg's name.
-    pub fn learn_from_peer(&mut self, store: &mut LegStore, theirs: &Leg) -> Option<Arc<str>> {
-        let name: Arc<str> = theirs.name().into();
-        let connection = theirs.connection?;
-        let remote = connection.new_remote.unwrap_or(connection.remote);
-        let is_awaited = |name: &str| {
-            self.searching.iter().any(|call| {
-                let leg = call.legs.iter().find(|it| ***it == *name);
-                leg.and_then(|it| store.get(it))
-                    .is_some_and(|leg| self.reachability(leg, call.kind) == Reachability::Pending)
-            })
-        };
-        if !is_awaited(&name) {
-            let old = theirs.replaces.as_deref().filter(|old| is_awaited(old))?;
-            let mut leg = theirs.clone();
-            ChannelUpdate::of(&store.end(old)?).apply(&mut leg);
-            leg.is_postponed = false;
-            store.upsert(leg, false);
-            store.claim(&name);
-            rename_leg(&mut self.searching, old, &name);
-        } else if store.get(&name)?.connection?.remote == remote {
-            return None;
+    /// A peer has taken a batch, or is gone.
+    pub fn on_peer_progress(&mut self) {
+        if self.searching.iter().any(|call| call.ack.is_some()) {
+            self.review_at = BootTime::default();
         }
-        store.update_connection(&name, |it| (it.remote, it.new_remote) = (remote, None));
-        Some(name)
     }
 
     pub(super) fn wait_at(&self) -> BootTime {
@@ -179,7 +160,7 @@ impl Recovery {
     }
 
     /// Dials the calls whose phones are found, and gives up those that cannot go on.
-    pub(super) fn review(&mut self, now: BootTime, store: &LegStore) {
+    pub(super) fn review(&mut self, now: BootTime, store: &mut LegStore) {
         self.review_at = now.after(REVIEW_INTERVAL);
         if now < self.wait_at() {
             self.review_at = self.review_at.min(self.wait_at());
@@ -204,8 +185,8 @@ impl Recovery {
     fn decide(
         &mut self,
         now: BootTime,
-        store: &LegStore,
-        call: Call,
+        store: &mut LegStore,
+        mut call: Call,
         is_blocked: bool,
     ) -> Option<Call> {
         if now < call.not_before
@@ -246,6 +227,17 @@ impl Recovery {
         };
         if (is_long && self.begin_wait(&call, &legs)) || must_wait {
             return Some(call);
+        }
+        // An active that is cut off must not replace a dialog: its successor would name the old one, and the phone would ring or refuse.
+        let is_direct =
+            |leg: &&Leg| matches!(self.reachability(leg, call.kind), Reachability::Direct(_));
+        if legs.iter().any(is_direct) {
+            let request = || (store.request_ack(), now.after(ACK_TIMEOUT));
+            let (request, until) = call.ack.take().unwrap_or_else(request);
+            if now < until && !store.is_acknowledged(request) {
+                call.ack = Some((request, until));
+                return Some(call);
+            }
         }
         if call.kind.is_deferred() {
             self.deferred.push_back(call);

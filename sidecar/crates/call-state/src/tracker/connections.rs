@@ -11,7 +11,7 @@ use super::{Step, Tracker};
 use crate::connection::{ProbeOutcome, TlsPeer, Transport};
 use crate::devices::Registration;
 use crate::leg::Leg;
-use crate::leg_store::{Batch, MAX_LEGS};
+use crate::leg_store::MAX_LEGS;
 use crate::message::Message;
 use crate::redial::{Destination, Party, Redial};
 use crate::relay::OutgoingMessage;
@@ -72,18 +72,6 @@ impl Tracker {
         };
         self.resets.begin(now, pairs(true), pairs(false));
         self.probe(|leg| leg.is_recovering && !leg.is_lost);
-    }
-
-    /// A phone that has connected to a short-lived active does not come back until that connection is reset too.
-    pub(super) fn look_for_phones_of_peer(&mut self, now: BootTime, greeting: &[Batch]) {
-        let legs = greeting.iter().flat_map(|batch| &batch.legs);
-        let learnt: Vec<_> = legs
-            .filter(|leg| leg.is_within_limits() && !leg.is_lost)
-            .filter_map(|leg| self.recovery.learn_from_peer(&mut self.store, leg))
-            .collect();
-        if !learnt.is_empty() {
-            self.look_for_phones(now, &learnt);
-        }
     }
 
     /// The PBX cannot open a TLS connection to the relay, and a trunk's firewall may not. So the relay opens again those that have closed.

@@ -591,11 +591,13 @@ impl Tracker {
     /// The previous batch has been sent to the peer.
     pub fn on_sent(&mut self, seat: usize) {
         self.store.on_sent(seat);
+        self.recovery.on_peer_progress();
     }
 
     /// The peer's stream has closed.
     pub fn on_closed(&mut self, seat: usize) {
         self.store.on_closed(seat);
+        self.recovery.on_peer_progress();
     }
 
     /// The next step, until there is none.
@@ -654,7 +656,7 @@ impl Tracker {
         let handover = self.handover.map(|(handover, _)| handover);
         let batch = Batch {
             is_draining: handover == Some(HandoverMode::Drain),
-            needs_ack: handover == Some(HandoverMode::Recover),
+            needs_ack: batch.needs_ack || handover == Some(HandoverMode::Recover),
             revision: self.revision(),
             connections: self.resets.news_for(seat, batch.begins_list),
             ..batch

@@ -1,4 +1,5 @@
-//! A standby that has just started may be promoted before the active's stream has reached it. It then gets the calls from that node's greeting.
+//! What an active gets from the greeting of its predecessor: the calls, if it was promoted before that node's stream had reached it, and the
+//! connections that phones have made while that node was cut off.
 
 use pbx_core::BootTime;
 
@@ -34,7 +35,7 @@ impl Tracker {
 
     /// The [greeting](Self::greeting) for a peer, which may be this node's successor.
     pub fn greeting_at(&self, now: BootTime) -> Vec<Batch> {
-        match self.succession {
+        let mut greeting = match self.succession {
             Succession::Demoted { epoch, until } if now < until => {
                 let mut batches = self.store.batches(epoch);
                 for batch in &mut batches {
@@ -43,6 +44,25 @@ impl Tracker {
                 batches
             }
             _ => self.greeting(),
+        };
+        if matches!(self.succession, Succession::Demoted { .. }) {
+            let connections = Batch {
+                connections: Some(self.resets.connections().to_vec()),
+                ..Batch::default()
+            };
+            greeting.insert(0, connections);
+        }
+        greeting
+    }
+
+    /// A phone does not connect again until its last connection is reset.
+    pub(super) fn reset_connections_of_predecessor(&mut self, now: BootTime, greeting: &[Batch]) {
+        let connections = greeting.first().and_then(|it| it.connections.as_ref());
+        if let Some(connections) = connections.filter(|_| self.role.is_active) {
+            self.resets.inherit(connections);
+            if self.traffic_wait.postponed.is_none() {
+                self.resets.begin(now, Vec::new(), Vec::new());
+            }
         }
     }
 

@@ -24,7 +24,7 @@ impl Tracker {
     /// A peer has connected, and returned the legs that it knows.
     pub fn on_opened(&mut self, now: BootTime, seat: usize, known: Vec<Batch>) {
         self.take_over_from_predecessor(now, &known);
-        self.look_for_phones_of_peer(now, &known);
+        self.reset_connections_of_predecessor(now, &known);
         if self.role.is_active && self.restoration.greeted_seats.insert(seat) {
             let epoch = self.role.epoch;
             let local = known.into_iter().filter(|batch| batch.epoch == epoch);

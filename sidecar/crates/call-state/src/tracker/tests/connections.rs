@@ -133,40 +133,41 @@ fn a_bye_during_the_wait_is_a_hangup_unless_the_pbx_has_caused_it() {
     }
 }
 
-/// Alice's phone has registered at an active that was cut off; a third node, which waits for her, then gets that one's greeting.
-fn third_active(is_replaced: bool) -> (Tracker, Vec<Step>) {
-    let (mut cut_off, mut third) = (lost_tls_call(), lost_tls_call());
-    register(&mut cut_off, "192.0.2.21:4", "");
-    if is_replaced {
-        let (pbx, alice) = ("<sip:5@h>;tag=q", "<sip:alice@h>;tag=b");
-        let replaces = "Replaces: 1;to-tag=a;from-tag=p";
-        for (is_out, start, to, more) in [
-            (true, "INVITE sip:desk@h SIP/2.0", "<sip:alice@h>", replaces),
-            (false, "SIP/2.0 200 OK", alice, "m: <sip:desk@10.0.0.5>"),
-        ] {
-            let text = message(start, pbx, to, "2", &format!("CSeq: 1 INVITE\r\n{more}"));
-            over_tls(&mut cut_off, "192.0.2.21:4", is_out, &text);
+#[test]
+fn a_dialog_is_replaced_once_the_peers_know_the_new_connection_or_after_a_second() {
+    for is_cut_off in [false, true] {
+        let mut tracker = lost_tls_call();
+        tracker.on_opened(at(0), 1, Vec::new());
+        assert!(!is_dialled(&register(&mut tracker, "192.0.2.21:4", "")));
+        let sent = tracker.next_step(at(5));
+        assert!(matches!(sent, Some(Step::Replicate(1, batch)) if batch.needs_ack));
+        if !is_cut_off {
+            tracker.on_sent(1);
         }
+        assert_eq!(is_dialled(&steps(&mut tracker, at(6))), !is_cut_off);
+        assert_eq!(is_dialled(&steps(&mut tracker, at(1000))), is_cut_off);
     }
-    cut_off.on_role_change(at(0), RoleState::default());
-    third.on_role_change(at(0), active(3));
-    third.on_opened(at(0), 0, cut_off.greeting_at(at(7000)));
-    let steps = steps(&mut third, at(0));
-    (third, steps)
 }
 
 #[test]
-fn a_phone_that_has_connected_to_a_cut_off_active_is_reset_and_gets_its_present_dialog_replaced() {
-    for (is_replaced, dialog) in [
-        (false, "1%3Bto-tag%3Da%3Bfrom-tag%3Dp"),
-        (true, "2%3Bto-tag%3Db%3Bfrom-tag%3Dq"),
-    ] {
-        let (mut third, steps) = third_active(is_replaced);
-        let pair = (PBX.parse().unwrap(), "192.0.2.21:4".parse().unwrap());
-        assert!(steps.contains(&Step::ResetConnection(pair)), "{steps:?}");
-        assert_eq!(third.legs(), 1);
-        let steps = register(&mut third, "192.0.2.21:5", "");
-        let dial_string = &redial(&steps).first.dial_string;
-        assert!(dial_string.ends_with(dialog), "{dial_string}");
+fn connections_that_only_a_cut_off_predecessor_knew_are_reset_when_it_returns() {
+    let pair = |port: u16| {
+        (
+            PBX.parse().unwrap(),
+            SocketAddr::from(([192, 0, 2, 77], port)),
+        )
+    };
+    let (mut predecessor, mut successor) = super::pair();
+    predecessor.set_connections(vec![pair(1)]);
+    replicate(&mut predecessor, &mut successor, at(10));
+    predecessor.set_connections(vec![pair(1), pair(2)]);
+    predecessor.on_role_change(at(100), RoleState::default());
+    successor.on_role_change(at(100), active(2));
+    for ms in [400, 1000, 4000] {
+        steps(&mut successor, at(ms));
     }
+    successor.on_opened(at(7000), 0, predecessor.greeting_at(at(7000)));
+    let mut resets = steps(&mut successor, at(7300));
+    resets.retain(|it| matches!(it, Step::ResetConnection(_)));
+    assert_eq!(resets, [Step::ResetConnection(pair(2))]);
 }
