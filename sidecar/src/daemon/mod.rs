@@ -132,8 +132,8 @@ pub struct Channels {
     pub role: watch::Sender<RoleState>,
     /// Whether an Asterisk that has served here can still write, for replication.
     pub is_writing: watch::Sender<bool>,
-    /// [`View::is_acknowledged`], for call tracking.
-    pub is_acknowledged: watch::Sender<bool>,
+    /// [`View::acknowledged_at`], for call tracking.
+    pub acknowledged_at: watch::Sender<BootTime>,
     /// Dumps of the flight recorder, to be written.
     pub snapshots: mpsc::Sender<RingDump>,
     /// The keys of the streams between the nodes, the newest first.
@@ -545,12 +545,8 @@ impl Daemon {
         pbx_support::suspension::set_suspended(view.is_suspended);
         // First, so that whoever acts on the view or the role finds it up to date.
         let is_writing = self.writing.is_writing();
-        for (channel, value) in [
-            (&self.channels.is_writing, is_writing),
-            (&self.channels.is_acknowledged, view.is_acknowledged),
-        ] {
-            channel.send_if_modified(|published| std::mem::replace(published, value) != value);
-        }
+        publish_change(&self.channels.is_writing, is_writing);
+        publish_change(&self.channels.acknowledged_at, view.acknowledged_at);
         let is_since_link_down = |at| self.link_down_at.is_some() && at > self.link_down_at;
         let view = CoreView {
             is_writing,
@@ -560,13 +556,11 @@ impl Daemon {
             lacks_timings: self.timings.awaited(self.nodes).unwrap_or_default(),
             ..core_view(view, now, self.silence, links)
         };
-        self.channels.view.send_if_modified(|published| {
-            let is_new = *published != view;
-            *published = view;
-            is_new
-        });
-        let role = RoleState::from(&view);
-        let replace = |published: &mut RoleState| std::mem::replace(published, role) != role;
-        self.channels.role.send_if_modified(replace);
+        publish_change(&self.channels.view, view);
+        publish_change(&self.channels.role, RoleState::from(&view));
     }
+}
+
+fn publish_change<T: Copy + PartialEq>(channel: &watch::Sender<T>, value: T) {
+    channel.send_if_modified(|published| std::mem::replace(published, value) != value);
 }

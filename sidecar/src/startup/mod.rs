@@ -54,7 +54,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let view = core_channels.view.subscribe();
     let role = core_channels.role.subscribe();
     let is_writing = core_channels.is_writing.subscribe();
-    let is_acknowledged = core_channels.is_acknowledged.subscribe();
+    let acknowledged_at = core_channels.acknowledged_at.subscribe();
     let keys = core_channels.keys.subscribe();
     let announcers = Announcers::default();
     let (gate, fence_watch) = fence(&config, &timings, &metrics, &to_core, announcers.clone())?;
@@ -113,7 +113,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         to_core: channels.to_core.clone(),
         role,
         is_writing,
-        is_acknowledged,
+        acknowledged_at,
         sync_requests,
         asterisk: channels.asterisk.subscribe(),
         keys,
@@ -155,7 +155,7 @@ fn core_channels(
         view: watch::Sender::new(daemon::view_before_start()),
         role: watch::Sender::default(),
         is_writing: watch::Sender::new(false),
-        is_acknowledged: watch::Sender::new(false),
+        acknowledged_at: watch::Sender::default(),
         snapshots,
         keys: watch::Sender::new(stream_keys(&config.keys)),
     }

@@ -28,8 +28,8 @@ pub struct NetworkInputs {
     pub role: watch::Receiver<RoleState>,
     /// Whether an Asterisk that has served here can still write.
     pub is_writing: watch::Receiver<bool>,
-    /// Whether a quorum has heard this node's bid.
-    pub is_acknowledged: watch::Receiver<bool>,
+    /// As [`pbx_core::View::acknowledged_at`].
+    pub acknowledged_at: watch::Receiver<pbx_core::BootTime>,
     /// Requests to bring a peer up to date.
     pub sync_requests: mpsc::Receiver<SyncRequest>,
     /// The running Asterisk, once it is fully booted.
@@ -120,7 +120,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     };
     pbx_calls::start(pbx_calls::Inputs {
         role: inputs.role,
-        is_acknowledged: inputs.is_acknowledged,
+        acknowledged_at: inputs.acknowledged_at,
         asterisk: inputs.asterisk,
         dialer: streams.dialer.clone(),
         incoming: streams.routes.subscribe(Service::Calls),

@@ -251,6 +251,8 @@ pub struct LegStore {
     clock: u64,
     revision: u64,
     ack_requests: u64,
+    /// The peer in this seat is this node's own journal.
+    pub(crate) journal_seat: Option<usize>,
 }
 
 impl LegStore {
@@ -641,8 +643,8 @@ impl LegStore {
                 begins_list: true,
                 is_forced: false,
                 is_idle: true,
-                ack_asked: self.ack_requests,
-                ack_received: self.ack_requests,
+                ack_asked: 0,
+                ack_received: 0,
             });
         }
     }
@@ -675,9 +677,13 @@ impl LegStore {
         self.ack_requests
     }
 
+    /// Whether any other node has answered.
     pub(crate) fn is_acknowledged(&self, request: u64) -> bool {
-        let mut peers = self.peers.iter().flatten();
-        peers.all(|peer| peer.ack_received >= request)
+        let peers = self.peers.iter().enumerate();
+        let others = peers.filter(|(seat, _)| Some(*seat) != self.journal_seat);
+        others
+            .filter_map(|(_, peer)| peer.as_ref())
+            .any(|peer| peer.ack_received >= request)
     }
 
     /// Whether every connected peer is up to date.

@@ -104,8 +104,8 @@ pub type CountRequest = oneshot::Sender<CallSummary>;
 pub struct Inputs {
     /// This node's role.
     pub role: watch::Receiver<RoleState>,
-    /// Whether a quorum has heard this node's bid.
-    pub is_acknowledged: watch::Receiver<bool>,
+    /// As [`pbx_core::View::acknowledged_at`].
+    pub acknowledged_at: watch::Receiver<pbx_core::BootTime>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// Opens streams to the peers.
@@ -217,6 +217,7 @@ fn tracker(inputs: &Inputs) -> (Tracker, Vec<IpAddr>) {
         rings_again: inputs.settings.ring_again,
         reconnect_timeout: inputs.settings.reconnect_timeout(),
     });
+    tracker.set_journal_seat(inputs.own_seat);
     // Websockets come through the sidecar's proxy.
     tracker.add_port(HTTP_PORT);
     (tracker, addresses)
@@ -271,7 +272,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         traffic_watch: TrafficWatch::new(inputs.vips.clone(), inputs.udp_ports),
         sip_sender: SipSender::new(inputs.vips),
         is_active,
-        is_acknowledged: inputs.is_acknowledged.clone(),
+        acknowledged_at: inputs.acknowledged_at.clone(),
         batch_senders,
         batching,
         journal: Journal::new(&inputs.record_dir),
@@ -318,7 +319,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
                 if changed.is_err() { return }
             }
             Ok(()) = inputs.traffic.changed() => call_task.on_traffic(&inputs.traffic),
-            Ok(()) = inputs.is_acknowledged.changed() => call_task.on_traffic(&inputs.traffic),
+            Ok(()) = inputs.acknowledged_at.changed(), if !call_task.tracker.is_idle() => call_task.on_traffic(&inputs.traffic),
             () = call_task.traffic_watch.wait() => if call_task.traffic_watch.read(&call_task.tracker) {
                 // One signal in the queue is enough.
                 let _ = inputs.traffic_arrivals.try_send(());
@@ -370,7 +371,7 @@ struct CallTask {
     settings: CallsSpec,
     sip_sender: SipSender,
     is_active: watch::Sender<bool>,
-    is_acknowledged: watch::Receiver<bool>,
+    acknowledged_at: watch::Receiver<pbx_core::BootTime>,
     batch_senders: Vec<(usize, mpsc::Sender<Batch>)>,
     batching: Batching,
     journal: Journal,
@@ -436,8 +437,10 @@ impl CallTask {
         self.tracker.set_clock(unix_time().as_secs());
         // Nor has the traffic anywhere to go while Asterisk boots, which may take longer than a phone is waited for.
         let awaits_asterisk = self.settings.recover && self.connection.is_none();
+        let acknowledged_at = *self.acknowledged_at.borrow();
+        self.tracker.set_acknowledged_at(acknowledged_at);
         // A successor that nobody hears loses the role again, and the next one would not know the phones' new connections and dialogs.
-        let awaits_quorum = !*self.is_acknowledged.borrow();
+        let awaits_quorum = acknowledged_at == pbx_core::BootTime::default();
         let awaits_traffic = matches!(traffic, Traffic::Awaited | Traffic::DatabaseAwaited);
         self.tracker
             .set_waiting_for_traffic(now(), awaits_traffic || awaits_asterisk || awaits_quorum);

@@ -26,9 +26,13 @@ impl Node {
             is_without_quorum,
             is_alone: self.is_alone(now),
             confirmed,
-            is_acknowledged: self.bid.is_some_and(|bid| {
-                confirmed.by_nodes_at >= bid.origin.decided_at || holds_witness || is_without_quorum
-            }),
+            acknowledged_at: match self.bid {
+                Some(_) if holds_witness || is_without_quorum => BootTime(u64::MAX),
+                Some(bid) if confirmed.by_nodes_at >= bid.origin.decided_at => {
+                    confirmed.by_nodes_at
+                }
+                _ => BootTime::default(),
+            },
             seats: self.membership.seats,
             is_count_mismatched: self.is_count_mismatched(),
             incarnation: self.incarnation,

@@ -68,8 +68,9 @@ pub struct View {
     pub is_alone: bool,
     /// Since when a quorum has confirmed its bid; zero without one.
     pub confirmed: Confirmed,
-    /// It has a bid, and waits for no first ack. A handover lets a node serve before a quorum has heard from it (R5).
-    pub is_acknowledged: bool,
+    /// The send time of the last beat of its bid that a quorum has answered. Zero before the first, since a handover lets a node serve without one
+    /// (R5). The end of time while the node serves whether or not its peers answer.
+    pub acknowledged_at: BootTime,
     /// The adopted seat map; `None`: not read yet.
     pub seats: Option<Seats>,
     /// The number of seats in the Lease is not the configured one.

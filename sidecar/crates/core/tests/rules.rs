@@ -264,10 +264,11 @@ fn a_successor_is_acknowledged_once_its_own_beat_is_answered() {
     };
     harness.advance_ms(5);
     harness.receive(1, Epoch(9), handover);
-    assert!(harness.armed().is_some() && !harness.view().is_acknowledged);
+    assert!(harness.armed().is_some());
+    assert_eq!(harness.view().acknowledged_at, BootTime(0));
     let beat_sent_at = harness.now;
     harness.receive(1, Epoch(9), Body::Ack { beat_sent_at });
-    assert!(harness.view().is_acknowledged);
+    assert_eq!(harness.view().acknowledged_at, beat_sent_at);
 }
 
 #[test]

@@ -94,6 +94,8 @@ pub struct Recovery {
     /// This PBX's own, where they may differ from the dead PBX's.
     external: Option<ExternalAddresses>,
     pub(crate) settings: Settings,
+    /// The send time of the last beat that a quorum has answered.
+    pub(crate) acknowledged_at: Option<BootTime>,
     /// What the phones' own ports have shown.
     probes: BTreeMap<SocketAddr, ProbeOutcome>,
     /// Calls with a phone that is not found yet.
@@ -394,6 +396,7 @@ impl Recovery {
             is_fenced: self.is_fenced,
             external: self.external.take(),
             settings: self.settings,
+            acknowledged_at: self.acknowledged_at,
             recovered: self.recovered,
             ..Self::default()
         };

@@ -22,7 +22,7 @@ pub(super) struct Call {
     pub(super) follows: Option<Box<str>>,
     /// It is not dialled earlier.
     pub(super) not_before: BootTime,
-    /// The acknowledgement of the peers that it waits for, and until when.
+    /// The number of the acknowledgement that it waits for, and since when.
     pub(super) ack: Option<(u64, BootTime)>,
 }
 

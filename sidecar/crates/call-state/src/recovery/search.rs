@@ -30,8 +30,6 @@ use crate::tracker::Probe;
 const WAIT_DELAY: Duration = Duration::from_secs(1);
 /// A later BYE is a person's.
 const FORCED_BYE_DELAY: Duration = Duration::from_secs(1);
-/// Longer than the default deadtime, by which an active that is cut off has stopped.
-const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon a hangup during the search is noticed.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -65,8 +63,8 @@ impl Recovery {
         self.review_at = now;
     }
 
-    /// A peer has taken a batch, or is gone.
-    pub fn on_peer_progress(&mut self) {
+    /// A peer has taken a batch, or a quorum has answered a beat.
+    pub fn on_ack(&mut self) {
         if self.searching.iter().any(|call| call.ack.is_some()) {
             self.review_at = BootTime::default();
         }
@@ -232,10 +230,14 @@ impl Recovery {
         let is_direct =
             |leg: &&Leg| matches!(self.reachability(leg, call.kind), Reachability::Direct(_));
         if legs.iter().any(is_direct) {
-            let request = || (store.request_ack(), now.after(ACK_TIMEOUT));
-            let (request, until) = call.ack.take().unwrap_or_else(request);
-            if now < until && !store.is_acknowledged(request) {
-                call.ack = Some((request, until));
+            let (request, since) = call
+                .ack
+                .take()
+                .unwrap_or_else(|| (store.request_ack(), now));
+            // A peer answers sooner, but there may be none besides a voter.
+            if !store.is_acknowledged(request) && self.acknowledged_at.is_some_and(|at| at < since)
+            {
+                call.ack = Some((request, since));
                 return Some(call);
             }
         }

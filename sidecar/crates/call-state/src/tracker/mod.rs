@@ -243,6 +243,17 @@ impl Tracker {
         self.pbx_ports.insert(port);
     }
 
+    /// The peer in this seat is this node's own journal.
+    pub fn set_journal_seat(&mut self, seat: usize) {
+        self.store.journal_seat = Some(seat);
+    }
+
+    /// A quorum has answered the beat that this node sent `at`. Until this is called, no call waits for that.
+    pub fn set_acknowledged_at(&mut self, at: BootTime) {
+        self.recovery.acknowledged_at = Some(at);
+        self.recovery.on_ack();
+    }
+
     /// Sets the Unix time in seconds, for the records.
     pub fn set_clock(&mut self, clock: u64) {
         self.store.set_clock(clock);
@@ -591,13 +602,12 @@ impl Tracker {
     /// The previous batch has been sent to the peer.
     pub fn on_sent(&mut self, seat: usize) {
         self.store.on_sent(seat);
-        self.recovery.on_peer_progress();
+        self.recovery.on_ack();
     }
 
     /// The peer's stream has closed.
     pub fn on_closed(&mut self, seat: usize) {
         self.store.on_closed(seat);
-        self.recovery.on_peer_progress();
     }
 
     /// The next step, until there is none.

@@ -134,18 +134,25 @@ fn a_bye_during_the_wait_is_a_hangup_unless_the_pbx_has_caused_it() {
 }
 
 #[test]
-fn a_dialog_is_replaced_once_the_peers_know_the_new_connection_or_after_a_second() {
-    for is_cut_off in [false, true] {
+fn a_dialog_is_replaced_once_a_peer_or_a_quorum_has_answered() {
+    let (journal, peer) = (0, 1);
+    for is_answered_by_peer in [true, false] {
         let mut tracker = lost_tls_call();
-        tracker.on_opened(at(0), 1, Vec::new());
-        assert!(!is_dialled(&register(&mut tracker, "192.0.2.21:4", "")));
-        let sent = tracker.next_step(at(5));
-        assert!(matches!(sent, Some(Step::Replicate(1, batch)) if batch.needs_ack));
-        if !is_cut_off {
-            tracker.on_sent(1);
+        tracker.set_journal_seat(journal);
+        tracker.on_opened(at(0), journal, Vec::new());
+        tracker.set_acknowledged_at(at(1));
+        tracker.recovery.on_registered(at(0));
+        tracker.store.update_connection(&"1 p".into(), |it| {
+            it.new_remote = "192.0.2.21:4".parse().ok()
+        });
+        assert!(!is_dialled(&steps(&mut tracker, at(10))));
+        assert!(!is_dialled(&steps(&mut tracker, at(60_000))));
+        if is_answered_by_peer {
+            tracker.on_opened(at(60_000), peer, Vec::new());
+        } else {
+            tracker.set_acknowledged_at(at(10));
         }
-        assert_eq!(is_dialled(&steps(&mut tracker, at(6))), !is_cut_off);
-        assert_eq!(is_dialled(&steps(&mut tracker, at(1000))), is_cut_off);
+        assert!(is_dialled(&steps(&mut tracker, at(60_005))));
     }
 }
 
