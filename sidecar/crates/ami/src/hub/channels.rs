@@ -101,6 +101,31 @@ impl Channels {
     /// Removes the channels not seen on this connection, and returns their Hangup events.
     pub(super) fn take_gone(&mut self) -> Vec<Vec<u8>> {
         self.is_catching_up = false;
+        self.take_unseen()
+    }
+
+    /// The same before the list is complete, if the event shows that this is another Asterisk: a new channel has the name or the ID of a known one.
+    /// A client would take a later Hangup for that of the new channel.
+    pub(super) fn take_superseded(&mut self, event: &Message<'_>) -> Vec<Vec<u8>> {
+        let is_state = self.is_catching_up && STATE_EVENTS.contains(&event.name);
+        let Some((id, headers)) = is_state.then(|| headers_of(event.bytes)).flatten() else {
+            return Vec::new();
+        };
+        let is_unseen = |channel: &Channel| channel.generation < self.generation;
+        let is_reused = match self.known.get(id) {
+            Some(known) => is_unseen(known) && event.name == b"Newchannel",
+            None => self.known.values().any(|known| {
+                is_unseen(known) && lines(&known.headers).next() == lines(headers).next()
+            }),
+        };
+        if is_reused {
+            self.take_unseen()
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn take_unseen(&mut self) -> Vec<Vec<u8>> {
         let generation = self.generation;
         let gone = self
             .known

@@ -97,6 +97,8 @@ impl Hub {
     }
 
     fn track_channel(&mut self, event: &Message<'_>) {
+        let gone = self.channels.take_superseded(event);
+        self.broadcast_generated(&gone);
         if let Some(missed) = self.channels.on_event(event) {
             self.broadcast_generated(&[missed]);
         }

@@ -62,6 +62,24 @@ fn a_lost_connection_alone_ends_no_call() {
 }
 
 #[test]
+fn old_channel_is_hung_up_before_a_new_one_takes_its_name_or_id() {
+    for reused in [headers("a").replace("id-a", "new"), headers("a")] {
+        let mut world = World::ready();
+        let desk = world.login("desk");
+        new_channel(&mut world, "a");
+        world.read(desk);
+        world.hub.upstream_lost(world.now);
+        world.log_in_upstream();
+        world.asterisk_sends(&format!(
+            "Event: Newchannel\r\nPrivilege: call,all\r\n{reused}\r\n\r\n"
+        ));
+        let output = world.read(desk);
+        let (before, _) = output.split_once("Event: Newchannel").unwrap();
+        assert_eq!(hung_up(before), ["a"], "{output}");
+    }
+}
+
+#[test]
 fn calls_are_hung_up_when_asterisk_does_not_return() {
     let mut world = World::new();
     let desk = world.login("desk");
