@@ -143,7 +143,7 @@ fn a_dialog_is_replaced_once_a_peer_or_a_quorum_has_answered() {
         tracker.set_acknowledged_at(at(1));
         tracker.recovery.on_registered(at(0));
         tracker.store.update_connection(&"1 p".into(), |it| {
-            it.new_remote = "192.0.2.21:4".parse().ok()
+            it.new_remote = "192.0.2.21:4".parse().ok();
         });
         assert!(!is_dialled(&steps(&mut tracker, at(10))));
         assert!(!is_dialled(&steps(&mut tracker, at(60_000))));
