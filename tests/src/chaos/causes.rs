@@ -218,11 +218,23 @@ impl History {
         })
     }
 
+    /// A person has moved the role to a standby that was just failing, so that the former active is the next to answer.
+    pub(super) fn has_failed_move(&self) -> bool {
+        self.with(MovesRole).any(|asked| {
+            let mut failures = self.with(StopsNode).filter(|it| !it.befalls_active());
+            failures.any(|it| !it.is(MovesRole) && reaches(&it.span, 0, &asked.span))
+                && self
+                    .interruptions()
+                    .any(|it| reaches(&asked.span, SHORTEST_AUTHORITY, &it))
+        })
+    }
+
     /// From the last answer of one Asterisk to the first of the next. An Asterisk that is suspended and goes on has none.
     pub(super) fn takeovers(&self) -> Vec<Range<Ms>> {
-        match self.end_of_asterisk() {
-            Some(_) => self.interruptions().collect(),
-            None => self.moves().collect(),
+        if self.end_of_asterisk().is_some() || self.has_failed_move() {
+            self.interruptions().collect()
+        } else {
+            self.moves().collect()
         }
     }
 

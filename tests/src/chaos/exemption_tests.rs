@@ -245,7 +245,15 @@ fn of_calls() -> Vec<Case> {
             killed().on(HOST).loses(Tls),
             pause("others-away:10000-18000", 10_000..18_000).on(POD).loses(Tls),
         ]),
-        ("another node serves", vec![killed().loses(Agi), killed().no_recovery().loses(Udp), round("switchover@standby:10000").moved(10_000).loses(Agi)], vec![
+        ("another node serves", vec![
+            killed().loses(Agi),
+            killed().no_recovery().loses(Udp),
+            round("switchover@standby:10000").moved(10_000).loses(Agi),
+            pause("freeze-guard@standby:9500-16500+switchover:10000", 10_200..11_500).loses(Agi),
+        ], vec![
+            pause("freeze-guard@standby:9500-16500+switchover:10000", 10_200..11_500).loses(Udp),
+            pause("freeze-guard@standby:2000-5000+switchover:10000", 10_200..11_500).loses(Agi),
+            pause("switchover:10000", 10_200..11_500).loses(Agi),
             killed().loses(Udp),
             pause("partition:10000-10600", 10_000..10_600).loses(Agi),
             pause("all-links-down:10000-18000", 10_000..18_000).moved(18_000).loses(Agi),

@@ -276,7 +276,7 @@ pub(super) fn of_lost_call(history: &History, call: &CallOutcome) -> Option<&'st
         ]);
     }
     match end {
-        _ if is_justified => Some(MOVED),
+        _ if is_justified || history.has_failed_move() => Some(MOVED),
         Some(End::Trouble) => Some(ENDED),
         Some(End::Hang) => Some(HUNG),
         Some(End::FrozenLeash) => Some(FROZEN_LEASH),
