@@ -22,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// A recovery may still be under way when the work ends.
 const LAST_CHANCE: Duration = Duration::from_secs(6);
 const LISTENING: Duration = Duration::from_millis(400);
+/// A BYE may need a new TLS connection.
+const BYE_TIME: Duration = Duration::from_secs(1);
 /// Linphone would hang up after 30 s without audio, and so hide whether the PBX has kept its call.
 const LONG_RTP_TIMEOUT: &str = "[rtp]\nnortp_timeout=900";
 const ECHO: &str = "100";
@@ -212,14 +214,22 @@ impl Phones {
         transferred.hang_up().ok();
         let [_, _, of_agent, of_home, .., of_trunk, of_remote] = &outcomes;
         for (phone, outcome) in self.pjsip.iter_mut().zip([of_home, of_trunk]) {
-            phone.take_if(|phone| phone.ask("hangup").is_err() || !outcome.has_lived);
+            phone.take_if(|phone| phone.ask("hangup").is_err() || needs_restart(outcome));
         }
         self.agent
             .take_if(|phone| !of_agent.has_lived || phone.wait_calls(0).is_err());
         self.remote
-            .take_if(|phone| phone.ask("terminate all").is_err() || !of_remote.has_lived);
+            .take_if(|phone| phone.ask("terminate all").is_err() || needs_restart(of_remote));
         outcomes.into()
     }
+}
+
+/// A phone that has lost its call first gets the time to hang up. Otherwise a draining Asterisk would wait for that call until its timeout.
+fn needs_restart(outcome: &CallOutcome) -> bool {
+    if !outcome.has_lived {
+        thread::sleep(BYE_TIME);
+    }
+    !outcome.has_lived
 }
 
 fn lives(
