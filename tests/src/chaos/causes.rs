@@ -218,7 +218,7 @@ impl History {
         })
     }
 
-    /// A person has moved the role to a standby that was just failing, so that the former active is the next to answer.
+    /// A planned move has gone to a standby that was just failing, so that the former active is the next to answer.
     pub(super) fn has_failed_move(&self) -> bool {
         self.with(MovesRole).any(|asked| {
             let mut failures = self.with(StopsNode).filter(|it| !it.befalls_active());
