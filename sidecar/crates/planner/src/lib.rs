@@ -1,0 +1,1 @@
+//! Decides whether a planned move begins, and with which strategy.
