@@ -23,6 +23,10 @@ pub const CALL_RECORDS: &str = "/var/spool/asterisk/call-records";
 /// How long they are kept by default: a year, and a month to evaluate it.
 pub const CALL_RECORD_RETENTION_DAYS: u32 = 400;
 
+/// Where the sidecars keep call files until they are due. It is replicated too, but has no trash and is in no backup: a call file that came back
+/// would be placed again.
+pub const CALL_FILES: &str = "/var/spool/asterisk/call-files";
+
 /// The folder of the mailboxes.
 pub const VOICEMAIL: &str = "/var/spool/asterisk/voicemail";
 

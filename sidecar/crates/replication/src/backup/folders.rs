@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use pbx_crds::copied_folders::ALWAYS;
+use pbx_crds::copied_folders::{ALWAYS, CALL_FILES};
 use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_support::fs;
 
@@ -17,8 +17,8 @@ const LIB_DIR: &str = "/var/lib/asterisk";
 const ALL: &str = "all";
 /// Limit on the names in `?include=`.
 const MAX_NAMES: usize = 64;
-/// Folders of the spool that are in every archive anyway, or whose files Asterisk consumes at once.
-const EXCLUDED_FOLDERS: [&str; 3] = ["voicemail", "outgoing", "tmp"];
+/// Folders of the spool that are in every archive anyway, whose files Asterisk consumes at once, or whose calls would be placed again.
+const EXCLUDED_FOLDERS: [&str; 4] = ["voicemail", "outgoing", "tmp", "call-files"];
 
 /// Parses a comma-separated list of names and absolute paths; none if one is not allowed.
 pub fn parse_include(names: &str) -> Option<Vec<String>> {
@@ -63,6 +63,7 @@ impl Folders {
     pub fn below(file_system: &Path, spool: PathBuf, copied_folders: &[PathBuf]) -> Self {
         let always = ALWAYS.iter().map(Path::new);
         let names = always.chain(copied_folders.iter().map(PathBuf::as_path));
+        let names = names.filter(|name| !name.starts_with(CALL_FILES));
         let folders = names.map(|name| Folder {
             name: name.to_owned(),
             path: file_system.join(name.strip_prefix("/").unwrap_or(name)),

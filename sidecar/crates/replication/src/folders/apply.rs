@@ -263,6 +263,9 @@ impl FolderStore {
                 .is_some_and(|stored| stored.has_content_of(&item.value));
         if !change.entry.to_keep().is_empty() && !is_same && !is_deleted_content {
             self.set_aside(folder, files)
+        } else if is_lost && self.layout.roots[folder.root].has_call_files() {
+            let mut paths = files.iter().map(|file| path.join(file));
+            paths.try_for_each(|path| fs::remove_file(&path).map_err(io_error_at(&path)))
         } else if is_lost {
             let files: Vec<_> = files
                 .iter()

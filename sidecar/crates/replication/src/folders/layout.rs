@@ -28,6 +28,17 @@ pub struct Root {
     pub path: PathBuf,
 }
 
+impl Root {
+    /// Whether peers are told of it. An older release would ask its owner to add a root that it does not know to `copiedFolders`.
+    pub fn is_announced(&self) -> bool {
+        !self.has_call_files()
+    }
+
+    pub fn has_call_files(&self) -> bool {
+        self.name == Path::new(copied_folders::CALL_FILES)
+    }
+}
+
 /// A folder in a root.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Folder {
@@ -107,12 +118,15 @@ impl Layout {
 
     /// All other replicated folders, except those nested in another.
     pub fn files(asterisk: &AsteriskConfig) -> Self {
-        let always = copied_folders::ALWAYS.map(PathBuf::from);
+        let always = copied_folders::ALWAYS.into_iter();
+        let always = always
+            .chain([copied_folders::CALL_FILES])
+            .map(PathBuf::from);
         let chosen = asterisk
             .copied_folders
             .iter()
             .map(|name| name.components().collect());
-        let mut names: Vec<PathBuf> = always.into_iter().chain(chosen).collect();
+        let mut names: Vec<PathBuf> = always.chain(chosen).collect();
         names.retain(|name| !name.iter().any(is_reserved));
         names.sort_unstable();
         names.dedup_by(|name, before| name.starts_with(before));

@@ -185,7 +185,7 @@ impl FolderStore {
     pub(super) fn scan_some(&mut self, replica: &mut Replica<FileItem>) -> Scan {
         self.plan(replica);
         for folder in self.schedule.folders_to_count(now()) {
-            if !self.roots[folder.root].is_shared || replica.index.is_active() {
+            if !self.is_shared(folder.root) || replica.index.is_active() {
                 self.check_file_count(&folder);
             }
         }

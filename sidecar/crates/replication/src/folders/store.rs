@@ -162,6 +162,11 @@ impl FolderStore {
         self.fetcher.limiter
     }
 
+    /// Whether a peer has the same folder as this root, so that nothing of it is copied.
+    pub fn is_shared(&self, root: usize) -> bool {
+        self.roots[root].is_shared
+    }
+
     /// The peer in `seat` has the same root.
     pub fn on_shared(&mut self, root: usize, seat: usize) {
         if !std::mem::replace(&mut self.roots[root].is_shared, true) {
@@ -325,6 +330,7 @@ impl Store for FolderStore {
     fn state_for(&self, seat: usize) -> StoreState {
         StoreState {
             folders: (0..self.roots.len())
+                .filter(|root| self.layout.roots[*root].is_announced())
                 .map(|root| self.marker_key(root))
                 .collect(),
             token: self.own_tokens.get(&seat).copied().unwrap_or_default(),

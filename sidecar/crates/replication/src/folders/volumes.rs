@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use pbx_crds::copied_folders::{ALWAYS, CALL_RECORDS, VOICEMAIL};
+use pbx_crds::copied_folders::{ALWAYS, CALL_FILES, CALL_RECORDS, VOICEMAIL};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
 use pbx_support::fs;
@@ -294,7 +294,7 @@ impl FolderStore {
         // Inotify reports the first recording only if its folder is there.
         let is_optional = ALWAYS
             .iter()
-            .chain([&VOICEMAIL])
+            .chain([&VOICEMAIL, &CALL_FILES])
             .any(|always| root.name == Path::new(always));
         match create_dirs(&root.path, Path::new(STAGING_DIR)) {
             Err(error) if !root.path.is_dir() && (!is_optional || root.path.is_symlink()) => {

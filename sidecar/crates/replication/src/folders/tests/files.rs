@@ -6,6 +6,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
 
 use super::pair::{MONITOR, Pair};
+use crate::engine::Store as _;
 use crate::folders::layout::parse;
 use crate::status::DataProblem;
 
@@ -301,4 +302,16 @@ fn key_of_a_peer_leads_out_of_no_folder() {
     for key in keys {
         assert_eq!(parse(key), None, "{}", key.escape_ascii());
     }
+}
+
+#[tokio::test]
+async fn deleted_call_file_goes_to_no_trash() {
+    let pair = Pair::serving(pbx_crds::copied_folders::CALL_FILES).await;
+    pair.write(0, "wake-up", "Channel: PJSIP/100");
+    pair.expect(&[("wake-up", "Channel: PJSIP/100")]).await;
+    fs::remove_file(pair.path(0, "wake-up")).unwrap();
+    pair.expect(&[]).await;
+    assert_eq!(pair.trash(1), [""; 0]);
+    pair.wait(0, |node| node.store.state_for(1).folders.is_empty())
+        .await;
 }

@@ -123,7 +123,8 @@ impl Protocol for Files {
     async fn send(&mut self, mut sender: Sender<FolderStore>) -> Result<()> {
         let layout = sender.run(|node| node.store.layout().clone()).await?;
         sender.limiter = sender.run(|node| node.store.limiter()).await?;
-        let names = layout.roots.iter().map(|root| root.name.clone());
+        let roots = layout.roots.iter().filter(|root| root.is_announced());
+        let names = roots.map(|root| root.name.clone());
         let names = names.filter(|name| name != Path::new(CALL_RECORDS));
         let hello = Hello {
             marker: write_markers(&layout, sender.own_seat),
