@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address_commands::CommandsSpec;
 pub use crate::asterisk::{AsteriskSpec, PullPolicy, StandbyMode, TrunkPolicy, ZoneSpread};
+use crate::backups::BackupsSpec;
 use crate::calls::CallsSpec;
 use crate::doors::DoorsSpec;
 use crate::duration::ShortDuration;
@@ -87,6 +88,9 @@ pub struct PbxClusterSpec {
     /// Switchovers by schedule, which prove that the standby can take over.
     #[serde(default)]
     pub drills: DrillSpec,
+    /// Backups by schedule, and a new cluster's start from one. A change is applied at once, except that of secretName or claimName. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupsSpec>,
     /// How the pods are replaced, after a change of the spec or an upgrade of pbx-ha. A change is applied at once.
     #[serde(default, skip_serializing_if = "RolloutSpec::is_default")]
     pub rollout: RolloutSpec,

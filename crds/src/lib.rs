@@ -1,6 +1,7 @@
 //! The resource that users write, the status that they read, and the types that the parts of pbx-ha exchange.
 //!
 //! - [`cluster`]: the `PbxCluster` resource and its spec; [`asterisk`], [`copied_folders`], [`files`], [`metadata`], [`pod_parts`], [`storage`] and [`service`] are parts of it.
+//! - [`backups`]: backups by schedule, and the start from one.
 //! - [`calls`]: what becomes of calls whose Asterisk has died.
 //! - [`copies`]: how current a node's copies of the active's data are; [`data_holders`]: which pods have the data.
 //! - [`doors`]: `spec.doors`, the interfaces for clients; [`sidecar_doors`]: the same in a sidecar's file.
@@ -30,6 +31,7 @@
 pub mod address_commands;
 pub mod asterisk;
 pub mod asterisk_exit;
+pub mod backups;
 pub mod calls;
 pub mod cause;
 pub mod cluster;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 
+use crate::backups::BackupsStatus;
 use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::data_holders::DataReport;
 use crate::health::{HealthLevel, HealthStatus};
@@ -57,6 +58,9 @@ pub struct Report {
     /// Left out until it has read its indexes; a sidecar of an earlier version does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataReport>,
+    /// While backups are set. Only the active tells of the schedule; any node tells of its start from a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupsStatus>,
     /// Its copy of `asterisk.managedDir`, if that is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub managed_dir: Option<ManagedDirReport>,
@@ -132,6 +136,11 @@ impl Report {
                     .managed_dir
                     .iter_mut()
                     .flat_map(|it| &mut it.messages),
+            )
+            .chain(
+                (report.backups.iter_mut())
+                    .flat_map(|it| &mut it.problems)
+                    .map(|it| &mut it.message),
             )
             .chain(&mut report.asterisk.missing)
             .for_each(|text| *text = HIDDEN.into());

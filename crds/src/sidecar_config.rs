@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backups::BackupsSpec;
 use crate::calls::CallsSpec;
 use crate::cluster::{FailoverSpec, PortSpec, StandbyMode, TrunkPolicy};
 use crate::duration::ShortDuration;
@@ -42,6 +43,9 @@ pub struct SidecarConfig {
     /// Scheduled switchovers.
     #[serde(default)]
     pub drills: DrillSpec,
+    /// On servers: backups by schedule. A pod reads them from the resource.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupsSpec>,
     /// Webhooks and programs that are notified of events.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hooks: Vec<HookSpec>,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Cause;
 use crate::asterisk_exit::AsteriskExit;
+use crate::backups::BackupsStatus;
 use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::data_holders::DataStatus;
 use crate::health::{HealthLevel, HealthStatus};
@@ -68,6 +69,9 @@ pub struct PbxClusterStatus {
     /// Which pods have the data, once a node has served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataStatus>,
+    /// The last good backup and the problems of backups, while spec.backups is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupsStatus>,
     /// Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.
     /// Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
     /// HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.

@@ -189,6 +189,7 @@ pub fn report(name: &str) -> NodeReport {
         key_rotation: None,
         copies: Vec::new(),
         data_problems: Vec::new(),
+        backups: None,
         managed_dir: None,
         service_positions: std::collections::BTreeMap::new(),
         blocked_ports: Vec::new(),

@@ -48,6 +48,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         upgrade: None,
         operator: Some(observed.operator.clone()),
         data: data::status_of(observed, active_name.as_deref(), now),
+        backups: None,
         conditions: Vec::new(),
         nodes: nodes(observed, active_name.as_deref(), &ledger, now),
         failover_history: history,

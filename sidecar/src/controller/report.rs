@@ -121,6 +121,7 @@ pub fn build_report(
         copies: copies(inputs),
         data_problems: inputs.data_problems.to_vec(),
         data: inputs.data.clone(),
+        backups: None,
         managed_dir: inputs.server.managed_dir.clone(),
         service_positions: inputs.server.service_positions.clone(),
         blocked_ports: inputs.server.blocked_ports.clone(),

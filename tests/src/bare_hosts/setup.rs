@@ -231,6 +231,7 @@ impl BareHosts {
             calls: self.settings.calls.clone(),
             health: self.settings.health.clone(),
             drills: self.settings.drills.clone(),
+            backups: None,
             hooks: self.settings.hooks.clone(),
             paused: false,
             vote_only: false,

@@ -3026,6 +3026,133 @@ spec:
                   rule: '!has(self.storage) || !has(self.volumes) || !self.volumes.exists(volume, volume.name == ''asterisk-data'')'
                 - message: 'copiedFolders has voicemail, outgoing or tmp, which are never copied as files, or a path with ''..'': name folders beside them'
                   rule: '!has(self.copiedFolders) || !self.copiedFolders.exists(folder, folder.contains(''/..'') || folder.matches(''^/var/spool/asterisk/(voicemail|outgoing|tmp)(/|$)''))'
+              backups:
+                description: 'Backups by schedule, and a new cluster''s start from one. A change is applied at once, except that of secretName or claimName. Default: none.'
+                nullable: true
+                properties:
+                  claimName:
+                    description: 'Instead of s3: a PersistentVolumeClaim for the archives. All pods mount it, so it must be ReadWriteMany. A change replaces the pods.'
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^[a-z0-9][a-z0-9.-]*$
+                    type: string
+                  encryptTo:
+                    description: 'Public keys of age (`age1...`). The identity of any of them decrypts an archive. Default: no encryption.'
+                    items:
+                      maxLength: 2048
+                      pattern: ^age1[a-z0-9]+$
+                      type: string
+                    maxItems: 16
+                    type: array
+                  include:
+                    description: 'Further folders in each archive, such as monitor and recording, or all. Default: none.'
+                    items:
+                      maxLength: 255
+                      minLength: 1
+                      type: string
+                    maxItems: 32
+                    type: array
+                  retention:
+                    description: 'Which of this cluster''s archives are kept. The newest always is. Default: all.'
+                    nullable: true
+                    properties:
+                      count:
+                        description: Keeps this many of the newest archives.
+                        format: uint32
+                        maximum: 10000.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      days:
+                        description: Keeps the archives of this many days.
+                        format: uint32
+                        maximum: 36500.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                    type: object
+                  s3:
+                    description: An S3-compatible store for the archives.
+                    nullable: true
+                    properties:
+                      addressing:
+                        description: Where the bucket's name stands in a URL.
+                        enum:
+                        - Path
+                        - VirtualHost
+                        nullable: true
+                        type: string
+                      bucket:
+                        description: The bucket, which must exist.
+                        maxLength: 63
+                        minLength: 3
+                        pattern: ^[A-Za-z0-9][A-Za-z0-9._-]*$
+                        type: string
+                      endpoint:
+                        description: The store's URL without the bucket, such as https://s3.eu-central-1.amazonaws.com.
+                        maxLength: 253
+                        pattern: ^https?://[^@?#\s]+$
+                        type: string
+                      prefix:
+                        description: 'A folder in the bucket, such as pbx/office. Default: none.'
+                        maxLength: 255
+                        nullable: true
+                        pattern: ^[A-Za-z0-9._/-]*$
+                        type: string
+                      region:
+                        description: 'The region that requests are signed for. Default: us-east-1.'
+                        maxLength: 63
+                        minLength: 1
+                        nullable: true
+                        type: string
+                    required:
+                    - bucket
+                    - endpoint
+                    type: object
+                  schedule:
+                    description: 'When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2), in UTC. The first is made at once. Default: only on request.'
+                    maxLength: 100
+                    minLength: 9
+                    nullable: true
+                    type: string
+                  secretName:
+                    description: |-
+                      A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; optionally AWS_SESSION_TOKEN, ca.crt for the store's certificate, and
+                      identity.agekey for startFrom. Only the sidecar sees it, and reads it at each use. Another name replaces the pods.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^[a-z0-9][a-z0-9.-]*$
+                    type: string
+                  startFrom:
+                    description: |-
+                      A new cluster restores an archive from the destination before it serves; `{}` takes the newest. The original must be stopped. A cluster
+                      that has served, or has data, ignores this. Default: it starts empty.
+                    nullable: true
+                    properties:
+                      archive:
+                        description: 'Its name, as `kubectl pbx backup --list` shows it. Default: the newest.'
+                        maxLength: 255
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      cluster:
+                        description: 'The cluster whose newest archive is taken. Default: the one with this cluster''s name.'
+                        maxLength: 63
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      optional:
+                        description: 'Starts empty if the destination answers and has no such archive, so that one manifest serves the first installation too. Default: false.'
+                        type: boolean
+                    type: object
+                type: object
+                x-kubernetes-validations:
+                - message: 'backups need one destination: set either s3 or claimName'
+                  rule: has(self.s3) != has(self.claimName)
+                - message: 's3 needs credentials: set secretName to a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY'
+                  rule: '!has(self.s3) || has(self.secretName)'
               calls:
                 description: The handling of answered calls whose Asterisk has died.
                 properties:
@@ -4367,6 +4494,36 @@ spec:
                 format: date-time
                 nullable: true
                 type: string
+              backups:
+                description: The last good backup and the problems of backups, while spec.backups is set.
+                nullable: true
+                properties:
+                  lastArchive:
+                    description: The name of that archive.
+                    nullable: true
+                    type: string
+                  lastGoodAt:
+                    description: When this cluster's newest archive in the destination was completed.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  problems:
+                    description: What is wrong or awaited, the gravest first.
+                    items:
+                      description: What is wrong with the backups, or awaited.
+                      properties:
+                        message:
+                          description: The fault and the remedy.
+                          type: string
+                        reason:
+                          description: AwaitingBackup, RestoringBackup, BackupOverdue, BackupFailed, BackupIncomplete or StartedFromBackup.
+                          type: string
+                      required:
+                      - message
+                      - reason
+                      type: object
+                    type: array
+                type: object
               conditions:
                 description: |-
                   Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.

@@ -72,6 +72,7 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
         calls: cluster.calls.clone(),
         health: HealthSpec::default(),
         drills: DrillSpec::default(),
+        backups: None,
         hooks: Vec::new(),
         paused: false,
         vote_only: false,

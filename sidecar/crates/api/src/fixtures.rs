@@ -73,6 +73,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         key_rotation: None,
         copies: Vec::new(),
         data_problems: Vec::new(),
+        backups: None,
         managed_dir: None,
         service_positions: std::collections::BTreeMap::new(),
         blocked_ports: Vec::new(),
