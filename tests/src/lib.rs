@@ -32,6 +32,7 @@ pub mod manual;
 pub mod measure;
 pub mod neighbours;
 pub mod networks;
+pub mod object_store;
 pub mod office;
 pub mod phone;
 pub mod pjsip_phone;

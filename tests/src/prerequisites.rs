@@ -40,5 +40,6 @@ pub fn install() -> Result<()> {
     clients::debian("fail2ban")?;
     crate::release_folder::Registry::program()?;
     clients::debian("prometheus")?;
+    crate::object_store::programs()?;
     ami::third_party_clients::install()
 }
