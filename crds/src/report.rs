@@ -34,6 +34,9 @@ pub struct Report {
     /// When its sidecar began; a sidecar of an earlier version does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
+    /// The version of its sidecar; a sidecar of an earlier version does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
     /// The highest epoch it has seen; of an active, the epoch it serves under.
     pub epoch: i64,
     /// The node it takes for active.

@@ -21,7 +21,6 @@ use crate::{Outcome, firewall};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The new active reports its calls once each is recovered or given up, which takes up to 5 s.
 const RECOVERY_POLLS: u32 = 70;
-const OLD_DATA: &str = "The successor's data may be outdated: it serves without the newer keys, messages and files until replication works.";
 
 #[derive(Deserialize)]
 struct Accepted {
@@ -182,8 +181,8 @@ impl Move<'_> {
         if let Some(objection) = &forecast.objection {
             bail!("{objection}");
         }
-        if forecast.may_lack_data {
-            terminal::note(OLD_DATA);
+        if let Some(warning) = missing_data(forecast) {
+            terminal::warn_or_ask(options, &warning)?;
         }
         for risk in risks(cluster, forecast) {
             terminal::warn_and_confirm(options, &risk)?;
@@ -245,6 +244,18 @@ impl Move<'_> {
         };
         print_move(options, cluster, epoch, forecast.as_ref(), log)
     }
+}
+
+/// The warning of a successor that lacks data.
+fn missing_data(forecast: &Forecast) -> Option<String> {
+    let what = match &forecast.missing[..] {
+        [] => "data".to_owned(),
+        kinds => kinds.join(", "),
+    };
+    let to = forecast.to.as_deref().unwrap_or("it");
+    forecast.may_lack_data.then(|| {
+        format!("The successor's data may be outdated: {to} does not have all of the active's {what}. It would serve without that until replication has caught up")
+    })
 }
 
 /// What would keep the successor from serving as the active does.
@@ -387,8 +398,8 @@ fn describe(forecast: &Forecast) -> String {
     if forecast.calls.is_empty() {
         text.push_str("  There are no calls.\n");
     }
-    if forecast.may_lack_data {
-        let _ = writeln!(text, "{OLD_DATA}");
+    if let Some(warning) = missing_data(forecast) {
+        let _ = writeln!(text, "{warning}.");
     }
     if let Some(objection) = &forecast.objection {
         let _ = writeln!(text, "It would be refused: {objection}.");

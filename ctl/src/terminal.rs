@@ -124,6 +124,15 @@ pub fn confirm(options: &Options, consequence: &str) -> Result<()> {
     Ok(())
 }
 
+/// Asks a person at a terminal. A script only gets the warning.
+pub fn warn_or_ask(options: &Options, consequence: &str) -> Result<()> {
+    if options.yes || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        warn(consequence);
+        return Ok(());
+    }
+    confirm(options, consequence)
+}
+
 /// Like [`confirm`], but `--yes` does not hide the consequence.
 pub fn warn_and_confirm(options: &Options, consequence: &str) -> Result<()> {
     if options.yes {

@@ -185,6 +185,7 @@ pub fn report(name: &str) -> NodeReport {
             heard: true,
             ready: true,
         }]),
+        release: None,
         holds_witness: false,
         key_rotation: None,
         copies: Vec::new(),
@@ -267,6 +268,7 @@ pub fn set_voicemail_replica_level(observed: &mut Observed, name: &str, level: C
 /// A node has items, and all changes of `peers`.
 pub fn set_merged(observed: &mut Observed, name: &str, peers: &[&str]) {
     report_mut(observed, name).report.data = Some(DataReport {
+        id: None,
         has_items: true,
         merged: peers.iter().map(ToString::to_string).collect(),
     });

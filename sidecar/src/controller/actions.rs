@@ -3,8 +3,9 @@
 use pbx_api::forecast::Forecast;
 use pbx_api::{Action, Refusal, Request, Strategy};
 use pbx_asterisk::supervisor::Phase;
-use pbx_core::Cause;
 use pbx_crds::switchover::SwitchoverStrategy;
+use pbx_planner::Wish;
+use pbx_planner::rule::{Trigger, WAIT_FOR_DATA};
 
 use super::job_completion::{JobOutcome, WaitFor};
 use super::jobs::DONE;
@@ -13,7 +14,7 @@ use crate::daemon::ToCore;
 use crate::kubernetes::resource::DesiredState;
 use crate::switchover::request::{self, ManualRequest};
 use crate::switchover::state_machine::SwitchoverError;
-use crate::switchover::{ForecastQuestion, ForecastRequest, drills};
+use crate::switchover::{ForecastQuestion, ForecastRequest};
 
 const FENCED: &str = "it is kept out until it is unfenced";
 
@@ -117,7 +118,7 @@ impl Controller {
         strategy: Option<SwitchoverStrategy>,
         who: &str,
     ) -> Result<ActionStart, Refusal> {
-        let started = self.begin_switchover(to, strategy, Cause::Switchover, who);
+        let started = self.begin_switchover(Trigger::Request, to, strategy, who);
         started.map_err(to_refusal)?;
         Ok(ActionStart::Pending(WaitFor::Switchover))
     }
@@ -210,9 +211,8 @@ impl Controller {
             Err(error) => {
                 if is_active {
                     tracing::warn!(%error, "cannot parse the switchover request");
-                    let switchover_request =
-                        self.settings
-                            .switchover_request(None, None, Cause::Switchover, value);
+                    let (switchover_request, _) =
+                        self.plan_request(Wish::of(Trigger::Request), value);
                     let objection = SwitchoverError::Malformed(error.to_string());
                     self.switchover
                         .record_refusal(switchover_request, &objection);
@@ -228,7 +228,12 @@ impl Controller {
             }
             _ if !is_active => {}
             ManualRequest::Switchover { to, strategy } => {
-                let _ = self.begin_switchover(to.as_deref(), strategy, Cause::Switchover, value);
+                let trigger = if value.split_whitespace().any(|word| word == WAIT_FOR_DATA) {
+                    Trigger::Rollout
+                } else {
+                    Trigger::Request
+                };
+                let _ = self.begin_switchover(trigger, to.as_deref(), strategy, value);
             }
             ManualRequest::Drill => {
                 let _ = self.begin_drill(value);
@@ -264,18 +269,21 @@ impl Controller {
 
     /// Without the calls.
     fn forecast(&self, question: &ForecastQuestion) -> Forecast {
-        let strategy = question
-            .strategy
-            .or(question.is_drill.then(|| self.settings.drill_strategy()));
         let named = question
             .to
             .as_deref()
             .map(|name| self.context.seat_of(name))
             .transpose();
-        let seat = named.clone().ok().flatten();
-        let request = self
-            .settings
-            .switchover_request(seat, strategy, Cause::Switchover, "");
+        let among = named.iter().flatten().map(|seat| usize::from(seat.0));
+        let plan = self.plan(&Wish {
+            trigger: if question.is_drill {
+                Trigger::Drill
+            } else {
+                Trigger::Request
+            },
+            among: among.collect(),
+            strategy: question.strategy,
+        });
         let objection = match named {
             Err(error) => Some(error.to_string()),
             Ok(Some(seat)) if seat == self.context.config.settings.seat => {
@@ -288,24 +296,24 @@ impl Controller {
                 "{} is not ready to take over",
                 self.context.config.name_of(seat)
             )),
-            Ok(seat) => self
-                .switchover
-                .objection(&request, &self.switchover_preconditions(seat))
-                .map(|error| error.to_string()),
+            Ok(_) => plan.objection.map(|objection| {
+                if question.is_drill && objection.skips_drill() {
+                    format!("the drill would be skipped: {}", objection.reason())
+                } else {
+                    objection.to_string()
+                }
+            }),
         };
-        let skipped = drills::skip_reason(self.drill_conditions()).filter(|_| question.is_drill);
+        let missing = plan.successor.iter().flat_map(|it| &it.missing);
+        let missing: Vec<String> = missing.map(|it| it.name.clone()).collect();
         Forecast {
             from: self.context.config.node.clone(),
-            to: question.to.clone().or_else(|| {
-                self.context
-                    .best_standby()
-                    .map(|seat| self.context.config.name_of(seat))
-            }),
-            strategy: request.strategy,
-            timeout_seconds: request.timeout.as_secs(),
-            objection: objection
-                .or(skipped.map(|reason| format!("the drill would be skipped: {reason}"))),
-            may_lack_data: self.context.successor_may_lack_data(seat),
+            to: question.to.clone().or(plan.successor.map(|it| it.name)),
+            strategy: plan.strategy,
+            timeout_seconds: self.settings.live().switchover.timeout.get().as_secs(),
+            objection,
+            may_lack_data: !missing.is_empty(),
+            missing,
             calls: Vec::new(),
         }
     }

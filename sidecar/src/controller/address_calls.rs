@@ -73,8 +73,7 @@ impl AddressCalls {
                 calls.reconciler.on_peer_returned(now());
             }
         }
-        let states = *context.channels.peer_states.borrow();
-        let peer = view.active.and_then(|seat| states[usize::from(seat.0)]);
+        let peer = view.active.and_then(|seat| context.peer(seat.0.into()));
         calls.reconciler.on_active_peer(
             peer.is_some_and(|peer| !peer.lacks_address && !peer.has_failing_commands),
         );
@@ -124,13 +123,9 @@ impl AddressCalls {
     }
 
     /// An active that lacks the address has nothing to lose.
-    pub(super) fn can_successor_take(&self, context: &Context, to: Option<Seat>) -> bool {
-        let states = *context.channels.peer_states.borrow();
-        self.lacks_address(context)
-            || context.has_ready_peer(|seat, _| {
-                to.is_none_or(|to| seat == usize::from(to.0))
-                    && states[seat].is_none_or(|peer| !peer.has_failing_commands)
-            })
+    pub(super) fn can_peer_take(&self, context: &Context, seat: usize) -> bool {
+        let peer = context.peer(seat);
+        self.lacks_address(context) || peer.is_none_or(|peer| !peer.has_failing_commands)
     }
 
     pub(super) fn on_serving(&mut self, resumes: bool) {

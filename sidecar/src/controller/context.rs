@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use pbx_call_state::tracker::CallSummary;
 use pbx_core::{Command, Epoch, Input, Seat};
-use pbx_crds::health::HealthLevel;
 use pbx_replication::status::ReplicationStatus;
 use pbx_support::clock::coalescing_timer::sleep;
 use pbx_support::metrics::{Reason, count_reason};
@@ -18,6 +17,7 @@ use super::{Channels, TaskEvent, now};
 use crate::config::ValidatedConfig;
 use crate::daemon::{CoreView, ToCore};
 use crate::metrics::Metrics;
+use crate::peer_streams::reports::PeerState;
 use crate::state_store::history::History;
 use crate::switchover::state_machine::SwitchoverError;
 
@@ -78,20 +78,9 @@ impl Context {
         }
     }
 
-    /// Whether a standby has old data, or no stream on which a sync could reach it.
-    pub(super) fn may_lack_data(&self, seat: usize) -> bool {
-        let peer = self.channels.peer_states.borrow()[seat];
-        let is_unheard = self.replication().position().unheard[seat];
-        // A copy that only waits for the active's scan keeps its rank.
-        let is_ranked_down = self.view().peer_ranks[seat] > HealthLevel::Good as u8;
-        is_unheard && peer.is_none_or(|peer| !peer.is_legacy)
-            || is_ranked_down && peer.is_some_and(|peer| peer.lacks_data)
-    }
-
-    /// The same of the named successor, or else of the best standby.
-    pub(super) fn successor_may_lack_data(&self, to: Option<Seat>) -> bool {
-        let successor = to.or_else(|| self.best_standby());
-        successor.is_some_and(|seat| self.may_lack_data(seat.0.into()))
+    /// None until its first report.
+    pub(super) fn peer(&self, seat: usize) -> Option<PeerState> {
+        self.channels.peer_states.borrow()[seat].clone()
     }
 
     /// Empty if calls are not tracked.
@@ -104,18 +93,18 @@ impl Context {
         }
     }
 
-    /// In the order of the core's `ranking_key`. The core also passes over a standby that cannot reach the API server, which only the core knows.
+    /// The other seats in the order of the core's `ranking_key`. The core also passes over a standby that cannot reach the API server, which only the core knows.
+    pub(super) fn ranked_seats(&self) -> Vec<usize> {
+        let (view, preferred) = (self.view(), self.config.settings.preferred_seat);
+        let mut seats: Vec<usize> = peer_seats(&self.config, &view).collect();
+        seats.sort_by_key(|seat| (view.peer_ranks[*seat], preferred != Some(Seat(*seat as u8))));
+        seats
+    }
+
     pub(super) fn best_standby(&self) -> Option<Seat> {
-        let view = self.view();
-        let ready = peer_seats(&self.config, &view).filter(|seat| view.is_peer_ready[*seat]);
-        let preferred = self.config.settings.preferred_seat;
-        ready.map(|seat| Seat(seat as u8)).min_by_key(|seat| {
-            (
-                view.peer_ranks[usize::from(seat.0)],
-                preferred != Some(*seat),
-                *seat,
-            )
-        })
+        let mut seats = self.ranked_seats().into_iter();
+        let best = seats.find(|seat| self.view().is_peer_ready[*seat]);
+        best.map(|seat| Seat(seat as u8))
     }
 
     /// A move that is not made is counted, in the ledger and by its reason.
@@ -177,7 +166,7 @@ impl Context {
     }
 
     pub(super) fn is_voter(&self, seat: usize) -> bool {
-        self.channels.peer_states.borrow()[seat].is_some_and(|peer| peer.is_voter)
+        self.peer(seat).is_some_and(|peer| peer.is_voter)
     }
 
     pub(super) fn seat_of(&self, name: &str) -> Result<Seat, SwitchoverError> {

@@ -44,11 +44,13 @@ impl DataWait {
 
     pub(super) fn tick(&mut self, context: &Context) {
         let view = *context.view();
+        let active = view.active.and_then(|seat| context.peer(seat.0.into()));
         context
             .channels
             .replication
             .send_if_modified(|replication| {
                 replication.on_role(now(), view.role, RoleState::from(&view).has_active);
+                replication.is_active_indexing = active.is_some_and(|peer| peer.is_indexing);
                 // This loop is the only receiver.
                 false
             });

@@ -6,6 +6,9 @@ use pbx_asterisk::supervisor::Phase;
 use pbx_core::{Cause, Command, Epoch, Seat};
 use pbx_crds::switchover::{HookEvent, SwitchoverState, SwitchoverStrategy};
 use pbx_health::{Decision, PolicyInput, StandbyVerdict, WriteDecision};
+use pbx_planner::Wish;
+use pbx_planner::objection::Objection;
+use pbx_planner::rule::Trigger;
 
 use super::quorum_diagnosis::peer_seats;
 use super::{Controller, graceful_stop, now, switchover_tasks, write_fault};
@@ -164,8 +167,8 @@ impl Controller {
             &self.asterisk.supervisor,
         );
         let at = now();
-        if let Some(are_calls_known) = self.asterisk.graceful_stop.due_handover(at) {
-            let result = self.hand_over_keeping_calls(are_calls_known);
+        if self.asterisk.graceful_stop.is_handover_due(at) {
+            let result = self.hand_over_keeping_calls();
             self.asterisk
                 .graceful_stop
                 .on_handover_tried(at, result.err());
@@ -173,48 +176,33 @@ impl Controller {
     }
 
     /// Begins a move that keeps the calls, unless this node is a standby or is moving already. The error says why there is none.
-    fn hand_over_keeping_calls(&mut self, are_calls_known: bool) -> Result<(), String> {
+    fn hand_over_keeping_calls(&mut self) -> Result<(), String> {
         if !self.context.is_active() || self.switchover.is_moving() {
             return Ok(());
         }
         if self.settings.is_held_back() && !self.settings.live().paused {
             return Err("failover.mode is Manual: ask for a switchover".to_owned());
         }
-        let preconditions = self.switchover_preconditions(None);
-        let can_move = preconditions.recovers_calls && are_calls_known;
-        // Without AMI the trunks cannot be unregistered, and a draining Asterisk would go on refreshing them.
-        let built_config = self.asterisk.config.current();
-        let prefers_move = self.settings.live().switchover.strategy == SwitchoverStrategy::Move
-            || built_config.is_some_and(|built| built.snapshot.has_registrations());
-        let strategy = match &preconditions.drain_blocker {
-            None if !(can_move && prefers_move) => SwitchoverStrategy::Drain,
-            Some(why) if !can_move => {
-                let of_move = if preconditions.recovers_calls {
+        let (request, objection) =
+            self.plan_request(Wish::of(Trigger::GracefulStop), graceful_stop::REQUESTER);
+        match objection {
+            None => {}
+            Some(
+                Objection::CannotDrain(_) | Objection::CannotMoveCalls | Objection::CallsOutdated,
+            ) => {
+                let of_move = if self.context.config.file.calls.recover {
                     "Move is too late"
                 } else {
                     "Move needs calls.recover"
                 };
+                let why = self.asterisk.drain_blocker(&self.context);
+                let why = why.unwrap_or_default();
                 return Err(format!("{of_move}, and Drain is not possible ({why})"));
             }
-            _ => SwitchoverStrategy::Move,
-        };
-        let request = self.settings.switchover_request(
-            None,
-            Some(strategy),
-            Cause::Switchover,
-            graceful_stop::REQUESTER,
-        );
-        let begun = self
-            .switchover
-            .begin_instead_of_waiting(now(), request, &preconditions);
-        if let Some(step) = begun.map_err(|error| error.to_string())? {
-            tracing::info!(
-                who = graceful_stop::REQUESTER,
-                ?strategy,
-                "a switchover begins"
-            );
-            self.run_switchover_step(step);
+            Some(other) => return Err(other.to_string()),
         }
+        tracing::info!(who = graceful_stop::REQUESTER, strategy = ?request.strategy, "a switchover begins");
+        self.begin_planned(request);
         Ok(())
     }
 
@@ -286,43 +274,37 @@ impl Controller {
             _ if self.settings.live().paused => return Err("the cluster is paused".into()),
             _ => return Err(self.probes.obstacle(&self.context)),
         };
-        // To serve without the keys and messages is worse than to save no new ones.
-        let seat = peer_seats(&self.context.config, &view)
-            .filter(|seat| {
-                probed.map_or_else(|| !self.context.may_lack_data(*seat), |it| it == *seat)
-            })
-            .filter(|seat| view.is_peer_ready[*seat] && view.peer_ranks[*seat] < self.rank())
-            .min_by_key(|seat| view.peer_ranks[*seat])
-            .ok_or("no ready standby is healthier and has the data")?;
-        let to = Some(Seat(seat as u8));
-        let preconditions = self.switchover_preconditions(to);
-        // Drain keeps the calls that cannot be recovered too.
-        let prefers_move = self.settings.live().switchover.strategy == SwitchoverStrategy::Move;
-        let strategy = match (&preconditions.drain_blocker, preconditions.recovers_calls) {
-            (None, can_move) if !(can_move && prefers_move) => SwitchoverStrategy::Drain,
-            (_, true) => SwitchoverStrategy::Move,
-            (_, false) => SwitchoverStrategy::WhenIdle,
+        let healthier = peer_seats(&self.context.config, &view)
+            .filter(|seat| probed.is_none_or(|it| it == *seat))
+            .filter(|seat| view.is_peer_ready[*seat] && view.peer_ranks[*seat] < self.rank());
+        let (trigger, who) = if has_database_fault {
+            (Trigger::DatabaseFault, write_fault::DATABASE_REQUESTER)
+        } else {
+            (Trigger::WriteFault, write_fault::REQUESTER)
         };
-        let request = self.settings.switchover_request(
-            to,
-            Some(strategy),
-            Cause::HealthFailed,
-            if has_database_fault {
-                write_fault::DATABASE_REQUESTER
-            } else {
-                write_fault::REQUESTER
-            },
-        );
-        match self.switchover.objection(&request, &preconditions) {
-            Some(objection) => Err(objection.to_string()),
-            None => Ok((seat, request)),
+        let wish = Wish {
+            among: healthier.collect(),
+            ..Wish::of(trigger)
+        };
+        let has_standby = !wish.among.is_empty();
+        let (request, objection) = self.plan_request(wish, who);
+        match (request.to.filter(|_| has_standby), objection) {
+            (None, _) | (_, Some(Objection::LacksData { .. })) => {
+                Err("no ready standby is healthier and has the data".into())
+            }
+            (_, Some(objection)) => Err(objection.to_string()),
+            (Some(seat), None) => Ok((seat.0.into(), request)),
         }
     }
 
     fn begin_write_fault_move(&mut self, request: SwitchoverRequest) {
+        // It may have waited for the end of calls.
+        if self.plan(&request.wish).objection.is_some() {
+            return;
+        }
         // `pbxctl why` reads the sensors from this line.
         let sensors = &self.health.assessment().status.sensors;
         tracing::error!(who = request.requested_by, strategy = ?request.strategy, ?sensors, "a switchover begins");
-        self.begin_if_possible(request);
+        self.begin_planned(request);
     }
 }

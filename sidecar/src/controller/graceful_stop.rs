@@ -68,10 +68,14 @@ impl GracefulStop {
         })
     }
 
-    /// If a handover is to be tried: whether what is known of the calls is recent enough for Move.
-    pub(super) fn due_handover(&self, at: BootTime) -> Option<bool> {
-        let refusal = self.refusal.as_ref().filter(|one| at >= one.retry_at)?;
-        Some(at.since(refusal.since) < MOVE_WINDOW)
+    pub(super) fn is_handover_due(&self, at: BootTime) -> bool {
+        self.refusal.as_ref().is_some_and(|one| at >= one.retry_at)
+    }
+
+    /// Whether what is known of the calls is too old for Move.
+    pub(super) fn are_calls_outdated(&self, at: BootTime) -> bool {
+        let refusal = self.refusal.as_ref();
+        refusal.is_some_and(|one| at.since(one.since) >= MOVE_WINDOW)
     }
 
     pub(super) fn on_handover_tried(&mut self, at: BootTime, obstacle: Option<String>) {

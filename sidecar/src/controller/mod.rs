@@ -1,6 +1,6 @@
 //! Everything that may wait, on one thread beside the core's: API calls, traffic, Asterisk's boot and trunks, history, report.
 //!
-//! [`Controller`] only coordinates: in this file (loop, dispatch), [`notices`], [`actions`], [`reload`], [`switchover_steps`], [`fault_moves`] and [`publish`].
+//! [`Controller`] only coordinates: in this file (loop, dispatch), [`notices`], [`actions`], [`reload`], [`planning`], [`switchover_steps`], [`fault_moves`] and [`publish`].
 //! The other modules own the state of one concern each, and their methods take the [`context`] and whatever else they need. By topic:
 //!
 //! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`standby_probes`], [`write_fault`], [`database`], [`restart_in_place`], [`suspension`], [`shutdown`];
@@ -44,6 +44,7 @@ mod load_checks;
 mod managed_version;
 mod manual_requests;
 mod notices;
+mod planning;
 mod publish;
 mod quorum_diagnosis;
 mod redundancy;
@@ -163,8 +164,8 @@ pub enum TaskEvent {
     Probed(pbx_health::Answer),
     /// Asterisk has reached a database.
     Database(database::DatabaseEvent),
-    /// Whether the successor of a planned move was brought up to date in time.
-    SuccessorSynced(bool),
+    /// Whether the successor of a planned move was brought up to date in time, and the calls at that moment.
+    SuccessorSynced(bool, pbx_planner::facts::Calls),
     /// This ending node's last changes have reached the active, or the time for that is over.
     Delivered,
     /// Trunks are unregistered for a planned move; whether Asterisk's last writes are safe.
@@ -553,7 +554,7 @@ impl Controller {
             TaskEvent::Sensor(name, reading) => self.health.on_sensor(&name, reading),
             TaskEvent::Probed(answer) => self.probes.on_probed(context, answer),
             TaskEvent::Database(event) => self.on_database_event(&event),
-            TaskEvent::SuccessorSynced(is_synced) => self.on_successor_synced(is_synced),
+            TaskEvent::SuccessorSynced(synced, calls) => self.on_successor_synced(synced, calls),
             TaskEvent::Delivered => self.shutdown.on_delivered(),
             TaskEvent::TrunksUnregistered(is_flushed) => self.on_trunks_unregistered(is_flushed),
             TaskEvent::ReadyForHealthMove(epoch) => self.on_ready_for_health_move(epoch),
@@ -608,6 +609,7 @@ impl Controller {
             self.data_wait.next_deadline(),
             self.context.replication().next_deadline(now()),
             self.traffic.vips.next_deadline(),
+            self.problem_expiry_check(),
         ];
         let at = now();
         // These two may pass without anything to do.

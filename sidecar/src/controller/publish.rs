@@ -14,6 +14,7 @@ use pbx_crds::report::{Problem, Report};
 use pbx_crds::status::AsteriskStatus;
 use pbx_crds::switchover::{HookEvent, SwitchoverStatus};
 
+use super::config_state::WAITING;
 use super::hooks::HookPayload;
 use super::managed_version::ManagedVersion;
 use super::quorum_diagnosis::QuorumDiagnosis;
@@ -118,6 +119,13 @@ impl Controller {
         })
     }
 
+    /// When to look again at the problems that end by time alone.
+    pub(super) fn problem_expiry_check(&self) -> Option<BootTime> {
+        let has_any = self.context.metrics.calls.has_dropped_records()
+            || pbx_support::fs::recent_refusal().is_some();
+        has_any.then(|| now().after(std::time::Duration::from_secs(10)))
+    }
+
     /// Of a database that calls need, and of another.
     fn database_problems(&self) -> [Option<Problem>; 2] {
         let (node, obstacle) = (&self.context.config.node, self.write_fault.obstacle());
@@ -168,7 +176,7 @@ impl Controller {
             return;
         }
         self.update_role_metrics(&view);
-        let switchover = self.switchover_status();
+        let (switchover, waiting) = (self.switchover_status(), self.waiting_move_problem());
         let [database, database_warning] = self.database_problems();
         let [suspended, old_guard] = self.suspension_problems();
         let (server, [service, pending, of_host]) = self.server_inputs();
@@ -238,6 +246,8 @@ impl Controller {
                 .or(key_mismatch.as_ref())
                 .or(silent_peers.as_ref())
                 .or(service.as_ref())
+                .or(configs.problem().filter(|it| it.reason != WAITING))
+                .or(waiting.as_ref())
                 .or(configs.problem())
                 .or(pending.as_ref())
                 .or(check_failed.as_ref())

@@ -11,6 +11,9 @@ use pbx_asterisk::{BuiltConfig, trial};
 use pbx_core::Seat;
 use pbx_crds::error_chain::chain;
 use pbx_crds::switchover::SwitchoverStrategy;
+use pbx_planner::Wish;
+use pbx_planner::objection::Objection;
+use pbx_planner::rule::Trigger;
 use serde::{Deserialize, Serialize};
 
 use super::config_state::ConfigAction;
@@ -196,7 +199,13 @@ impl Controller {
                 self.announce_config();
                 self.asterisk.stop_cold_standby(&self.context);
             }
-            Some(ConfigAction::RollBack) => self.asterisk.return_to_previous_config(&self.context),
+            Some(ConfigAction::RollBack) => {
+                // No further boot would replace what the trial has found.
+                if self.asterisk.supervisor.is_cold() {
+                    self.serving.forget_trial();
+                }
+                self.asterisk.return_to_previous_config(&self.context);
+            }
             Some(ConfigAction::Interrupt) => {
                 self.serving.forget_trial();
                 self.asterisk.return_to_previous_config(&self.context);
@@ -215,25 +224,20 @@ impl Controller {
                 what,
                 can_wait,
             }) => {
-                let strategy = can_wait.then(|| match self.asterisk.drain_blocker(&self.context) {
-                    None => SwitchoverStrategy::Drain,
-                    Some(_) => SwitchoverStrategy::WhenIdle,
-                });
-                // Whoever edits one folder, perhaps in a GUI, does not expect that to cut calls.
-                let file = &self.context.config.file;
-                let sparing = if file.calls.recover {
-                    SwitchoverStrategy::Move
+                let trigger = if can_wait {
+                    Trigger::RenewedCertificate
                 } else {
-                    SwitchoverStrategy::WhenIdle
+                    Trigger::ChangedFiles
                 };
-                let cuts_calls = file.failover.switchover.strategy == SwitchoverStrategy::Immediate;
-                let strategy = strategy
-                    .or((file.asterisk.managed_dir.is_some() && cuts_calls).then_some(sparing));
-                let may_wait_long =
-                    strategy == Some(SwitchoverStrategy::WhenIdle) || self.switchover.is_busy();
+                let plan = self.plan(&Wish::of(trigger));
+                let may_wait_long = plan.strategy == SwitchoverStrategy::WhenIdle
+                    || matches!(
+                        plan.objection,
+                        Some(Objection::Busy | Objection::LacksData { .. })
+                    );
                 let is_reloading = may_wait_long && self.reload_part();
                 if !is_reloading && !self.switchover.is_busy() {
-                    self.switch_over_for_config(hash, what, strategy);
+                    self.switch_over_for_config(hash, what, trigger);
                 }
             }
         }

@@ -24,6 +24,7 @@ use pbx_peer::heartbeat::metrics::link_name;
 use crate::config::ValidatedConfig;
 use crate::controller::quorum_diagnosis::peer_seats;
 use crate::daemon::CoreView;
+use crate::peer_streams::reports::RELEASE;
 
 /// The report's inputs from the controller, in addition to the core's view.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -103,6 +104,7 @@ pub fn build_report(
         started_at: previous
             .and_then(|previous| previous.started_at.clone())
             .or_else(|| Some(Time(Timestamp::now()))),
+        release: Some(RELEASE.into()),
         epoch: inputs.view.epoch.cast_signed(),
         active: inputs.view.active.map(|seat| config.name_of(seat)),
         ready: inputs.is_ready

@@ -1,8 +1,7 @@
 //! Settings that may change at run time. They apply at once and never restart a process.
 
 use k8s_openapi::jiff::Timestamp;
-use pbx_core::{Cause, Seat};
-use pbx_crds::switchover::{LiveSettings, SwitchoverStrategy};
+use pbx_crds::switchover::LiveSettings;
 
 use super::asterisk_lifecycle::AsteriskLifecycle;
 use super::context::Context;
@@ -13,7 +12,6 @@ use super::now;
 use super::quorum_diagnosis::peer_seats;
 use crate::metrics::Metrics;
 use crate::switchover::drills::Drills;
-use crate::switchover::state_machine::SwitchoverRequest;
 
 pub(super) struct Settings {
     live: LiveSettings,
@@ -52,9 +50,10 @@ impl Settings {
 
     /// A server that starts while all others are paused is paused too: a reboot is part of the maintenance.
     pub(super) fn adopt_pause(&mut self, context: &Context) {
-        let states = *context.channels.peer_states.borrow();
         let peers = peer_seats(&context.config, &context.view());
-        let paused: Option<Vec<bool>> = peers.map(|seat| Some(states[seat]?.is_paused)).collect();
+        let paused: Option<Vec<bool>> = peers
+            .map(|seat| Some(context.peer(seat)?.is_paused))
+            .collect();
         if let Some(paused) = paused
             && std::mem::take(&mut self.may_adopt_pause)
             && !paused.contains(&false)
@@ -89,33 +88,8 @@ impl Settings {
         }
     }
 
-    pub(super) fn drill_strategy(&self) -> SwitchoverStrategy {
-        match (self.live.drills.strategy, self.live.switchover.strategy) {
-            (Some(drill_strategy), _) => drill_strategy,
-            (None, SwitchoverStrategy::Move) => SwitchoverStrategy::Move,
-            (None, _) => SwitchoverStrategy::WhenIdle,
-        }
-    }
-
     /// Whether automatic failover is disabled.
     pub(super) fn is_held_back(&self) -> bool {
         self.manual_requests.is_held_back(now(), &self.live)
-    }
-
-    pub(super) fn switchover_request(
-        &self,
-        to: Option<Seat>,
-        strategy: Option<SwitchoverStrategy>,
-        cause: Cause,
-        who: &str,
-    ) -> SwitchoverRequest {
-        let defaults = &self.live.switchover;
-        SwitchoverRequest {
-            to,
-            cause,
-            strategy: strategy.unwrap_or(defaults.strategy),
-            timeout: defaults.timeout.get(),
-            requested_by: who.to_owned(),
-        }
     }
 }

@@ -4,20 +4,19 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::flush::{self, Commit};
-use pbx_asterisk::supervisor::Phase;
 use pbx_call_state::tracker::HandoverForecast;
-use pbx_core::{BootTime, Cause, Command, Seat, Suppression};
-use pbx_crds::health::HealthLevel;
+use pbx_core::{BootTime, Command, Suppression};
 use pbx_crds::switchover::{HookEvent, SwitchoverStrategy};
+use pbx_planner::Wish;
+use pbx_planner::facts::Calls;
+use pbx_planner::objection::Objection;
+use pbx_planner::rule::Trigger;
 
-use super::quorum_diagnosis::peer_seats;
 use super::shutdown::DeliveryConditions;
+use super::switchover_tasks::ConfigMove;
 use super::{Controller, TaskEvent, data, now, switchover_tasks};
 use crate::daemon::ToCore;
-use crate::switchover::drills::{self, DrillConditions};
-use crate::switchover::state_machine::{
-    Preconditions, SwitchoverError, SwitchoverRequest, SwitchoverStep,
-};
+use crate::switchover::state_machine::{SwitchoverError, SwitchoverRequest, SwitchoverStep};
 
 /// The part of the grace period reserved for the handover and for leaving the cluster, with a sync of up to 5 s before and one after.
 const SHUTDOWN_RESERVE: Duration = Duration::from_secs(12);
@@ -26,58 +25,61 @@ impl Controller {
     /// Starts a requested or scheduled switchover. A refusal also appears in the status.
     pub(super) fn begin_switchover(
         &mut self,
+        trigger: Trigger,
         to: Option<&str>,
         strategy: Option<SwitchoverStrategy>,
-        cause: Cause,
         who: &str,
     ) -> Result<(), SwitchoverError> {
         let seat = to.map(|name| self.context.seat_of(name)).transpose();
-        let switchover_request =
-            self.settings
-                .switchover_request(seat.clone().ok().flatten(), strategy, cause, who);
-        let started = match seat {
-            Ok(seat) => {
-                let preconditions = self.switchover_preconditions(seat);
-                self.switchover
-                    .begin(now(), switchover_request.clone(), &preconditions)
-            }
-            Err(objection) => Err(objection),
+        let among = seat.iter().flatten().map(|seat| usize::from(seat.0));
+        let wish = Wish {
+            trigger,
+            among: among.collect(),
+            strategy,
         };
-        match started {
-            Ok(step) => {
-                tracing::info!(who, ?cause, to, strategy = ?switchover_request.strategy, "a switchover begins");
-                if let Some(step) = step {
-                    self.run_switchover_step(step);
-                }
-                Ok(())
-            }
-            Err(objection) => {
-                tracing::warn!(who, reason = objection.reason(), %objection, "switchover refused");
-                self.switchover
-                    .record_refusal(switchover_request, &objection);
-                self.context
-                    .count_suppressed(&mut self.history, objection.reason());
-                Err(objection)
-            }
+        let (request, objection) = self.plan_request(wish, who);
+        let refusal = seat.err().or(objection.map(Into::into));
+        self.begin_or_refuse(request, refusal)
+    }
+
+    fn begin_or_refuse(
+        &mut self,
+        request: SwitchoverRequest,
+        refusal: Option<SwitchoverError>,
+    ) -> Result<(), SwitchoverError> {
+        let who = &request.requested_by;
+        let Some(objection) = refusal else {
+            let to = request.to.map(|seat| self.context.config.name_of(seat));
+            tracing::info!(who, cause = ?request.cause, to, strategy = ?request.strategy, "a switchover begins");
+            self.begin_planned(request);
+            return Ok(());
+        };
+        tracing::warn!(who, reason = objection.reason(), %objection, "switchover refused");
+        self.switchover.record_refusal(request, &objection);
+        self.context
+            .count_suppressed(&mut self.history, objection.reason());
+        Err(objection)
+    }
+
+    /// Begins a move against which the planner has no objection.
+    pub(super) fn begin_planned(&mut self, request: SwitchoverRequest) {
+        if let Ok(Some(step)) = self.switchover.begin(now(), request) {
+            self.run_switchover_step(step);
         }
     }
 
     /// Starts a switchover that tests the standby, unless the cluster's state rules out a drill.
     pub(super) fn begin_drill(&mut self, who: &str) -> Result<(), &'static str> {
-        let drill_conditions = self.drill_conditions();
-        if let Some(reason) = drills::skip_reason(drill_conditions) {
+        let (request, objection) = self.plan_request(Wish::of(Trigger::Drill), who);
+        if let Some(skipped) = objection.as_ref().filter(|it| it.skips_drill()) {
+            let reason = skipped.reason();
             tracing::warn!(reason, "a drill is skipped");
             self.context.count_suppressed(&mut self.history, reason);
             let why = format!("skipped: {reason}");
             self.notify_hooks(HookEvent::Drill, Some(why), None);
             return Err(reason);
         }
-        let started = self.begin_switchover(
-            None,
-            Some(self.settings.drill_strategy()),
-            Cause::Drill,
-            who,
-        );
+        let started = self.begin_or_refuse(request, objection.map(Into::into));
         started.map_err(|objection| objection.reason())
     }
 
@@ -86,59 +88,36 @@ impl Controller {
         let left = grace_ends.since(now()).saturating_sub(SHUTDOWN_RESERVE);
         // The guard would kill Asterisk at the end of the grace period, with keys that it has not committed.
         self.switchover.limit_wait(now().after(left));
-        // An Asterisk that is stopped hangs up its calls, where one that dies has them recovered.
-        let strategy = match self.settings.live().switchover.strategy {
-            SwitchoverStrategy::Immediate if self.context.config.file.calls.recover => {
-                SwitchoverStrategy::Move
-            }
-            strategy => strategy,
-        };
-        let is_active = self.context.is_active() && !self.switchover.is_busy();
-        if !is_active || strategy == SwitchoverStrategy::Immediate {
-            return;
-        }
-        let configured_timeout = self.settings.live().switchover.timeout.get();
-        let switchover_request = SwitchoverRequest {
-            timeout: configured_timeout.min(left),
-            ..self.settings.switchover_request(
-                None,
-                Some(strategy),
-                Cause::PodDeleted,
-                "end of the pod",
-            )
-        };
-        // If the move is refused, the pod still ends, without waiting for calls.
-        self.begin_if_possible(switchover_request);
-    }
-
-    /// Begins a move that no person waits for, so that a refusal is not reported.
-    pub(super) fn begin_if_possible(&mut self, request: SwitchoverRequest) {
-        let preconditions = self.switchover_preconditions(request.to);
-        if let Ok(Some(step)) = self.switchover.begin(now(), request, &preconditions) {
-            self.run_switchover_step(step);
+        let (mut request, objection) =
+            self.plan_request(Wish::of(Trigger::PodEnd), "end of the pod");
+        request.timeout = request.timeout.min(left);
+        // Otherwise the pod ends without waiting for calls.
+        if objection.is_none() && request.strategy != SwitchoverStrategy::Immediate {
+            self.begin_planned(request);
         }
     }
 
-    /// Moves the role once a standby that has verified the configuration with this hash is ready.
-    pub(super) fn switch_over_for_config(
-        &mut self,
-        hash: String,
-        what: String,
-        strategy: Option<SwitchoverStrategy>,
-    ) {
-        self.successor_wait.await_verifier(hash, what, strategy);
+    /// Moves the role once a standby that has verified the configuration with this hash is ready, and has the data.
+    pub(super) fn switch_over_for_config(&mut self, hash: String, what: String, trigger: Trigger) {
+        self.successor_wait.config_move = Some(ConfigMove::new(hash, what, trigger));
         self.tick_config_switchover();
     }
 
     fn tick_config_switchover(&mut self) {
-        let Some((to, strategy, who)) = self
-            .successor_wait
-            .take_config_move(&self.context, &self.asterisk.config)
-        else {
+        let pending = self.successor_wait.config_move.take();
+        let Some(pending) = pending.filter(|_| self.context.is_active()) else {
             return;
         };
-        // A refused switchover is retried later.
-        let _ = self.begin_switchover(to.as_deref(), strategy, Cause::Switchover, &who);
+        let wish = pending.wish(&self.context, &self.asterisk.config);
+        let has_verifier = !wish.among.is_empty();
+        let (request, objection) = self.plan_request(wish, &pending.requester());
+        let lacks_data = matches!(objection, Some(Objection::LacksData { .. }));
+        if pending.waits(now(), has_verifier, lacks_data) {
+            self.successor_wait.config_move = Some(pending);
+        } else if !lacks_data {
+            // A refused switchover is retried later.
+            let _ = self.begin_or_refuse(request, objection.map(Into::into));
+        }
     }
 
     /// Runs the steps of moves and drills that are due.
@@ -148,15 +127,11 @@ impl Controller {
             self.run_switchover_step(step);
         }
         let failback_to = self.context.view().failback_to;
-        if failback_to.is_some() && !self.switchover.is_busy() {
-            let (strategy, who) = (SwitchoverStrategy::Immediate, "failover.preferredNode");
-            let request = self.settings.switchover_request(
-                failback_to,
-                Some(strategy),
-                Cause::Preferred,
-                who,
-            );
-            self.begin_if_possible(request);
+        let may_try = self.successor_wait.may_try_failback(now());
+        if let Some(seat) = failback_to.filter(|_| may_try)
+            && let (request, None) = self.plan_failback(seat)
+        {
+            self.begin_planned(request);
         }
         // All nodes have the same schedule, but only the active acts on it.
         if self.settings.drills.is_due(Timestamp::now()) && self.context.is_active() {
@@ -166,7 +141,7 @@ impl Controller {
 
     /// Time until the next step of a move, or the next drill.
     pub(super) fn switchover_wait(&self) -> Option<Duration> {
-        let pending = self.successor_wait.next_deadline();
+        let pending = self.successor_wait.next_deadline(now());
         let due = self
             .switchover
             .next_deadline()
@@ -211,14 +186,33 @@ impl Controller {
         }
     }
 
-    pub(super) fn on_successor_synced(&mut self, is_synced: bool) {
+    /// A move may have waited for an hour, and only now are its calls known: so it is planned again.
+    pub(super) fn on_successor_synced(&mut self, is_synced: bool, calls: Calls) {
+        let Some(request) = self.switchover.syncing().cloned() else {
+            return;
+        };
+        let plan = self.plan_again(&request, calls, is_synced);
+        let is_awaited = request.wish.trigger != Trigger::WriteFault;
+        if let Some(objection @ Objection::LacksData { .. }) = &plan.objection
+            && is_awaited
+        {
+            tracing::warn!(who = request.requested_by, reason = objection.reason(), %objection, "switchover refused");
+            self.switchover.call_off(objection);
+            self.successor_wait.on_called_off(now());
+            self.context
+                .count_suppressed(&mut self.history, objection.reason());
+            return;
+        }
+        if request.strategy == SwitchoverStrategy::Drain
+            && plan.strategy != request.strategy
+            && calls.drain_splits_one
+        {
+            tracing::info!(strategy = ?plan.strategy, "Drain would split a call: the switchover takes another strategy");
+            self.switchover.change_strategy(now(), plan.strategy);
+        }
         // A sync without a named successor waits only for the standbys that keep up.
-        let is_named = self
-            .switchover
-            .progress()
-            .is_some_and(|it| it.request.to.is_some());
-        let is_synced = is_synced && (is_named || !self.context.successor_may_lack_data(None));
-        if let Some(step) = self.switchover.on_synced(now(), is_synced) {
+        let has_all = request.to.is_some() || plan.successor.is_none_or(|it| it.missing.is_empty());
+        if let Some(step) = self.switchover.on_synced(now(), is_synced && has_all) {
             self.run_switchover_step(step);
         }
     }
@@ -268,36 +262,6 @@ impl Controller {
             self.context.count_suppressed(&mut self.history, reason);
         } else if !self.on_health_refused(reason) {
             self.context.count_suppressed(&mut self.history, reason);
-        }
-    }
-
-    pub(super) fn switchover_preconditions(&self, to: Option<Seat>) -> Preconditions {
-        Preconditions {
-            is_serving: self.context.is_active()
-                && (self.asterisk.supervisor.phase() == Phase::Booted
-                    || self.asterisk.graceful_stop.refuses_calls())
-                && !self.shutdown.is_started(),
-            is_paused: self.settings.live().paused,
-            has_successor: self.context.has_successor(to),
-            can_take_address: self.traffic.address.can_successor_take(&self.context, to),
-            drain_blocker: self.asterisk.drain_blocker(&self.context),
-            recovers_calls: self.context.config.file.calls.recover,
-        }
-    }
-
-    pub(super) fn drill_conditions(&self) -> DrillConditions {
-        let view = *self.context.view();
-        let mut others = peer_seats(&self.context.config, &view);
-        DrillConditions {
-            is_paused: self.settings.live().paused,
-            is_switching_over: self.switchover.is_busy(),
-            level: self.health.assessment().status.level,
-            are_standbys_ready: others.all(|seat| {
-                let is_well = view.peer_ranks[seat] < HealthLevel::Critical as u8
-                    && !self.context.may_lack_data(seat);
-                view.is_peer_ready[seat] && is_well
-                    || view.is_peer_up[seat] && self.context.is_voter(seat)
-            }),
         }
     }
 

@@ -6,10 +6,13 @@ use pbx_asterisk::drain;
 use pbx_asterisk::flush::Commit;
 use pbx_call_state::leg_store::Relayed;
 use pbx_call_state::redial::original_channel_id;
-use pbx_call_state::tracker::{self, HandoverForecast};
+use pbx_call_state::tracker::{self, CallSummary, HandoverForecast};
 use pbx_calls::HandoverNotice;
 use pbx_core::{BootTime, Cause, Seat};
 use pbx_crds::switchover::SwitchoverStrategy;
+use pbx_planner::Wish;
+use pbx_planner::facts::Calls;
+use pbx_planner::rule::Trigger;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, spawn_local};
 
@@ -38,21 +41,62 @@ const LAST_CALL_DELAY: Duration = Duration::from_secs(2);
 /// A standby announces a configuration as soon as its trial has passed, and its readiness follows with a heartbeat; a cold one stops its Asterisk first.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A move for a configuration is asked for again every 30 s for as long as it is needed.
+const CONFIG_MOVE_LIFETIME: Duration = Duration::from_secs(35);
+
+/// After a move was called off for its data.
+const FAILBACK_RETRY_DELAY: Duration = Duration::from_secs(30);
+
 /// A move to a standby that runs a changed configuration.
-struct ConfigSwitchover {
+pub(super) struct ConfigMove {
     hash: String,
     what: String,
-    strategy: Option<SwitchoverStrategy>,
-    /// Until when such a standby is waited for.
-    until: BootTime,
+    trigger: Trigger,
+    asked_at: BootTime,
+}
+
+impl ConfigMove {
+    pub(super) fn new(hash: String, what: String, trigger: Trigger) -> Self {
+        Self {
+            hash,
+            what,
+            trigger,
+            asked_at: now(),
+        }
+    }
+
+    /// Only the ready standbys that run the configuration: another may still count as ready, though it has just begun its own trial.
+    pub(super) fn wish(&self, context: &Context, configs: &ConfigState) -> Wish {
+        let seats = configs.verifiers(&self.hash);
+        let seats = seats.filter_map(|node| context.seat_of(node).ok());
+        let ready = seats.filter(|seat| context.has_successor(Some(*seat)));
+        Wish {
+            among: ready.map(|seat| seat.0.into()).collect(),
+            ..Wish::of(self.trigger)
+        }
+    }
+
+    pub(super) fn requester(&self) -> String {
+        format!("configuration {}, for {}", self.hash, self.what)
+    }
+
+    pub(super) fn waits(&self, now: BootTime, has_verifier: bool, lacks_data: bool) -> bool {
+        let waited = now.since(self.asked_at);
+        if has_verifier {
+            lacks_data && waited < CONFIG_MOVE_LIFETIME
+        } else {
+            waited < SUCCESSOR_TIMEOUT
+        }
+    }
 }
 
 #[derive(Default)]
 pub(super) struct SuccessorWait {
     /// The move for a changed configuration, until a successor is ready.
-    config_switchover: Option<ConfigSwitchover>,
+    pub(super) config_move: Option<ConfigMove>,
     /// Brings its successor up to date.
     sync_task: Option<AbortHandle>,
+    failback_at: BootTime,
 }
 
 impl SuccessorWait {
@@ -74,12 +118,15 @@ impl SuccessorWait {
             data::sync(context, asterisk, to),
         );
         let call_stream = wait_for_call_stream(context, to.or_else(|| context.best_standby()));
+        let summary = context.call_summary();
         let task = context.spawn(async move {
             if waits {
                 delay.await;
             }
             let _ = tokio::time::timeout(CALL_STREAM_TIMEOUT, call_stream).await;
-            TaskEvent::SuccessorSynced(sync.await)
+            let is_synced = sync.await;
+            let summary = tokio::time::timeout(CALL_REPLICATION_TIMEOUT, summary).await;
+            TaskEvent::SuccessorSynced(is_synced, calls_of(&summary.unwrap_or_default()))
         });
         // The answer for a move that was called off says nothing of this one.
         if let Some(previous) = self.sync_task.replace(task) {
@@ -87,48 +134,30 @@ impl SuccessorWait {
         }
     }
 
-    pub(super) fn await_verifier(
-        &mut self,
-        hash: String,
-        what: String,
-        strategy: Option<SwitchoverStrategy>,
-    ) {
-        self.config_switchover = Some(ConfigSwitchover {
-            hash,
-            what,
-            strategy,
-            until: now().after(SUCCESSOR_TIMEOUT),
+    pub(super) fn on_called_off(&mut self, now: BootTime) {
+        self.failback_at = now.after(FAILBACK_RETRY_DELAY);
+    }
+
+    pub(super) fn may_try_failback(&self, now: BootTime) -> bool {
+        now >= self.failback_at
+    }
+
+    pub(super) fn next_deadline(&self, now: BootTime) -> Option<BootTime> {
+        let of_config = self.config_move.iter().flat_map(|pending| {
+            [SUCCESSOR_TIMEOUT, CONFIG_MOVE_LIFETIME].map(|wait| pending.asked_at.after(wait))
         });
+        let all = of_config.chain([self.failback_at]);
+        all.filter(|at| *at > now).min()
     }
+}
 
-    /// The successor, strategy and requester of the move for a changed configuration, once that is due.
-    pub(super) fn take_config_move(
-        &mut self,
-        context: &Context,
-        configs: &ConfigState,
-    ) -> Option<(Option<String>, Option<SwitchoverStrategy>, String)> {
-        let is_active = context.is_active();
-        let pending = self.config_switchover.take().filter(|_| is_active)?;
-        // Another standby may still count as ready, though it has just begun its own trial.
-        let is_ready = |node: &&str| {
-            context
-                .seat_of(node)
-                .is_ok_and(|seat| context.has_successor(Some(seat)))
-        };
-        let to = configs
-            .verifiers(&pending.hash)
-            .find(is_ready)
-            .map(str::to_owned);
-        if to.is_none() && now() < pending.until {
-            self.config_switchover = Some(pending);
-            return None;
-        }
-        let who = format!("configuration {}, for {}", pending.hash, pending.what);
-        Some((to, pending.strategy, who))
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<BootTime> {
-        self.config_switchover.as_ref().map(|pending| pending.until)
+/// What the strategies would do to these calls.
+fn calls_of(summary: &CallSummary) -> Calls {
+    let calls = || summary.by_kind.iter().filter(|calls| calls.count > 0);
+    Calls {
+        drain_splits_one: calls().any(|calls| calls.relayed == Relayed::Partly),
+        move_cuts_one: calls().any(|calls| !calls.is_recoverable),
+        ..Calls::default()
     }
 }
 

@@ -20,8 +20,11 @@ use crate::daemon::ToCore;
 /// A peer's report, by its seat.
 pub type SeatReport = (usize, Arc<Report>);
 
+/// This sidecar's version.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
 /// What the controller needs of a peer's report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct PeerState {
     /// It has no Asterisk.
@@ -31,8 +34,11 @@ pub struct PeerState {
     pub has_failing_commands: bool,
     /// It is active, and knows that the address is elsewhere.
     pub lacks_address: bool,
-    /// One of its copies is not current.
-    pub lacks_data: bool,
+    /// Its copies that are not current.
+    pub lacking: Vec<CopyStatus>,
+    /// It has not read all its data since its start.
+    pub is_indexing: bool,
+    pub has_other_release: bool,
     /// It runs 0.1.0, which never tells the position of its data.
     pub is_legacy: bool,
 }
@@ -127,18 +133,21 @@ async fn receive_stream(
                     let _ = to_core.send(timings).await;
                 }
                 let reason = report.problem.as_ref().map(|problem| &*problem.reason);
+                let lacking = report.copies.iter().filter(|copy| copy.is_lacking());
                 let state = PeerState {
                     is_voter: report.detail == VOTER,
                     is_paused: report.paused,
                     has_failing_commands: reason == Some(COMMAND_FAILED),
                     lacks_address: reason == Some(ADDRESS_ELSEWHERE),
-                    lacks_data: report.copies.iter().any(CopyStatus::is_lacking),
+                    lacking: lacking.cloned().collect(),
+                    is_indexing: report.release.is_some() && report.data.is_none(),
+                    has_other_release: report.release.as_deref() != Some(RELEASE),
                     is_legacy: report.timings.is_none(),
                 };
                 states.send_if_modified(|states| {
                     states
                         .get_mut(seat)
-                        .is_some_and(|known| known.replace(state) != Some(state))
+                        .is_some_and(|known| known.replace(state.clone()) != Some(state))
                 });
                 if peer_reports.send((seat, Arc::new(report))).await.is_err() {
                     return;

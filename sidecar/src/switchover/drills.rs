@@ -1,4 +1,4 @@
-//! When a drill is due, and why one is skipped. Pure.
+//! When a drill is due. Pure.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -6,7 +6,6 @@ use std::time::Duration;
 use croner::Cron;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use pbx_crds::health::HealthLevel;
 use pbx_crds::report::Problem;
 use thiserror::Error;
 
@@ -46,19 +45,6 @@ pub struct Schedule {
 pub struct Drills {
     schedule: Option<Schedule>,
     problem: Option<Problem>,
-}
-
-/// The cluster's state when a drill is due.
-#[derive(Clone, Copy, Debug)]
-pub struct DrillConditions {
-    /// Maintenance.
-    pub is_paused: bool,
-    /// Another move is under way.
-    pub is_switching_over: bool,
-    /// This node's health level.
-    pub level: HealthLevel,
-    /// Every other node is up, and could take over or only votes.
-    pub are_standbys_ready: bool,
 }
 
 impl Drills {
@@ -126,18 +112,6 @@ impl Schedule {
     }
 }
 
-/// Why a drill would prove nothing now; `None`: it may begin.
-pub fn skip_reason(conditions: DrillConditions) -> Option<&'static str> {
-    [
-        (conditions.is_paused, "Paused"),
-        (conditions.is_switching_over, "Busy"),
-        (!conditions.are_standbys_ready, "StandbyNotReady"),
-        (conditions.level >= HealthLevel::Critical, "NodeSick"),
-    ]
-    .into_iter()
-    .find_map(|(applies, reason)| applies.then_some(reason))
-}
-
 fn next_occurrence(
     cron: &Cron,
     schedule: &str,
@@ -190,49 +164,5 @@ mod tests {
         assert_eq!(drills.wait(now), Some(Duration::from_hours(1)));
         drills.apply(None, now);
         assert_eq!(drills.wait(now), None);
-    }
-
-    #[test]
-    fn a_drill_needs_a_healthy_pair() {
-        let healthy = DrillConditions {
-            is_paused: false,
-            is_switching_over: false,
-            level: HealthLevel::Warning,
-            are_standbys_ready: true,
-        };
-        assert_eq!(skip_reason(healthy), None);
-        let cases = [
-            (
-                DrillConditions {
-                    is_paused: true,
-                    ..healthy
-                },
-                "Paused",
-            ),
-            (
-                DrillConditions {
-                    is_switching_over: true,
-                    ..healthy
-                },
-                "Busy",
-            ),
-            (
-                DrillConditions {
-                    are_standbys_ready: false,
-                    ..healthy
-                },
-                "StandbyNotReady",
-            ),
-            (
-                DrillConditions {
-                    level: HealthLevel::Critical,
-                    ..healthy
-                },
-                "NodeSick",
-            ),
-        ];
-        for (conditions, reason) in cases {
-            assert_eq!(skip_reason(conditions), Some(reason));
-        }
     }
 }

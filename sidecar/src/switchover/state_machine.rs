@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Before the core is asked, the successor gets the newest data, which the phones do not notice. Then the trunks are unregistered, AstDB is committed, and with Move the calls
-//! are replicated to the other nodes. Only a move that waits for calls can be cancelled. Not here: whether the move is safe (the core),
+//! are replicated to the other nodes. Only a move that waits for calls can be cancelled. Not here: whether it begins (`pbx-planner`) and is safe (the core),
 //! what closes Asterisk (`drain.rs` in `pbx-asterisk`), how calls are taken over (`pbx-calls`).
 
 use std::time::Duration;
@@ -21,12 +21,16 @@ use std::time::Duration;
 use pbx_call_state::tracker::HandoverForecast;
 use pbx_core::{BootTime, Cause, Seat};
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
+use pbx_planner::Wish;
+use pbx_planner::objection::Objection;
 use thiserror::Error;
 
 /// Calls are counted this often while a move waits for them to end.
 pub const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// The core answers at once; this is for an answer that was lost in a full queue.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+const WAITING_MESSAGE: &str = "waits for the end of calls";
 
 /// Added to the messages of a move whose sync ran out of time, or could not ask Asterisk.
 const UNSYNCED_REMARK: &str =
@@ -39,6 +43,8 @@ const UNFLUSHED_REMARK: &str =
 /// A requested move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SwitchoverRequest {
+    /// What the planner was asked, and is asked again once the successor is up to date.
+    pub wish: Wish,
     /// The successor; `None` picks the best standby.
     pub to: Option<Seat>,
     /// Switchover, Drill, or another planned cause.
@@ -51,52 +57,12 @@ pub struct SwitchoverRequest {
     pub requested_by: String,
 }
 
-/// The node's state when a move is requested.
-#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
-#[derive(Clone, Debug)]
-pub struct Preconditions {
-    /// This node serves, and its Asterisk is fully booted.
-    pub is_serving: bool,
-    /// Maintenance.
-    pub is_paused: bool,
-    /// The successor, or some standby, could take over.
-    pub has_successor: bool,
-    /// As far as is known, it could also take the address (`network.commands`).
-    pub can_take_address: bool,
-    /// Why Drain would lose the calls: floating addresses take their traffic to the successor.
-    pub drain_blocker: Option<String>,
-    /// A successor takes over the calls of a dead Asterisk.
-    pub recovers_calls: bool,
-}
-
 /// Why a move is not begun. Nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SwitchoverError {
-    /// The request went to a node that is not serving.
-    #[error("this node is not active, or its Asterisk is just starting: ask the active node")]
-    NotActive,
-    /// Maintenance.
-    #[error("the cluster is paused: resume it first")]
-    Paused,
-    /// No standby could take over.
-    #[error("no standby is ready to take over: see the state of the nodes")]
-    NoSuccessor,
-    /// The move would leave the address behind.
-    #[error(
-        "the successor's network.commands fail (CommandFailed), so it might not get the address: mend them first"
-    )]
-    CannotTakeAddress,
-    /// Another move is under way.
-    #[error("a switchover is under way: wait for its end or cancel it")]
-    Busy,
-    /// Drain would lose the calls when the floating addresses move.
-    #[error("floating addresses take the calls along: {0}; or choose WhenIdle or Immediate")]
-    CannotDrain(String),
-    /// Move needs call recovery, which is off.
-    #[error(
-        "calls cannot be taken along while calls.recover is false: set it to true, or choose Drain, WhenIdle or Immediate"
-    )]
-    CannotMoveCalls,
+    /// The planner's.
+    #[error(transparent)]
+    Objection(#[from] Objection),
     /// The named successor does not exist.
     #[error("there is no node {0}: see the list of nodes")]
     NoSuchNode(String),
@@ -112,12 +78,7 @@ impl SwitchoverError {
     /// Stable, for metrics and the status.
     pub fn reason(&self) -> &'static str {
         match self {
-            Self::NotActive => "NotActive",
-            Self::Paused => "Paused",
-            Self::NoSuccessor | Self::CannotTakeAddress => "NoHeir",
-            Self::Busy => "Busy",
-            Self::CannotDrain(_) => "CannotDrain",
-            Self::CannotMoveCalls => "CannotTakeCalls",
+            Self::Objection(objection) => objection.reason(),
             Self::NoSuchNode(_) => "NoSuchNode",
             Self::Malformed(_) => "NotUnderstood",
             Self::NothingToCancel => "NothingToCancel",
@@ -207,20 +168,22 @@ enum Stage {
 }
 
 impl Switchover {
-    /// Begins a move and returns its first step. A waiting move gets its first step from [`Switchover::on_tick`] instead.
+    /// Begins a move that the planner allows, also in the place of one that waits for the end of calls, and returns its first step. A waiting move gets its
+    /// first step from [`Switchover::on_tick`] instead.
     pub fn begin(
         &mut self,
         now: BootTime,
         request: SwitchoverRequest,
-        preconditions: &Preconditions,
     ) -> Result<Option<SwitchoverStep>, SwitchoverError> {
-        check_preconditions(&request, preconditions, self.stage)?;
+        if self.is_moving() {
+            return Err(Objection::Busy.into());
+        }
         let (strategy, until) = (request.strategy, now.after(request.timeout));
         (self.is_sync_late, self.is_unflushed) = (false, false);
         self.progress = Some(Progress {
             request,
             state: SwitchoverState::Waiting,
-            message: "waits for the end of calls".to_owned(),
+            message: WAITING_MESSAGE.to_owned(),
             calls_left: None,
         });
         if strategy == SwitchoverStrategy::WhenIdle {
@@ -234,27 +197,31 @@ impl Switchover {
         Ok(Some(self.sync(None)))
     }
 
-    /// Why [`Switchover::begin`] would refuse the move.
-    pub fn objection(
-        &self,
-        request: &SwitchoverRequest,
-        preconditions: &Preconditions,
-    ) -> Option<SwitchoverError> {
-        check_preconditions(request, preconditions, self.stage).err()
+    /// The request of the move whose successor is being brought up to date.
+    pub fn syncing(&self) -> Option<&SwitchoverRequest> {
+        let is_syncing = matches!(self.stage, Stage::Syncing { .. });
+        Some(&self.progress.as_ref().filter(|_| is_syncing)?.request)
     }
 
-    /// Like [`Switchover::begin`], but replaces a move that waits for the end of calls.
-    pub fn begin_instead_of_waiting(
-        &mut self,
-        now: BootTime,
-        request: SwitchoverRequest,
-        preconditions: &Preconditions,
-    ) -> Result<Option<SwitchoverStep>, SwitchoverError> {
-        if !self.is_moving() {
-            check_preconditions(&request, preconditions, Stage::Idle)?;
-            self.stage = Stage::Idle;
+    /// Ends that move: the planner no longer allows it.
+    pub fn call_off(&mut self, objection: &Objection) {
+        if self.syncing().is_some() {
+            self.end(SwitchoverState::Refused, &objection.to_string());
         }
-        self.begin(now, request, preconditions)
+    }
+
+    /// Gives that move another strategy, now that its calls are known.
+    pub fn change_strategy(&mut self, now: BootTime, strategy: SwitchoverStrategy) {
+        let (Stage::Syncing { waits_until }, Some(progress)) =
+            (&mut self.stage, &mut self.progress)
+        else {
+            return;
+        };
+        progress.request.strategy = strategy;
+        if strategy == SwitchoverStrategy::WhenIdle {
+            *waits_until = Some(now.after(progress.request.timeout));
+            self.set_progress(SwitchoverState::Waiting, WAITING_MESSAGE);
+        }
     }
 
     /// A move that waits for the end of calls goes ahead at `latest`, if its timeout is later.
@@ -520,38 +487,6 @@ impl Switchover {
     fn end(&mut self, state: SwitchoverState, message: &str) {
         self.stage = Stage::Idle;
         self.set_progress(state, message);
-    }
-}
-
-fn check_preconditions(
-    request: &SwitchoverRequest,
-    preconditions: &Preconditions,
-    stage: Stage,
-) -> Result<(), SwitchoverError> {
-    if stage != Stage::Idle {
-        return Err(SwitchoverError::Busy);
-    }
-    if !preconditions.is_serving {
-        return Err(SwitchoverError::NotActive);
-    }
-    if preconditions.is_paused {
-        return Err(SwitchoverError::Paused);
-    }
-    if !preconditions.has_successor {
-        return Err(SwitchoverError::NoSuccessor);
-    }
-    // A node that ends hands over in any case.
-    if !preconditions.can_take_address && request.cause != Cause::PodDeleted {
-        return Err(SwitchoverError::CannotTakeAddress);
-    }
-    match &preconditions.drain_blocker {
-        Some(why) if request.strategy == SwitchoverStrategy::Drain => {
-            Err(SwitchoverError::CannotDrain(why.clone()))
-        }
-        _ if request.strategy == SwitchoverStrategy::Move && !preconditions.recovers_calls => {
-            Err(SwitchoverError::CannotMoveCalls)
-        }
-        _ => Ok(()),
     }
 }
 

@@ -3,18 +3,11 @@
 use super::*;
 
 const NOW: BootTime = BootTime(1_000_000_000_000);
-const READY: Preconditions = Preconditions {
-    is_serving: true,
-    is_paused: false,
-    has_successor: true,
-    can_take_address: true,
-    drain_blocker: None,
-    recovers_calls: true,
-};
 const SYNC: SwitchoverStep = SwitchoverStep::Sync { to: None };
 
 fn request(strategy: SwitchoverStrategy) -> SwitchoverRequest {
     SwitchoverRequest {
+        wish: Wish::of(pbx_planner::rule::Trigger::Request),
         to: None,
         cause: Cause::Switchover,
         strategy,
@@ -29,7 +22,7 @@ fn at(milliseconds: u64) -> BootTime {
 
 fn started(strategy: SwitchoverStrategy) -> Switchover {
     let mut switchover = Switchover::default();
-    switchover.begin(NOW, request(strategy), &READY).unwrap();
+    switchover.begin(NOW, request(strategy)).unwrap();
     switchover.on_synced(NOW, true);
     switchover
 }
@@ -39,20 +32,38 @@ fn state(switchover: &Switchover) -> SwitchoverState {
 }
 
 #[test]
-fn a_waiting_move_is_replaced_only_by_one_that_can_begin() {
+fn only_a_waiting_move_is_replaced() {
     let mut switchover = started(SwitchoverStrategy::WhenIdle);
-    let mut replace = |strategy, preconditions: &Preconditions| {
-        switchover.begin_instead_of_waiting(at(1), request(strategy), preconditions)
+    let mut replace = || switchover.begin(at(1), request(SwitchoverStrategy::Drain));
+    assert_eq!(replace(), Ok(Some(SYNC)));
+    assert_eq!(replace(), Err(Objection::Busy.into()));
+}
+
+#[test]
+fn a_move_is_called_off_or_changed_only_during_its_sync() {
+    let syncing = || {
+        let mut switchover = Switchover::default();
+        let drain = request(SwitchoverStrategy::Drain);
+        switchover.begin(NOW, drain).unwrap();
+        switchover
     };
-    let without_recovery = Preconditions {
-        recovers_calls: false,
-        ..READY
-    };
-    let refused = replace(SwitchoverStrategy::Move, &without_recovery);
-    assert_eq!(refused, Err(SwitchoverError::CannotMoveCalls));
-    assert_eq!(replace(SwitchoverStrategy::Drain, &READY), Ok(Some(SYNC)));
-    let second = replace(SwitchoverStrategy::Drain, &READY);
-    assert_eq!(second, Err(SwitchoverError::Busy));
+    let mut switchover = syncing();
+    switchover.call_off(&Objection::Paused);
+    assert_eq!(state(&switchover), SwitchoverState::Refused);
+    assert_eq!(switchover.on_synced(NOW, true), None);
+
+    let mut switchover = syncing();
+    switchover.change_strategy(NOW, SwitchoverStrategy::WhenIdle);
+    let step = switchover.on_synced(NOW, true);
+    assert_eq!(step, Some(SwitchoverStep::CountCalls));
+    assert_eq!(state(&switchover), SwitchoverState::Waiting);
+
+    let mut switchover = syncing();
+    switchover.change_strategy(NOW, SwitchoverStrategy::Move);
+    switchover.on_synced(NOW, true);
+    switchover.call_off(&Objection::Paused);
+    let step = switchover.on_unregistered(NOW);
+    assert_eq!(step, Some(SwitchoverStep::ReplicateCalls));
 }
 
 #[test]
@@ -68,7 +79,7 @@ fn a_limit_shortens_the_wait_for_calls_and_never_lengthens_it() {
 #[test]
 fn an_immediate_move_syncs_unregisters_asks_and_is_done_with_the_demotion() {
     let mut switchover = Switchover::default();
-    let first = switchover.begin(NOW, request(SwitchoverStrategy::Immediate), &READY);
+    let first = switchover.begin(NOW, request(SwitchoverStrategy::Immediate));
     assert_eq!(first, Ok(Some(SYNC)));
     assert_eq!(switchover.on_unregistered(at(1)), None);
     let second = switchover.on_synced(at(2), true);
@@ -189,7 +200,7 @@ fn move_goes_on_after_the_time_for_its_sync_and_says_so() {
             to,
             ..request(SwitchoverStrategy::Immediate)
         };
-        let first = switchover.begin(NOW, named, &READY);
+        let first = switchover.begin(NOW, named);
         assert_eq!(first, Ok(Some(SwitchoverStep::Sync { to })));
         switchover.on_synced(at(5000), is_in_time);
         switchover.on_unregistered(at(5003));
@@ -253,65 +264,4 @@ fn demotion_while_waiting_refuses_the_switchover() {
     let mut switchover = started(SwitchoverStrategy::WhenIdle);
     switchover.on_demoted();
     assert_eq!(state(&switchover), SwitchoverState::Refused);
-}
-
-#[test]
-fn each_failed_precondition_has_its_error() {
-    let refused = |preconditions| {
-        let mut switchover = Switchover::default();
-        let drain = request(SwitchoverStrategy::Drain);
-        let error = switchover.begin(NOW, drain, &preconditions).unwrap_err();
-        assert!(!switchover.is_busy());
-        error
-    };
-    let cases = [
-        (
-            Preconditions {
-                is_serving: false,
-                ..READY
-            },
-            SwitchoverError::NotActive,
-        ),
-        (
-            Preconditions {
-                is_paused: true,
-                ..READY
-            },
-            SwitchoverError::Paused,
-        ),
-        (
-            Preconditions {
-                has_successor: false,
-                ..READY
-            },
-            SwitchoverError::NoSuccessor,
-        ),
-        (
-            Preconditions {
-                can_take_address: false,
-                ..READY
-            },
-            SwitchoverError::CannotTakeAddress,
-        ),
-        (
-            Preconditions {
-                drain_blocker: Some("why".into()),
-                ..READY
-            },
-            SwitchoverError::CannotDrain("why".into()),
-        ),
-    ];
-    for (preconditions, error) in cases {
-        assert_eq!(refused(preconditions), error);
-    }
-    let without = Preconditions {
-        recovers_calls: false,
-        ..READY
-    };
-    let taking = request(SwitchoverStrategy::Move);
-    let refused = Switchover::default().begin(NOW, taking, &without);
-    assert_eq!(refused, Err(SwitchoverError::CannotMoveCalls));
-    let mut busy = started(SwitchoverStrategy::WhenIdle);
-    let second = busy.begin(NOW, request(SwitchoverStrategy::Immediate), &READY);
-    assert_eq!(second, Err(SwitchoverError::Busy));
 }

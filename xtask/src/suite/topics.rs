@@ -24,7 +24,7 @@ static TOPICS: [Topic; 14] = [
     topic("manual", &[]),
     topic("networks", &["pbx-vip"]),
     topic("status", &["pbx-crds", "pbx-operator", "pbx-pinned-tls"]),
-    topic("switchover", &["pbx-sidecar"]),
+    topic("switchover", &["pbx-planner", "pbx-sidecar"]),
     topic("tools", &["pbx-bench", "pbx-testkit", "pbx-tests", "xtask"]),
     topic("upgrade", &[]),
 ];

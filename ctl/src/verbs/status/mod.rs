@@ -28,7 +28,7 @@ pub struct Arguments {
     /// Keep the screen current
     #[arg(short, long, conflicts_with = "wait")]
     watch: bool,
-    /// First wait until a node serves and all others are ready
+    /// First wait until a node serves and all others are ready and have had their first copy
     #[arg(long)]
     wait: bool,
     /// How long --wait waits

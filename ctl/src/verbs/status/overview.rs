@@ -4,7 +4,7 @@ use anyhow::Result;
 use jiff::Timestamp;
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
-use pbx_crds::copies::{COPY_BEHIND, CopyStatus, why_behind};
+use pbx_crds::copies::{COPY_BEHIND, CopyLevel, CopyStatus, names_at, why_behind};
 use pbx_crds::data_holders::DATA_CONDITIONS;
 use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::ledger::Ledger;
@@ -44,7 +44,7 @@ pub struct Overview {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     pub state: State,
-    /// A node serves, all others are ready, and no change is under way.
+    /// A node serves, all others are ready and have had their first copy, and no change is under way.
     #[serde(rename = "ready")]
     pub is_ready: bool,
     pub active: Option<String>,
@@ -130,7 +130,7 @@ impl Overview {
                 true if problems.is_empty() => State::Healthy,
                 true => State::Degraded,
             },
-            is_ready: serves && nodes.iter().all(|node| node.ready) && facts.is_reconciled(),
+            is_ready: serves && nodes.iter().all(Node::is_whole) && facts.is_reconciled(),
             active: active.map(|node| node.name.clone()),
             calls: None,
             switchover,
@@ -163,6 +163,12 @@ impl Overview {
             node.link_times.clear();
         }
         overview
+    }
+}
+
+impl Node {
+    fn is_whole(&self) -> bool {
+        self.ready && names_at(&self.copies, CopyLevel::CatchingUp).is_none()
     }
 }
 

@@ -79,6 +79,8 @@ pub struct RolloutFacts {
     approved: Option<String>,
     /// `None`: the active's pod is deleted without a switchover.
     strategies: Option<switchover::Strategies>,
+    /// The UID of the pod whose data the owner gives up.
+    accepted_loss: Option<String>,
     /// The switchover annotation.
     request: Option<String>,
     turn: queue::Turn,
@@ -94,6 +96,7 @@ impl RolloutFacts {
             needs_approval: cluster.spec.rollout.approval == Approval::Manual,
             approved: annotation(names::APPROVAL_ANNOTATION),
             strategies: switchover::Strategies::of(&cluster.spec),
+            accepted_loss: annotation(names::DATA_LOSS_ANNOTATION),
             request: annotation(names::SWITCHOVER_ANNOTATION),
             ..Self::default()
         }
@@ -226,12 +229,14 @@ fn step_of_old_pod(
     if let Some(step) = replace_first(observed, Some(active), standbys.copied(), why, now) {
         return step;
     }
-    let mut new = new.iter();
-    if let Some(message) = new.find_map(|pod| pending_replication(observed, pod)) {
+    let pending = |pod: &&PodFacts| pending_replication(observed, pod);
+    if let Some(message) = new.iter().find_map(pending) {
         return rolling(message);
     }
     let last = old.first().expect("there is an old pod");
-    switchover::step(observed, last, now).unwrap_or_else(|| replace(last, why))
+    switchover::wait_for_successor(observed, new, last)
+        .or_else(|| switchover::step(observed, last, now))
+        .unwrap_or_else(|| replace(last, why))
 }
 
 /// Replaces the first of `pods` that may go, or else waits for the data of the first.

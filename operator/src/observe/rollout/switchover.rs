@@ -5,9 +5,14 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::cluster::PbxClusterSpec;
+use pbx_crds::copies::why_behind;
 use pbx_crds::network::NetworkMode;
 use pbx_crds::status::AsteriskState;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStatus, SwitchoverStrategy};
+use pbx_planner::facts::{Facts, Missing, Standby};
+use pbx_planner::objection::Objection;
+use pbx_planner::rule::{Rule, Settings, Trigger, WAIT_FOR_DATA};
+use pbx_planner::{Wish, plan};
 
 use super::{Rollout, old_pods, rolling};
 use crate::observe::facts::{Observed, PodFacts};
@@ -30,27 +35,70 @@ pub struct Strategies {
 impl Strategies {
     /// `None`: the pod is just deleted.
     pub fn of(spec: &PbxClusterSpec) -> Option<Self> {
-        use SwitchoverStrategy::{Drain, Immediate, Move, WhenIdle};
-        let waiting = match spec.network.mode {
-            NetworkMode::Pod => Drain,
-            NetworkMode::Host => WhenIdle,
+        let settings = Settings {
+            switchover: spec.failover.switchover.strategy,
+            rollout: spec.rollout.strategy,
+            recovers_calls: spec.calls.recover,
+            is_on_host_network: spec.network.mode == NetworkMode::Host,
+            is_traffic_slow: spec.network.wait_for_traffic.is_some()
+                || spec.network.commands.is_some(),
+            ..Settings::default()
         };
-        // Callers would hear silence while the address moves.
-        let is_slow = spec.network.wait_for_traffic.is_some() || spec.network.commands.is_some();
-        let preferred = match (spec.rollout.strategy, spec.failover.switchover.strategy) {
-            (Some(Immediate), Immediate) => return None,
-            (None, Immediate) if spec.calls.recover && !is_slow => Move,
-            (None, Immediate) => waiting,
-            (Some(chosen), _) | (None, chosen) => chosen,
-        };
-        let fallback = match preferred {
-            Move | Drain => waiting,
-            Immediate | WhenIdle => preferred,
-        };
+        let immediate = SwitchoverStrategy::Immediate;
+        if (settings.rollout, settings.switchover) == (Some(immediate), immediate) {
+            return None;
+        }
+        let strategies = Rule::of(Trigger::Rollout, &settings).strategies;
         Some(Self {
-            preferred,
-            fallback,
+            preferred: *strategies.first()?,
+            fallback: *strategies.last()?,
         })
+    }
+}
+
+/// The wait of a rollout whose new pods all lack data. The active asks the planner again, at the moment of the move.
+pub fn wait_for_successor(
+    observed: &Observed,
+    new: &[&PodFacts],
+    active: &PodFacts,
+) -> Option<Rollout> {
+    let release = &observed.connected(&active.name)?.release;
+    let reports = new.iter().filter_map(|pod| observed.connected(&pod.name));
+    let standbys = reports.enumerate().map(|(seat, report)| Standby {
+        seat,
+        name: report.node.clone(),
+        is_ready: report.ready,
+        can_take_address: true,
+        has_other_release: report.release != *release,
+        missing: Missing::of(&report.copies, |_| false),
+        ..Standby::default()
+    });
+    let facts = Facts {
+        is_serving: true,
+        standbys: standbys.collect(),
+        ..Facts::default()
+    };
+    let wish = Wish::of(trigger(observed, active));
+    let objection = plan(&wish, &Settings::default(), &facts).objection?;
+    let Objection::LacksData { node, .. } = &objection else {
+        return None;
+    };
+    let cause = why_behind(node, &observed.connected(node)?.copies)?;
+    let (name, namespace) = (&observed.name, &observed.rollout.namespace);
+    Some(Rollout::Stuck {
+        message: format!(
+            "the role stays at pod {}, since {cause}. To go on anyway: kubectl pbx switchover {node} --pbx {name} --namespace {namespace}",
+            active.name
+        ),
+    })
+}
+
+/// An owner who has given the pod's data up has asked for the move.
+fn trigger(observed: &Observed, active: &PodFacts) -> Trigger {
+    if observed.rollout.accepted_loss.as_ref() == Some(&active.uid) {
+        Trigger::Request
+    } else {
+        Trigger::Rollout
     }
 }
 
@@ -64,13 +112,21 @@ pub fn step(observed: &Observed, active: &PodFacts, now: Timestamp) -> Option<Ro
     }
     let request = |strategy: SwitchoverStrategy, attempt: u32| {
         let strategy = strategy.as_str();
+        let mut request = format!("any {strategy} {MARK} {} {attempt} {now:.0}", active.uid);
+        if trigger(observed, active) == Trigger::Rollout && report.release.is_some() {
+            request = format!("{request} {WAIT_FOR_DATA}");
+        }
         Rollout::Switchover {
-            request: format!("any {strategy} {MARK} {} {attempt} {now:.0}", active.uid),
+            request,
             message: format!("moving the role away from pod {name} ({strategy})"),
         }
     };
     let annotation = facts.request.as_deref();
-    let Some((attempt, asked_at)) = annotation.and_then(|value| parse(value, active)) else {
+    // The attempts of an earlier rollout were made before this one's pods.
+    let is_of_this_rollout =
+        |(_, at): &(u32, Timestamp)| observed.pods.values().all(|pod| pod.created_at <= *at);
+    let asked = annotation.and_then(|value| parse(value, active));
+    let Some((attempt, asked_at)) = asked.filter(is_of_this_rollout) else {
         return Some(request(strategies.preferred, 1));
     };
     let refusal = report.switchover.as_ref().filter(|answer| {
@@ -79,7 +135,7 @@ pub fn step(observed: &Observed, active: &PodFacts, now: Timestamp) -> Option<Ro
     let why = refusal.map_or("no answer yet", |refusal| &refusal.message);
     if attempt >= MAX_ATTEMPTS && now >= asked_at + RETRY_INTERVAL {
         let message = format!(
-            "pod {name} does not hand over ({why}): ask for a switchover yourself, or delete the pod, which may end its calls"
+            "pod {name} does not hand over ({why}): ask for a switchover yourself, or delete the pod, which may end its calls, and without a volume loses what only that pod has"
         );
         return Some(Rollout::Stuck { message });
     }

@@ -69,6 +69,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         config_hash: None,
         links: Vec::new(),
         peers: None,
+        release: None,
         holds_witness: false,
         key_rotation: None,
         copies: Vec::new(),

@@ -1,1 +1,156 @@
-//! Decides whether a planned move begins, and with which strategy.
+//! Decides whether a planned move begins, to which standby, and with which strategy. Pure.
+//!
+//! Every planned move and the dry run go through [`plan`]. [`rule`] has the table, [`facts`] what is known of the cluster, and [`objection`] why a move does
+//! not begin. Not here: when a move is wanted, its steps (the sidecar's `switchover/`), and whether it is safe (`pbx-core`).
+
+pub mod facts;
+pub mod objection;
+pub mod rule;
+#[cfg(test)]
+mod tests;
+
+use pbx_crds::switchover::SwitchoverStrategy::{self, Drain, Move, WhenIdle};
+
+use self::facts::{Facts, Standby};
+use self::objection::Objection;
+use self::rule::{OnMissingData, Rule, Settings, Trigger};
+
+/// A move that is wanted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wish {
+    /// What asks for it.
+    pub trigger: Trigger,
+    /// The seats that may take over; empty: any.
+    pub among: Vec<usize>,
+    /// Replaces the rule's strategies.
+    pub strategy: Option<SwitchoverStrategy>,
+}
+
+impl Wish {
+    /// A move to any standby, with the rule's strategy.
+    pub fn of(trigger: Trigger) -> Self {
+        Self {
+            trigger,
+            among: Vec::new(),
+            strategy: None,
+        }
+    }
+}
+
+/// What the move would be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The standby that is expected to take over.
+    pub successor: Option<Standby>,
+    /// Its seat, unless the core would choose it anyway, and may choose another that it knows to be better.
+    pub to: Option<usize>,
+    /// What becomes of the calls.
+    pub strategy: SwitchoverStrategy,
+    /// Why the move does not begin.
+    pub objection: Option<Objection>,
+}
+
+/// Applies the rule of the wish's trigger.
+pub fn plan(wish: &Wish, settings: &Settings, facts: &Facts) -> Plan {
+    let mut rule = Rule::of(wish.trigger, settings);
+    if let Some(strategy) = wish.strategy {
+        rule.strategies = vec![strategy];
+    }
+    let is_wanted = |it: &&Standby| wish.among.is_empty() || wish.among.contains(&it.seat);
+    let ready = facts.standbys.iter().filter(|it| it.is_ready);
+    let ready: Vec<&Standby> = ready.filter(is_wanted).collect();
+    let with_data = ready.iter().find(|it| rule.awaited(it).is_empty());
+    let successor = with_data.or(ready.first()).copied();
+    let is_best = wish.among.is_empty() && successor == ready.first().copied();
+    let strategy = strategy(wish.trigger, &rule, settings, facts);
+    Plan {
+        to: successor.filter(|_| !is_best).map(|it| it.seat),
+        objection: check_cluster(wish.trigger, facts)
+            .and_then(|()| check_successor(wish.trigger, &rule, successor, &ready))
+            .and_then(|()| check_strategy(strategy, settings, facts))
+            .err(),
+        successor: successor.cloned(),
+        strategy,
+    }
+}
+
+/// The first of the rule's strategies that is possible, or else its first.
+fn strategy(
+    trigger: Trigger,
+    rule: &Rule,
+    settings: &Settings,
+    facts: &Facts,
+) -> SwitchoverStrategy {
+    let is_possible = |it: &SwitchoverStrategy| check_strategy(*it, settings, facts).is_ok();
+    let first = rule.strategies.iter().copied().find(is_possible);
+    match first.unwrap_or(rule.strategies[0]) {
+        // Nobody has chosen Drain here: it was to spare the calls.
+        Drain if rule.strategies.len() > 1 && facts.calls.drain_splits_one => {
+            if is_possible(&Move) && !facts.calls.move_cuts_one {
+                Move
+            } else if trigger == Trigger::RenewedCertificate {
+                WhenIdle
+            } else {
+                Drain
+            }
+        }
+        strategy => strategy,
+    }
+}
+
+fn check_cluster(trigger: Trigger, facts: &Facts) -> Result<(), Objection> {
+    let is_drill = trigger == Trigger::Drill;
+    let is_unfit = |it: &Standby| !it.is_ready || it.is_sick || !it.missing.is_empty();
+    let objections = [
+        (is_drill && facts.is_paused, Objection::Paused),
+        (facts.is_busy, Objection::Busy),
+        (
+            is_drill && facts.standbys.iter().any(is_unfit),
+            Objection::StandbyNotReady,
+        ),
+        (is_drill && facts.is_sick, Objection::NodeSick),
+        (!facts.is_serving, Objection::NotActive),
+        (facts.is_paused, Objection::Paused),
+    ];
+    let first = objections.into_iter().find(|(applies, _)| *applies);
+    first.map_or(Ok(()), |(_, objection)| Err(objection))
+}
+
+fn check_successor(
+    trigger: Trigger,
+    rule: &Rule,
+    successor: Option<&Standby>,
+    ready: &[&Standby],
+) -> Result<(), Objection> {
+    let successor = successor.ok_or(Objection::NoSuccessor)?;
+    // A node that ends hands over in any case.
+    if trigger != Trigger::PodEnd && ready.iter().all(|it| !it.can_take_address) {
+        return Err(Objection::CannotTakeAddress);
+    }
+    match rule.awaited(successor) {
+        awaited if awaited.is_empty() => Ok(()),
+        awaited => Err(Objection::LacksData {
+            node: successor.name.clone(),
+            what: awaited.join(", "),
+        }),
+    }
+}
+
+fn check_strategy(
+    strategy: SwitchoverStrategy,
+    settings: &Settings,
+    facts: &Facts,
+) -> Result<(), Objection> {
+    match (strategy, &facts.drain_blocker) {
+        (Drain, Some(why)) => Err(Objection::CannotDrain(why.clone())),
+        (Move, _) if !settings.recovers_calls => Err(Objection::CannotMoveCalls),
+        (Move, _) if facts.calls.are_outdated => Err(Objection::CallsOutdated),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a move goes on although its successor has not confirmed the newest changes. Keys and files follow afterwards; a service's changes would be set aside.
+pub fn goes_on_unsynced(trigger: Trigger, settings: &Settings) -> bool {
+    let waits = Rule::of(trigger, settings).on_missing_data == OnMissingData::Waits;
+    !(waits && settings.has_services)
+}

@@ -89,6 +89,8 @@ pub(crate) struct Findings {
     pub is_loaded: bool,
     /// False on an empty or just upgraded node.
     pub has_versions: bool,
+    /// Drawn when the index was made.
+    pub index_id: u64,
     /// Seats whose position is not known: off, or of 0.1.0. Not a connected server that only votes.
     pub unheard: Vec<usize>,
     /// Connected seats with data, not the active, that have changes which this node lacks while it has none that they lack.
@@ -214,6 +216,7 @@ impl Replica {
 }
 
 /// The state of each kind of replicated data on this node.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Debug)]
 pub struct ReplicationStatus {
     replicas: Vec<Replica>,
@@ -226,6 +229,8 @@ pub struct ReplicationStatus {
     is_quarantined: bool,
     /// A node learns of the active from the first beat after its quarantine, and waits for that until this moment.
     first_beat_deadline: Option<BootTime>,
+    /// The active is still comparing its disk with its indexes, and sends nothing until it has.
+    pub is_active_indexing: bool,
     /// Why this node's new call records are not collected.
     pub call_records_error: Option<String>,
     /// This node's newest version of `asterisk.managedDir`.
@@ -248,6 +253,7 @@ impl Default for ReplicationStatus {
             active_lost_at: None,
             is_quarantined: false,
             first_beat_deadline: None,
+            is_active_indexing: false,
             call_records_error: None,
             managed_version: None,
             managed_problem: None,
@@ -351,7 +357,9 @@ impl ReplicationStatus {
                 },
                 _ if is_early => (CopyLevel::CatchingUp, None),
                 Progress::Failed(reason) => (CopyLevel::Behind, Some(reason.as_str())),
-                Progress::Disconnected => (CopyLevel::Behind, Some(DISCONNECTED_MESSAGE)),
+                Progress::Disconnected if !self.is_active_indexing => {
+                    (CopyLevel::Behind, Some(DISCONNECTED_MESSAGE))
+                }
                 _ if replica.complete_at.is_none() => (CopyLevel::CatchingUp, None),
                 _ => (CopyLevel::Behind, Some(TOO_SLOW_MESSAGE)),
             };
@@ -396,6 +404,7 @@ impl ReplicationStatus {
         let merged = peers.filter(|(seat, _)| all().all(|one| one.merged.contains(seat)));
         all().all(|one| one.is_loaded).then(|| DataReport {
             has_items: all().any(|one| one.has_versions),
+            id: all().next().map(|one| format!("{:016x}", one.index_id)),
             merged: merged.map(|(_, name)| name).collect(),
         })
     }
@@ -425,7 +434,8 @@ impl ReplicationStatus {
         self.replicas.iter().any(|replica| match replica.progress {
             Progress::Receiving => replica.complete_at.is_none(),
             Progress::Disconnected => {
-                replica.is_outdated(now) && now.since(since) < STREAM_OPEN_TIMEOUT
+                replica.is_outdated(now)
+                    && (self.is_active_indexing || now.since(since) < STREAM_OPEN_TIMEOUT)
             }
             _ => false,
         })

@@ -404,7 +404,7 @@ impl<S: Store> Engine<S> {
             .count
             .set(i64::try_from(count).unwrap_or(i64::MAX));
         self.progress.report(node.progress());
-        let findings = node.findings(now());
+        let findings = node.findings(now(), &self.lag);
         let has_timers = lag.is_some()
             || node.commit_error.is_some()
             || index.backlog.count(Obstacle::Unavailable) > 0

@@ -11,6 +11,8 @@ use crate::status::{DataProblem, Findings, LastScan, Progress};
 
 /// A content that no peer has for this long is not just being replaced.
 pub const MISSING_DELAY: Duration = Duration::from_secs(10);
+/// An active that fetches for longer than this is not just getting the last changes of a move.
+const FETCHING_DELAY: Duration = Duration::from_secs(3);
 const NO_DATA_REASON: &str = "the sidecar does not see Asterisk's folders; with network.mode Host, set spec.asterisk.storage";
 
 /// How long changes have waited for the peers.
@@ -145,7 +147,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    pub(super) fn findings(&self, now: BootTime) -> Findings {
+    pub(super) fn findings(&self, now: BootTime, lag: &Lag) -> Findings {
         let (replica, index) = (&self.replica, &self.replica.index);
         let mut problems = self.store.problems();
         problems.extend(self.reset.message(now).map(|why| (DataProblem::Reset, why)));
@@ -160,6 +162,11 @@ impl<S: Store> Node<S> {
                 );
                 problems.push((DataProblem::Missing, message));
             }
+            let is_fetching = |since| !S::Value::IS_INLINE && now.since(since) >= FETCHING_DELAY;
+            if lag.unapplied_since.is_some_and(is_fetching) && self.failure().is_none() {
+                let message = "this node serves, and is still fetching some from other nodes: keep those running until this ends";
+                problems.push((DataProblem::MayBeOld, message.into()));
+            }
             if replica.misses_changes() {
                 let message = "a node that is off has changes which this node lacks: they are merged when it returns";
                 problems.push((DataProblem::MayBeOld, message.into()));
@@ -168,6 +175,7 @@ impl<S: Store> Node<S> {
         Findings {
             is_loaded: replica.is_loaded(),
             has_versions: !index.header.position.is_empty(),
+            index_id: index.header.id,
             unheard: replica.unheard().collect(),
             ahead: replica.ahead().filter(|_| replica.holds_data()).collect(),
             merged: (0..MAX_NODES)

@@ -362,8 +362,8 @@ impl<V: Value> Index<V> {
         }
     }
 
-    /// Decides on the items without a version. They are the base if this node serves and knows no better; otherwise they are set aside.
-    pub(super) fn resolve_unversioned(&mut self, is_base: bool) {
+    /// Decides on the items without a version. They are the base if this node has served with them and knows no better; otherwise they are set aside.
+    pub(super) fn resolve_unversioned(&mut self, has_served: bool, is_base: bool) {
         if !std::mem::take(&mut self.has_new_unversioned) || self.counts.unversioned == 0 {
             return;
         }
@@ -376,7 +376,7 @@ impl<V: Value> Index<V> {
                 continue;
             };
             let value = &entry.item.value;
-            match (self.is_active, value.stays_on_standby()) {
+            match (has_served, value.stays_on_standby()) {
                 (true, stays) if stays || is_base => self.write(&key, Some(value.clone())),
                 // Nobody will supply a content that the active does not list.
                 (false, true) if !entry.is_pending() => {}

@@ -12,6 +12,10 @@ use super::item::{Key, Value};
 use super::message::{Batch, Message, StoreState, Subscription, Summary};
 use super::version::{Position, Version};
 
+/// Among the header's markers, which every release keeps: this node has served before its first scan had ended. The value is 1 if its data was the base.
+/// No folder's key begins with a NUL.
+const SERVED_UNSCANNED: &[u8] = b"\0served";
+
 #[derive(Debug, Default)]
 struct Peer {
     /// Its last summary, while its stream is open.
@@ -111,7 +115,13 @@ impl<V: Value> Replica<V> {
     pub fn on_role(&mut self, active_epoch: Option<u64>, is_writing: bool, timeline: u64) {
         if self.index.is_active() != active_epoch.is_some() {
             self.index.set_active(active_epoch.is_some(), timeline);
-            self.is_base = self.index.header.position.is_empty();
+            let header = &mut self.index.header;
+            self.is_base =
+                header.position.is_empty() || header.markers.get(SERVED_UNSCANNED) == Some(&1);
+            if active_epoch.is_some() && !self.is_loaded {
+                let is_base = self.is_base.into();
+                header.markers.insert(SERVED_UNSCANNED.into(), is_base);
+            }
             for peer in self.peers.values_mut() {
                 peer.compared = None;
             }
@@ -238,6 +248,12 @@ impl<V: Value> Replica<V> {
 
     /// Draws the conclusions from any input.
     fn update(&mut self) {
+        // What the scan has found since the role left was there while this node served, and nobody else has it.
+        if self.is_loaded
+            && let Some(was_base) = self.index.header.markers.remove(SERVED_UNSCANNED)
+        {
+            self.index.resolve_unversioned(true, was_base == 1);
+        }
         let sources = self.sources();
         let (position, digest) = (&self.index.header.position, self.index.digest());
         let mut has_new_source = false;
@@ -283,7 +299,8 @@ impl<V: Value> Replica<V> {
             self.peers[&seat].is_caught_up && active.store.unreadable.is_none()
         });
         if self.is_loaded && (self.index.is_active() || follows_active) {
-            self.index.resolve_unversioned(self.is_base);
+            self.index
+                .resolve_unversioned(self.index.is_active(), self.is_base);
         }
         self.index.prune();
     }

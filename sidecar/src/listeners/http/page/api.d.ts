@@ -66,6 +66,7 @@ export interface Forecast {
   timeoutSeconds: number;
   objection: string | null;
   mayLackData?: boolean;
+  missing?: string[];
   calls: { kind: string; count: number; fate: string }[];
 }
 

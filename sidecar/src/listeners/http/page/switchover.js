@@ -95,7 +95,7 @@ export async function refreshForecast() {
   const cut = fates.get("Cut");
   const title = `From ${forecast.from} to ${forecast.to ?? "the best standby"}, with ${forecast.strategy}`;
   if (!lines.length) lines.push("No call is in progress.");
-  if (forecast.mayLackData) lines.push("The successor's data may be outdated.");
+  if (forecast.mayLackData) lines.push(`The successor does not have all of the active's ${forecast.missing?.join(", ") ?? "data"}.`);
   showForecast(cut || forecast.mayLackData ? "bad" : "good", title, lines, cut ? `Cut ${count(cut, "call")} and switch over` : "Switch over");
 }
 
