@@ -58,6 +58,7 @@ pub mod test_cluster;
 pub mod tls_phones;
 pub mod troubles;
 pub mod tutorial;
+pub mod wake_up;
 pub mod watcher;
 
 pub use pbx_testkit::{

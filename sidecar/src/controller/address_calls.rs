@@ -1,7 +1,7 @@
 //! Moves the traffic by `network.commands`: starts the commands that the [address reconciler](super::address_reconciler) asks for, and reports their
 //! answers to it. No answer changes the role: another node would ask the same API.
 
-use pbx_core::{BootTime, MAX_NODES, Role, Seat};
+use pbx_core::{BootTime, MAX_NODES, Role};
 use pbx_crds::report::Problem;
 use pbx_support::metrics::count_reason;
 use tokio::task::AbortHandle;

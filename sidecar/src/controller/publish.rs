@@ -126,6 +126,13 @@ impl Controller {
         has_any.then(|| now().after(std::time::Duration::from_secs(10)))
     }
 
+    /// Of changed files, or of a move that waits. The cause of a wait is preferred to the bare fact.
+    fn change_problem(&self) -> Option<Problem> {
+        let of_files = self.asterisk.config.problem().cloned();
+        let refusal = of_files.clone().filter(|it| it.reason != WAITING);
+        refusal.or_else(|| self.waiting_move_problem()).or(of_files)
+    }
+
     /// Of a database that calls need, and of another.
     fn database_problems(&self) -> [Option<Problem>; 2] {
         let (node, obstacle) = (&self.context.config.node, self.write_fault.obstacle());
@@ -176,7 +183,7 @@ impl Controller {
             return;
         }
         self.update_role_metrics(&view);
-        let (switchover, waiting) = (self.switchover_status(), self.waiting_move_problem());
+        let (switchover, of_changes) = (self.switchover_status(), self.change_problem());
         let [database, database_warning] = self.database_problems();
         let [suspended, old_guard] = self.suspension_problems();
         let (server, [service, pending, of_host]) = self.server_inputs();
@@ -246,9 +253,7 @@ impl Controller {
                 .or(key_mismatch.as_ref())
                 .or(silent_peers.as_ref())
                 .or(service.as_ref())
-                .or(configs.problem().filter(|it| it.reason != WAITING))
-                .or(waiting.as_ref())
-                .or(configs.problem())
+                .or(of_changes.as_ref())
                 .or(pending.as_ref())
                 .or(check_failed.as_ref())
                 .or(unfenced.as_ref())

@@ -67,6 +67,7 @@ mod tests {
     fn waiting(calls: u32) -> Progress {
         Progress {
             request: SwitchoverRequest {
+                wish: pbx_planner::Wish::of(pbx_planner::rule::Trigger::Request),
                 to: None,
                 cause: Cause::Switchover,
                 strategy: SwitchoverStrategy::WhenIdle,

@@ -63,6 +63,10 @@ const BLAME: &[(&[&str], &[Trait])] = &[
         &["DatabaseDegraded"],
         &[StopsDatabase, StopsNode, StopsVote, Trait::WithGui],
     ),
+    (
+        &["BackupFailed", "BackupOverdue"],
+        &[Trait::StopsBackups, StopsNode, StopsVote, StopsWrites, LosesDisk, Trait::OnPlain, Trait::RestoresData],
+    ),
     (&["GuardMissing"], &[StopsNode, OnKubernetes]),
     (
         &[

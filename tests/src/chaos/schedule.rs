@@ -178,6 +178,7 @@ impl Schedule {
                     .filter(|it| it.is(Trait::StopsDatabase) || it.is(Trait::WithGui));
                 let repeated = of_database.flat_map(|it| std::iter::repeat_n(it, DATABASE_REPEATS));
                 let all = Trouble::all().chain(repeated);
+                let all = all.filter(|it| settings.makes_backups || !it.is(Trait::StopsBackups));
                 left.extend(all.filter(|trouble| layout.can_have(trouble) && is_wanted(trouble)));
             }
             let trouble = left.swap_remove(random.usize(..left.len()));

@@ -47,6 +47,8 @@ pub struct Settings {
     pub recovers_calls: bool,
     /// `failover.suspendLimit`, if it is set.
     pub suspend_limit: Option<ShortDuration>,
+    /// A backup goes to an S3 server three times a minute.
+    pub makes_backups: bool,
 }
 
 impl Default for Settings {
@@ -54,6 +56,7 @@ impl Default for Settings {
         Self {
             recovers_calls: true,
             suspend_limit: None,
+            makes_backups: false,
         }
     }
 }

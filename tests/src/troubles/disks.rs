@@ -48,11 +48,11 @@ fn mount<'a>(site: &'a dyn Site, node: usize, source: &str, folder: &str) -> Res
     by_scripts(site, node, &format!("mount {source} {target}"), &unmount)
 }
 
-/// The snapshot is taken at the beginning, and put back at the end.
+/// The snapshot is taken at the beginning, and put back at the end. `outgoing` stays, since a running Asterisk would go on watching the old folder.
 fn roll_spool_back(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     let take = format!("rm -rf {SPOOL}.snapshot; cp -a {SPOOL} {SPOOL}.snapshot");
     let put_back = format!(
-        "test -e {SPOOL}.snapshot || exit 0; mv --exchange -T {SPOOL}.snapshot {SPOOL}; rm -rf {SPOOL}.snapshot || true"
+        "test -e {SPOOL}.snapshot || exit 0; mv --exchange -T {SPOOL}.snapshot {SPOOL}; mv --exchange -T {SPOOL}.snapshot/outgoing {SPOOL}/outgoing; rm -rf {SPOOL}.snapshot || true"
     );
     by_scripts(site, node, &take, &put_back)
 }

@@ -1,5 +1,6 @@
 //! Parts of Kubernetes that fail, and objects that are deleted.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -8,14 +9,14 @@ use rustix::process::Signal;
 
 use super::Trait::{
     EmptiesService, EndsAsterisk, EndsPod, Instant, LosesDisk, LosesRecord, OnAll, OnKubernetes,
-    Planned, StopsApi, StopsCopies, StopsNode, StopsTraffic, StopsVote, WithService,
+    Planned, StopsApi, StopsCopies, StopsNode, StopsTraffic, StopsVote, Visible, WithService,
 };
 use super::freeze::stop;
 use super::throttle::Throttle;
 use super::{Trouble, by_dropping};
 use crate::cluster::{Cluster, Process};
 use crate::site::{Heal, Pods, Site, kubectl, on_kubernetes, only};
-use crate::test_cluster::{NAME, OPERATOR_NAMESPACE};
+use crate::test_cluster::{NAME, NAMESPACE, OPERATOR_NAMESPACE};
 
 /// What docs/backup.md asks for before etcd is restored.
 const LONGEST_HOLD: Duration = Duration::from_millis(15_200);
@@ -35,6 +36,8 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("delete-pod", &[OnKubernetes, Instant, Planned, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], |site, node| delete(site, "pod", &site.name(node))),
     Trouble::new("force-delete-pod", &[OnKubernetes, Instant, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], |site, node| delete(site, "pod --force", &site.name(node))),
     Trouble::new("delete-claim", &[OnKubernetes, Instant, Planned, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], delete_claim),
+    Trouble::new("prune-claim", &[OnKubernetes, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord, Visible], prune_claim),
+    Trouble::new("empty-claim", &[OnKubernetes, Instant, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], empty_claim),
     Trouble::new("delete-lease", &[OnKubernetes, Instant, StopsApi, OnAll, LosesRecord], delete_lease),
     Trouble::new("delete-secret", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], delete_secret),
     Trouble::new("delete-slice", &[OnKubernetes, Instant, WithService, EmptiesService], |site, _| delete(site, "endpointslice", &names::endpoint_slice(NAME))),
@@ -131,9 +134,43 @@ fn delete<'a>(site: &'a dyn Site, kind: &str, name: &str) -> Result<Heal<'a>> {
     .map(by_dropping)
 }
 
-fn delete_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+pub(super) fn delete_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     only::<Pods>(site)?.add_volume()?;
     drop(delete(site, "pvc", &names::claim(NAME, node as u8))?);
+    delete(site, "pod", &site.name(node))
+}
+
+/// Kubernetes keeps the claim for as long as its pod, which the administrator replaces in the end.
+fn prune_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    only::<Pods>(site)?.add_volume()?;
+    let before = uid_of_claim(site, node)?;
+    drop(delete(site, "pvc", &names::claim(NAME, node as u8))?);
+    Ok(Box::new(move || {
+        if uid_of_claim(site, node).is_ok_and(|uid| uid == before) {
+            drop(delete(site, "pod", &site.name(node))?);
+        }
+        Ok(())
+    }))
+}
+
+fn uid_of_claim(site: &dyn Site, node: usize) -> Result<String> {
+    field(site, "pvc", &names::claim(NAME, node as u8), "metadata.uid")
+}
+
+fn field(site: &dyn Site, kind: &str, name: &str, path: &str) -> Result<String> {
+    let output = format!("--output=jsonpath={{.{path}}}");
+    cluster(site)?.kubectl(&["--namespace", NAMESPACE, "get", kind, name, &output])
+}
+
+/// The pod that ends keeps its mounts, and the next one finds the same claim empty.
+fn empty_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let claim = names::claim(NAME, node as u8);
+    let volume = field(site, "pvc", &claim, "spec.volumeName")?;
+    let path = PathBuf::from(field(site, "pv", volume.trim(), "spec.hostPath.path")?.trim());
+    for folder in ["lib", "spool"] {
+        let old = format!("{folder}-{}", crate::clock::now_ms());
+        std::fs::rename(path.join(folder), path.join(old))?;
+    }
     delete(site, "pod", &site.name(node))
 }
 

@@ -28,7 +28,7 @@ fn reboot(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     site.power_off(node)
 }
 
-fn replace(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+pub(super) fn replace(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     let servers = only::<Servers>(site)?;
     ensure!(
         node < servers.asterisks(),

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use crate::site::{Heal, Site};
 
 mod administrators;
+mod data;
 mod databases;
 mod disks;
 mod gui;
@@ -96,6 +97,8 @@ pub enum Trait {
     StopsDns,
     /// The office's database does not answer. Only such an office can have the trouble.
     StopsDatabase,
+    /// The store of backups does not answer. Only a cluster that makes them can have the trouble.
+    StopsBackups,
     /// Data on the node's disk is gone or hidden.
     LosesDisk,
     /// The node's pod ends, and without a volume its data.
@@ -143,6 +146,7 @@ impl Trouble {
             machines::ALL,
             networks::ALL,
             disks::ALL,
+            data::ALL,
             databases::ALL,
             gui::ALL,
             kubernetes::ALL,

@@ -1,5 +1,6 @@
 //! Networks that drop or delay packets, and services that set a machine's network up again.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -51,10 +52,21 @@ fn drop_packets<'a>(
     hooks: &[&str],
     matches: &[&str],
 ) -> Result<Heal<'a>> {
-    let (namespace, table) = (
-        site.namespace(node)?,
-        format!("table inet trouble{}", Moment::now().0),
-    );
+    let table = add_rules(&site.namespace(node)?, hooks, matches)?;
+    Ok(Box::new(move || {
+        remove_rules(&site.namespace(node)?, &table)
+    }))
+}
+
+/// The same on a host that is no node.
+pub(super) fn drop_in<'a>(namespace: PathBuf, hooks: &[&str], matches: &[&str]) -> Result<Heal<'a>> {
+    let table = add_rules(&namespace, hooks, matches)?;
+    Ok(Box::new(move || remove_rules(&namespace, &table)))
+}
+
+/// Returns their table.
+fn add_rules(namespace: &Path, hooks: &[&str], matches: &[&str]) -> Result<String> {
+    let table = format!("table inet trouble{}", Moment::now().0);
     let rules = matches.join(" drop; ");
     let chains: Vec<_> = hooks
         .iter()
@@ -62,14 +74,13 @@ fn drop_packets<'a>(
             format!("chain {hook} {{ type filter hook {hook} priority 0; {rules} drop; }};")
         })
         .collect();
-    output_of(command_in(&namespace, "nft").arg(format!("{table} {{ {} }}", chains.concat())))?;
-    Ok(Box::new(move || {
-        // The rules may have gone with their pod, or with a reboot.
-        output_of(
-            command_in(&site.namespace(node)?, "nft").arg(format!("add {table}; delete {table}")),
-        )
-        .map(drop)
-    }))
+    output_of(command_in(namespace, "nft").arg(format!("{table} {{ {} }}", chains.concat())))?;
+    Ok(table)
+}
+
+/// The rules may have gone with their pod, or with a reboot.
+fn remove_rules(namespace: &Path, table: &str) -> Result<()> {
+    output_of(command_in(namespace, "nft").arg(format!("add {table}; delete {table}"))).map(drop)
 }
 
 fn cut_link(site: &dyn Site, node: usize) -> Result<Heal<'_>> {

@@ -291,6 +291,46 @@ mod tests {
     }
 
     #[test]
+    fn rollout_with_volumes_waits_for_a_successor_that_is_behind() {
+        let mut observed = last_pod("");
+        let spec = "{asterisk: {config: {configMap: a}, storage: {size: 1Gi}}}";
+        observed.data = crate::observe::data::DataFacts::of(&testing::cluster(spec));
+        for name in ["office-0", "office-1"] {
+            pod_mut(&mut observed, name).own_claim = Some(format!("asterisk-data-{name}"));
+            report_mut(&mut observed, name).report.release = Some("1".into());
+        }
+        testing::set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::Behind);
+        let Rollout::Stuck { message } = after(&observed, 0) else {
+            panic!("{:?}", after(&observed, 0));
+        };
+        assert!(message.contains("outdated copy of voicemail"), "{message}");
+        assert!(message.contains("pbx switchover office-1"), "{message}");
+
+        let request = |observed: &Observed| match after(observed, 0) {
+            Rollout::Switchover { request, .. } => request,
+            other => panic!("{other:?}"),
+        };
+        let mut accepted = observed.clone();
+        accepted.rollout.accepted_loss = Some(testing::uid("office-0"));
+        assert!(!request(&accepted).contains(WAIT_FOR_DATA));
+        let mut upgraded = observed.clone();
+        report_mut(&mut upgraded, "office-1").report.release = Some("2".into());
+        assert!(request(&upgraded).ends_with(WAIT_FOR_DATA));
+        testing::set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::Current);
+        assert!(request(&observed).ends_with(WAIT_FOR_DATA));
+    }
+
+    #[test]
+    fn refusals_of_an_earlier_rollout_do_not_count() {
+        let mut observed = last_pod("");
+        let (uid, at) = (testing::uid("office-0"), testing::ago(60));
+        observed.rollout.request = Some(format!("any Drain {MARK} {uid} {MAX_ATTEMPTS} {at:.0}"));
+        assert!(matches!(after(&observed, 0), Rollout::Stuck { .. }));
+        pod_mut(&mut observed, "office-1").created_at = testing::ago(30);
+        assert!(matches!(after(&observed, 0), Rollout::Switchover { .. }));
+    }
+
+    #[test]
     fn drained_pod_is_deleted_once_its_calls_have_ended() {
         let mut observed = last_pod("");
         ask(&mut observed, 0, Drain, SwitchoverState::Draining);

@@ -10,6 +10,7 @@
 pub mod ami_client;
 pub mod ari;
 pub mod bind_addresses;
+pub mod call_files;
 pub mod config;
 pub mod config_watch;
 pub mod database;

@@ -78,7 +78,7 @@ pub enum Interface {
 #[rustfmt::skip]
 pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Supervision, Core, &[
-        Action(&["Challenge", "Command", "CoreSettings", "CoreShowChannels", "Events", "Filter", "ListCommands", "Login", "ModuleLoad", "Originate", "Ping", "Reload"]),
+        Action(&["Challenge", "Command", "CoreSettings", "CoreShowChannels", "Events", "Filter", "ListCommands", "Login", "ModuleCheck", "ModuleLoad", "Originate", "Ping", "Reload"]),
         Event("FullyBooted", None),
         Command(&["core show taskprocessor alerted subsystems", "core show taskprocessors", "manager show user", "module show"]),
         Application(&["Wait"]),

@@ -73,7 +73,10 @@ impl Inventory {
 
     /// Modules that run in `self` but not in `other`.
     pub fn modules_missing_in(&self, other: &Self) -> Vec<String> {
-        self.modules.difference(&other.modules).cloned().collect()
+        // It runs only on the active.
+        let missing = self.modules.difference(&other.modules);
+        let missing = missing.filter(|name| name.trim_end_matches(".so") != "pbx_spool");
+        missing.cloned().collect()
     }
 
     /// Those of `wanted` that declined to run.

@@ -3,7 +3,7 @@
 //! AstDB, voicemail and files share one design: the pure `rules` say which version of an item stays, the `engine` runs them, and `astdb` and `folders` are
 //! its stores. `registrations` need no disk, and travel over a `link`. [`status`] and [`metrics`] say how current a standby is. [`trash`] keeps what was
 //! deleted. [`backup`] writes and restores archives; it reaches the replicas through a `task_queue`.
-//! [`call_records`] turns Asterisk's logs of calls into replicated files.
+//! [`call_records`] turns Asterisk's logs of calls into replicated files, and `call_files` lets only the active place those.
 //! On servers, [`managed_dir`] replicates Asterisk's own files as a whole, and [`services`] has databases and the like follow the role.
 //! `legacy` speaks with nodes of release 0.1.0.
 //! Not here: calls (`pbx-calls`), building Asterisk's configuration.
@@ -12,6 +12,7 @@
 
 mod astdb;
 pub mod backup;
+mod call_files;
 pub mod call_records;
 mod disk;
 mod engine;
@@ -44,6 +45,7 @@ use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
 
 use crate::backup::{Backups, Revisions};
+use crate::call_files::CallFiles;
 use crate::call_records::CallRecords;
 pub use crate::disk::DiskThread;
 use crate::link::PeerLinks;
@@ -159,7 +161,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
         role: &role,
         is_writing: is_writing.clone(),
         asterisk: &asterisk,
-        status,
+        status: status.clone(),
         metrics,
         trash: &trash,
         syncs,
@@ -167,6 +169,14 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
     let (engines, syncs) = starter.start(dialer, routes);
     legacy::start(&engines, &settings, sent_bytes, dialer, routes);
     let records = call_records.clone();
+    let call_files = call_files::Inputs {
+        role: role.clone(),
+        is_writing: is_writing.clone(),
+        asterisk: asterisk.clone(),
+        files: engines.files.clone(),
+        status,
+    };
+    let call_files = CallFiles::start(&settings, call_files);
     let handover = Handover::start(
         engines.astdb.clone(),
         dialer.clone(),
@@ -176,7 +186,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
     tokio::spawn(sync::fan_out(
         sync_requests,
         async move || {
-            tokio::join!(records.flush(), handover.before_sync());
+            tokio::join!(records.flush(), call_files.flush(), handover.before_sync());
         },
         syncs,
     ));

@@ -233,6 +233,8 @@ pub struct ReplicationStatus {
     pub is_active_indexing: bool,
     /// Why this node's new call records are not collected.
     pub call_records_error: Option<String>,
+    /// Of call files that were set aside, or cannot be looked after.
+    pub(crate) call_file_problems: Vec<DataProblemStatus>,
     /// This node's newest version of `asterisk.managedDir`.
     pub managed_version: Option<VersionName>,
     /// Of edits in that folder that are in no version.
@@ -255,6 +257,7 @@ impl Default for ReplicationStatus {
             first_beat_deadline: None,
             is_active_indexing: false,
             call_records_error: None,
+            call_file_problems: Vec::new(),
             managed_version: None,
             managed_problem: None,
             service_positions: BTreeMap::new(),
@@ -412,13 +415,15 @@ impl ReplicationStatus {
     /// One problem for each reason and kind of data that has any, the gravest first.
     pub fn problems(&self) -> Vec<DataProblemStatus> {
         let of_reason = |reason: &'static str| {
-            self.replicas.iter().filter_map(move |replica| {
+            let of_replicas = self.replicas.iter().filter_map(move |replica| {
                 replica.message_of(reason).map(|message| DataProblemStatus {
                     name: replica.name.clone(),
                     reason: reason.into(),
                     message,
                 })
-            })
+            });
+            let of_call_files = self.call_file_problems.iter();
+            of_replicas.chain(of_call_files.filter(move |it| it.reason == reason).cloned())
         };
         copies::DATA_REASONS
             .into_iter()
@@ -661,6 +666,16 @@ mod tests {
         assert_eq!(replication.next_deadline(at(4)), Some(at(5)));
         assert_eq!(files(&replication, 5), (CopyLevel::CatchingUp, false));
         assert_eq!(files(&replication, 30), (CopyLevel::Behind, false));
+    }
+
+    #[test]
+    fn new_node_is_not_ready_while_the_active_reads_its_disk() {
+        let mut replication = standby();
+        replication.is_active_indexing = true;
+        assert_eq!(files(&replication, 600), (CopyLevel::CatchingUp, true));
+        replication.on_progress(at(601), DataKind::Files, Progress::Complete);
+        replication.on_progress(at(602), DataKind::Files, Progress::Disconnected);
+        assert_eq!(files(&replication, 603), (CopyLevel::Current, false));
     }
 
     #[test]

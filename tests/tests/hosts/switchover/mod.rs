@@ -1,7 +1,9 @@
 //! The role moves on request.
 
+mod call_files;
 mod failback;
 pub mod graceful_stop;
 mod last_writes;
+mod missing_data;
 mod new_configuration;
 mod strategies;

@@ -34,6 +34,7 @@ mod affected_modules;
 mod applications;
 mod ari;
 mod bundle;
+mod call_files;
 mod configured_modules;
 mod contacts;
 mod databases;
@@ -86,6 +87,7 @@ use std::path::PathBuf;
 
 use pbx_crds::node_values::Values;
 
+pub(crate) use self::call_files::{SPOOL_MODULE, SPOOL_NOLOAD};
 pub use affected_modules::ChangedFiles;
 pub use ari::AriEndpoint;
 pub use bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack, without_restart};
@@ -280,6 +282,7 @@ fn build_from(
     let ari_endpoint = contacts::ari_endpoint(&files, ari);
     let mut role_files = trunks::split_by_role(files, inputs.trunks, inputs.quick_registration)?;
     shared_tables::split(&mut role_files, inputs.trunks, &settings.config_dir)?;
+    call_files::hold_back(&mut role_files.standby);
     ami_secret(&inputs.out_dir)?;
     let ari_secret = secret::ari_path(&inputs.out_dir);
     let shared = log.paths.iter().chain([&settings.secret_file, &ari_secret]);

@@ -401,6 +401,27 @@ fn without_versions_the_serving_nodes_data_is_the_base() {
 }
 
 #[test]
+fn a_first_scan_that_ends_after_the_role_has_left_is_replicated_whole() {
+    for (kind, restarts) in [(Kind::File, false), (Kind::Message, true)] {
+        let [mut a, mut b, _] = nodes(kind);
+        let unloaded = |header| Replica::new(Index::new(header, 7), &[1, 2], true, 7);
+        a.replica = unloaded(Header::default());
+        a.replica.on_role(Some(1), true, 8);
+        a.replica.on_role(None, false, 9);
+        if restarts {
+            a.replica = unloaded(a.replica.index.header.clone());
+        }
+        b.set_role(Some(2), true);
+        a.find(0, Some(1));
+        exchange(&mut b, &mut a);
+        assert_eq!((a.wanted(0), b.wanted(0)), (Some(1), Some(1)));
+        a.find(1, Some(2));
+        exchange(&mut b, &mut a);
+        assert_eq!(b.wanted(1), None, "it was added on a standby");
+    }
+}
+
+#[test]
 fn nothing_is_set_aside_beside_an_active_that_cannot_read_its_data() {
     let [mut a, mut b, _] = nodes(Kind::Voicemail);
     b.find(0, Some(1));

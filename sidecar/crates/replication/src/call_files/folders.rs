@@ -1,0 +1,278 @@
+//! The folders of call files: reads them, and carries out the steps.
+//!
+//! ```text
+//!  outgoing/NAME                          the original, where its writer can list and cancel it
+//!  outgoing/.pbx-ha/held/NAME             the same, out of Asterisk's sight
+//!  outgoing/.pbx-ha/own/NAME              empty; its time is that of the copy which belongs to the original
+//!  outgoing/.pbx-ha/node                  the last active that had this folder, for a volume that the nodes share
+//!  call-files/NAME                        the replicated copy; read-only once it is noted
+//!  pbx-ha-kept/call-files/REASON/NAME     what was set aside
+//! ```
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{File, Metadata, Permissions};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use pbx_support::fs::{self, OpenConfined as _};
+
+use super::decision::{CallFile, Copy, Original, Reason, Step, attempts, whole_second};
+use crate::disk::{self, DiskError, KEPT_DIR, create_dirs, inherit_owner, io_error_at};
+use crate::folders::item::Stamp;
+use crate::folders::move_file;
+
+/// Of one folder. Further files are left to Asterisk.
+pub const MAX_FILES: usize = 10_000;
+/// A call file has some hundred bytes.
+const MAX_BYTES: u64 = 1 << 20;
+const OUTGOING: &str = "outgoing";
+const HELD: &str = "outgoing/.pbx-ha/held";
+const OWN: &str = "outgoing/.pbx-ha/own";
+const NODE: &str = "outgoing/.pbx-ha/node";
+const COPIES: &str = "call-files";
+/// A file that is being written. Replication passes over this name.
+const PART: &str = "pbx-ha-part";
+const WRITABLE: u32 = 0o200;
+
+/// By name, each with the stamp of its copy.
+pub type Listing = BTreeMap<OsString, (CallFile, Option<Stamp>)>;
+
+pub struct Folders {
+    spool: PathBuf,
+    /// What [`attempts`] has found, by name, for the file with this stamp.
+    parsed: BTreeMap<OsString, (Stamp, (bool, Option<SystemTime>))>,
+    /// The last listing has left files out.
+    pub is_overfull: bool,
+}
+
+impl Reason {
+    pub const ALL: [Self; 3] = [Self::InDoubt, Self::Overdue, Self::OfStandby];
+
+    fn folder(self) -> PathBuf {
+        let name = match self {
+            Self::InDoubt => "in-doubt",
+            Self::Overdue => "overdue",
+            Self::OfStandby => "of-standby",
+        };
+        [KEPT_DIR, COPIES, name].iter().collect()
+    }
+}
+
+impl Folders {
+    pub fn new(spool: PathBuf) -> Self {
+        Self {
+            spool,
+            parsed: BTreeMap::new(),
+            is_overfull: false,
+        }
+    }
+
+    /// The peers find a shared volume by a token in this folder.
+    pub fn create_copies(&self) -> Result<(), DiskError> {
+        create_dirs(&self.spool.join(COPIES), Path::new(""))
+    }
+
+    /// Marks `outgoing` as the active's.
+    pub fn claim(&self, node: &str) -> Result<(), DiskError> {
+        if self.claimant().as_deref() == Some(node) {
+            return Ok(());
+        }
+        let path = self.spool.join(NODE);
+        self.create(HELD)?;
+        fs::write(&path, node).map_err(io_error_at(&path))
+    }
+
+    pub fn claimant(&self) -> Option<String> {
+        fs::read_to_string(self.spool.join(NODE)).ok()
+    }
+
+    /// With `reads_all`, also the files that are due are opened.
+    pub fn list(&mut self, now: SystemTime, reads_all: bool) -> Result<Listing, DiskError> {
+        let mut listing = Listing::new();
+        self.is_overfull = false;
+        for (name, found) in self.files(OWN)? {
+            listing.entry(name).or_default().0.own = Some(Stamp::of(&found).modified());
+        }
+        for (name, found) in self.files(COPIES)? {
+            let (file, stamp) = listing.entry(name).or_default();
+            *stamp = Some(Stamp::of(&found));
+            file.copy = Some(Copy {
+                modified: Stamp::of(&found).modified(),
+                noted_at: (found.mode() & WRITABLE == 0).then(|| changed(&found)),
+            });
+        }
+        // Of two with one name, the one that Asterisk sees counts.
+        for folder in [HELD, OUTGOING] {
+            for (name, found) in self.files(folder)? {
+                let (stamp, known) = (Stamp::of(&found), listing.get(&name));
+                if stamp.modified() <= now && known.is_none() && folder == OUTGOING && !reads_all {
+                    continue;
+                }
+                let (is_begun, retry_at) = self.attempts(folder, &name, stamp);
+                let due_at = whole_second(stamp.modified());
+                listing.entry(name).or_default().0.original = Some(Original {
+                    is_held: folder == HELD,
+                    modified: stamp.modified(),
+                    changed: changed(&found),
+                    taken_at: retry_at.map_or(due_at, |at| at.min(due_at)),
+                    is_begun,
+                });
+            }
+        }
+        self.parsed.retain(|name, _| listing.contains_key(name));
+        // A name that was left out of one folder would look as if its file were gone.
+        if self.is_overfull {
+            let is_in = |name, folder: &str| self.spool.join(folder).join(name).is_file();
+            let is_listed = |name: &OsString, file: &CallFile| {
+                file.original.is_some()
+                    == (is_in(name.clone(), OUTGOING) || is_in(name.clone(), HELD))
+                    && file.copy.is_some() == is_in(name.clone(), COPIES)
+                    && file.own.is_some() == is_in(name.clone(), OWN)
+            };
+            listing.retain(|name, (file, _)| is_listed(name, file));
+        }
+        Ok(listing)
+    }
+
+    fn files(&mut self, folder: &str) -> Result<Vec<(OsString, Metadata)>, DiskError> {
+        let path = self.spool.join(folder);
+        let entries = match fs::read_dir(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(io_error_at(&path))?,
+        };
+        let mut files = entries.flatten().filter_map(|entry| {
+            let found = entry.metadata().ok().filter(Metadata::is_file)?;
+            (!disk::is_reserved(&entry.file_name())).then(|| (entry.file_name(), found))
+        });
+        let listed = files.by_ref().take(MAX_FILES).collect();
+        self.is_overfull |= files.next().is_some();
+        Ok(listed)
+    }
+
+    fn attempts(&mut self, folder: &str, name: &OsStr, stamp: Stamp) -> (bool, Option<SystemTime>) {
+        if let Some((_, found)) = self.parsed.get(name).filter(|(known, _)| *known == stamp) {
+            return *found;
+        }
+        let text = read(&self.spool.join(folder).join(name)).unwrap_or_default();
+        let found = attempts(&String::from_utf8_lossy(&text));
+        self.parsed.insert(name.to_owned(), (stamp, found));
+        found
+    }
+
+    /// A file that its writer or Asterisk has removed meanwhile is no error.
+    pub fn apply(&self, name: &OsStr, file: &CallFile, step: Step) -> Result<(), DiskError> {
+        match self.try_apply(name, file, step) {
+            Err(DiskError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+
+    fn try_apply(&self, name: &OsStr, file: &CallFile, step: Step) -> Result<(), DiskError> {
+        let path = |folder: &str| self.spool.join(folder).join(name);
+        let is_held = file.original.is_some_and(|it| it.is_held);
+        let original = path(if is_held { HELD } else { OUTGOING });
+        let rename = |from: &Path, to: &Path| move_file(from, to).map_err(io_error_at(from));
+        let remove = |path: &Path| fs::remove_file(path).map_err(io_error_at(path));
+        match step {
+            Step::Replicate => self.copy(&original, COPIES, name),
+            Step::Install => self.copy(&path(COPIES), HELD, name),
+            Step::Hold => self
+                .create(HELD)
+                .and_then(|()| rename(&original, &path(HELD))),
+            Step::Release => rename(&original, &path(OUTGOING)),
+            Step::Note => {
+                let copy = path(COPIES);
+                let noted = disk::open(&copy).and_then(|file| {
+                    let mode = file.metadata()?.mode() & 0o555;
+                    file.set_permissions(Permissions::from_mode(mode))
+                });
+                noted.map_err(io_error_at(&copy))
+            }
+            Step::Finish => remove(&path(COPIES)).and_then(|()| remove(&path(OWN))),
+            Step::Forget => {
+                if file.original.is_some() {
+                    remove(&original)?;
+                }
+                remove(&path(OWN))
+            }
+            Step::SetAside(reason) => {
+                create_dirs(&self.spool, &reason.folder())?;
+                let kept = self.spool.join(reason.folder()).join(name);
+                rename(&file.original.map_or(path(COPIES), |_| original), &kept)?;
+                // Asterisk appends to a file that is given back to it.
+                let writable = disk::open(&kept).and_then(|file| {
+                    let mode = file.metadata()?.mode() & 0o777 | WRITABLE;
+                    file.set_permissions(Permissions::from_mode(mode))
+                });
+                writable.map_err(io_error_at(&kept))
+            }
+        }
+    }
+
+    /// Copies a file with its time, and then marks the pair as this node's.
+    fn copy(&self, from: &Path, folder: &str, name: &OsStr) -> Result<(), DiskError> {
+        let stamp = Stamp::of(&fs::symlink_metadata(from).map_err(io_error_at(from))?);
+        let text = read(from).map_err(io_error_at(from))?;
+        self.write(folder, name, &text, stamp)?;
+        self.write(OWN, name, b"", stamp)
+    }
+
+    fn write(
+        &self,
+        folder: &str,
+        name: &OsStr,
+        text: &[u8],
+        stamp: Stamp,
+    ) -> Result<(), DiskError> {
+        self.create(folder)?;
+        let folder = self.spool.join(folder);
+        let part = folder.join(PART);
+        let _ = fs::remove_file(&part);
+        let written = fs::create_new(&part).and_then(|mut file| {
+            file.write_all(text)?;
+            file.set_permissions(Permissions::from_mode(stamp.mode | WRITABLE))?;
+            file.set_modified(stamp.modified())?;
+            inherit_owner(&self.spool, &part)?;
+            file.sync_all()?;
+            drop(file);
+            fs::rename(&part, folder.join(name))
+        });
+        written.map_err(io_error_at(&part))?;
+        disk::sync(&folder)
+    }
+
+    /// `outgoing` and the replicated folder may be links to another disk.
+    fn create(&self, folder: &str) -> Result<(), DiskError> {
+        let (root, rest) = folder.split_once('/').unwrap_or((folder, ""));
+        create_dirs(&self.spool.join(root), Path::new(rest))
+    }
+
+    /// The folder, below the spool, of the files that were set aside for `reason`, if there are any.
+    pub fn set_aside(&self, reason: Reason) -> Option<PathBuf> {
+        let mut entries = fs::read_dir(self.spool.join(reason.folder())).ok()?;
+        entries.next().map(|_| reason.folder())
+    }
+}
+
+/// Opens it for writing too, if that is allowed. Asterisk takes a file that was made by a link for one that is being written once anybody has opened it, and
+/// waits for a writer to close it (`queue_file_open` in `pbx/pbx_spool.c`).
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let is_in_outgoing = path.parent().is_some_and(|it| it.ends_with(OUTGOING));
+    let mut options = File::options();
+    let opened = options.read(true).write(is_in_outgoing);
+    let file = opened.open_no_follow(path).or_else(|_| disk::open(path))?;
+    let mut text = Vec::new();
+    file.take(MAX_BYTES + 1).read_to_end(&mut text)?;
+    if text.len() as u64 > MAX_BYTES {
+        return Err(ErrorKind::FileTooLarge.into());
+    }
+    Ok(text)
+}
+
+fn changed(found: &Metadata) -> SystemTime {
+    let nanoseconds = u32::try_from(found.ctime_nsec()).unwrap_or_default();
+    SystemTime::UNIX_EPOCH + Duration::new(found.ctime().max(0).unsigned_abs(), nanoseconds)
+}

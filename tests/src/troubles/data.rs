@@ -1,0 +1,119 @@
+//! Data at an awkward moment: wake-up calls that fall due, a move during a first copy, and a store of backups that is away.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+
+use super::Trait::{
+    EndsAsterisk, EndsPod, Instant, LosesDisk, LosesRecord, MovesRole, OnActive, OnAll, Planned,
+    StopsBackups, StopsCopies, StopsNode, StopsVote,
+};
+use super::{Trouble, administrators, kubernetes, machines, networks};
+use crate::clock::now_ms;
+use crate::cluster::wait_until;
+use crate::office::setup::STORE_PORT;
+use crate::site::{Heal, OfficeSite, Pods, Program, SPOOL, Servers, Site, only, path_of};
+use crate::wake_up::{KEPT, Sleeper, set_aside};
+
+/// After the order, in seconds. A second trouble begins within five.
+const WAKE_UPS: [u64; 5] = [4, 5, 6, 8, 12];
+const COPY_TIMEOUT: Duration = Duration::from_secs(3);
+const BALLAST_FILES: usize = 1500;
+
+#[rustfmt::skip]
+pub(super) const ALL: &[Trouble] = &[
+    Trouble::new("call-files", &[OnActive, Planned], order_wake_up_calls),
+    Trouble::new("move-during-first-copy", &[Instant, MovesRole, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], move_to_new_node),
+    Trouble::new("store-away", &[OnAll, StopsBackups], |site, _| networks::drop_in(office(site)?.network().outside.path(), &["input"], &[&format!("tcp dport {STORE_PORT}")])),
+];
+
+fn office(site: &dyn Site) -> Result<&dyn OfficeSite> {
+    let servers = only::<Servers>(site).map(|it| it as &dyn OfficeSite);
+    servers.or_else(|_| only::<Pods>(site).map(|it| it as &dyn OfficeSite))
+}
+
+fn spool(site: &dyn Site, node: usize) -> Result<PathBuf> {
+    Ok(path_of(&Program::Asterisk.one(site, node)?, SPOOL))
+}
+
+fn spools(site: &dyn Site) -> Result<Vec<PathBuf>> {
+    let nodes = 0..office(site)?.asterisks();
+    nodes.map(|node| spool(site, node)).collect()
+}
+
+/// It is healed once each call was placed once, or was set aside, which the administrator then clears.
+fn order_wake_up_calls(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let sleeper = Sleeper::start(&office(site)?.network().outside)?;
+    let (all, began) = (spools(site)?, (SystemTime::now(), now_ms()));
+    let names = WAKE_UPS.map(|after| format!("w{}-{after}", began.1));
+    for (name, after) in names.iter().zip(WAKE_UPS) {
+        let due = began.0 + Duration::from_secs(after);
+        sleeper.order(&all[node], name, due, "")?;
+    }
+    // What no other node has may be lost with its node, as any data.
+    let has_copy = |spool: &PathBuf, name| spool.join("call-files").join(name).exists();
+    let is_copied = || all.iter().all(|it| names.iter().all(|n| has_copy(it, n)));
+    let must_ring = wait_until("the copies", COPY_TIMEOUT, || Ok(is_copied())).is_ok();
+    let mut kept = Vec::new();
+    Ok(Box::new(move || {
+        let all = spools(site)?;
+        for name in &names {
+            for spool in &all {
+                if let Some(reason) = set_aside(spool, name) {
+                    fs::remove_file(spool.join(KEPT).join(reason).join(name))?;
+                    kept.push(name.clone());
+                }
+            }
+        }
+        for name in &names {
+            let (calls, is_kept) = (sleeper.calls(name), kept.contains(name));
+            let is_left = |spool: &PathBuf| {
+                let places = ["outgoing", "outgoing/.pbx-ha/held", "call-files"];
+                places.iter().any(|it| spool.join(it).join(name).exists())
+            };
+            ensure!(!all.iter().any(is_left), "the call file {name} still waits");
+            ensure!(calls <= 1, "{name} was woken {calls} times");
+            ensure!(calls == 1 || is_kept || !must_ring, "{name} was not woken");
+        }
+        Ok(())
+    }))
+}
+
+/// The node gets an empty disk, and the role as soon as it can take it. It is healed once all nodes have the same files.
+fn move_to_new_node(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let status = site.ctl(node, "status -o json")?.json()?;
+    let active = (0..site.nodes()).find(|it| status["active"] == site.name(*it));
+    let folder = format!("monitor/ballast-{}", now_ms());
+    let ballast = spool(site, active.context("no node is active")?)?.join(&folder);
+    fs::create_dir(&ballast)?;
+    let owner = fs::metadata(ballast.with_file_name(""))?.uid();
+    chown(&ballast, Some(owner), None)?;
+    for number in 0..BALLAST_FILES {
+        fs::write(ballast.join(number.to_string()), vec![1; number + 1])?;
+    }
+    let mut replace = Some(if only::<Servers>(site).is_ok() {
+        machines::replace(site, node)?
+    } else {
+        kubernetes::delete_claim(site, node)?
+    });
+    let mut has_moved = false;
+    Ok(Box::new(move || {
+        replace.as_mut().map_or(Ok(()), |heal| heal())?;
+        replace = None;
+        let name = site.name(node);
+        if !has_moved && site.ctl(node, "status -o json")?.json()?["active"] != name {
+            administrators::succeed(site, node, &format!("switchover {name}"))?;
+        }
+        has_moved = true;
+        let all = spools(site)?.into_iter().map(|it| it.join(&folder));
+        let counts: Vec<_> = all.map(|it| fs::read_dir(it).map_or(0, Iterator::count)).collect();
+        ensure!(
+            counts.iter().all(|count| *count == counts[0]),
+            "the nodes have {counts:?} files of {folder}"
+        );
+        Ok(())
+    }))
+}

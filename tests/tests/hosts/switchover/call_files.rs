@@ -1,0 +1,128 @@
+//! Call files follow the role, and are placed at most once.
+
+mod extended {
+    use std::fs;
+    use std::thread::sleep;
+    use std::time::{Duration, SystemTime};
+
+    use pbx_tests::bare_hosts::BareHosts;
+    use pbx_tests::cluster::wait_until;
+    use pbx_tests::ctl::pbxctl;
+    use pbx_tests::maintenance::{settings, wait_for_other};
+    use pbx_tests::spool::spool;
+    use pbx_tests::troubles;
+    use pbx_tests::wake_up::{KEPT, Sleeper, set_aside};
+
+    const TIMEOUT: Duration = Duration::from_mins(1);
+
+    fn start(name: &str) -> (BareHosts, usize, Sleeper) {
+        let hosts = BareHosts::start_with(settings(name)).unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        for host in 0..3 {
+            fs::create_dir_all(spool(&hosts, host).join("outgoing")).unwrap();
+        }
+        let sleeper = Sleeper::start(&hosts.lan().hosts()[3]).unwrap();
+        (hosts, active, sleeper)
+    }
+
+    fn in_seconds(seconds: u64) -> SystemTime {
+        SystemTime::now() + Duration::from_secs(seconds)
+    }
+
+    fn wait_for(what: &str, is_true: impl Fn() -> bool) {
+        wait_until(what, TIMEOUT, || Ok(is_true())).unwrap();
+    }
+
+    #[test]
+    fn each_wake_up_call_is_placed_once_by_whichever_node_is_active() {
+        let (hosts, first, sleeper) = start("wakeup");
+        let order = |host, name, seconds, more| {
+            let due = in_seconds(seconds);
+            sleeper
+                .order(&spool(&hosts, host), name, due, more)
+                .unwrap();
+        };
+        let outgoing = |host, name| spool(&hosts, host).join("outgoing").join(name);
+        order(first, "now", 0, "");
+        order(first, "soon", 4, "");
+        wait_for("two calls", || {
+            sleeper.calls("now") + sleeper.calls("soon") == 2
+        });
+
+        // The last one comes just before the move.
+        order(first, "cancelled", 45, "");
+        order(first, "late", 45, "");
+        order(first, "retried", 0, "MaxRetries: 1\nRetryTime: 15\n");
+        wait_for("the first attempt", || sleeper.calls("retried") == 1);
+        sleep(Duration::from_secs(2));
+        order(first, "moved", 8, "");
+        hosts.request_switchover(first, "any").unwrap();
+        let second = wait_for_other(&hosts, first, TIMEOUT).unwrap();
+        wait_for("the files to be where their writer looks", || {
+            outgoing(second, "cancelled").exists()
+        });
+        fs::remove_file(outgoing(second, "cancelled")).unwrap();
+        wait_for("the successor's calls", || {
+            sleeper.calls("moved") == 1 && sleeper.calls("retried") == 2
+        });
+
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        sleep(Duration::from_secs(2));
+        hosts.crash(second).unwrap();
+        wait_for("the last call", || sleeper.calls("late") == 1);
+        hosts.boot(second).unwrap();
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        wait_for("the former active to drop its files", || {
+            !outgoing(second, "late").exists()
+        });
+        let names = ["now", "soon", "moved", "retried", "late", "cancelled"];
+        assert_eq!(names.map(|it| sleeper.calls(it)), [1, 1, 1, 2, 1, 0]);
+        for host in 0..3 {
+            assert_eq!(hosts.report(host).unwrap().data_problems, []);
+        }
+    }
+
+    #[test]
+    fn a_file_in_doubt_or_on_a_standby_is_set_aside_and_reported() {
+        let (hosts, active, sleeper) = start("indoubt");
+        let (standby, cut_off) = ((active + 1) % 3, (active + 2) % 3);
+        let of = |host| spool(&hosts, host);
+        let stray = sleeper.order(&of(standby), "stray", in_seconds(0), "");
+        stray.unwrap();
+        wait_for("the standby's file to be set aside", || {
+            set_aside(&of(standby), "stray").as_deref() == Some("of-standby")
+        });
+
+        // A standby that hears nothing more keeps the active from releasing the file.
+        let due = in_seconds(5);
+        sleeper.order(&of(active), "doubt", due, "").unwrap();
+        let copy = |host| fs::metadata(of(host).join("call-files/doubt"));
+        wait_for("the copies", || copy(standby).and(copy(cut_off)).is_ok());
+        sleep(due.duration_since(SystemTime::now()).unwrap() / 2);
+        let mut heal = troubles::begin("block-streams", &hosts, cut_off).unwrap();
+        wait_for("the note", || {
+            copy(standby).is_ok_and(|it| it.permissions().readonly())
+        });
+        hosts.crash(active).unwrap();
+        heal().unwrap();
+        let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
+        wait_for("the file to be set aside, or placed", || {
+            let is_kept = set_aside(&of(successor), "doubt").as_deref() == Some("in-doubt");
+            is_kept || successor == cut_off && sleeper.calls("doubt") == 1
+        });
+        hosts.boot(active).unwrap();
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        let status = || pbxctl(&hosts, successor, &["status"]).unwrap();
+        status().assert(3, &["DataKeptAside", "call-files/of-standby"]);
+        sleep(Duration::from_secs(5));
+        assert_eq!(sleeper.calls("stray"), 0);
+        assert!(sleeper.calls("doubt") <= usize::from(successor == cut_off));
+
+        for host in 0..3 {
+            fs::remove_dir_all(of(host).join(KEPT)).ok();
+        }
+        wait_for("the warning to end", || {
+            !status().output.contains("DataKeptAside")
+        });
+    }
+}

@@ -1,0 +1,112 @@
+//! Planned moves, and a successor that lacks data.
+
+mod extended {
+    use std::fs;
+    use std::process::Command;
+    use std::thread::sleep;
+    use std::time::Duration;
+
+    use pbx_crds::switchover::SWITCHOVER_WAITING;
+    use pbx_tests::bare_hosts::BareHosts;
+    use pbx_tests::cluster::wait_until;
+    use pbx_tests::ctl::{Ran, pbxctl, pbxctl_command};
+    use pbx_tests::maintenance::{settings, wait_for_other};
+    use pbx_tests::spool::{differing, spool};
+    use pbx_tests::troubles;
+
+    const TIMEOUT: Duration = Duration::from_mins(2);
+
+    /// Runs `pbxctl switchover` on a terminal, at which somebody types `answer`.
+    fn ask_on_terminal(hosts: &BareHosts, host: usize, answer: &str) -> Ran {
+        let inner = pbxctl_command(hosts, host).unwrap();
+        let words = std::iter::once(inner.get_program()).chain(inner.get_args());
+        let words: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", "echo $1 | script -qec \"$0\" /dev/null"])
+            .args([format!("{} switchover", words.join(" ")), answer.into()])
+            .envs(inner.get_envs().filter_map(|(name, it)| Some((name, it?))))
+            .current_dir(hosts.folder(host));
+        Ran::of(&mut shell).unwrap()
+    }
+
+    #[test]
+    fn a_restart_for_changed_files_waits_for_a_successor_with_the_data() {
+        let hosts = BareHosts::start_with(settings("waitdata")).unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let mut heal = troubles::begin("block-streams", &hosts, active).unwrap();
+        wait_until("the dry run to warn", TIMEOUT, || {
+            let dry_run = pbxctl(&hosts, active, &["switchover", "--dry-run"])?;
+            Ok(dry_run.output.contains("may be outdated"))
+        })
+        .unwrap();
+        for host in 0..3 {
+            let changed = "[options]\nmaxcalls = 500\n";
+            hosts.write_file(host, "asterisk.conf", changed).unwrap();
+        }
+        let waiting = |host| {
+            let problem = hosts.report(host).unwrap().problem;
+            problem.filter(|it| it.reason == SWITCHOVER_WAITING)
+        };
+        wait_until("the move to wait", TIMEOUT, || {
+            assert_eq!(hosts.actives(), [active]);
+            Ok(waiting(active).is_some())
+        })
+        .unwrap();
+        let message = waiting(active).unwrap().message;
+        assert!(message.contains("pbxctl switchover pbx-"), "{message}");
+        ask_on_terminal(&hosts, active, "n").assert(1, &["does not have all", "Go on?"]);
+        assert_eq!(hosts.actives(), [active]);
+
+        heal().unwrap();
+        let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        assert_eq!([active, successor].map(waiting), [None, None]);
+    }
+
+    #[test]
+    fn a_move_during_the_first_scan_leaves_no_file_behind() {
+        let hosts = BareHosts::prepare_with(settings("firstcp")).unwrap();
+        let names: Vec<_> = (0..20_000)
+            .map(|number| format!("monitor/{}/{number}.txt", number / 100))
+            .collect();
+        for name in &names {
+            let path = spool(&hosts, 0).join(name);
+            fs::create_dir_all(path.with_file_name("")).unwrap();
+            fs::write(path, name).unwrap();
+        }
+        // The second only votes for the first, as a server does that has yet to join.
+        hosts.boot(0).unwrap();
+        hosts.boot(1).unwrap();
+        hosts.stop_guard(1).unwrap();
+        wait_until("the first to serve", TIMEOUT, || {
+            Ok(hosts.report(0).is_ok_and(|it| it.detail == "Serving"))
+        })
+        .unwrap();
+        let mut speed_up = troubles::begin("slow-disk", &hosts, 0).unwrap();
+        hosts.boot(2).unwrap();
+        wait_until("the third to wait for its copy", TIMEOUT, || {
+            Ok(hosts.report(2).is_ok_and(|it| it.detail == "Copying"))
+        })
+        .unwrap();
+        sleep(Duration::from_secs(6));
+        assert_eq!(hosts.report(0).unwrap().data, None, "the scan has ended");
+        assert!(!hosts.report(2).unwrap().ready);
+        pbxctl(&hosts, 0, &["switchover", "pbx-2"])
+            .unwrap()
+            .assert(0, &["does not have all of the active's", "files"]);
+        speed_up().unwrap();
+        hosts.revive_guard(1).unwrap();
+
+        wait_until("the active to say that it fetches", TIMEOUT, || {
+            let problems = hosts.report(2)?.data_problems;
+            Ok(problems.iter().any(|it| it.message.contains("fetching")))
+        })
+        .unwrap();
+        wait_until("all files on the active", 3 * TIMEOUT, || {
+            Ok(hosts.report(2)?.data_problems.is_empty())
+        })
+        .unwrap();
+        assert_eq!(differing(&spool(&hosts, 0), &spool(&hosts, 2), &names), 0);
+    }
+}
