@@ -42,6 +42,9 @@ pub(crate) struct Arguments {
     /// On Kubernetes: each node has a volume
     #[arg(long)]
     volumes: bool,
+    /// Backups go to an S3 server, which has troubles too
+    #[arg(long)]
+    backups: bool,
     /// Leaves calls.recover off
     #[arg(long)]
     no_call_recovery: bool,
@@ -79,6 +82,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let settings = Settings {
         recovers_calls: !arguments.no_call_recovery,
         suspend_limit: arguments.suspend_limit,
+        makes_backups: arguments.backups,
     };
     let soak = arguments
         .hours

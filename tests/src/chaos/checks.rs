@@ -65,7 +65,15 @@ const BLAME: &[(&[&str], &[Trait])] = &[
     ),
     (
         &["BackupFailed", "BackupOverdue"],
-        &[Trait::StopsBackups, StopsNode, StopsVote, StopsWrites, LosesDisk, Trait::OnPlain, Trait::RestoresData],
+        &[
+            Trait::StopsBackups,
+            StopsNode,
+            StopsVote,
+            StopsWrites,
+            LosesDisk,
+            Trait::OnPlain,
+            Trait::RestoresData,
+        ],
     ),
     (&["GuardMissing"], &[StopsNode, OnKubernetes]),
     (

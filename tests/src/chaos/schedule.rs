@@ -255,7 +255,14 @@ impl Schedule {
             .suspend_limit
             .map(|limit| format!(" --suspend-limit {limit}"))
             .unwrap_or_default();
-        format!("cargo xtask chaos --on {on}{database}{gui}{recovery}{limit} --schedule {self}")
+        let backups = if settings.makes_backups {
+            " --backups"
+        } else {
+            ""
+        };
+        format!(
+            "cargo xtask chaos --on {on}{database}{gui}{backups}{recovery}{limit} --schedule {self}"
+        )
     }
 }
 

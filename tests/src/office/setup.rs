@@ -10,6 +10,7 @@ use crate::certificate::server_pem;
 use crate::database::{Database, Files, append, share_tables, trunk_row};
 use crate::netns::Host;
 use crate::networks::Daemon;
+use crate::object_store::{BUCKET, ObjectStore};
 use crate::provider::Provider;
 
 /// How many hosts the office needs.
@@ -18,6 +19,8 @@ pub const HOSTS: u8 = 4;
 pub const PROVIDER_NAME: &str = "provider.example.com";
 /// Where the AMI client connects.
 pub const AMI_PORT: u16 = 5038;
+/// Of the store of backups.
+pub const STORE_PORT: u16 = 8333;
 /// As whom it logs in.
 pub const AMI_USER: &str = "desk";
 /// Around the lines of a file that have their counterpart in `rows.sql`.
@@ -37,6 +40,7 @@ pub struct OfficeNetwork {
     /// The trunk's registrar.
     pub provider: Provider,
     _name_server: Daemon,
+    store: Option<ObjectStore>,
 }
 
 impl OfficeNetwork {
@@ -61,7 +65,22 @@ impl OfficeNetwork {
             outside: outside.clone(),
             provider: Provider::start(outside)?,
             _name_server: Daemon::start("dnsmasq", &mut dnsmasq)?,
+            store: None,
         })
+    }
+
+    /// Starts an S3 server outside. Returns what `backups` of a resource and of a sidecar's file have in common.
+    pub fn start_store(&mut self) -> Result<serde_json::Value> {
+        let address = std::net::SocketAddrV4::new(self.outside.address, STORE_PORT);
+        let store = self
+            .store
+            .insert(ObjectStore::start(&self.outside.path(), address)?);
+        Ok(serde_json::json!({
+            "schedule": "*/20 * * * * *",
+            "s3": {"endpoint": store.endpoint(), "bucket": BUCKET},
+            "retention": {"count": 3},
+            "include": ["all"],
+        }))
     }
 }
 

@@ -17,6 +17,7 @@ use crate::cluster::pods::RunningPod;
 use crate::cluster::{Cluster, NodeId, Process};
 use crate::ctl::{Ran, plugin_command};
 use crate::netns::{HOST_LINK, Host, Lan};
+use crate::object_store::{ACCESS_KEY, SECRET_KEY};
 use crate::office::setup::{self, OfficeNetwork};
 use crate::probe::{ProbeSettings, ServiceProbe, VipProbe, VipProbeSettings};
 use crate::progress::output_of;
@@ -37,7 +38,7 @@ pub enum Network {
         /// The pods' data outlives them.
         has_volumes: bool,
     },
-    /// Mode Host: at a floating address. The pods have volumes, without which no files are replicated.
+    /// Mode Host: at a floating address. The pods have volumes.
     Host,
 }
 
@@ -84,7 +85,8 @@ impl Pods {
             ))?;
             site.address = VIP;
         }
-        site.apply(settings)?;
+        let backups = settings.makes_backups.then(|| site.network.start_store());
+        site.apply(settings, backups.transpose()?)?;
         site.pbx.wait_healthy()?;
         if mode != Network::Host {
             site.address = *site.pbx.service()?.ip();
@@ -92,7 +94,10 @@ impl Pods {
         Ok(site)
     }
 
-    fn apply(&self, settings: Settings) -> Result<()> {
+    fn apply(&self, settings: Settings, mut backups: Option<serde_json::Value>) -> Result<()> {
+        if let Some(backups) = &mut backups {
+            backups["secretName"] = "store".into();
+        }
         let files = setup::files(self.address, &self.network.outside.address.to_string())?;
         let elsewhere = json!({"key": "kubernetes.io/hostname", "operator": "NotIn", "values": [self.router.to_string()]});
         let ports = [
@@ -114,12 +119,14 @@ impl Pods {
         let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
             {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": files},
             {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "hub-users"}, "stringData": {"users.yaml": setup::hub_users()}},
+            {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "store"}, "stringData": {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}},
             {"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "metadata": {"name": NAME}, "spec": {
                 "asterisk": {
                     "config": {"configMap": CONFIG_MAP},
                     "storage": has_volumes.then(|| json!({"size": "1Gi", "storageClassName": CLASS})),
                     "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": [elsewhere]}]}}},
                 },
+                "backups": backups,
                 "calls": {"recover": settings.recovers_calls},
                 "failover": settings.suspend_limit.map(|limit| json!({"suspendLimit": limit.to_string()})),
                 "doors": {"ami": {"enabled": true, "usersSecret": "hub-users"}},

@@ -20,6 +20,7 @@ use crate::ctl::Ran;
 use crate::database::{Database, Engine, append};
 use crate::failover::{broadcast_neighbour, clients, probe_settings};
 use crate::netns::{Host, Lan, processes_in};
+use crate::object_store::{ACCESS_KEY, SECRET_KEY};
 use crate::office::data::{Item, Kind, Write};
 use crate::office::setup::{self, OfficeNetwork};
 use crate::probe::{VipProbe, VipProbeSettings};
@@ -81,7 +82,7 @@ impl Servers {
         )?;
         let (own, others) = lan.hosts().split_at(count.into());
         let folder = tempfile::tempdir().context("make a folder for the package")?;
-        let site = Self {
+        let mut site = Self {
             all: own.iter().map(Server::boot).collect::<Result<_>>()?,
             setup,
             has_gui,
@@ -141,6 +142,9 @@ impl Servers {
             Setup::Plain => drop(first.run("sed -i 's/ -p / /' /usr/lib/systemd/system/asterisk.service; systemctl enable --now asterisk")?),
             Setup::WithVoter | Setup::Three => site.form_cluster(settings)?,
         }
+        if settings.makes_backups && setup != Setup::Plain {
+            site.set_backups()?;
+        }
         Ok(site)
     }
 
@@ -188,6 +192,18 @@ impl Servers {
             }
         }
         broadcast_neighbour(&self.lan, SocketAddrV4::new(VIP, SIP_PORT))
+    }
+
+    /// By the steps of docs/backup.md.
+    fn set_backups(&mut self) -> Result<()> {
+        let mut backups = self.network.start_store()?;
+        backups["s3"]["credentialsFile"] = "/etc/pbx-ha/s3".into();
+        let set = format!(
+            "printf 'AWS_ACCESS_KEY_ID={ACCESS_KEY}\\nAWS_SECRET_ACCESS_KEY={SECRET_KEY}\\n' | install -m 640 -g pbx-ha /dev/stdin /etc/pbx-ha/s3
+            echo 'backups: {backups}' >> /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar"
+        );
+        let mut servers = self.all[..self.asterisks()].iter();
+        servers.try_for_each(|server| server.run(&set).map(drop))
     }
 
     /// Adds an extension in the active's GUI, and notes whether that was acknowledged.
@@ -239,7 +255,7 @@ impl Servers {
         server.receive(&other.path("/run/pbx-ha.tar")?)?;
         let script = format!(
             "tar -xf pbx-ha.tar -C /etc; sed -i 's/^node:.*/node: {}/' /etc/pbx-ha/sidecar.yaml; chgrp -R asterisk /etc/pbx-ha
-            groupadd --system --force pbx-ha; chgrp pbx-ha /etc/pbx-ha/key /etc/pbx-ha/token
+            groupadd --system --force pbx-ha; chgrp pbx-ha /etc/pbx-ha/key /etc/pbx-ha/token $(find /etc/pbx-ha -name s3)
             mkdir -p /etc/systemd/system/pbx-ha-sidecar.service.d
             printf '[Service]\\nSupplementaryGroups=pbx-ha\\n' > /etc/systemd/system/pbx-ha-sidecar.service.d/secrets.conf
             systemctl mask --now asterisk; rm -r /etc/asterisk; install -d -m 2750 -o asterisk -g asterisk /etc/asterisk

@@ -109,7 +109,9 @@ fn move_to_new_node(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
         }
         has_moved = true;
         let all = spools(site)?.into_iter().map(|it| it.join(&folder));
-        let counts: Vec<_> = all.map(|it| fs::read_dir(it).map_or(0, Iterator::count)).collect();
+        let counts: Vec<_> = all
+            .map(|it| fs::read_dir(it).map_or(0, Iterator::count))
+            .collect();
         ensure!(
             counts.iter().all(|count| *count == counts[0]),
             "the nodes have {counts:?} files of {folder}"

@@ -59,7 +59,11 @@ fn drop_packets<'a>(
 }
 
 /// The same on a host that is no node.
-pub(super) fn drop_in<'a>(namespace: PathBuf, hooks: &[&str], matches: &[&str]) -> Result<Heal<'a>> {
+pub(super) fn drop_in<'a>(
+    namespace: PathBuf,
+    hooks: &[&str],
+    matches: &[&str],
+) -> Result<Heal<'a>> {
     let table = add_rules(&namespace, hooks, matches)?;
     Ok(Box::new(move || remove_rules(&namespace, &table)))
 }

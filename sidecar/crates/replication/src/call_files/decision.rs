@@ -215,7 +215,7 @@ impl CallFile {
 
 /// Whether the text of a call file shows an attempt that has not ended, and otherwise when Asterisk retries, if that is before the file's time.
 ///
-/// `scan_service` in pbx/pbx_spool.c queues a file for the time that it writes behind `StartRetry`, whenever the attempt ends.
+/// `scan_service` in `pbx/pbx_spool.c` queues a file for the time that it writes behind `StartRetry`, whenever the attempt ends.
 pub fn attempts(text: &str) -> (bool, Option<SystemTime>) {
     let (mut is_begun, mut retry_at) = (false, None);
     for (name, value) in text.lines().filter_map(|line| line.split_once(':')) {

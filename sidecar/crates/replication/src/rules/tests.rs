@@ -402,7 +402,7 @@ fn without_versions_the_serving_nodes_data_is_the_base() {
 
 #[test]
 fn a_first_scan_that_ends_after_the_role_has_left_is_replicated_whole() {
-    for (kind, restarts) in [(Kind::File, false), (Kind::Message, true)] {
+    for (kind, restarts) in [(Kind::Files, false), (Kind::Voicemail, true)] {
         let [mut a, mut b, _] = nodes(kind);
         let unloaded = |header| Replica::new(Index::new(header, 7), &[1, 2], true, 7);
         a.replica = unloaded(Header::default());
