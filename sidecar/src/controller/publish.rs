@@ -48,7 +48,7 @@ impl Published {
     }
 
     pub(super) fn on_lease(&mut self, own: Seat, lease: &LeaseView) {
-        self.quorum_diagnosis.on_lease(own, lease);
+        self.quorum_diagnosis.on_lease(now(), own, lease);
     }
 
     pub(super) fn next_deadline(&self) -> Option<BootTime> {

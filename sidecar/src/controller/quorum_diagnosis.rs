@@ -1,11 +1,16 @@
 //! Diagnoses silent peers: whether this node could still win a vote, and whether a silent peer is alive. A pure state machine, fed with
 //! reads of the Lease.
 
-use pbx_core::{Holder, LeaseView, Role, Seat};
+use std::time::Duration;
+
+use pbx_core::{BootTime, Holder, LeaseView, Role, Seat};
 use pbx_crds::report::{HEARS_NOBODY, HEARTBEATS_BLOCKED, Problem};
 
 use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
+
+/// Twice the longest hold: a holder that has not renewed the Lease for so long may be dead.
+const RENEWAL_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The witness, as it was read while its holder was silent.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,13 +23,15 @@ struct ObservedLease {
     holder: Seat,
     uid: u128,
     version: u64,
-    /// The Lease changed between two reads, so its holder is alive.
+    /// When the Lease was last found changed.
+    renewed_at: Option<BootTime>,
+    /// That was a short time before the last read, so its holder is alive.
     is_renewed: bool,
 }
 
 impl QuorumDiagnosis {
     /// The witness was read or written.
-    pub fn on_lease(&mut self, own: Seat, lease: &LeaseView) {
+    pub fn on_lease(&mut self, now: BootTime, own: Seat, lease: &LeaseView) {
         let by = match lease.content.holder {
             Holder::Node { seat, .. } if seat != own => seat,
             _ => return self.witness = None,
@@ -32,13 +39,16 @@ impl QuorumDiagnosis {
         let before = self
             .witness
             .filter(|witness| witness.holder == by && witness.uid == lease.uid);
-        let is_renewed =
-            before.is_some_and(|witness| witness.is_renewed || witness.version != lease.version);
+        let renewed_at = before.and_then(|witness| {
+            let is_changed = witness.version != lease.version;
+            is_changed.then_some(now).or(witness.renewed_at)
+        });
         self.witness = Some(ObservedLease {
             holder: by,
             uid: lease.uid,
             version: lease.version,
-            is_renewed,
+            renewed_at,
+            is_renewed: renewed_at.is_some_and(|at| now.since(at) < RENEWAL_LIFETIME),
         });
     }
 

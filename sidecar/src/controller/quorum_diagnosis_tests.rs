@@ -80,28 +80,31 @@ fn standby_of_two_wins_with_witness_unless_silent_peer_holds_it() {
         "and the API server too"
     );
     assert!(diagnosis.can_win_election(&config, &view(&[0]), false));
-    diagnosis.on_lease(own, &lease(Some(0), 5));
+    diagnosis.on_lease(BootTime(0), own, &lease(Some(0), 5));
     assert!(!diagnosis.can_win_election(&config, &alone, true));
     assert_eq!(
         diagnosis.problem(&config, &alone, true),
         None,
         "it may be dead since"
     );
-    diagnosis.on_lease(own, &lease(Some(0), 6));
-    diagnosis.on_lease(own, &lease(Some(0), 6));
+    diagnosis.on_lease(BootTime(0), own, &lease(Some(0), 6));
+    diagnosis.on_lease(BootTime(0), own, &lease(Some(0), 6));
     let problem = diagnosis.problem(&config, &alone, true).unwrap();
     assert_eq!(problem.reason, HEARTBEATS_BLOCKED);
     assert_eq!(
         problem.message,
         "office-1 does not hear office-0: open UDP 6940 between the hosts"
     );
+    diagnosis.on_lease(BootTime(0).after(RENEWAL_LIFETIME), own, &lease(Some(0), 6));
+    let problem = diagnosis.problem(&config, &alone, true);
+    assert_eq!(problem, None, "it has stopped renewing");
     diagnosis.on_view(&view(&[0]));
     assert!(
         diagnosis.can_win_election(&config, &alone, true),
         "the peer is up again: the Lease that was read is stale"
     );
-    diagnosis.on_lease(own, &lease(Some(0), 7));
-    diagnosis.on_lease(own, &lease(None, 8));
+    diagnosis.on_lease(BootTime(0), own, &lease(Some(0), 7));
+    diagnosis.on_lease(BootTime(0), own, &lease(None, 8));
     assert!(diagnosis.can_win_election(&config, &alone, true));
 }
 

@@ -243,6 +243,21 @@ mod tests {
     }
 
     #[test]
+    fn missing_traffic_is_a_problem_until_it_comes_or_the_role_leaves() {
+        let ends: [fn(&mut TrafficWait); 2] = [|it| _ = it.end(), TrafficWait::on_demoted];
+        for end in ends {
+            let mut wait = TrafficWait::new(Some(TIMEOUT));
+            wait.state = State::Overdue {
+                has_lost_calls: false,
+            };
+            wait.on_calls(false);
+            assert_eq!(wait.problem("a").unwrap().reason, TRAFFIC_MISSING);
+            end(&mut wait);
+            assert_eq!(wait.problem("a"), None);
+        }
+    }
+
+    #[test]
     fn trunks_register_again_after_a_packet_unless_a_call_has_proved_it() {
         let mut wait = TrafficWait::new(Some(TIMEOUT));
         wait.on_active(Some(NOW));
