@@ -376,6 +376,8 @@ impl<V: Value> Index<V> {
                 continue;
             };
             let value = &entry.item.value;
+            // Only the active asks its peers for a content that it lacks.
+            let has_served = self.is_active || has_served && !entry.is_pending();
             match (has_served, value.stays_on_standby()) {
                 (true, stays) if stays || is_base => self.write(&key, Some(value.clone())),
                 // Nobody will supply a content that the active does not list.

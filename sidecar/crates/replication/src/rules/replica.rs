@@ -14,7 +14,7 @@ use super::version::{Position, Version};
 
 /// Among the header's markers, which every release keeps: this node has served before its first scan had ended. The value is 1 if its data was the base.
 /// No folder's key begins with a NUL.
-const SERVED_UNSCANNED: &[u8] = b"\0served";
+pub(super) const SERVED_UNSCANNED: &[u8] = b"\0served";
 
 #[derive(Debug, Default)]
 struct Peer {
@@ -177,6 +177,7 @@ impl<V: Value> Replica<V> {
     /// The data is changed by a release without versions. With `trusts_disk` that has happened already, and pending items go too.
     pub fn forget_versions(&mut self, trusts_disk: bool) {
         self.index.forget_versions(trusts_disk);
+        self.index.header.markers.remove(SERVED_UNSCANNED);
         self.is_base = true;
         self.follows_unversioned = !trusts_disk;
         self.heard = Position::default();

@@ -186,9 +186,13 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             return true;
         }
         sidecar.max_origin = Origin::Service;
+        let markers = &sidecar.replica.index.header.markers;
+        let has_served = markers.contains_key(crate::rules::replica::SERVED_UNSCANNED);
         sidecar.replica.on_scanned(true);
         sidecar.is_watching = sidecar.saw_writing;
-        self.record_base(ledger);
+        if has_served || self.index().is_active() {
+            self.record_adopted(ledger);
+        }
         false
     }
 
@@ -245,9 +249,12 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
 
     /// Records the versions that the active has given to data without any.
     pub fn record_base(&mut self, ledger: &mut Ledger) {
-        if !self.index().is_active() {
-            return;
+        if self.index().is_active() {
+            self.record_adopted(ledger);
         }
+    }
+
+    fn record_adopted(&mut self, ledger: &mut Ledger) {
         for item in 0..ITEMS {
             let place = self.disk.data.places[item];
             // It may have been overwritten since the scan.
