@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use pbx_core::{BootTime, Epoch};
+use pbx_crds::report::Problem;
 
 use crate::kubernetes::endpoint_slice::SliceView;
 
@@ -43,6 +44,8 @@ pub struct EndpointReconciler {
     in_flight: Option<Epoch>,
     next_write_at: BootTime,
     next_read_at: BootTime,
+    /// Why the traffic could not be moved here. It ends when the traffic is here, by whichever write, and with the role.
+    problem: Option<Problem>,
 }
 
 impl EndpointReconciler {
@@ -57,6 +60,7 @@ impl EndpointReconciler {
             in_flight: None,
             next_write_at: BootTime(0),
             next_read_at: BootTime(0),
+            problem: None,
         }
     }
 
@@ -68,6 +72,16 @@ impl EndpointReconciler {
     /// Whether the traffic is known to go elsewhere, or nothing is known: then this node serves nobody.
     pub fn is_elsewhere(&self) -> bool {
         self.cached.as_ref().is_none_or(|view| !self.is_own(view))
+    }
+
+    /// Why this active has no traffic.
+    pub fn problem(&self) -> Option<&Problem> {
+        self.problem.as_ref()
+    }
+
+    /// A write has failed while the traffic goes elsewhere.
+    pub fn on_problem(&mut self, problem: Problem) {
+        self.problem = Some(problem);
     }
 
     /// This node serves. If it `resumes` after a sidecar restart, the slice is presumed correct until it has been read.
@@ -85,7 +99,7 @@ impl EndpointReconciler {
 
     /// This node serves no longer: whatever is under way is given up.
     pub fn on_demoted(&mut self) {
-        (self.serving, self.in_flight) = (None, None);
+        (self.serving, self.in_flight, self.problem) = (None, None, None);
     }
 
     /// The API server is back; changes during the outage may have been missed.
@@ -102,7 +116,7 @@ impl EndpointReconciler {
     pub fn on_watch_event(&mut self, view: SliceView) {
         let is_older = |cached: &SliceView| cached.version_number() > view.version_number();
         if !self.cached.as_ref().is_some_and(is_older) {
-            self.cached = Some(view);
+            self.set_view(view);
         }
     }
 
@@ -112,7 +126,7 @@ impl EndpointReconciler {
         match view {
             // Accept any version: the API server's data may have been restored from a backup.
             Some(view) => {
-                self.cached = Some(view);
+                self.set_view(view);
                 self.may_be_stale = false;
             }
             None => self.next_read_at = now.after(REPAIR_INTERVAL),
@@ -123,7 +137,7 @@ impl EndpointReconciler {
     pub fn on_written(&mut self, epoch: Epoch, view: Option<SliceView>) {
         self.finish_call(epoch);
         if let Some(view) = view {
-            self.cached = Some(view);
+            self.set_view(view);
             (self.may_be_stale, self.needs_port_update) = (false, false);
         }
     }
@@ -168,6 +182,13 @@ impl EndpointReconciler {
                 self.next_write_at,
             )
         })
+    }
+
+    fn set_view(&mut self, view: SliceView) {
+        if self.is_own(&view) {
+            self.problem = None;
+        }
+        self.cached = Some(view);
     }
 
     fn is_own(&self, view: &SliceView) -> bool {
@@ -278,6 +299,27 @@ mod tests {
         reconciler.on_watch_event(view(3, 4, HERE));
         let step = reconciler.on_tick(NOW.after(REPAIR_INTERVAL));
         assert_eq!(step, Some(write(5, view(3, 4, HERE))));
+    }
+
+    #[test]
+    fn a_failed_write_is_a_problem_until_the_traffic_is_here_or_the_role_has_gone() {
+        let ends: [fn(&mut EndpointReconciler); 4] = [
+            EndpointReconciler::on_demoted,
+            |it| it.on_written(Epoch(5), Some(view(4, 5, HERE))),
+            |it| it.on_watch_event(view(4, 5, HERE)),
+            |it| it.on_read(NOW, Epoch(5), Some(view(4, 5, HERE))),
+        ];
+        for end in ends {
+            let mut reconciler = serving();
+            reconciler.on_problem(Problem {
+                reason: "TrafficFailed".into(),
+                message: "not now".into(),
+            });
+            reconciler.on_watch_event(view(3, 4, THERE));
+            assert!(reconciler.problem().is_some());
+            end(&mut reconciler);
+            assert_eq!(reconciler.problem(), None);
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pbx_asterisk::supervisor::{self, Supervisor};
 use pbx_core::{BootTime, Command, Epoch};
 use pbx_crds::error_chain::chain;
-use pbx_crds::report::Problem;
+use pbx_crds::report::{Problem, TRAFFIC_FAILED};
 use pbx_recorder::entry::Mark;
 use tokio::task::AbortHandle;
 
@@ -35,8 +35,6 @@ struct EndpointState {
     /// The ports that the resource asks for.
     ports: Vec<SlicePort>,
     task: Option<AbortHandle>,
-    /// The traffic cannot be moved here.
-    problem: Option<Problem>,
 }
 
 impl EndpointState {
@@ -68,14 +66,13 @@ impl Endpoints {
             slice_client,
             ports: config.slice_ports(),
             task: None,
-            problem: None,
         });
         Self { state }
     }
 
     /// Why the traffic does not come here.
     pub(super) fn problem(&self) -> Option<&Problem> {
-        self.state.as_ref()?.problem.as_ref()
+        self.state.as_ref()?.reconciler.problem()
     }
 
     /// Lets a pod's active wait until the load of its deletion has passed.
@@ -148,7 +145,6 @@ impl Endpoints {
             MoveOutcome::Here(view) => {
                 endpoints.reconciler.on_written(epoch, Some(view));
                 endpoints.compare_ports();
-                endpoints.problem = None;
                 if !traffic_wait.is_enabled() {
                     history.on_traffic_moved(epoch.0.cast_signed(), took);
                     context.update_ledger_metrics(history);
@@ -176,8 +172,8 @@ impl Endpoints {
             epoch = epoch.0,
             "cannot point the EndpointSlice at this node"
         );
-        endpoints.problem = Some(Problem {
-            reason: "TrafficFailed".into(),
+        endpoints.reconciler.on_problem(Problem {
+            reason: TRAFFIC_FAILED.into(),
             message: format!("{error}: check the sidecar's Role and the API server"),
         });
         true
