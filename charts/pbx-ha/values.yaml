@@ -20,7 +20,7 @@ image:
 # Secrets to pull the operator's image with.
 imagePullSecrets: []
 
-# Number of operators: one works, the others are spare.
+# Number of operators: one works, the others are spare. Several are spread over machines, and get a disruption budget.
 replicas: 1
 # Namespaces whose clusters are served; they must exist. Default: all.
 watchNamespaces: []

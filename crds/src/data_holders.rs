@@ -10,8 +10,18 @@ pub const DATA_LOST: &str = "DataLost";
 pub const ONLY_COPY: &str = "OnlyCopy";
 /// Condition and reason: pods are to be replaced, and some of their data is never copied.
 pub const DATA_NOT_COPIED: &str = "DataNotCopied";
+/// Condition and reason: a node serves without the data, and no node that has it runs.
+pub const DATA_AWAY: &str = "DataAway";
+/// Condition and reason: a node's claim is deleted, so its volume ends with its pod, or is gone.
+pub const CLAIM_DELETED: &str = "ClaimDeleted";
 /// These conditions are warnings, and are listed only while they are True.
-pub const DATA_CONDITIONS: [&str; 3] = [DATA_LOST, ONLY_COPY, DATA_NOT_COPIED];
+pub const DATA_CONDITIONS: [&str; 5] = [
+    DATA_LOST,
+    DATA_AWAY,
+    CLAIM_DELETED,
+    ONLY_COPY,
+    DATA_NOT_COPIED,
+];
 
 /// Where the cluster's data is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -46,6 +56,12 @@ pub struct DataHolder {
     /// Something was stored on that volume, so an empty one is not the same.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_items: bool,
+    /// The ID of its data: a new or emptied volume has another, a restored snapshot the same. Older sidecars tell none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// UID of the volume's claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim_uid: Option<String>,
 }
 
 /// What a sidecar reports of its AstDB, voicemail and files, in any role.

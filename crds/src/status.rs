@@ -75,7 +75,8 @@ pub struct PbxClusterStatus {
     /// Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.
     /// Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
     /// HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
-    /// DataLost, OnlyCopy and DataNotCopied: warnings about the data, only while they are True.
+    /// DataLost, DataAway, ClaimDeleted, OnlyCopy and DataNotCopied: warnings about the data, only while they are True. Likewise BackupOverdue,
+    /// BackupFailed, BackupIncomplete and StartedFromBackup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -17,8 +17,8 @@ pub const VOLUME: &str = "asterisk-data";
     validation = Rule::new("isQuantity(self.size) && !quantity(self.size).isLessThan(quantity('256Mi'))").message("size is no amount of storage from 256Mi: write it like 10Gi")
 )]
 pub struct StorageSpec {
-    /// Size of each claim, such as 10Gi. A larger size also expands existing claims, if their StorageClass allows it. A smaller size applies to new claims
-    /// only.
+    /// Size of each claim, such as 10Gi. A larger size also expands existing claims, if their StorageClass allows it. A smaller size takes back a growth
+    /// that has not happened yet, and otherwise applies to new claims only.
     #[schemars(with = "String", length(max = 32))]
     pub size: Quantity,
     /// StorageClass of new claims. Default: that of the Kubernetes cluster.

@@ -1,6 +1,6 @@
 //! The clusters' objects as the watches last showed them, by kind and name.
 //!
-//! An object is kept as JSON and parsed for each read, which takes a fraction of the memory of its Rust type. Of a pod only the facts are kept.
+//! An object is kept as JSON and parsed for each read, which takes a fraction of the memory of its Rust type. Of a pod or a claim only the facts are kept.
 //! kube's `Store` does neither, and cannot tell this operator's own writes from those of others.
 //!
 //! Only the watches change what is cached. An object that is absent here may exist: a foreign one has no label, and a new one is yet to arrive.
@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::cluster_key::ClusterKey;
+use crate::observe::data::claims::{ClaimFacts, Claims};
 use crate::observe::facts::PodFacts;
 
 /// The caches of one scope.
@@ -24,6 +25,7 @@ use crate::observe::facts::PodFacts;
 pub struct Caches {
     objects: Mutex<HashMap<TypeId, Cache<Box<str>>>>,
     pods: Mutex<Cache<Option<CachedPod>>>,
+    claims: Mutex<Cache<Option<ClaimFacts>>>,
 }
 
 #[derive(Clone)]
@@ -98,6 +100,26 @@ impl Caches {
             .collect()
     }
 
+    /// Keeps the claims that are named like a node's. They need no label: the user may have made them.
+    pub fn on_claim_event<K: ResourceExt>(&self, event: &Event<K>) {
+        if let Event::Apply(claim) | Event::InitApply(claim) = event
+            && ClusterKey::of_claim(claim).is_none()
+        {
+            return;
+        }
+        lock(&self.claims).on_event(event, ClaimFacts::of);
+    }
+
+    pub fn claims(&self, key: &ClusterKey) -> Claims {
+        let claims = lock(&self.claims);
+        let of_seat = |seat| {
+            let claim = claims.get(&path(&key.namespace, &names::claim(&key.name, seat)))?;
+            Some((names::pod(&key.name, seat), claim.clone()?))
+        };
+        let all = || (0..names::MAX_NODES).filter_map(of_seat).collect();
+        Claims(claims.is_listed.then(all))
+    }
+
     /// `None` if the kind is not watched.
     fn with<K: 'static, T>(&self, access: impl FnOnce(&mut Cache<Box<str>>) -> T) -> Option<T> {
         lock(&self.objects).get_mut(&TypeId::of::<K>()).map(access)
@@ -110,6 +132,8 @@ struct Cache<V> {
     /// Each with the number of the list during or after which it was last seen.
     entries: HashMap<String, (V, u64)>,
     lists: u64,
+    /// A list has been complete.
+    is_listed: bool,
     /// The resource version on which each awaited write is based.
     own_writes: HashMap<String, u64>,
 }
@@ -139,6 +163,7 @@ impl<V> Cache<V> {
             Event::InitDone => {
                 self.entries.retain(|_, (_, list)| *list == self.lists);
                 self.own_writes.clear();
+                self.is_listed = true;
             }
         }
         false
@@ -214,6 +239,30 @@ mod tests {
         caches.expect_own_write::<Service>("pbx", "office", 5);
         caches.cancel_own_write::<Service>("pbx", "office");
         assert!(!caches.on_event(&Event::Apply(service("office", 6))));
+    }
+
+    #[test]
+    fn claims_are_known_by_name_and_only_after_a_list() {
+        let claim = |name: &str| -> k8s_openapi::api::core::v1::PersistentVolumeClaim {
+            let yaml = format!(
+                "metadata: {{name: {name}, namespace: pbx, uid: u, creationTimestamp: '2026-01-01T00:00:00Z'}}"
+            );
+            serde_yaml::from_str(&yaml).unwrap()
+        };
+        let (caches, own) = (Caches::default(), claim("asterisk-data-my-office-1"));
+        let key = ClusterKey::of_claim(&own).unwrap();
+        assert_eq!(key.name, "my-office");
+        for event in [
+            Event::Init,
+            Event::InitApply(own),
+            Event::InitApply(claim("data-db-0")),
+        ] {
+            caches.on_claim_event(&event);
+            assert_eq!(caches.claims(&key), Claims(None));
+        }
+        caches.on_claim_event::<Service>(&Event::InitDone);
+        assert_eq!(caches.claims(&key).uid("my-office-1").as_deref(), Some("u"));
+        assert_eq!(lock(&caches.claims).entries.len(), 1);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
-use pbx_crds::{PbxCluster, names};
+use pbx_crds::{PbxCluster, names, storage};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClusterKey {
@@ -23,6 +23,18 @@ impl ClusterKey {
         Some(Self {
             namespace: object.namespace()?,
             name: object.labels().get(names::CLUSTER_LABEL)?.clone(),
+        })
+    }
+
+    /// The key of the cluster that has a node with a claim of this name.
+    pub fn of_claim(claim: &impl ResourceExt) -> Option<Self> {
+        let name = claim.meta().name.as_deref()?;
+        let pod = name.strip_prefix(storage::VOLUME)?.strip_prefix('-')?;
+        let (cluster, _) = pod.rsplit_once('-')?;
+        names::seat_of_pod(cluster, pod)?;
+        Some(Self {
+            namespace: claim.namespace()?,
+            name: cluster.into(),
         })
     }
 

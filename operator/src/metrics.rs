@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pbx_crds::PbxClusterStatus;
+use pbx_crds::data_holders::{CLAIM_DELETED, DATA_AWAY, ONLY_COPY};
 use pbx_crds::status::FailoverRecord;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;
@@ -23,6 +24,7 @@ pub struct Metrics {
     active: Family<NodeLabels, Gauge>,
     redundant: Family<ClusterLabels, Gauge>,
     data_lost: Family<ClusterLabels, Gauge>,
+    data_at_risk: Family<ClusterLabels, Gauge>,
     restarts: Family<NodeLabels, Counter>,
     failovers: Family<CauseLabels, Counter>,
     switchovers: Family<CauseLabels, Counter>,
@@ -60,6 +62,7 @@ impl Metrics {
         let active = Family::default();
         let redundant = Family::default();
         let data_lost = Family::default();
+        let data_at_risk = Family::default();
         let restarts = Family::default();
         let failovers = Family::default();
         let switchovers = Family::default();
@@ -90,6 +93,11 @@ impl Metrics {
             data_lost.clone(),
         );
         registry.register(
+            "cluster_data_at_risk",
+            "1 while a claim is deleted, or the data is on one pod only or on a node that does not run",
+            data_at_risk.clone(),
+        );
+        registry.register(
             "cluster_asterisk_restarts",
             "Restarts of the active's Asterisk in place, which end its calls, seen by this operator",
             restarts.clone(),
@@ -111,6 +119,7 @@ impl Metrics {
             active,
             redundant,
             data_lost,
+            data_at_risk,
             restarts,
             failovers,
             switchovers,
@@ -169,12 +178,18 @@ impl Metrics {
         self.data_lost
             .get_or_create(&cluster_labels(key))
             .set(i64::from(is_lost));
+        let mut types = status.conditions.iter().map(|one| one.type_.as_str());
+        let is_at_risk = types.any(|type_| [CLAIM_DELETED, DATA_AWAY, ONLY_COPY].contains(&type_));
+        self.data_at_risk
+            .get_or_create(&cluster_labels(key))
+            .set(i64::from(is_at_risk));
     }
 
     /// Removes the gauges and restart counters of a deleted cluster.
     pub fn forget_cluster(&self, key: &ClusterKey) {
         self.redundant.remove(&cluster_labels(key));
         self.data_lost.remove(&cluster_labels(key));
+        self.data_at_risk.remove(&cluster_labels(key));
         for seat in 0..5 {
             let labels = node_labels(key, pbx_crds::names::pod(&key.name, seat));
             self.active.remove(&labels);

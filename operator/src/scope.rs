@@ -12,7 +12,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -102,6 +102,7 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
     let triggers = stream::select_all([
         scope.pods(),
         scope.leases(),
+        scope.claims(),
         scope.user_config_maps(),
         scope.network_policies(),
         scope.owned::<StatefulSet>(),
@@ -220,6 +221,19 @@ impl Scope {
         })
     }
 
+    /// A claim that the user has made has no label of ours, so the metadata of all is watched. A reconcile reads the rest, such as the capacity.
+    fn claims(&self) -> Triggers {
+        let all = watcher::Config::default().page_size(PAGE_SIZE);
+        self.triggers::<PartialObjectMeta<PersistentVolumeClaim>>(all, |context, event| {
+            context.caches.on_claim_event(event);
+            let (Event::Apply(claim) | Event::Delete(claim)) = event else {
+                return Vec::new();
+            };
+            let key = ClusterKey::of_claim(claim).inspect(|key| context.observers.wake(key));
+            key.into_iter().collect()
+        })
+    }
+
     /// The user's ConfigMaps have no label of ours, so the metadata of all is watched, and none is kept.
     fn user_config_maps(&self) -> Triggers {
         let all = watcher::Config::default().page_size(PAGE_SIZE);
@@ -257,7 +271,7 @@ impl Scope {
             .boxed()
     }
 
-    /// The events of one kind; it counts as unlisted until its first list is complete. A kind that no observer reads is not awaited if
+    /// The events of one kind; it counts as unlisted until its first list is complete. A kind that observers can do without is not awaited if
     /// the operator may not list it, as with an older chart: its objects are then read one by one.
     ///
     /// Errors are hidden from the controller, which would pause all its watches for up to 30 s per error: an outage that failed a dozen watches was

@@ -42,6 +42,7 @@ pub fn validated(spec: &str) -> ValidatedCluster {
     let dereferenced = Dereferenced {
         cluster: &cluster,
         config: ConfigFound::Hash("c0ffee".into()),
+        last_users: Vec::new(),
     };
     validate(&dereferenced, &settings()).expect("the test's spec is valid")
 }
@@ -139,6 +140,7 @@ pub fn pod(name: &str) -> PodFacts {
         was_never_ready: false,
         is_terminating: false,
         created_at: ago(3600),
+        scheduled_at: Some(ago(3600)),
         owner: None,
         role_label: None,
         user_hash: None,

@@ -26,6 +26,14 @@ groups:
       summary: "{{ $labels.cluster }} serves without the data that it had."
       description: "Restore a backup. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
       runbook: docs/storage.md#when-the-data-is-lost
+  - alert: PbxDataAtRisk
+    expr: pbxha_cluster_data_at_risk == 1
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.cluster }}: deleting a pod or a claim may now lose its data."
+      description: "The status says what to keep. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
+      runbook: docs/storage.md#when-the-data-is-at-risk
   - alert: PbxFailover
     # A cause that has not come before is a new series, of which increase() sees nothing.
     expr: (pbxha_cluster_failovers_total unless pbxha_cluster_failovers_total offset 10m) or increase(pbxha_cluster_failovers_total[10m]) > 0
@@ -104,4 +112,20 @@ groups:
     annotations:
       summary: "{{ $labels.node }}: {{ $labels.reason }}."
       description: "The status has the path and the remedy. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/troubleshooting.md#reasons
+  - alert: PbxBackupOverdue
+    expr: max by (namespace, cluster) (pbxha_backup_overdue) == 1
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.cluster }}: a backup that the schedule asked for was not made."
+      description: "The status has the cause. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/troubleshooting.md#reasons
+  - alert: PbxBackupFailed
+    expr: max by (namespace, cluster) (pbxha_backup_failed) == 1
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.cluster }}: the last backup has failed, or is incomplete."
+      description: "The status has the cause. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
       runbook: docs/troubleshooting.md#reasons

@@ -28,7 +28,7 @@ rules:
   # spec.asterisk.storage. No right to delete: people's data is on them.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    verbs: [get, create, patch]
+    verbs: [get, list, watch, create, patch]
   - apiGroups: [""]
     resources: [configmaps, serviceaccounts]
     verbs: [get, list, watch, create, patch]

@@ -122,3 +122,8 @@ pub fn last_message(errors: &str) -> &str {
 pub fn is_forbidden(error: &anyhow::Error) -> bool {
     format!("{error:#}").contains(" is forbidden: User ")
 }
+
+/// Whether the object does not exist.
+pub fn is_not_found(error: &anyhow::Error) -> bool {
+    format!("{error:#}").contains("Error from server (NotFound)")
+}

@@ -111,9 +111,9 @@ impl Cluster {
     /// The sidecar of `node`, for reading: with a token that cannot act if the user has one, and the path is fit for it.
     pub fn sidecar(&self, node: &str) -> Result<Sidecar> {
         match self {
-            Self::Kubernetes(resource) => {
-                Ok(resource.sidecar(node)?.with_token(resource.reading_token()))
-            }
+            Self::Kubernetes(resource) => Ok(resource
+                .sidecar(node)?
+                .with_token(resource.reading_token()?)),
             Self::Servers(server) => server.sidecar(node),
         }
     }

@@ -7,11 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pbx_crds::data_holders::CLAIM_DELETED;
+use pbx_crds::report::Problem;
 use pbx_crds::status::{HIBERNATED, NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
 use serde_json::Value;
 
-use super::kubectl::Kubectl;
+use super::kubectl::{Kubectl, is_not_found};
 use super::port_forward::PortForward;
 use crate::options::Options;
 use crate::sidecar::Sidecar;
@@ -34,7 +36,13 @@ pub struct Resource {
     pub kubectl: Kubectl,
     forwards: Mutex<HashMap<String, PortForward>>,
     token: Mutex<Option<String>>,
-    reading_token: OnceLock<Option<String>>,
+    reading_token: OnceLock<Result<String, NoToken>>,
+}
+
+/// Why the token could not be read.
+enum NoToken {
+    SecretMissing,
+    Other,
 }
 
 impl Resource {
@@ -113,6 +121,9 @@ impl Resource {
     pub fn refresh(&mut self) -> Result<()> {
         self.object = self.kubectl.json(&["get", KIND, &self.name])?;
         self.status = status_of(&self.object)?;
+        if self.missing_token().is_some() {
+            self.reading_token = OnceLock::new();
+        }
         // A forward to a machine that has lost its power stays open, and answers nothing.
         let dead = self
             .status
@@ -138,13 +149,18 @@ impl Resource {
         let Self {
             name, namespace, ..
         } = self;
+        let mut conditions = self.status.conditions.iter();
+        let deleted = conditions.find(|it| it.type_ == CLAIM_DELETED);
+        let warning = deleted.map_or_else(String::new, |it| {
+            format!(" {CLAIM_DELETED}: {}.", it.message)
+        });
         ensure!(
             !self
                 .status
                 .conditions
                 .iter()
                 .any(|it| it.reason == HIBERNATED),
-            r#"{name} is hibernated. To start it: kubectl patch pbx {name} --namespace {namespace} --type=merge -p '{{"spec":{{"hibernate":false}}}}'"#
+            r#"{name} is hibernated.{warning} To start it: kubectl patch pbx {name} --namespace {namespace} --type=merge -p '{{"spec":{{"hibernate":false}}}}'"#
         );
         Ok(())
     }
@@ -175,11 +191,56 @@ impl Resource {
         Ok(Sidecar::new(pod, format!("http://{address}")))
     }
 
-    /// The Secret is asked for once, also if that is refused.
-    pub(super) fn reading_token(&self) -> Option<String> {
-        let own = || Some(pbx_api::token::read_token(self.token().ok()?.as_bytes()));
-        let find = || super::read_token_of_environment().or_else(own);
-        self.reading_token.get_or_init(find).clone()
+    /// The token for reading, if the user has one. Fails if the sidecars ask for a token, and its Secret is missing.
+    pub(super) fn reading_token(&self) -> Result<Option<String>> {
+        // The Secret is asked for once, also if that is refused.
+        let find = || match super::read_token_of_environment() {
+            Some(token) => Ok(token),
+            None => match self.token() {
+                Ok(token) => Ok(pbx_api::token::read_token(token.as_bytes())),
+                Err(error) if is_not_found(&error) => Err(NoToken::SecretMissing),
+                Err(_) => Err(NoToken::Other),
+            },
+        };
+        let token = self.reading_token.get_or_init(find).as_ref().ok().cloned();
+        let is_required = self.object["spec"]["doors"]["http"]["requireToken"] == true;
+        match self.missing_token().filter(|_| is_required) {
+            Some(problem) => bail!(problem.message),
+            None => Ok(token),
+        }
+    }
+
+    /// If asking a sidecar has shown that the token's Secret does not exist. The operator cannot tell: it may not read Secrets.
+    pub fn missing_token(&self) -> Option<Problem> {
+        let is_missing = matches!(self.reading_token.get(), Some(Err(NoToken::SecretMissing)));
+        is_missing.then(|| self.secret_missing(&self.token_secret()))
+    }
+
+    /// The name of the Secret with the token.
+    pub fn token_secret(&self) -> String {
+        let own = self.object["spec"]["doors"]["tokenSecret"].as_str();
+        own.map_or_else(|| names::heartbeat_secret(&self.name), str::to_owned)
+    }
+
+    /// The problem if `secret`, that of the token or of the heartbeat key, does not exist.
+    pub fn secret_missing(&self, secret: &str) -> Problem {
+        let remedy = if secret == names::heartbeat_secret(&self.name) {
+            "restore it, or delete the pod of a standby that is not the only one with the data: the operator then makes a new Secret, which the other pods read within two minutes"
+        } else {
+            "create it again, with an entry token of at least 16 random characters"
+        };
+        let loss = if secret == self.token_secret() {
+            "no action or backup can be asked for, and no new pod starts"
+        } else {
+            "no new pod starts"
+        };
+        Problem {
+            reason: "SecretMissing".into(),
+            message: format!(
+                "the Secret {}/{secret} does not exist, so {loss}: {remedy}",
+                self.namespace
+            ),
+        }
     }
 
     pub fn token(&self) -> Result<String> {
@@ -187,15 +248,17 @@ impl Resource {
         if let Some(token) = &*known {
             return Ok(token.clone());
         }
-        let own = self.object["spec"]["doors"]["tokenSecret"].as_str();
-        let name = own.map_or_else(|| names::heartbeat_secret(&self.name), str::to_owned);
+        let name = self.token_secret();
         let secret: Value = self
             .kubectl
             .json(&["get", "secret", &name])
-            .context(if own.is_some() {
-                "cannot read the token"
-            } else {
-                "cannot read the token (if its Secret was deleted, delete a standby's pod: the operator then makes a new Secret)"
+            .map_err(|error| {
+                let context = if is_not_found(&error) {
+                    self.secret_missing(&name).message
+                } else {
+                    "cannot read the token".into()
+                };
+                error.context(context)
             })?;
         let entry = secret["data"][names::TOKEN_ENTRY]
             .as_str()

@@ -64,6 +64,13 @@ impl UserConfigMaps {
         users.into_iter().collect()
     }
 
+    /// Drops what the cluster has found. A change of its ConfigMaps still names it.
+    pub fn read_again(&self, key: &ClusterKey) {
+        if let Some(entry) = lock(&self.0).clusters.get_mut(key) {
+            entry.found = Arc::default();
+        }
+    }
+
     /// Forgets a cluster that is gone.
     pub fn forget(&self, key: &ClusterKey) {
         lock(&self.0).remove(key);
@@ -107,6 +114,8 @@ mod tests {
         maps.found(&cluster).set(ConfigFound::NotSpecified).unwrap();
         assert_eq!(change("b"), []);
         assert!(maps.found(&cluster).initialized());
+        maps.read_again(&ClusterKey::of(&cluster));
+        maps.found(&cluster).set(ConfigFound::NotSpecified).unwrap();
         cluster.metadata.generation = Some(2);
         assert!(!maps.found(&cluster).initialized());
         maps.forget(&ClusterKey::of(&cluster));

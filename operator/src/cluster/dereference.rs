@@ -10,6 +10,7 @@ use pbx_crds::files::FileItem;
 use sha2::{Digest, Sha256};
 
 use super::context::Context;
+use crate::cluster_key::ClusterKey;
 
 /// The cluster, and what it refers to.
 #[derive(Debug)]
@@ -17,6 +18,8 @@ pub struct Dereferenced<'a> {
     pub cluster: &'a PbxCluster,
     /// The result of reading the user's ConfigMaps.
     pub config: ConfigFound,
+    /// The pods that run on a deleted claim.
+    pub last_users: Vec<String>,
 }
 
 /// The user's ConfigMaps.
@@ -91,7 +94,17 @@ pub async fn dereference<'a>(
     let found = context.config_maps.found(cluster);
     let read = || read_config(&context.client, cluster);
     let config = found.get_or_try_init(read).await?.clone();
-    Ok(Dereferenced { cluster, config })
+    let key = ClusterKey::of(cluster);
+    if matches!(config, ConfigFound::Missing(_)) {
+        // An operator that may not watch ConfigMaps finds it by the next attempt.
+        context.config_maps.read_again(&key);
+    }
+    let (pods, claims) = (context.caches.pods(&key), context.caches.claims(&key));
+    Ok(Dereferenced {
+        cluster,
+        config,
+        last_users: claims.last_users(pods.iter().map(|pod| &pod.facts)),
+    })
 }
 
 async fn read_config(

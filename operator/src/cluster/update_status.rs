@@ -24,6 +24,10 @@ pub fn update_status(
     let state = ObjectsState {
         generation: cluster.metadata.generation,
         problem,
+        growth: result
+            .as_ref()
+            .ok()
+            .and_then(|applied| applied.growth.clone()),
         user_hash: result
             .as_ref()
             .ok()

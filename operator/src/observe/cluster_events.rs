@@ -90,15 +90,17 @@ pub fn new_suspensions(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Cl
         .collect()
 }
 
-/// The conditions about the data that `new` has and `old` had not. The message of a second loss has another time.
+/// The conditions about the data and its backups that `new` has and `old` had not. The message of a second loss has another time.
 pub fn new_data_warnings(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<ClusterEvent> {
+    let is_warning =
+        |type_: &str| DATA_CONDITIONS.contains(&type_) || super::backups::WARNINGS.contains(&type_);
     let is_known = |one: &Condition| {
         let mut same = old.conditions.iter().filter(|old| old.type_ == one.type_);
         same.any(|old| one.type_ != DATA_LOST || old.message == one.message)
     };
     new.conditions
         .iter()
-        .filter(|one| DATA_CONDITIONS.contains(&&*one.type_) && !is_known(one))
+        .filter(|one| is_warning(&one.type_) && !is_known(one))
         .map(|one| ClusterEvent {
             type_: EventType::Warning,
             reason: one.reason.clone(),

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, PATH_REFUSED, why_behind};
+use pbx_crds::data_holders::CLAIM_DELETED;
 use pbx_crds::health::{ASTERISK_STALLED, CANNOT_WRITE, DATABASE_DEGRADED, DATABASE_UNREACHABLE};
 use pbx_crds::report::{
     ASTERISK_INCOMPLETE, CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS,
@@ -15,6 +16,7 @@ use pbx_crds::report::{
 use pbx_crds::status::{HIBERNATED, NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
 
+use super::backups;
 use super::data;
 use super::facts::Observed;
 use super::key_rotation::{self, Rotation};
@@ -36,17 +38,20 @@ pub fn conditions_of(
 ) -> Vec<Condition> {
     if observed.data.is_hibernated {
         let verdicts = hibernated(observed, status).into_iter();
+        let warnings = data::warnings(observed, status, now);
+        let deleted = warnings.filter(|(reason, _)| *reason == CLAIM_DELETED);
         return verdicts
+            .chain(deleted.map(|(reason, message)| verdict(reason, true, reason, message)))
             .map(|verdict| condition(observed, status, verdict, now))
             .collect();
     }
     let verdicts = [
         available(observed, status),
         redundant(observed, status),
-        progressing(observed, rollout),
+        progressing(observed, status, rollout),
     ];
     let summary = summary::verdicts(observed, status, &verdicts, now);
-    let warnings = data::warnings(observed, status, now);
+    let warnings = data::warnings(observed, status, now).chain(backups::warnings(status));
     verdicts
         .into_iter()
         .chain(summary)
@@ -125,6 +130,9 @@ fn condition(
 fn available(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
     if let Some(active) = &status.active {
         return serving(observed, active);
+    }
+    if let Some(start) = backups::start(status) {
+        return verdict("Available", false, &start.reason, start.message.clone());
     }
     if let Some(problem) = any_problem(observed) {
         return verdict("Available", false, &problem.reason, problem.message);
@@ -277,7 +285,7 @@ fn is_path_problem(problem: &Problem) -> bool {
     .contains(&problem.reason.as_str())
 }
 
-fn progressing(observed: &Observed, rollout: &Rollout) -> Verdict {
+fn progressing(observed: &Observed, status: &PbxClusterStatus, rollout: &Rollout) -> Verdict {
     if let Some(problem) = &observed.objects.problem {
         let message = problem.message.clone();
         return verdict("Progressing", false, &problem.reason, message);
@@ -285,6 +293,10 @@ fn progressing(observed: &Observed, rollout: &Rollout) -> Verdict {
     if let Some(problem) = &observed.refused {
         let message = problem.message.clone();
         return verdict("Progressing", false, &problem.reason, message);
+    }
+    // A restore may take longer than a pod is given to become ready.
+    if let Some(start) = backups::start(status) {
+        return verdict("Progressing", true, &start.reason, start.message.clone());
     }
     let scale_down = observed.data.scale_down_wait.clone();
     if let Some(message) = scale_down.or_else(|| seats::count::waiting_message(observed)) {
@@ -294,6 +306,9 @@ fn progressing(observed: &Observed, rollout: &Rollout) -> Verdict {
         Rollout::Complete => {
             if let Some(problem) = config_problem(observed) {
                 return verdict("Progressing", false, &problem.reason, problem.message);
+            }
+            if let Some(growth) = &observed.objects.growth {
+                return verdict("Progressing", true, &growth.reason, growth.message.clone());
             }
             let message = "all pods have the present configuration".into();
             verdict("Progressing", false, "Complete", message)

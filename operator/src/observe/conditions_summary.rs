@@ -5,9 +5,10 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::PbxClusterStatus;
-use pbx_crds::data_holders::DATA_LOST;
+use pbx_crds::data_holders::{CLAIM_DELETED, DATA_AWAY, DATA_LOST};
 
 use super::{Verdict, describe_node, verdict};
+use crate::observe::backups;
 use crate::observe::facts::Observed;
 use crate::observe::readiness::{node_problem, ready_standbys};
 
@@ -101,7 +102,7 @@ fn is_stalled(observed: &Observed, progressing: &Verdict, now: Timestamp) -> boo
             && never_ready.any(|pod| now >= pod.created_at + PROGRESS_DEADLINE))
 }
 
-/// Why the cluster is not ready, or else the first warning of a condition, of a node, or about its data.
+/// What endangers the data, or why the cluster is not ready, or else the first warning of a condition, of a node, or about its data.
 pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String> {
     let conditions = status.conditions.iter();
     let ready_first = conditions.clone().filter(|one| one.type_ == "Ready");
@@ -110,12 +111,24 @@ pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String>
         .node_names()
         .filter_map(|name| Some(node_problem(observed, &name)?.reason));
     let of_data = status.nodes.iter().flat_map(|node| &node.data_problems);
+    let mut available = status
+        .conditions
+        .iter()
+        .filter(|one| one.type_ == "Available");
+    let is_outage = !observed.data.is_hibernated && available.any(|one| one.status != "True");
+    let rank = |reason: &String| match reason.as_str() {
+        // The usual remedy of the fault beside them may destroy the data.
+        DATA_AWAY | CLAIM_DELETED if !is_outage => 0,
+        // A past loss must not hide a present fault for a day.
+        DATA_LOST => 2,
+        other if backups::WARNINGS.contains(&other) => 3,
+        _ => 1,
+    };
     of_conditions
         .filter(|reason| !GOOD_REASONS.contains(&reason.as_str()))
         .chain(of_nodes)
         .chain(of_data.map(|problem| problem.reason.clone()))
-        // A past loss must not hide a present fault for a day.
-        .min_by_key(|reason| reason == DATA_LOST)
+        .min_by_key(rank)
 }
 
 #[cfg(test)]

@@ -80,6 +80,8 @@ pub struct ObjectsState {
     pub generation: Option<i64>,
     /// The problem that the reconcile found, if any.
     pub problem: Option<Problem>,
+    /// A claim that has less than it asks for.
+    pub growth: Option<Problem>,
     /// Hash of the user's ConfigMap, as far as it is known.
     pub user_hash: Option<String>,
     pub has_failed: bool,
@@ -110,6 +112,8 @@ pub struct PodFacts {
     /// Whether it is terminating.
     pub is_terminating: bool,
     pub created_at: Timestamp,
+    /// When it got its machine, by the API server's clock. Its claims existed by then.
+    pub scheduled_at: Option<Timestamp>,
     /// UID of its StatefulSet; `None` while it is an orphan.
     pub owner: Option<String>,
     pub role_label: Option<String>,
@@ -214,6 +218,10 @@ impl PodFacts {
                 && was_never_ready(ready, status.start_time.as_ref().map(|time| time.0)),
             is_terminating: pod.metadata.deletion_timestamp.is_some(),
             created_at: pod.creation_timestamp()?.0,
+            scheduled_at: conditions
+                .iter()
+                .find(|one| one.type_ == "PodScheduled" && one.status == "True")
+                .and_then(|one| Some(one.last_transition_time.as_ref()?.0)),
             owner: pod
                 .owner_references()
                 .first()
@@ -336,7 +344,9 @@ fn volume_problem(pod: &Pod, detail: &str) -> Option<Problem> {
     }
     let (pod, names) = (qualified(pod), names.join(" or "));
     let remedy = if mentions(&["node affinity", "volume zone"]) {
-        "it is bound to a machine or a zone that is away or full: bring that back, or, if it is lost for good, delete the claim and then the pod"
+        "it is bound to a machine or a zone that is away or full: bring that back. The claim may hold the only copy of the data (see the condition DataAway): only if the volume is lost for good, delete the claim and then the pod"
+    } else if mentions(&["\" not found"]) && !mentions(&["storageclass"]) {
+        "create that claim, or correct its name"
     } else {
         "name a StorageClass that makes volumes here (spec.asterisk.storage.storageClassName; see `kubectl get storageclass`), or make a PersistentVolume for it"
     };
@@ -419,7 +429,11 @@ status: {{conditions: [{{type: PodScheduled, status: 'False', reason: Unschedula
             ),
             (
                 "0/3 nodes are available: 3 node(s) didn't match PersistentVolume's node affinity.",
-                "bring that back",
+                "bring that back. The claim may hold the only copy",
+            ),
+            (
+                r#"0/3 nodes are available: persistentvolumeclaim \"archives\" not found."#,
+                "create that claim",
             ),
         ] {
             let (reason, message) = problem_for(detail);

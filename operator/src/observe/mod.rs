@@ -3,7 +3,7 @@
 //!
 //! - [`facts`]: what is observed; [`network_paths`]: which paths are blocked.
 //! - [`status`], [`conditions`], [`placement`], `readiness`, `key_rotation`, [`rollout`], [`cluster_events`]: what follows from it (all pure).
-//! - [`data`]: which pods have the data, and so must stay.
+//! - [`data`]: which pods have the data, and so must stay; `backups`: what the sidecars report of theirs.
 //! - [`seats`]: the seat map of the witness Lease.
 //! - [`pod_refusal`]: why Kubernetes does not create a pod; [`missing_pods`]: the pod that the operator creates instead.
 //! - [`report_stream`]: the report stream of one sidecar; `http_stream`: its HTTP.
@@ -12,6 +12,7 @@
 //!
 //! Here: which clusters have an observer, and what wakes it.
 
+mod backups;
 pub mod cluster_events;
 pub mod conditions;
 pub mod data;
@@ -24,6 +25,8 @@ pub mod observer;
 pub mod placement;
 pub mod pod_refusal;
 mod readiness;
+#[cfg(test)]
+mod reason_tests;
 pub mod report_stream;
 mod restart;
 pub mod rollout;

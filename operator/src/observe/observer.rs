@@ -321,6 +321,7 @@ impl Observer {
         let slice: Option<EndpointSlice> = self.cached(&names::endpoint_slice(&self.key.name));
         let template = set.map_or_else(TemplateFacts::default, |set| TemplateFacts::of(&set));
         let slice = slice.filter(|_| is_slice_written(&cluster.spec.network, &template, &pods));
+        let data = DataFacts::with_claims(cluster, caches.claims(&self.key), pods.values());
         Observed {
             name: self.key.name.clone(),
             created_at: created_at(cluster),
@@ -332,7 +333,7 @@ impl Observer {
             reports: self.reports.clone(),
             template,
             rollout: RolloutFacts::of(cluster),
-            data: DataFacts::of(cluster),
+            data,
             operator: self.context.operator.clone(),
             refused: self.refusals.found(),
             traffic: slice.map(|slice| TrafficFacts::of(&slice)),

@@ -9,6 +9,7 @@ use pbx_crds::status::{HIBERNATED, NodeState, NodeStatus};
 use pbx_crds::switchover::SwitchoverStatus;
 use pbx_crds::{PbxClusterStatus, names};
 
+use super::backups;
 use super::cluster_events;
 use super::conditions::{self, summary};
 use super::data;
@@ -48,7 +49,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         upgrade: None,
         operator: Some(observed.operator.clone()),
         data: data::status_of(observed, active_name.as_deref(), now),
-        backups: None,
+        backups: backups::status_of(observed, active_name.as_deref()),
         conditions: Vec::new(),
         nodes: nodes(observed, active_name.as_deref(), &ledger, now),
         failover_history: history,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::pods::{pod_uids, wait_pods_replaced_within};
 use super::role_change::{RoleChange, Steps, observe};
 use crate::clock::Moment;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, wait_until};
 use crate::progress::output_of;
 use crate::test_cluster::{NAME, NAMESPACE, TestCluster};
 
@@ -50,6 +50,34 @@ impl<'a> Volumes<'a> {
             office.cluster.apply_text(&[], &volume.to_string())?;
         }
         Ok(volumes)
+    }
+
+    /// Waits until `count` volumes have lost their claims, and puts empty ones in their place, as a provisioner would.
+    pub fn replace_released(&self, count: usize) -> Result<()> {
+        let cluster = &self.office.cluster;
+        let released = r#"--output=jsonpath={.items[?(@.status.phase=="Released")].metadata.name}"#;
+        let mut nodes: Vec<String> = Vec::new();
+        wait_until("released volumes", REPLACED_LIMIT, || {
+            let names = cluster.kubectl(&["get", "pv", released])?;
+            nodes = cluster.nodes().iter().map(ToString::to_string).collect();
+            nodes.retain(|node| names.contains(&volume_name(node)));
+            Ok(nodes.len() >= count)
+        })?;
+        for node in nodes {
+            cluster.kubectl(&["delete", "pv", &volume_name(&node)])?;
+            self.empty(&node)?;
+            let volume = volume(&node, &self.folder.join(&node));
+            cluster.apply_text(&[], &volume.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Deletes all that is on the volume of a Kubernetes node.
+    pub fn empty(&self, node: &str) -> Result<()> {
+        let path = self.folder.join(node);
+        fs::remove_dir_all(&path)
+            .and_then(|()| fs::create_dir(&path))
+            .with_context(|| format!("empty {}", path.display()))
     }
 
     fn remove(&self) -> Result<()> {

@@ -10,7 +10,7 @@ use pbx_crds::report::SIDECAR_UNREACHABLE;
 use serde_json::Value;
 
 use super::Finding;
-use crate::cluster::kubectl::{is_forbidden, last_message};
+use crate::cluster::kubectl::{is_forbidden, is_not_found, last_message};
 use crate::cluster::operator::{self, Liveness};
 use crate::cluster::resource::{KIND, Resource};
 
@@ -45,8 +45,26 @@ pub fn check(resource: &Resource) -> Vec<Finding> {
         resource.object["spec"]["doors"]["http"]["requireToken"] == true,
     ));
     findings.extend(super::platforms::check(resource));
+    findings.extend(missing_secrets(resource));
     findings.extend(rights(resource));
     findings
+}
+
+/// Running pods keep their copy of a deleted Secret, so nothing else shows this before a pod is replaced.
+fn missing_secrets(resource: &Resource) -> Vec<Finding> {
+    let mut secrets = vec![
+        names::heartbeat_secret(&resource.name),
+        resource.token_secret(),
+    ];
+    secrets.dedup();
+    secrets.retain(|name| {
+        let found = resource
+            .kubectl
+            .run(&["get", "secret", name, "--output=name"]);
+        found.is_err_and(|error| is_not_found(&error))
+    });
+    let finding = |name: &String| Finding::failed("nodes", resource.secret_missing(name).message);
+    secrets.iter().map(finding).collect()
 }
 
 fn version(resource: &Resource) -> Result<Finding> {
@@ -129,9 +147,7 @@ fn of_status(resource: &Resource) -> Vec<Finding> {
 
 fn rights(resource: &Resource) -> Vec<Finding> {
     let heartbeat = names::heartbeat_secret(&resource.name);
-    let token = resource.object["spec"]["doors"]["tokenSecret"]
-        .as_str()
-        .unwrap_or(&heartbeat);
+    let token = resource.token_secret();
     let needs = [
         (
             "create pods --subresource=portforward".to_owned(),

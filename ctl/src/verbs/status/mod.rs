@@ -144,12 +144,16 @@ pub fn judge(cluster: &Cluster, statuses: &Statuses) -> Overview {
         Cluster::Servers(_) => None,
     };
     let is_only_source = reached(statuses).next().is_none();
-    Overview::of(&Facts {
+    let mut overview = Overview::of(&Facts {
         cluster: cluster.name(),
         nodes: &cluster.nodes(),
         statuses,
         resource: resource.map(|resource| (&resource.object, &resource.status)),
         operator: resource.map(|resource| operator::liveness(resource, is_only_source)),
         program: Program::running().name(),
-    })
+    });
+    if let Some(problem) = resource.and_then(|resource| resource.missing_token()) {
+        overview.add_problem(problem);
+    }
+    overview
 }

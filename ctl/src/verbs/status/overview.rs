@@ -156,6 +156,15 @@ impl Overview {
         }
     }
 
+    /// A problem that neither the nodes nor the operator know.
+    pub fn add_problem(&mut self, problem: Problem) {
+        self.notes.retain(|note| !note.contains(&problem.message));
+        self.problems.push(problem);
+        if self.state == State::Healthy {
+            self.state = State::Degraded;
+        }
+    }
+
     /// Without what differs at every reading.
     pub fn without_round_trips(&self) -> Self {
         let mut overview = self.clone();

@@ -25,11 +25,18 @@ pub fn patch(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> O
     let record = (CLAIM_METADATA_ANNOTATION.to_owned(), String::new());
     before.annotations.extend([record]);
     let labels = changes(&recorded(desired).labels, &before.labels, live.labels());
-    let annotations = changes(
+    let mut annotations = changes(
         desired.annotations(),
         &before.annotations,
         live.annotations(),
     );
+    // The operator's own annotations are defaults: a value that somebody has put on the claim stays.
+    let users = recorded(desired).annotations;
+    annotations.retain(|key, _| {
+        users.contains_key(key)
+            || before.annotations.contains_key(key)
+            || !live.annotations().contains_key(key)
+    });
     (!labels.is_empty() || !annotations.is_empty())
         .then(|| json!({"metadata": {"labels": labels, "annotations": annotations}}))
 }
@@ -57,7 +64,7 @@ mod tests {
     #[test]
     fn keys_follow_the_spec_and_those_of_others_stay() {
         let (plain, labelled) = (claim("{}"), claim("{labels: {backup: daily}}"));
-        assert_eq!(patch(&plain, &PersistentVolumeClaim::default()), None);
+        assert_eq!(patch(&plain, &plain), None);
         let added = patch(&labelled, &plain).unwrap();
         assert_eq!(added["metadata"]["labels"], json!({"backup": "daily"}));
 
@@ -67,6 +74,29 @@ mod tests {
         let removed =
             json!({"labels": {"backup": null}, "annotations": {CLAIM_METADATA_ANNOTATION: null}});
         assert_eq!(patch(&plain, &live).unwrap()["metadata"], removed);
+    }
+
+    #[test]
+    fn claims_are_kept_from_pruning_unless_their_owner_says_otherwise() {
+        const FLUX: &str = "kustomize.toolkit.fluxcd.io/prune";
+        let annotations =
+            |desired, live| patch(desired, live).map(|it| it["metadata"]["annotations"].clone());
+        let (plain, old) = (claim("{}"), PersistentVolumeClaim::default());
+        let added = annotations(&plain, &old).unwrap();
+        assert_eq!(added[FLUX], "disabled");
+        assert_eq!(
+            added["argocd.argoproj.io/sync-options"],
+            "Prune=false,Delete=false"
+        );
+
+        let pruned = claim(&format!("{{annotations: {{{FLUX}: enabled}}}}"));
+        assert_eq!(annotations(&pruned, &plain).unwrap()[FLUX], "enabled");
+        assert_eq!(annotations(&plain, &pruned).unwrap()[FLUX], "disabled");
+        let mut by_hand = plain.clone();
+        by_hand
+            .annotations_mut()
+            .insert(FLUX.into(), "enabled".into());
+        assert_eq!(annotations(&plain, &by_hand), None);
     }
 
     /// The record is stored on claims, which outlive every release.

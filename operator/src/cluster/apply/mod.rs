@@ -56,6 +56,8 @@ const SECRETS_ANNOTATION: &str = "pbxha.dev/secrets-created-by";
 pub struct Applied {
     /// A problem of the cluster that needs an administrator.
     pub problem: Option<Problem>,
+    /// A claim that has less than it asks for.
+    pub growth: Option<Problem>,
     /// Hash of the user's ConfigMap, where there is one.
     pub user_hash: Option<String>,
     /// Reconcile again after this delay.
@@ -196,21 +198,20 @@ async fn apply_in_order(
     objects.apply_last_good(&resources.last_good).await?;
     objects.ensure_lease().await?;
     objects.apply(&resources.detour).await?;
-    let mut claim_problem = None;
+    let mut claims = stateful_set::ClaimFindings::default();
     if let Some(pods) = &resources.stateful_set {
-        claim_problem =
-            Box::pin(objects.apply_stateful_set(resource, pods, &resources.claims)).await?;
-        if resources.traffic.is_none() && claim_problem.is_none() {
+        claims = Box::pin(objects.apply_stateful_set(resource, pods, &resources.claims)).await?;
+        if resources.traffic.is_none() && claims.problem.is_none() {
             objects.remove_unused_service().await?;
         }
     }
-    let is_refused = service_problem.is_some() || claim_problem.is_some();
-    let refused_retry = is_refused.then_some(REFUSED_RETRY);
+    let problem = missing_config_map(cluster)
+        .or(service_problem)
+        .or(claims.problem);
+    let refused_retry = (problem.is_some() || claims.growth.is_some()).then_some(REFUSED_RETRY);
     Ok(Applied {
-        problem: missing_config_map(cluster)
-            .or(service_problem)
-            .or(claim_problem)
-            .or_else(|| hibernation::refusal(resource)),
+        problem: problem.or_else(|| hibernation::refusal(resource, cluster.is_hibernated)),
+        growth: claims.growth,
         user_hash: user_hash(cluster),
         retry_after: is_waiting.then_some(KEY_RETRY).or(refused_retry),
     })
@@ -223,7 +224,8 @@ fn user_hash(cluster: &ValidatedCluster) -> Option<String> {
     }
 }
 
-/// Retry interval after a refusal that may be temporary: a Service whose port or address is taken, or a claim over quota.
+/// Retry interval after a refusal that may be temporary: a Service whose port or address is taken, or a claim over quota. Also for
+/// a missing ConfigMap and a growing claim, which an operator with fewer rights cannot watch.
 const REFUSED_RETRY: Duration = Duration::from_mins(1);
 
 fn missing_config_map(cluster: &ValidatedCluster) -> Option<Problem> {

@@ -286,6 +286,7 @@ impl Objects<'_> {
 fn waiting(problem: Problem) -> Applied {
     Applied {
         problem: Some(problem),
+        growth: None,
         user_hash: None,
         retry_after: Some(RETRY),
     }

@@ -15,7 +15,7 @@ use pbx_crds::{PbxCluster, names};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::claims::{self, ClaimAction};
+use super::claims::{self, ClaimState};
 use super::{ApplyError, Objects, claim_metadata, template, to_json};
 use crate::cluster::quantity::is_same_amount;
 
@@ -23,90 +23,110 @@ use crate::cluster::quantity::is_same_amount;
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// What is wrong with the claims; of each kind the first.
+#[derive(Default)]
+pub(super) struct ClaimFindings {
+    /// Needs an administrator.
+    pub problem: Option<Problem>,
+    /// May end by itself.
+    pub growth: Option<Problem>,
+    /// A claim's creation or its metadata was refused.
+    is_refused: bool,
+}
+
 impl Objects<'_> {
-    /// Returns the first problem with a claim that needs an administrator.
     pub(super) async fn apply_stateful_set(
         &self,
         cluster: &PbxCluster,
         built: &StatefulSet,
         claims: &[PersistentVolumeClaim],
-    ) -> Result<Option<Problem>, ApplyError> {
-        let (mut problem, mut is_refused) = (None, false);
+    ) -> Result<ClaimFindings, ApplyError> {
+        let mut findings = ClaimFindings::default();
         for claim in claims {
-            if let Some((found, is_creation_refused)) = self.apply_claim(claim).await? {
-                is_refused |= is_creation_refused;
-                problem.get_or_insert(found);
-            }
+            let found = self.apply_claim(claim).await?;
+            findings = ClaimFindings {
+                problem: findings.problem.or(found.problem),
+                growth: findings.growth.or(found.growth),
+                is_refused: findings.is_refused || found.is_refused,
+            };
         }
         let live = self.get::<StatefulSet>(&built.name_any()).await?;
         let desired = &template::choose(cluster, built, live.as_ref());
         let Some(live) = live else {
             self.apply(desired).await?;
-            return Ok(problem);
+            return Ok(findings);
         };
         if has_same_claim_templates(&live, desired) {
             self.apply_if_changed(Some(&live), desired, to_json(desired))
                 .await?;
-        } else if !is_refused {
+        } else if !findings.is_refused {
             self.check_adoptable(&live)?;
             self.delete_orphaning_pods(&live).await?;
             self.apply(desired).await?;
         }
-        Ok(problem)
+        Ok(findings)
     }
 
-    /// Returns the claim's problem, and whether its creation or its metadata was refused.
     async fn apply_claim(
         &self,
         desired: &PersistentVolumeClaim,
-    ) -> Result<Option<(Problem, bool)>, ApplyError> {
+    ) -> Result<ClaimFindings, ApplyError> {
+        let mut findings = ClaimFindings::default();
+        let refused = |error: ApplyError| {
+            Ok(ClaimFindings {
+                problem: Some(claims::refusal(&error, None).ok_or(error)?),
+                growth: None,
+                is_refused: true,
+            })
+        };
         let live = self
             .get::<PersistentVolumeClaim>(&desired.name_any())
             .await?;
-        let Some(live) = live else {
+        let Some(mut live) = live else {
             return match self.create(desired).await {
-                Ok(_) => Ok(None),
-                Err(error) if error.is_conflict() => Ok(None),
-                Err(error) => match claims::refusal(&error, None) {
-                    Some(problem) => Ok(Some((problem, true))),
-                    None => Err(error),
-                },
+                Err(error) if !error.is_conflict() => refused(error),
+                _ => Ok(findings),
             };
         };
+        // The observer reports it.
+        if live.metadata.deletion_timestamp.is_some() {
+            return Ok(findings);
+        }
         if let Some(patch) = claim_metadata::patch(desired, &live)
             && let Err(error) = self.patch_claim(&live, &patch).await
         {
-            let problem = claims::refusal(&error, None).ok_or(error)?;
-            return Ok(Some((problem, true)));
+            return refused(error);
         }
-        match claims::claim_action(desired, &live) {
-            ClaimAction::Nothing => Ok(None),
-            ClaimAction::Report(problem) => Ok(Some((problem, false))),
-            ClaimAction::Expand(size) => {
-                let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
-                match self.patch_claim(&live, &patch).await {
-                    Ok(()) => Ok(None),
-                    Err(error) => match claims::refusal(&error, Some(&live)) {
-                        Some(problem) => Ok(Some((problem, false))),
-                        None => Err(error),
-                    },
+        if let Some(size) = claims::new_request(desired, &live) {
+            let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
+            match self.patch_claim(&live, &patch).await {
+                Ok(patched) => live = patched,
+                Err(error) => {
+                    findings.problem = Some(claims::refusal(&error, Some(&live)).ok_or(error)?);
+                    return Ok(findings);
                 }
             }
         }
+        match claims::state(desired, &live) {
+            ClaimState::AsAsked => {}
+            ClaimState::Growing(growth) => findings.growth = Some(growth),
+            ClaimState::Stuck(problem) => findings.problem = Some(problem),
+        }
+        Ok(findings)
     }
 
     async fn patch_claim(
         &self,
         live: &PersistentVolumeClaim,
         patch: &serde_json::Value,
-    ) -> Result<(), ApplyError> {
+    ) -> Result<PersistentVolumeClaim, ApplyError> {
         let params = PatchParams {
             field_manager: Some(names::OPERATOR_MANAGER.into()),
             ..PatchParams::default()
         };
         let (api, name) = (self.api::<PersistentVolumeClaim>(), live.name_any());
         let written = api.patch(&name, &params, &Patch::Merge(patch)).await;
-        written.map(drop).map_err(|source| ApplyError::Write {
+        written.map_err(|source| ApplyError::Write {
             kind: "PersistentVolumeClaim".into(),
             name,
             source,

@@ -74,3 +74,36 @@ fn sidecar_with_vips_replicates_as_the_chosen_user() {
     let user = env.find(|variable| variable.name == "PBXHA_ASTERISK_UID");
     assert_eq!(user.unwrap().value.as_deref(), Some("7000"));
 }
+
+#[test]
+fn only_the_sidecar_mounts_what_backups_need_and_their_settings_replace_no_pod() {
+    let with = |settings: &str| {
+        let backups = format!("backups: {{claimName: archives, secretName: keys, {settings}}}");
+        let spec = format!("asterisk: {{config: {{configMap: a}}}}\n{backups}");
+        template(build(&testing::validated(&spec)))
+    };
+    assert_eq!(with("schedule: '0 2 * * *', startFrom: {}"), with(""));
+    let pod = with("").spec.unwrap();
+    let mut found = Vec::new();
+    for container in pod.init_containers.iter().flatten().chain(&pod.containers) {
+        let mounts = container.volume_mounts.iter().flatten();
+        for mount in mounts.filter(|mount| mount.name.contains("backups")) {
+            assert!(pbx_crds::pod_parts::is_private_volume(&mount.name));
+            found.push(format!("{} {}", container.name, mount.mount_path));
+        }
+    }
+    assert_eq!(
+        found,
+        [
+            "sidecar /etc/pbx-ha/backups/keys",
+            "sidecar /pbx-ha/backups/archives"
+        ]
+    );
+    let mut secrets = pod
+        .volumes
+        .iter()
+        .flatten()
+        .flat_map(|volume| &volume.secret);
+    let keys = secrets.find(|secret| secret.secret_name.as_deref() == Some("keys"));
+    assert_eq!(keys.unwrap().optional, Some(true));
+}

@@ -12,13 +12,23 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pbx_crds::names;
 use pbx_crds::storage::{StorageSpec, VOLUME};
 
-use super::pod::{LIB_DIR, LIB_VOLUME, SEED_DIR, SPOOL_DIR, SPOOL_VOLUME};
+use super::pod::{LIB_VOLUME, SEED_DIR, SPOOL_VOLUME};
 use super::{ValidatedCluster, with_users};
 
 /// For each volume that the claim replaces, its subfolder on the claim.
 const SUB_PATHS: [(&str, &str); 2] = [(LIB_VOLUME, "lib"), (SPOOL_VOLUME, "spool")];
 /// An environment variable of the guard; see its `seed/`.
 const PERSISTENT_VOLUME_VARIABLE: &str = "PBXHA_LASTING_VOLUME";
+/// A tool that tracks its objects by labels takes the claims for its own, and prunes them as not being in Git. These are not in the claims'
+/// template, which cannot change.
+const NOT_PRUNED: [(&str, &str); 3] = [
+    ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
+    (
+        "argocd.argoproj.io/sync-options",
+        "Prune=false,Delete=false",
+    ),
+    ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+];
 
 /// The claims of all nodes. They have no owner reference, so deleting the cluster deletes no data.
 pub fn claims(cluster: &ValidatedCluster) -> Vec<PersistentVolumeClaim> {
@@ -28,13 +38,23 @@ pub fn claims(cluster: &ValidatedCluster) -> Vec<PersistentVolumeClaim> {
             metadata: ObjectMeta {
                 name: Some(names::claim(&cluster.name, seat)),
                 namespace: Some(cluster.namespace.clone()),
-                ..claim_metadata(storage, Some(names::labels(&cluster.name)))
+                ..not_pruned(claim_metadata(storage, Some(names::labels(&cluster.name))))
             },
             spec: Some(claim(storage)),
             status: None,
         })
     });
     nodes.collect()
+}
+
+fn not_pruned(mut metadata: ObjectMeta) -> ObjectMeta {
+    let annotations = metadata.annotations.get_or_insert_default();
+    for (key, value) in NOT_PRUNED {
+        annotations
+            .entry(key.into())
+            .or_insert_with(|| value.into());
+    }
+    metadata
 }
 
 /// The template from which the StatefulSet recreates a deleted claim.
@@ -94,16 +114,10 @@ pub fn use_claim(mut pod: PodSpec) -> PodSpec {
     if let Some(volumes) = &mut pod.volumes {
         volumes.retain(|volume| !is_moved(&volume.name));
     }
-    let user = pod
-        .security_context
-        .as_ref()
-        .and_then(|pod| pod.run_as_user);
     let before_asterisk = pod.init_containers.iter_mut().flatten();
     for container in before_asterisk.chain(&mut pod.containers) {
-        match container.name.as_str() {
-            "seed" => set(container, PERSISTENT_VOLUME_VARIABLE, SEED_DIR.into()),
-            "sidecar" => allow_file_replication(container, user),
-            _ => {}
+        if container.name == "seed" {
+            set(container, PERSISTENT_VOLUME_VARIABLE, SEED_DIR.into());
         }
         for mount in container.volume_mounts.iter_mut().flatten() {
             move_mount(mount);
@@ -115,28 +129,6 @@ pub fn use_claim(mut pod: PodSpec) -> PodSpec {
         policy.get_or_insert_with(|| "OnRootMismatch".into());
     }
     pod
-}
-
-/// With floating addresses the sidecar is root without access to Asterisk's files, so it must switch to Asterisk's user to replicate them.
-fn allow_file_replication(sidecar: &mut Container, asterisk_user: Option<i64>) {
-    let security = sidecar.security_context.as_mut();
-    let security = security.filter(|security| security.run_as_user == Some(0));
-    let Some((security, user)) = security.zip(asterisk_user) else {
-        return;
-    };
-    let capabilities = security.capabilities.get_or_insert_default();
-    capabilities
-        .add
-        .get_or_insert_default()
-        .push("SETUID".into());
-    set(sidecar, names::ASTERISK_UID_VARIABLE, user.to_string());
-    let folders = [(SPOOL_VOLUME, SPOOL_DIR), (LIB_VOLUME, LIB_DIR)];
-    let mounts = folders.map(|(name, path)| VolumeMount {
-        name: name.into(),
-        mount_path: path.into(),
-        ..VolumeMount::default()
-    });
-    sidecar.volume_mounts.get_or_insert_default().extend(mounts);
 }
 
 fn set(container: &mut Container, name: &str, value: String) {
@@ -206,19 +198,22 @@ asterisk:
     #[test]
     fn sidecar_with_vips_replicates_voicemail_as_asterisks_user() {
         let floating = "network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}]}";
-        let set = pods(&format!("{SPEC}{floating}"));
-        let pod = set.spec.unwrap().template.spec.unwrap();
-        let sidecar = pod.init_containers.unwrap().remove(0);
-        let mounts = sidecar.volume_mounts.unwrap();
-        let spool = mounts
-            .iter()
-            .find(|mount| mount.mount_path == "/var/spool/asterisk");
-        assert_eq!(spool.unwrap().sub_path.as_deref(), Some("spool"));
-        let added = sidecar.security_context.unwrap().capabilities.unwrap().add;
-        assert_eq!(added.unwrap(), ["NET_ADMIN", "NET_RAW", "SETUID"]);
-        let mut env = sidecar.env.unwrap().into_iter();
-        let user = env.find(|variable| variable.name == "PBXHA_ASTERISK_UID");
-        assert_eq!(user.unwrap().value.as_deref(), Some("101"));
+        let without_volumes = "asterisk: {config: {configMap: a}}\n";
+        for (spec, sub_path) in [(SPEC, Some("spool")), (without_volumes, None)] {
+            let set = pods(&format!("{spec}{floating}"));
+            let pod = set.spec.unwrap().template.spec.unwrap();
+            let sidecar = pod.init_containers.unwrap().remove(0);
+            let mounts = sidecar.volume_mounts.unwrap();
+            let spool = mounts
+                .iter()
+                .find(|mount| mount.mount_path == "/var/spool/asterisk");
+            assert_eq!(spool.unwrap().sub_path.as_deref(), sub_path);
+            let added = sidecar.security_context.unwrap().capabilities.unwrap().add;
+            assert_eq!(added.unwrap(), ["NET_ADMIN", "NET_RAW", "SETUID"]);
+            let mut env = sidecar.env.unwrap().into_iter();
+            let user = env.find(|variable| variable.name == "PBXHA_ASTERISK_UID");
+            assert_eq!(user.unwrap().value.as_deref(), Some("101"));
+        }
     }
 
     #[test]

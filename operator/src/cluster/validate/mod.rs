@@ -30,13 +30,16 @@ use pbx_crds::storage::StorageSpec;
 use pbx_crds::{PbxCluster, names, timing};
 
 use super::dereference::{ConfigFound, Dereferenced, Missing};
+use crate::observe::data::hibernation;
 use crate::observe::data::removal::Protection;
 use crate::settings::Settings;
 
 mod address_commands;
+mod backups;
 mod service;
 mod volume_mounts;
 
+pub use backups::{BackupMounts, BackupsError};
 pub use service::KeepServiceError;
 pub use volume_mounts::VolumeMountError;
 
@@ -127,6 +130,7 @@ pub struct ValidatedCluster {
     pub calls: CallsSpec,
     /// Interfaces for clients.
     pub doors: DoorsSpec,
+    pub backups: BackupMounts,
 }
 
 /// The user's configuration.
@@ -181,6 +185,8 @@ pub enum ValidateError {
     Zones,
     #[error("spec.asterisk.{0} has the name \"{1}\", which network.commands needs: choose another")]
     NameOfCommands(&'static str, String),
+    #[error("spec.backups.{0}")]
+    Backups(BackupsError),
     #[error("spec.network.vip: {0}")]
     Vip(String),
     #[error("spec.{0}")]
@@ -211,6 +217,7 @@ impl ValidateError {
             | Self::PodParts(_)
             | Self::Zones
             | Self::NameOfCommands(..)
+            | Self::Backups(_)
             | Self::Vip(_)
             | Self::NodeValues(_)
             | Self::PreferredNode { .. } => "InvalidSpec",
@@ -239,6 +246,7 @@ pub fn validate(
     let vip_config = vip_config(&spec.network)?;
     let (service, announced_address) =
         service::resolve(&spec.network).map_err(ValidateError::KeepService)?;
+    let backups = backups::mounts(&name, spec).map_err(ValidateError::Backups)?;
     let asterisk = spec.asterisk.clone();
     let protection = Protection::of(cluster);
     Ok(ValidatedCluster {
@@ -252,7 +260,7 @@ pub fn validate(
         name,
         nodes: protection.nodes,
         blocks_evictions: protection.blocks_evictions,
-        is_hibernated: protection.is_hibernated,
+        is_hibernated: hibernation::is_hibernated(cluster, &dereferenced.last_users),
         asterisk_image: asterisk
             .image
             .unwrap_or_else(|| settings.asterisk_image.clone()),
@@ -302,6 +310,7 @@ pub fn validate(
         failover: spec.failover.clone(),
         calls: spec.calls.clone(),
         doors: spec.doors.clone(),
+        backups,
     })
 }
 
@@ -448,6 +457,7 @@ mod tests {
         let dereferenced = Dereferenced {
             cluster: &cluster,
             config: ConfigFound::Hash("c0ffee".into()),
+            last_users: Vec::new(),
         };
         validate(&dereferenced, &testing::settings())
             .unwrap_err()
@@ -468,6 +478,10 @@ mod tests {
         let config = "asterisk: {config: {configMap: a}}";
         for (rest, expected) in [
             ("nodes: 7", "choose 2 to 5"),
+            (
+                "backups: {claimName: asterisk-data-office-1}",
+                "the volume of a node",
+            ),
             ("failover: {keepalive: 300ms}", "raise warntime to 600ms"),
             (
                 "nodes: 3\nfailover: {keepalive: 5ms, warntime: 10ms, deadtime: 30ms}",
@@ -498,6 +512,8 @@ mod tests {
             assert!(message.contains(expected), "{rest}: {message}");
         }
         assert!(message("asterisk: {config: {}}").contains("set configMap"));
+        let shared = "asterisk: {config: {secrets: [s]}}\nbackups: {claimName: c, secretName: s}";
+        assert!(message(shared).contains("a Secret of their own"));
         let by_zone =
             format!("{{maxSkew: 1, topologyKey: {ZONE_LABEL}, whenUnsatisfiable: DoNotSchedule}}");
         let twice = format!(

@@ -2,6 +2,7 @@
 //!
 //! The reports alone cannot tell: a standby is compared with the active, and a node that has nothing may be the active. So the status lists the holders.
 //! A standby joins them when it is current with an active that is one. An active joins them when it has merged the data of one.
+//! A volume is known by the ID that its sidecar reports. Until a new pod has reported one, its node stays listed, and nobody joins through it.
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::Cause;
@@ -28,7 +29,7 @@ impl Holders {
         let stored = observed.status.data.as_ref();
         let pods = stored.iter().flat_map(|data| &data.holders);
         let mut holders = Self {
-            pods: pods.filter(|one| remains(observed, one)).cloned().collect(),
+            pods: pods.filter_map(|one| followed(observed, one)).collect(),
             is_lost: false,
         };
         let active = active.and_then(|name| observed.pods.get(name).zip(observed.connected(name)));
@@ -40,11 +41,12 @@ impl Holders {
         };
         let is_source = |holder: &DataHolder| {
             let report = observed.connected(&holder.name);
-            holder.name == pod.name
-                || report.is_some_and(|report| match &active.data {
-                    Some(data) => data.merged.contains(&holder.name),
-                    None => is_current(report, active, now),
-                })
+            let is_merged = report.is_some_and(|report| match &active.data {
+                Some(data) => data.merged.contains(&holder.name),
+                None => is_current(report, active, now),
+            });
+            let own = observed.pods.get(&holder.name);
+            own.is_some_and(|own| own.uid == holder.uid) && (holder.name == pod.name || is_merged)
         };
         if holders.pods.is_empty() {
             holders.is_lost = stored.is_some() && !was_handed_on_unseen(observed, active);
@@ -56,7 +58,7 @@ impl Holders {
             .retain(|one| !has_fallen_behind(observed, &one.name, now));
         for (name, report) in observed.all_connected() {
             if name == pod.name || is_current(report, active, now) {
-                holders.add(&observed.pods[name], report);
+                holders.add(observed, &observed.pods[name]);
             }
         }
         holders
@@ -66,30 +68,67 @@ impl Holders {
         self.pods.iter().any(|holder| holder.name == name)
     }
 
-    fn add(&mut self, pod: &PodFacts, report: &Report) {
-        let on_volume = pod.own_claim.is_some();
-        self.pods.retain(|holder| holder.name != pod.name);
-        self.pods.push(DataHolder {
-            name: pod.name.clone(),
-            uid: pod.uid.clone(),
-            on_volume,
-            has_items: on_volume && report.data.as_ref().is_some_and(|data| data.has_items),
-        });
-        self.pods.sort_by(|one, other| one.name.cmp(&other.name));
+    fn add(&mut self, observed: &Observed, pod: &PodFacts) {
+        let is_listed = |holder: &DataHolder| holder.uid == pod.uid;
+        if !self.pods.iter().any(is_listed) {
+            self.pods.retain(|holder| holder.name != pod.name);
+            self.pods.push(described(observed, pod, None));
+            self.pods.sort_by(|one, other| one.name.cmp(&other.name));
+        }
     }
 }
 
-/// Whether the holder's pod is still there, or its volume.
-fn remains(observed: &Observed, holder: &DataHolder) -> bool {
+/// The holder as it is now; `None` if its data is gone.
+fn followed(observed: &Observed, holder: &DataHolder) -> Option<DataHolder> {
     let Some(pod) = observed.pods.get(&holder.name) else {
         let returns = observed.node_names().any(|name| name == holder.name);
-        return holder.on_volume && observed.data.has_storage && returns;
+        return (holder.on_volume && observed.data.has_storage && returns).then(|| holder.clone());
     };
-    let data = observed
-        .connected(&pod.name)
-        .and_then(|report| report.data.as_ref());
-    let is_emptied = holder.has_items && data.is_some_and(|data| !data.has_items);
-    pod.uid == holder.uid || (holder.on_volume && pod.own_claim.is_some() && !is_emptied)
+    let is_new = pod.uid != holder.uid;
+    if is_new && !(holder.on_volume && pod.own_claim.is_some()) {
+        return None;
+    }
+    let report = observed.connected(&pod.name);
+    let is_same = match report.and_then(|report| report.data.as_ref()) {
+        Some(data) => match holder.id.as_ref().zip(data.id.as_ref()) {
+            Some((known, reported)) => known == reported,
+            // An older release has no ID.
+            None => !is_new || data.has_items || !holder.has_items,
+        },
+        None if is_new && (report.is_none() || holder.id.is_some() || holder.has_items) => {
+            return Some(holder.clone());
+        }
+        None => true,
+    };
+    is_same.then(|| described(observed, pod, Some(holder)))
+}
+
+/// `pod` as a holder. What its sidecar does not tell at the moment is kept from `before`.
+fn described(observed: &Observed, pod: &PodFacts, before: Option<&DataHolder>) -> DataHolder {
+    let (facts, report) = (&observed.data, observed.connected(&pod.name));
+    let data = report.and_then(|report| report.data.as_ref());
+    let is_ending = facts.claims.ends_with(pod);
+    // A hibernation that has begun is not called off: that would start new pods.
+    let is_stopping = facts.is_hibernated && before.is_some_and(|old| old.on_volume);
+    let on_volume = pod.own_claim.is_some() && (!is_ending || is_stopping);
+    let claim_uid = if is_ending {
+        before.and_then(|old| old.claim_uid.clone())
+    } else {
+        facts.claims.uid(&pod.name)
+    };
+    let (has_items, id) = match (data, before) {
+        (Some(data), _) => (data.has_items, data.id.clone()),
+        (None, Some(old)) => (old.has_items, old.id.clone()),
+        (None, None) => (false, None),
+    };
+    DataHolder {
+        name: pod.name.clone(),
+        uid: pod.uid.clone(),
+        on_volume,
+        has_items: on_volume && has_items,
+        id,
+        claim_uid: claim_uid.filter(|_| on_volume),
+    }
 }
 
 /// Whether a standby has all that this active has.

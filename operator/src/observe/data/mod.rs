@@ -1,7 +1,9 @@
 //! Keeps the operator from removing the only copy of the data, and tells when that is gone. Pure.
 //!
-//! [`holders`] follows which pods have the data, and [`removal`] says whether a pod may go, [`hibernation`] whether all may. Here: `status.data`, and its warnings.
+//! [`holders`] follows which pods have the data, and [`claims`] whether their volumes outlive them. [`removal`] says whether a pod may go,
+//! [`hibernation`] whether all may. Here: `status.data`, and its warnings.
 
+pub mod claims;
 pub mod hibernation;
 mod holders;
 pub mod removal;
@@ -10,11 +12,14 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
 use pbx_crds::copies::{CopyLevel, DATA_KEPT_ASIDE, DATA_SKIPPED, names_at};
-use pbx_crds::data_holders::{DATA_LOST, DATA_NOT_COPIED, DataStatus, ONLY_COPY};
+use pbx_crds::data_holders::{
+    CLAIM_DELETED, DATA_AWAY, DATA_LOST, DATA_NOT_COPIED, DataHolder, DataStatus, ONLY_COPY,
+};
 use pbx_crds::names::DATA_LOSS_ANNOTATION;
 use pbx_crds::status::NodeState;
 use pbx_crds::{PbxCluster, PbxClusterStatus};
 
+use self::claims::{Claims, claim_of};
 use self::holders::{Holders, LEVEL_DELAY};
 use self::removal::Objection;
 use super::facts::{Observed, PodFacts};
@@ -30,6 +35,8 @@ const LOSS_SHOWN: SignedDuration = SignedDuration::from_hours(24);
 pub struct DataFacts {
     /// New pods get their node's volume.
     has_storage: bool,
+    pub has_backups: bool,
+    claims: Claims,
     /// The value of [`DATA_LOSS_ANNOTATION`].
     accepted: Option<String>,
     /// Why the cluster keeps a node more than its spec asks for.
@@ -39,18 +46,33 @@ pub struct DataFacts {
 }
 
 impl DataFacts {
+    /// Without knowledge of the claims.
     pub fn of(cluster: &PbxCluster) -> Self {
         Self {
             has_storage: cluster.spec.asterisk.storage.is_some(),
+            has_backups: cluster.spec.backups.is_some(),
             accepted: cluster.annotations().get(DATA_LOSS_ANNOTATION).cloned(),
             scale_down_wait: None,
-            is_hibernated: hibernation::is_hibernated(cluster),
+            is_hibernated: hibernation::is_hibernated(cluster, &[]),
+            claims: Claims::default(),
+        }
+    }
+
+    pub fn with_claims<'a>(
+        cluster: &PbxCluster,
+        claims: Claims,
+        pods: impl Iterator<Item = &'a PodFacts>,
+    ) -> Self {
+        Self {
+            is_hibernated: hibernation::is_hibernated(cluster, &claims.last_users(pods)),
+            claims,
+            ..Self::of(cluster)
         }
     }
 
     /// Whether the pod that replaces `pod` will find its data.
     fn outlives(&self, pod: &PodFacts) -> bool {
-        self.has_storage && pod.own_claim.is_some()
+        self.has_storage && pod.own_claim.is_some() && !self.claims.ends_with(pod)
     }
 }
 
@@ -106,13 +128,41 @@ pub fn warnings(
             objection.message
         )
     });
+    let active = status.active.as_deref();
     let all = [
         (DATA_LOST, lost),
+        (DATA_AWAY, away(observed, active, &data.holders)),
+        (
+            CLAIM_DELETED,
+            claims::warning(observed, active, &data.holders, now),
+        ),
         (ONLY_COPY, only),
         (DATA_NOT_COPIED, not_copied(observed)),
     ];
     all.into_iter()
         .filter_map(|(reason, message)| Some((reason, message?)))
+}
+
+/// The active is no holder, and no holder runs from which it could get the data.
+fn away(observed: &Observed, active: Option<&str>, holders: &[DataHolder]) -> Option<String> {
+    let active = active.filter(|name| observed.connected(name).is_some())?;
+    let is_here = |one: &DataHolder| one.name == active || observed.connected(&one.name).is_some();
+    if holders.is_empty() || holders.iter().any(is_here) {
+        return None;
+    }
+    let place = |one: &DataHolder| {
+        if one.on_volume {
+            format!("claim {}", claim_of(&one.name))
+        } else {
+            format!("pod {}", one.name)
+        }
+    };
+    let places: Vec<String> = holders.iter().map(place).collect();
+    let places = places.join(" or ");
+    Some(format!(
+        "{active} serves without the cluster's data, or with an old copy. The only current copy is on {places}, whose node does not run: do not delete that. \
+         Bring the node back, and its data is merged. If it is lost for good, so is the data: restore a backup"
+    ))
 }
 
 /// What a rollout does not carry over, however long it waits.
@@ -171,3 +221,5 @@ fn accept_command(observed: &Observed, value: &str) -> String {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod volume_tests;

@@ -28,6 +28,7 @@ pub struct Protection {
     /// `spec.nodes`, or one more while a scale-down waits.
     pub nodes: u8,
     pub blocks_evictions: bool,
+    /// As far as the status tells: a reconcile looks at the claims too.
     pub is_hibernated: bool,
 }
 
@@ -38,7 +39,7 @@ impl Protection {
         Self {
             nodes: wanted + u8::from(status.is_some_and(|status| is_shrinking(wanted, status))),
             blocks_evictions: data.is_some_and(|data| data.blocks_evictions),
-            is_hibernated: super::hibernation::is_hibernated(cluster),
+            is_hibernated: super::hibernation::is_hibernated(cluster, &[]),
         }
     }
 }
@@ -77,7 +78,8 @@ pub fn of_replacement(
     of_removal(observed, active, pod, now)
 }
 
-fn of_removal(
+/// Why `pod` may not go, if its volume goes too.
+pub(super) fn of_removal(
     observed: &Observed,
     active: Option<&str>,
     pod: &PodFacts,

@@ -15,25 +15,25 @@ use crate::testing::{
 };
 
 /// Returns the rollout's step, and the reasons of the new Warnings.
-fn turn(observed: &mut Observed, seconds: i64) -> (Rollout, Vec<String>) {
+pub(super) fn turn(observed: &mut Observed, seconds: i64) -> (Rollout, Vec<String>) {
     let (status, rollout) = status::status_of(observed, ago(-seconds));
     let events = new_data_warnings(&observed.status, &status);
     observed.status = status;
     (rollout, events.into_iter().map(|one| one.reason).collect())
 }
 
-fn replaces(observed: &mut Observed, seconds: i64) -> bool {
+pub(super) fn replaces(observed: &mut Observed, seconds: i64) -> bool {
     matches!(turn(observed, seconds).0, Rollout::Replace { pod, .. } if pod == "office-0")
 }
 
-fn protection(observed: &Observed) -> Protection {
+pub(super) fn protection(observed: &Observed) -> Protection {
     let mut cluster = testing::cluster("asterisk: {config: {configMap: a}}");
     cluster.status = Some(observed.status.clone());
     Protection::of(&cluster)
 }
 
 /// A rollout whose new standby receives nothing.
-fn blocked() -> Observed {
+pub(super) fn blocked() -> Observed {
     let mut observed = observed();
     observed.template.revision = Some("r2".into());
     pod_mut(&mut observed, "office-1").revision = Some("r2".into());
@@ -41,7 +41,7 @@ fn blocked() -> Observed {
     observed
 }
 
-fn with_volumes(mut observed: Observed) -> Observed {
+pub(super) fn with_volumes(mut observed: Observed) -> Observed {
     observed.data.has_storage = true;
     for name in ["office-0", "office-1"] {
         pod_mut(&mut observed, name).own_claim = Some(name.into());
@@ -52,7 +52,7 @@ fn with_volumes(mut observed: Observed) -> Observed {
 }
 
 /// The former active calls itself current, as a sidecar does at first.
-fn move_role(observed: &mut Observed, from: &str, to: &str) {
+pub(super) fn move_role(observed: &mut Observed, from: &str, to: &str) {
     let epoch = observed.status.epoch.unwrap() + 1;
     for (name, role) in [(from, ReportedRole::Standby), (to, ReportedRole::Active)] {
         let report = &mut report_mut(observed, name).report;
@@ -67,7 +67,7 @@ fn move_role(observed: &mut Observed, from: &str, to: &str) {
 }
 
 /// All pods are new ones, and office-1 has become active for `cause`.
-fn replace_all(observed: &mut Observed, cause: Cause) {
+pub(super) fn replace_all(observed: &mut Observed, cause: Cause) {
     take_over(observed);
     let ledger = &mut report_mut(observed, "office-1").report.ledger;
     ledger.entries.get_mut(&5).unwrap().cause = cause;

@@ -1,5 +1,8 @@
 //! Registrations, AstDB, voicemail and recordings outlive their node.
 
+mod backups;
 mod call_records;
+mod claims;
+mod desk;
 mod only_copy;
 mod volumes;

@@ -43,6 +43,14 @@ fn helm_upgrade_and_uninstall_leave_the_pbx_running() {
     let set = ["--wait", "--timeout", "2m", "--set", "replicas=2"];
     helm(cluster, &["upgrade", RELEASE, &chart().unwrap()], &set).unwrap();
     assert_eq!(pods::pod_uids(office), original_uids);
+    let budgets = [
+        "get",
+        "pdb",
+        "-n",
+        OPERATOR_NAMESPACE,
+        "-o=jsonpath={..spec.minAvailable}",
+    ];
+    assert_eq!(cluster.kubectl(&budgets).unwrap().trim(), "1");
 
     let get_field = |kind: &str, name: &str, path: &str| {
         let output = format!("jsonpath={path}");

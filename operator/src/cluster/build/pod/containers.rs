@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pbx_crds::names;
 
-use super::{ValidatedCluster, grace_seconds, non_empty, resources, volumes};
+use super::{ValidatedCluster, grace_seconds, non_empty, resources, security, volumes};
 use crate::cluster::build::interfaces;
 
 pub const GUARD: &str = "/pbx-ha/bin/pbx-guard";
@@ -57,7 +57,12 @@ pub fn sidecar(cluster: &ValidatedCluster) -> Container {
             "--config",
             volumes::SIDECAR_FILE,
         ])),
-        env: Some(downward_env()),
+        env: Some(
+            downward_env()
+                .into_iter()
+                .chain(asterisk_user(cluster))
+                .collect(),
+        ),
         ports: Some(ports(cluster)),
         lifecycle: Some(install("/usr/bin/pbx-guard")),
         readiness_probe: Some(probe("/readyz", 10, 1)),
@@ -178,17 +183,27 @@ fn unprivileged() -> SecurityContext {
 }
 
 /// Floating addresses and their fence need `NET_ADMIN`, their announcements `NET_RAW`. Kubernetes gives capabilities only to root. With all other
-/// capabilities dropped, root has no more access to the pod's files than their group has.
+/// capabilities dropped, root has no more access to the pod's files than their group has; `SETUID` is for [`asterisk_user`].
 fn with_network_capabilities() -> SecurityContext {
     SecurityContext {
         capabilities: Some(Capabilities {
             drop: Some(vec!["ALL".into()]),
-            add: Some(to_strings(&["NET_ADMIN", "NET_RAW"])),
+            add: Some(to_strings(&["NET_ADMIN", "NET_RAW", "SETUID"])),
         }),
         run_as_user: Some(0),
         run_as_non_root: Some(false),
         ..restricted()
     }
+}
+
+/// With floating addresses the sidecar is root without access to Asterisk's files, so the threads that replicate them switch to Asterisk's user.
+fn asterisk_user(cluster: &ValidatedCluster) -> Option<EnvVar> {
+    cluster.vip_config.as_ref()?;
+    Some(EnvVar {
+        name: names::ASTERISK_UID_VARIABLE.into(),
+        value: Some(security::context(cluster).run_as_user?.to_string()),
+        value_from: None,
+    })
 }
 
 pub fn downward_env() -> Vec<EnvVar> {

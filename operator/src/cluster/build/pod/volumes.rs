@@ -4,10 +4,12 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{
     ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection, DownwardAPIVolumeFile,
-    EmptyDirVolumeSource, KeyToPath, ObjectFieldSelector, ProjectedVolumeSource,
-    SecretVolumeSource, ServiceAccountTokenProjection, Volume, VolumeMount, VolumeProjection,
+    EmptyDirVolumeSource, KeyToPath, ObjectFieldSelector, PersistentVolumeClaimVolumeSource,
+    ProjectedVolumeSource, SecretVolumeSource, ServiceAccountTokenProjection, Volume, VolumeMount,
+    VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use pbx_crds::backups::{CLAIM_MOUNTS, SECRET_MOUNTS};
 use pbx_crds::{copied_folders, last_good, names};
 
 use super::ValidatedCluster;
@@ -21,8 +23,8 @@ pub const SEED_DIR: &str = "/seed/lib";
 pub const LIB_VOLUME: &str = "asterisk-lib";
 /// Becomes /var/spool/asterisk.
 pub const SPOOL_VOLUME: &str = "asterisk-spool";
-pub const SPOOL_DIR: &str = "/var/spool/asterisk";
-pub const LIB_DIR: &str = "/var/lib/asterisk";
+const SPOOL_DIR: &str = "/var/spool/asterisk";
+const LIB_DIR: &str = "/var/lib/asterisk";
 const LOG_VOLUME: &str = "asterisk-log";
 const LOG_DIR: &str = "/var/log/asterisk";
 const TOKEN_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -60,6 +62,7 @@ pub fn all(cluster: &ValidatedCluster) -> Vec<Volume> {
     );
     let doors = interfaces::secrets(&cluster.doors);
     volumes.extend(doors.map(|interface| secret(interface.volume, interface.name.clone())));
+    volumes.extend(backups(cluster).map(|(volume, _)| volume));
     volumes.extend(cluster.volumes.iter().cloned());
     volumes
 }
@@ -112,20 +115,13 @@ pub fn sidecar_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
         read_only(LAST_GOOD_VOLUME, last_good::DIR),
         read_only("token", TOKEN_DIR),
     ];
-    // Voicemail, recordings and sounds are replicated in these folders. With floating addresses the sidecar runs as a different user than Asterisk
-    // and cannot write there.
-    if cluster.vip_config.is_none() {
-        mounts.push(mount(SPOOL_VOLUME, SPOOL_DIR));
-        mounts.push(mount(LIB_VOLUME, LIB_DIR));
-        mounts.extend(user_mounts_of_copied_folders(cluster));
-    } else if cluster.storage.is_none() {
-        mounts.push(mount(LIB_VOLUME, names::ASTDB_MOUNT));
-    }
-    // Call records are collected wherever the sidecar has the spool; see also `storage.rs`.
-    if cluster.vip_config.is_none() || cluster.storage.is_some() {
-        mounts.push(mount(LOG_VOLUME, LOG_DIR));
-        mounts.extend(user_mounts_of_own_logs(cluster));
-    }
+    // Voicemail, recordings and sounds are replicated in these folders.
+    mounts.push(mount(SPOOL_VOLUME, SPOOL_DIR));
+    mounts.push(mount(LIB_VOLUME, LIB_DIR));
+    mounts.extend(user_mounts_of_copied_folders(cluster));
+    // Call records are collected from here.
+    mounts.push(mount(LOG_VOLUME, LOG_DIR));
+    mounts.extend(user_mounts_of_own_logs(cluster));
     mounts.extend(
         user_files::all(&cluster.files)
             .into_iter()
@@ -134,7 +130,31 @@ pub fn sidecar_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
     // Whole folders: the files in them change with the Secret.
     let doors = interfaces::secrets(&cluster.doors);
     mounts.extend(doors.map(|interface| read_only(interface.volume, interface.dir)));
+    mounts.extend(backups(cluster).map(|(_, mount)| mount));
     mounts
+}
+
+/// The Secret and the claim of backups. Their volumes' names have prefixes that users have never been allowed.
+fn backups(cluster: &ValidatedCluster) -> impl Iterator<Item = (Volume, VolumeMount)> {
+    // A missing Secret fails the backups, and stops no pod.
+    let credentials = cluster.backups.secret.as_ref().map(|name| {
+        let volume = optional_secret("user-secret-backups", name.clone());
+        let mount = read_only(&volume.name, &format!("{SECRET_MOUNTS}/{name}"));
+        (volume, mount)
+    });
+    let archives = cluster.backups.claim.as_ref().map(|name| {
+        let volume = Volume {
+            name: "user-source-backups".into(),
+            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                claim_name: name.clone(),
+                read_only: None,
+            }),
+            ..Volume::default()
+        };
+        let mount = mount(&volume.name, &format!("{CLAIM_MOUNTS}/{name}"));
+        (volume, mount)
+    });
+    credentials.into_iter().chain(archives)
 }
 
 /// The sidecar sees these as Asterisk does: it notices a shared claim, removes a dead Asterisk's locks there, and puts voicemail into backups.
@@ -234,7 +254,11 @@ fn secret(volume: &str, name: String) -> Volume {
 
 /// Optional, so that no pod waits for the Secret: it is needed only when all pods were lost and the user's files are refused.
 fn last_good_configuration(cluster: &ValidatedCluster) -> Volume {
-    let mut volume = secret(LAST_GOOD_VOLUME, last_good::name(&cluster.name));
+    optional_secret(LAST_GOOD_VOLUME, last_good::name(&cluster.name))
+}
+
+fn optional_secret(volume: &str, name: String) -> Volume {
+    let mut volume = secret(volume, name);
     if let Some(source) = &mut volume.secret {
         source.optional = Some(true);
     }

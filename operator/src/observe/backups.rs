@@ -1,0 +1,191 @@
+//! `status.backups`, and the conditions that follow from it. Pure.
+
+use pbx_crds::PbxClusterStatus;
+use pbx_crds::backups::{
+    AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupProblem,
+    BackupsStatus, RESTORING_BACKUP, STARTED_FROM_BACKUP,
+};
+
+use super::facts::Observed;
+use super::rollout;
+
+/// Each is a condition of its own while it is True, and leaves Ready as it is.
+pub const WARNINGS: [&str; 4] = [
+    BACKUP_OVERDUE,
+    BACKUP_FAILED,
+    BACKUP_INCOMPLETE,
+    STARTED_FROM_BACKUP,
+];
+/// Only an active can tell that these have ended.
+const OF_THE_ACTIVE: [&str; 3] = [BACKUP_OVERDUE, BACKUP_FAILED, BACKUP_INCOMPLETE];
+
+/// The next `status.backups`. What the active does not know yet, as after a failover, is kept.
+pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsStatus> {
+    if !observed.data.has_backups {
+        return None;
+    }
+    let mut status = observed.status.backups.clone().unwrap_or_default();
+    let serving = active.and_then(|name| observed.connected(name));
+    if let Some(told) = serving.and_then(|report| report.backups.as_ref()) {
+        if told.last_good_at.is_some() {
+            status.last_good_at.clone_from(&told.last_good_at);
+            status.last_archive.clone_from(&told.last_archive);
+        }
+        status.problems.clone_from(&told.problems);
+    } else if let Some(report) = serving
+        && rollout::old_pods(observed).any(|pod| pod.name == report.node)
+    {
+        status.problems = vec![BackupProblem {
+            reason: BACKUP_FAILED.into(),
+            message: format!(
+                "{} makes no backups before its pod is replaced: see the condition Progressing",
+                report.node
+            ),
+        }];
+    } else {
+        status
+            .problems
+            .retain(|one| OF_THE_ACTIVE.contains(&&*one.reason));
+    }
+    let reported = observed
+        .all_connected()
+        .flat_map(|(_, report)| &report.backups);
+    for problem in reported.flat_map(|backups| &backups.problems) {
+        if status
+            .problems
+            .iter()
+            .all(|known| known.reason != problem.reason)
+        {
+            status.problems.push(problem.clone());
+        }
+    }
+    // Server-side apply drops an empty object, which would then differ from this one at every turn.
+    (status != BackupsStatus::default()).then_some(status)
+}
+
+/// Why a new cluster does not serve yet, if `startFrom` is the cause.
+pub fn start(status: &PbxClusterStatus) -> Option<&BackupProblem> {
+    let find = |reason| problems(status).find(|one| one.reason == reason);
+    let found = find(RESTORING_BACKUP).or_else(|| find(AWAITING_BACKUP));
+    found.filter(|_| status.active.is_none())
+}
+
+/// The reason and message of each condition about the backups that is True.
+pub fn warnings(status: &PbxClusterStatus) -> impl Iterator<Item = (&'static str, String)> {
+    WARNINGS.into_iter().filter_map(|reason| {
+        let problem = problems(status).find(|one| one.reason == reason)?;
+        Some((reason, problem.message.clone()))
+    })
+}
+
+fn problems(status: &PbxClusterStatus) -> impl Iterator<Item = &BackupProblem> {
+    status.backups.iter().flat_map(|backups| &backups.problems)
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use pbx_crds::report::ReportedRole;
+
+    use super::*;
+    use crate::observe::cluster_events::new_data_warnings;
+    use crate::observe::status;
+    use crate::testing::{self, ago, now, pod_mut, report_mut, silence_active, take_over};
+
+    fn observed() -> Observed {
+        let mut observed = testing::observed();
+        observed.data.has_backups = true;
+        observed
+    }
+
+    fn tell(observed: &mut Observed, node: &str, last: Option<i64>, reasons: &[&str]) {
+        let problem = |reason: &&str| BackupProblem {
+            reason: (*reason).into(),
+            message: format!("{reason} on {node}"),
+        };
+        report_mut(observed, node).report.backups = Some(BackupsStatus {
+            last_good_at: last.map(|seconds| Time(ago(seconds))),
+            last_archive: last.map(|seconds| seconds.to_string()),
+            problems: reasons.iter().map(problem).collect(),
+        });
+    }
+
+    /// Returns PROBLEM, and the number of new Warnings.
+    fn turn(observed: &mut Observed) -> (Option<&str>, usize) {
+        let (status, _) = status::status_of(observed, now());
+        let events = new_data_warnings(&observed.status, &status).len();
+        observed.status = status;
+        (observed.status.problem.as_deref(), events)
+    }
+
+    fn condition<'a>(observed: &'a Observed, type_: &str) -> Option<(&'a str, &'a str)> {
+        let found = observed
+            .status
+            .conditions
+            .iter()
+            .find(|one| one.type_ == type_);
+        found.map(|one| (&*one.status, &*one.reason))
+    }
+
+    #[test]
+    fn each_warning_is_announced_once_leaves_ready_and_ends_with_its_cause() {
+        for reason in WARNINGS {
+            let mut observed = observed();
+            tell(&mut observed, "office-0", Some(600), &[reason]);
+            assert_eq!(turn(&mut observed), (Some(reason), 1));
+            assert_eq!(turn(&mut observed), (Some(reason), 0));
+            assert_eq!(condition(&observed, "Ready").unwrap().0, "True");
+            tell(&mut observed, "office-0", Some(1), &[]);
+            assert_eq!(turn(&mut observed), (None, 0));
+        }
+    }
+
+    #[test]
+    fn last_backup_outlasts_a_failover_and_goes_with_the_field() {
+        let mut observed = observed();
+        tell(&mut observed, "office-0", Some(600), &[BACKUP_FAILED]);
+        turn(&mut observed);
+        let before = observed.status.backups.clone();
+        silence_active(&mut observed);
+        turn(&mut observed);
+        assert_eq!(observed.status.backups, before);
+        take_over(&mut observed);
+        tell(&mut observed, "office-1", None, &[]);
+        turn(&mut observed);
+        let kept = observed.status.backups.clone().unwrap();
+        assert_eq!(
+            (kept.last_good_at, kept.problems),
+            (Some(Time(ago(600))), Vec::new())
+        );
+        observed.data.has_backups = false;
+        turn(&mut observed);
+        assert_eq!(observed.status.backups, None);
+    }
+
+    #[test]
+    fn active_of_an_older_release_is_said_to_make_none() {
+        let mut observed = observed();
+        assert_eq!(turn(&mut observed), (None, 0));
+        pod_mut(&mut observed, "office-0").revision = Some("r0".into());
+        turn(&mut observed);
+        assert!(condition(&observed, BACKUP_FAILED).is_some());
+    }
+
+    #[test]
+    fn start_from_a_backup_says_why_nobody_serves_and_never_stalls() {
+        for reason in [AWAITING_BACKUP, RESTORING_BACKUP] {
+            let mut observed = observed();
+            observed.status = PbxClusterStatus::default();
+            for node in ["office-0", "office-1"] {
+                tell(&mut observed, node, None, &[reason]);
+                let report = &mut report_mut(&mut observed, node).report;
+                (report.role, report.active, report.ready) = (ReportedRole::Standby, None, false);
+                let pod = pod_mut(&mut observed, node);
+                (pod.is_ready, pod.was_never_ready) = (false, true);
+            }
+            assert_eq!(turn(&mut observed).0, Some(reason));
+            assert_eq!(condition(&observed, "Available"), Some(("False", reason)));
+            assert_eq!(condition(&observed, "Reconciling"), Some(("True", reason)));
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Whether the nodes' claims are still the ones with their data. Pure.
+//!
+//! Kubernetes keeps a deleted claim for as long as a pod uses it. Such a pod works as before, and its volume ends with it.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use kube::ResourceExt;
+use pbx_crds::data_holders::DataHolder;
+use pbx_crds::storage::VOLUME;
+
+use super::removal;
+use crate::observe::facts::{Observed, PodFacts};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClaimFacts {
+    pub uid: String,
+    pub created_at: Timestamp,
+    pub is_terminating: bool,
+}
+
+impl ClaimFacts {
+    pub fn of(claim: &impl ResourceExt) -> Option<Self> {
+        Some(Self {
+            uid: claim.uid()?,
+            created_at: claim.creation_timestamp()?.0,
+            is_terminating: claim.meta().deletion_timestamp.is_some(),
+        })
+    }
+}
+
+/// A cluster's claims, by the name of their node. `None` if the operator may not list claims, as with an older chart.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Claims(pub Option<BTreeMap<String, ClaimFacts>>);
+
+impl Claims {
+    fn get(&self, node: &str) -> Option<&ClaimFacts> {
+        self.0.as_ref()?.get(node)
+    }
+
+    pub fn uid(&self, node: &str) -> Option<String> {
+        self.get(node).map(|claim| claim.uid.clone())
+    }
+
+    /// Whether `pod` has a volume whose claim was deleted. The claim may be gone already, or made again, if its finalizer was removed.
+    pub fn ends_with(&self, pod: &PodFacts) -> bool {
+        let (Some(claims), Some(_), Some(scheduled_at)) =
+            (&self.0, &pod.own_claim, pod.scheduled_at)
+        else {
+            return false;
+        };
+        let claim = claims.get(&pod.name);
+        claim.is_none_or(|claim| claim.is_terminating || claim.created_at > scheduled_at)
+    }
+
+    /// The names of the pods that run on, and with which a volume would end.
+    pub fn last_users<'a>(&self, pods: impl Iterator<Item = &'a PodFacts>) -> Vec<String> {
+        let last = pods.filter(|pod| !pod.is_terminating && self.ends_with(pod));
+        last.map(|pod| pod.name.clone()).collect()
+    }
+
+    /// Whether the claim on which `holder` had the data is known to be deleted.
+    pub fn is_deleted(&self, holder: &DataHolder) -> bool {
+        let Some((claims, uid)) = self.0.as_ref().zip(holder.claim_uid.as_ref()) else {
+            return false;
+        };
+        let claim = claims.get(&holder.name);
+        claim.is_none_or(|claim| claim.is_terminating || claim.uid != *uid)
+    }
+}
+
+/// The name of a node's claim.
+pub fn claim_of(node: &str) -> String {
+    format!("{VOLUME}-{node}")
+}
+
+/// The message of `ClaimDeleted`.
+pub fn warning(
+    observed: &Observed,
+    active: Option<&str>,
+    holders: &[DataHolder],
+    now: Timestamp,
+) -> Option<String> {
+    if !observed.data.has_storage {
+        return None;
+    }
+    in_use(observed, active, now)
+        .or_else(|| of_absent_holders(observed, holders))
+        .or_else(|| not_released(observed))
+}
+
+fn in_use(observed: &Observed, active: Option<&str>, now: Timestamp) -> Option<String> {
+    let users = observed.data.claims.last_users(observed.pods.values());
+    let claims = listed(users.iter())?;
+    let may_go = |name: &&String| {
+        removal::of_removal(observed, active, &observed.pods[*name], now).is_none()
+    };
+    let next = users.iter().filter(may_go);
+    let namespace = &observed.rollout.namespace;
+    let remedy = match next.min_by_key(|name| active == Some(name.as_str())) {
+        None => "No other running pod has all of the data: delete no pod, and save a backup by `kubectl pbx backup`".to_owned(),
+        Some(pod) if active == Some(pod.as_str()) => {
+            format!("Another pod has the replicated data: move the role by `kubectl pbx switchover`, so that {pod} can be replaced")
+        }
+        Some(pod) => format!(
+            "Another pod has the replicated data, so {pod} can get a new volume. Delete only this pod, and read this message again: \
+             kubectl delete pod {pod} --namespace {namespace}"
+        ),
+    };
+    Some(format!(
+        "deleted while in use: {claims}. Such a volume ends with its pod, and Kubernetes cannot take that back. {remedy}"
+    ))
+}
+
+/// As during a hibernation. It ends when the node's next pod shows what its volume has.
+fn of_absent_holders(observed: &Observed, holders: &[DataHolder]) -> Option<String> {
+    let on_volumes = holders.iter().filter(|holder| holder.on_volume);
+    let (deleted, kept): (Vec<_>, Vec<_>) =
+        on_volumes.partition(|holder| observed.data.claims.is_deleted(holder));
+    let claims = listed(deleted.iter().map(|holder| &holder.name))?;
+    let remedy = match listed(kept.iter().map(|holder| &holder.name)) {
+        Some(kept) => format!("Keep {kept}: the data is copied from there"),
+        None => "No other claim has the data: restore a snapshot of the volume before the pod starts, or a backup afterwards".into(),
+    };
+    Some(format!("deleted with the data on it: {claims}. {remedy}"))
+}
+
+/// The StatefulSet makes no pod for a claim that is being deleted.
+fn not_released(observed: &Observed) -> Option<String> {
+    let claims = &observed.data.claims;
+    let nodes: Vec<String> = observed
+        .node_names()
+        .filter(|name| claims.get(name).is_some_and(|claim| claim.is_terminating))
+        .collect();
+    let claims = listed(nodes.iter())?;
+    Some(format!(
+        "being deleted: {claims}. The node gets a new, empty volume once no pod and no finalizer holds the old claim"
+    ))
+}
+
+fn listed<'a>(nodes: impl Iterator<Item = &'a String>) -> Option<String> {
+    let claims: Vec<String> = nodes.map(|node| claim_of(node)).collect();
+    match &claims[..] {
+        [] => None,
+        [one] => Some(format!("claim {one}")),
+        all => Some(format!("claims {}", all.join(", "))),
+    }
+}
