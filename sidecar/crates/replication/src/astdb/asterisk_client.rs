@@ -53,6 +53,16 @@ impl AsteriskClient {
             .ok_or(ClientError::CommandFailed)
     }
 
+    /// What the key has now.
+    pub async fn value(&mut self, key: &str) -> Result<Option<String>, ClientError> {
+        let lines = timeout(AMI_TIMEOUT, self.query(&queries::value_command(key))).await;
+        let lines = lines.map_err(|_elapsed| ClientError::TimedOut)??;
+        if !queries::is_complete(&lines) {
+            return Err(ClientError::CommandFailed);
+        }
+        Ok(queries::value_in(&lines))
+    }
+
     async fn query(&mut self, command: &str) -> Result<Vec<String>, AmiError> {
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
@@ -63,12 +73,12 @@ impl AsteriskClient {
         Ok(answer.message.all("Output").map(str::to_owned).collect())
     }
 
-    /// Sends the actions, then writes the keys and commits them, with all that Asterisk has written before.
+    /// Sends the actions, then writes the keys and commits them, with all that Asterisk has written before. Returns the [skipped](queries::skipped) writes.
     pub async fn write(
         &mut self,
         actions: &[Action],
         writes: &[Write<'_>],
-    ) -> Result<(), ClientError> {
+    ) -> Result<Vec<usize>, ClientError> {
         let ami = match self.writer.take() {
             Some(ami) => ami,
             None => self.configured.connect_without_events(AMI_TIMEOUT).await?,
@@ -99,12 +109,15 @@ impl AsteriskClient {
             }
         }
         self.queue_log.resume(&ami).await;
+        let mut skipped = Vec::new();
         for command in queries::batch(writes, now().0) {
-            if !queries::is_complete(&ami.command(&command).await?) {
+            let lines = ami.command(&command).await?;
+            if !queries::is_complete(&lines) {
                 return Err(ClientError::CommandFailed);
             }
+            skipped.extend(queries::skipped(&lines));
         }
         self.writer = Some(ami);
-        Ok(())
+        Ok(skipped)
     }
 }

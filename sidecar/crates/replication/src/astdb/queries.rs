@@ -13,8 +13,10 @@ use super::families::NEVER_READ;
 
 /// Holds the database's [`Marker`](super::marker::Marker).
 pub const MARKER_KEY: &str = "/pbx-ha/astdb";
-/// A long value is put together here, and moved to its key when it is complete.
+/// A long value is put together here, and copied to its key when it is complete.
 const STAGING_KEY: &str = "/pbx-ha/part";
+/// The same for the value that a write expects to replace.
+const EXPECTED_KEY: &str = "/pbx-ha/expected";
 /// Counts the commands of a [`batch`] that were not rolled back.
 const COUNTER_KEY: &str = "/pbx-ha/tally";
 /// Longer keys are not replicated: Asterisk's own limit was the same.
@@ -211,6 +213,23 @@ pub struct Write<'a> {
     pub key: &'a str,
     /// `None` deletes the key.
     pub value: Option<&'a str>,
+    pub expected: Expected<'a>,
+}
+
+/// What a key must have for a write to be made. Asterisk may have written it since it was read, and acknowledged that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expected<'a> {
+    Any,
+    Absent,
+    Value(&'a str),
+}
+
+/// The writes that a command of a [`batch`] has not made, since their keys had other values: their places in the batch.
+pub fn skipped(lines: &[String]) -> impl Iterator<Item = usize> {
+    let columns = lines.iter().filter_map(|line| line.split_once(':'));
+    columns
+        .filter(|(column, _)| column.trim() == "s")
+        .filter_map(|(_, number)| number.trim().parse().ok())
 }
 
 /// The commands for these writes, in order, and their commit. The batch has succeeded if each command [`is_complete`], and may be repeated otherwise.
@@ -220,8 +239,8 @@ pub struct Write<'a> {
 /// `first` must exceed the sum of every earlier batch.
 pub fn batch(all: &[Write], first: u64) -> Vec<String> {
     let mut statements = Vec::new();
-    for write in all {
-        push_statements(write, &mut statements);
+    for (number, write) in all.iter().enumerate() {
+        push_statements(number, write, &mut statements);
     }
     let mut commands = Vec::new();
     let mut command = format!("REPLACE INTO astdb VALUES('{COUNTER_KEY}','{first}');");
@@ -259,25 +278,52 @@ fn query(statements: &str) -> String {
     format!("database query \"{statements}SELECT 1 AS k\"")
 }
 
-fn push_statements(write: &Write, statements: &mut Vec<String>) {
-    let key = text(write.key);
-    let Some(value) = write.value else {
-        return statements.push(format!("DELETE FROM astdb WHERE key={key};"));
+fn push_statements(number: usize, write: &Write, statements: &mut Vec<String>) {
+    let before = match write.expected {
+        Expected::Value(before) => before,
+        Expected::Any | Expected::Absent => "",
     };
-    let replace = format!("REPLACE INTO astdb VALUES({key},{});", text(value));
-    if replace.len() <= MAX_STATEMENT_BYTES {
-        return statements.push(replace);
+    let value = write.value.unwrap_or_default();
+    let inline = |value| format!("(SELECT {} v)", text(value));
+    let short = statement(number, write, &inline(value), &text(before));
+    if short.len() <= MAX_STATEMENT_BYTES {
+        return statements.push(short);
     }
-    statements.push(format!("REPLACE INTO astdb VALUES('{STAGING_KEY}','');"));
-    for bytes in raw_text::encode(value).chunks(MAX_COMMAND_BYTES / 4) {
-        statements.push(format!(
-            "UPDATE astdb SET value=value||{} WHERE key='{STAGING_KEY}';",
-            hex_literal(bytes)
-        ));
-    }
+    let [value, before] = [(STAGING_KEY, value), (EXPECTED_KEY, before)].map(|(key, value)| {
+        statements.push(format!("REPLACE INTO astdb VALUES('{key}','');"));
+        for bytes in raw_text::encode(value).chunks(MAX_COMMAND_BYTES / 4) {
+            statements.push(format!(
+                "UPDATE astdb SET value=value||{} WHERE key='{key}';",
+                hex_literal(bytes)
+            ));
+        }
+        format!("(SELECT value v FROM astdb WHERE key='{key}')")
+    });
+    statements.push(statement(number, write, &value, &before));
     statements.push(format!(
-        "UPDATE OR REPLACE astdb SET key={key} WHERE key='{STAGING_KEY}';"
+        "DELETE FROM astdb WHERE key IN('{STAGING_KEY}','{EXPECTED_KEY}');"
     ));
+}
+
+/// Compares and writes in one step. `value` is a table with the column `v`, and `before` an expression.
+fn statement(number: usize, write: &Write, value: &str, before: &str) -> String {
+    let key = text(write.key);
+    let is_unchanged = format!("key={key} AND hex(value)=hex({before})");
+    let conditional = match (write.expected, write.value) {
+        (Expected::Any, None) => return format!("DELETE FROM astdb WHERE key={key};"),
+        (Expected::Any, Some(_)) => {
+            return format!("REPLACE INTO astdb SELECT {key},v FROM{value};");
+        }
+        (Expected::Absent, None) => return String::new(),
+        (Expected::Absent, Some(_)) => {
+            format!("INSERT OR IGNORE INTO astdb SELECT {key},v FROM{value}")
+        }
+        (Expected::Value(_), None) => format!("DELETE FROM astdb WHERE {is_unchanged}"),
+        (Expected::Value(_), Some(_)) => {
+            format!("REPLACE INTO astdb SELECT key,v FROM astdb,{value}WHERE {is_unchanged}")
+        }
+    };
+    format!("{conditional};SELECT {number} s WHERE changes()=0;")
 }
 
 fn text(text: &str) -> String {
@@ -388,10 +434,11 @@ mod tests {
     proptest! {
         #[test]
         fn write_commands_fit_into_ami_lines_and_are_escaped(
-            key in "/([^\0]{0,60}|[a-z]{255})", value in proptest::option::of("[^\0]{0,1500}")
+            key in "/([^\0]{0,60}|[a-z]{255})", value in proptest::option::of("[^\0]{0,1500}"), before in "[^\0]{0,300}"
         ) {
-            let write = Write { key: &key, value: value.as_deref() };
-            for command in batch(&[write, write], u64::MAX / 2) {
+            let writes = [Expected::Any, Expected::Absent, Expected::Value(&before)]
+                .map(|expected| Write { key: &key, value: value.as_deref(), expected });
+            for command in batch(&writes, u64::MAX / 2) {
                 prop_assert!(command.len() <= MAX_COMMAND_BYTES, "{}", command.len());
                 prop_assert!(command.is_ascii() && !command.contains(['\n', '\r', '\\']));
                 prop_assert_eq!(command.matches('"').count(), 2);

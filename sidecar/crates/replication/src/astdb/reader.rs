@@ -117,6 +117,11 @@ impl Reader {
         !self.has(key) || self.kept.get(key).is_some_and(|kept| kept == value)
     }
 
+    /// Whether the key has a value that was not read.
+    pub fn is_too_long(&self, key: &str) -> bool {
+        self.too_long.contains(key)
+    }
+
     pub fn first_too_long(&self) -> Option<&str> {
         self.too_long.first().map(|key| &**key)
     }

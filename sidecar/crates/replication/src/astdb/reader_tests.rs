@@ -5,7 +5,7 @@ use rusqlite::Connection;
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::types::ValueRef;
 
-use super::super::queries::{self, Write};
+use super::super::queries::{self, Expected, Write};
 use super::*;
 
 struct Database(Connection);
@@ -92,6 +92,48 @@ fn long_value_is_named_until_it_is_short_again() {
     assert_eq!((known.len(), reader.first_too_long()), (2, None));
 }
 
+#[test]
+fn peers_value_never_replaces_one_that_asterisk_has_written_since_the_reading() {
+    let key = "/CF/100";
+    for length in [1, 2000] {
+        let [read, own, peers] = ["r", "o", "p"].map(|letter| letter.repeat(length));
+        let states = [None, Some(""), Some(&*read), Some(&*own)];
+        let cases = states
+            .into_iter()
+            .flat_map(|read| states.map(|now| (read, now)));
+        for ((read, now), value) in cases.flat_map(|it| [(it, Some(&*peers)), (it, None)]) {
+            let database = Database::new();
+            now.inspect(|now| database.put(key, now));
+            let expected = read.map_or(Expected::Absent, Expected::Value);
+            let other = Write {
+                key: "/CF/101",
+                value: Some("1"),
+                expected: Expected::Absent,
+            };
+            let commands = queries::batch(
+                &[
+                    other,
+                    Write {
+                        key,
+                        value,
+                        expected,
+                    },
+                ],
+                0,
+            );
+            let lines: Vec<_> = commands.iter().map(|it| database.run(it)).collect();
+            assert!(lines.iter().all(|lines| queries::is_complete(lines)));
+            let stays = if now == read { value } else { now };
+            let all = database.replicated();
+            assert_eq!(all.get(key).map(|it| &**it), stays, "{read:?} {now:?}");
+            assert!(all.contains_key("/CF/101"));
+            let is_skipped = now != read && (read, value) != (None, None);
+            let skipped: Vec<_> = queries::skipped(&lines.concat()).collect();
+            assert_eq!(skipped, Vec::from_iter(is_skipped.then_some(1)));
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
@@ -110,7 +152,7 @@ proptest! {
                 4 => database.delete(&format!("/N/{name}%")),
                 // The store writes only between two readings.
                 5 if read_once(&database, &mut reader, &mut known) => {
-                    for command in queries::batch(&[Write { key: &key, value: Some(&value) }], 10 * number as u64) {
+                    for command in queries::batch(&[Write { key: &key, value: Some(&value), expected: known.get(&*key).map_or(Expected::Absent, |it| Expected::Value(it)) }], 10 * number as u64) {
                         prop_assert!(queries::is_complete(&database.run(&command)));
                     }
                     reader.on_written(&key);

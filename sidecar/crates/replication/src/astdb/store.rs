@@ -18,9 +18,9 @@ use super::action::Action;
 use super::asterisk_client::{AsteriskClient, ClientError};
 use super::families::KEPT_FAMILY;
 use super::marker::{Lineage, Marker};
-use super::queries::{MARKER_KEY, MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadPosition, Write};
+use super::queries::{Expected, MARKER_KEY, MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadPosition, Write};
 use super::reader::Reader;
-use super::runtime_state::{QUEUE_MEMBERS, actions, loaded_part, member_additions};
+use super::runtime_state::{QUEUE_MEMBERS, actions, loaded_part, member_additions, stasis_device};
 use super::{FileStamp, KeyValue, MAX_KEYS, database_file, key_text};
 use crate::engine::{Notice, Scan, Store};
 use crate::rules::{Entry, Index, Key, Origin, Replica, StoreState};
@@ -244,7 +244,7 @@ impl AstDbStore {
         } else {
             None
         };
-        if let Some(written) = written {
+        if let Some((written, _)) = written {
             session.reader.reading.marker = written;
         }
         let has_booted = !session.was_read && self.marker.is_some();
@@ -334,55 +334,75 @@ impl AstDbStore {
         let keys: Vec<Key> = std::iter::from_fn(|| index.backlog.pop())
             .take(WRITE_BATCH_SIZE)
             .collect();
+        session.is_fresh = false;
+        let written = self.write_keys(index, session, &keys).await;
+        if !matches!(written, Ok(true)) {
+            // Any part of the batch may have been written, or Asterisk has what the index does not know.
+            session.reader.position = ReadPosition::START;
+            session.write_at = now().after(RETRY_DELAY);
+        }
+        if written.is_err() {
+            for key in keys {
+                index.backlog.push(key);
+            }
+        }
+        written.map(drop)
+    }
+
+    /// Returns whether all were written. A key that Asterisk has changed since the last reading stays pending, and the next reading decides on it.
+    async fn write_keys(
+        &mut self,
+        index: &mut Index<KeyValue>,
+        session: &mut Session,
+        keys: &[Key],
+    ) -> Result<bool, ClientError> {
         let entries = keys
             .iter()
             .filter_map(|key| Some((key, index.get(key)?.clone())));
         let entries: Vec<(&Key, Entry<KeyValue>)> = entries.collect();
-        let (mut all_actions, mut kept, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut all_actions, mut kept, mut writes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut changed = BTreeSet::new();
         for (key, entry) in &entries {
-            let is_partly_loaded = session.partly_loaded.remove(*key);
-            let (key, stored, wanted) = (key_text(key), text(entry.stored()), text(entry.wanted()));
-            let loaded = stored.map(|stored| {
-                if is_partly_loaded {
-                    loaded_part(key, stored)
-                } else {
-                    stored
-                }
-            });
-            all_actions.extend(actions(key, loaded, wanted));
-            if session.lost_queues.contains(key.as_bytes()) {
-                all_actions.extend(member_additions(key, wanted));
-            }
+            let own_actions = session.actions_for(key, entry);
+            let (key, stored, value) = (key_text(key), text(entry.stored()), text(entry.wanted()));
             for (number, KeyValue(value)) in entry.to_keep().iter().enumerate() {
                 kept.push((kept_key(key, value, number == 0, &session.reader), &**value));
             }
-            if let (Some(stored), None, []) = (stored, wanted, entry.to_keep()) {
-                deleted.push((key.to_owned(), stored.to_owned()));
-            }
-        }
-        let kept_writes = kept.iter().map(|(key, value)| (&**key, Some(*value)));
-        let writes = entries
-            .iter()
-            .map(|(key, entry)| (key_text(key), text(entry.wanted())));
-        let writes: Vec<Write> = kept_writes
-            .chain(writes)
-            .map(|(key, value)| Write { key, value })
-            .collect();
-        session.is_fresh = false;
-        for write in writes.iter().filter(|write| write.value.is_some()) {
-            session.reader.on_written(write.key);
-        }
-        match write_with_marker(session, index, &all_actions, writes).await {
-            Ok(marker) => self.marker = Some(marker),
-            Err(error) => {
-                // Any part of the batch may have been written.
-                session.reader.position = ReadPosition::START;
-                for key in &keys {
-                    index.backlog.push(key.clone());
+            let expected = if session.reader.is_too_long(key) {
+                Expected::Any
+            } else if own_actions.is_empty() && stasis_device(key).is_none() {
+                stored.map_or(Expected::Absent, Expected::Value)
+            } else {
+                // The actions write the key themselves, so it can only be compared before them.
+                let serves = *self.is_writing.borrow();
+                if serves && session.client.value(key).await?.as_deref() != stored {
+                    changed.insert(key);
+                    continue;
                 }
-                return Err(error);
+                Expected::Any
+            };
+            all_actions.extend(own_actions);
+            if value.is_some() {
+                session.reader.on_written(key);
             }
+            writes.push(Write {
+                key,
+                value,
+                expected,
+            });
         }
+        let kept_writes = kept.iter().map(|(key, value)| {
+            session.reader.on_written(key);
+            Write {
+                key,
+                value: Some(value),
+                expected: Expected::Any,
+            }
+        });
+        let writes = kept_writes.chain(writes).collect();
+        let (marker, skipped) = write_with_marker(session, index, &all_actions, writes).await?;
+        self.marker = Some(marker);
+        changed.extend(skipped);
         if let Some((first, _)) = kept.first() {
             tracing::warn!(
                 keys = kept.len(),
@@ -390,12 +410,41 @@ impl AstDbStore {
                 "AstDB had data unknown to the active: it was set aside, see family pbx-ha-kept"
             );
         }
-        self.trash.discard_keys(&deleted);
+        let mut deleted = Vec::new();
         for (key, entry) in &entries {
+            if changed.contains(key_text(key)) {
+                index.on_written(key, entry.stored().cloned(), entry.to_keep());
+                index.backlog.push((*key).clone());
+                continue;
+            }
+            if let (Some(stored), None, []) = (entry.stored(), entry.wanted(), entry.to_keep()) {
+                deleted.push((key_text(key).to_owned(), stored.0.to_string()));
+            }
+            session.partly_loaded.remove(*key);
             session.lost_queues.remove(*key);
             index.on_written(key, entry.wanted().cloned(), entry.to_keep());
         }
-        Ok(())
+        self.trash.discard_keys(&deleted);
+        Ok(changed.is_empty())
+    }
+}
+
+impl Session {
+    /// What makes this Asterisk follow the write of a key.
+    fn actions_for(&self, key: &Key, entry: &Entry<KeyValue>) -> Vec<Action> {
+        let (name, wanted) = (key_text(key), text(entry.wanted()));
+        let loaded = text(entry.stored()).map(|stored| {
+            if self.partly_loaded.contains(key) {
+                loaded_part(name, stored)
+            } else {
+                stored
+            }
+        });
+        let mut all = actions(name, loaded, wanted);
+        if self.lost_queues.contains(key) {
+            all.extend(member_additions(name, wanted));
+        }
+        all
     }
 }
 
@@ -494,9 +543,6 @@ impl Store for AstDbStore {
                 .write_batch(&mut replica.index, &mut session)
                 .await
                 .err();
-            if error.is_some() {
-                session.write_at = now().after(RETRY_DELAY);
-            }
             // A promotion then finds little to read.
             if !replica.is_writing() || error.is_some() {
                 session.poll_at = now().after(RETRY_DELAY);
@@ -600,21 +646,26 @@ fn kept_key(key: &str, value: &str, is_first: bool, reader: &Reader) -> String {
     format!("{plain}~{:.8x}", Sha256::digest(value))
 }
 
-async fn write_with_marker(
+/// Returns the marker, and the keys that were not written since they had changed.
+async fn write_with_marker<'a>(
     session: &mut Session,
     index: &mut Index<KeyValue>,
     actions: &[Action],
-    writes: Vec<Write<'_>>,
-) -> Result<Marker, ClientError> {
+    writes: Vec<Write<'a>>,
+) -> Result<(Marker, BTreeSet<&'a str>), ClientError> {
     let (value, number) = Marker::next(&index.header);
     let marker = Write {
         key: MARKER_KEY,
         value: Some(&value),
+        expected: Expected::Any,
     };
-    let writes: Vec<Write> = writes.into_iter().chain([marker]).collect();
-    session.client.write(actions, &writes).await?;
+    let all: Vec<Write> = writes.iter().copied().chain([marker]).collect();
+    let skipped = session.client.write(actions, &all).await?;
+    let skipped = skipped
+        .into_iter()
+        .filter_map(|at| Some(writes.get(at)?.key));
     index.header.markers.insert(Key::default(), number);
-    Ok(Marker::parse(&value))
+    Ok((Marker::parse(&value), skipped.collect()))
 }
 
 /// Logs the first of a row of errors.
