@@ -229,4 +229,26 @@ mod extended {
         office.servers[0].run(secret).unwrap();
         office.wait(1, "grep -x '100 => 4321,Ann' /etc/asterisk/voicemail.conf");
     }
+
+    #[test]
+    fn edit_on_a_standby_that_is_cut_off_is_set_aside() {
+        let office = start("editCut", "");
+        let [active, standby, _] = &office.servers;
+        standby
+            .run("nft 'table inet cut { chain in { type filter hook input priority 0; iif != lo drop; }; chain out { type filter hook output priority 0; oif != lo drop; }; }'")
+            .unwrap();
+        // Longer than a vacancy must last for edits to count.
+        standby
+            .run(&format!(
+                "sleep 20; {}; sleep 6; nft delete table inet cut",
+                add(102)
+            ))
+            .unwrap();
+        office.wait_status("DataKeptAside");
+        for server in [active, standby] {
+            server
+                .run("! grep 102 /etc/asterisk/extensions.conf")
+                .unwrap();
+        }
+    }
 }

@@ -19,6 +19,7 @@ use pbx_support::folder_watch::FolderWatch;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
+use super::edits::{EditPolicy, EditRule, Situation};
 use super::folder::{Contents, Scan, check_writable};
 use super::store::Store;
 use super::transfer;
@@ -33,8 +34,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const REST_TIME: Duration = Duration::from_secs(3);
 /// A replicated file behind a link may arrive before the version that has it.
 const LINK_REST_TIME: Duration = Duration::from_secs(20);
-/// After this time without an active each node saves its edits: they may be what lets Asterisk start.
-const VACANCY_TIME: Duration = Duration::from_secs(15);
 /// One scan serves a burst of writes.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 
@@ -61,7 +60,7 @@ pub struct Follower {
     /// Why the folder or a version cannot be read or written.
     failure: Option<String>,
     retry_at: BootTime,
-    vacant_since: Option<BootTime>,
+    policy: EditPolicy,
     /// By seat: a version that this node has seen and not taken, and its own at that time.
     declined: [Option<(VersionName, VersionName)>; MAX_NODES],
     fetch: JoinSet<Fetched>,
@@ -92,7 +91,7 @@ impl Follower {
             unreadable: Vec::new(),
             failure: None,
             retry_at: now(),
-            vacant_since: None,
+            policy: EditPolicy::default(),
             declined: Default::default(),
             fetch: JoinSet::new(),
             sync: None,
@@ -105,12 +104,9 @@ impl Follower {
             .ok();
         loop {
             let view = self.view.borrow_and_update().clone();
-            self.vacant_since = view
-                .active
-                .is_none()
-                .then(|| self.vacant_since.unwrap_or(now()));
+            let rule = self.edit_rule(&view);
             if now() >= self.retry_at {
-                let result = self.step(&view);
+                let result = self.step(&view, rule);
                 self.note(result.map_err(|error| self.explain(&error)));
             }
             self.report(&view);
@@ -164,14 +160,14 @@ impl Follower {
         )
     }
 
-    fn saves_edits(&self, view: &View) -> bool {
-        let is_vacant = |since| now().since(since) >= VACANCY_TIME && self.store.newest.is_some();
-        view.active == Some(view.own) || self.vacant_since.is_some_and(is_vacant)
+    fn edit_rule(&mut self, view: &View) -> EditRule {
+        let has_version = self.store.newest.is_some();
+        self.policy.decide(now(), Situation::of(view), has_version)
     }
 
-    fn step(&mut self, view: &View) -> Result<(), DiskError> {
-        let saves_edits = self.saves_edits(view);
-        if self.store.is_folder_behind() && (saves_edits || view.active.is_some()) {
+    fn step(&mut self, view: &View, rule: EditRule) -> Result<(), DiskError> {
+        let saves_edits = rule == EditRule::Save;
+        if self.store.is_folder_behind() && rule != EditRule::Wait {
             self.store.write_folder(saves_edits)?;
         }
         let seen = Some((
@@ -202,7 +198,7 @@ impl Follower {
         let has_rested = !self.edits.is_empty() && now().since(self.changed_at) >= REST_TIME;
         if saves_edits && (has_rested || self.store.newest.is_none()) {
             self.save(false)?;
-        } else if has_rested && view.active.is_some() {
+        } else if has_rested && rule == EditRule::SetAside {
             self.store.write_folder(false)?;
             self.edits.clear();
         }
@@ -249,6 +245,9 @@ impl Follower {
                     "only the files of the active count, which is {}: edit and apply them there",
                     view.nodes[seat].name
                 ));
+            }
+            None if self.edit_rule(&view) == EditRule::SetAside => {
+                return Err("this standby is cut off from the active, whose files count: edit and apply them there, or see pbxctl status".into());
             }
             None if self.store.newest.is_some() => {}
             None => return Err(

@@ -3,8 +3,9 @@
 //! The active saves a version when its folder has rested, or at `pbxctl apply`. Each node names its newest version in its report, and a standby
 //! fetches the active's. Asterisk's configuration is built from a version, never from the folder, so never from half a change.
 //!
-//! Reading order: `version` (the rules), `folder`, `store`, `transfer`, `follower` (the loop).
+//! Reading order: `version` and `edits` (the rules), `folder`, `store`, `transfer`, `follower` (the loop).
 
+mod edits;
 mod folder;
 mod follower;
 #[cfg(test)]

@@ -261,16 +261,26 @@ impl Store {
         contents: &Contents,
     ) -> Result<(), DiskError> {
         let time = disk::kept_dir_timestamp();
+        let earlier = fs::read_dir(self.root.join(SET_ASIDE))
+            .into_iter()
+            .flatten();
+        let earlier: Vec<_> = earlier.flatten().map(|it| it.path()).collect();
         for name in names {
-            let (kept, entry) = (format!("{SET_ASIDE}/{time}/{name}"), entries.get(name));
-            match entry.map(|it| (&it.link, it.digest.as_ref().and_then(|it| contents.get(it)))) {
-                Some((Some(target), _)) => {
-                    folder::write_file(&self.root, &format!("{kept}.link"), target.as_bytes(), 0)?;
-                }
-                Some((None, Some(bytes))) => folder::write_file(&self.root, &kept, bytes, 0)?,
-                _ => folder::write_file(&self.root, &format!("{kept}.deleted"), b"", 0)?,
+            let entry = entries.get(name);
+            let content = entry.and_then(|it| contents.get(it.digest.as_ref()?));
+            let (name, bytes) = match (entry.and_then(|it| it.link.as_ref()), content) {
+                (Some(target), _) => (format!("{name}.link"), target.as_bytes()),
+                (None, Some(bytes)) => (name.clone(), &bytes[..]),
+                (None, None) => (format!("{name}.deleted"), &[][..]),
+            };
+            // A file that cannot be replaced comes here at each retry.
+            let has_it =
+                |folder: &PathBuf| fs::read(folder.join(&name)).is_ok_and(|it| it == bytes);
+            if !earlier.iter().any(has_it) {
+                let kept = format!("{SET_ASIDE}/{time}/{name}");
+                folder::write_file(&self.root, &kept, bytes, 0)?;
+                tracing::warn!(kept, "a file differs from the active's, and is set aside");
             }
-            tracing::warn!(kept, "a file differs from the active's, and is set aside");
         }
         Ok(())
     }
@@ -370,5 +380,27 @@ mod tests {
         let (kept, _) = standby.kept_edits().unwrap();
         assert_eq!(std::fs::read(kept.join("b")).unwrap(), b"alone\n");
         assert_eq!(standby.folders().count(), 3);
+    }
+
+    #[test]
+    fn each_content_is_set_aside_once_and_reported_until_its_folder_is_deleted() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path();
+        copy(
+            &saved(dir, "a", "echo 1 | tee a > b"),
+            &mut node(dir, "b", "true"),
+        );
+        let kept = dir.join("b-versions").join(SET_ASIDE);
+        let undo = |script| {
+            let mut standby = node(dir, "b", script);
+            standby.write_folder(false).unwrap();
+            standby.kept_edits().unwrap()
+        };
+        // As if it had been set aside long ago.
+        std::fs::rename(undo("echo mine > a; rm b").0, kept.join("0")).unwrap();
+        assert_eq!(undo("echo mine > a; rm b").0, kept.join("0"));
+        assert_eq!(undo("echo other > a; rm b").1, ["a"]);
+        std::fs::remove_dir_all(kept).unwrap();
+        assert_eq!(node(dir, "b", "true").kept_edits(), None);
     }
 }
