@@ -47,6 +47,8 @@ data:
     [calls]
     connection = office
     table = cdr
+    ; Asterisk's own schema has a column "end", which PostgreSQL takes only in quotes. For MariaDB, leave this line out.
+    quoted_identifiers = "
     alias start => calldate
   cdr.conf: |
     ; Master.csv also has the calls that end while the database is away.

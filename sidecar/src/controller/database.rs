@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pbx_asterisk::refused_records::REFUSED;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
 use pbx_core::BootTime;
 use pbx_crds::health::{DATABASE_DEGRADED, DATABASE_UNREACHABLE};
@@ -65,6 +66,7 @@ impl DatabaseState {
         let reads_phones = !holds_trunks && config.snapshot.databases.shared.has_phones();
         self.slow_read_at = reads_phones.then(|| now().after(SLOW_READ));
         let events = context.task_events.clone();
+        let (node, nodes) = (context.config.node.clone(), context.config.names.clone());
         let task = spawn_local(async move {
             config.show_shared_tables(&booted).await;
             // Calls that wait would have their phones connect again, only to be refused.
@@ -78,7 +80,7 @@ impl DatabaseState {
                     has_all_aors.notified().await;
                 }
                 send(DatabaseEvent::Answered).await;
-                config.remove_dead_contacts().await;
+                config.remove_dead_contacts(&node, &nodes).await;
             };
             let read = async {
                 if !holds_trunks {
@@ -152,9 +154,12 @@ impl DatabaseState {
             .min()
     }
 
-    /// `of_sensor`: why a database that calls do not need is unreachable.
+    /// `of_sensor`: why a database that calls do not need is unreachable, or refuses call records.
     pub(super) fn warning(&self, node: &str, of_sensor: Option<&str>) -> Option<Problem> {
         let message = match of_sensor {
+            Some(why) if why.starts_with(REFUSED) => format!(
+                "Asterisk on {node}: {why}; mend that table or the back end's file (a column such as `end` needs quoted_identifiers); this ends after a new call whose record is not refused"
+            ),
             Some(why) => format!(
                 "Asterisk on {node} gets nothing from the database {why}; calls go on, but what they read or save there may be missing: mend that database, its tables, or the way to it"
             ),

@@ -27,6 +27,8 @@ pub mod pbx;
 
 /// The example of the manual.
 pub const EXAMPLE: &str = include_str!("../../../examples/database.yaml");
+/// Its line that is for PostgreSQL only.
+pub const QUOTING: &str = "quoted_identifiers = \"\n";
 /// Its name for the server.
 pub const SERVER_NAME: &str = "postgres.example.com";
 /// Its password for the server.
@@ -125,6 +127,10 @@ impl Database {
                 "[office]\nDriver = MariaDB Unicode\nServer = {address}\nDatabase = asterisk\nREAD_TIMEOUT = 5\nWRITE_TIMEOUT = 5\n"
             ),
         };
+        if matches!(self.engine, Engine::MariaDb) {
+            let records = files["cdr_adaptive_odbc.conf"].replace(QUOTING, "");
+            files.insert("cdr_adaptive_odbc.conf".into(), records);
+        }
         let needed = ["adaptive_odbc", "config_odbc", "res_odbc", "realtime"];
         let modules = include_str!("../../../docker/asterisk-modules.conf").split_inclusive('\n');
         let modules = modules.filter(|line| !needed.iter().any(|name| line.contains(name)));

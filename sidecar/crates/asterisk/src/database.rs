@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::ami_client::{Ami, AmiError, Message, SequentialAmi};
-use crate::config::{self, ChangedFiles, Connection, Query};
+use crate::config::{self, ChangedFiles, Connection, Databases, Query};
 use crate::qualify::reload_aors;
 use crate::reloads::UnderWay;
 use crate::trial::LOG_DELAY;
@@ -65,15 +65,25 @@ pub enum DatabaseError {
     NotAsked(#[from] AmiError),
 }
 
-/// The lines of Asterisk's log that say that it has not reached a database.
-pub(crate) fn failures_in(log: &str) -> impl Iterator<Item = &str> {
-    log.lines().filter(|line| {
+/// The lines of Asterisk's log that say that it has not reached a database. A driver that is only loaded tries the one of Asterisk's samples.
+pub(crate) fn failures_in<'a>(
+    log: &'a str,
+    databases: &Databases,
+) -> impl Iterator<Item = &'a str> {
+    let is_in_use = |source: &str| {
+        let module = source.trim_end_matches(".c");
+        module == "res_odbc"
+            || databases
+                .drivers
+                .contains(module.trim_start_matches("res_config_"))
+    };
+    log.lines().filter(move |line| {
         config::source_and_message(line)
-            .is_some_and(|(source, message)| is_failure(source, message))
+            .is_some_and(|(source, message)| is_failure(source, message) && is_in_use(source))
     })
 }
 
-fn is_failure(source: &str, message: &str) -> bool {
+pub(crate) fn is_failure(source: &str, message: &str) -> bool {
     FAILURES
         .iter()
         .any(|(file, part)| *file == source && message.contains(part))
@@ -349,12 +359,15 @@ impl BuiltConfig {
         reload: impl AsyncFn(&Ami) -> Result<(), AmiError>,
     ) {
         let (log, mut pause, mut attempts) = (self.snapshot.log_channel(), MIN_RELOAD_PAUSE, 0);
+        let databases = &self.snapshot.databases;
         loop {
             self.wait_for_databases(is_wanted).await;
-            let before = failures_in(&log.since_load()).last().map(str::to_owned);
+            let before = failures_in(&log.since_load(), databases)
+                .last()
+                .map(str::to_owned);
             let reloaded = self.run_reload(&reload).await;
             sleep(LOG_DELAY).await;
-            let is_logged = failures_in(&log.since_load())
+            let is_logged = failures_in(&log.since_load(), databases)
                 .last()
                 .is_some_and(|last| Some(last) != before.as_deref());
             // The log does not name the connection. While one that is not wanted is down, its failures would repeat this for ever.
@@ -382,10 +395,11 @@ impl BuiltConfig {
     }
 
     /// Deletes the shared contacts whose connections ended with the previous active. They would be dialled, and count towards `max_contacts`.
-    pub async fn remove_dead_contacts(&self) {
+    /// `node` is this node's name, and `nodes` has those of all.
+    pub async fn remove_dead_contacts(&self, node: &str, nodes: &[String]) {
         let mut pause = MIN_RELOAD_PAUSE;
         while self.snapshot.databases.shared.has_contacts() {
-            let Err(error) = self.try_remove_dead_contacts().await else {
+            let Err(error) = self.try_remove_dead_contacts(node, nodes).await else {
                 return;
             };
             tracing::warn!(
@@ -397,7 +411,7 @@ impl BuiltConfig {
         }
     }
 
-    async fn try_remove_dead_contacts(&self) -> Result<(), String> {
+    async fn try_remove_dead_contacts(&self, node: &str, nodes: &[String]) -> Result<(), String> {
         let mut ari = self.shared_contacts_ari()?;
         // It gives Asterisk the same work for each contact as a reload does.
         let list = self.run_reload(async |ami| {
@@ -409,7 +423,16 @@ impl BuiltConfig {
             Err(AmiError::Refused { .. }) => return Ok(()),
             answer => answer.map_err(|error| chain(&error))?.entries,
         };
-        let bound: Vec<_> = contacts.iter().filter_map(connection_of).collect();
+        let settings = async {
+            self.connect_sensor()
+                .await?
+                .action("CoreSettings", &[])
+                .await
+        };
+        let settings = settings.await.map_err(|error| chain(&error))?.message;
+        let servers = system_names(settings.only("SystemName").unwrap_or_default(), node, nodes);
+        let own = contacts.iter().filter(|it| is_registered_at(it, &servers));
+        let bound: Vec<_> = own.filter_map(connection_of).collect();
         for contacts in bound.chunks(CONTACTS_PER_LIST) {
             let live: BTreeSet<SocketAddr> =
                 tcp_table::connections().map(|(_, remote)| remote).collect();
@@ -435,6 +458,19 @@ async fn reload_running(
         .filter(|module| is_wanted(module));
     ami.reload_modules(&modules.collect::<Vec<_>>()).await?;
     Ok(running)
+}
+
+/// The `systemname` of each node, given this node's. With `autosystemname` or a placeholder it has the node's name in it.
+fn system_names(own: &str, node: &str, nodes: &[String]) -> BTreeSet<String> {
+    let of_nodes = nodes.iter().map(|other| own.replace(node, other));
+    of_nodes.chain([own.to_owned()]).collect()
+}
+
+/// Another server may share the table. Asterisk tells its own contacts in the same way (`prune_boot_contacts_cb`).
+fn is_registered_at(contact: &Message, servers: &BTreeSet<String>) -> bool {
+    contact
+        .only("RegServer")
+        .is_some_and(|server| servers.contains(server))
 }
 
 /// The name of a contact that ends with its connection, and that connection's remote end, which is in its URI.
@@ -476,6 +512,39 @@ mod tests {
     fn failed_statement_is_no_failed_connection() {
         let log = "[Jan  1 10:00:00] WARNING[7] res_odbc.c: res_odbc: Error SQLConnect=-1 errno=101 [unixODBC]refused\n\
                    [Jan  1 10:00:00] WARNING[7] res_odbc.c: SQL Execute returned an error: 42P01: no such table\n";
-        assert_eq!(failures_in(log).count(), 1);
+        assert_eq!(failures_in(log, &Databases::default()).count(), 1);
+    }
+
+    #[test]
+    fn failure_of_a_driver_counts_only_if_the_files_use_it() {
+        let log = "[Jan  1 10:00:00] ERROR[7] res_config_pgsql.c: PostgreSQL RealTime: Failed to connect database asterisk on : \n";
+        for (driver, count) in [("odbc", 0), ("pgsql", 1)] {
+            let databases = Databases {
+                drivers: [driver.to_owned()].into(),
+                ..Databases::default()
+            };
+            assert_eq!(failures_in(log, &databases).count(), count);
+        }
+    }
+
+    #[test]
+    fn contact_of_another_server_is_not_the_clusters() {
+        let nodes = ["a".to_owned(), "b".to_owned()];
+        for (own, server, is_own) in [
+            ("", "", true),
+            ("", "branch", false),
+            ("main", "main", true),
+            ("main", "", false),
+            ("pbx-a", "pbx-b", true),
+            ("pbx-a", "pbx-c", false),
+        ] {
+            let text = format!("Event: ContactList\r\nRegServer: {server}\r\n\r\n");
+            let servers = system_names(own, "a", &nodes);
+            assert_eq!(
+                is_registered_at(&read_messages(&text)[0], &servers),
+                is_own,
+                "{own} {server}"
+            );
+        }
     }
 }

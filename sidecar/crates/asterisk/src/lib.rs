@@ -22,6 +22,7 @@ pub mod process;
 pub mod qualify;
 pub mod queue_log;
 pub mod raw_text;
+pub mod refused_records;
 pub mod reloads;
 pub mod requirements;
 pub mod responses;

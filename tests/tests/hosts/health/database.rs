@@ -179,7 +179,7 @@ mod extended {
 
     use pbx_crds::cluster::TrunkPolicy;
     use pbx_tests::bare_hosts::phone_section;
-    use pbx_tests::database::append;
+    use pbx_tests::database::{QUOTING, append};
     use pbx_tests::troubles::deadlock::BlockedThreads;
 
     use super::*;
@@ -592,5 +592,61 @@ mod extended {
             .unwrap();
         assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
         pbx.wait_answered("101", AT_ONCE).unwrap();
+    }
+
+    #[test]
+    fn refused_call_records_are_reported_until_one_is_stored() {
+        let pbx = RealtimePbx::start_with(
+            "dbEnd",
+            Engine::PostgreSql,
+            Tables::OfExample,
+            |database, files, _| {
+                // As in Asterisk's own schema.
+                database.sql(r#"alter table cdr add column "end" timestamp"#)?;
+                assert!(files["cdr_adaptive_odbc.conf"].contains(QUOTING));
+                Ok(())
+            },
+        )
+        .unwrap();
+        let (call, active) = talk(&pbx, "101");
+        call.hang_up().unwrap();
+        wait_records(&pbx, "101");
+        pbx.database
+            .sql("alter table cdr add constraint closed check (false) not valid")
+            .unwrap();
+        pbx.dial("101").unwrap().hang_up().unwrap();
+        pbx.wait_problem(active, DATABASE_DEGRADED, "violates check constraint")
+            .unwrap();
+        pbx.database
+            .sql("alter table cdr drop constraint closed")
+            .unwrap();
+        pbx.dial("101").unwrap().hang_up().unwrap();
+        wait_until("the problem's end", WAIT_TIMEOUT, || {
+            Ok(pbx.hosts.report(active)?.problem.is_none())
+        })
+        .unwrap();
+    }
+
+    #[test]
+    fn promotion_deletes_dead_contacts_but_not_those_of_another_server() {
+        let pbx = RealtimePbx::start("dbOther", Engine::PostgreSql, Tables::All).unwrap();
+        let active = pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        pbx.database.sql(
+            "insert into ps_contacts (id, uri, expiration_time, endpoint, prune_on_boot, reg_server) values \
+             ('100;@a', 'sip:100@192.0.2.7:4000;transport=TCP', 4000000000, '100', 'yes', 'branch'), \
+             ('101;@b', 'sip:101@192.0.2.8:4000;transport=TCP', 4000000000, '101', 'yes', null)",
+        )
+        .unwrap();
+        pbx.hosts.crash(active).unwrap();
+        let count = |endpoint| {
+            pbx.database
+                .count(&format!("ps_contacts where endpoint = '{endpoint}'"))
+        };
+        wait_until("the dead contact to go", WAIT_TIMEOUT, || {
+            Ok(count(101)? == 0)
+        })
+        .unwrap();
+        sleep(Duration::from_secs(1));
+        assert_eq!(count(100).unwrap(), 1);
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
 use super::extconfig::{EXTCONFIG, Mapping, RealtimeMappings};
 use super::overrides::{self, SELF_DOMAIN, SELF_ENDPOINT, self_endpoint};
@@ -25,6 +26,7 @@ const CALL_OBJECTS: [&str; 5] = ["endpoint", "auth", "aor", "contact", "identify
 const ESSENTIAL_OBJECTS: [&str; 2] = ["endpoint", "aor"];
 /// Asterisk keeps 255 bytes of a table's name, and the rest of the subquery takes 44.
 const MAX_TABLES_BYTES: usize = 200;
+const DEFAULT_BATCH_SECONDS: u32 = 300;
 const RES_ODBC: &str = "res_odbc.conf";
 const ODBC_INI: &str = "odbc.ini";
 const SELF_FILE: &str = "pbx-ha-endpoint.conf";
@@ -54,6 +56,10 @@ const ODBC_USERS: [(&str, &str, bool); 7] = [
 pub struct Databases {
     /// Each connection that is in use.
     pub connections: Vec<Connection>,
+    /// The drivers of those connections and tables, such as `ldap` or `cdr_pgsql`.
+    pub drivers: BTreeSet<String>,
+    /// How long Asterisk may collect call records before it writes them (`batch` of cdr.conf).
+    pub batch_time: Duration,
     /// Each table of extconfig.conf. One may be locked while its connection answers.
     pub tables: Vec<Table>,
     /// Asterisk resolves the hosts of `identify` objects at every request.
@@ -160,6 +166,9 @@ impl Databases {
                 continue;
             };
             let is_needed = family != QUEUE_LOG;
+            found
+                .drivers
+                .extend(lines.iter().map(|it| it.driver.clone()));
             for line in lines.iter().filter(|line| is_sql(line)) {
                 *needs
                     .entry((line.driver.clone(), line.database.clone()))
@@ -209,7 +218,11 @@ impl Databases {
                 },
             });
         }
-        found.connections.extend(native_connections(files));
+        for connection in native_connections(files) {
+            found.drivers.insert(connection.name.clone());
+            found.connections.push(connection);
+        }
+        found.batch_time = batch_time(files).unwrap_or_default();
         found.has_identifies = stores.families(&["identify"]).next().is_some();
         found.has_persistent_members = !mappings.of("queues").is_empty() && keeps_members(files);
         (found, own_lines)
@@ -340,6 +353,16 @@ fn odbc_classes(files: &Files) -> BTreeMap<(String, String), bool> {
         }
     }
     found
+}
+
+fn batch_time(files: &Files) -> Option<Duration> {
+    let tree = Tree::load(files, "cdr.conf", OnUnresolved::Ignore).ok()?;
+    let value = |option| tree.section("general")?.values(option).last();
+    value("batch").filter(|it| parser::is_true(it))?;
+    let seconds = value("time").and_then(|it| it.parse::<u32>().ok());
+    Some(Duration::from_secs(
+        seconds.unwrap_or(DEFAULT_BATCH_SECONDS).into(),
+    ))
 }
 
 fn keeps_members(files: &Files) -> bool {

@@ -54,7 +54,9 @@ impl LoadReport {
         Self {
             errors: (!log.is_empty()).then_some(errors),
             warnings,
-            lacks_database: database::failures_in(&log).next().is_some(),
+            lacks_database: database::failures_in(&log, &snapshot.databases)
+                .next()
+                .is_some(),
             unresolved_hosts: UnresolvedHost::all_in(
                 log.lines().filter_map(load_errors::source_and_message),
             ),

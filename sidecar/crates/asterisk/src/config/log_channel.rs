@@ -107,7 +107,7 @@ impl LogChannel {
     }
 
     /// The end of the log in the format `plain`, and in the default one.
-    fn last_parts(&self) -> (String, String) {
+    pub(crate) fn last_parts(&self) -> (String, String) {
         let (default, plain) = self.paths.split_at(2);
         // An entry is shorter in the default format, so this much reaches further back, also right after a cut.
         let default: String = default

@@ -1,4 +1,4 @@
-//! The sensor Database: one query on each connection, each through an AMI session of its own.
+//! The sensor Database: one query on each connection, each through an AMI session of its own, and a look at whether call records are refused.
 //!
 //! A query that has no answer blocks a thread of Asterisk and a connection of its pool. So the next readings wait for that same query.
 
@@ -11,6 +11,7 @@ use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::SequentialAmi;
 use pbx_asterisk::config::Connection;
 use pbx_asterisk::database::{DatabaseError, QUERY_TIMEOUT};
+use pbx_asterisk::refused_records::{Calls, Refusal, RefusedRecords};
 use pbx_core::BootTime;
 use pbx_support::clock::now;
 use pbx_support::clock::sliced_timeout::SlicedTimeout;
@@ -29,6 +30,9 @@ pub(super) struct DatabaseProbe {
     process: u64,
     /// By the connection's name.
     sessions: BTreeMap<String, Session>,
+    records: RefusedRecords,
+    /// Counts the calls, while records are refused.
+    counter: Option<SequentialAmi>,
 }
 
 #[derive(Default)]
@@ -49,6 +53,7 @@ impl DatabaseProbe {
         let mut sessions = std::mem::take(&mut self.sessions);
         if std::mem::replace(&mut self.process, process.number) != process.number {
             sessions.clear();
+            (self.records, self.counter) = (RefusedRecords::default(), None);
         }
         let readings = context.databases.connections.iter().map(|connection| {
             let mut session = sessions.remove(&connection.name).unwrap_or_default();
@@ -70,7 +75,34 @@ impl DatabaseProbe {
         let worst = readings
             .into_iter()
             .min_by_key(|it| order.iter().position(|verdict| *verdict == it.verdict));
-        worst.unwrap_or_else(|| Reading::new(Verdict::Skipped, "the files name no database"))
+        let Some(worst) = worst else {
+            return Reading::new(Verdict::Skipped, "the files name no database");
+        };
+        let config = &process.built_config;
+        let is_reachable = self.sessions.values().all(|it| it.failures == 0);
+        let refusal = Refusal::last_in(&config.snapshot.log_channel());
+        self.records.on_log(refusal, is_reachable);
+        if is_reachable
+            && self.records.message().is_some()
+            && let Some(Some(calls)) = SlicedTimeout::wait(limit, self.count_calls(config)).await
+        {
+            self.records
+                .on_calls(now(), calls, context.databases.batch_time);
+        }
+        match self.records.message() {
+            Some(message) if worst.verdict.is_harmless() => Reading::new(Verdict::Warning, message),
+            _ => worst,
+        }
+    }
+
+    async fn count_calls(&mut self, config: &BuiltConfig) -> Option<Calls> {
+        let mut ami = match self.counter.take() {
+            Some(ami) => ami,
+            None => config.connect_sensor().await.ok()?,
+        };
+        let calls = Calls::read(&mut ami).await?;
+        self.counter = Some(ami);
+        Some(calls)
     }
 }
 

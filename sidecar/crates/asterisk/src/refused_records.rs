@@ -1,0 +1,204 @@
+//! Call records that a database answers with an error, for a wrong column or a missing right. No query of the sidecar's shows that, but Asterisk's log does.
+//!
+//! Asterisk logs no insert that works. So the failure counts as over once a call has begun and ended after it, and no other has followed.
+
+use std::time::Duration;
+
+use pbx_core::BootTime;
+
+use crate::ami_client::SequentialAmi;
+use crate::config::LogChannel;
+use crate::database::is_failure;
+use crate::last_log_lines::{self, for_status};
+
+/// How each message begins.
+pub const REFUSED: &str = "the database refuses the call records of";
+/// A call's record is written, and its failure logged, by then.
+const WRITE_TIME: Duration = Duration::from_secs(2);
+/// Asterisk's source files, and a part of the message by which each says that a record is lost.
+const LOSSES: [(&str, &str); 5] = [
+    ("cdr_adaptive_odbc.c", "cdr_adaptive_odbc: Insert failed on"),
+    ("cdr_odbc.c", "cdr_odbc: Error in ExecDirect"),
+    ("cel_odbc.c", "Insert failed on"),
+    ("cdr_pgsql.c", "HARD ERROR!"),
+    ("cel_pgsql.c", "HARD ERROR!"),
+];
+
+/// A record that was refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// Its entry of the log, which has the caller's data.
+    entry: String,
+    /// For the status. `None` if the connection was lost, which the sensor's query shows.
+    message: Option<String>,
+}
+
+impl Refusal {
+    /// The last one since Asterisk has started or reloaded.
+    pub fn last_in(log: &LogChannel) -> Option<Self> {
+        let (plain, default) = log.last_parts();
+        Self::last(&plain, &default)
+    }
+
+    fn last(plain: &str, default: &str) -> Option<Self> {
+        let is_loss = |source: &str, message: &str| {
+            let mut losses = LOSSES.iter();
+            losses.any(|(file, start)| *file == source && message.starts_with(start))
+        };
+        let is_cause = |source: &str, message: &str| {
+            source == "res_odbc.c" && message.contains("returned an error")
+        };
+        let failure = last_log_lines::last_failure(plain, default, is_loss, is_cause)?;
+        let module = failure.file.trim_end_matches(".c");
+        let message = match &failure.cause {
+            Some((source, why)) if is_failure(source, why) => None,
+            Some((_, why)) => Some(format!("{REFUSED} {module}: {}", for_status(why))),
+            None => Some(format!("{REFUSED} {module}: Asterisk's log says why")),
+        };
+        Some(Self {
+            entry: failure.entry,
+            message,
+        })
+    }
+}
+
+/// Asterisk's counts since its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Calls {
+    begun: u64,
+    ended: u64,
+}
+
+impl Calls {
+    /// `None` if Asterisk does not tell.
+    pub async fn read(ami: &mut SequentialAmi) -> Option<Self> {
+        let answer = ami.action("Command", &[("Command", "core show calls")]);
+        let message = answer.await.ok()?.message;
+        Self::parse(&message.all("Output").collect::<Vec<_>>())
+    }
+
+    fn parse(lines: &[&str]) -> Option<Self> {
+        let count = |words: &str| {
+            let line = lines.iter().find(|line| line.contains(words))?;
+            line.split(' ').next()?.parse::<u64>().ok()
+        };
+        let begun = count(" processed")?;
+        Some(Self {
+            begun,
+            ended: begun.saturating_sub(count(" active call")?),
+        })
+    }
+}
+
+/// Whether one run of Asterisk has its records refused. Pure.
+#[derive(Debug, Default)]
+pub struct RefusedRecords {
+    last_entry: Option<String>,
+    message: Option<String>,
+    /// The calls that had begun when the last refusal was seen.
+    begun: Option<u64>,
+    /// When a later call was seen to have ended.
+    ended_at: Option<BootTime>,
+}
+
+impl RefusedRecords {
+    /// Takes the log's last refusal. One during an outage is explained by that.
+    pub fn on_log(&mut self, refusal: Option<Refusal>, is_reachable: bool) {
+        if let Some(new) = refusal.filter(|it| self.last_entry.as_ref() != Some(&it.entry)) {
+            *self = Self {
+                last_entry: Some(new.entry),
+                message: new.message.filter(|_| is_reachable).or(self.message.take()),
+                ..Self::default()
+            };
+        }
+    }
+
+    /// `batch_time`: how long Asterisk may keep a record before it writes it.
+    pub fn on_calls(&mut self, now: BootTime, calls: Calls, batch_time: Duration) {
+        if calls.ended > *self.begun.get_or_insert(calls.begun)
+            && now.since(*self.ended_at.get_or_insert(now)) >= batch_time + WRITE_TIME
+        {
+            self.message = None;
+        }
+    }
+
+    /// While records are refused.
+    pub fn message(&self) -> Option<&str> {
+        self.message.as_deref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SYNTAX: &str = "42601: ERROR: syntax error at or near \"end\";";
+
+    fn refusal(second: u32, error: &str) -> Option<Refusal> {
+        let plain = format!(
+            "[Jan  1 10:00:{second}] WARNING[7]: res_odbc.c:534 print: SQL Execute returned an error: {error}\n\
+             Error while executing the query\n\
+             [Jan  1 10:00:{second}] WARNING[8]: res_odbc.c:534 print: SQL Execute returned an error: of another thread\n\
+             [Jan  1 10:00:{second}] WARNING[7]: cdr_adaptive_odbc.c:738 odbc_log: cdr_adaptive_odbc: Insert failed on 'office:cdr'.  CDR failed: INSERT ('Ann')\n"
+        );
+        assert_eq!(
+            Refusal::last(&plain, &plain),
+            None,
+            "a caller has written it"
+        );
+        Refusal::last(&plain, "")
+    }
+
+    fn count(
+        records: &mut RefusedRecords,
+        second: u64,
+        begun: u64,
+        ended: u64,
+        batch: u64,
+    ) -> bool {
+        let now = BootTime(0).after(Duration::from_secs(second));
+        records.on_calls(now, Calls { begun, ended }, Duration::from_secs(batch));
+        records.message().is_some()
+    }
+
+    #[test]
+    fn refusal_lasts_until_a_later_call_has_ended_without_one() {
+        let mut records = RefusedRecords::default();
+        records.on_log(refusal(10, SYNTAX), true);
+        let message = records.message().unwrap();
+        assert!(
+            message.contains("cdr_adaptive_odbc") && message.ends_with("near 'end';"),
+            "{message}"
+        );
+        assert!(count(&mut records, 0, 1, 0, 0));
+        assert!(count(&mut records, 3, 1, 1, 0) && count(&mut records, 9, 1, 1, 0));
+        assert!(count(&mut records, 12, 2, 2, 0));
+        records.on_log(refusal(22, SYNTAX), true);
+        assert!(count(&mut records, 15, 2, 2, 0));
+        records.on_log(None, true);
+        assert!(count(&mut records, 18, 3, 3, 0) && count(&mut records, 21, 3, 3, 300));
+        assert!(!count(&mut records, 21, 3, 3, 0));
+        records.on_log(refusal(22, SYNTAX), true);
+        assert_eq!(records.message(), None);
+    }
+
+    #[test]
+    fn record_that_an_outage_has_cost_is_no_refusal() {
+        let mut records = RefusedRecords::default();
+        records.on_log(refusal(10, "08S01: connection lost"), true);
+        records.on_log(refusal(11, SYNTAX), false);
+        records.on_log(refusal(11, SYNTAX), true);
+        assert_eq!(records.message(), None);
+    }
+
+    #[test]
+    fn calls_are_counted_with_and_without_a_limit() {
+        for active in [
+            "1 active call",
+            "1 of 9 max active calls (11.11% of capacity)",
+        ] {
+            let calls = Calls::parse(&[active, "5 calls processed"]);
+            assert_eq!(calls, Some(Calls { begun: 5, ended: 4 }));
+        }
+    }
+}
