@@ -1,27 +1,32 @@
 //! `apply`: saves `asterisk.managedDir` as a version now, and waits until the active's Asterisk runs it or refuses it.
+//! On Kubernetes it accepts the configuration that waits for a standby, without a trial.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use pbx_crds::ShortDuration;
 use pbx_crds::managed_dir::{Applied, ApplyRequest, ManagedDirReport, VersionName, VersionState};
-use pbx_crds::report::{Report, ReportedRole};
+use pbx_crds::report::{Problem, Report, ReportedRole};
+use serde_json::{Value, json};
 
 use super::history::reached;
 use crate::Outcome;
 use crate::action::Done;
 use crate::cluster::Cluster;
+use crate::cluster::resource::Resource;
 use crate::cluster::server::Server;
 use crate::options::Options;
 use crate::terminal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POD_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const ACCEPT_FILE: &str = "pbx-ha-accept";
 
 #[derive(Args)]
 pub struct Arguments {
-    /// The active reloads at once, as a plain Asterisk would: errors are told, and refuse nothing. For a GUI
+    /// The active reloads at once, as a plain Asterisk would: errors are told, and refuse nothing. For a GUI, or while no standby runs
     #[arg(long)]
     no_trial: bool,
     /// First put the files of this version back into the folder
@@ -47,7 +52,14 @@ pub fn managed_server(cluster: &Cluster) -> Result<&Server> {
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
-    let result = apply(arguments, options);
+    let result = match Cluster::one(options, None) {
+        Ok(ref cluster @ Cluster::Kubernetes(ref resource))
+            if arguments.no_trial && arguments.version.is_none() =>
+        {
+            return skip_trial(cluster, resource, arguments, options);
+        }
+        cluster => cluster.and_then(|cluster| apply(&cluster, arguments, options)),
+    };
     match result {
         // A GUI shows only the standard output of its hook.
         Err(error) if arguments.no_trial => {
@@ -58,9 +70,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     }
 }
 
-fn apply(arguments: &Arguments, options: &Options) -> Result<Outcome> {
-    let cluster = Cluster::one(options, None)?;
-    let node = &managed_server(&cluster)?.node;
+fn apply(cluster: &Cluster, arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let node = &managed_server(cluster)?.node;
     let sidecar = cluster.sidecar(node)?;
     let mut request = ApplyRequest {
         no_trial: arguments.no_trial,
@@ -151,4 +162,176 @@ fn verdict(reports: &[Report], version: &VersionName, no_trial: bool) -> Option<
             _ => None,
         }
     })
+}
+
+/// Waits until the active names the configuration that waits, accepts that one, and waits for its reload.
+fn skip_trial(
+    cluster: &Cluster,
+    resource: &Resource,
+    arguments: &Arguments,
+    options: &Options,
+) -> Result<Outcome> {
+    let (kind, name, field) = holder_of_files(&resource.object["spec"]["asterisk"]["config"]).context(
+        "spec.asterisk.config has neither configMap nor secrets: add the file pbx-ha-accept yourself, as the problem ConfigWaiting says",
+    )?;
+    let first = cluster.active()?.report;
+    // Kubelet brings a changed pod its files at once, and otherwise within a minute. So a missing right only costs time.
+    let hasten = |pod: &str| {
+        let annotation = format!("pbxha.dev/files-changed={}", jiff::Timestamp::now());
+        let _ = resource
+            .kubectl
+            .run(&["annotate", "pod", pod, "--overwrite", &annotation]);
+    };
+    hasten(&first.node);
+    let (began, spinner) = (Instant::now(), terminal::spinner("waiting for the active"));
+    let mut accepted = None;
+    while began.elapsed() <= arguments.timeout.get() {
+        let report = cluster.active()?.report;
+        let (node, running) = (&report.node, report.config_hash.as_deref());
+        match next_step(
+            report.problem.as_ref(),
+            running,
+            first.config_hash.as_deref(),
+            accepted.as_deref(),
+        ) {
+            Step::Wait => sleep(POD_POLL_INTERVAL),
+            Step::Accept(hash) => {
+                let text = format!("{hash} no-trial");
+                resource.kubectl.patch(kind, name, &json!({field: {ACCEPT_FILE: text}})).with_context(|| {
+                    format!("cannot change the {kind} {name}: add a file {ACCEPT_FILE} with the text `{text}` to your files in another way")
+                })?;
+                hasten(node);
+                accepted = Some(hash.to_owned());
+            }
+            Step::Done(hash) => {
+                spinner.finish_and_clear();
+                Done::print(
+                    options,
+                    format!("Configuration {hash} is in effect on {node}."),
+                )?;
+                return Ok(Outcome::Done);
+            }
+            Step::Failed(why) => bail!("{why}"),
+        }
+    }
+    match accepted {
+        Some(hash) => {
+            bail!("configuration {hash} is accepted, and not in effect yet: see kubectl pbx status")
+        }
+        None => bail!(
+            "{} reports no change that waits for a standby: it may be in effect already, see kubectl pbx status",
+            first.node
+        ),
+    }
+}
+
+/// The kind, the name and the field of an object whose entries are all files of /etc/asterisk itself.
+fn holder_of_files(config: &Value) -> Option<(&'static str, &str, &'static str)> {
+    let config_map = config["configMap"]
+        .as_str()
+        .map(|name| ("configmap", name, "data"));
+    config_map.or_else(|| Some(("secret", config["secrets"][0].as_str()?, "stringData")))
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step<'a> {
+    Wait,
+    Accept(&'a str),
+    Done(&'a str),
+    Failed(&'a str),
+}
+
+/// From the active's problem and the hash that it runs. It ran `first` when the command began.
+fn next_step<'a>(
+    problem: Option<&'a Problem>,
+    running: Option<&'a str>,
+    first: Option<&str>,
+    accepted: Option<&str>,
+) -> Step<'a> {
+    let message = |reasons: &[&str]| {
+        let problem = problem.filter(|it| reasons.contains(&&*it.reason))?;
+        Some(&*problem.message)
+    };
+    let waiting = message(&["ConfigWaiting"]);
+    // A sidecar that can do without a trial has the text to accept in its message.
+    let offered = waiting.and_then(|it| Some(it.split_once(" no-trial`")?.0.rsplit_once('`')?.1));
+    let failure = waiting.or(message(&["ConfigRejected", "ConfigInvalid"]));
+    match (offered, running, failure) {
+        (_, Some(hash), _) if accepted == running => Step::Done(hash),
+        (Some(hash), ..) if accepted.is_none() => Step::Accept(hash),
+        (None, _, Some(why)) if accepted.is_some() || waiting.is_some() => Step::Failed(why),
+        // A standby has tried it meanwhile.
+        (None, Some(hash), None) if accepted.is_none() && running != first => Step::Done(hash),
+        _ => Step::Wait,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_change_that_waits_is_accepted_and_only_once() {
+        let offer = "configuration new waits: run kubectl pbx apply --no-trial, or add the text `new no-trial` to your files";
+        let restart = "configuration new waits: modules.conf needs a restart";
+        for (problem, running, accepted, step) in [
+            (None, "old", None, Step::Wait),
+            (None, "new", None, Step::Done("new")),
+            (
+                Some(("ConfigWaiting", offer)),
+                "old",
+                None,
+                Step::Accept("new"),
+            ),
+            (
+                Some(("ConfigWaiting", offer)),
+                "old",
+                Some("new"),
+                Step::Wait,
+            ),
+            (
+                Some(("ConfigWaiting", offer)),
+                "old",
+                Some("earlier"),
+                Step::Wait,
+            ),
+            (None, "new", Some("new"), Step::Done("new")),
+            (None, "part", Some("new"), Step::Wait),
+            (
+                Some(("ConfigWaiting", restart)),
+                "part",
+                Some("new"),
+                Step::Failed(restart),
+            ),
+            (
+                Some(("ConfigRejected", "line 3")),
+                "old",
+                Some("new"),
+                Step::Failed("line 3"),
+            ),
+            // The mended files may be on their way.
+            (Some(("ConfigRejected", "line 3")), "old", None, Step::Wait),
+        ] {
+            let problem = problem.map(|(reason, message)| Problem {
+                reason: reason.into(),
+                message: message.into(),
+            });
+            assert_eq!(
+                next_step(problem.as_ref(), Some(running), Some("old"), accepted),
+                step
+            );
+        }
+    }
+
+    #[test]
+    fn accepted_hash_goes_into_the_config_map_or_else_a_secret() {
+        let both = json!({"configMap": "files", "secrets": ["passwords"]});
+        assert_eq!(holder_of_files(&both), Some(("configmap", "files", "data")));
+        let secret = json!({"secrets": ["passwords"]});
+        assert_eq!(
+            holder_of_files(&secret),
+            Some(("secret", "passwords", "stringData"))
+        );
+        assert_eq!(holder_of_files(&Value::Null), None);
+    }
 }

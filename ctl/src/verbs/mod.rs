@@ -50,7 +50,7 @@ pub enum Verb {
     Ui(ui::Arguments),
     /// Open Asterisk's console on the active, or run one command there
     Console(console::Arguments),
-    /// On the active server: put the changed files of Asterisk into effect now, and wait for that
+    /// On the active server: put the changed files of Asterisk into effect now, and wait for that. On Kubernetes, with --no-trial: apply a change that waits for a standby
     Apply(apply::Arguments),
     /// On a server: list the last versions of Asterisk's files, or show what one has changed
     #[cfg(target_os = "linux")]

@@ -43,11 +43,10 @@ impl AsteriskDiagnosis {
     /// For the report, which adds the state.
     pub(super) fn status(&self, asterisk: &AsteriskLifecycle) -> AsteriskStatus {
         let booted = asterisk.booted();
-        let missing = self
-            .not_copied
-            .iter()
-            .chain(&self.missing)
-            .chain(&self.lacking_files);
+        // Nothing would renew what a cold standby's last Asterisk lacked. The active tells of the same files.
+        let is_known = booted.is_some() || !asterisk.supervisor.is_cold();
+        let lacks = self.missing.iter().chain(&self.lacking_files);
+        let missing = self.not_copied.iter().chain(lacks.filter(|_| is_known));
         AsteriskStatus {
             version: booted.and_then(|booted| booted.version.clone()),
             last_exit: self.last_exit.clone(),

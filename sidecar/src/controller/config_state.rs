@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use pbx_asterisk::BuiltConfig;
-use pbx_asterisk::config::{ConfigError, RestartReason, needs_restart};
+use pbx_asterisk::config::{ACCEPT_FILE, ConfigError, NO_TRIAL_WORD, RestartReason, needs_restart};
 use pbx_asterisk::rollout::{
     ANNOUNCE_INTERVAL, MAX_KILLED_TRIALS, ReloadOutcome, ReloadVerdict, Rollout, RolloutAction,
     RolloutInputs, RunEnd,
@@ -110,6 +110,8 @@ pub(super) struct ConfigState<C = BuiltConfig> {
     last_announced: Option<(Seat, BootTime)>,
     /// No reload begins before this.
     held_until: Option<BootTime>,
+    /// How many builds have failed for a disk or for rights, which can be mended without a change of the files.
+    io_failures: u64,
 }
 
 impl<C: ConfigVersion> ConfigState<C> {
@@ -130,6 +132,7 @@ impl<C: ConfigVersion> ConfigState<C> {
             refusal: None,
             last_announced: None,
             held_until: None,
+            io_failures: 0,
         }
     }
 
@@ -216,6 +219,11 @@ impl<C: ConfigVersion> ConfigState<C> {
         self.problem().filter(|_| self.current.is_none())
     }
 
+    /// Grows with each failed build that is worth repeating.
+    pub(super) fn io_failures(&self) -> u64 {
+        self.io_failures
+    }
+
     /// When [`ConfigState::on_tick`] has something to do.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         self.held_until.or(self.rollout.next_deadline())
@@ -269,6 +277,8 @@ impl<C: ConfigVersion> ConfigState<C> {
 
     /// The user's files cannot be built.
     pub(super) fn on_build_failed(&mut self, error: &ConfigError) {
+        let is_of_io = matches!(error, ConfigError::Read { .. } | ConfigError::Write { .. });
+        self.io_failures += u64::from(is_of_io);
         self.awaits_files = matches!(error, ConfigError::NoFiles { .. })
             && (self.awaits_files || self.current.is_none());
         let reason = if self.awaits_files {
@@ -431,7 +441,7 @@ impl<C: ConfigVersion> ConfigState<C> {
                 Some(ConfigAction::UseAtNextStart)
             }
             None => {
-                self.report_if_overdue(now);
+                self.report_if_overdue(now, state.is_active);
                 None
             }
         }
@@ -541,14 +551,28 @@ impl<C: ConfigVersion> ConfigState<C> {
         true
     }
 
-    fn report_if_overdue(&mut self, now: BootTime) {
-        if let Some(hash) = self.rollout.overdue(now)
+    fn report_if_overdue(&mut self, now: BootTime, is_active: bool) {
+        // During a reload, and before the first files, this reason has another cause.
+        if self.previous.is_none() && !self.awaits_files {
+            self.problem.take_if(|it| it.reason == WAITING);
+        }
+        let alone = self
+            .rollout
+            .awaits_absent_standby(now)
+            .filter(|_| is_active);
+        if let Some(hash) = self.rollout.overdue(now).or(alone)
             && self.problem.is_none()
         {
+            let others =
+                "see the problems of the other nodes, and on servers save the same files on each";
             let why = if self.rollout.awaits_switchover() {
-                "it needs a restart of Asterisk, which follows a switchover and may wait for the last call; to apply it now, cancel the waiting switchover and ask for one"
+                "it needs a restart of Asterisk, which follows a switchover and may wait for the last call; to apply it now, cancel the waiting switchover and ask for one".to_owned()
+            } else if let Some(what) = self.restart_reason() {
+                format!("{what} needs a restart, and no standby runs it yet; {others}")
             } else {
-                "no standby runs it yet; see the problems of the other nodes, and on servers save the same files on each"
+                format!(
+                    "no standby runs it yet; {others}; to do without a trial, run kubectl pbx apply --no-trial (pbxctl with asterisk.managedDir), or add a file {ACCEPT_FILE} with the text `{hash} {NO_TRIAL_WORD}` to your files"
+                )
             };
             self.problem = Some(problem(
                 WAITING,
@@ -580,13 +604,13 @@ mod tests {
     const STANDBY: RolloutInputs = RolloutInputs::STANDBY;
     const ACTIVE: RolloutInputs = RolloutInputs::ACTIVE;
 
-    /// A configuration by its name; `!` at the end: a file is refused, `^`: it needs a start, `+`: it is accepted.
+    /// A configuration by its name; `!` at the end: a file is refused, `^`: it needs a start, `+`: it is accepted, `*`: without a trial.
     #[derive(Clone, Debug, PartialEq, Eq)]
     struct FakeConfig(&'static str);
 
     impl ConfigVersion for FakeConfig {
         fn hash(&self) -> &str {
-            self.0.trim_end_matches('+')
+            self.0.trim_end_matches(['+', '*'])
         }
 
         fn is_accepted(&self) -> bool {
@@ -594,7 +618,7 @@ mod tests {
         }
 
         fn skips_trial(&self) -> bool {
-            self.0.starts_with("gui")
+            self.0.starts_with("gui") || self.0.ends_with('*')
         }
 
         fn new_parse_error(&self, _running: &Self) -> Option<String> {
@@ -906,5 +930,62 @@ mod tests {
             configs.due_announcement(at(15), Seat(2), true).as_deref(),
             Some("old")
         );
+    }
+
+    #[test]
+    fn active_without_a_standby_names_the_way_out_which_holds_for_one_change() {
+        let mut configs = with_old();
+        configs.on_built(NOW, FakeConfig("new"));
+        configs.on_tick(at(19), ACTIVE, None);
+        assert_eq!(reason(&configs), None);
+        configs.on_tick(at(20), ACTIVE, None);
+        assert!(
+            configs
+                .problem()
+                .unwrap()
+                .message
+                .contains("`new no-trial`")
+        );
+        configs.on_built(at(21), FakeConfig("new*"));
+        assert_eq!(
+            configs.on_tick(at(21), ACTIVE, None),
+            Some(ConfigAction::Reload)
+        );
+        configs.on_reload_finished(&ReloadOutcome::Read, true);
+        configs.on_built(at(22), FakeConfig("newer"));
+        assert_eq!(configs.on_tick(at(23), ACTIVE, None), None);
+        assert_eq!(reason(&configs), None);
+    }
+
+    #[test]
+    fn waiting_ends_when_a_standby_appears_or_the_change_is_undone() {
+        let mut configs = with_old();
+        configs.on_built(NOW, FakeConfig("new"));
+        configs.on_tick(at(20), ACTIVE, None);
+        configs.on_peer_verified(at(21), "pbx-b", "old");
+        configs.on_tick(at(21), ACTIVE, None);
+        assert_eq!(reason(&configs), None);
+        configs.on_tick(at(120), ACTIVE, None);
+        assert_eq!(reason(&configs), Some(WAITING));
+        configs.on_built(at(121), FakeConfig("old"));
+        configs.on_tick(at(300), ACTIVE, None);
+        assert_eq!(reason(&configs), None);
+    }
+
+    #[test]
+    fn build_that_a_full_disk_has_failed_is_repeated_and_ends_the_problem() {
+        let mut configs = with_old();
+        configs.on_build_failed(&ConfigError::InvalidBundle);
+        assert_eq!(configs.io_failures(), 0);
+        configs.on_build_failed(&ConfigError::Write {
+            path: "/run".into(),
+            source: std::io::ErrorKind::StorageFull.into(),
+        });
+        assert_eq!(
+            (configs.io_failures(), reason(&configs)),
+            (1, Some("ConfigInvalid"))
+        );
+        configs.on_built(NOW, FakeConfig("new"));
+        assert_eq!(reason(&configs), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Has each new version of `asterisk.managedDir` built at once, and tells what Asterisk has made of it.
+//! Has each new version of `asterisk.managedDir` built at once, has a build that a disk has failed repeated, and tells what Asterisk has made of it.
 
 use pbx_crds::managed_dir::{CONFIG_PENDING, ManagedDirReport, VersionName, VersionState};
 use pbx_crds::report::Problem;
@@ -15,6 +15,8 @@ const MAX_MESSAGES: usize = 20;
 pub(super) struct ManagedVersion {
     to_build: watch::Sender<Option<VersionName>>,
     built: Option<VersionName>,
+    /// As of the last request to build again.
+    io_failures: u64,
     /// This standby is new or was away, and lacks data, or its Asterisk does not run the version that it has got.
     is_awaited: bool,
 }
@@ -37,11 +39,15 @@ impl ManagedVersion {
     }
 
     /// The first configuration is built when the guard connects, since a running Asterisk's own may have to go on.
-    pub(super) fn tick(&self, context: &Context, configs: &ConfigState) {
+    pub(super) fn tick(&mut self, context: &Context, configs: &ConfigState) {
         let newest = context.replication().managed_version.clone();
         let has_begun = configs.current().is_some() || configs.problem().is_some();
         if has_begun && *self.to_build.borrow() != newest {
             self.to_build.send_replace(newest);
+        }
+        if std::mem::replace(&mut self.io_failures, configs.io_failures()) != configs.io_failures()
+        {
+            self.to_build.send_modify(|_| {});
         }
     }
 

@@ -39,6 +39,8 @@ struct FaultMessage {
 pub(super) struct ServingState {
     /// The result of the check after the last boot or reload. A node that failed it ranks last until it passes.
     readiness: ReadinessCheck,
+    /// The hash of the configuration that was checked.
+    checked_hash: Option<String>,
     /// The transports and modules found by the last check.
     inventory: Option<Inventory>,
     trial: Trial,
@@ -82,6 +84,7 @@ impl ServingState {
         }
         Self {
             readiness: ReadinessCheck::default(),
+            checked_hash: None,
             inventory: None,
             trial: Trial::default(),
             last_complete: None,
@@ -211,6 +214,7 @@ impl ServingState {
             return self.readiness = ReadinessCheck::default();
         };
         let snapshot = &built_config.snapshot;
+        self.checked_hash = Some(snapshot.hash.clone());
         let readiness =
             inventory.check(&snapshot.transports, self.last_complete_inventory(configs));
         if let Some(problem) = readiness.problem(&context.config.node) {
@@ -289,6 +293,19 @@ impl ServingState {
             _ => ServingPhase::Booting,
         };
         self.watchdog.on_phase(now(), serving_phase);
+        // After a failed trial a cold standby does not start with the previous files, which would replace the findings.
+        let settled = asterisk
+            .config
+            .settled()
+            .filter(|_| asterisk.supervisor.is_cold());
+        if let Some(config) = settled.filter(|_| asterisk.supervisor.phase() == Phase::Stopped)
+            && self
+                .checked_hash
+                .take_if(|hash| *hash != config.snapshot.hash)
+                .is_some()
+        {
+            self.forget_trial();
+        }
     }
 
     /// The next deadline of the watchdog, of a recorded fault, or for a missing guard.

@@ -6,7 +6,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use pbx_crds::managed_dir::VersionName;
 use pbx_crds::report::Problem;
@@ -21,6 +21,8 @@ use super::{BuiltConfig, Settings, config, configure, user_dirs};
 /// The polling interval.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// Each failure is a line in the log.
+const RETRY_DELAY: Duration = Duration::from_secs(15);
 /// As deep as the files of a snapshot.
 const DEPTH: usize = 4;
 
@@ -28,7 +30,7 @@ const DEPTH: usize = 4;
 pub type BuildResult = Box<Result<BuiltConfig, config::ConfigError>>;
 
 /// Polls, and sends an `event` for each change, until the receiver is dropped. A new `version` of the managed folder is built at once; each event names
-/// the version of its build.
+/// the version of its build. The same version once more has the files built again after a while, although they have not changed.
 pub async fn watch<E>(
     settings: Arc<Settings>,
     mut version: watch::Receiver<Option<VersionName>>,
@@ -39,12 +41,18 @@ pub async fn watch<E>(
     let mut known = scan_files().await;
     let mut seen = known.clone();
     let mut pause = POLL_INTERVAL;
+    let (mut last_version, mut retry_at) = (None, None);
     loop {
-        let is_new_version = tokio::select! {
+        let is_asked = tokio::select! {
             () = sleep_coalesced(pause) => false,
             Ok(()) = version.changed() => true,
         };
         let version = version.borrow().clone();
+        let is_new_version = version != last_version;
+        last_version.clone_from(&version);
+        if is_asked && !is_new_version {
+            retry_at = Some(Instant::now() + RETRY_DELAY);
+        }
         let now = scan_files().await;
         let is_settled = now == seen;
         seen = now;
@@ -53,9 +61,11 @@ pub async fn watch<E>(
         } else {
             SETTLE_TIME
         };
-        if !is_new_version && (!is_settled || seen == known) {
+        let is_due = seen != known || retry_at.is_some_and(|at| at <= Instant::now());
+        if !(is_new_version || is_settled && is_due) {
             continue;
         }
+        retry_at = None;
         known.clone_from(&seen);
         let built = build(settings.clone()).await;
         if sender.send(event(Box::new(built), version)).await.is_err() {

@@ -43,6 +43,8 @@ const SWITCHOVER_RETRY: Duration = Duration::from_secs(30);
 const TRIAL_STAGGER: Duration = Duration::from_secs(40);
 /// After this time the active reports that no standby has tried the candidate.
 const WAITING_LIMIT: Duration = Duration::from_mins(2);
+/// The same while no standby announces anything. One that starts or tries the files has usually done so by then.
+const WAITING_LIMIT_ALONE: Duration = Duration::from_secs(20);
 
 /// This node's state.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -307,6 +309,14 @@ impl Rollout {
     pub fn overdue(&self, now: BootTime) -> Option<&str> {
         let since = self.waiting_since?;
         (now.since(since) >= WAITING_LIMIT).then_some(self.candidate.as_deref()?)
+    }
+
+    /// The candidate of an active that has heard of no standby's Asterisk since well before the change.
+    pub fn awaits_absent_standby(&self, now: BootTime) -> Option<&str> {
+        let since = self.waiting_since?;
+        let mut announced = self.verified_by.values();
+        let is_alone = announced.all(|(_, at)| at.after(ANNOUNCEMENT_TTL) <= since);
+        (is_alone && now.since(since) >= WAITING_LIMIT_ALONE).then_some(self.candidate.as_deref()?)
     }
 
     /// A standby has proven the candidate, and the active has asked for the switchover that it needs.

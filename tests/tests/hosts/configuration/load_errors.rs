@@ -159,4 +159,42 @@ mod extended {
     fn cold_standbys_keep_a_typo_from_the_active() {
         assert_booting_standby_refuses_a_typo("coldtypo", StandbyMode::Cold);
     }
+
+    #[test]
+    fn cold_standby_forgets_the_transport_that_a_refused_change_lost() {
+        let (hosts, _, standby) = start("coldsip", StandbyMode::Cold, DIALPLAN);
+        let foreign = "[far]\ntype=transport\nprotocol=udp\nbind=192.0.2.99:5070\n";
+        write(&hosts, &[("phones.conf", foreign)]);
+        wait_problem(&hosts, standby, "ConfigRejected", &[]);
+        write(&hosts, &[("phones.conf", "")]);
+        wait_problem(&hosts, standby, "ConfigIgnored", &[]);
+        assert!(hosts.report(standby).unwrap().ready);
+    }
+
+    #[test]
+    fn password_without_a_standby_is_applied_at_the_owners_word_and_the_next_waits() {
+        let (hosts, active, _) = start("notrial", StandbyMode::Hot, DIALPLAN);
+        for standby in (0..hosts.count()).filter(|it| *it != active) {
+            hosts.stop_guard(standby).unwrap();
+        }
+        let change = |password: &str| {
+            let auth = format!("[ada]\ntype=auth\nusername=ada\npassword={password}\n");
+            hosts.write_file(active, "phones.conf", &auth).unwrap();
+        };
+        let is_in_use = |password| {
+            Ok(hosts
+                .console(active, "pjsip show auth ada")?
+                .contains(password))
+        };
+        // The standbys' last announcements run out.
+        std::thread::sleep(Duration::from_secs(30));
+        change("first-one");
+        let message = wait_problem(&hosts, active, "ConfigWaiting", &["apply --no-trial"]);
+        let text = message.split('`').nth(1).unwrap();
+        hosts.write_file(active, "pbx-ha-accept", text).unwrap();
+        wait_until("the password", TIMEOUT, || is_in_use("first-one")).unwrap();
+        change("second-one");
+        wait_problem(&hosts, active, "ConfigWaiting", &["apply --no-trial"]);
+        assert!(is_in_use("first-one").unwrap());
+    }
 }

@@ -130,6 +130,9 @@ pub use voicemail::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF};
 /// The user's file that lists the hashes of configurations to apply in spite of their errors. It is no part of a snapshot, so it changes no hash.
 pub const ACCEPT_FILE: &str = "pbx-ha-accept";
 
+/// After a hash in [`ACCEPT_FILE`]: that configuration is applied without a trial.
+pub const NO_TRIAL_WORD: &str = "no-trial";
+
 /// In a version of `asterisk.managedDir`: it is applied without a trial. Like all names that begin with `..`, it is no part of a snapshot.
 pub const NO_TRIAL_FILE: &str = "..no-trial";
 
@@ -198,9 +201,10 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     sources.user_files.remove(ACCEPT_FILE);
     let mut snapshot = build_from(sources, inputs)?;
     let version = inputs.managed.as_ref().and(inputs.user_dirs.first());
-    snapshot.skips_trial = version.is_some_and(|folder| folder.join(NO_TRIAL_FILE).exists());
-    snapshot.is_accepted =
-        snapshot.skips_trial || memchr::memmem::find(&accepted, snapshot.hash.as_bytes()).is_some();
+    let lists = |text: &str| memchr::memmem::find(&accepted, text.as_bytes()).is_some();
+    snapshot.skips_trial = version.is_some_and(|folder| folder.join(NO_TRIAL_FILE).exists())
+        || lists(&format!("{} {NO_TRIAL_WORD}", snapshot.hash));
+    snapshot.is_accepted = snapshot.skips_trial || lists(&snapshot.hash);
     Ok(snapshot)
 }
 

@@ -57,13 +57,16 @@ fn nodes_agree_on_the_hashes_of_files_and_dialplan() {
     let first = hashes(&one, 1);
     assert_eq!(first, hashes(&two, 2));
     fixture.write("user/pbx-ha-accept", &first.0);
-    assert!(build(&one).unwrap().is_accepted);
+    assert!(build(&one).is_ok_and(|it| it.is_accepted && !it.skips_trial));
+    fixture.write("user/pbx-ha-accept", format!("{} no-trial\n", first.0));
+    assert!(build(&one).unwrap().skips_trial);
     fixture.write(
         "user/extensions.conf",
         "[in]\nexten => s,1,Log($(PBXHA_TRUNK))\n",
     );
     let changed = hashes(&one, 1);
     assert!(changed.0 != first.0 && changed.1 != first.1);
+    assert!(build(&one).is_ok_and(|it| !it.is_accepted && !it.skips_trial));
 }
 
 #[test]
