@@ -2031,8 +2031,8 @@ spec:
                           rule: '!has(self.annotations) || !self.annotations.exists(key, key.startsWith(''pbxha.dev/''))'
                       size:
                         description: |-
-                          Size of each claim, such as 10Gi. A larger size also expands existing claims, if their StorageClass allows it. A smaller size applies to new claims
-                          only.
+                          Size of each claim, such as 10Gi. A larger size also expands existing claims, if their StorageClass allows it. A smaller size takes back a growth
+                          that has not happened yet, and otherwise applies to new claims only.
                         maxLength: 32
                         type: string
                       storageClassName:
@@ -4529,7 +4529,8 @@ spec:
                   Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.
                   Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
                   HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
-                  DataLost, OnlyCopy and DataNotCopied: warnings about the data, only while they are True.
+                  DataLost, DataAway, ClaimDeleted, OnlyCopy and DataNotCopied: warnings about the data, only while they are True. Likewise BackupOverdue,
+                  BackupFailed, BackupIncomplete and StartedFromBackup.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -4620,9 +4621,17 @@ spec:
                     items:
                       description: A pod that has the cluster's data.
                       properties:
+                        claimUid:
+                          description: UID of the volume's claim.
+                          nullable: true
+                          type: string
                         hasItems:
                           description: Something was stored on that volume, so an empty one is not the same.
                           type: boolean
+                        id:
+                          description: 'The ID of its data: a new or emptied volume has another, a restored snapshot the same. Older sidecars tell none.'
+                          nullable: true
+                          type: string
                         name:
                           description: Name of the pod.
                           type: string

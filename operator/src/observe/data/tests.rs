@@ -32,11 +32,12 @@ pub(super) fn protection(observed: &Observed) -> Protection {
     Protection::of(&cluster)
 }
 
-/// A rollout whose new standby receives nothing.
+/// An upgrade whose new standby receives nothing. Between releases the planner of moves only warns, so what holds the rollout is decided here.
 pub(super) fn blocked() -> Observed {
     let mut observed = observed();
     observed.template.revision = Some("r2".into());
     pod_mut(&mut observed, "office-1").revision = Some("r2".into());
+    report_mut(&mut observed, "office-1").report.release = Some("next".into());
     set_level(&mut observed, "office-1", CopyLevel::Behind);
     observed
 }
