@@ -6,6 +6,7 @@ use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use indicatif::HumanBytes;
 use jiff::Timestamp;
+use pbx_crds::copied_folders::VOICEMAIL;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ureq::http::Method;
@@ -98,6 +99,16 @@ impl Item {
             .unwrap_or_default()
     }
 
+    /// Of a file of a voicemail message: its folder, its format and its size. Asterisk uses a number again at once, and the standbys may have seen the
+    /// message under different ones.
+    fn message_traits(&self) -> Option<String> {
+        let (folder, file) = self.name().strip_prefix(VOICEMAIL)?.rsplit_once("/msg")?;
+        let (number, format) = file.split_once('.')?;
+        let bytes = self.fields.get("bytes")?;
+        (number.parse::<u32>().is_ok() && !format.contains('/'))
+            .then(|| format!("{folder}/.{format} {bytes}"))
+    }
+
     fn row(&self) -> Vec<String> {
         let (kind, content) = match self.fields.get("bytes").and_then(Value::as_u64) {
             Some(bytes) => ("file", HumanBytes(bytes).to_string()),
@@ -159,16 +170,23 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     })
 }
 
-/// The last deletion of each item, oldest first.
+/// What a restore brings back, oldest first: every message, and the last deletion of each other item.
 fn merged(listings: &[(String, Listing)]) -> Vec<&Item> {
-    let mut items: Vec<&Item> = listings
-        .iter()
-        .flat_map(|(_, listing)| &listing.items)
-        .collect();
-    items.sort_by_key(|item| item.deleted_at);
-    let by_name: BTreeMap<_, _> = items.into_iter().map(|item| (item.name(), item)).collect();
-    let mut items: Vec<&Item> = by_name.into_values().collect();
-    items.sort_by_key(|item| item.deleted_at);
+    let mut items = Vec::new();
+    for (_, listing) in listings {
+        let mut counts = BTreeMap::new();
+        for item in &listing.items {
+            let message = item.message_traits().map(|traits| {
+                let count: &mut usize = counts.entry(traits.clone()).or_default();
+                *count += 1;
+                (traits, *count)
+            });
+            items.push((message.unwrap_or_else(|| (item.name().into(), 0)), item));
+        }
+    }
+    items.sort_by_key(|(_, item)| item.deleted_at);
+    let mut items: Vec<&Item> = BTreeMap::from_iter(items).into_values().collect();
+    items.sort_by_key(|item| (item.deleted_at, item.name()));
     items
 }
 
@@ -265,4 +283,27 @@ fn empty(
         options,
         format!("The trash is empty on {}.", nodes.join(", ")),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn messages_that_were_deleted_under_one_number_are_all_listed_once() {
+        let listing = |numbers: [u32; 3]| {
+            let paths = numbers.map(|it| format!("{VOICEMAIL}/default/100/INBOX/msg000{it}.txt"));
+            let recordings = ["/a.wav"; 2].map(String::from);
+            let item =
+                |path| json!({"path": path, "bytes": 9, "deletedAt": "2026-12-01T08:00:00Z"});
+            let items: Vec<Value> = paths.into_iter().chain(recordings).map(item).collect();
+            let listing = serde_json::from_value(json!({ "items": items })).unwrap();
+            (String::new(), listing)
+        };
+        // The second standby was off meanwhile.
+        assert_eq!(merged(&[listing([0, 0, 0])]).len(), 4);
+        assert_eq!(merged(&[listing([0, 0, 0]), listing([0, 1, 2])]).len(), 4);
+    }
 }
