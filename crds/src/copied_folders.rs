@@ -18,6 +18,9 @@ pub const ALWAYS: [&str; 9] = [
     CALL_RECORDS,
 ];
 
+/// Of this folder, `LANGUAGE/custom` is replicated for every language.
+pub const SOUNDS: &str = "/var/lib/asterisk/sounds";
+
 /// Where the sidecars collect the CDR, CEL and `queue_log` lines of all nodes.
 pub const CALL_RECORDS: &str = "/var/spool/asterisk/call-records";
 /// How long they are kept by default: a year, and a month to evaluate it.

@@ -161,6 +161,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
         role: &role,
         is_writing: is_writing.clone(),
         asterisk: &asterisk,
+        configuration: &configuration,
         status: status.clone(),
         metrics,
         trash: &trash,

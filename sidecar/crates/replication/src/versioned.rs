@@ -1,8 +1,10 @@
 //! Starts the engines of the data that has versions: AstDB, voicemail and files.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use pbx_asterisk::AsteriskProcess;
+use pbx_asterisk::config::Snapshot;
 use pbx_crds::names::ASTDB_MOUNT;
 use pbx_peer::stream::{Dialer, Routes, Service};
 use pbx_support::role::RoleState;
@@ -38,6 +40,7 @@ pub struct Starter<'a> {
     pub role: &'a watch::Receiver<RoleState>,
     pub is_writing: watch::Receiver<bool>,
     pub asterisk: &'a watch::Receiver<Option<AsteriskProcess>>,
+    pub configuration: &'a watch::Receiver<Option<Arc<Snapshot>>>,
     pub status: watch::Sender<ReplicationStatus>,
     pub metrics: ReplicationMetrics,
     pub trash: &'a Trash,
@@ -110,6 +113,7 @@ impl Starter<'_> {
             // A suspended Asterisk has deleted nothing, however long the sidecar was away.
             was_serving: role.is_active && !role.is_suspended,
             asterisk: self.asterisk.clone(),
+            configuration: self.configuration.clone(),
             contents,
             trash: self.trash.clone(),
             mwi: None,

@@ -1,5 +1,6 @@
 //! Registrations, AstDB, voicemail and recordings outlive their node.
 
+mod audio;
 mod backup;
 mod backup_folders;
 mod call_records;

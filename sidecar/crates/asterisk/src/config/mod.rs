@@ -125,7 +125,7 @@ pub use trunks::Trunks;
 pub(crate) use trunks_static::{StaticAors, static_aors};
 pub use verified::{load_other_verified, record_verified};
 pub(crate) use voicemail::with_pin;
-pub use voicemail::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF};
+pub use voicemail::{ConfiguredPins, MessageStorage, PinVerdict, VOICEMAIL_CONF};
 
 /// The user's file that lists the hashes of configurations to apply in spite of their errors. It is no part of a snapshot, so it changes no hash.
 pub const ACCEPT_FILE: &str = "pbx-ha-accept";

@@ -42,7 +42,7 @@ use super::sources::Files;
 use super::template::{self, Template};
 use super::transports::Transport;
 use super::trunks::{RoleFiles, TrunkPlan};
-use super::voicemail::ConfiguredPins;
+use super::voicemail::{ConfiguredPins, MessageStorage};
 
 /// Out of SHA-256's 64 hex digits: enough to tell configurations apart, and short in names and logs.
 const HASH_DIGITS: usize = 12;
@@ -92,6 +92,8 @@ pub struct Snapshot {
     pub sources: Option<Arc<[u8]>>,
     /// The mailboxes' PINs, if Asterisk saves changed ones in the spool.
     pub configured_pins: Option<Arc<ConfiguredPins>>,
+    /// Where voicemail messages are kept.
+    pub message_storage: MessageStorage,
     /// The files as they were built.
     pub checksums: Arc<Checksums>,
 }
@@ -257,6 +259,7 @@ pub(super) fn write(
         skips_trial: false,
         sources: None,
         configured_pins: ConfiguredPins::read(&role_files.active).map(Arc::new),
+        message_storage: MessageStorage::read(&role_files.active),
         checksums: Arc::new(Checksums::of(&role_files.active, &role_files.standby)),
         contacts: ContactPlan {
             ari_endpoint: analysis.ari_endpoint,

@@ -16,7 +16,7 @@ use super::overwritten::Checksums;
 use super::snapshot::{self, Snapshot};
 use super::sources;
 use super::trunks::TrunkPlan;
-use super::voicemail::ConfiguredPins;
+use super::voicemail::{ConfiguredPins, MessageStorage};
 
 const FILE: &str = "proven.json";
 
@@ -79,6 +79,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
         skips_trial: false,
         sources: None,
         configured_pins: ConfiguredPins::read(&files).map(Arc::new),
+        message_storage: MessageStorage::read(&files),
         checksums: Arc::new(Checksums::of(&files, &standby)),
     })
 }

@@ -1,4 +1,4 @@
-//! Voicemail PINs in the configuration, and in a mailbox's `secret.conf`. Pure.
+//! Voicemail PINs in the configuration and in a mailbox's `secret.conf`, and where messages are stored. Pure.
 //!
 //! By default Asterisk saves a PIN that is changed by phone into voicemail.conf, which here is a copy that only this node has. With
 //! `passwordlocation = spooldir` it saves it in the mailbox's folder, which is replicated and backed up, so every configuration gets that option.
@@ -183,6 +183,30 @@ pub(crate) fn with_pin(folder: &Path, mailbox: &Path, pin: &str) -> Option<(Stri
         text.splice(start..start + old.len(), pin.bytes());
         Some((location.file.to_string(), text))
     })
+}
+
+/// Where the files tell `app_voicemail` to keep messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MessageStorage {
+    /// A text and its audio in the spool.
+    Files,
+    /// A row with its audio.
+    Database,
+    /// A row, with the audio in the spool (`odbc_audio_on_disk`).
+    AudioOnDisk,
+}
+
+impl MessageStorage {
+    pub(super) fn read(files: &Files) -> Self {
+        let tree = Tree::load(files, VOICEMAIL_CONF, OnUnresolved::Ignore).unwrap_or_default();
+        if option(&tree, "odbc_audio_on_disk").is_some_and(parser::is_true) {
+            Self::AudioOnDisk
+        } else if option(&tree, "odbcstorage").is_some() {
+            Self::Database
+        } else {
+            Self::Files
+        }
+    }
 }
 
 /// A digest of the PIN that the files give each mailbox.

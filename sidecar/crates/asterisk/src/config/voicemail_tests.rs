@@ -155,3 +155,15 @@ fn sample_of_format_1_is_read() {
     assert_eq!(with(MAILBOX), Some(PinVerdict::Keep));
     assert_eq!(with("[default]\n100 => 1112\n"), Some(PinVerdict::Remove));
 }
+
+#[test]
+fn storage_of_messages_is_read_from_the_general_section() {
+    for (options, storage) in [
+        ("odbc_audio_on_disk = no", MessageStorage::Files),
+        ("odbcstorage = office", MessageStorage::Database),
+        ("odbc_audio_on_disk = yes", MessageStorage::AudioOnDisk),
+    ] {
+        let files = built(&[(VOICEMAIL_CONF, &format!("[general]\n{options}\n"))]);
+        assert_eq!(MessageStorage::read(&files), storage, "{options}");
+    }
+}

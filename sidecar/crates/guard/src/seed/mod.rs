@@ -19,6 +19,8 @@ use crate::log::{Level, log};
 pub mod not_copied;
 mod persistent_volume;
 
+pub use self::persistent_volume::{LEDGER, seeded_paths};
+
 /// Environment variable that names the destination which outlives its pods. It is not an argument, so that an older guard ignores it and
 /// still fills an empty volume.
 pub const PERSISTENT_VOLUME_ENV: &str = "PBXHA_LASTING_VOLUME";

@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Lists the files seeded into the volume.
-const LEDGER: &str = ".pbx-guard-seeded";
+pub const LEDGER: &str = ".pbx-guard-seeded";
 /// The ledger of an unfinished run.
 const NEW_LEDGER: &str = ".pbx-guard-seeding";
 const BUFFER_BYTES: usize = 64 << 10;
@@ -59,6 +59,11 @@ fn decide(
         _ if was_interrupted || (volume.is_some() && volume == before) => Decision::Write,
         _ => Decision::UserOwned,
     }
+}
+
+/// What an image has put into a volume, relative to it, by the text of its [`LEDGER`].
+pub fn seeded_paths(ledger: &[u8]) -> impl Iterator<Item = PathBuf> + use<> {
+    Ledger::parse(ledger).0.into_keys()
 }
 
 /// Brings the volume up to the image.

@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use futures::StreamExt as _;
-use pbx_crds::copied_folders::VOICEMAIL;
+use pbx_crds::copied_folders::{CALL_FILES, VOICEMAIL};
 use tempfile::TempDir;
 
 use super::archive_writer::{ArchiveWriter, ChunkSender};
@@ -376,7 +376,14 @@ fn the_trash_gives_back_every_message_and_the_last_version_of_the_rest() {
         trash.discard_files(&[file(recording.clone())]).unwrap();
         trash.discard_keys(&[("/CF/100".into(), version.into())]);
     }
-    let archive = archive(|writer| write_items(&trash, &Selection::default(), writer));
+    let archive = archive(|writer| {
+        write_items(
+            &trash,
+            &Selection::default(),
+            &standby.path(VOICEMAIL),
+            writer,
+        )
+    });
     let mut staged = active.stage(&archive, false);
     assert_eq!(left(&staged.commit_files(false, || true)), [""; 0]);
     assert_eq!(active.read(&format!("{inbox}/msg0000.wav")), "msg_id=first");
@@ -418,6 +425,52 @@ fn the_longest_values_come_back_from_the_trash() {
     let trash = Trash::in_folder(node.0.path());
     let key = |number| (format!("/Queue/{number}"), "x".repeat(128 << 10));
     trash.discard_keys(&(0..33).map(key).collect::<Vec<_>>());
-    let archive = archive(|writer| write_items(&trash, &Selection::default(), writer));
+    let archive =
+        archive(|writer| write_items(&trash, &Selection::default(), &node.path(VOICEMAIL), writer));
     assert_eq!(node.stage(&archive, false).keys.len(), 33);
+}
+
+#[test]
+fn announcements_of_all_languages_are_saved_and_other_new_sounds_are_named() {
+    let (old, new) = (Node::new(), Node::new());
+    let sound = |name| format!("/var/lib/asterisk/sounds/{name}");
+    old.write(&sound("de/stock.gsm"), "stock");
+    old.write("/var/lib/asterisk/pbx-ha-first-boot", "");
+    std::thread::sleep(std::time::Duration::from_millis(50));
+    for name in ["de/custom/a", "en/custom/b", "custom/c", "de/ivr/d"] {
+        old.write(&sound(name), name);
+    }
+    old.write(&format!("{CALL_FILES}/wake-up"), "Channel: PJSIP/100");
+    assert_eq!(
+        counts(new.restore(&old.save("all"), false).files),
+        [3, 0, 0]
+    );
+    assert_eq!(new.read(&sound("de/custom/a")), "de/custom/a");
+    let left_out = old.folders().left_out(&old.folders().select(&[]).unwrap());
+    let left_out: Vec<&str> = left_out.iter().map(|folder| &*folder.what).collect();
+    assert_eq!(left_out, [sound("de/ivr")]);
+}
+
+#[test]
+fn audio_of_messages_in_a_database_comes_back_under_its_number() {
+    let old = Node::new();
+    let audio = format!("{VOICEMAIL}/default/100/INBOX/msg0003.wav");
+    old.write(&audio, "sound");
+    crate::voicemail::audio_on_disk::set(&old.path(VOICEMAIL), true);
+    let (backup, trash) = (old.save(""), Trash::in_folder(old.0.path()));
+    let file = (old.path(&audio), PathBuf::from(&audio));
+    trash.discard_files(&[file]).unwrap();
+    let (all, voicemail) = (Selection::default(), old.path(VOICEMAIL));
+    for archive in [
+        backup,
+        archive(|writer| write_items(&trash, &all, &voicemail, writer)),
+    ] {
+        let new = Node::new();
+        let report = new.restore(&archive, false);
+        assert_eq!(
+            (counts(report.messages), left(&report)),
+            ([1, 0, 0], vec![])
+        );
+        assert_eq!(new.read(&audio), "sound");
+    }
 }

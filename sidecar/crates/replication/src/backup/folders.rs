@@ -3,13 +3,15 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use pbx_crds::copied_folders::{ALWAYS, CALL_FILES};
+use pbx_crds::copied_folders::{CALL_FILES, SOUNDS};
 use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_support::fs;
 
 use super::entry::{DANGLING_LINK, Entry, why_unreadable};
 use super::format::{LeftOut, SPOOL_DIR};
 use crate::disk::{KEPT_DIR, is_reserved};
+use crate::folders::layout::{CUSTOM, Layout};
+use crate::folders::uncopied;
 
 /// Announcements, music and scripts are here, and are small. What grows with the calls is in the spool or among the logs.
 const LIB_DIR: &str = "/var/lib/asterisk";
@@ -48,7 +50,9 @@ pub(super) struct Folder {
 /// The folders of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Folders {
+    /// Where a restore may write. A file belongs to the first that has its path.
     pub replicated: Vec<Folder>,
+    layout: Layout,
     /// As the sidecar sees it.
     pub spool: PathBuf,
 }
@@ -61,20 +65,48 @@ impl Folders {
     }
 
     pub fn below(file_system: &Path, spool: PathBuf, copied_folders: &[PathBuf]) -> Self {
-        let always = ALWAYS.iter().map(Path::new);
-        let names = always.chain(copied_folders.iter().map(PathBuf::as_path));
-        let names = names.filter(|name| !name.starts_with(CALL_FILES));
-        let folders = names.map(|name| Folder {
-            name: name.to_owned(),
-            path: file_system.join(name.strip_prefix("/").unwrap_or(name)),
+        let mut layout = Layout::files_below(file_system, copied_folders);
+        layout
+            .roots
+            .retain(|root| !root.name.starts_with(CALL_FILES));
+        let replicated = layout.roots.iter().map(|root| Folder {
+            name: root.name.clone(),
+            path: root.path.clone(),
         });
-        let replicated = outermost(folders.collect());
-        Self { replicated, spool }
+        Self {
+            replicated: replicated.collect(),
+            layout,
+            spool,
+        }
+    }
+
+    /// The replicated folders, with the announcements of each language in the place of the sounds.
+    fn saved(&self) -> Vec<Folder> {
+        let mut folders = Vec::new();
+        for (folder, root) in self.replicated.iter().zip(&self.layout.roots) {
+            if !root.has_only_custom {
+                folders.push(folder.clone());
+                continue;
+            }
+            let entries = folder.list().unwrap_or_default().into_iter();
+            let languages = entries.filter(|(_, is_folder)| *is_folder);
+            let custom = languages.map(|(language, _)| Folder {
+                name: Path::new(SOUNDS).join(&language).join(CUSTOM),
+                path: folder.path.join(language).join(CUSTOM),
+            });
+            folders.extend(custom.filter(|custom| {
+                let found = fs::symlink_metadata(&custom.path);
+                found.is_ok_and(|found| found.is_dir())
+                    && self.layout.folder(&custom.name).is_some()
+            }));
+        }
+        outermost(folders)
     }
 
     /// The small folders, and those asked for; the error is a name that stands for none.
     pub fn select(&self, include: &[String]) -> Result<Vec<Folder>, String> {
-        let replicated = || self.replicated.iter().cloned();
+        let saved = self.saved();
+        let replicated = || saved.iter().cloned();
         let small = replicated().filter(|folder| folder.name.starts_with(LIB_DIR));
         let mut selected: Vec<Folder> = small.collect();
         for name in include {
@@ -110,7 +142,7 @@ impl Folders {
             why,
         };
         let mut left_out = Vec::new();
-        for folder in self.replicated.iter().filter(|folder| is_missed(folder)) {
+        for folder in self.saved().iter().filter(|folder| is_missed(folder)) {
             let name = folder.name.display();
             let why = format!("it may be large: ask with ?include={name} or ?include={ALL}");
             left_out.push(omission(folder, why));
@@ -122,6 +154,17 @@ impl Folders {
             if is_missed(&folder) && !self.replicated.iter().any(|it| it.name == folder.name) {
                 let why = format!("each node has its own: ask with ?include={name}");
                 left_out.push(omission(&folder, why));
+            }
+        }
+        for found in uncopied::find(&self.layout, &self.spool) {
+            let is_named = |it: &LeftOut| found.name.starts_with(&it.what);
+            if !left_out.iter().any(is_named)
+                && !selected.iter().any(|it| found.name.starts_with(&it.name))
+            {
+                left_out.push(LeftOut {
+                    what: found.name.display().to_string(),
+                    why: format!("it is not replicated: {}", found.remedy()),
+                });
             }
         }
         left_out

@@ -16,6 +16,7 @@ use super::save::KEY_BYTES_PER_FILE;
 use super::{Backups, RestoreError, on_disk_thread};
 use crate::disk::RawPath;
 use crate::trash::{Item, Listing, Selection, Trash, TrashedFile};
+use crate::voicemail::audio_on_disk;
 
 /// Why the trash cannot be listed, restored or emptied.
 #[derive(Debug, Error)]
@@ -97,9 +98,11 @@ impl Backups {
     fn trash_archive(&self, selection: Selection) -> Chunks {
         let (sender, chunks) = ChunkSender::new();
         let manifest = self.manifest(Counts::default(), Vec::new());
-        let trash = self.trash.clone();
+        let (trash, voicemail) = (self.trash.clone(), self.voicemail_dir());
         tokio::spawn(on_disk_thread("backup", move || {
-            sender.write_archive(&manifest, |writer| write_items(&trash, &selection, writer));
+            sender.write_archive(&manifest, |writer| {
+                write_items(&trash, &selection, &voicemail, writer)
+            });
         }));
         chunks
     }
@@ -109,8 +112,12 @@ impl Backups {
 pub(super) fn write_items(
     trash: &Trash,
     selection: &Selection,
+    voicemail: &Path,
     writer: &mut ArchiveWriter,
 ) -> io::Result<()> {
+    let sign = audio_on_disk::entry(voicemail);
+    let keeps_numbers = sign.is_some();
+    sign.map_or(Ok(()), |sign| writer.add_entry(sign))?;
     let (mut keys, mut numbers) = (BTreeMap::new(), BTreeMap::<PathBuf, u32>::new());
     trash.for_each(selection, |item| match item {
         Item::Key(deleted) => {
@@ -118,6 +125,9 @@ pub(super) fn write_items(
             Ok(())
         }
         Item::File(file) => writer.add_entry(open(&file)),
+        Item::Message(files) if keeps_numbers => {
+            files.iter().try_for_each(|it| writer.add_entry(open(it)))
+        }
         Item::Message(files) => {
             let mut entries: Vec<Entry> = files.iter().map(open).collect();
             let is_left_out = |entry: &Entry| matches!(entry.body, EntryBody::LeftOut(_));

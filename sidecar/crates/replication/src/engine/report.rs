@@ -157,7 +157,7 @@ impl<S: Store> Node<S> {
                 && now.since(*since) >= MISSING_DELAY
             {
                 let message = format!(
-                    "{} is on no node that can be reached: start the nodes that are off, mount the disk that it was on, or restore it from a backup",
+                    "{} is on no node that can be reached: start the nodes that are off, mount the disk that it was on, or restore it from a backup. What was deleted after it had been written may be in the trash: see `pbxctl trash`",
                     S::describe(key)
                 );
                 problems.push((DataProblem::Missing, message));

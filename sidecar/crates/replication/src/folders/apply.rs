@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
@@ -24,12 +25,15 @@ use super::transfer::Fetch;
 use crate::disk::{
     self, DiskError, KEPT_DIR, STAGING_DIR, create_dirs, inherit_owner, io_error_at,
 };
+use crate::engine::Store as _;
 use crate::rules::{Entry, Index, Key, Obstacle, Replica, Value as _};
 
 /// Left free on the disk of voicemail, which Asterisk needs for more than that.
 const VOICEMAIL_RESERVE: u64 = 100 << 20;
 /// Of any other disk a twentieth stays free: below 3 % the disk sensor of `pbx-health` is critical, and replication must not cause that.
 const RESERVE_DIVISOR: u64 = 20;
+/// Less than it takes a copy to count as behind.
+const MAX_CHANGED_TIME: Duration = Duration::from_secs(12);
 
 /// A pending item, and its staged files if it needs new contents.
 #[derive(Debug)]
@@ -141,7 +145,11 @@ impl FolderStore {
         let is_writing = replica.is_writing();
         for change in changes {
             let key = change.key.clone();
-            match self.layout.place(&key) {
+            let place = self.layout.place(&key);
+            if let Some((folder, leaf)) = place.as_ref().filter(|_| !change.staged.is_empty()) {
+                self.on_arrival(folder, *leaf);
+            }
+            match place {
                 Some((mailbox, Leaf::Message(_))) => {
                     mailboxes.entry(mailbox).or_default().push(change);
                 }
@@ -180,7 +188,11 @@ impl FolderStore {
         if let Some((folder, leaf)) = self.layout.place(key) {
             self.schedule.push(task_for(folder, leaf));
         }
-        if let ApplyError::Failed(why) = error
+        let why = match error {
+            ApplyError::Failed(why) => Some(why),
+            ApplyError::Changed => self.why_still_changed(index, key),
+        };
+        if let Some(why) = why
             && self.failure.is_none()
         {
             tracing::error!(
@@ -190,6 +202,19 @@ impl FolderStore {
             self.failure = Some(why);
         }
         index.defer(key, Obstacle::Failed);
+    }
+
+    /// A scan usually takes a change in before the next attempt. If none does, the status must not blame the network.
+    fn why_still_changed(&mut self, index: &Index<FileItem>, key: &Key) -> Option<String> {
+        let is_pending = |key: &Key| index.get(key).is_some_and(Entry::is_pending);
+        self.changed.take_if(|(key, _)| !is_pending(key));
+        let (first, since) = self.changed.get_or_insert_with(|| (key.clone(), now()));
+        (first == key && now().since(*since) >= MAX_CHANGED_TIME).then(|| {
+            format!(
+                "{} cannot be replaced, since it is being written on this node: stop the program that does so here",
+                Self::describe(key)
+            )
+        })
     }
 
     fn write_file(

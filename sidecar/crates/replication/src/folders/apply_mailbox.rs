@@ -164,6 +164,7 @@ impl FolderStore {
             .orphans
             .iter()
             .filter(|orphan| folders.contains(&*orphan.message.folder))
+            .filter(|orphan| self.is_message(index, mailbox, orphan))
         {
             let files = orphan.paths().into_iter();
             self.trash.discard_files(

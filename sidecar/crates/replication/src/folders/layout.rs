@@ -18,6 +18,9 @@ use crate::rules::Key;
 
 /// Below the folder of voicemail: a context, a mailbox, its folder of messages.
 pub const MAILBOX_DEPTH: usize = 2;
+/// Below the sounds: a language, its folder of announcements.
+pub const CUSTOM_DEPTH: usize = 2;
+pub const CUSTOM: &str = "custom";
 
 /// A folder that is replicated recursively.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,12 +29,14 @@ pub struct Root {
     pub name: PathBuf,
     /// The path as this sidecar sees it.
     pub path: PathBuf,
+    /// It has only `LANGUAGE/custom`, and of that only what no other root has.
+    pub has_only_custom: bool,
 }
 
 impl Root {
     /// Whether peers are told of it. An older release would ask its owner to add a root that it does not know to `copiedFolders`.
     pub fn is_announced(&self) -> bool {
-        !self.has_call_files()
+        !self.has_call_files() && !self.has_only_custom
     }
 
     pub fn has_call_files(&self) -> bool {
@@ -109,6 +114,7 @@ impl Layout {
         let root = Root {
             name: copied_folders::VOICEMAIL.into(),
             path,
+            has_only_custom: false,
         };
         Self {
             roots: vec![root],
@@ -118,27 +124,54 @@ impl Layout {
 
     /// All other replicated folders, except those nested in another.
     pub fn files(asterisk: &AsteriskConfig) -> Self {
+        Self::files_below(&asterisk.file_system(), &asterisk.copied_folders)
+    }
+
+    /// `file_system` is Asterisk's root folder as this sidecar sees it.
+    pub fn files_below(file_system: &Path, chosen: &[PathBuf]) -> Self {
         let always = copied_folders::ALWAYS.into_iter();
         let always = always
             .chain([copied_folders::CALL_FILES])
             .map(PathBuf::from);
-        let chosen = asterisk
-            .copied_folders
-            .iter()
-            .map(|name| name.components().collect());
+        let chosen = chosen.iter().map(|name| name.components().collect());
         let mut names: Vec<PathBuf> = always.chain(chosen).collect();
         names.retain(|name| !name.iter().any(is_reserved));
         names.sort_unstable();
         names.dedup_by(|name, before| name.starts_with(before));
-        let file_system = asterisk.file_system();
-        let root = |name: PathBuf| Root {
+        let root = |name: PathBuf, has_only_custom| Root {
             path: file_system.join(name.strip_prefix("/").unwrap_or(&name)),
             name,
+            has_only_custom,
         };
+        let sounds = Path::new(copied_folders::SOUNDS);
+        let has_all_sounds = names.iter().any(|name| sounds.starts_with(name));
+        // It comes last, since a folder belongs to the first root that takes it.
+        let announcements = (!has_all_sounds).then(|| root(sounds.into(), true));
+        let whole = names.into_iter().map(|name| root(name, false));
         Self {
-            roots: names.into_iter().map(root).collect(),
+            roots: whole.chain(announcements).collect(),
             is_voicemail: false,
         }
+    }
+
+    /// Whether the files of a folder are its root's.
+    pub fn has_files_of(&self, folder: &Folder) -> bool {
+        !self.roots[folder.root].has_only_custom
+            || self.folder(&self.name(folder)).as_ref() == Some(folder)
+    }
+
+    /// Whether a folder, or one below it, can have files of its root.
+    pub fn reaches(&self, folder: &Folder) -> bool {
+        folder.depth() == 0
+            || self.has_files_of(folder)
+            || folder.depth() < CUSTOM_DEPTH && self.has_files_of(&folder.join(CUSTOM))
+    }
+
+    /// Whether what is at this path is in a root that is replicated as a whole, perhaps under another name.
+    pub fn leads_into_root(&self, path: &Path) -> bool {
+        let whole = self.roots.iter().filter(|root| !root.has_only_custom);
+        let mut whole = whole.filter_map(|root| fs::canonicalize(&root.path).ok());
+        fs::canonicalize(path).is_ok_and(|path| whole.any(|root| path.starts_with(root)))
     }
 
     /// The folder as this sidecar sees it.
@@ -193,7 +226,9 @@ impl Layout {
         self.roots.iter().enumerate().find_map(|(root, known)| {
             let relative = name.strip_prefix(&known.name).ok()?.to_owned();
             let is_plain = relative.iter().all(|name| is_plain_name(name.as_bytes()));
-            is_plain.then_some(Folder { root, relative })
+            let is_taken = !known.has_only_custom
+                || relative.iter().nth(CUSTOM_DEPTH - 1) == Some(CUSTOM.as_ref());
+            (is_plain && is_taken).then_some(Folder { root, relative })
         })
     }
 

@@ -1,9 +1,9 @@
 //! Folders as a store of the [engine](crate::engine): one for voicemail, one for recordings, sounds and the folders that the user names.
 //!
-//! Reading order: [`item`] (files, links, messages), [`layout`] (their keys and paths), [`mailbox`] (messages, whatever their numbers), [`store`] (the state
-//! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`], [`volumes`] with [`marker`] and [`mounts`], [`past`] and [`wav`] (reading);
+//! Reading order: [`item`] (files, links, messages), [`layout`] (their keys and paths), [`mailbox`] (messages, whatever their numbers) with [`plain_messages`], [`store`] (the state
+//! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`], [`volumes`] with [`marker`] and [`mounts`], [`past`], [`hard_links`] and [`wav`] (reading);
 //! [`pending`] with [`queue`] and [`staging`] (what is fetched when); [`fetcher`], [`transfer`], [`parts`], [`delta`] and [`appended`] (contents between
-//! the nodes); [`apply`], [`apply_mailbox`], [`mailbox_writer`] and [`moves`] (writing); [`flush`].
+//! the nodes); [`apply`], [`apply_mailbox`], [`mailbox_writer`] and [`moves`] (writing); [`flush`]; on the active [`undelete`] and [`uncopied`].
 
 mod appended;
 mod apply;
@@ -11,6 +11,7 @@ mod apply_mailbox;
 pub mod delta;
 mod fetcher;
 pub mod flush;
+mod hard_links;
 mod inotify;
 pub mod item;
 pub mod layout;
@@ -22,6 +23,7 @@ mod moves;
 mod parts;
 mod past;
 mod pending;
+mod plain_messages;
 mod queue;
 mod scan;
 mod scan_mailbox;
@@ -31,6 +33,8 @@ mod store;
 #[cfg(test)]
 pub mod tests;
 pub mod transfer;
+pub mod uncopied;
+mod undelete;
 mod volumes;
 mod wav;
 

@@ -81,7 +81,7 @@ impl FolderStore {
             self.remove_unused_partials(index);
         }
         if index.is_applied() {
-            self.failure = None;
+            (self.failure, self.changed) = (None, None);
         }
     }
 

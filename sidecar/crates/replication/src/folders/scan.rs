@@ -14,8 +14,7 @@ use pbx_guard::writers::has_writer;
 use pbx_support::fs;
 
 use super::item::{FileItem, Stamp};
-use super::layout::{Folder, Leaf, LinkKind, MAILBOX_DEPTH};
-use super::mailbox::parse_name;
+use super::layout::{CUSTOM_DEPTH, Folder, Leaf, LinkKind, MAILBOX_DEPTH};
 use super::mounts::is_on_network;
 use super::schedule::{NO_WATCHES, ON_NETWORK, Task};
 use super::store::FolderStore;
@@ -44,13 +43,28 @@ impl FolderStore {
         is_reserved(name) || self.layout.is_voicemail && is_temporary(name)
     }
 
+    /// Of the sounds only the announcements are read. With a link such as `en` to `en_US`, another root has those already.
+    fn is_due(&self, task: &Task) -> bool {
+        let layout = &self.layout;
+        match task {
+            Task::File(folder, _) => layout.has_files_of(folder),
+            Task::Mailbox(_) => true,
+            Task::Folder(folder) => {
+                layout.reaches(folder)
+                    && !(layout.roots[folder.root].has_only_custom
+                        && folder.depth() == CUSTOM_DEPTH
+                        && layout.leads_into_root(&layout.path(folder)))
+            }
+        }
+    }
+
     pub(super) fn run_task(
         &mut self,
         index: &mut Index<FileItem>,
         task: &Task,
         origin: Origin,
     ) -> Vec<Task> {
-        if self.roots[task.folder().root].is_shared && !index.is_active() {
+        if self.roots[task.folder().root].is_shared && !index.is_active() || !self.is_due(task) {
             return Vec::new();
         }
         let path = match task {
@@ -141,7 +155,8 @@ impl FolderStore {
             Err(error) if is_gone(&error) => self.check_link(folder)?,
             Err(error) => return Err(error.into()),
         }
-        entries.retain(|name, _| !self.is_ignored(name));
+        let has_files = self.layout.has_files_of(folder);
+        entries.retain(|name, is_folder| !self.is_ignored(name) && (has_files || *is_folder));
         let prefix = self.layout.prefix(folder);
         let known_folders = subfolders(index, &prefix).into_iter();
         let mut tasks: Vec<Task> = known_folders
@@ -153,14 +168,14 @@ impl FolderStore {
             .filter(|(_, entry)| entry.stored().is_some());
         let names = stored.map(|(key, _)| OsStr::from_bytes(&key[files.len()..]));
         let gone = names.filter(|name| {
-            !name.as_bytes().starts_with(b"/") && entries.get(*name) != Some(&false)
+            !name.as_bytes().starts_with(b"/")
+                && (entries.get(*name) != Some(&false) || self.is_of_message(index, folder, name))
         });
         tasks.extend(gone.map(|name| Task::File(folder.clone(), name.to_owned())));
-        let has_messages = self.mailbox_of(folder).is_some();
         for (name, is_folder) in entries {
             if is_folder {
                 tasks.push(Task::Folder(folder.join(name)));
-            } else if !(has_messages && parse_name(&name).is_some()) {
+            } else if !self.is_of_message(index, folder, &name) {
                 let key = [&files, name.as_bytes()].concat();
                 let found = fs::symlink_metadata(path.join(&name))
                     .ok()
@@ -236,6 +251,7 @@ impl FolderStore {
             return Ok(Vec::new());
         }
         let found = self.read_entry(folder, name)?;
+        let found = found.filter(|_| !self.is_of_message(index, folder, name));
         let path = self.layout.path(&entry);
         if let Some(FileItem::Link(_)) = found {
             self.report_linked_folder(&path);
@@ -276,6 +292,10 @@ impl FolderStore {
                 *stamp = Stamp::of(&file.metadata().map_err(io_error_at(&path))?);
             }
             self.recent.note(&file, *stamp);
+            // The first scan of a root comes to all names anyway.
+            if self.roots[folder.root].max_origin == Origin::Service {
+                self.scan_other_names(index, &key, &file.metadata().map_err(io_error_at(&path))?);
+            }
         }
         self.touch(folder.root, &path);
         index.observe(&key, found, origin);
@@ -287,12 +307,14 @@ impl FolderStore {
         let Some(target) = fs::canonicalize(link).ok().filter(|target| target.is_dir()) else {
             return;
         };
-        let mut roots = self
-            .layout
-            .roots
-            .iter()
-            .filter_map(|root| fs::canonicalize(&root.path).ok());
-        if !self.layout.is_voicemail && !roots.any(|root| target.starts_with(root)) {
+        let layout = &self.layout;
+        let mut sounds = layout.roots.iter().filter(|root| root.has_only_custom);
+        let is_announcement = sounds.any(|root| {
+            let path = fs::canonicalize(&root.path).unwrap_or_default();
+            let relative = target.strip_prefix(path);
+            relative.is_ok_and(|relative| layout.folder(&root.name.join(relative)).is_some())
+        });
+        if !layout.is_voicemail && !is_announcement && !layout.leads_into_root(&target) {
             let (name, target) = (link.display(), target.display());
             self.skip(link, format!("{name} is copied as a link, but not the files of {target}: add that folder to asterisk.copiedFolders, or mount it in the link's place"));
         }

@@ -22,6 +22,23 @@ use crate::rules::{Entry, Index, Key, Origin};
 const STALE_LOCK_AGE: Duration = Duration::from_mins(1);
 
 impl FolderStore {
+    fn list_mailbox(
+        &self,
+        index: &Index<FileItem>,
+        mailbox: &Folder,
+    ) -> Result<Listing, ScanError> {
+        let mut listing = match self.layout.enter(mailbox, false) {
+            Err(error) if is_gone(&error) => {
+                self.check_link(mailbox).map(|()| Listing::default())?
+            }
+            path => Listing::read(&path?)?,
+        };
+        listing
+            .messages
+            .retain(|found| self.is_message(index, mailbox, found));
+        Ok(listing)
+    }
+
     pub(super) fn scan_mailbox(
         &mut self,
         index: &mut Index<FileItem>,
@@ -29,10 +46,7 @@ impl FolderStore {
         origin: Origin,
     ) -> Result<(), ScanError> {
         let path = self.layout.path(mailbox);
-        let read = || match self.layout.enter(mailbox, false) {
-            Err(error) if is_gone(&error) => self.check_link(mailbox).map(|()| Listing::default()),
-            path => Ok(Listing::read(&path?)?),
-        };
+        let read = || self.list_mailbox(index, mailbox);
         let listing = read()?;
         let stale_before = self.died_at.max(SystemTime::now() - STALE_LOCK_AGE);
         listing

@@ -11,11 +11,10 @@ use pbx_support::clock::now;
 
 use super::inotify::{Event, FileEvent, Inotify};
 use super::item::FileItem;
-use super::layout::Folder;
-use super::mailbox::parse_name;
+use super::layout::{Folder, Leaf};
 use super::store::FolderStore;
 use crate::engine::Scan;
-use crate::rules::{Index, Origin, Replica};
+use crate::rules::{Entry, Index, Origin, Replica};
 use crate::status::LastScan;
 use crate::voicemail::names::is_lock;
 
@@ -121,6 +120,10 @@ impl Schedule {
             self.named.push(task.clone());
         }
         self.urgent.entry(task).or_insert(Origin::Service);
+    }
+
+    pub fn scan_all_within(&mut self, time: Duration) {
+        self.full_scan_at = self.full_scan_at.min(now().after(time));
     }
 
     fn pop_urgent(&mut self) -> Option<(Task, Origin)> {
@@ -354,6 +357,9 @@ impl FolderStore {
 
     fn on_event(&mut self, index: &Index<FileItem>, event: Event) {
         if let Event::File(folder, name, what) = &event {
+            if !self.layout.has_files_of(folder) {
+                return;
+            }
             self.on_file_event(index, (folder, name), *what == FileEvent::Closed);
         }
         match event {
@@ -373,21 +379,25 @@ impl FolderStore {
                     self.schedule.push(Task::Folder(folder));
                 }
             }
-            Event::File(folder, name, what) => match self.mailbox_of(&folder) {
-                Some(mailbox) if is_lock(&name) || parse_name(&name).is_some() => {
+            Event::File(folder, name, what) => {
+                let is_of_message = self.is_of_message(index, &folder, &name);
+                let mailbox = self.mailbox_of(&folder);
+                if let Some(mailbox) = mailbox.filter(|_| is_of_message || is_lock(&name)) {
                     self.schedule.push(Task::Mailbox(mailbox));
-                }
-                _ => {
-                    let task = Task::File(folder, name);
-                    let is_open =
-                        (what != FileEvent::Attributes).then_some(what == FileEvent::Created);
-                    let known = &mut self.schedule.is_open;
-                    if known.len() < MAX_TASKS || known.contains_key(&task) {
-                        known.extend(is_open.map(|is_open| (task.clone(), is_open)));
+                    // It may have been an ordinary file so far.
+                    let known = index.get(&self.layout.key(&folder, Leaf::File(&name)));
+                    if known.and_then(Entry::stored).is_none() {
+                        return;
                     }
-                    self.schedule.push(task);
                 }
-            },
+                let task = Task::File(folder, name);
+                let is_open = (what != FileEvent::Attributes).then_some(what == FileEvent::Created);
+                let known = &mut self.schedule.is_open;
+                if known.len() < MAX_TASKS || known.contains_key(&task) {
+                    known.extend(is_open.map(|is_open| (task.clone(), is_open)));
+                }
+                self.schedule.push(task);
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use pbx_asterisk::AsteriskProcess;
+use pbx_asterisk::config::{MessageStorage, Snapshot};
 use pbx_core::BootTime;
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
@@ -22,9 +23,12 @@ use super::item::FileItem;
 use super::layout::{Folder, Layout, Leaf, parse};
 use super::past::Past;
 use super::pending::Pending;
+use super::plain_messages::PlainMessages;
 use super::schedule::Schedule;
 use super::staging::Staging;
 use super::transfer::{RateLimiter, Server};
+use super::uncopied::Findings;
+use super::undelete::Undelete;
 use super::volumes::Volumes;
 use crate::disk::{KEPT_DIR, STAGING_DIR, create_dirs};
 use crate::engine::streams::Streams;
@@ -50,6 +54,8 @@ pub struct FolderInputs {
     pub was_serving: bool,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    /// The configuration that it runs well with, which follows a reload.
+    pub configuration: watch::Receiver<Option<Arc<Snapshot>>>,
     pub contents: Streams,
     pub trash: Trash,
     /// Where changed mailboxes are named.
@@ -90,13 +96,19 @@ pub struct FolderStore {
     pub(super) trash: Trash,
     pub(super) mwi: Option<mpsc::Sender<MwiRefresh>>,
     asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    configuration: watch::Receiver<Option<Arc<Snapshot>>>,
     /// A mailbox's lock from before this belongs to a dead Asterisk.
     pub(super) died_at: SystemTime,
     /// Paths that are not replicated, with a message each.
     pub(super) skipped: BTreeMap<PathBuf, String>,
     /// Why an item could not be stored.
     pub(super) failure: Option<String>,
+    /// An item whose place had something else than the last scan found, and since when.
+    pub(super) changed: Option<(Key, BootTime)>,
     pub(super) reset: Notice,
+    pub(super) plain_messages: PlainMessages,
+    pub(super) undelete: Undelete,
+    pub(super) uncopied: Findings,
     /// A file that was set aside, and when to look again.
     pub(super) kept: (Option<PathBuf>, Option<BootTime>),
     /// What this node has written into the roots for each peer, and the last that each peer has named.
@@ -141,10 +153,15 @@ impl FolderStore {
             trash: inputs.trash,
             mwi: inputs.mwi,
             asterisk: inputs.asterisk,
+            configuration: inputs.configuration,
             died_at: SystemTime::now() - Duration::from_nanos(now().0),
             skipped: BTreeMap::new(),
             failure: None,
+            changed: None,
             reset: Notice::default(),
+            plain_messages: PlainMessages::new(&layout),
+            undelete: Undelete::default(),
+            uncopied: Findings::default(),
             kept: (None, Some(now())),
             own_tokens: BTreeMap::new(),
             peer_tokens: BTreeMap::new(),
@@ -178,6 +195,13 @@ impl FolderStore {
     /// The peer in `seat` replicates a folder that this node does not.
     pub fn on_unknown_folder(&mut self, seat: usize, name: &Path) {
         self.unknown_folders.insert(seat, name.to_owned());
+    }
+
+    /// `None` while no Asterisk runs.
+    pub(super) fn message_storage(&self) -> Option<MessageStorage> {
+        let (asterisk, in_use) = (self.asterisk.borrow(), self.configuration.borrow());
+        let at_boot = asterisk.as_ref()?.built_config.snapshot.message_storage;
+        Some(in_use.as_ref().map_or(at_boot, |it| it.message_storage))
     }
 
     pub(super) fn skip(&mut self, path: &Path, message: String) {
@@ -265,6 +289,10 @@ impl Store for FolderStore {
 
     async fn scan(&mut self, replica: &mut Replica<FileItem>) -> Scan {
         self.check_kept();
+        let storage = self.message_storage();
+        self.follow_storage(storage, replica.origin() >= Origin::Unwatched);
+        self.look_for_uncopied(replica.index.is_active(), storage.is_some());
+        self.undelete_some(replica);
         let scan = self.scan_some(replica);
         if replica.on_scan_step(scan == Scan::Running) {
             self.schedule.is_requested = true;
@@ -378,9 +406,12 @@ impl Store for FolderStore {
             ),
             (DataProblem::KeptAside, kept),
             (DataProblem::Reset, self.reset.message(now())),
+            (DataProblem::Missing, self.undelete.message()),
         ];
+        let uncopied = self.uncopied.messages();
         all.into_iter()
             .filter_map(|(kind, message)| Some((kind, message?)))
+            .chain(uncopied.map(|message| (DataProblem::Skipped, message)))
             .collect()
     }
 

@@ -17,13 +17,13 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use sha2::{Digest as _, Sha256};
 
 use super::item::FileItem;
-use super::layout::Folder;
+use super::layout::{Folder, Layout};
 use super::marker::Marker;
 use super::mounts;
 use super::schedule::Task;
 use super::store::FolderStore;
 use crate::disk::{DiskError, STAGING_DIR, create_dirs};
-use crate::rules::{Index, Key, Origin};
+use crate::rules::{Entry, Index, Key, Origin};
 
 /// Device, inode and time of birth: a new folder may get the inode of a removed one.
 type Identity = (u64, u64, Option<SystemTime>);
@@ -31,6 +31,13 @@ type Identity = (u64, u64, Option<SystemTime>);
 fn identity(path: &Path) -> Option<Identity> {
     let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_dir)?;
     Some((metadata.dev(), metadata.ino(), metadata.created().ok()))
+}
+
+/// Relative to the root. A disk of a root that lies within it has that root's marker.
+fn mount_points(layout: &Layout, root: usize) -> BTreeSet<PathBuf> {
+    let mut points = mounts::below(&layout.roots[root].path);
+    points.retain(|point| layout.reaches(&Folder::root(root).join(point)));
+    points
 }
 
 /// Why a root is reset.
@@ -102,8 +109,9 @@ pub struct Volumes {
 }
 
 impl Volumes {
-    fn read(root: &Path, seat: usize) -> Self {
-        let (mount_watch, mount_points) = (mounts::MountWatch::new(), mounts::below(root));
+    fn read(layout: &Layout, root: usize, seat: usize) -> Self {
+        let (mount_watch, mount_points) = (mounts::MountWatch::new(), mount_points(layout, root));
+        let root = &layout.roots[root].path;
         let mounted = mount_points.iter().map(|point| root.join(point));
         let paths = std::iter::once(root.to_owned()).chain(mounted);
         Self {
@@ -252,7 +260,7 @@ impl FolderStore {
         if !volumes.mount_watch.has_changed() {
             return;
         }
-        let points = mounts::below(path);
+        let points = mount_points(&self.layout, root);
         let changed = &points ^ &volumes.mount_points;
         if changed.is_empty() {
             return;
@@ -283,19 +291,33 @@ impl FolderStore {
         entries.all(|(_, entry)| entry.stored().or(entry.wanted()).is_none())
     }
 
-    fn has_items(&self, index: &Index<FileItem>, folder: &Folder) -> bool {
-        let prefix = self.layout.prefix(folder);
+    /// Whether a root has such an entry. Those of a root that lies within it do not count.
+    fn has_entry(
+        &self,
+        index: &Index<FileItem>,
+        root: usize,
+        counts: fn(&Entry<FileItem>) -> bool,
+    ) -> bool {
+        let is_own = |key: &Key| {
+            !self.layout.roots[root].has_only_custom
+                || self
+                    .layout
+                    .place(key)
+                    .is_some_and(|(it, _)| it.root == root)
+        };
+        let prefix = self.marker_key(root);
         let mut entries = index.with_prefix(&prefix);
-        entries.any(|(_, entry)| entry.stored().is_some())
+        entries.any(|(key, entry)| counts(entry) && is_own(key))
     }
 
     fn create_root(&mut self, root: usize) {
         let root = self.layout.roots[root].clone();
         // Inotify reports the first recording only if its folder is there.
-        let is_optional = ALWAYS
-            .iter()
-            .chain([&VOICEMAIL, &CALL_FILES])
-            .any(|always| root.name == Path::new(always));
+        let is_optional = root.has_only_custom
+            || ALWAYS
+                .iter()
+                .chain([&VOICEMAIL, &CALL_FILES])
+                .any(|always| root.name == Path::new(always));
         match create_dirs(&root.path, Path::new(STAGING_DIR)) {
             Err(error) if !root.path.is_dir() && (!is_optional || root.path.is_symlink()) => {
                 self.skip(
@@ -314,7 +336,7 @@ impl FolderStore {
             &self.layout.roots[root].path,
             self.roots[root].volumes.as_ref(),
         );
-        let mut volumes = Volumes::read(path, self.seat);
+        let mut volumes = Volumes::read(&self.layout, root, self.seat);
         let mounts = index.header.markers.get(&self.mounts_key(root));
         let has_other_mounts = mounts.is_some_and(|known| *known != volumes.mounts_digest());
         let added = volumes.mount_points.iter().filter(|point| {
@@ -338,12 +360,12 @@ impl FolderStore {
             && !has_other_mounts
             && origin == Origin::Unwatched;
         // Nothing was ever stored here, so all that is here is new.
-        if origin == Origin::Exchange && index.with_prefix(&self.marker_key(root)).next().is_none()
-        {
+        let is_first = expected.is_none() && before.is_some_and(|before| !before.exists());
+        if origin == Origin::Exchange && (is_first || !self.has_entry(index, root, |_| true)) {
             origin = Origin::Unwatched;
         }
         if origin == Origin::Rollback
-            || origin == Origin::Exchange && self.has_items(index, &Folder::root(root))
+            || origin == Origin::Exchange && self.has_entry(index, root, |it| it.stored().is_some())
         {
             let what = format!(
                 "{} was emptied, replaced or rolled back, or a disk was mounted or unmounted there: it gets its files back from the other nodes, and files that were deleted there go to the trash",

@@ -183,6 +183,13 @@ impl<V: Value> Index<V> {
         nearest.first().map(|(_, old)| *old)
     }
 
+    /// Some of the items in their places that have the content of `value`.
+    pub fn holders(&self, value: &V) -> impl Iterator<Item = &Key> + use<'_, V> {
+        let id = value.content_id().into_iter();
+        id.flat_map(|id| self.moves.keys(State::Staying, id))
+            .take(MAX_COMPARED)
+    }
+
     /// The deleted predecessor of `key`, if neither of the two could be paired with another item as well.
     pub fn sole_predecessor(&self, key: &Key) -> Option<&Key> {
         let id = self.lacked_content(key)?;

@@ -70,6 +70,11 @@ impl Trash {
         self.store().discard_files(files, Timestamp::now())
     }
 
+    /// Moves a file out of the trash.
+    pub fn take_out(&self, file: &TrashedFile, to: &Path) -> std::io::Result<()> {
+        self.store().take_out(&file.in_trash, to)
+    }
+
     /// Takes deleted keys of AstDB, with their last values.
     pub fn discard_keys(&self, keys: &[(String, String)]) {
         self.store().discard_keys(keys, Timestamp::now());

@@ -17,6 +17,7 @@ use super::batch::{Batch, BatchName, DeletedKey, FOLDER_FILE, KEYS_FILE};
 use super::metrics::TrashMetrics;
 use crate::backup::placing::copy_entry;
 use crate::disk::{DiskError, io_error_at};
+use crate::folders::move_file;
 
 /// As many files as are replicated.
 const MAX_FILES: u64 = 200_000;
@@ -305,6 +306,23 @@ impl Store {
         let names = files.iter().map(|file| file.name.to_owned());
         open.file_names.extend(names);
         Ok(self.open_files.insert(open).name)
+    }
+
+    pub fn take_out(&mut self, file: &Path, to: &Path) -> io::Result<()> {
+        let usage = Usage::of([fs::symlink_metadata(file)?.len()].into_iter(), &[]);
+        move_file(file, to)?;
+        let name = file.parent().and_then(Path::file_name);
+        if let Some(name) = name.and_then(|name| BatchName::parse(name.to_str()?))
+            && let Some(batch) = self.batches.get_mut(&name)
+        {
+            batch.combine(usage, u64::saturating_sub);
+            self.total.combine(usage, u64::saturating_sub);
+            if *batch == Usage::default() {
+                self.remove(name);
+            }
+            self.publish();
+        }
+        Ok(())
     }
 
     pub fn discard_keys(&mut self, keys: &[(String, String)], now: Timestamp) {

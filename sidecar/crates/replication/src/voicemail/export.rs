@@ -15,6 +15,7 @@ use pbx_crds::copied_folders::VOICEMAIL;
 use pbx_support::fs;
 use rustix::fs::{Access, access};
 
+use super::audio_on_disk;
 use super::lock::LOCK_FILE;
 use super::names::{is_temporary, message_groups};
 use crate::backup::entry::{DANGLING_LINK, Entry, EntryBody, why_unreadable};
@@ -47,9 +48,13 @@ pub fn save<E>(root: &Path, mut visit: impl FnMut(Entry) -> Result<(), E>) -> Re
     if root.is_symlink() && !root.exists() {
         return visit(Entry::left_out(VOICEMAIL.into(), DANGLING_LINK));
     }
+    let sign = audio_on_disk::entry(root);
+    let keeps_numbers = sign.is_some();
+    sign.map_or(Ok(()), &mut visit)?;
     save_folder(
         &Layout::voicemail_at(root.to_owned()),
         &Folder::root(0),
+        keeps_numbers,
         &mut visit,
     )
 }
@@ -58,12 +63,14 @@ pub fn save<E>(root: &Path, mut visit: impl FnMut(Entry) -> Result<(), E>) -> Re
 fn save_folder<E>(
     layout: &Layout,
     folder: &Folder,
+    keeps_numbers: bool,
     visit: &mut impl FnMut(Entry) -> Result<(), E>,
 ) -> Result<(), E> {
     let root = &layout.roots[folder.root].path;
     if folder.depth() == MAILBOX_DEPTH {
         let export = MailboxExport {
             root: root.clone(),
+            keeps_numbers,
             ..MailboxExport::default()
         };
         return export.save(&folder.relative, visit);
@@ -79,7 +86,7 @@ fn save_folder<E>(
             .ok()
             .map(|target| layout.link_kind(&entry, &target));
         if metadata.is_dir() || link == Some(LinkKind::Folder) {
-            save_folder(layout, &entry, visit)?;
+            save_folder(layout, &entry, keeps_numbers, visit)?;
         } else if link == Some(LinkKind::UnreachableFolder) {
             let error = fs::metadata(&path)
                 .err()
@@ -135,8 +142,10 @@ fn version(metadata: &Metadata) -> FileVersion {
 struct MailboxExport {
     /// The folder of voicemail. The other paths are below it.
     root: PathBuf,
+    /// The numbers are those of rows in a database.
+    keeps_numbers: bool,
     /// Each message and greeting, with a count that tells apart those that are hard links of each other.
-    saved: BTreeSet<(Vec<FileVersion>, usize)>,
+    saved: BTreeSet<(Vec<FileVersion>, usize, Option<PathBuf>)>,
     /// The next number of each folder of messages.
     numbers: BTreeMap<PathBuf, u32>,
     stale_locks: BTreeSet<PathBuf>,
@@ -153,13 +162,16 @@ impl MailboxExport {
             let (mut counts, mut found_new) = (BTreeMap::new(), false);
             for group in message_groups(&files, |(path, _)| path) {
                 // A message without a text file is being recorded or removed.
-                let is_incomplete = group[0].0.is_message_file()
+                let is_incomplete = !self.keeps_numbers
+                    && group[0].0.is_message_file()
                     && !group.iter().any(|(path, _)| path.is_message_text());
                 let versions: Vec<FileVersion> =
                     group.iter().map(|(_, version)| *version).collect();
                 let count = counts.entry(versions.clone()).or_insert(0);
                 *count += 1;
-                let id = (versions, *count);
+                // Audio that has got another number meanwhile is saved under that too: of one name the last counts.
+                let name = self.keeps_numbers.then(|| group[0].0.as_ref().to_owned());
+                let id = (versions, *count, name);
                 if is_incomplete || self.saved.contains(&id) {
                     continue;
                 }
@@ -206,7 +218,7 @@ impl MailboxExport {
                 EntryBody::File(..) | EntryBody::Link(_) => entries.push(entry),
             }
         }
-        if group[0].0.is_message_file() {
+        if group[0].0.is_message_file() && !self.keeps_numbers {
             let next = self.numbers.entry(folder.to_owned()).or_default();
             for (entry, (path, _)) in entries.iter_mut().zip(group) {
                 entry.path = seen_as(path.renumbered(*next));

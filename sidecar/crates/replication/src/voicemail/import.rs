@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use pbx_support::fs;
 
+use super::audio_on_disk;
 use super::names::{is_temporary, message_groups};
 use crate::backup::placing::{
     Attributes, ContentId, ImportOutcome, NOT_ACTIVE, StagingFolder, files_in, for_each_folder,
@@ -48,6 +49,8 @@ pub struct Staging {
     layout: Layout,
     /// Equal messages of the archive count as one.
     pub merges_equal: bool,
+    /// The archive's messages have their rows in a database.
+    keeps_numbers: bool,
     /// The mailbox that is added to, and those of its messages that stand for none of the archive yet.
     present: Option<(Folder, Result<Messages, DiskError>)>,
     /// For the folder that is added to, and since when.
@@ -61,6 +64,7 @@ impl Staging {
             layout: Layout::voicemail_at(root.clone()),
             folder: StagingFolder::begin(root)?,
             merges_equal: false,
+            keeps_numbers: false,
             present: None,
             writer: None,
         })
@@ -78,6 +82,10 @@ impl Staging {
         attributes: Attributes,
         read: impl FnMut(&mut [u8]) -> Result<usize, E>,
     ) -> Result<bool, E> {
+        if path == Path::new(audio_on_disk::SIGN) {
+            self.keeps_numbers = true;
+            return Ok(true);
+        }
         if !is_replicated(path) {
             return Ok(false);
         }
@@ -110,11 +118,16 @@ impl Staging {
             for group in message_groups(files, |file| file) {
                 let (name, kind) = match group.iter().find(|file| file.is_message_text()) {
                     Some(text) => (text, ItemKind::Message),
+                    None if self.keeps_numbers && group[0].is_message_file() => {
+                        (&group[0], ItemKind::Message)
+                    }
                     None if folder.depth() < MAILBOX_DEPTH => (&group[0], ItemKind::File),
                     None => (&group[0], ItemKind::Greeting),
                 };
                 let outcome = if !is_active() {
                     Ok(ImportOutcome::Skipped(NOT_ACTIVE.into()))
+                } else if self.keeps_numbers {
+                    self.put_other(&folder, group, replaces)
                 } else if kind == ItemKind::Message {
                     self.put_message(&folder, group)
                 } else if name.is_message_file() {

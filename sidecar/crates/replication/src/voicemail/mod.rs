@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod archive_tests;
+pub mod audio_on_disk;
 pub mod export;
 pub mod import;
 pub mod lock;

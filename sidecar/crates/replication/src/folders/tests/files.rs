@@ -315,3 +315,36 @@ async fn deleted_call_file_goes_to_no_trash() {
     pair.wait(0, |node| node.store.state_for(1).folders.is_empty())
         .await;
 }
+
+#[tokio::test]
+async fn change_through_one_hard_link_reaches_all_names() {
+    let pair = Pair::serving(MONITOR).await;
+    pair.write(0, "a", "old");
+    super::shell(&pair.roots[0], "mkdir agent; ln a agent/b; ln a c");
+    let all = |text| [("a", text), ("agent/b", text), ("c", text)];
+    pair.expect(&all("old")).await;
+    pair.write(0, "agent/b", "new");
+    pair.sync_from(0).await;
+    assert_eq!(pair.files(1), pair.files(0));
+    // The index knows nothing of the new name.
+    super::shell(&pair.roots[0], "mv c d; printf newer > d");
+    pair.expect(&[("a", "newer"), ("agent/b", "newer"), ("d", "newer")])
+        .await;
+}
+
+#[tokio::test]
+async fn file_that_a_program_on_the_standby_keeps_open_is_named() {
+    let pair = Pair::serving(MONITOR).await;
+    let mut writer = File::create(pair.path(1, "a")).unwrap();
+    writer.write_all(b"the standby's").unwrap();
+    pair.write(0, "a", "the active's");
+    pair.wait(1, |node| {
+        let failure = node.store.failure(&node.replica.index);
+        failure.is_some_and(|why| why.contains("monitor/a cannot be replaced"))
+    })
+    .await;
+    drop(writer);
+    pair.expect(&[("a", "the active's")]).await;
+    pair.wait(1, |node| node.store.failure(&node.replica.index).is_none())
+        .await;
+}

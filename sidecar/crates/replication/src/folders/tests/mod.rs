@@ -1,11 +1,15 @@
 //! The store with its engine, on real folders.
 
+mod audio_on_disk;
 mod distance;
+mod equal_stamps;
 mod files;
 mod moves;
 mod pair;
 mod relay;
 mod snapshots;
+mod sounds;
+mod undelete;
 mod voicemail;
 
 use std::path::Path;

@@ -27,6 +27,8 @@ use crate::trash::Trash;
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 pub const VOICEMAIL: &str = "/var/spool/asterisk/voicemail";
+/// In the place of a folder: all that a sidecar replicates as files.
+pub const ALL: &str = "/var";
 pub const MONITOR: &str = "/var/spool/asterisk/monitor";
 
 struct Sidecar {
@@ -113,17 +115,24 @@ impl Pair {
         let root = Root {
             name: self.name.into(),
             path: self.roots[seat].clone(),
+            has_only_custom: false,
         };
-        let store = FolderInputs {
-            layout: Layout {
+        let layout = match self.name {
+            ALL => Layout::files_below(self.disks[seat].path(), &[]),
+            name => Layout {
                 roots: vec![root],
-                is_voicemail: self.name == VOICEMAIL,
+                is_voicemail: name == VOICEMAIL,
             },
+        };
+        let trash = Trash::in_folder(self.disks[seat].path());
+        let store = FolderInputs {
+            layout,
             seat,
             was_serving,
             asterisk: watch::channel(None).1,
+            configuration: watch::channel(None).1,
             contents,
-            trash: Trash::in_folder(self.disks[seat].path()),
+            trash,
             mwi: None,
             megabits_per_second: Some(0),
             sent_bytes: self.sent_bytes.clone(),
