@@ -16,3 +16,7 @@ calls:
   recover: true
 asterisk:
   managedDir: /etc/asterisk
+# backups:                        # backup.md of the manual
+#   schedule: "0 2 * * *"
+#   s3: {endpoint: "https://s3.example.com", bucket: office-pbx, credentialsFile: /etc/pbx-ha/backups.env}
+#   retention: {days: 30}

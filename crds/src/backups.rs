@@ -83,6 +83,14 @@ pub struct BackupsSpec {
     pub start_from: Option<StartFromSpec>,
 }
 
+impl BackupsSpec {
+    /// The files of a server that open the store or its archives.
+    pub fn secret_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let credentials = self.s3.iter().flat_map(|it| &it.credentials_file);
+        credentials.chain(self.start_from.iter().flat_map(|it| &it.identity_file))
+    }
+}
+
 /// A bucket of an S3-compatible store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

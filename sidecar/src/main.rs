@@ -3,13 +3,14 @@
 //! Reading order: [`config`] (the file), [`startup`] (the threads, and how the libraries are connected), [`daemon`] (the loop around the core),
 //! [`controller`] (all that may wait), [`listeners`] (what clients see). They use [`switchover`] (planned moves), [`kubernetes`] (API objects),
 //! [`peer_streams`] (TCP between sidecars), [`state_store`] (what survives a restart), [`address_commands`] (the user's `check` and `take`),
-//! [`host_checks`] (firewalls and upgrades of a server), [`metrics`] and [`tcp_listener`].
+//! [`backups`] (by schedule), [`host_checks`] (firewalls and upgrades of a server), [`metrics`] and [`tcp_listener`].
 //!
 //! Exit codes: 0 the node has left, 1 it could not go on, 2 the file is wrong.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod address_commands;
+mod backups;
 mod config;
 mod controller;
 mod daemon;

@@ -73,6 +73,11 @@ impl ObjectStore {
         server.wait().map(drop).context("end the S3 server")
     }
 
+    /// The next start is in this namespace, which has the same address.
+    pub fn move_to(&mut self, namespace: &Path) {
+        namespace.clone_into(&mut self.namespace);
+    }
+
     /// Starts a stopped server, and returns when it takes objects.
     pub fn start_again(&mut self) -> Result<()> {
         ensure!(self.server.is_none(), "the S3 server runs");

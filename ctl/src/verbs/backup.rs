@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use ureq::http::Method;
 
 use super::backup_services::Dumps;
+use super::backup_store;
 use crate::Outcome;
 use crate::archive_file::ArchiveFile;
 use crate::cluster::{Cluster, active_of};
@@ -40,6 +41,12 @@ pub struct Arguments {
     /// Take the data from this node [default: the active]
     #[arg(long)]
     node: Option<String>,
+    /// Show the archives in the destination of the backups by schedule
+    #[arg(long, conflicts_with_all = ["file", "include"])]
+    list: bool,
+    /// Have the active store an archive in that destination now
+    #[arg(long, conflicts_with_all = ["file", "include", "node", "list"])]
+    now: bool,
 }
 
 /// What an archive says of itself.
@@ -50,11 +57,13 @@ struct Contents {
     unreadable: Vec<Value>,
     /// It was added after the sidecar had written the manifest.
     has_mariadb: bool,
+    /// The services that could not be saved, each with `what` and `why`.
+    unsaved: Vec<Value>,
 }
 
 impl Contents {
     fn outcome(&self) -> Outcome {
-        if self.unreadable.is_empty() {
+        if self.unreadable.is_empty() && self.unsaved.is_empty() {
             Outcome::Done
         } else {
             Outcome::Problem
@@ -75,6 +84,13 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, arguments.node.as_deref())?;
+    let choose_node = || arguments.node.clone().map_or_else(|| source(&cluster), Ok);
+    if arguments.list {
+        return backup_store::list(&cluster.authorized(&choose_node()?)?, options);
+    }
+    if arguments.now {
+        return backup_store::make(&cluster, options);
+    }
     let given = arguments.file.as_deref().unwrap_or(Path::new(""));
     let is_piped = given == Path::new("-");
     ensure!(
@@ -91,26 +107,31 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         .then(|| ArchiveFile::create(given, &format!("{name}-{time}")))
         .transpose()?;
 
-    let node = arguments
-        .node
-        .clone()
-        .map_or_else(|| source(&cluster), Ok)?;
+    let node = choose_node()?;
     warn_of_omissions(&cluster, &node);
     let query = with_query("/v1/backup", &[("include", arguments.include.as_deref())]);
-    let dumps = Dumps::make(&cluster)?;
+    let dumps = Dumps::make(&cluster);
+    let unsaved = dumps.failures.iter();
+    let unsaved: Vec<_> = unsaved
+        .map(|(what, why)| json!({"what": what, "why": why}))
+        .collect();
     let archive = cluster
         .authorized(&node)?
         .transfer(Method::GET, &query, ())?
         .into_body()
         .into_reader();
     let failed = || format!("the backup from {node} failed, and is unusable");
-    let mut archive: Box<dyn Read> = match dumps {
-        Some(dumps) => Box::new(dumps.append_to(archive).with_context(failed)?),
-        None => Box::new(archive),
+    let mut archive: Box<dyn Read> = if dumps.is_empty() {
+        Box::new(archive)
+    } else {
+        Box::new(dumps.append_to(archive).with_context(failed)?)
     };
     let Some(mut saved) = saved else {
         let mut tee = Tee(archive, io::stdout().lock());
-        let contents = read(&mut tee).with_context(failed)?;
+        let contents = Contents {
+            unsaved,
+            ..read(&mut tee).with_context(failed)?
+        };
         io::copy(&mut tee, &mut io::sink())
             .and_then(|_| tee.1.flush())
             .with_context(failed)?;
@@ -125,11 +146,14 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     file.sync_all()
         .and_then(|()| file.rewind())
         .with_context(failed)?;
-    let contents = read(file).with_context(failed)?;
+    let contents = Contents {
+        unsaved,
+        ..read(file).with_context(failed)?
+    };
     let path = saved.persist()?;
     spinner.finish_and_clear();
 
-    let result = json!({"file": path.to_string_lossy(), "bytes": bytes, "manifest": contents.manifest, "unreadable": contents.unreadable});
+    let result = json!({"file": path.to_string_lossy(), "bytes": bytes, "manifest": contents.manifest, "unreadable": contents.unreadable, "unsavedServices": contents.unsaved});
     options.print(&result, || {
         plain(&format!(
             "Saved {} ({}) from {node}: {}",
@@ -230,6 +254,7 @@ fn describe(contents: &Contents) -> String {
         .into_iter()
         .flatten()
         .filter(|item| !contents.has_mariadb || item["what"] != "your database")
+        .chain(&contents.unsaved)
         .map(|item| (&item["what"], &item["why"]));
     for (what, why) in left_out.chain(
         contents

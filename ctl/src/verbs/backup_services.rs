@@ -1,87 +1,98 @@
-//! Adds the data of a server's services to a backup. Their commands need root, so the sidecar cannot.
+//! Adds the data of a server's services to a backup. Their commands need root, which this program has there.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek as _, Write};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use pbx_crds::copies::CopyLevel;
-use pbx_crds::role_services::BACKUP_FOLDER;
+use pbx_crds::role_services::{BACKUP_FOLDER, RoleService};
 use tar::{Archive, Builder, Header};
 
 use crate::cluster::Cluster;
 use crate::terminal;
 
-/// By service, the output of its `backup` on this server.
-pub struct Dumps(Vec<(String, File)>);
+/// The services' data on this server.
+#[derive(Default)]
+pub struct Dumps {
+    /// By service, the output of its `backup`.
+    files: Vec<(String, File)>,
+    /// By service, why there is none. The rest is saved all the same.
+    pub failures: Vec<(String, String)>,
+}
+
+/// `None` for a service without data.
+fn dump(service: &RoleService) -> Result<Option<File>> {
+    let run = |verb: &str, output: Stdio| {
+        let mut command = Command::new(&service.command[0]);
+        command.args(&service.command[1..]).arg(verb).stdout(output);
+        let ended = command.output().context("cannot run its command")?;
+        let errors = String::from_utf8_lossy(&ended.stderr);
+        ensure!(
+            ended.status.success(),
+            "its {verb} failed: {}",
+            errors.trim()
+        );
+        Ok(ended.stdout)
+    };
+    let checked = run("check", Stdio::piped())?;
+    let checked = String::from_utf8_lossy(&checked);
+    if !checked.lines().any(|line| line.starts_with("level=")) {
+        return Ok(None);
+    }
+    let file = tempfile::tempfile_in("/var/tmp").context("cannot make a file in /var/tmp")?;
+    run("backup", file.try_clone()?.into())?;
+    Ok(Some(file))
+}
 
 impl Dumps {
-    /// `None` without a service that has data.
-    pub fn make(cluster: &Cluster) -> Result<Option<Self>> {
+    pub fn make(cluster: &Cluster) -> Self {
+        let mut dumps = Self::default();
         let Cluster::Servers(server) = cluster else {
-            return Ok(None);
+            return dumps;
         };
         if server.config.vote_only {
-            let mut statuses = cluster.statuses().into_iter().filter_map(|(_, it)| it.ok());
-            let has_data = statuses.any(|it| !it.report.service_positions.is_empty());
-            ensure!(
-                !has_data,
-                "the services' data, such as a database, can be saved only on a server that has it: run this on the active"
-            );
+            let statuses = cluster.statuses().into_iter().filter_map(|(_, it)| it.ok());
+            let names: BTreeSet<_> = statuses
+                .flat_map(|it| it.report.service_positions.into_keys())
+                .collect();
+            let why = "it can be saved only on a server that has it: run this on the active";
+            dumps
+                .failures
+                .extend(names.into_iter().map(|name| (name, why.into())));
         }
-        let mut dumps = Vec::new();
-        for service in server
-            .config
-            .services
-            .iter()
-            .filter(|it| !it.command.is_empty())
-        {
-            let name = &service.name;
-            let run = |verb: &str| {
-                let mut command = Command::new(&service.command[0]);
-                command.args(&service.command[1..]).arg(verb);
-                command
-            };
-            let checked = run("check")
-                .output()
-                .with_context(|| format!("cannot run the command of {name}"))?;
-            let why = |stderr: &[u8]| {
-                format!(
-                    "cannot save {name}: {}",
-                    String::from_utf8_lossy(stderr).trim()
-                )
-            };
-            ensure!(checked.status.success(), why(&checked.stderr));
-            if !String::from_utf8_lossy(&checked.stdout)
-                .lines()
-                .any(|line| line.starts_with("level="))
-            {
-                continue;
+        let services = server.config.services.iter();
+        for service in services.filter(|it| !it.command.is_empty()) {
+            let name = service.name.clone();
+            match dump(service) {
+                Ok(file) => dumps.files.extend(file.map(|file| (name, file))),
+                Err(error) => dumps.failures.push((name, format!("{error:#}"))),
             }
-            let copies = cluster
-                .sidecar(&server.node)
-                .and_then(|it| it.status())
-                .map(|it| it.report.copies);
-            if copies
-                .unwrap_or_default()
-                .iter()
-                .any(|it| it.name == *name && it.level != CopyLevel::Current)
-            {
+        }
+        dumps.warn_of_old_copies(cluster, &server.node);
+        dumps
+    }
+
+    /// Whether there is nothing to add to an archive.
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    fn warn_of_old_copies(&self, cluster: &Cluster, node: &str) {
+        for (name, _) in &self.files {
+            let status = cluster.sidecar(node).and_then(|it| it.status());
+            let mut copies = status.iter().flat_map(|it| &it.report.copies);
+            if copies.any(|it| it.name == *name && it.level != CopyLevel::Current) {
                 terminal::warn(&format!(
                     "{name} is saved from this server, whose copy is not current: run this on the active"
                 ));
             }
-            let file =
-                tempfile::tempfile_in("/var/tmp").context("cannot make a file in /var/tmp")?;
-            let saved = run("backup").stdout(file.try_clone()?).output()?;
-            ensure!(saved.status.success(), why(&saved.stderr));
-            dumps.push((name.clone(), file));
         }
-        Ok((!dumps.is_empty()).then_some(Self(dumps)))
     }
 
     /// The sidecar's `archive` with the dumps at its end.
@@ -96,7 +107,7 @@ impl Dumps {
         }
         // gzip's checksum is at the end.
         std::io::copy(&mut source.into_inner(), &mut std::io::sink())?;
-        for (name, mut dump) in self.0 {
+        for (name, mut dump) in self.files {
             let mut header = Header::new_gnu();
             header.set_size(dump.metadata()?.len());
             header.set_mode(0o600);

@@ -3,6 +3,7 @@
 mod apply;
 mod backup;
 mod backup_services;
+mod backup_store;
 mod check;
 mod completion;
 mod console;

@@ -1,22 +1,26 @@
-//! `restore FILE`: adds a backup's data to the cluster.
+//! `restore FILE` and `restore --stored NAME`: adds a backup's data to the cluster.
 
 use std::fmt::Write as _;
 use std::fs::File;
-use std::io::{Read, stdin};
+use std::io::{BufReader, Cursor, Read, stdin};
 use std::path::{Path, PathBuf};
 
+use age::{Decryptor, Identity, IdentityFile};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::Value;
 use ureq::SendBody;
 use ureq::http::Method;
 
+use super::backup_store;
 use crate::Outcome;
 use crate::cluster::Cluster;
 use crate::options::Options;
 use crate::sidecar::{in_verbs, with_query};
 use crate::terminal::{self, plain};
 
+/// How a file of age begins.
+const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 /// The kinds of data in the report of a restore: their fields, and their names for people.
 const KINDS: [(&str, &str); 5] = [
     ("messages", "voicemail messages"),
@@ -29,15 +33,22 @@ const KINDS: [(&str, &str); 5] = [
 #[derive(Args)]
 pub struct Arguments {
     /// An archive of `backup`, or - for standard input
-    file: PathBuf,
+    #[arg(required_unless_present = "stored")]
+    file: Option<PathBuf>,
+    /// Take this archive of `backup --list` instead, or `latest`
+    #[arg(long, value_name = "NAME", conflicts_with = "file")]
+    stored: Option<String>,
+    /// The age identity that decrypts the archive; it does not leave this machine
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
     /// Overwrite keys, greetings, PINs and files that have changed since the backup
     #[arg(long)]
     replace: bool,
 }
 
-pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
-    let shown = arguments.file.display();
-    let path = &arguments.file;
+/// With its name, for messages.
+fn open_file(path: &Path) -> Result<(String, Box<dyn Read>)> {
+    let shown = path.display().to_string();
     ensure!(
         !path.is_dir(),
         "{shown} is a folder: pack it with tar -czf, and name that archive"
@@ -47,6 +58,34 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     } else {
         Box::new(File::open(path).with_context(|| format!("cannot read {shown}"))?)
     };
+    Ok((shown, file))
+}
+
+/// The archive itself, whether or not it is encrypted.
+fn decrypted(mut archive: Box<dyn Read>, identity: Option<&Path>) -> Result<Box<dyn Read>> {
+    let mut beginning = Vec::new();
+    let mut limited = archive.by_ref().take(AGE_MAGIC.len() as u64);
+    limited.read_to_end(&mut beginning)?;
+    let is_encrypted = beginning == AGE_MAGIC;
+    let archive = Cursor::new(beginning).chain(archive);
+    if !is_encrypted {
+        return Ok(Box::new(archive));
+    }
+    let path =
+        identity.context("it is encrypted: name the file of its age identity with --identity")?;
+    let unreadable = || format!("cannot read the age identity {}", path.display());
+    let file = BufReader::new(File::open(path).with_context(unreadable)?);
+    let identities = IdentityFile::from_buffer(file).with_context(unreadable)?;
+    let identities = identities.into_identities().with_context(unreadable)?;
+    let identities = identities.iter().map(|it| &**it as &dyn Identity);
+    let content = Decryptor::new(archive)?.decrypt(identities);
+    Ok(Box::new(content.with_context(|| {
+        format!("{} does not decrypt it", path.display())
+    })?))
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let local = arguments.file.as_deref().map(open_file).transpose()?;
     let cluster = Cluster::one(options, None)?;
     let sidecar = cluster.authorized(&cluster.active()?.report.node)?;
     if arguments.replace {
@@ -58,13 +97,24 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             ),
         )?;
     }
+    // After the question: a download that nobody reads is cut off.
+    let (shown, file) = if let Some(local) = local {
+        local
+    } else {
+        let wanted = arguments.stored.as_deref().unwrap_or_default();
+        let (name, stored) = backup_store::open(&sidecar, cluster.name(), wanted)?;
+        terminal::note(&format!("Restoring {name}."));
+        (name, Box::new(stored) as Box<dyn Read>)
+    };
+    let failed = || format!("cannot restore {shown}");
+    let file = decrypted(file, arguments.identity.as_deref()).with_context(failed)?;
     let spinner = terminal::spinner(&format!("restoring at {}", sidecar.node));
     let route = with_query(
         "/v1/restore",
         &[("replace", arguments.replace.then_some("true"))],
     );
     let response = sidecar.transfer(Method::POST, &route, SendBody::from_owned_reader(file));
-    let response = response.with_context(|| format!("cannot restore {shown}"))?;
+    let response = response.with_context(failed)?;
     let report: Value = sidecar.parse(&route, &sidecar.read(response)?)?;
     spinner.finish_and_clear();
     options.print(&report, || describe(&report) + "Asterisk's configuration files are not applied; they are in the archive's folder `configuration`.")?;

@@ -4,6 +4,7 @@
 //! In a pod the environment adds what only the pod knows: `POD_NAME`, `POD_UID`, `POD_IP`, `NODE_NAME`.
 
 mod address_commands;
+mod backups;
 mod interfaces;
 mod links;
 mod network;
@@ -11,6 +12,7 @@ mod node_values;
 mod services;
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -272,9 +274,11 @@ pub fn load_services(path: &Path) -> Result<runner::Settings, ConfigError> {
             .or(peer.addresses.first().map(|link| link.address));
         Some((peer.name, address?.ip()))
     };
+    let key = pbx_support::fs::metadata(&file.heartbeat.key_file);
     Ok(runner::Settings {
         node,
         group,
+        key_owner: key.ok().map(|key| (key.uid(), key.gid())),
         addresses: file.nodes.into_iter().filter_map(address_of).collect(),
         services: file.services,
     })
@@ -324,6 +328,7 @@ fn check(
     let links = links::plan(&file, usize::from(seat.0), &mut problems);
     interfaces::check(&file, &mut problems);
     services::check(&file, &mut problems);
+    backups::check(&file, &mut problems);
     check_managed_dir(&file, &mut problems);
     for folder in &file.asterisk.copied_folders {
         if let Some(problem) = copied_folders::problem(folder) {
@@ -587,6 +592,46 @@ kubernetes: {namespace: default, lease: office-witness, endpointSlice: {name: of
             next_problem: None,
         };
         check(serde_yaml::from_str(text).unwrap(), environment, Ok(keys))
+    }
+
+    #[test]
+    fn each_fault_of_backups_is_named() {
+        let problems = |backups: &str| {
+            let checked = check_text(&format!("{POD}backups: {backups}"), &pod_environment());
+            checked.err().unwrap_or_default().join("\n")
+        };
+        assert_eq!(
+            problems("{schedule: '0 2 * * *', folder: /mnt/backups, include: [all]}"),
+            ""
+        );
+        for (backups, field) in [
+            ("{}", "one destination"),
+            ("{folder: /mnt/b, schedule: daily}", "backups.schedule"),
+            ("{folder: /var/spool/asterisk/monitor/b}", "backups.folder"),
+            (
+                "{folder: /mnt/b, retention: {count: 0}}",
+                "backups.retention",
+            ),
+            ("{folder: /mnt/b, include: [outgoing]}", "backups.include"),
+            (
+                "{folder: /mnt/b, encryptTo: [AGE-SECRET-KEY-1X]}",
+                "backups.encryptTo[0]",
+            ),
+            (
+                "{s3: {endpoint: 'https://s3.example', bucket: b}}",
+                "credentialsFile",
+            ),
+            (
+                "{s3: {endpoint: 'https://a:SECRET@s3.example', bucket: b}}",
+                "backups.s3.endpoint",
+            ),
+        ] {
+            let said = problems(backups);
+            assert!(
+                said.contains(field) && !said.contains("SECRET-") && !said.contains(":SECRET"),
+                "{said}"
+            );
+        }
     }
 
     #[test]

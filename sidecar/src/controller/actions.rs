@@ -197,6 +197,8 @@ impl Controller {
                 desired.live_settings,
             );
         }
+        let backup_settings = &self.context.channels.backup_settings;
+        backup_settings.send_replace(Some(desired.backups));
         self.traffic.endpoints.on_ports(Some(desired.ports));
         if let Some(value) = self.settings.manual_requests.on_annotation(desired.request) {
             self.on_manual_request(&value);

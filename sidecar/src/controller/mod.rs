@@ -109,6 +109,7 @@ use self::traffic::TrafficState;
 pub use self::vip_events::VipState;
 use self::write_fault::WriteFaultState;
 use crate::address_commands::{Answer, Verb};
+use crate::backups::{BackupSettings, BackupState};
 use crate::config::ValidatedConfig;
 use crate::daemon::{CoreView, FromCore, ToCore};
 use crate::host_checks::HostFindings;
@@ -234,6 +235,10 @@ pub struct Channels {
     pub peer_states: watch::Sender<PeerStates>,
     /// What the checks of this server have found; the network thread writes it.
     pub host: watch::Sender<HostFindings>,
+    /// `None` until the resource is read.
+    pub backup_settings: watch::Sender<Option<BackupSettings>>,
+    /// The network thread writes it.
+    pub backups: watch::Sender<BackupState>,
     /// Asks for the calls by kind.
     pub call_count_requests: mpsc::Sender<CountRequest>,
     /// Clients ask what a switchover would do.
@@ -380,6 +385,7 @@ impl Controller {
         let mut peer_states = self.context.channels.peer_states.subscribe();
         peer_states.mark_changed();
         let mut host = self.context.channels.host.subscribe();
+        let mut backups = self.context.channels.backups.subscribe();
         loop {
             let wait = self.next_wait();
             tokio::select! {
@@ -404,6 +410,7 @@ impl Controller {
                 changed = self.context.channels.view.changed() => if changed.is_err() { return },
                 _ = replication.changed() => {}
                 _ = host.changed() => {}
+                _ = backups.changed() => {}
                 _ = peer_states.changed() => self.settings.adopt_pause(&self.context),
                 _ = terminate.recv() => {
                     self.shutdown.on_signal();
@@ -635,5 +642,13 @@ impl Controller {
             && (self.traffic.vips.is_ready() || self.traffic.vips.serves_unfenced(&self.context))
             && !self.asterisk.config.is_on_trial()
             && !self.asterisk.load_checks.is_asking_peers()
+            && !self.awaits_backup()
+    }
+
+    /// A new node may have to start from a backup. One that knows of a service does not wait until the network thread has seen that too.
+    fn awaits_backup(&self) -> bool {
+        self.context.channels.backups.borrow().holds_bid
+            && self.context.view().active.is_none()
+            && self.history.ledger().entries.is_empty()
     }
 }

@@ -210,8 +210,7 @@ impl Controller {
         let of_files = self.call_records_problem().or_else(refused_path_problem);
         let cannot_write = self.write_fault.problem(context, &self.health);
         let data_problems = data::data_problems(context);
-        let of_data = data_problems.first();
-        let of_data = of_data.map(|problem| problem.to_problem(&config.node));
+        let of_data = data_problems.first().map(|it| it.to_problem(&config.node));
         let asterisk = self.diagnosis.status(&self.asterisk);
         let incomplete = asterisk.problem(&config.node);
         let inputs = ReportInputs {
@@ -219,6 +218,7 @@ impl Controller {
             replication: &replication,
             data_problems: &data_problems,
             data: data::data_report(context),
+            backups: context.channels.backups.borrow().status(),
             is_on_trial: self.asterisk.config.is_on_trial(),
             lacks_database: self.standby_lacks_database(),
             is_catching_up: self.managed_version.is_awaited(),
@@ -363,6 +363,7 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
         replication: &[],
         data_problems: &[],
         data: None,
+        backups: None,
         // Peers must not take a sidecar that starts for one without the setting.
         server: ServerInputs {
             managed_dir: config

@@ -7,6 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{MAX_NODES, Role, Seat};
+use pbx_crds::backups::BackupsStatus;
 use pbx_crds::copies::{CopyLevel, CopyStatus, DataProblemStatus};
 use pbx_crds::data_holders::DataReport;
 use pbx_crds::health::HealthStatus;
@@ -33,6 +34,7 @@ pub struct ReportInputs<'a> {
     pub replication: &'a [CopyStatus],
     pub data_problems: &'a [DataProblemStatus],
     pub data: Option<DataReport>,
+    pub backups: Option<BackupsStatus>,
     pub server: ServerInputs,
     /// This node is new or was away, and the active's data is on the way.
     pub is_catching_up: bool,
@@ -123,7 +125,7 @@ pub fn build_report(
         copies: copies(inputs),
         data_problems: inputs.data_problems.to_vec(),
         data: inputs.data.clone(),
-        backups: None,
+        backups: inputs.backups.clone(),
         managed_dir: inputs.server.managed_dir.clone(),
         service_positions: inputs.server.service_positions.clone(),
         blocked_ports: inputs.server.blocked_ports.clone(),

@@ -3,11 +3,13 @@
 
 use kube::ResourceExt;
 use pbx_crds::PbxCluster;
+use pbx_crds::data_holders::DATA_AWAY;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::names::SWITCHOVER_ANNOTATION;
 use pbx_crds::switchover::LiveSettings;
 
 use super::ports::{self, SlicePort};
+use crate::backups::BackupSettings;
 
 /// The user's settings and requests for a running cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +20,8 @@ pub struct DesiredState {
     pub request: Option<String>,
     /// The Service's target ports.
     pub ports: Vec<SlicePort>,
+    /// With what the backups need of the status.
+    pub backups: BackupSettings,
 }
 
 /// The settings that `resource` asks for.
@@ -26,6 +30,20 @@ pub fn desired_state(resource: &PbxCluster) -> DesiredState {
         live_settings: LiveSettings::of(&resource.spec),
         request: resource.annotations().get(SWITCHOVER_ANNOTATION).cloned(),
         ports: ports::desired(&resource.spec.network.service_ports()),
+        backups: backup_settings(resource),
+    }
+}
+
+fn backup_settings(resource: &PbxCluster) -> BackupSettings {
+    let status = resource.status.as_ref();
+    let data = status.and_then(|it| it.data.as_ref());
+    let mut conditions = status.iter().flat_map(|it| &it.conditions);
+    let is_away = conditions.any(|it| it.type_ == DATA_AWAY);
+    BackupSettings {
+        spec: resource.spec.backups.clone(),
+        uid: resource.uid().unwrap_or_default(),
+        has_served: status.is_some_and(|it| !it.failover_history.is_empty()),
+        is_data_lost: is_away || data.is_some_and(|it| it.lost_at.is_some()),
     }
 }
 

@@ -24,6 +24,7 @@ use pbx_recorder::writer::RecorderHandle;
 use pbx_replication::StoredData;
 use tokio::sync::{broadcast, mpsc, watch};
 
+use crate::backups::StoredBackups;
 use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
 use crate::host_checks::HostChecks;
@@ -33,6 +34,9 @@ use crate::switchover::ForecastRequest;
 
 /// Requests of clients that wait for an answer; more are refused.
 const REQUESTS: usize = 16;
+
+/// What HTTP serves besides the state.
+pub type Served = (StoredData, StoredBackups, HostChecks);
 
 /// The listeners' inputs from the rest of the sidecar.
 pub struct ListenerInputs {
@@ -60,7 +64,7 @@ pub struct ListenerInputs {
 pub fn start(
     inputs: &ListenerInputs,
     view: watch::Receiver<Arc<View>>,
-    served: (StoredData, HostChecks),
+    served: Served,
     streams: &mut PeerStreams,
 ) {
     let (requests, requests_rx) = mpsc::channel(REQUESTS);

@@ -14,22 +14,15 @@ use pbx_compat::sysadm::{Hub, Sysadm};
 use pbx_crds::error_chain::chain;
 use pbx_crds::sidecar_doors::{DroongaDoor, HaastDoor, HeartbeatDoor, SysadmDoor, WebrtcDoor};
 use pbx_peer::stream::{Routes, Service};
-use pbx_replication::StoredData;
 use pbx_support::metrics::count_reason;
 use tokio::net::TcpListener;
 
 use super::http::Transport;
 use super::{ListenerInputs, ami_hub, heartbeat, http, webrtc};
-use crate::host_checks::HostChecks;
 use crate::tcp_listener;
 
 /// Opens the listeners; those that also serve peers subscribe to `routes`.
-pub fn open(
-    inputs: &ListenerInputs,
-    api: &ApiContext,
-    served: (StoredData, HostChecks),
-    routes: &mut Routes,
-) {
+pub fn open(inputs: &ListenerInputs, api: &ApiContext, served: super::Served, routes: &mut Routes) {
     let doors = &inputs.config.file.doors;
     let (token, reread) = Token::load_and_watch(doors.token_file.clone());
     tokio::spawn(reread);
@@ -208,7 +201,7 @@ fn open_droonga(inputs: &ListenerInputs, api: &ApiContext, interface: &DroongaDo
 fn open_http(
     inputs: &ListenerInputs,
     api: &ApiContext,
-    (token, (stored_data, host)): (Token, (StoredData, HostChecks)),
+    (token, (stored_data, stored_backups, host)): (Token, super::Served),
     (sysadm, droonga, ami): (Option<Sysadm>, Option<Droonga>, Option<axum::Router>),
     streams: &mut Routes,
 ) {
@@ -220,6 +213,7 @@ fn open_http(
         token,
         is_token_required: inputs.config.file.doors.http.require_token,
         stored_data,
+        stored_backups,
         host,
         sysadm,
         droonga,

@@ -1,6 +1,7 @@
 //! Counters and gauges of a sidecar, in OpenMetrics text. What changes with every beat is an atomic; nothing here is locked.
 
 mod ami_hub;
+mod backups;
 #[cfg(test)]
 mod sample_tests;
 
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 pub use ami_hub::AmiHubMetrics;
+pub use backups::BackupMetrics;
 use pbx_calls::metrics::CallMetrics;
 use pbx_health::metrics::HealthMetrics;
 use pbx_peer::heartbeat::metrics::HeartbeatMetrics;
@@ -25,6 +27,7 @@ use prometheus_client::registry::Registry;
 pub struct Metrics {
     pub heartbeat: HeartbeatMetrics,
     pub replication: ReplicationMetrics,
+    pub backups: BackupMetrics,
     /// 1 while this node serves.
     pub active: Gauge,
     /// 1 while this node is paused for maintenance.
@@ -96,6 +99,7 @@ impl Metrics {
             ami_hub,
             heartbeat: HeartbeatMetrics::new(metrics_registry, peers, links),
             replication: ReplicationMetrics::new(metrics_registry),
+            backups: BackupMetrics::new(metrics_registry),
             fence: FenceMetrics::new(metrics_registry),
             active: register(metrics_registry, "active", "1 while this node serves"),
             paused: register(metrics_registry, "paused", "1 during maintenance"),

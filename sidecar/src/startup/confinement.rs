@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use pbx_crds::backups::{BackupsSpec, CLAIM_MOUNTS, SECRET_MOUNTS};
 use pbx_crds::names::ASTDB_MOUNT;
 use pbx_peer::heartbeat::key_files::next_of;
 use pbx_support::fs::{self, Confinement, LinkTargets};
@@ -70,6 +71,15 @@ pub fn build(config: &ValidatedConfig, path: &Path) -> Confinement {
             .and_then(|it| it.kubeconfig.as_deref()),
     ];
     for secret in secrets.into_iter().flatten() {
+        confinement.hide(secret);
+    }
+    // By their names alone: a network file system that hangs must not keep the sidecar from starting.
+    let folder = file.backups.iter().filter_map(|it| it.folder.as_deref());
+    for folder in folder.chain([Path::new(CLAIM_MOUNTS)]) {
+        confinement.allow(folder, LinkTargets::Any);
+    }
+    confinement.hide(Path::new(SECRET_MOUNTS));
+    for secret in file.backups.iter().flat_map(BackupsSpec::secret_files) {
         confinement.hide(secret);
     }
     // Asterisk's own transports may use the same certificate.

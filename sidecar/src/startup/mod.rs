@@ -21,6 +21,7 @@ use tokio::runtime::{Builder, LocalOptions, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{broadcast, mpsc, watch};
 
+use crate::backups::{BackupSettings, BackupState};
 use crate::config::ValidatedConfig;
 use crate::controller::{Controller, Jobs, KubeObjects, VipState};
 use crate::daemon::{Daemon, ToCore};
@@ -42,6 +43,7 @@ const QUEUE: usize = 1024;
 const REQUESTS: usize = 16;
 
 /// Runs the node until it has left the cluster.
+#[allow(clippy::too_many_lines, reason = "one line for each queue")]
 pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     install_tls_provider()?;
     let records = RecordStore::open(&config.file.record_dir)?;
@@ -73,12 +75,15 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (forecasts, forecast_requests) = mpsc::channel(1);
     let (sync_tx, sync_requests) = mpsc::channel(pbx_replication::sync::QUEUE_CAPACITY);
     let (arrivals_tx, traffic_arrivals) = mpsc::channel(1);
+    let (backup_settings, backup_settings_rx) = watch::channel(BackupSettings::at_start(&config));
     let channels = controller::Channels {
         traffic: watch::Sender::new(traffic_at_start(&config)),
         traffic_arrivals,
         replication: watch::Sender::default(),
         peer_states: watch::Sender::default(),
         host: watch::Sender::default(),
+        backup_settings,
+        backups: watch::Sender::new(BackupState::at_start(&config)),
         sync_requests: sync_tx,
         call_losses: losses_rx,
         handover_notices: handover_tx,
@@ -124,6 +129,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         replication: channels.replication.clone(),
         peer_states: channels.peer_states.clone(),
         host: channels.host.clone(),
+        backups: (backup_settings_rx, channels.backups.clone()),
         losses,
         traffic: channels.traffic.subscribe(),
         traffic_arrivals: arrivals_tx,

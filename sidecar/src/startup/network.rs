@@ -15,6 +15,7 @@ use pbx_support::role::RoleState;
 use pbx_vip::plan::VipPlan;
 use tokio::sync::{mpsc, watch};
 
+use crate::backups::{self, BackupSettings, BackupState};
 use crate::config::ValidatedConfig;
 use crate::daemon::ToCore;
 use crate::host_checks::{HostChecks, HostFindings};
@@ -51,6 +52,11 @@ pub struct NetworkInputs {
     pub peer_states: watch::Sender<crate::peer_streams::reports::PeerStates>,
     /// What the checks of this server have found.
     pub host: watch::Sender<HostFindings>,
+    /// The settings of the backups by schedule, and their state.
+    pub backups: (
+        watch::Receiver<Option<BackupSettings>>,
+        watch::Sender<BackupState>,
+    ),
     /// Requests for the calls by kind.
     pub call_count_requests: mpsc::Receiver<CountRequest>,
 }
@@ -113,6 +119,15 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         metrics: metrics.replication.clone(),
     };
     let stored_data = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
+    let stored_backups = backups::start(backups::Inputs {
+        config: config.clone(),
+        settings: inputs.backups.0,
+        state: inputs.backups.1,
+        role: inputs.role.clone(),
+        view: view.clone(),
+        data: stored_data.backups.clone(),
+        metrics: metrics.backups.clone(),
+    });
     let plan = config.vip_plan.as_ref();
     let ports = |protocol| {
         plan.map(|it| it.service_ports(protocol))
@@ -144,7 +159,8 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         count_requests: inputs.call_count_requests,
     });
     streams.exchange_configurations(inputs.configurations);
-    listeners::start(&inputs.listeners, view, (stored_data, host), &mut streams);
+    let served = (stored_data, stored_backups, host);
+    listeners::start(&inputs.listeners, view, served, &mut streams);
     streams.listen(metrics);
     // Keep the runtime, and with it the spawned tasks, alive.
     std::future::pending::<()>().await;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use pbx_asterisk::config::{ports_in, user_files};
+use pbx_crds::backups::BackupsSpec;
 
 use super::{Finding, Verdict};
 use crate::cluster::server::{DEFAULT_FILE, Server};
@@ -25,6 +26,8 @@ pub fn check(server: &Server) -> Vec<Finding> {
         sidecar_file(&server.path),
         secret(&config.heartbeat.key_file),
     ];
+    let of_backups = config.backups.iter().flat_map(BackupsSpec::secret_files);
+    findings.extend(of_backups.map(|path| secret(path)));
     findings.push(config.doors.token_file.as_deref().map_or_else(
         || {
             Finding::warning(

@@ -4,6 +4,7 @@ use anyhow::Result;
 use jiff::Timestamp;
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
+use pbx_crds::backups::BackupsStatus;
 use pbx_crds::copies::{COPY_BEHIND, CopyLevel, CopyStatus, names_at, why_behind};
 use pbx_crds::data_holders::DATA_CONDITIONS;
 use pbx_crds::health::{HealthLevel, HealthStatus};
@@ -53,6 +54,9 @@ pub struct Overview {
     /// One that is under way.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,
+    /// While backups are set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupsStatus>,
     pub nodes: Vec<Node>,
     pub problems: Vec<Problem>,
     /// What a reader should know, though it need not be a problem.
@@ -134,6 +138,7 @@ impl Overview {
             active: active.map(|node| node.name.clone()),
             calls: None,
             switchover,
+            backups: facts.backups(),
             problems,
             notes: facts
                 .why_none_answers()
@@ -186,6 +191,25 @@ impl Facts<'_> {
         self.statuses
             .iter()
             .filter_map(|(_, status)| Some(&status.as_ref().ok()?.report))
+    }
+
+    /// What the nodes tell of the backups; the operator's status fills the gaps.
+    fn backups(&self) -> Option<BackupsStatus> {
+        let written = self.current_status().and_then(|it| it.backups.as_ref());
+        let told: Vec<_> = self
+            .reports()
+            .filter_map(|it| it.backups.as_ref())
+            .collect();
+        let mut all = told.iter().copied().chain(written);
+        let mut backups = all
+            .clone()
+            .find(|it| it.last_good_at.is_some())
+            .or(all.next())?
+            .clone();
+        if !told.is_empty() {
+            backups.problems = told.iter().flat_map(|it| it.problems.clone()).collect();
+        }
+        Some(backups)
     }
 
     fn answer_of(&self, name: &str) -> Option<&Result<Status>> {
@@ -379,6 +403,9 @@ impl Facts<'_> {
                     .map(|problem| problem.to_problem(&report.node)),
             );
         }
+        let backups = self.backups().unwrap_or_default();
+        let of_backups = backups.problems.iter();
+        problems.extend(of_backups.map(|it| problem(&it.reason, it.message.clone())));
         let is_paused = self
             .resource
             .is_some_and(|(object, _)| object["spec"]["paused"] == true);
@@ -398,7 +425,8 @@ impl Facts<'_> {
                 format!("failovers are paused{place}: `{program} resume` ends that"),
             ));
         }
-        if nodes.iter().any(|node| node.state.is_some())
+        if !backups.is_starting()
+            && nodes.iter().any(|node| node.state.is_some())
             && nodes
                 .iter()
                 .all(|node| node.state != Some(NodeState::Active))
@@ -446,8 +474,11 @@ impl Facts<'_> {
                     .iter()
                     .map(|problem| problem.to_problem(&node.name))
             });
+            let of_backups = status.backups.iter().flat_map(|it| &it.problems);
+            let of_backups = of_backups.filter(|it| it.reason == *reason);
             let mut messages = conditions
                 .map(|condition| condition.message.clone())
+                .chain(of_backups.map(|it| it.message.clone()))
                 .chain(of_data.map(|problem| problem.message));
             problems.push(problem(
                 reason,

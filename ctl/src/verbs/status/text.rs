@@ -45,6 +45,17 @@ pub fn screen(overview: &Overview, is_wide: bool, now: Timestamp) -> String {
                 .unwrap_or_default()
         );
     }
+    if let Some(backups) = &overview.backups {
+        let _ = match &backups.last_good_at {
+            Some(time) => writeln!(
+                text,
+                "Last backup: {} ({} ago).",
+                local_time(time.0),
+                age(time.0, now)
+            ),
+            None => writeln!(text, "Last backup: none is known."),
+        };
+    }
     for note in &overview.notes {
         let _ = writeln!(text, "{}", plain(note));
     }

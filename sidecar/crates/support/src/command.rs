@@ -1,5 +1,6 @@
 //! Runs a user's command with limits on time and output, and kills its process group afterwards.
 
+use std::fs::File;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -47,6 +48,20 @@ pub async fn run_bounded(
     input: &[u8],
     limit: Duration,
 ) -> CommandOutcome {
+    run(command, environment, (input, Stdio::piped()), limit).await
+}
+
+/// As [`run_bounded`], but all of the standard output goes into `file`.
+pub async fn run_into_file(command: &[String], file: File, limit: Duration) -> CommandOutcome {
+    run(command, &[], (b"", file.into()), limit).await
+}
+
+async fn run(
+    command: &[String],
+    environment: &[(&str, &str)],
+    (input, output): (&[u8], Stdio),
+    limit: Duration,
+) -> CommandOutcome {
     let [program, arguments @ ..] = command else {
         return CommandOutcome::NotStarted(std::io::ErrorKind::InvalidInput.into());
     };
@@ -54,7 +69,7 @@ pub async fn run_bounded(
         .args(arguments)
         .envs(environment.iter().copied())
         .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
+        .stdout(output)
         .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true)

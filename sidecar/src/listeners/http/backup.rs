@@ -49,7 +49,9 @@ pub async fn save(
         Err(refused) => Err(refused),
     };
     match begun {
-        Ok(Archive { manifest, chunks }) => {
+        Ok(Archive {
+            manifest, chunks, ..
+        }) => {
             tracing::info!(%from, ?manifest, "audit: a backup by HTTP");
             count_reason(&shared.metrics.actions, "Backup");
             let body = Body::from_stream(chunks.into_stream());
@@ -186,11 +188,12 @@ pub(super) fn bad_query(query: &str, known: &str) -> ErrorResponse {
     refused(StatusCode::BAD_REQUEST, "BadQuery", message)
 }
 
-fn backup_error(refusal: &BackupError) -> ErrorResponse {
+pub(super) fn backup_error(refusal: &BackupError) -> ErrorResponse {
     let (status, reason) = match refusal {
         BackupError::Busy => (StatusCode::CONFLICT, "Busy"),
         BackupError::NoFolder(_) => (StatusCode::NOT_FOUND, "NoSuchFolder"),
         BackupError::AstDbNotLoaded => (StatusCode::SERVICE_UNAVAILABLE, "NotKnown"),
+        BackupError::AstDbFull => (StatusCode::INSUFFICIENT_STORAGE, "Unwritable"),
         BackupError::Configuration(_) => (StatusCode::INTERNAL_SERVER_ERROR, "Unreadable"),
         BackupError::VoteOnly => (StatusCode::CONFLICT, "VoteOnly"),
         BackupError::ShuttingDown => (StatusCode::SERVICE_UNAVAILABLE, "Ending"),

@@ -1,6 +1,6 @@
 //! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections), [`operator`] (its TLS), [`access`] (who may read),
 //! [`status`] (read-only endpoints),
-//! [`events`], [`page`] and [`page_events`] (for browsers), [`flights`] (the flight recorder), [`actions`], [`backup`], [`trash`], [`server_routes`] and [`call_records`] (these need the token), [`forecast`] (a switchover's dry run),
+//! [`events`], [`page`] and [`page_events`] (for browsers), [`flights`] (the flight recorder), [`actions`], [`backup`], [`stored_backups`], [`trash`], [`server_routes`] and [`call_records`] (these need the token), [`forecast`] (a switchover's dry run),
 //! [`forward`] (requests for another node), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
 //! clients leave).
 //!
@@ -21,6 +21,7 @@ mod page_events;
 mod server;
 mod server_routes;
 mod status;
+mod stored_backups;
 mod trash;
 mod websocket;
 
@@ -47,6 +48,7 @@ use self::access::Access;
 use self::events::JobList;
 pub use self::operator::OperatorPort;
 pub use self::server::{Transport, serve};
+use crate::backups::StoredBackups;
 use crate::host_checks::HostChecks;
 use crate::kubernetes::operator_trust::OperatorTrust;
 use crate::metrics::Metrics;
@@ -75,6 +77,8 @@ pub struct HttpInputs {
     pub is_token_required: bool,
     /// Archives, call records and the managed folder.
     pub stored_data: StoredData,
+    /// The destination of `backups`.
+    pub stored_backups: StoredBackups,
     /// Probes the peers' ports.
     pub host: HostChecks,
     /// SysAdm's events, if they are served.
@@ -97,6 +101,7 @@ struct HttpState {
     api: ApiContext,
     token: Token,
     backups: Backups,
+    stored_backups: StoredBackups,
     call_records: CallRecords,
     managed_dir: Option<ManagedDir>,
     host: HostChecks,
@@ -137,6 +142,7 @@ pub fn router(inputs: HttpInputs) -> Router {
         api: inputs.api,
         token: inputs.token,
         backups: inputs.stored_data.backups,
+        stored_backups: inputs.stored_backups,
         call_records: inputs.stored_data.call_records,
         managed_dir: inputs.stored_data.managed_dir,
         host: inputs.host,
@@ -168,6 +174,11 @@ pub fn router(inputs: HttpInputs) -> Router {
         .route(PROOF_PATH, get(server_routes::proof))
         .route("/v1/blocked-ports", get(server_routes::blocked_ports))
         .route("/v1/backup", get(backup::save))
+        .route(
+            "/v1/backups",
+            get(stored_backups::list).post(stored_backups::make),
+        )
+        .route("/v1/backups/{name}", get(stored_backups::read))
         .route("/v1/call-records/{*file}", get(call_records::read))
         .route("/v1/configurations", get(backup::configurations))
         .route("/v1/configurations/{hash}", get(backup::configuration))

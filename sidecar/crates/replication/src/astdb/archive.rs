@@ -35,6 +35,12 @@ impl AstDbReplica {
         self.replica.index.counts().live
     }
 
+    /// The value of one key.
+    pub fn value(&self, key: &str) -> Option<Box<str>> {
+        let entry = self.replica.index.get(key.as_bytes())?;
+        entry.wanted().map(|value| value.0.clone())
+    }
+
     /// Whether this node has all of the active's keys, or had them when that last served.
     pub fn is_complete(&self) -> bool {
         if self.replica.index.is_active() {

@@ -5,12 +5,14 @@ use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use axum::body::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::Stream;
 use pbx_crds::error_chain::chain;
+use pbx_crds::role_services::BACKUP_FOLDER;
 use pbx_support::clock::unix_time;
 use serde::Serialize;
 use tar::{Builder, EntryType, Header};
@@ -22,6 +24,7 @@ use super::CLIENT_TIMEOUT;
 use super::entry::{Entry, EntryBody};
 use super::format::{LEFT_OUT, LeftOutFile, MANIFEST, Manifest, archive_path};
 use super::throttle::Throttle;
+use crate::services::dumps::Dump;
 
 /// Chunks of the archive that wait for the reader.
 const CHUNK_QUEUE_CAPACITY: usize = 2;
@@ -81,13 +84,28 @@ impl LeftOutFiles {
 pub struct ChunkSender {
     runtime: Handle,
     chunks: mpsc::Sender<Chunk>,
+    /// How long the reader may leave a chunk.
+    patience: Duration,
 }
 
 impl ChunkSender {
     pub fn new() -> (Self, Chunks) {
         let (chunks, chunk_rx) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
         let runtime = Handle::current();
-        (Self { runtime, chunks }, Chunks(chunk_rx))
+        let sender = Self {
+            runtime,
+            chunks,
+            patience: CLIENT_TIMEOUT,
+        };
+        (sender, Chunks(chunk_rx))
+    }
+
+    /// For a reader that has timeouts of its own, and pauses while it uploads a part.
+    pub fn without_timeout(self) -> Self {
+        Self {
+            patience: Duration::MAX,
+            ..self
+        }
     }
 
     /// Writes an archive of the manifest and what `fill` adds.
@@ -110,7 +128,7 @@ impl ChunkSender {
     }
 
     fn send(&self, chunk: Chunk) -> io::Result<()> {
-        let sent = async { timeout(CLIENT_TIMEOUT, self.chunks.send(chunk)).await };
+        let sent = async { timeout(self.patience, self.chunks.send(chunk)).await };
         match self.runtime.block_on(sent) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::Error::new(ErrorKind::BrokenPipe, "the reader is gone")),
@@ -170,6 +188,24 @@ impl ArchiveWriter {
             text.push(b'\n');
         }
         self.add_bytes(path, &text)
+    }
+
+    /// Adds a service's data. One that ends early fails the archive, since half a dump would look whole.
+    pub fn add_dump(&mut self, dump: &Dump) -> io::Result<()> {
+        let mut header = header(EntryType::Regular, dump.bytes);
+        header.set_mode(0o600);
+        let mut content = PaddedReader {
+            file: &dump.content,
+            error: None,
+            throttle: &mut self.throttle,
+        };
+        let path = Path::new(BACKUP_FOLDER).join(&dump.service);
+        let exact = (&mut content).take(dump.bytes);
+        self.tar.append_data(&mut header, path, exact)?;
+        content.error.map_or(Ok(()), |error| {
+            let why = format!("the data of {} broke off: {error}", dump.service);
+            Err(io::Error::other(why))
+        })
     }
 
     pub fn add_entry(&mut self, Entry { path, body }: Entry) -> io::Result<()> {
@@ -241,13 +277,13 @@ fn header(kind: EntryType, bytes: u64) -> Header {
 }
 
 /// Yields zeros once the file fails or ends: its size is in the tar header already, and the offsets of all later entries depend on it.
-struct PaddedReader<'a> {
-    file: File,
+struct PaddedReader<'a, R> {
+    file: R,
     error: Option<io::Error>,
     throttle: &'a mut Throttle,
 }
 
-impl Read for PaddedReader<'_> {
+impl<R: Read> Read for PaddedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.error.is_none() {
             match self.file.read(buffer) {

@@ -8,6 +8,7 @@
 //!  voicemail/default/100/INBOX/msg0000.txt   as Asterisk keeps them
 //!  folders/var/lib/asterisk/moh/a.wav        further folders, by their paths
 //!  spool/monitor/a.wav                       those of them that are in /var/spool/asterisk
+//!  services/mariadb                          on servers: the output of a service's `backup`
 //!  left-out.jsonl                            a line for each file that could not be saved, if any; last
 //! ```
 //!
@@ -49,6 +50,9 @@ pub struct Manifest {
     pub version: String,
     /// The cluster's name.
     pub cluster: String,
+    /// Of a stored archive: what tells the cluster from others of its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<String>,
     /// The node that wrote the archive.
     pub node: String,
     /// That node's role: `active` or `standby`.
@@ -162,7 +166,7 @@ pub enum EntryKind {
     File(PathBuf),
     /// Lines of files that could not be saved.
     LeftOut,
-    /// What `pbxctl backup` has added of a service.
+    /// A service's data.
     Service,
     /// A file that is not part of the format.
     Foreign,

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Reading order: `format` (what is in an archive); `save`, [`folders`], `entry` and `archive_writer`; `archive_reader` (reading an untrusted archive),
-//! `staged_archive`, `restore`, `folder_import`, `placing` and `report`; `from_trash` and `forward`; `throttle`; and `revisions` (the last
+//! `staged_archive`, `restore`, `folder_import`, `placing` and `report`; `from_trash` and `forward`; `identity` and `start` (for backups by schedule); `throttle`; and `revisions` (the last
 //! configurations). A backup or restore streams on a thread of its own and keeps some hundred kilobytes in memory; a restore also all keys and
 //! registrations. Not here: the HTTP routes and their authorization, and Kubernetes' objects.
 
@@ -20,6 +20,7 @@ pub mod folders;
 mod format;
 mod forward;
 mod from_trash;
+mod identity;
 pub(crate) mod placing;
 mod report;
 mod restore;
@@ -28,6 +29,7 @@ mod revisions;
 mod sample_tests;
 mod save;
 mod staged_archive;
+mod start;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -50,7 +52,7 @@ pub use self::from_trash::TrashError;
 pub use self::report::RestoreReport;
 pub use self::restore::RestoreError;
 pub use self::revisions::Revisions;
-pub use self::save::{Archive, BackupError};
+pub use self::save::{Archive, BackupError, Unattended};
 use crate::disk::DiskThread;
 use crate::task_queue::TaskQueue;
 use crate::trash::Trash;
@@ -139,6 +141,7 @@ impl Backups {
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").into(),
             cluster: self.settings.cluster.clone(),
+            identity: None,
             node: self.settings.node.clone(),
             role: role.into(),
             created_at: Timestamp::now(),

@@ -18,7 +18,7 @@ use super::format::KeyLine;
 use super::placing::NOT_ACTIVE;
 use super::report::RestoreReport;
 use super::staged_archive::{StagedArchive, Targets};
-use super::{Backups, CLIENT_TIMEOUT, on_disk_thread};
+use super::{Backups, CLIENT_TIMEOUT, identity, on_disk_thread};
 use crate::astdb::{AstDbReplica, RestoreOutcome};
 use crate::registrations::Registration;
 use crate::voicemail::import::Staging;
@@ -57,23 +57,57 @@ pub enum RestoreError {
     ShuttingDown,
 }
 
+/// The kinds of restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Restore {
+    /// On the active: what has changed since is kept.
+    Add,
+    /// On the active: it is overwritten.
+    Replace,
+    /// On a new node, while none is active.
+    Start,
+}
+
 impl Backups {
     /// Restores the archive in `body`. The restore continues if the future is dropped.
     pub async fn restore(&self, body: Body, replaces: bool) -> Result<RestoreReport, RestoreError> {
-        self.check_ready().await?;
+        let kind = if replaces {
+            Restore::Replace
+        } else {
+            Restore::Add
+        };
+        self.run(body, kind).await
+    }
+
+    pub(super) async fn run(
+        &self,
+        body: Body,
+        kind: Restore,
+    ) -> Result<RestoreReport, RestoreError> {
+        self.check_ready(kind).await?;
         let permit = self.try_acquire().ok_or(RestoreError::Busy)?;
         let (backups, runtime) = (self.clone(), Handle::current());
-        let work = move || backups.run_restore(&runtime, body, replaces, permit);
+        let work = move || backups.run_restore(&runtime, body, kind, permit);
         let outcome = on_disk_thread("restore", work).await;
         outcome.ok_or(RestoreError::ShuttingDown)?
     }
 
-    async fn check_ready(&self) -> Result<(), RestoreError> {
+    fn may_write(&self, kind: Restore) -> bool {
+        match kind {
+            Restore::Add | Restore::Replace => self.is_active(),
+            Restore::Start => !self.role.borrow().has_active,
+        }
+    }
+
+    async fn check_ready(&self, kind: Restore) -> Result<(), RestoreError> {
         if self.settings.is_vote_only {
             return Err(RestoreError::VoteOnly);
         }
-        if !self.is_active() {
+        if !self.may_write(kind) {
             return Err(RestoreError::NotActive);
+        }
+        if kind == Restore::Start {
+            return Ok(());
         }
         match self.astdb.run(|replica| replica.is_complete()).await {
             Some(true) => Ok(()),
@@ -86,9 +120,10 @@ impl Backups {
         &self,
         runtime: &Handle,
         body: Body,
-        replaces: bool,
+        kind: Restore,
         _permit: OwnedSemaphorePermit,
     ) -> Result<RestoreReport, RestoreError> {
+        let replaces = kind != Restore::Add;
         let mut reader = BodyReader {
             runtime,
             stream: body.into_data_stream(),
@@ -99,13 +134,17 @@ impl Backups {
             None => Ok(self.targets(replaces)?),
         };
         let mut staged = StagedArchive::read(&mut reader, targets)?;
-        runtime.block_on(self.check_ready())?;
-        let mut report = staged.commit_files(replaces, || self.is_active());
+        runtime.block_on(self.check_ready(kind))?;
+        let mut report = staged.commit_files(replaces, || self.may_write(kind));
+        // An older release saves it like any key, and so does the trash.
+        staged.keys.retain(|line| *line.key != *identity::KEY);
         runtime.block_on(async {
             self.refresh_mwi(&mut report).await;
-            self.apply_keys(staged.keys, replaces, &mut report).await;
-            self.apply_registrations(staged.registrations, &mut report)
-                .await;
+            self.apply_keys(staged.keys, kind, &mut report).await;
+            if kind != Restore::Start {
+                self.apply_registrations(staged.registrations, &mut report)
+                    .await;
+            }
         });
         Ok(report)
     }
@@ -132,10 +171,11 @@ impl Backups {
         }
     }
 
-    async fn apply_keys(&self, mut keys: Vec<KeyLine>, replaces: bool, report: &mut RestoreReport) {
+    async fn apply_keys(&self, mut keys: Vec<KeyLine>, kind: Restore, report: &mut RestoreReport) {
+        let replaces = kind != Restore::Add;
         self.astdb.run(AstDbReplica::refresh).await;
         while !keys.is_empty() {
-            if !self.is_active() {
+            if !self.may_write(kind) {
                 report.keys.left += keys.len();
                 return report.add_skipped("keys", NOT_ACTIVE);
             }
@@ -167,6 +207,10 @@ impl Backups {
                 report.keys.left += 1;
                 report.add_skipped(&*line.key, reason);
             }
+        }
+        // A cold standby's Asterisk gets them from the index when it starts.
+        if kind == Restore::Start && self.asterisk.borrow().is_none() {
+            return;
         }
         let written = timeout(WRITE_TIMEOUT, async {
             while self.astdb.run(|replica| replica.pending_writes()).await > Some(0) {

@@ -22,9 +22,10 @@ use super::format::{
     CONFIGURATION, Counts, KEYS, KeyLine, LeftOut, Manifest, REGISTRATIONS, RegistrationLine,
     VOICEMAIL, page_path,
 };
-use super::{Backups, on_disk_thread};
+use super::{Backups, identity, on_disk_thread};
 use crate::astdb::AstDbReplica;
 use crate::disk::RawPath;
+use crate::services::dumps::{self, Dump};
 use crate::trash;
 use crate::voicemail::export;
 
@@ -35,6 +36,8 @@ const REGISTRATIONS_PER_FILE: usize = 200;
 /// Asterisk's database is read within this after a start.
 const ASTDB_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const NEWEST_CHANGES: &str = "newest changes";
+const SINGLE_FILES: &str = "single files";
 
 /// Why there is no archive.
 #[derive(Debug, Error)]
@@ -52,6 +55,9 @@ pub enum BackupError {
         "this node does not know yet what is in Asterisk's database: ask again in some seconds, or ask another node"
     )]
     AstDbNotLoaded,
+    /// The cluster's identity cannot be stored.
+    #[error("AstDB has no room for the cluster's identity: delete keys that you do not need")]
+    AstDbFull,
     /// The user's configuration files cannot be read.
     #[error("Asterisk's files cannot be read")]
     Configuration(#[from] ConfigError),
@@ -72,6 +78,19 @@ pub struct Archive {
     pub manifest: Manifest,
     /// The archive's bytes.
     pub chunks: Chunks,
+    /// What it should hold and does not, each with the reason.
+    pub gaps: Vec<String>,
+}
+
+/// What differs for an archive that goes to a store.
+#[derive(Clone, Debug)]
+pub struct Unattended {
+    /// For the manifest.
+    pub identity: String,
+    /// The services whose data is added, if they have any.
+    pub services: Vec<String>,
+    /// Why this node may lack data that another has.
+    pub doubt: Option<String>,
 }
 
 /// What goes into an archive.
@@ -82,6 +101,32 @@ struct BackupPlan {
     registrations: Option<usize>,
     folders: Vec<Folder>,
     outdated: Option<String>,
+    dumps: Vec<Dump>,
+    /// The services whose dump has failed, and data that this node may lack.
+    unsaved: Vec<LeftOut>,
+}
+
+impl BackupPlan {
+    async fn add_dumps(&mut self, services: &[String]) {
+        for service in services {
+            match dumps::request(service).await {
+                Ok(dump) => self.dumps.extend(dump),
+                Err(why) => self.unsaved.push(LeftOut {
+                    what: service.clone(),
+                    why,
+                }),
+            }
+        }
+    }
+
+    /// The omissions that nobody has chosen.
+    fn gaps(&self, manifest: &Manifest) -> Vec<String> {
+        let is_gap = |it: &&LeftOut| {
+            self.unsaved.contains(it) || [SINGLE_FILES, VOICEMAIL].contains(&&*it.what)
+        };
+        let gaps = manifest.left_out.iter().filter(is_gap);
+        gaps.map(|it| format!("{}: {}", it.what, it.why)).collect()
+    }
 }
 
 impl Backups {
@@ -91,13 +136,40 @@ impl Backups {
         include: Vec<String>,
         outdated: Option<String>,
     ) -> Result<Archive, BackupError> {
+        self.begin(include, outdated, None).await
+    }
+
+    /// Begins an archive for a store. It is written for as long as its chunks are kept, however slowly they are read.
+    pub async fn save_unattended(
+        &self,
+        include: Vec<String>,
+        unattended: Unattended,
+    ) -> Result<Archive, BackupError> {
+        self.begin(include, None, Some(unattended)).await
+    }
+
+    async fn begin(
+        &self,
+        include: Vec<String>,
+        outdated: Option<String>,
+        unattended: Option<Unattended>,
+    ) -> Result<Archive, BackupError> {
         if self.settings.is_vote_only {
             return Err(BackupError::VoteOnly);
         }
         let permit = self.try_acquire().ok_or(BackupError::Busy)?;
         let mut plan = self.plan(outdated).await?;
         let (manifest_tx, manifest_rx) = oneshot::channel();
-        let (sender, chunks) = ChunkSender::new();
+        let (mut sender, chunks) = ChunkSender::new();
+        if let Some(unattended) = &unattended {
+            plan.add_dumps(&unattended.services).await;
+            plan.unsaved
+                .extend(unattended.doubt.clone().map(|why| LeftOut {
+                    what: NEWEST_CHANGES.into(),
+                    why,
+                }));
+            sender = sender.without_timeout();
+        }
         let (backups, runtime) = (self.clone(), Handle::current());
         tokio::spawn(on_disk_thread("backup", move || {
             // The client may ask for the next archive as soon as it has its answer, so the permit goes first.
@@ -108,16 +180,24 @@ impl Backups {
                     return drop(manifest_tx.send(Err(BackupError::NoFolder(name))));
                 }
             };
-            let manifest = backups.survey(&plan);
-            if manifest_tx.send(Ok(manifest.clone())).is_ok() {
+            let manifest = Manifest {
+                identity: unattended.map(|it| it.identity),
+                ..backups.survey(&plan)
+            };
+            let gaps = plan.gaps(&manifest);
+            if manifest_tx.send(Ok((manifest.clone(), gaps))).is_ok() {
                 let fill = |writer: &mut ArchiveWriter| backups.write(&runtime, &plan, writer);
                 sender.clone().write_archive(&manifest, fill);
             }
             drop(permit);
             drop(sender);
         }));
-        let manifest = manifest_rx.await.map_err(|_| BackupError::ShuttingDown)??;
-        Ok(Archive { manifest, chunks })
+        let (manifest, gaps) = manifest_rx.await.map_err(|_| BackupError::ShuttingDown)??;
+        Ok(Archive {
+            manifest,
+            chunks,
+            gaps,
+        })
     }
 
     async fn plan(&self, outdated: Option<String>) -> Result<BackupPlan, BackupError> {
@@ -130,7 +210,10 @@ impl Backups {
         loaded
             .await
             .map_err(|_elapsed| BackupError::AstDbNotLoaded)?;
-        let keys = self.astdb.run(|replica| replica.count()).await;
+        let keys = self
+            .astdb
+            .run(|replica| replica.count() - usize::from(replica.value(identity::KEY).is_some()));
+        let keys = keys.await;
         let registrations = self
             .registrations
             .run(|replica| replica.is_complete().then(|| replica.count()));
@@ -146,6 +229,8 @@ impl Backups {
             registrations,
             folders: Vec::new(),
             outdated,
+            dumps: Vec::new(),
+            unsaved: Vec::new(),
         })
     }
 
@@ -182,10 +267,11 @@ impl Backups {
             }
             Ok(())
         });
-        let mut left_out = self.kinds_left_out(plan);
+        let mut left_out = plan.unsaved.clone();
+        left_out.extend(self.kinds_left_out(plan));
         left_out.extend(self.folders().left_out(&plan.folders));
         left_out.extend(files.into_lines().into_iter().map(|file| LeftOut {
-            what: "single files".into(),
+            what: SINGLE_FILES.into(),
             why: format!("{}: {}", file.path.as_ref().display(), file.why),
         }));
         self.manifest(counts, left_out)
@@ -209,6 +295,7 @@ impl Backups {
             let databases = &process.built_config.snapshot.databases;
             !databases.connections.is_empty() || !databases.tables.is_empty()
         });
+        let has_database = has_database && !plan.dumps.iter().any(|it| it.service == "mariadb");
         let kinds = [
             (
                 "your database",
@@ -229,7 +316,7 @@ impl Backups {
                 "folders",
                 (!self.folders().spool.is_dir()).then_some("this sidecar sees none of Asterisk's folders"),
             ),
-            ("newest changes", outdated.as_deref()),
+            (NEWEST_CHANGES, outdated.as_deref()),
             ("trash", (!self.trash.is_empty()).then_some(&*trash)),
         ];
         let omission = |(what, why): (&str, Option<&str>)| {
@@ -254,6 +341,7 @@ impl Backups {
         if plan.registrations.is_some() {
             self.write_registrations(runtime, writer)?;
         }
+        plan.dumps.iter().try_for_each(|it| writer.add_dump(it))?;
         self.for_each_entry(plan, |entry| writer.add_entry(entry))
     }
 
@@ -267,7 +355,8 @@ impl Backups {
             let page = runtime.block_on(page).ok_or(ErrorKind::Interrupted)?;
             let Some((key, _)) = page.last() else { break };
             last = Some(Arc::clone(key));
-            let lines = page.into_iter().map(|(key, value)| KeyLine {
+            let saved = page.into_iter().filter(|(key, _)| **key != *identity::KEY);
+            let lines = saved.map(|(key, value)| KeyLine {
                 key: (*key).into(),
                 value,
             });

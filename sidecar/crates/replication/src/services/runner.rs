@@ -16,7 +16,7 @@ use futures::future::join_all;
 use pbx_core::BootTime;
 use pbx_crds::role_services::RoleService;
 use pbx_support::clock::now;
-use pbx_support::command::{CommandOutcome, run_bounded};
+use pbx_support::command::{CommandOutcome, run_bounded, run_into_file};
 use pbx_support::fs;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
@@ -26,6 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::contract::{Check, Goal};
+use super::dumps;
 use super::protocol::{ORDER_INTERVAL, Order, SOCKET, State, States, write_line};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,6 +48,8 @@ pub struct Settings {
     pub addresses: BTreeMap<String, IpAddr>,
     /// The group of the file, which is the sidecar's.
     pub group: u32,
+    /// The user and group of the heartbeat key, which may have dumps.
+    pub key_owner: Option<(u32, u32)>,
     /// The section `services`.
     pub services: Vec<RoleService>,
 }
@@ -85,10 +88,8 @@ pub async fn stop(settings: &Settings) -> bool {
 
 /// Runs until the process ends.
 pub async fn run(settings: &Settings) -> io::Result<()> {
-    let _ = fs::remove_file(SOCKET);
-    let listener = UnixListener::bind(SOCKET)?;
-    fs::chown(SOCKET, None, Some(settings.group))?;
-    fs::set_permissions(SOCKET, Permissions::from_mode(0o660))?;
+    let listener = listen(SOCKET, (0, settings.group))?;
+    let dump_listener = listen(dumps::SOCKET, settings.key_owner.unwrap_or_default())?;
     let names = settings
         .services
         .iter()
@@ -111,9 +112,18 @@ pub async fn run(settings: &Settings) -> io::Result<()> {
     tokio::select! {
         _ = join_all(services) => {}
         () = accept => {}
+        () = dumps::serve(dump_listener, &settings.services) => {}
         () = follow_orders(settings, orders, &goals) => {}
     }
     Err(io::Error::other("cannot accept the sidecar's connection"))
+}
+
+fn listen(path: &str, (user, group): (u32, u32)) -> io::Result<UnixListener> {
+    let _ = fs::remove_file(path);
+    let listener = UnixListener::bind(path)?;
+    fs::chown(path, Some(user), Some(group))?;
+    fs::set_permissions(path, Permissions::from_mode(0o660))?;
+    Ok(listener)
 }
 
 async fn serve(
@@ -290,6 +300,19 @@ async fn check(service: &RoleService) -> Result<Check, String> {
     })
 }
 
+/// The output of the service's `backup`, in a file without a name; `None` if it has no data.
+pub(super) async fn dump(service: &RoleService) -> Result<Option<fs::File>, String> {
+    if service.unit.is_some() || check(service).await?.level.is_none() {
+        return Ok(None);
+    }
+    let no_file = |error| format!("cannot make a file in /var/tmp: {error}");
+    let file = tempfile::tempfile_in("/var/tmp").map_err(no_file)?;
+    let command = [&service.command[..], &["backup".into()]].concat();
+    let output = file.try_clone().map_err(no_file)?;
+    let outcome = run_into_file(&command, output, dumps::DUMP_TIMEOUT).await;
+    judge(&command, dumps::DUMP_TIMEOUT, outcome).map(|_| Some(file))
+}
+
 async fn reach(service: &RoleService, goal: Goal) -> Result<(), String> {
     let (verb, limit) = match goal {
         Goal::Lead => ("start", LEAD_TIMEOUT),
@@ -323,8 +346,12 @@ async fn run_command(
 }
 
 async fn output_of(command: &[String], limit: Duration) -> Result<String, String> {
+    judge(command, limit, run_bounded(command, &[], b"", limit).await)
+}
+
+fn judge(command: &[String], limit: Duration, outcome: CommandOutcome) -> Result<String, String> {
     let shown = command.join(" ");
-    match run_bounded(command, &[], b"", limit).await {
+    match outcome {
         CommandOutcome::Exited {
             code: Some(0),
             stdout,

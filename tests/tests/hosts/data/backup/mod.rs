@@ -1,5 +1,7 @@
 //! Backs up a cluster and restores it on new hosts with empty disks, using curl and tar as an administrator would.
 
+mod extended;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -28,9 +30,9 @@ exten => 700,1,Answer()
 const PHONES: &str = "[100]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\ndirect_media=no\naors=100\n\n\
                       [100]\ntype=aor\nmax_contacts=1\nqualify_frequency=2\n";
 
-fn start(name: &str) -> (BareHosts, usize) {
+fn settings(name: &str) -> BareSettings {
     let file = |name: &str, text: &str| (name.to_owned(), text.to_owned());
-    let hosts = BareHosts::start_with(BareSettings {
+    BareSettings {
         clients: 2,
         files: vec![
             file("extensions.conf", DIALPLAN),
@@ -39,8 +41,11 @@ fn start(name: &str) -> (BareHosts, usize) {
             file("phones.conf", PHONES),
         ],
         ..BareSettings::plain(name, 3)
-    });
-    let hosts = hosts.unwrap();
+    }
+}
+
+fn start(name: &str) -> (BareHosts, usize) {
+    let hosts = BareHosts::start_with(settings(name)).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     (hosts, active)
 }

@@ -1,0 +1,131 @@
+//! `backup --list`, `backup --now` and `restore --stored`: the archives in the destination of `backups`, which only the sidecars can reach.
+
+use std::io::Read;
+
+use anyhow::{Context, Result};
+use indicatif::HumanBytes;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use ureq::http::Method;
+
+use crate::Outcome;
+use crate::cluster::Cluster;
+use crate::options::Options;
+use crate::sidecar::{Sidecar, in_verbs};
+use crate::terminal::{self, local_time, plain};
+
+const ROUTE: &str = "/v1/backups";
+/// For `--stored`.
+const LATEST: &str = "latest";
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Listing {
+    /// The oldest first.
+    archives: Vec<Stored>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Stored {
+    name: String,
+    cluster: String,
+    identity: String,
+    own: bool,
+    time: Timestamp,
+    completed_at: Timestamp,
+    bytes: u64,
+    encrypted: bool,
+    incomplete: bool,
+    /// Only of one that was just made.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lacks: Vec<String>,
+}
+
+fn listing(sidecar: &Sidecar) -> Result<Listing> {
+    let response = sidecar.transfer(Method::GET, ROUTE, ())?;
+    sidecar.parse(ROUTE, &sidecar.read(response)?)
+}
+
+pub fn list(sidecar: &Sidecar, options: &Options) -> Result<Outcome> {
+    let listing = listing(sidecar)?;
+    let row = |it: &Stored| {
+        vec![
+            plain(&it.name),
+            local_time(it.completed_at),
+            HumanBytes(it.bytes).to_string(),
+            if it.own { "this cluster" } else { "another" }.into(),
+        ]
+    };
+    let rows: Vec<_> = listing.archives.iter().map(row).collect();
+    options.print(&listing, || {
+        if rows.is_empty() {
+            return "The destination has no archives.".into();
+        }
+        terminal::table(&["NAME", "COMPLETED", "SIZE", "MADE BY"], &rows)
+    })?;
+    Ok(Outcome::Done)
+}
+
+pub fn make(cluster: &Cluster, options: &Options) -> Result<Outcome> {
+    let sidecar = cluster.authorized(&cluster.active()?.report.node)?;
+    let spinner = terminal::spinner(&format!("saving from {}", sidecar.node));
+    let response = sidecar.transfer(Method::POST, ROUTE, &b""[..])?;
+    let made: Stored = sidecar.parse(ROUTE, &sidecar.read(response)?)?;
+    spinner.finish_and_clear();
+    options.print(&made, || {
+        let stored = format!("Stored {} ({}).", made.name, HumanBytes(made.bytes));
+        let lacks = made.lacks.iter();
+        let lacks = lacks.map(|it| format!("Not in it: {}", in_verbs(it)));
+        let lines: Vec<_> = [stored]
+            .into_iter()
+            .chain(lacks)
+            .map(|it| plain(&it))
+            .collect();
+        lines.join("\n")
+    })?;
+    Ok(if made.incomplete {
+        Outcome::Problem
+    } else {
+        Outcome::Done
+    })
+}
+
+/// The name and the bytes of the archive `wanted`, as it is stored.
+pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<(String, impl Read + use<>)> {
+    let archives = listing(sidecar)?.archives;
+    let found = if wanted == LATEST {
+        latest(&archives, cluster)
+    } else {
+        archives.iter().find(|it| it.name == wanted)
+    };
+    let what = if wanted == LATEST {
+        format!("of {cluster}")
+    } else {
+        wanted.into()
+    };
+    let name = &found
+        .with_context(|| {
+            format!(
+                "the destination has no archive {what}: `backup --list` shows those that it has"
+            )
+        })?
+        .name;
+    let response = sidecar.transfer(Method::GET, &format!("{ROUTE}/{name}"), ())?;
+    Ok((plain(name), response.into_body().into_reader()))
+}
+
+/// A cluster that was made anew, or has lost its data, backs up at once. So the newest archive may not be the one that is wanted.
+fn latest<'a>(archives: &'a [Stored], cluster: &str) -> Option<&'a Stored> {
+    let mut namesakes = archives
+        .iter()
+        .rev()
+        .filter(|it| it.own || it.cluster == cluster);
+    let newest = namesakes.next()?;
+    if let Some(earlier) = namesakes.find(|it| it.identity != newest.identity) {
+        terminal::warn(&plain(&format!(
+            "this takes {}. For the data from before {cluster} was made anew or lost its data, use --stored {}",
+            newest.name, earlier.name
+        )));
+    }
+    Some(newest)
+}

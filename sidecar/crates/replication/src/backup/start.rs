@@ -1,0 +1,80 @@
+//! A new node's restore before any node serves. Whether and from what is decided by the sidecar.
+//!
+//! The files are without versions until this node is promoted, and then the base of the cluster's data.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use axum::body::Body;
+use pbx_support::fs;
+
+use super::report::RestoreReport;
+use super::restore::{Restore, RestoreError};
+use super::{Backups, on_disk_thread};
+use crate::disk::{self, RawPath};
+use crate::voicemail::export;
+
+/// In the spool, from before the first change until after the last. It is empty.
+const MARKER: &str = "pbx-ha-starting";
+
+impl Backups {
+    /// Whether this node's start from a backup was interrupted, so that its data is a part of an archive.
+    pub async fn was_start_interrupted(&self) -> bool {
+        let marker = self.start_marker();
+        let exists = on_disk_thread("restore", move || fs::symlink_metadata(marker).is_ok());
+        exists.await.unwrap_or_default()
+    }
+
+    /// Whether this node has a key or a message, which no image brings along.
+    pub async fn has_own_data(&self) -> bool {
+        let root = self.voicemail_dir();
+        let has_message = on_disk_thread("restore", move || {
+            let search = export::save(&root, |entry| {
+                let relative = entry.path.strip_prefix(pbx_crds::copied_folders::VOICEMAIL);
+                match relative.map(|it| RawPath::from(it.to_owned()).is_message_text()) {
+                    Ok(true) => Err(()),
+                    _ => Ok(()),
+                }
+            });
+            search.is_err()
+        });
+        has_message.await == Some(true) || self.astdb.run(|it| it.count()).await > Some(0)
+    }
+
+    /// Restores the archive in `body` while no node is active. It replaces the image's files, and has no use for registrations.
+    pub async fn start_from(&self, body: Body) -> Result<RestoreReport, RestoreError> {
+        let marker = self.start_marker();
+        let written = on_disk_thread("restore", move || {
+            fs::create(&marker)?.sync_all()?;
+            flush_folder_of(&marker)
+        });
+        // A spool that cannot be written fails the restore too, with a better message.
+        if let Some(Err(error)) = written.await {
+            tracing::warn!(%error, "cannot mark the start from a backup: if it is interrupted, it is not repeated");
+        }
+        self.run(body, Restore::Start).await
+    }
+
+    /// The start is done, or no longer wanted.
+    pub async fn end_start(&self) {
+        let marker = self.start_marker();
+        let removed = on_disk_thread("restore", move || {
+            if fs::symlink_metadata(&marker).is_err() {
+                return Ok(());
+            }
+            fs::remove_file(&marker)?;
+            flush_folder_of(&marker)
+        });
+        if let Some(Err(error)) = removed.await {
+            tracing::warn!(%error, "cannot remove {MARKER} from the spool: remove it, or a new cluster on this disk restores again");
+        }
+    }
+
+    fn start_marker(&self) -> PathBuf {
+        self.folders().spool.join(MARKER)
+    }
+}
+
+fn flush_folder_of(file: &Path) -> io::Result<()> {
+    disk::sync(file.parent().unwrap_or(file)).map_err(io::Error::other)
+}

@@ -1,0 +1,234 @@
+//! Backups by schedule, and a new cluster's start from one: tasks of the network thread.
+//!
+//! Reading order: this file (settings and state), [`schedule`] (the active's loop), [`start`] (a new node), [`transfer`] (the threads that wait for
+//! the store). What is due and what may go is decided in `pbx-backup-store`; the archive's content is `pbx-replication`'s.
+
+mod schedule;
+mod start;
+mod transfer;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::body::Body;
+use pbx_api::View;
+use pbx_backup_store::name::IDENTITY_LENGTH;
+use pbx_backup_store::{Store, StoreError, StoredArchive};
+use pbx_crds::backups::{BackupProblem, BackupsSpec, BackupsStatus, CLAIM_MOUNTS, SECRET_MOUNTS};
+use pbx_replication::backup::{BackupError, Backups};
+use pbx_support::role::RoleState;
+use sha2::{Digest as _, Sha256};
+use thiserror::Error;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use self::transfer::Threads;
+use crate::config::ValidatedConfig;
+use crate::metrics::BackupMetrics;
+
+/// Requests for a backup that wait for the one under way.
+const REQUESTS: usize = 2;
+
+/// The user's settings, and what only the resource knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupSettings {
+    pub spec: Option<BackupsSpec>,
+    /// Of the PbxCluster. A clone of its volumes has another.
+    pub uid: String,
+    /// The status has a history.
+    pub has_served: bool,
+    /// The status tells of `DataLost` or `DataAway`.
+    pub is_data_lost: bool,
+}
+
+impl BackupSettings {
+    /// Those of a server's file. `None` in a pod, until the resource is read.
+    pub fn at_start(config: &ValidatedConfig) -> Option<Self> {
+        config.resource_namespace().is_none().then(|| Self {
+            spec: config
+                .file
+                .backups
+                .clone()
+                .filter(|_| !config.file.vote_only),
+            ..Self::default()
+        })
+    }
+
+    /// As names and manifests have it.
+    fn identity(&self, number: &str) -> String {
+        let hash = Sha256::digest(format!("{number} {}", self.uid));
+        format!("{hash:x}")[..IDENTITY_LENGTH].to_owned()
+    }
+}
+
+/// What the controller needs of the backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupState {
+    /// This node may have to start from a backup, and must not bid.
+    pub holds_bid: bool,
+    /// How its start from a backup goes, or went.
+    start: Option<BackupProblem>,
+    /// `None` unless backups are set.
+    scheduled: Option<BackupsStatus>,
+}
+
+impl BackupState {
+    /// A pod without a volume for backups has none to start from, and does not wait for the resource.
+    pub fn at_start(config: &ValidatedConfig) -> Self {
+        let holds_bid = match BackupSettings::at_start(config) {
+            Some(settings) => settings.spec.is_some_and(|it| it.start_from.is_some()),
+            None => [SECRET_MOUNTS, CLAIM_MOUNTS]
+                .iter()
+                .any(|it| Path::new(it).is_dir()),
+        };
+        Self {
+            holds_bid,
+            ..Self::default()
+        }
+    }
+
+    /// For the report.
+    pub fn status(&self) -> Option<BackupsStatus> {
+        let mut status = self.scheduled.clone()?;
+        status.problems.extend(self.start.clone());
+        Some(status)
+    }
+}
+
+/// Why a backup was not made, listed or read.
+#[derive(Debug, Error)]
+pub enum Failure {
+    #[error(
+        "no destination is set on this node: add the section backups, as backup.md of the manual shows"
+    )]
+    NotSet,
+    #[error("this node is not active: ask the one that is")]
+    NotActive,
+    #[error("other requests wait for the store: ask again when they are done")]
+    Busy,
+    #[error("the destination has no such archive: `backup --list` shows those that it has")]
+    NoArchive,
+    #[error("the destination or this node's disk does not go on: check both")]
+    Stalled,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Save(#[from] BackupError),
+}
+
+type Reply = oneshot::Sender<Result<Made, Failure>>;
+
+/// A backup that has reached the store.
+#[derive(Debug)]
+pub struct Made {
+    pub archive: StoredArchive,
+    /// What it should hold and does not.
+    pub gaps: Vec<String>,
+}
+
+/// What the tasks follow, and where they report.
+pub struct Inputs {
+    pub config: Arc<ValidatedConfig>,
+    pub settings: watch::Receiver<Option<BackupSettings>>,
+    pub role: watch::Receiver<RoleState>,
+    pub view: watch::Receiver<Arc<View>>,
+    pub data: Backups,
+    pub state: watch::Sender<BackupState>,
+    pub metrics: BackupMetrics,
+}
+
+/// What clients can ask of the destination. Cheap to clone.
+#[derive(Clone)]
+pub struct StoredBackups {
+    settings: watch::Receiver<Option<BackupSettings>>,
+    role: watch::Receiver<RoleState>,
+    data: Backups,
+    /// Not those of the schedule, so no client keeps a backup from being made.
+    threads: Threads,
+    requests: mpsc::Sender<Reply>,
+}
+
+/// Starts the tasks, on the current runtime.
+pub fn start(inputs: Inputs) -> StoredBackups {
+    let (requests, request_rx) = mpsc::channel(REQUESTS);
+    let stored = StoredBackups {
+        settings: inputs.settings.clone(),
+        role: inputs.role.clone(),
+        data: inputs.data.clone(),
+        threads: Threads::default(),
+        requests,
+    };
+    let inputs = Arc::new(inputs);
+    tokio::spawn(start::run(inputs.clone()));
+    tokio::spawn(schedule::run(inputs, request_rx));
+    stored
+}
+
+impl StoredBackups {
+    /// All archives, the oldest first, and this cluster's identity if it has one.
+    pub async fn list(&self) -> Result<(Vec<StoredArchive>, Option<String>), Failure> {
+        let archives = self.threads.call(&self.spec()?, Store::list).await?;
+        let settings = self.settings.borrow().clone().unwrap_or_default();
+        let identity = self.data.identity().await;
+        Ok((archives, identity.map(|it| settings.identity(&it))))
+    }
+
+    /// An archive as it is stored, and its size.
+    pub async fn read(&self, name: &str) -> Result<(Body, u64), Failure> {
+        let (archives, _) = self.list().await?;
+        let archive = archives.into_iter().find(|it| it.name.to_string() == name);
+        let archive = archive.ok_or(Failure::NoArchive)?;
+        let bytes = archive.bytes;
+        let body = self.threads.download(&self.spec()?, archive, false).await?;
+        Ok((body, bytes))
+    }
+
+    /// Makes a backup besides those of the schedule. It goes on if the future is dropped.
+    pub async fn make(&self) -> Result<Made, Failure> {
+        self.spec()?;
+        if !self.role.borrow().is_active {
+            return Err(Failure::NotActive);
+        }
+        let (reply, answer) = oneshot::channel();
+        self.requests.try_send(reply).map_err(|_| Failure::Busy)?;
+        answer.await.unwrap_or(Err(Failure::NotActive))
+    }
+
+    fn spec(&self) -> Result<BackupsSpec, Failure> {
+        spec_of(self.settings.borrow().as_ref())
+            .cloned()
+            .ok_or(Failure::NotSet)
+    }
+}
+
+fn spec_of(settings: Option<&BackupSettings>) -> Option<&BackupsSpec> {
+    settings?.spec.as_ref()
+}
+
+fn problem(reason: &str, message: String) -> BackupProblem {
+    BackupProblem {
+        reason: reason.into(),
+        message,
+    }
+}
+
+impl Inputs {
+    fn update(&self, change: impl FnOnce(&mut BackupState)) {
+        self.state.send_if_modified(|state| {
+            let before = state.clone();
+            change(state);
+            *state != before
+        });
+    }
+
+    /// Resolves when the section `backups` is no longer `spec`.
+    async fn spec_differs(&self, spec: Option<&BackupsSpec>) {
+        let mut settings = self.settings.clone();
+        if settings
+            .wait_for(|it| spec_of(it.as_ref()) != spec)
+            .await
+            .is_err()
+        {
+            std::future::pending::<()>().await;
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The gauges of backups by schedule. On a standby all are 0.
+
+use pbx_crds::backups::{BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsStatus};
+use pbx_support::metrics::register;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+#[derive(Clone)]
+pub struct BackupMetrics {
+    last_success: Gauge,
+    failed: Gauge,
+    overdue: Gauge,
+}
+
+impl BackupMetrics {
+    pub fn new(registry: &mut Registry) -> Self {
+        Self {
+            last_success: register(
+                registry,
+                "backup_last_success_timestamp_seconds",
+                "When the newest stored backup was completed",
+            ),
+            failed: register(
+                registry,
+                "backup_failed",
+                "1 while the last backup has failed or is incomplete",
+            ),
+            overdue: register(registry, "backup_overdue", "1 while a backup is overdue"),
+        }
+    }
+
+    pub fn set(&self, status: Option<&BackupsStatus>) {
+        let has =
+            |reason| status.is_some_and(|it| it.problems.iter().any(|it| it.reason == reason));
+        let last = status.and_then(|it| it.last_good_at.as_ref());
+        self.last_success
+            .set(last.map_or(0, |time| time.0.as_second()));
+        self.failed
+            .set((has(BACKUP_FAILED) || has(BACKUP_INCOMPLETE)).into());
+        self.overdue.set(has(BACKUP_OVERDUE).into());
+    }
+}

@@ -1,0 +1,57 @@
+//! The services' data in backups, which only root can get.
+
+mod extended {
+    use crate::install::office::Office;
+
+    /// A service with data, whose `backup` fails while `/run/broken` exists.
+    const SET_UP: &str = r#"
+cat > /usr/sbin/notes-role << 'END'
+#!/bin/sh
+case $1 in
+lead) echo role=leader > /run/notes ;;
+follow) printf 'role=follower\nsource=%s\n' "$2" > /run/notes ;;
+check) cat /run/notes 2> /dev/null || echo role=follower; echo level=Current ;;
+backup) if test -e /run/broken; then echo half; echo it is stopped >&2; exit 1; fi; seq 100000; echo "saved by $(id -un)" ;;
+esac
+END
+chmod 755 /usr/sbin/notes-role
+install -d -m 770 -g pbx-ha /srv/backups
+cat >> /etc/pbx-ha/sidecar.yaml << 'END'
+services: [{name: notes, command: [/usr/sbin/notes-role]}]
+backups: {folder: /srv/backups, retention: {count: 1}}
+END
+systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
+
+    #[test]
+    fn a_service_is_saved_and_one_that_fails_leaves_the_rest_saved() {
+        let office = Office::boot("bkSvc");
+        office.form_cluster();
+        office.wait_healthy(0);
+        let [first, second, _] = &office.servers;
+        for server in [second, first] {
+            server.run(SET_UP).unwrap();
+        }
+        office.wait(0, "grep leader /run/notes; pbxctl status");
+        first.run("pbxctl backup --now; tar -xOf /srv/backups/*.tar.gz services/notes | grep -B1 'saved by root' | grep 100000").unwrap();
+        first.run("if runuser -u asterisk -- test -w /run/pbx-ha-services/dumps -o -r /srv/backups; then exit 1; fi").unwrap();
+
+        first.run("touch /run/broken").unwrap();
+        for words in ["--now", "b.tar.gz"] {
+            let said = first
+                .run(&format!("pbxctl backup {words} || echo exit $?"))
+                .unwrap();
+            assert!(
+                said.contains("exit 3") && said.contains("it is stopped"),
+                "{said}"
+            );
+        }
+        first.run("tar -tf b.tar.gz | grep configuration/").unwrap();
+        office.wait_status("BackupIncomplete");
+        let count = || first.run("ls /srv/backups | wc -l").unwrap();
+        assert_eq!(count(), "2\n", "the last complete one stays");
+
+        first.run("rm /run/broken; pbxctl backup --now").unwrap();
+        office.wait(0, "pbxctl status");
+        assert_eq!(count(), "1\n");
+    }
+}
