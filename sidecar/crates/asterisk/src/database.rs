@@ -83,7 +83,7 @@ pub(crate) fn failures_in<'a>(
     })
 }
 
-pub(crate) fn is_failure(source: &str, message: &str) -> bool {
+fn is_failure(source: &str, message: &str) -> bool {
     FAILURES
         .iter()
         .any(|(file, part)| *file == source && message.contains(part))

@@ -8,8 +8,7 @@ use pbx_core::BootTime;
 
 use crate::ami_client::SequentialAmi;
 use crate::config::LogChannel;
-use crate::database::is_failure;
-use crate::last_log_lines::{self, for_status};
+use crate::last_log_lines;
 
 /// How each message begins.
 pub const REFUSED: &str = "the database refuses the call records of";
@@ -29,8 +28,8 @@ const LOSSES: [(&str, &str); 5] = [
 pub struct Refusal {
     /// Its entry of the log, which has the caller's data.
     entry: String,
-    /// For the status. `None` if the connection was lost, which the sensor's query shows.
-    message: Option<String>,
+    /// For the status. Asterisk does not log the error of ODBC.
+    message: String,
 }
 
 impl Refusal {
@@ -45,20 +44,9 @@ impl Refusal {
             let mut losses = LOSSES.iter();
             losses.any(|(file, start)| *file == source && message.starts_with(start))
         };
-        let is_cause = |source: &str, message: &str| {
-            source == "res_odbc.c" && message.contains("returned an error")
-        };
-        let failure = last_log_lines::last_failure(plain, default, is_loss, is_cause)?;
-        let module = failure.file.trim_end_matches(".c");
-        let message = match &failure.cause {
-            Some((source, why)) if is_failure(source, why) => None,
-            Some((_, why)) => Some(format!("{REFUSED} {module}: {}", for_status(why))),
-            None => Some(format!("{REFUSED} {module}: Asterisk's log says why")),
-        };
-        Some(Self {
-            entry: failure.entry,
-            message,
-        })
+        let (source, entry) = last_log_lines::last_entry(plain, default, is_loss)?;
+        let message = format!("{REFUSED} {}", source.trim_end_matches(".c"));
+        Some(Self { entry, message })
     }
 }
 
@@ -94,6 +82,8 @@ impl Calls {
 #[derive(Debug, Default)]
 pub struct RefusedRecords {
     last_entry: Option<String>,
+    /// A database did not answer at the last look.
+    was_away: bool,
     message: Option<String>,
     /// The calls that had begun when the last refusal was seen.
     begun: Option<u64>,
@@ -104,12 +94,12 @@ pub struct RefusedRecords {
 impl RefusedRecords {
     /// Takes the log's last refusal. One during an outage is explained by that.
     pub fn on_log(&mut self, refusal: Option<Refusal>, is_reachable: bool) {
+        let is_outage = std::mem::replace(&mut self.was_away, !is_reachable) || !is_reachable;
         if let Some(new) = refusal.filter(|it| self.last_entry.as_ref() != Some(&it.entry)) {
-            *self = Self {
-                last_entry: Some(new.entry),
-                message: new.message.filter(|_| is_reachable).or(self.message.take()),
-                ..Self::default()
-            };
+            (self.last_entry, self.begun, self.ended_at) = (Some(new.entry), None, None);
+            if !is_outage {
+                self.message = Some(new.message);
+            }
         }
     }
 
@@ -132,14 +122,9 @@ impl RefusedRecords {
 mod tests {
     use super::*;
 
-    const SYNTAX: &str = "42601: ERROR: syntax error at or near \"end\";";
-
-    fn refusal(second: u32, error: &str) -> Option<Refusal> {
+    fn refusal(second: u32) -> Option<Refusal> {
         let plain = format!(
-            "[Jan  1 10:00:{second}] WARNING[7]: res_odbc.c:534 print: SQL Execute returned an error: {error}\n\
-             Error while executing the query\n\
-             [Jan  1 10:00:{second}] WARNING[8]: res_odbc.c:534 print: SQL Execute returned an error: of another thread\n\
-             [Jan  1 10:00:{second}] WARNING[7]: cdr_adaptive_odbc.c:738 odbc_log: cdr_adaptive_odbc: Insert failed on 'office:cdr'.  CDR failed: INSERT ('Ann')\n"
+            "[Jan  1 10:00:{second}] WARNING[7]: cdr_adaptive_odbc.c:738 odbc_log: cdr_adaptive_odbc: Insert failed on 'office:cdr'.  CDR failed: INSERT ('Ann')\n"
         );
         assert_eq!(
             Refusal::last(&plain, &plain),
@@ -164,30 +149,26 @@ mod tests {
     #[test]
     fn refusal_lasts_until_a_later_call_has_ended_without_one() {
         let mut records = RefusedRecords::default();
-        records.on_log(refusal(10, SYNTAX), true);
-        let message = records.message().unwrap();
-        assert!(
-            message.contains("cdr_adaptive_odbc") && message.ends_with("near 'end';"),
-            "{message}"
-        );
+        records.on_log(refusal(10), true);
+        assert!(records.message().unwrap().ends_with("of cdr_adaptive_odbc"));
         assert!(count(&mut records, 0, 1, 0, 0));
         assert!(count(&mut records, 3, 1, 1, 0) && count(&mut records, 9, 1, 1, 0));
         assert!(count(&mut records, 12, 2, 2, 0));
-        records.on_log(refusal(22, SYNTAX), true);
+        records.on_log(refusal(22), true);
         assert!(count(&mut records, 15, 2, 2, 0));
         records.on_log(None, true);
         assert!(count(&mut records, 18, 3, 3, 0) && count(&mut records, 21, 3, 3, 300));
         assert!(!count(&mut records, 21, 3, 3, 0));
-        records.on_log(refusal(22, SYNTAX), true);
+        records.on_log(refusal(22), true);
         assert_eq!(records.message(), None);
     }
 
     #[test]
     fn record_that_an_outage_has_cost_is_no_refusal() {
         let mut records = RefusedRecords::default();
-        records.on_log(refusal(10, "08S01: connection lost"), true);
-        records.on_log(refusal(11, SYNTAX), false);
-        records.on_log(refusal(11, SYNTAX), true);
+        records.on_log(refusal(10), false);
+        records.on_log(refusal(11), true);
+        records.on_log(refusal(11), true);
         assert_eq!(records.message(), None);
     }
 

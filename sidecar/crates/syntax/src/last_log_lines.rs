@@ -33,46 +33,19 @@ pub fn last_message(
     is_wanted: fn(&str, &str) -> bool,
 ) -> Option<String> {
     let entry = real_entries(plain, default).find(|entry| is_wanted(entry.file, entry.message))?;
-    Some(for_status(entry.message))
+    Some(shortened(&mask(entry.message)))
 }
 
-/// An entry that tells of a failure, and the one in which its thread has given the reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// Asterisk's source file.
-    pub file: String,
-    /// The whole entry. It is not masked, and tells one failure from the next.
-    pub entry: String,
-    /// The reason's source file and message, not masked.
-    pub cause: Option<(String, String)>,
-}
-
-/// The last entry for which `is_wanted` holds. Its cause is the first of the entries for which `is_cause` holds, among those that its thread has logged
-/// directly before it.
-pub fn last_failure(
-    plain: &str,
+/// The last entry for which `is_wanted` holds: Asterisk's source file, and the whole line, which is not fit for the status.
+pub fn last_entry<'a>(
+    plain: &'a str,
     default: &str,
     is_wanted: fn(&str, &str) -> bool,
-    is_cause: fn(&str, &str) -> bool,
-) -> Option<Failure> {
-    let is_real = |entry: &Entry| !default.contains(entry.header);
+) -> Option<(&'a str, String)> {
     let mut entries = plain.rsplit('\n').filter_map(Entry::parse);
-    let failure = entries.find(|it| is_wanted(it.file, it.message) && is_real(it))?;
-    let causes = entries
-        .filter(|it| it.thread == failure.thread && is_real(it))
-        .take_while(|it| is_cause(it.file, it.message));
-    Some(Failure {
-        file: failure.file.to_owned(),
-        entry: [failure.header, failure.message].concat(),
-        cause: causes
-            .last()
-            .map(|it| (it.file.to_owned(), it.message.to_owned())),
-    })
-}
-
-/// A message as [`last_message`] gives it.
-pub fn for_status(message: &str) -> String {
-    shortened(&mask(message))
+    let entry =
+        entries.find(|it| is_wanted(it.file, it.message) && !default.contains(it.header))?;
+    Some((entry.file, [entry.header, entry.message].concat()))
 }
 
 /// The newest first.
@@ -87,7 +60,6 @@ struct Entry<'a> {
     header: &'a str,
     date: &'a str,
     level: &'a str,
-    thread: &'a str,
     file: &'a str,
     message: &'a str,
 }
@@ -96,14 +68,12 @@ impl<'a> Entry<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (date, rest) = line.strip_prefix('[')?.split_once("] ")?;
         let (level, rest) = rest.split_once('[')?;
-        let (thread, _) = rest.split_once(']')?;
         let (file, rest) = rest.split_once("]: ")?.1.split_once(':')?;
         let (_, message) = rest.split_once(": ")?;
         ["WARNING", "ERROR"].contains(&level).then(|| Self {
             header: &line[..line.len() - message.len()],
             date,
             level,
-            thread,
             file,
             message,
         })

@@ -175,7 +175,7 @@ mod extended {
     fn password_without_a_standby_is_applied_at_the_owners_word_and_the_next_waits() {
         let (hosts, active, _) = start("notrial", StandbyMode::Hot, DIALPLAN);
         for standby in (0..hosts.count()).filter(|it| *it != active) {
-            hosts.stop_guard(standby).unwrap();
+            hosts.kill_guard(standby).unwrap();
         }
         let change = |password: &str| {
             let auth = format!("[ada]\ntype=auth\nusername=ada\npassword={password}\n");
