@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::EventType;
 use pbx_crds::asterisk_exit::AsteriskExit;
-use pbx_crds::data_holders::{DATA_CONDITIONS, DATA_LOST};
+use pbx_crds::data_holders::{DATA_LOST, DATA_WARNINGS};
 use pbx_crds::report::Problem;
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::switchover::REDUNDANCY_TIMEOUT;
@@ -93,7 +93,7 @@ pub fn new_suspensions(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Cl
 /// The conditions about the data and its backups that `new` has and `old` had not. The message of a second loss has another time.
 pub fn new_data_warnings(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<ClusterEvent> {
     let is_warning =
-        |type_: &str| DATA_CONDITIONS.contains(&type_) || super::backups::WARNINGS.contains(&type_);
+        |type_: &str| DATA_WARNINGS.contains(&type_) || super::backups::WARNINGS.contains(&type_);
     let is_known = |one: &Condition| {
         let mut same = old.conditions.iter().filter(|old| old.type_ == one.type_);
         same.any(|old| one.type_ != DATA_LOST || old.message == one.message)

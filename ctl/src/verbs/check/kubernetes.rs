@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::thread;
 
 use anyhow::Result;
-use pbx_crds::data_holders::DATA_CONDITIONS;
+use pbx_crds::data_holders::DATA_WARNINGS;
 use pbx_crds::names::{self, HTTP_PORT};
 use pbx_crds::report::SIDECAR_UNREACHABLE;
 use serde_json::Value;
@@ -112,7 +112,7 @@ fn of_status(resource: &Resource) -> Vec<Finding> {
         .conditions
         .iter()
         .filter(|it| {
-            (it.type_ == "Ready" && it.status != "True") || DATA_CONDITIONS.contains(&&*it.type_)
+            (it.type_ == "Ready" && it.status != "True") || DATA_WARNINGS.contains(&&*it.type_)
         })
         .map(|it| {
             Finding::warning(

@@ -6,7 +6,7 @@ use pbx_crds::PbxClusterStatus;
 use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
 use pbx_crds::backups::BackupsStatus;
 use pbx_crds::copies::{COPY_BEHIND, CopyLevel, CopyStatus, names_at, why_behind};
-use pbx_crds::data_holders::DATA_CONDITIONS;
+use pbx_crds::data_holders::DATA_WARNINGS;
 use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Problem, Report, ReportedRole, VOTER};
@@ -392,7 +392,7 @@ impl Facts<'_> {
             .resource
             .iter()
             .flat_map(|(_, status)| &status.conditions);
-        let of_data = conditions.filter(|one| DATA_CONDITIONS.contains(&&*one.type_));
+        let of_data = conditions.filter(|one| DATA_WARNINGS.contains(&&*one.type_));
         problems.extend(of_data.map(|one| problem(&one.reason, one.message.clone())));
         for report in self.reports() {
             problems.extend(report.problem.clone().filter(|_| !report.fenced));
