@@ -167,6 +167,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
         Event("ConfbridgeStopRecord", Some("confbridge_stop_record_type")),
         Event("ConfbridgeUnmute", Some("confbridge_unmute_type")),
     ]),
+    (F::Database, Core, &[Command(&["core show calls"])]),
     (F::Database, Module("res_realtime"), &[Command(&["realtime load"])]),
     (F::Database, Optional("res_sorcery_memory_cache"), &[Command(&["sorcery memory cache expire"])]),
     (F::Webrtc, Module("res_http_websocket"), &[Route("/ws")]),
