@@ -22,6 +22,8 @@ pub struct Lag {
     awaited: BTreeMap<usize, (Position, BootTime)>,
     /// Since when this node's own store has been behind its index.
     unapplied_since: Option<BootTime>,
+    /// Since when it has been behind its index or a peer. Between two batches of a peer the store is level with the index.
+    fetching_since: Option<BootTime>,
 }
 
 impl Lag {
@@ -33,6 +35,10 @@ impl Lag {
         written_at: BootTime,
     ) {
         self.unapplied_since = (!is_applied).then(|| self.unapplied_since.unwrap_or(written_at));
+        let own = &replica.index.header.position;
+        let mut peers = replica.data_peers();
+        let is_fetching = !is_applied || peers.any(|(_, peer)| !own.includes(&peer.position));
+        self.fetching_since = is_fetching.then(|| self.fetching_since.unwrap_or(written_at));
         let lacks = |seat, position: &Position| {
             replica.index.is_active() && replica.has_stored(seat, position) == Some(false)
         };
@@ -163,7 +169,7 @@ impl<S: Store> Node<S> {
                 problems.push((DataProblem::Missing, message));
             }
             let is_fetching = |since| !S::Value::IS_INLINE && now.since(since) >= FETCHING_DELAY;
-            if lag.unapplied_since.is_some_and(is_fetching) && self.failure().is_none() {
+            if lag.fetching_since.is_some_and(is_fetching) && self.failure().is_none() {
                 let message = "this node serves, and is still fetching some from other nodes: keep those running until this ends";
                 problems.push((DataProblem::MayBeOld, message.into()));
             }
