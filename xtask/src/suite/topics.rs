@@ -16,7 +16,7 @@ static TOPICS: [Topic; 14] = [
     topic("calls", &["pbx-call-state", "pbx-calls", "pbx-syntax"]),
     topic("configuration", &["pbx-asterisk", "pbx-sidecar"]),
     topic("ctl", &["pbx-ctl"]),
-    topic("data", &["pbx-replication"]),
+    topic("data", &["pbx-backup-store", "pbx-replication"]),
     topic("failover", &["pbx-core", "pbx-driver", "pbx-guard", "pbx-model", "pbx-peer", "pbx-recorder", "pbx-sidecar", "pbx-vip"]),
     topic("health", &["pbx-health", "pbx-sidecar"]),
     topic("install", &["pbx-crds", "pbx-operator"]),

@@ -82,7 +82,7 @@ mod extended {
 
         let wait_problems = |what, holds: fn(&str) -> bool| {
             wait_until(what, WAIT_TIMEOUT, || {
-                Ok(holds(&hosts.http_get(active, "/v1/status")?))
+                Ok(holds(&format!("{:?}", hosts.report(active)?.data_problems)))
             })
             .unwrap();
         };

@@ -637,8 +637,8 @@ mod extended {
         let active = pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         pbx.database.sql(
             "insert into ps_contacts (id, uri, expiration_time, endpoint, prune_on_boot, reg_server) values \
-             ('100^3B@a', 'sip:100@192.0.2.7:4000;transport=TCP', 4000000000, '100', 'yes', 'branch'), \
-             ('101^3B@b', 'sip:101@192.0.2.8:4000;transport=TCP', 4000000000, '101', 'yes', null)",
+             ('100^3B@a', 'sip:100@192.0.2.7:4000^3Btransport=TCP', 4000000000, '100', 'yes', 'branch'), \
+             ('101^3B@b', 'sip:101@192.0.2.8:4000^3Btransport=TCP', 4000000000, '101', 'yes', null)",
         )
         .unwrap();
         pbx.hosts.crash(active).unwrap();
