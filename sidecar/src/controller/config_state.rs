@@ -965,7 +965,9 @@ mod tests {
         configs.on_peer_verified(at(21), "pbx-b", "old");
         configs.on_tick(at(21), ACTIVE, None);
         assert_eq!(reason(&configs), None);
-        configs.on_tick(at(120), ACTIVE, None);
+        configs.on_tick(at(62), ACTIVE, None);
+        assert_eq!(reason(&configs), None);
+        configs.on_tick(at(63), ACTIVE, None);
         assert_eq!(reason(&configs), Some(WAITING));
         configs.on_built(at(121), FakeConfig("old"));
         configs.on_tick(at(300), ACTIVE, None);

@@ -311,11 +311,12 @@ impl Rollout {
         (now.since(since) >= WAITING_LIMIT).then_some(self.candidate.as_deref()?)
     }
 
-    /// The candidate of an active that has heard of no standby's Asterisk since well before the change.
+    /// The candidate of an active that has heard of no standby's Asterisk for longer than a trial takes.
     pub fn awaits_absent_standby(&self, now: BootTime) -> Option<&str> {
         let since = self.waiting_since?;
         let mut announced = self.verified_by.values();
-        let is_alone = announced.all(|(_, at)| at.after(ANNOUNCEMENT_TTL) <= since);
+        let longest_trial = ANNOUNCE_INTERVAL + TRIAL_TIMEOUT + TRIAL_STABLE_TIME;
+        let is_alone = announced.all(|(_, at)| now.since(*at) > longest_trial);
         (is_alone && now.since(since) >= WAITING_LIMIT_ALONE).then_some(self.candidate.as_deref()?)
     }
 

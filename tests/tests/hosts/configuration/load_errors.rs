@@ -186,8 +186,6 @@ mod extended {
                 .console(active, "pjsip show auth ada")?
                 .contains(password))
         };
-        // The standbys' last announcements run out.
-        std::thread::sleep(Duration::from_secs(30));
         change("first-one");
         let message = wait_problem(&hosts, active, "ConfigWaiting", &["apply --no-trial"]);
         let text = message.split('`').nth(1).unwrap();
