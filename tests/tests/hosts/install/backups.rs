@@ -1,7 +1,7 @@
 //! The services' data in backups, which only root can get.
 
 mod extended {
-    use crate::install::office::Office;
+    use crate::install::office::{Office, PLAIN};
 
     /// A service with data, whose `backup` fails while `/run/broken` exists.
     const SET_UP: &str = r#"
@@ -25,8 +25,8 @@ systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
     #[test]
     fn a_service_is_saved_and_one_that_fails_leaves_the_rest_saved() {
         let office = Office::boot("bkSvc");
+        office.servers[0].run(PLAIN).unwrap();
         office.form_cluster();
-        office.wait_healthy(0);
         let [first, second, _] = &office.servers;
         for server in [second, first] {
             server.run(SET_UP).unwrap();
