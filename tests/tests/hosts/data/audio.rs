@@ -6,11 +6,12 @@ mod extended {
     use std::thread::sleep;
     use std::time::Duration;
 
-    use pbx_crds::names::HTTP_PORT;
-    use pbx_tests::bare_hosts::{BareHosts, INBOX, TOKEN};
+    use pbx_tests::bare_hosts::{BareHosts, INBOX};
     use pbx_tests::cluster::wait_until;
     use pbx_tests::database::pbx::{RealtimePbx, Tables, WAIT_TIMEOUT};
     use pbx_tests::database::{Engine, append};
+
+    use crate::data::backup_folders::curl;
 
     const TABLE: &str = "create table messages (dir text, msgnum int, msg_id text, context text, macrocontext text, callerid text, origtime text, \
         duration text, recording bytea, flag text, category text, mailboxuser text, mailboxcontext text);";
@@ -21,14 +22,6 @@ mod extended {
     fn path(hosts: &BareHosts, index: usize, below_var: &str) -> PathBuf {
         let voicemail = hosts.voicemail(index);
         voicemail.ancestors().nth(3).unwrap().join(below_var)
-    }
-
-    fn curl(hosts: &BareHosts, index: usize, path: &str, arguments: &[&str]) -> String {
-        let mut curl = hosts.host(index).command("curl");
-        curl.args(["-s", "-H", &format!("Authorization: Bearer {TOKEN}")]);
-        curl.args(arguments)
-            .arg(format!("http://127.0.0.1:{HTTP_PORT}{path}"));
-        String::from_utf8_lossy(&curl.output().unwrap().stdout).into_owned()
     }
 
     #[test]

@@ -12,7 +12,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 const VOTER: usize = 2;
 
 /// Asks a host from that host itself; returns what curl prints.
-fn curl(hosts: &BareHosts, index: usize, path: &str, arguments: &[&str]) -> String {
+pub(super) fn curl(hosts: &BareHosts, index: usize, path: &str, arguments: &[&str]) -> String {
     let mut curl = hosts.host(index).command("curl");
     curl.args(["-s", "-H", &format!("Authorization: Bearer {TOKEN}")]);
     curl.args(arguments)
