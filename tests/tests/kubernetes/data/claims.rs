@@ -45,7 +45,7 @@ mod extended {
         desk.kubectl("delete pvc --all --wait=false");
         desk.change(&json!({"hibernate": true}));
         desk.wait_reason("HibernationRefused", "deleted");
-        desk.plugin(&["status"]).assert(1, &[CLAIM_DELETED]);
+        desk.plugin(&["status"]).assert(3, &[CLAIM_DELETED]);
         follow(
             &desk,
             &desk.wait_reason(CLAIM_DELETED, "kubectl delete pod"),
@@ -97,7 +97,7 @@ mod extended {
         desk.kubectl(&format!("cordon {machine}"));
         desk.change(&json!({"hibernate": false}));
         desk.wait_reason(DATA_AWAY, "is on claim asterisk-data-desk-1,");
-        desk.plugin(&["status"]).assert(1, &[DATA_AWAY]);
+        desk.plugin(&["status"]).assert(3, &[DATA_AWAY]);
         assert_eq!(desk.watcher.view().status.data.unwrap().lost_at, None);
 
         // The same claim returns, with nothing on it.

@@ -68,10 +68,10 @@ impl<'a> Desk<'a> {
     }
 
     pub fn change(&self, spec: &Value) {
-        self.kubectl(&format!(
-            "patch pbx desk --type=merge -p {}",
-            json!({"spec": spec})
-        ));
+        let patch = json!({"spec": spec}).to_string();
+        let words = ["patch", "pbx", "desk", "--type=merge", "-p", &patch];
+        let own = ["--namespace", NAMESPACE];
+        self.cluster.kubectl(&[&own[..], &words].concat()).unwrap();
     }
 
     /// Waits for a cluster without any problem, whose nodes both have the data. Returns the active.
