@@ -106,13 +106,13 @@ status: {{{status}}}"
 #[test]
 fn what_is_wrong_with_traffic_placement_or_copies_ends_when_that_is_mended() {
     assert_ends("TrafficFailed", |it| {
-        it.traffic = Some(TrafficFacts::default())
+        it.traffic = Some(TrafficFacts::default());
     });
     assert_ends("OneMachine", |it| {
-        pod_mut(it, "office-1").node_name = Some("kube-0".into())
+        pod_mut(it, "office-1").node_name = Some("kube-0".into());
     });
     assert_ends("OnlyCopy", |it| {
-        set_level(it, "office-1", CopyLevel::Behind)
+        set_level(it, "office-1", CopyLevel::Behind);
     });
     assert_ends("DataNotCopied", |it| {
         pod_mut(it, "office-0").revision = Some("r0".into());

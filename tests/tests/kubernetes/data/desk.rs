@@ -43,10 +43,12 @@ impl<'a> Desk<'a> {
              exten => tone,1,Answer()\n same => n,PlayTones(440)\n same => n,Wait(3)\n\
              exten => 300,1,Answer()\n same => n,ExecIf($[${{VM_INFO(200@desk,count)}} = 1]?Playback({MESSAGE}))\n same => n,Wait(60)\n"
         );
+        let floating = spec["network"]["vip"][0]["address"].as_str();
+        let (bind, _) = floating.unwrap_or("0.0.0.0/0").split_once('/').unwrap();
         let files = json!({
             "extensions.conf": dialplan,
             "voicemail.conf": "[general]\nformat=wav\n[desk]\n200 => 4711,Ada\n",
-            "pjsip.conf": "[udp]\ntype=transport\nbind=0.0.0.0:5060\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n",
+            "pjsip.conf": format!("[udp]\ntype=transport\nbind={bind}:5060\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n"),
         });
         let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
             {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "files"}, "data": files},
