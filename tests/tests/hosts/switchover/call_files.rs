@@ -52,9 +52,15 @@ mod extended {
         // The last one comes just before the move.
         order(first, "cancelled", 45, "");
         order(first, "late", 45, "");
+        let due = in_seconds(45);
+        let order_for_due = |name| sleeper.order(&spool(&hosts, first), name, due, "").unwrap();
+        order_for_due("room-1");
         order(first, "retried", 0, "MaxRetries: 1\nRetryTime: 15\n");
         wait_for("the first attempt", || sleeper.calls("retried") == 1);
         sleep(Duration::from_secs(2));
+        // Another text under the same name, with the same size and time.
+        order_for_due("room-2");
+        fs::rename(outgoing(first, "room-2"), outgoing(first, "room-1")).unwrap();
         order(first, "moved", 8, "");
         hosts.request_switchover(first, "any").unwrap();
         let second = wait_for_other(&hosts, first, TIMEOUT).unwrap();
@@ -77,6 +83,8 @@ mod extended {
         });
         let names = ["now", "soon", "moved", "retried", "late", "cancelled"];
         assert_eq!(names.map(|it| sleeper.calls(it)), [1, 1, 1, 2, 1, 0]);
+        wait_for("the changed call", || sleeper.calls("room-2") == 1);
+        assert_eq!(sleeper.calls("room-1"), 0);
         for host in 0..3 {
             assert_eq!(hosts.report(host).unwrap().data_problems, []);
         }

@@ -26,6 +26,7 @@ pub enum Phase {
 pub struct Original {
     /// It lies where Asterisk does not see it.
     pub is_held: bool,
+    /// Its time. The fraction of a second stands for its text.
     pub modified: SystemTime,
     /// When it was last moved or changed.
     pub changed: SystemTime,

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use pbx_support::fs::{self, OpenConfined as _};
+use sha2::{Digest as _, Sha256};
 
 use super::decision::{CallFile, Copy, Original, Reason, Step, attempts, whole_second};
 use crate::disk::{self, DiskError, KEPT_DIR, create_dirs, inherit_owner, io_error_at};
@@ -40,10 +41,19 @@ const WRITABLE: u32 = 0o200;
 /// By name, each with the stamp of its copy.
 pub type Listing = BTreeMap<OsString, (CallFile, Option<Stamp>)>;
 
+/// What the text of an original says.
+#[derive(Clone, Copy)]
+struct Parsed {
+    /// Its inode and size, and when it was last changed.
+    file: (u64, u64, SystemTime),
+    /// See [`stamp_of_text`].
+    stamp: Stamp,
+    attempts: (bool, Option<SystemTime>),
+}
+
 pub struct Folders {
     spool: PathBuf,
-    /// What [`attempts`] has found, by name, for the file with this stamp.
-    parsed: BTreeMap<OsString, (Stamp, (bool, Option<SystemTime>))>,
+    parsed: BTreeMap<OsString, Parsed>,
     /// The last listing has left files out.
     pub is_overfull: bool,
 }
@@ -111,11 +121,15 @@ impl Folders {
                 if stamp.modified() <= now && known.is_none() && folder == OUTGOING && !reads_all {
                     continue;
                 }
-                let (is_begun, retry_at) = self.attempts(folder, &name, stamp);
+                let parsed = self.parse(folder, &name, &found);
+                let (is_begun, retry_at) = parsed.attempts;
                 let due_at = whole_second(stamp.modified());
-                listing.entry(name).or_default().0.original = Some(Original {
+                let (file, _) = listing.entry(name).or_default();
+                // A file system may keep only whole seconds.
+                let rounded = file.own.filter(|own| *own == due_at);
+                file.original = Some(Original {
                     is_held: folder == HELD,
-                    modified: stamp.modified(),
+                    modified: rounded.unwrap_or(parsed.stamp.modified()),
                     changed: changed(&found),
                     taken_at: retry_at.map_or(due_at, |at| at.min(due_at)),
                     is_begun,
@@ -152,14 +166,19 @@ impl Folders {
         Ok(listed)
     }
 
-    fn attempts(&mut self, folder: &str, name: &OsStr, stamp: Stamp) -> (bool, Option<SystemTime>) {
-        if let Some((_, found)) = self.parsed.get(name).filter(|(known, _)| *known == stamp) {
-            return *found;
+    fn parse(&mut self, folder: &str, name: &OsStr, found: &Metadata) -> Parsed {
+        let file = (found.ino(), found.len(), changed(found));
+        if let Some(parsed) = self.parsed.get(name).filter(|it| it.file == file) {
+            return *parsed;
         }
         let text = read(&self.spool.join(folder).join(name)).unwrap_or_default();
-        let found = attempts(&String::from_utf8_lossy(&text));
-        self.parsed.insert(name.to_owned(), (stamp, found));
-        found
+        let parsed = Parsed {
+            file,
+            stamp: stamp_of_text(found, &text),
+            attempts: attempts(&String::from_utf8_lossy(&text)),
+        };
+        self.parsed.insert(name.to_owned(), parsed);
+        parsed
     }
 
     /// A file that its writer or Asterisk has removed meanwhile is no error.
@@ -214,8 +233,9 @@ impl Folders {
 
     /// Copies a file with its time, and then marks the pair as this node's.
     fn copy(&self, from: &Path, folder: &str, name: &OsStr) -> Result<(), DiskError> {
-        let stamp = Stamp::of(&fs::symlink_metadata(from).map_err(io_error_at(from))?);
+        let found = fs::symlink_metadata(from).map_err(io_error_at(from))?;
         let text = read(from).map_err(io_error_at(from))?;
+        let stamp = stamp_of_text(&found, &text);
         self.write(folder, name, &text, stamp)?;
         self.write(OWN, name, b"", stamp)
     }
@@ -270,6 +290,18 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
         return Err(ErrorKind::FileTooLarge.into());
     }
     Ok(text)
+}
+
+/// The stamp of a file's copies. Replication tells contents apart by size and time, and a call is often changed without a change of either. So the
+/// microseconds of the time, which Asterisk ignores, come from the text. They are never zero.
+fn stamp_of_text(found: &Metadata, text: &[u8]) -> Stamp {
+    let (stamp, hash) = (Stamp::of(found), Sha256::digest(text));
+    let number = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]);
+    let microseconds = u64::from(number % 999_999 + 1);
+    Stamp {
+        modified_ns: stamp.modified_ns / 1_000_000_000 * 1_000_000_000 + microseconds * 1000,
+        ..stamp
+    }
 }
 
 fn changed(found: &Metadata) -> SystemTime {
