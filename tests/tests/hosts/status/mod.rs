@@ -1,6 +1,7 @@
-//! What the web page and the dashboard show.
+//! What the status, the web page and the dashboard show.
 
 mod dashboard;
+mod endings;
 mod page;
 
 use std::time::Duration;

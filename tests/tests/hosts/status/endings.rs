@@ -1,0 +1,133 @@
+//! A problem ends when its cause has gone, without a restart of the sidecar.
+
+mod extended {
+    use std::fs;
+
+    use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+    use pbx_tests::cluster::wait_until;
+    use pbx_tests::netns::HOST_LINK;
+
+    use crate::status::TIMEOUT;
+
+    const DIALPLAN: &str = "[default]\nexten => 100,1,Answer()\n";
+    const MODULES: &str = include_str!("../../../../docker/asterisk-modules.conf");
+    /// No host has this address.
+    const UNBINDABLE: &str = "[other]\ntype=transport\nprotocol=udp\nbind=192.0.2.1:5062\n";
+
+    fn prepare(name: &str, has_vip: bool, changed: &[(&str, &str)]) -> BareHosts {
+        let files = [("extensions.conf", DIALPLAN), ("phones.conf", "")];
+        let files = files.iter().chain(changed);
+        BareHosts::prepare_with(BareSettings {
+            has_vip,
+            files: files.map(|&(it, text)| (it.into(), text.into())).collect(),
+            ..BareSettings::plain(name, 3)
+        })
+        .unwrap()
+    }
+
+    fn boot(hosts: &BareHosts) {
+        (0..hosts.count()).for_each(|index| hosts.boot(index).unwrap());
+    }
+
+    fn write(hosts: &BareHosts, name: &str, text: &str) {
+        (0..hosts.count()).for_each(|index| hosts.write_file(index, name, text).unwrap());
+    }
+
+    /// Waits until `holds` of the reasons that the hosts give.
+    fn wait_reasons(hosts: &BareHosts, what: &str, holds: impl Fn(&[Option<String>]) -> bool) {
+        let mut last = Vec::new();
+        let waited = wait_until(what, TIMEOUT, || {
+            let reports = (0..hosts.count()).map(|index| hosts.report(index).ok());
+            let reason = |report: Option<pbx_crds::report::Report>| match report {
+                Some(report) => report.problem.map(|it| it.reason),
+                None => Some("no answer".into()),
+            };
+            last = reports.map(reason).collect();
+            Ok(holds(&last))
+        });
+        assert!(waited.is_ok(), "waited in vain for {what}: {last:?}");
+    }
+
+    fn assert_ends(hosts: &BareHosts, reason: &str, mend: impl FnOnce()) {
+        wait_reasons(hosts, reason, |all| {
+            all.iter().flatten().any(|it| it == reason)
+        });
+        mend();
+        wait_reasons(hosts, &format!("the end of {reason}"), |all| {
+            all.iter().all(Option::is_none)
+        });
+        hosts.wait_healthy(TIMEOUT).unwrap();
+    }
+
+    #[test]
+    fn problems_of_the_files_end_when_those_are_corrected() {
+        let typo = format!("{DIALPLAN}exten => 101,Answer()\n");
+        let modules = format!("{MODULES}require = app_absent.so\n");
+        let changed = [
+            ("modules.conf", &*modules),
+            ("phones.conf", UNBINDABLE),
+            ("extensions.conf", &*typo),
+        ];
+        let hosts = prepare("endfile", false, &changed);
+        boot(&hosts);
+        // Each hides the next.
+        let corrections = [
+            ("AsteriskCrashLoop", "modules.conf", MODULES),
+            ("SipMissing", "phones.conf", ""),
+        ];
+        for (reason, name, text) in corrections {
+            let has = |all: &[Option<String>]| all.iter().flatten().any(|it| it == reason);
+            wait_reasons(&hosts, reason, has);
+            write(&hosts, name, text);
+            wait_reasons(&hosts, &format!("the end of {reason}"), |all| !has(all));
+        }
+        let correct = || write(&hosts, "extensions.conf", DIALPLAN);
+        assert_ends(&hosts, "ConfigIgnored", correct);
+        write(&hosts, "extensions.conf", "[default\n");
+        assert_ends(&hosts, "ConfigInvalid", correct);
+    }
+
+    #[test]
+    fn problems_of_the_network_end_when_that_is_repaired() {
+        let hosts = prepare("endnet", true, &[]);
+        hosts.boot(0).unwrap();
+        assert_ends(&hosts, "HearsNobody", || {
+            (1..hosts.count()).for_each(|index| hosts.boot(index).unwrap());
+        });
+
+        let standby = (hosts.wait_healthy(TIMEOUT).unwrap() + 1) % hosts.count();
+        let (host, key) = (hosts.host(standby), hosts.folder(standby).join("key"));
+        host.cut().unwrap();
+        assert_ends(&hosts, "LinkDown", || host.heal().unwrap());
+
+        let ip = |words: &str| {
+            assert!(
+                host.command("ip")
+                    .args(words.split(' '))
+                    .status()
+                    .unwrap()
+                    .success()
+            )
+        };
+        ip(&format!("link set {HOST_LINK} name other"));
+        assert_ends(&hosts, "LinkMissing", || {
+            ip(&format!("link set other name {HOST_LINK}"));
+        });
+
+        let own = |prefix| format!("{}/{prefix} dev {HOST_LINK}", host.address);
+        ip(&format!("addr add {}", own(32)));
+        ip(&format!("addr del {}", own(24)));
+        assert_ends(&hosts, "AddressNotOnLink", || {
+            ip(&format!("addr add {}", own(24)));
+        });
+
+        let right = fs::read(&key).unwrap();
+        let restart_with = |bytes: &[u8]| {
+            hosts.crash(standby).unwrap();
+            fs::write(&key, bytes).unwrap();
+            hosts.boot(standby).unwrap();
+        };
+        restart_with(&[0x33; 32]);
+        assert_ends(&hosts, "HeartbeatKeyDiffers", || restart_with(&right));
+    }
+}
