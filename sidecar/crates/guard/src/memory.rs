@@ -15,15 +15,19 @@ pub fn trim_heap() {
 
 /// Keeps the free memory at the top of each thread's arena small: [`trim_heap`] does not reach it, and glibc raises its own limit with each
 /// large block that is freed. Call it before any thread is started.
+///
+/// Each thread also gets an arena of its own. With two processors glibc has 16, and the core could wait for a lock that a backup holds at the
+/// lowest priority.
 #[allow(unsafe_code, reason = "nothing wraps mallopt")]
 pub fn limit_free_heap() {
     #[cfg(target_env = "gnu")]
-    for (option, bytes) in [
+    for (option, value) in [
+        (libc::M_ARENA_MAX, 64),
         (libc::M_TRIM_THRESHOLD, 256 << 10),
         (libc::M_MMAP_THRESHOLD, 256 << 10),
     ] {
         // SAFETY: it takes two numbers and the allocator's own lock.
-        unsafe { libc::mallopt(option, bytes) };
+        unsafe { libc::mallopt(option, value) };
     }
 }
 
