@@ -5,6 +5,7 @@ use pbx_api::{Action, Refusal, Request, Strategy};
 use pbx_asterisk::supervisor::Phase;
 use pbx_crds::switchover::SwitchoverStrategy;
 use pbx_planner::Wish;
+use pbx_planner::objection::Objection;
 use pbx_planner::rule::{Trigger, WAIT_FOR_DATA};
 
 use super::job_completion::{JobOutcome, WaitFor};
@@ -299,7 +300,7 @@ impl Controller {
                 self.context.config.name_of(seat)
             )),
             Ok(_) => plan.objection.map(|objection| {
-                if question.is_drill && objection.skips_drill() {
+                if question.is_drill && objection.skips_drill() && objection != Objection::Paused {
                     format!("the drill would be skipped: {}", objection.reason())
                 } else {
                     objection.to_string()
