@@ -73,7 +73,12 @@ impl WaitFor {
         }
         let serves = |name: &str| format!("{name} is active under epoch {}", observed.epoch);
         match (*self, observed.active) {
-            (Self::Successor(_), ActiveNode::Other(name)) => Some(JobOutcome::Done(serves(name))),
+            (Self::Successor(_), ActiveNode::Other(name)) => {
+                // What the successor may lack follows the first clause.
+                let message = observed.finished_switchover.map_or("", |(_, it)| it);
+                let remarks = message.find(';').map_or("", |at| &message[at..]);
+                Some(JobOutcome::Done(serves(name) + remarks))
+            }
             (Self::Promotion(_), ActiveNode::Own) => Some(JobOutcome::Done(serves("this node"))),
             (Self::Promotion(_), ActiveNode::Other(name)) => {
                 Some(JobOutcome::Refused(serves(name)))
@@ -124,6 +129,12 @@ mod tests {
         };
         let done = JobOutcome::Done("b is active under epoch 7".into());
         assert_eq!(wait_for.check(successor), Some(done));
+        let unsynced = Observed {
+            finished_switchover: Some((SwitchoverState::Done, "it has moved; b is behind")),
+            ..successor
+        };
+        let done = JobOutcome::Done("b is active under epoch 7; b is behind".into());
+        assert_eq!(wait_for.check(unsynced), Some(done));
         let nobody = Observed {
             now: late(),
             ..moved
