@@ -204,6 +204,8 @@ impl CallFile {
         let is_reported = self.own.is_some() && (original.is_begun || self.is_noted());
         if is_reported || copied.contains(&Some(original.modified)) {
             Some(Step::Forget)
+        } else if original.is_begun {
+            Some(Step::SetAside(Reason::InDoubt))
         } else if is_writing && original.is_waiting(now) {
             self.is_indexed.then_some(Step::Replicate)
         } else {

@@ -150,6 +150,8 @@ fn a_standby_drops_what_the_active_has_and_reports_the_rest() {
     );
     let begun = changed(noted(replicated()), |it| it.is_begun = true);
     assert_eq!(begun.next_step(draining, at(DUE)), None);
+    let callback = changed(dropped(), |it| it.is_begun = true);
+    assert_eq!(callback.next_step(STANDBY, at(DUE)), IN_DOUBT);
     assert_eq!(at_successor(replicated()).next_step(STANDBY, at(DUE)), None);
 }
 
