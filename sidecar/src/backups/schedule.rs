@@ -27,6 +27,8 @@ use super::{Failure, Inputs, Made, Reply, problem, spec_of};
 const PROMOTION_DELAY: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(5));
+/// How often a standby looks whether the active makes backups.
+const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The wall clock may be set meanwhile.
 const LONGEST_SLEEP: Duration = Duration::from_mins(1);
 
@@ -102,8 +104,8 @@ pub async fn run(inputs: Arc<Inputs>, mut requests: mpsc::Receiver<Reply>) {
             }
             publish(&inputs, spec.as_ref().map(|_| BackupsStatus::default()));
             // A request that is dropped learns that this node is not active.
-            while requests.recv().await.is_some() {}
-            std::future::pending::<()>().await;
+            let refuse = async { while requests.recv().await.is_some() {} };
+            tokio::join!(refuse, watch_the_active(&inputs, spec.is_some()));
         };
         let role_differs = async { role.wait_for(|it| it.is_active != is_active).await.is_ok() };
         tokio::select! {
@@ -112,6 +114,31 @@ pub async fn run(inputs: Arc<Inputs>, mut requests: mpsc::Receiver<Reply>) {
             () = inputs.spec_differs(spec.as_ref()) => {}
             () = work => {}
         }
+    }
+}
+
+/// Reports an active that lacks the section which this standby has, and so makes no backups. Never ends.
+async fn watch_the_active(inputs: &Inputs, has_spec: bool) {
+    if !has_spec {
+        return std::future::pending().await;
+    }
+    let mut before = None;
+    loop {
+        sleep(ACTIVE_CHECK_INTERVAL).await;
+        let view = inputs.view.borrow().clone();
+        let active = view.active.and_then(|seat| view.nodes.get(seat));
+        let lacking = active.filter(|it| it.report.as_ref().is_some_and(|it| it.backups.is_none()));
+        let name = lacking.map(|it| it.name.clone());
+        // The nodes get a new section one after the other.
+        let is_lasting = std::mem::replace(&mut before, name.clone()) == name;
+        let message = name.filter(|_| is_lasting).map(|name| {
+            format!("{name} is active, and makes no backups: add the section backups to its file too, or upgrade it")
+        });
+        let status = BackupsStatus {
+            problems: Vec::from_iter(message.map(|it| problem(BACKUP_FAILED, it))),
+            ..BackupsStatus::default()
+        };
+        publish(inputs, Some(status));
     }
 }
 

@@ -57,7 +57,7 @@ pub enum StoreError {
         code: String,
     },
     /// An operation in the folder has failed.
-    #[error("cannot {action} in {}: {error}; mount that folder, and let the sidecar write there", folder.display())]
+    #[error("cannot {action} in {}: {error}; {}", folder.display(), folder_remedy(error))]
     Folder {
         /// The destination.
         folder: PathBuf,
@@ -69,6 +69,15 @@ pub enum StoreError {
     /// A transfer has broken off.
     #[error(transparent)]
     Transfer(#[from] io::Error),
+}
+
+fn folder_remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "make room there for one archive more than the retention keeps"
+        }
+        _ => "mount that folder, and let the sidecar write there",
+    }
 }
 
 fn remedy(code: &str) -> &'static str {

@@ -151,6 +151,30 @@ fn schedule_outlasts_a_store_that_is_away_and_retention_leaves_a_clones_archives
 }
 
 #[test]
+fn active_without_the_section_is_reported_by_the_standby_that_has_it() {
+    let hosts = prepare("bkHalf", StandbyMode::Hot);
+    (0..2).for_each(|index| hosts.boot(index).unwrap());
+    wait_until("an active", WAIT_TIMEOUT, || {
+        Ok(!hosts.actives().is_empty())
+    })
+    .unwrap();
+    let (path, folder) = (
+        hosts.folder(2).join("sidecar.yaml"),
+        tempfile::tempdir().unwrap(),
+    );
+    let backups = json!({"schedule": "0 2 * * *", "folder": folder.path()});
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(path, format!("{text}backups: {backups}\n")).unwrap();
+    hosts.boot(2).unwrap();
+    let message = wait_reason(&hosts, 2, BACKUP_FAILED);
+    assert!(message.contains("makes no backups"), "{message}");
+    pbxctl(&hosts, 2, &["switchover", "pbx-2"])
+        .unwrap()
+        .assert(0, &[]);
+    wait_backup(&hosts, 2, "");
+}
+
+#[test]
 fn failover_during_an_upload_gives_one_archive() {
     let hosts = prepare("bkFail", StandbyMode::Hot);
     let store = start_store(&hosts);
