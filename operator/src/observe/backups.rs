@@ -66,7 +66,8 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
 /// Why a new cluster does not serve yet, if `startFrom` is the cause.
 pub fn start(status: &PbxClusterStatus) -> Option<&BackupProblem> {
     let find = |reason| problems(status).find(|one| one.reason == reason);
-    let found = find(RESTORING_BACKUP).or_else(|| find(AWAITING_BACKUP));
+    // The others say `RestoringBackup` while the first cannot get the archive.
+    let found = find(AWAITING_BACKUP).or_else(|| find(RESTORING_BACKUP));
     found.filter(|_| status.active.is_none())
 }
 
@@ -176,7 +177,7 @@ mod tests {
         for reason in [AWAITING_BACKUP, RESTORING_BACKUP] {
             let mut observed = observed();
             observed.status = PbxClusterStatus::default();
-            for node in ["office-0", "office-1"] {
+            for (node, reason) in [("office-0", reason), ("office-1", RESTORING_BACKUP)] {
                 tell(&mut observed, node, None, &[reason]);
                 let report = &mut report_mut(&mut observed, node).report;
                 (report.role, report.active, report.ready) = (ReportedRole::Standby, None, false);
