@@ -6,6 +6,7 @@ mod extended {
     use pbx_tests::bare_hosts::{BareHosts, BareSettings};
     use pbx_tests::cluster::wait_until;
     use pbx_tests::netns::HOST_LINK;
+    use pbx_tests::progress::output_of;
 
     use crate::status::TIMEOUT;
 
@@ -101,13 +102,7 @@ mod extended {
         assert_ends(&hosts, "LinkDown", || host.heal().unwrap());
 
         let ip = |words: &str| {
-            assert!(
-                host.command("ip")
-                    .args(words.split(' '))
-                    .status()
-                    .unwrap()
-                    .success()
-            )
+            output_of(host.command("ip").args(words.split(' '))).unwrap();
         };
         ip(&format!("link set {HOST_LINK} name other"));
         assert_ends(&hosts, "LinkMissing", || {
