@@ -91,7 +91,7 @@ mod extended {
             .node;
         desk.change(&json!({"hibernate": true}));
         desk.wait_reason("Hibernated", "");
-        desk.kubectl("delete pvc asterisk-data-desk-0");
+        desk.kubectl("delete pvc asterisk-data-desk-0 --wait=false");
         desk.wait_reason(CLAIM_DELETED, "Keep claim asterisk-data-desk-1");
         volumes.replace_released(1).unwrap();
         desk.kubectl(&format!("cordon {machine}"));
