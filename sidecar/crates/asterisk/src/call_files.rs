@@ -5,7 +5,6 @@ use pbx_support::fs;
 use crate::BuiltConfig;
 use crate::ami_client::AmiError;
 use crate::config::{SPOOL_MODULE, SPOOL_NOLOAD};
-use crate::reloads::UnderWay;
 
 /// Whether the user's files load the module, and the running Asterisk does not have it.
 pub async fn is_held_back(config: &BuiltConfig) -> Result<bool, AmiError> {
@@ -27,7 +26,6 @@ pub async fn is_held_back(config: &BuiltConfig) -> Result<bool, AmiError> {
 /// Loads the module. An Asterisk that was built without it places no call file by itself either.
 pub async fn start(config: &BuiltConfig) -> Result<(), AmiError> {
     let mut ami = config.connect_sensor().await?;
-    let _under_way = UnderWay::begin();
     let load = [("Module", SPOOL_MODULE), ("LoadType", "load")];
     match ami.action("ModuleLoad", &load).await {
         Err(error @ AmiError::Refused { .. }) if !error.is_shutting_down() => {
