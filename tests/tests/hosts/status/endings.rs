@@ -84,14 +84,16 @@ mod extended {
         }
         let correct = || write(&hosts, "extensions.conf", DIALPLAN);
         assert_ends(&hosts, "ConfigIgnored", correct);
-        write(&hosts, "extensions.conf", "[default\n");
-        assert_ends(&hosts, "ConfigInvalid", correct);
+        write(&hosts, "phones.conf", "[100\n");
+        assert_ends(&hosts, "ConfigInvalid", || write(&hosts, "phones.conf", ""));
     }
 
     #[test]
     fn problems_of_the_network_end_when_that_is_repaired() {
         let hosts = prepare("endnet", true, &[]);
-        hosts.boot(0).unwrap();
+        boot(&hosts);
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        (1..hosts.count()).for_each(|index| hosts.crash(index).unwrap());
         assert_ends(&hosts, "HearsNobody", || {
             (1..hosts.count()).for_each(|index| hosts.boot(index).unwrap());
         });
