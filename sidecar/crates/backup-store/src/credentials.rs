@@ -90,6 +90,7 @@ fn credentials(
 
 /// Reads a shell's assignments, and the first profile of AWS's own file, whose names are in lower case.
 fn value_in(text: &str, name: &str) -> Option<String> {
+    let text = text.trim_start_matches('\u{feff}');
     let mut first_profile = text.split("\n[").filter(|part| part.contains('='));
     first_profile.next()?.lines().find_map(|line| {
         let (key, value) = line.trim().trim_start_matches("export ").split_once('=')?;
@@ -125,7 +126,7 @@ mod tests {
     #[test]
     fn credentials_are_read_in_the_usual_forms() {
         for text in [
-            "AWS_ACCESS_KEY_ID=key\r\nAWS_SECRET_ACCESS_KEY=a/b=\r\n",
+            "\u{feff}AWS_ACCESS_KEY_ID=key\r\nAWS_SECRET_ACCESS_KEY=a/b=\r\n",
             "# AWS_ACCESS_KEY_ID=old\nexport AWS_ACCESS_KEY_ID='key'\nexport AWS_SECRET_ACCESS_KEY=\"a/b=\"",
             "[default]\naws_access_key_id = key\naws_secret_access_key = a/b=\n[other]\naws_session_token = x",
         ] {
