@@ -94,6 +94,12 @@ fn move_to_new_node(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     for number in 0..BALLAST_FILES {
         fs::write(ballast.join(number.to_string()), vec![1; number + 1])?;
     }
+    // The disk that is replaced may be the active's, and must not have the only copy.
+    wait_until("the files on a second node", Duration::from_mins(1), || {
+        let all = spools(site)?.into_iter().map(|it| it.join(&folder));
+        let counts = all.map(|it| fs::read_dir(it).map_or(0, Iterator::count));
+        Ok(active != Some(node) || counts.filter(|it| *it == BALLAST_FILES).count() > 1)
+    })?;
     let mut replace = Some(if only::<Servers>(site).is_ok() {
         machines::replace(site, node)?
     } else {
