@@ -259,6 +259,12 @@ impl Pair {
         );
         // Whatever would undo this has had its turn.
         for seat in [0, 1, 0] {
+            // A sync does not wait for a peer whose last word was that it cannot write.
+            self.wait(seat, |node| {
+                let mut peers = node.replica.data_peers();
+                peers.all(|(_, peer)| !peer.store.has_failed)
+            })
+            .await;
             self.sync_from(seat).await;
         }
         assert_eq!([self.files(0), self.files(1)], [wanted.clone(), wanted]);
