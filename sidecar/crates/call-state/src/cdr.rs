@@ -25,7 +25,7 @@ pub struct Cdr {
 /// The records of these legs' calls, which ended at the Unix time `now`.
 pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> Vec<Cdr> {
     let mut calls = BTreeMap::new();
-    for leg in legs.filter(|leg| leg.answered_at > 0) {
+    for leg in legs.filter(|leg| leg.answered_at > 0 && !leg.has_hung_up) {
         let first = calls
             .entry(leg.linkedid.as_ref().unwrap_or(&leg.call_id))
             .or_insert(leg);

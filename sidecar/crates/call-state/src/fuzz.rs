@@ -100,7 +100,7 @@ fn destinations(
             linkedid: "x".into(),
             endpoint: Some("a".into()),
             application: Some(Box::new(application)),
-            snapshot: None,
+            ..ChannelUpdate::default()
         },
     );
     tracker.on_pbx_ended(now);

@@ -114,6 +114,9 @@ pub struct Leg {
     /// The leg is not answered yet. It has no dialog then, and no tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ringing: Option<Box<Ringing>>,
+    /// The leg's channel has hung up, so the PBX has written its record. The dialog can outlast that: a BYE waits for the ACK (RFC 3261, 15).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_hung_up: bool,
     /// The leg's PBX is dead, and the phone is being notified.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_lost: bool,
@@ -158,6 +161,7 @@ impl Leg {
             application: None,
             relay_dialog: None,
             ringing: None,
+            has_hung_up: false,
             is_lost: false,
             is_postponed: false,
             is_recovering: false,

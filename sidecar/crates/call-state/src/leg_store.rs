@@ -71,6 +71,8 @@ pub struct ChannelUpdate {
     pub application: Option<Box<Application>>,
     /// `None`: the leg's snapshot stays.
     pub snapshot: Option<Arc<ChannelSnapshot>>,
+    /// The channel is gone.
+    pub has_hung_up: bool,
 }
 
 impl ChannelUpdate {
@@ -81,6 +83,7 @@ impl ChannelUpdate {
             endpoint: leg.endpoint.clone(),
             application: leg.application.clone(),
             snapshot: leg.snapshot.clone(),
+            has_hung_up: leg.has_hung_up,
         }
     }
 
@@ -91,6 +94,7 @@ impl ChannelUpdate {
         leg.endpoint.clone_from(&self.endpoint);
         leg.application.clone_from(&self.application);
         leg.snapshot = self.snapshot.clone().or(leg.snapshot.take());
+        leg.has_hung_up = self.has_hung_up;
         before != Self::of(leg)
     }
 }

@@ -360,6 +360,7 @@ impl Channels {
                 call_id,
                 ChannelUpdate {
                     linkedid,
+                    has_hung_up: true,
                     ..ChannelUpdate::default()
                 },
             )

@@ -20,6 +20,29 @@ fn records_and_counts_outlive_a_boot_that_ends_during_the_recovery() {
     );
 }
 
+#[test]
+fn a_channel_that_has_hung_up_gets_no_second_record_while_its_bye_waits_for_the_ack() {
+    for (has_hung_up, expected) in [(false, 1), (true, 0)] {
+        let mut primary = tracker(active(1));
+        primary.set_clock(100);
+        call(&mut primary, "1");
+        for call_id in ["1", "1-out"] {
+            let update = ChannelUpdate {
+                linkedid: "x.1".into(),
+                has_hung_up,
+                ..ChannelUpdate::default()
+            };
+            primary.on_channel_update(at(0), call_id, &update);
+        }
+        let (mut successor, mut all) = promoted_with(primary.greeting().remove(0).legs);
+        for second in 2..30 {
+            all.extend(steps(&mut successor, at(second * 1000)));
+        }
+        all.retain(|step| matches!(step, Step::WriteCdrs(_)));
+        assert_eq!(all.len(), expected, "{all:?}");
+    }
+}
+
 /// Alice hangs up; Bob's leg stays.
 fn hang_up(tracker: &mut Tracker) {
     let (from, to) = ("<sip:alice@h>;tag=a", "<sip:500@h>;tag=p1");
