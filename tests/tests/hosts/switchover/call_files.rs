@@ -91,6 +91,25 @@ mod extended {
     }
 
     #[test]
+    fn a_planned_move_drops_none_of_the_calls_that_fall_due_meanwhile() {
+        let (hosts, first, sleeper) = start("duemove");
+        let names: Vec<_> = (0..8).map(|second| format!("room-{second}")).collect();
+        let begin = in_seconds(6);
+        for (second, name) in (0..).zip(&names) {
+            let due = begin + Duration::from_secs(second);
+            sleeper.order(&spool(&hosts, first), name, due, "").unwrap();
+        }
+        wait_for("the second call", || sleeper.calls(&names[1]) == 1);
+        // The next one then falls due just before the role moves.
+        sleep(Duration::from_millis(600));
+        hosts.request_switchover(first, "any").unwrap();
+        wait_for_other(&hosts, first, TIMEOUT).unwrap();
+        wait_for("the last call", || sleeper.calls(&names[7]) == 1);
+        let calls: Vec<_> = names.iter().map(|name| sleeper.calls(name)).collect();
+        assert_eq!(calls, [1; 8]);
+    }
+
+    #[test]
     fn a_file_in_doubt_or_on_a_standby_is_set_aside_and_reported() {
         let (hosts, active, sleeper) = start("indoubt");
         let (standby, cut_off) = ((active + 1) % 3, (active + 2) % 3);

@@ -6,6 +6,8 @@ use std::time::{Duration, SystemTime};
 pub const HOLD_LEAD: Duration = Duration::from_millis(1500);
 /// The stream to a dead standby ends sooner.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A planned move ends within this time of its sync, and no file waits for one longer.
+pub const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A wake-up call is of no use much later.
 const MAX_OVERDUE: Duration = Duration::from_mins(10);
 
@@ -55,6 +57,8 @@ pub struct CallFile {
     pub is_indexed: bool,
     /// Every connected standby has heard of the copy as it is.
     pub is_known: bool,
+    /// The role is about to move. A file that is not noted by then is the successor's to place, and one that is would be in doubt.
+    pub is_move_pending: bool,
 }
 
 /// Why a file is not placed.
@@ -170,6 +174,7 @@ impl CallFile {
             return original.is_waiting(now).then_some(Step::Release);
         }
         match self.copy.map(|copy| copy.noted_at) {
+            Some(None) if self.is_move_pending && now < original.modified + MOVE_TIMEOUT => None,
             Some(None) => Some(Step::Note),
             Some(Some(at)) if !(self.is_indexed && self.is_known) && now < at + NOTE_TIMEOUT => {
                 None

@@ -60,6 +60,19 @@ fn serving(file: CallFile, now: u64) -> Option<Step> {
 }
 
 #[test]
+fn a_file_that_falls_due_during_a_planned_move_is_left_to_the_successor() {
+    let held = CallFile {
+        is_move_pending: true,
+        ..changed(replicated(), |it| it.is_held = true)
+    };
+    assert_eq!(serving(held, DUE + 9), None);
+    assert_eq!(held.next_step(STANDBY, at(DUE + 4)), Some(Step::Forget));
+    assert_eq!(serving(at_successor(held), DUE + 2), Some(Step::Install));
+    // The move was called off, or is tried again and again.
+    assert_eq!(serving(held, DUE + 10), Some(Step::Note));
+}
+
+#[test]
 fn asterisk_gets_a_due_file_once_the_standbys_have_noted_that() {
     assert_eq!(serving(dropped(), 2), Some(Step::Replicate));
     assert_eq!(serving(replicated(), DUE - 2), None);

@@ -25,7 +25,7 @@ use pbx_support::role::{REPLICATION_DELAY, RoleState};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use self::decision::{Phase, Reason, Step};
+use self::decision::{MOVE_TIMEOUT, Phase, Reason, Step};
 use self::folders::{Folders, Listing, MAX_FILES};
 use crate::Settings;
 use crate::disk::{DiskError, DiskThread};
@@ -74,6 +74,7 @@ impl CallFiles {
                 disk,
                 node: settings.node.clone(),
                 started: None,
+                flushed_at: None,
                 role: (RoleState::default(), now()),
                 failures: [None, None],
             };
@@ -82,7 +83,7 @@ impl CallFiles {
         Self(flushes)
     }
 
-    /// Returns once the files that wait have their copies.
+    /// Before a planned move: returns once the files that wait have their copies. Those that fall due during the move are left to the successor.
     pub async fn flush(&self) {
         let (done, answer) = oneshot::channel();
         if self.0.try_send(done).is_ok() {
@@ -98,6 +99,8 @@ struct Task {
     node: String,
     /// The number of the Asterisk that places call files here.
     started: Option<u64>,
+    /// When a planned move of this active last asked for a flush.
+    flushed_at: Option<BootTime>,
     /// With the time since when.
     role: (RoleState, BootTime),
     /// Of loading the module, and of the last round on the disk.
@@ -120,7 +123,7 @@ impl Task {
             }
             self.report().await;
             tokio::select! {
-                Some(done) = flushes.recv() => flush = Some(done),
+                Some(done) = flushes.recv() => (flush, self.flushed_at) = (Some(done), Some(now())),
                 () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
                 () = sleep_coalesced(POLL_INTERVAL) => {}
             }
@@ -135,7 +138,7 @@ impl Task {
         }
         let lasted = now().since(self.role.1);
         if !role.is_active {
-            self.failures[0] = None;
+            (self.failures[0], self.flushed_at) = (None, None);
             let is_writing = *self.inputs.is_writing.borrow();
             let is_standby = role.has_active && lasted >= STANDBY_DELAY;
             return is_standby.then_some(Phase::Standby { is_writing });
@@ -189,6 +192,12 @@ impl Task {
                 return None;
             }
         };
+        let is_move_pending = self
+            .flushed_at
+            .is_some_and(|at| now().since(at) < MOVE_TIMEOUT);
+        for (file, _) in listing.values_mut() {
+            file.is_move_pending = is_move_pending;
+        }
         let unindexed = listing.clone();
         let indexed = self.inputs.files.run(move |node| {
             add_index(node, &mut listing);
