@@ -150,7 +150,7 @@ impl Backups {
 
     async fn begin(
         &self,
-        include: Vec<String>,
+        mut include: Vec<String>,
         outdated: Option<String>,
         unattended: Option<Unattended>,
     ) -> Result<Archive, BackupError> {
@@ -172,6 +172,18 @@ impl Backups {
         }
         let (backups, runtime) = (self.clone(), Handle::current());
         tokio::spawn(on_disk_thread("backup", move || {
+            if unattended.is_some() {
+                // Nobody is there to correct the name, and the folder may only not have been made yet.
+                let is_unknown = |name: &mut String| {
+                    let selected = backups.folders().select(std::slice::from_ref(name));
+                    selected.is_err()
+                };
+                let unknown = include.extract_if(.., is_unknown).map(|name| LeftOut {
+                    what: name,
+                    why: "no such folder is in /var/spool/asterisk or /var/lib/asterisk: in backups.include, name one such as monitor, or all".into(),
+                });
+                plan.unsaved.extend(unknown);
+            }
             // The client may ask for the next archive as soon as it has its answer, so the permit goes first.
             plan.folders = match backups.folders().select(&include) {
                 Ok(folders) => folders,

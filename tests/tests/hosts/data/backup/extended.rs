@@ -5,7 +5,8 @@ use std::io::{self, Read as _};
 use std::net::SocketAddrV4;
 
 use pbx_crds::backups::{
-    AWAITING_BACKUP, BACKUP_FAILED, BACKUP_OVERDUE, BackupsStatus, STARTED_FROM_BACKUP,
+    AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsStatus,
+    STARTED_FROM_BACKUP,
 };
 use pbx_crds::cluster::StandbyMode;
 use pbx_tests::cluster::wait_until;
@@ -172,6 +173,20 @@ fn active_without_the_section_is_reported_by_the_standby_that_has_it() {
         .unwrap()
         .assert(0, &[]);
     wait_backup(&hosts, 2, "");
+}
+
+#[test]
+fn a_folder_that_does_not_exist_is_named_and_the_rest_is_saved() {
+    let (hosts, folder) = (
+        prepare("bkTypo", StandbyMode::Hot),
+        tempfile::tempdir().unwrap(),
+    );
+    let backups = json!({"schedule": YEARLY, "folder": folder.path(), "include": ["recordings"]});
+    boot(&hosts, &backups);
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let message = wait_reason(&hosts, active, BACKUP_INCOMPLETE);
+    assert!(message.contains("recordings: no such folder"), "{message}");
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
 }
 
 #[test]
