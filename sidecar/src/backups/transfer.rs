@@ -10,7 +10,7 @@ use pbx_backup_store::name::ArchiveName;
 use pbx_backup_store::{Store, StoreError, StoredArchive, encryption};
 use pbx_crds::backups::BackupsSpec;
 use pbx_replication::backup::Chunks;
-use rustix::process::setpriority_process;
+use pbx_support::priority;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -22,7 +22,6 @@ const MAX_THREADS: usize = 4;
 const STALL_TIMEOUT: Duration = Duration::from_mins(20);
 const CHUNK_BYTES: usize = 64 << 10;
 const QUEUED_CHUNKS: usize = 2;
-const HIGHEST_NICE: i32 = 19;
 
 /// A bounded number of threads. They keep the sidecar's user, who alone can read the credentials.
 #[derive(Clone)]
@@ -124,7 +123,7 @@ impl Threads {
         let permit = permit.map_err(|_| Failure::Busy)?;
         let (spec, (result, result_rx)) = (spec.clone(), oneshot::channel());
         let work = move || {
-            let _ = setpriority_process(None, HIGHEST_NICE);
+            priority::make_lowest();
             let ended = Store::open(&spec).and_then(|store| job(&store));
             drop(permit);
             let _ = result.send(ended);

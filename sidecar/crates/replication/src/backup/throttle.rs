@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::process::setpriority_process;
+use pbx_support::priority;
 use rustix::time::{ClockId, clock_gettime};
 
 /// 10 MB a second.
@@ -11,8 +11,6 @@ const TIME_PER_BYTE: Duration = Duration::from_nanos(100);
 const CPU_SHARE_DIVISOR: u32 = 4;
 /// Bytes between two pauses.
 const BYTES_PER_PAUSE: u64 = 256 << 10;
-/// The lowest priority: Asterisk, calls and votes come first.
-const HIGHEST_NICE: i32 = 19;
 
 /// A thread's work since its last pause. Time spent blocked counts as a pause, and is not made up for later.
 #[derive(Debug)]
@@ -25,7 +23,7 @@ pub struct Throttle {
 impl Throttle {
     /// Starts pacing the current thread, and gives it the lowest priority.
     pub fn begin() -> Self {
-        let _ = setpriority_process(None, HIGHEST_NICE);
+        priority::make_lowest();
         Self {
             bytes: 0,
             started_at: Instant::now(),

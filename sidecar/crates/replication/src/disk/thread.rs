@@ -1,13 +1,11 @@
 //! Threads that may block on the disk.
 
 use pbx_crds::names::ASTERISK_UID_VARIABLE;
+use pbx_support::priority;
 use rustix::process::{Uid, setpriority_process};
 use rustix::thread::set_thread_uid;
 
 use crate::task_queue::TaskQueue;
-
-/// The lowest priority: Asterisk, calls and votes come first.
-const HIGHEST_NICE: i32 = 19;
 
 /// Behind Asterisk, calls and votes, but with a quarter of a processor beside a busy process: a message is copied at once there too.
 const REPLICATION_NICE: i32 = 5;
@@ -57,7 +55,7 @@ impl<S: Send + 'static> DiskThread<S> {
     pub fn start(name: &str, mut store: S) -> std::io::Result<Self> {
         let (queue, mut job_rx) = TaskQueue::new();
         let work = move || {
-            let _ = setpriority_process(None, HIGHEST_NICE);
+            priority::make_lowest();
             switch_to_asterisk_user();
             while let Some(job) = job_rx.blocking_recv() {
                 job(&mut store);
