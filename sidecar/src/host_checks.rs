@@ -17,7 +17,8 @@ use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::FencedPorts;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
 
 use crate::config::ValidatedConfig;
 
@@ -41,6 +42,8 @@ pub struct HostChecks {
     view: watch::Receiver<Arc<View>>,
     in_use: watch::Receiver<Option<Arc<Snapshot>>>,
     has_vips: bool,
+    /// Two rounds of probes at once would take each other's answers: see [`blocked_at`].
+    probing: Arc<Mutex<()>>,
 }
 
 impl HostChecks {
@@ -60,6 +63,7 @@ impl HostChecks {
             view,
             in_use,
             has_vips: is_server && has_vips,
+            probing: Arc::default(),
         };
         if is_server {
             tokio::spawn(checks.clone().repeat(findings));
@@ -95,24 +99,20 @@ impl HostChecks {
         let Some(snapshot) = snapshot.filter(|_| self.has_vips) else {
             return Vec::new();
         };
-        let mut probes = Vec::new();
-        for (seat, node) in view.nodes.iter().enumerate() {
+        let ports: Vec<_> = snapshot.ports_to_probe();
+        let peers = view.nodes.iter().enumerate().filter_map(|(seat, node)| {
             let has_asterisk = node.report.as_ref().is_some_and(|it| it.detail != VOTER);
-            let Some(ip) = node
-                .address
-                .filter(|_| seat != view.own && node.is_up && has_asterisk)
-            else {
-                continue;
-            };
-            for ports in snapshot.ports_to_probe() {
-                probes.push(async move {
-                    is_blocked(ip, &ports).await.then(|| BlockedPort {
-                        node: node.name.clone(),
-                        port: ports.to_firewalld(),
-                    })
-                });
-            }
-        }
+            let is_probed = seat != view.own && node.is_up && has_asterisk;
+            Some((&node.name, node.address.filter(|_| is_probed)?))
+        });
+        let _only_prober = self.probing.lock().await;
+        let probes = peers.map(async |(node, ip)| {
+            let blocked = blocked_at(ip, ports.clone()).await.into_iter();
+            blocked.map(|ports| BlockedPort {
+                node: node.clone(),
+                port: ports.to_firewalld(),
+            })
+        });
         join_all(probes).await.into_iter().flatten().collect()
     }
 
@@ -141,26 +141,34 @@ impl HostChecks {
     }
 }
 
-async fn is_blocked(ip: IpAddr, ports: &FencedPorts) -> bool {
-    for attempt in 0..ATTEMPTS {
-        // A call may use a port of RTP, which is then silent.
-        let port = ports
-            .port
-            .saturating_add(2 * attempt)
-            .min(ports.end_port.unwrap_or(ports.port));
-        let answer =
-            tokio::time::timeout(ATTEMPT_TIMEOUT, probe(ports.protocol, (ip, port).into())).await;
-        // firewalld's "administratively prohibited" arrives as an unreachable host, or for IPv6 as a lack of rights.
-        if answer.is_ok_and(|it| {
-            it.map_or_else(
-                |error| error.kind() == ErrorKind::ConnectionRefused,
-                |()| true,
-            )
-        }) {
-            return false;
-        }
+/// Linux sends a host one ICMP error a second, after a burst of six. So an attempt counts only if no other port of UDP has used that one up.
+async fn blocked_at(ip: IpAddr, mut silent: Vec<FencedPorts>) -> Vec<FencedPorts> {
+    let mut attempt = 0;
+    while attempt < ATTEMPTS && !silent.is_empty() {
+        let answers = join_all(silent.iter().map(|ports| is_answered(ip, ports, attempt))).await;
+        let mut answers = answers.into_iter();
+        let answered: Vec<_> = silent
+            .extract_if(.., |_| answers.next() == Some(true))
+            .collect();
+        let is_udp = |ports: &FencedPorts| ports.protocol != Protocol::Tcp;
+        let is_limited = answered.iter().any(is_udp) && silent.iter().any(is_udp);
+        attempt = if is_limited { 0 } else { attempt + 1 };
     }
-    true
+    silent
+}
+
+async fn is_answered(ip: IpAddr, ports: &FencedPorts, attempt: u16) -> bool {
+    // A call may use a port of RTP, which is then silent.
+    let port = ports
+        .port
+        .saturating_add(2 * attempt)
+        .min(ports.end_port.unwrap_or(ports.port));
+    let answer = timeout(ATTEMPT_TIMEOUT, probe(ports.protocol, (ip, port).into())).await;
+    // firewalld's "administratively prohibited" arrives as an unreachable host, or for IPv6 as a lack of rights.
+    answer.is_ok_and(|it| {
+        it.err()
+            .is_none_or(|it| it.kind() == ErrorKind::ConnectionRefused)
+    })
 }
 
 async fn probe(protocol: Protocol, target: SocketAddr) -> std::io::Result<()> {
