@@ -2,10 +2,13 @@
 
 use pbx_crds::copies::CopyLevel;
 use pbx_crds::report::Problem;
+use pbx_crds::status::WitnessStatus;
 
 use super::facts::{Observed, PodFacts, TrafficFacts};
 use super::status::status_of;
-use crate::testing::{now, observed, pod_mut, set_voicemail_replica_level as set_level};
+use crate::testing::{
+    now, observed, pod_mut, report_mut, set_voicemail_replica_level as set_level,
+};
 
 fn assert_ends(reason: &str, cause: impl FnOnce(&mut Observed)) {
     let (mut faulty, mut mended) = (observed(), observed());
@@ -55,6 +58,18 @@ fn what_a_reconcile_has_found_ends_with_the_next_one() {
         assert_ends(reason, |it| it.objects.problem = Some(problem(reason)));
     }
     assert_ends("PodRefused", |it| it.refused = Some(problem("PodRefused")));
+}
+
+#[test]
+fn seat_is_taken_until_its_occupant_has_gone() {
+    assert_ends("SeatTaken", |it| {
+        let report = &mut report_mut(it, "office-1").report;
+        (report.ready, report.detail) = (false, "Quarantined".into());
+        it.status.witness = Some(WitnessStatus {
+            seats: vec![String::new(), "gone".into()],
+            ..WitnessStatus::default()
+        });
+    });
 }
 
 #[test]

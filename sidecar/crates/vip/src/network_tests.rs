@@ -270,7 +270,7 @@ fn routes_follow_the_epoch_are_repaired_and_expire_without_the_sidecar_as_root()
 
 #[test]
 #[ignore = "needs root"]
-fn route_that_the_kernel_refuses_is_reported_as_root() {
+fn route_that_is_refused_or_would_expire_late_is_reported_until_that_is_mended_as_root() {
     let lan = lan("ntfail", 80);
     let host = &lan.hosts()[0];
     with_network(host, plan_with_routes(), async |serving, mut events| {
@@ -281,5 +281,11 @@ fn route_that_the_kernel_refuses_is_reported_as_root() {
             matches!(event, VipEvent::RouteFailed(problem) if problem.message.contains("2001:db8::50"))
         })
         .await;
+        std::fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "0").unwrap();
+        for (seconds, is_late) in [("30", true), ("1", false)] {
+            std::fs::write("/proc/sys/net/ipv6/route/gc_interval", seconds).unwrap();
+            let is_ready = |event: &VipEvent| matches!(event, VipEvent::RouteReady(it) if it.is_some() == is_late);
+            wait_event(&mut events, is_ready).await;
+        }
     });
 }

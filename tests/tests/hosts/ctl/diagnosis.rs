@@ -331,6 +331,7 @@ fn files_are_checked_without_a_cluster() {
 }
 
 mod extended {
+    use pbx_crds::duration::ShortDuration;
     use pbx_tests::bare_hosts::{BareSettings, Release};
     use pbx_tests::troubles::freeze::freeze;
 
@@ -473,11 +474,12 @@ mod extended {
             .unwrap();
             (0..3).for_each(|index| hosts.host(index).heal().unwrap());
         };
-        assert_explained(
-            settings("whyquor"),
-            cut_all,
-            &["had lost contact with", "It stopped its Asterisk"],
-        );
+        let mut at_once = settings("whyquor");
+        at_once.failover.suspend_limit = Some(ShortDuration::from_millis(0));
+        let words = ["had lost contact with", "It stopped its Asterisk"];
+        assert_explained(at_once, cut_all, &words);
+        let words = ["was suspended for", "it went on with its calls"];
+        assert_explained(settings("whysusp"), cut_all, &words);
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod extended {
 
     use pbx_tests::bare_hosts::{BareHosts, BareSettings};
     use pbx_tests::cluster::wait_until;
+    use pbx_tests::ctl::pbxctl;
     use pbx_tests::netns::HOST_LINK;
     use pbx_tests::progress::output_of;
 
@@ -126,5 +127,79 @@ mod extended {
         };
         restart_with(&[0x33; 32]);
         assert_ends(&hosts, "HeartbeatKeyDiffers", || restart_with(&right));
+    }
+
+    #[test]
+    fn unfenced_ports_and_an_unreadable_pin_end_when_those_are_corrected() {
+        let fence = "network: {fence: {ports: [{port: 5060}, {port: 10000, endPort: 10101}]}}\n";
+        let rtp = |end| format!("[general]\nrtpstart=10000\nrtpend={end}\n");
+        let voicemail = "[general]\npasswordlocation=spooldir\n[default]\n100 => 1234,Ann\n";
+        let hosts = BareHosts::start_with(BareSettings {
+            sections: vec![fence.into(); 3],
+            files: vec![
+                ("rtp.conf".into(), rtp(10_200)),
+                ("voicemail.conf".into(), voicemail.into()),
+            ],
+            ..BareSettings::plain("endpin", 3)
+        })
+        .unwrap();
+        assert_ends(&hosts, "PortsNotFenced", || {
+            write(&hosts, "rtp.conf", &rtp(10_100));
+        });
+
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let pin = hosts.voicemail(active).join("default/100/secret.conf");
+        fs::create_dir_all(&pin).unwrap();
+        assert_ends(&hosts, "PinNotApplied", || fs::remove_dir(&pin).unwrap());
+    }
+
+    /// Linux limits the ICMP errors that tell a closed port from a blocked one.
+    #[test]
+    fn checks_in_quick_succession_find_no_firewall_where_there_is_none() {
+        let hosts = prepare("endicmp", true, &[]);
+        boot(&hosts);
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        for _ in 0..16 {
+            let said = pbxctl(&hosts, active, &["check"]).unwrap().output;
+            assert!(!said.contains("firewall blocks"), "{said}");
+        }
+    }
+
+    mod slow {
+        use std::os::unix::fs::symlink;
+        use std::time::Duration;
+
+        use super::*;
+
+        #[test]
+        fn notices_of_a_refused_link_and_of_a_folder_that_was_gone_end_by_themselves() {
+            let hosts = BareHosts::start("endtime", 3).unwrap();
+            let active = hosts.wait_healthy(TIMEOUT).unwrap();
+            let standby = (active + 1) % hosts.count();
+            let greeting = |index| hosts.voicemail(index).join("default/100/greet.wav");
+            fs::create_dir_all(greeting(active).parent().unwrap()).unwrap();
+            fs::write(greeting(active), "hello").unwrap();
+            wait_until("a copy", TIMEOUT, || Ok(greeting(standby).exists())).unwrap();
+            fs::remove_dir_all(hosts.voicemail(standby)).unwrap();
+
+            // Asterisk has another root folder here, so only a relative link is followed.
+            let link = hosts.voicemail(active).join("default/666");
+            let up = "../".repeat(link.components().count());
+            symlink(format!("{up}{}", hosts.folder(active).display()), &link).unwrap();
+            wait_reasons(&hosts, "both notices", |all| {
+                [active, standby].map(|index| all[index].as_deref())
+                    == [Some("PathRefused"), Some("DataReset")]
+            });
+            fs::remove_file(link).unwrap();
+            wait_until("their end", Duration::from_mins(12), || {
+                std::thread::sleep(Duration::from_secs(5));
+                Ok(hosts
+                    .report(active)?
+                    .problem
+                    .or(hosts.report(standby)?.problem)
+                    .is_none())
+            })
+            .unwrap();
+        }
     }
 }
