@@ -331,7 +331,7 @@ fn files_are_checked_without_a_cluster() {
 }
 
 mod extended {
-    use pbx_crds::duration::ShortDuration;
+    use pbx_crds::ShortDuration;
     use pbx_tests::bare_hosts::{BareSettings, Release};
     use pbx_tests::troubles::freeze::freeze;
 
