@@ -189,6 +189,8 @@ pub struct AsteriskStatus {
 
 /// The reason of all conditions, and the detail of all nodes, while `spec.hibernate` has stopped the pods.
 pub const HIBERNATED: &str = "Hibernated";
+/// The reason while `spec.hibernate` is not carried out, since it would lose data.
+pub const HIBERNATION_REFUSED: &str = "HibernationRefused";
 
 /// How a sentence of [`AsteriskStatus::missing`] says that calls are not tracked.
 pub const CALLS_NOT_TRACKED: &str =

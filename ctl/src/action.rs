@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use pbx_api::forecast::{Fate, Forecast};
 use pbx_api::{Action, Job, JobState};
 use pbx_crds::copies::{CopyLevel, CopyStatus};
+use pbx_crds::health::HealthLevel;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -271,6 +272,15 @@ fn risks(cluster: &Cluster, forecast: &Forecast) -> Vec<String> {
     if report.detail == "AwaitingDatabase" {
         risks.push(format!(
             "{to} does not reach its database, and cannot serve what is kept there"
+        ));
+    }
+    if let Some(health) = report
+        .known_health()
+        .filter(|it| it.level == HealthLevel::Critical)
+    {
+        risks.push(format!(
+            "the health of {to} is Critical (failing: {}), so the role may move on by itself",
+            health.sensors.join(", ")
         ));
     }
     // Unlike files and keys, two histories of a service's data are not merged later.

@@ -22,6 +22,8 @@ const LATEST: &str = "latest";
 struct Listing {
     /// The oldest first.
     archives: Vec<Stored>,
+    /// The name that [`LATEST`] stands for.
+    latest: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -92,12 +94,22 @@ pub fn make(cluster: &Cluster, options: &Options) -> Result<Outcome> {
 
 /// The name and the bytes of the archive `wanted`, as it is stored.
 pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<(String, impl Read + use<>)> {
-    let archives = listing(sidecar)?.archives;
-    let found = if wanted == LATEST {
-        latest(&archives, cluster)
+    let Listing { archives, latest } = listing(sidecar)?;
+    let name = if wanted == LATEST {
+        latest.as_deref()
     } else {
-        archives.iter().find(|it| it.name == wanted)
+        Some(wanted)
     };
+    let found = archives.iter().find(|it| Some(&*it.name) == name);
+    if let Some(other) = found
+        .filter(|_| wanted == LATEST)
+        .and_then(|it| predecessor(&archives, it))
+    {
+        terminal::warn(&plain(&format!(
+            "an earlier cluster of this name has archives too. For the data from before {cluster} was made anew, use --stored {}",
+            other.name
+        )));
+    }
     let what = if wanted == LATEST {
         format!("of {cluster}")
     } else {
@@ -114,18 +126,11 @@ pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<(String, i
     Ok((plain(name), response.into_body().into_reader()))
 }
 
-/// A cluster that was made anew, or has lost its data, backs up at once. So the newest archive may not be the one that is wanted.
-fn latest<'a>(archives: &'a [Stored], cluster: &str) -> Option<&'a Stored> {
-    let mut namesakes = archives
+/// The last archive from before the first one of `chosen`'s identity. A cluster that was made anew backs up at once, so that may be the one wanted.
+fn predecessor<'a>(archives: &'a [Stored], chosen: &Stored) -> Option<&'a Stored> {
+    let first = archives
         .iter()
-        .rev()
-        .filter(|it| it.own || it.cluster == cluster);
-    let newest = namesakes.next()?;
-    if let Some(earlier) = namesakes.find(|it| it.identity != newest.identity) {
-        terminal::warn(&plain(&format!(
-            "this takes {}. For the data from before {cluster} was made anew or lost its data, use --stored {}",
-            newest.name, earlier.name
-        )));
-    }
-    Some(newest)
+        .position(|it| it.identity == chosen.identity)?;
+    let mut earlier = archives[..first].iter();
+    earlier.rfind(|it| it.cluster == chosen.cluster && !it.incomplete)
 }

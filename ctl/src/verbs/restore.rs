@@ -97,12 +97,16 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             ),
         )?;
     }
+    // A port-forward carries its connections in one stream, where a download that waits to be read would block the upload.
+    let for_download;
     // After the question: a download that nobody reads is cut off.
     let (shown, file) = if let Some(local) = local {
         local
     } else {
         let wanted = arguments.stored.as_deref().unwrap_or_default();
-        let (name, stored) = backup_store::open(&sidecar, cluster.name(), wanted)?;
+        for_download = Cluster::one(options, None)?;
+        let source = for_download.authorized(&sidecar.node)?;
+        let (name, stored) = backup_store::open(&source, cluster.name(), wanted)?;
         terminal::note(&format!("Restoring {name}."));
         (name, Box::new(stored) as Box<dyn Read>)
     };

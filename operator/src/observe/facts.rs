@@ -342,7 +342,12 @@ fn volume_problem(pod: &Pod, detail: &str) -> Option<Problem> {
     if names.is_empty() || !mentions(&["volume", "pvc", "storage"]) {
         return None;
     }
-    let (pod, names) = (qualified(pod), names.join(" or "));
+    // The scheduler quotes a claim that does not exist.
+    let quoted = names
+        .iter()
+        .find(|it| detail.contains(&format!("\"{it}\"")));
+    let names = quoted.map_or_else(|| names.join(" or "), |it| (*it).to_owned());
+    let pod = qualified(pod);
     let remedy = if mentions(&["node affinity", "volume zone"]) {
         "it is bound to a machine or a zone that is away or full: bring that back. The claim may hold the only copy of the data (see the condition DataAway): only if the volume is lost for good, delete the claim and then the pod"
     } else if mentions(&["\" not found"]) && !mentions(&["storageclass"]) {

@@ -15,6 +15,8 @@ use pbx_api::View;
 use pbx_backup_store::name::IDENTITY_LENGTH;
 use pbx_backup_store::{Store, StoreError, StoredArchive};
 use pbx_crds::backups::{BackupProblem, BackupsSpec, BackupsStatus, CLAIM_MOUNTS, SECRET_MOUNTS};
+use pbx_crds::copies::DATA_MAY_BE_OLD;
+use pbx_crds::report::Report;
 use pbx_replication::backup::{BackupError, Backups};
 use pbx_support::role::RoleState;
 use sha2::{Digest as _, Sha256};
@@ -139,6 +141,7 @@ pub struct Inputs {
 /// What clients can ask of the destination. Cheap to clone.
 #[derive(Clone)]
 pub struct StoredBackups {
+    config: Arc<ValidatedConfig>,
     settings: watch::Receiver<Option<BackupSettings>>,
     role: watch::Receiver<RoleState>,
     data: Backups,
@@ -151,6 +154,7 @@ pub struct StoredBackups {
 pub fn start(inputs: Inputs) -> StoredBackups {
     let (requests, request_rx) = mpsc::channel(REQUESTS);
     let stored = StoredBackups {
+        config: inputs.config.clone(),
         settings: inputs.settings.clone(),
         role: inputs.role.clone(),
         data: inputs.data.clone(),
@@ -164,6 +168,11 @@ pub fn start(inputs: Inputs) -> StoredBackups {
 }
 
 impl StoredBackups {
+    /// This cluster's name.
+    pub fn cluster(&self) -> &str {
+        &self.config.file.cluster
+    }
+
     /// All archives, the oldest first, and this cluster's identity if it has one.
     pub async fn list(&self) -> Result<(Vec<StoredArchive>, Option<String>), Failure> {
         let archives = self.threads.call(&self.spec()?, Store::list).await?;
@@ -198,6 +207,13 @@ impl StoredBackups {
             .cloned()
             .ok_or(Failure::NotSet)
     }
+}
+
+/// What an active knows to be missing from its data, and so from its archives.
+pub fn why_data_may_be_old(report: &Report) -> Option<String> {
+    let mut of_data = report.data_problems.iter();
+    let doubt = of_data.find(|it| it.reason == DATA_MAY_BE_OLD)?;
+    Some(format!("{}: {}", doubt.name, doubt.message))
 }
 
 fn spec_of(settings: Option<&BackupSettings>) -> Option<&BackupsSpec> {

@@ -14,14 +14,13 @@ use pbx_backup_store::{Store, StoreError, StoredArchive};
 use pbx_crds::backups::{
     BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsSpec, BackupsStatus,
 };
-use pbx_crds::copies::DATA_MAY_BE_OLD;
 use pbx_crds::error_chain::chain;
 use pbx_replication::backup::{BackupError, Unattended};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::transfer::Threads;
-use super::{Failure, Inputs, Made, Reply, problem, spec_of};
+use super::{Failure, Inputs, Made, Reply, problem, spec_of, why_data_may_be_old};
 
 /// A new active has calls to recover first.
 const PROMOTION_DELAY: Duration = Duration::from_secs(5);
@@ -296,10 +295,17 @@ impl<'a> Scheduler<'a> {
         let file = &self.inputs.config.file;
         let with_command = file.services.iter().filter(|it| !it.command.is_empty());
         let view = self.inputs.view.borrow().clone();
-        let mut of_data = view.own_report().data_problems.iter();
-        let doubt = of_data.find(|it| it.reason == DATA_MAY_BE_OLD);
+        let is_data_lost = self
+            .inputs
+            .settings
+            .borrow()
+            .iter()
+            .any(|it| it.is_data_lost);
+        let loss = is_data_lost.then(|| {
+            "the cluster serves without the data that it had, as DataLost or DataAway says".into()
+        });
         let unattended = Unattended {
-            doubt: doubt.map(|it| format!("{}: {}", it.name, it.message)),
+            doubt: loss.or_else(|| why_data_may_be_old(view.own_report())),
             identity: identity.clone(),
             services: with_command.map(|it| it.name.clone()).collect(),
         };

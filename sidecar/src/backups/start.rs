@@ -176,7 +176,7 @@ async fn restore(
         };
         tracing::warn!(why, "cannot start from a backup");
         let message = format!(
-            "does not serve before it has restored a backup: {why}. To start without one, remove backups.startFrom"
+            "does not serve before it has restored a backup: {why}. To take another, name it in backups.startFrom.archive; to start empty, remove backups.startFrom"
         );
         report(inputs, AWAITING_BACKUP, &message);
         sleep(pause).await;

@@ -568,7 +568,9 @@ impl<C: ConfigVersion> ConfigState<C> {
             let why = if self.rollout.awaits_switchover() {
                 "it needs a restart of Asterisk, which follows a switchover and may wait for the last call; to apply it now, cancel the waiting switchover and ask for one".to_owned()
             } else if let Some(what) = self.restart_reason() {
-                format!("{what} needs a restart, and no standby runs it yet; {others}")
+                format!(
+                    "{what} needs a restart, and no standby runs it yet; {others}; to apply your other changes without a trial, take that one back first"
+                )
             } else {
                 format!(
                     "no standby runs it yet; {others}; to do without a trial, run kubectl pbx apply --no-trial (pbxctl with asterisk.managedDir), or add a file {ACCEPT_FILE} with the text `{hash} {NO_TRIAL_WORD}` to your files"

@@ -11,7 +11,8 @@ use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Problem, Report, ReportedRole, VOTER};
 use pbx_crds::status::{
-    AsteriskStatus, FailoverRecord, HIBERNATED, LinkState, LinkStatus, NodeState,
+    AsteriskStatus, FailoverRecord, HIBERNATED, HIBERNATION_REFUSED, LinkState, LinkStatus,
+    NodeState,
 };
 use pbx_crds::switchover::SwitchoverStatus;
 use serde::Serialize;
@@ -476,9 +477,12 @@ impl Facts<'_> {
             });
             let of_backups = status.backups.iter().flat_map(|it| &it.problems);
             let of_backups = of_backups.filter(|it| it.reason == *reason);
+            let of_nodes = self.reports().filter_map(|it| it.problem.as_ref());
+            let of_nodes = of_nodes.filter(|it| it.reason == *reason);
             let mut messages = conditions
                 .map(|condition| condition.message.clone())
                 .chain(of_backups.map(|it| it.message.clone()))
+                .chain(of_nodes.map(|it| it.message.clone()))
                 .chain(of_data.map(|problem| problem.message));
             problems.push(problem(
                 reason,
@@ -487,6 +491,12 @@ impl Facts<'_> {
                     .unwrap_or_else(|| "see the Events of the PbxCluster".into()),
             ));
         }
+        // A deleted claim takes the place of these in `status.problem`.
+        let mut conditions = status.conditions.iter();
+        let hibernation =
+            conditions.find(|it| [HIBERNATED, HIBERNATION_REFUSED].contains(&&*it.reason));
+        let hibernation = hibernation.filter(|it| status.problem.as_ref() != Some(&it.reason));
+        problems.extend(hibernation.map(|it| problem(&it.reason, it.message.clone())));
         if status.observed_generation != object["metadata"]["generation"].as_i64() {
             problems.push(problem("NotObserved", "the operator has not seen the last change of the PbxCluster: if this lasts, see whether it runs".into()));
         }

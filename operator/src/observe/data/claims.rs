@@ -98,9 +98,19 @@ fn in_use(observed: &Observed, active: Option<&str>, now: Timestamp) -> Option<S
     let next = users.iter().filter(may_go);
     let namespace = &observed.rollout.namespace;
     let remedy = match next.min_by_key(|name| active == Some(name.as_str())) {
-        None => "No other running pod has all of the data: delete no pod, and save a backup by `kubectl pbx backup`".to_owned(),
+        None => {
+            // A standby that must stay has what the active lacks.
+            let source = users
+                .iter()
+                .min_by_key(|name| active == Some(name.as_str()))?;
+            format!(
+                "No other running pod has all of the data: delete no pod, and save a backup by `kubectl pbx backup --include all --node {source}`"
+            )
+        }
         Some(pod) if active == Some(pod.as_str()) => {
-            format!("Another pod has the replicated data: move the role by `kubectl pbx switchover`, so that {pod} can be replaced")
+            format!(
+                "Another pod has the replicated data: move the role by `kubectl pbx switchover`, so that {pod} can be replaced"
+            )
         }
         Some(pod) => format!(
             "Another pod has the replicated data, so {pod} can get a new volume. Delete only this pod, and read this message again: \

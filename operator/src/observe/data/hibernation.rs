@@ -28,7 +28,7 @@ pub fn refusal(cluster: &PbxCluster, is_hibernated: bool) -> Option<Problem> {
         "which are on no volume: set spec.asterisk.storage, and the pods stop once they have theirs"
     };
     (cluster.spec.hibernate && !is_hibernated).then(|| Problem {
-        reason: "HibernationRefused".into(),
+        reason: pbx_crds::status::HIBERNATION_REFUSED.into(),
         message: format!(
             "spec.hibernate would lose AstDB, voicemail and recordings, {cause}. To lose that data: \
              kubectl annotate pbx {name} --namespace {namespace} --overwrite {DATA_LOSS_ANNOTATION}={ACCEPTED}"

@@ -114,9 +114,14 @@ pub fn warnings(
     let data = status.data.clone().unwrap_or_default();
     let lost = data.lost_at.map(|Time(at)| {
         let command = accept_command(observed, &format!("{at:.0}"));
+        let how = if observed.data.has_backups {
+            " by `kubectl pbx restore --stored latest`"
+        } else {
+            ""
+        };
         format!(
             "since {at:.0} the cluster serves without the data that it had: no pod or volume with a current copy of AstDB, voicemail and recordings was left. \
-             Restore a backup; spec.asterisk.storage lets data outlive the pods. To end this warning: {command}"
+             Restore a backup{how}; spec.asterisk.storage lets data outlive the pods. To end this warning: {command}"
         )
     });
     let lasting = only_copy(observed, status.active.as_deref(), now).filter(|one| one.is_lasting);

@@ -1,7 +1,7 @@
 //! Whether a pod may go: the one decision for rollouts, scale-downs and evictions. Pure.
 
 use jiff::{SignedDuration, Timestamp};
-use pbx_crds::copies::{CopyStatus, why_behind};
+use pbx_crds::copies::{CopyStatus, DATA_SKIPPED, why_behind};
 use pbx_crds::report::Report;
 use pbx_crds::switchover::SwitchoverState;
 use pbx_crds::{PbxCluster, PbxClusterStatus, names};
@@ -108,16 +108,19 @@ pub(super) fn of_removal(
     }
     let mut reports = observed.all_connected();
     let behind = reports.find_map(|(name, report)| why_behind(name, &report.copies));
-    let is_lasting = behind.is_some() || active.is_none();
-    let cause = match (
-        behind,
-        active.filter(|name| !holders.has(name) && !is_active),
-    ) {
+    let lacking = active.filter(|name| !holders.has(name) && !is_active);
+    let skipped = lacking.and_then(|name| {
+        let mut problems = observed.connected(name)?.data_problems.iter();
+        let problem = problems.find(|one| one.reason == DATA_SKIPPED)?;
+        Some(format!("the active {name} lacks it: {}", problem.message))
+    });
+    let is_lasting = behind.is_some() || skipped.is_some() || active.is_none();
+    let cause = match (behind, lacking) {
         (Some(behind), Some(active)) => {
             format!("the active {active} lacks it, and in turn {behind}")
         }
         (Some(behind), None) => behind,
-        (None, _) => "no other pod has received it yet".into(),
+        (None, _) => skipped.unwrap_or_else(|| "no other pod has received it yet".into()),
     };
     objection(observed, pod, &cause, is_lasting)
 }

@@ -1,6 +1,7 @@
 //! Histories of a cluster's data: each turn stores its status, as the observer does.
 
 use pbx_crds::Cause;
+use pbx_crds::copies::DataProblemStatus;
 use pbx_crds::data_holders::DataReport;
 use pbx_crds::report::ReportedRole;
 
@@ -128,6 +129,24 @@ fn standby_with_the_only_copy_stays_until_the_active_has_merged_it() {
         set_merged(&mut observed, "office-1", &["office-0"]);
         assert!(replaces(&mut observed, 601));
     }
+}
+
+#[test]
+fn standby_whose_data_the_active_cannot_store_is_named_as_the_only_copy() {
+    let mut observed = blocked();
+    turn(&mut observed, 0);
+    move_role(&mut observed, "office-0", "office-1");
+    let report = &mut report_mut(&mut observed, "office-1").report;
+    report.data_problems.push(DataProblemStatus {
+        name: "voicemail".into(),
+        reason: DATA_SKIPPED.into(),
+        message: "the disk is full".into(),
+    });
+    turn(&mut observed, 1);
+    let mut conditions = observed.status.conditions.iter();
+    let only = conditions.find(|one| one.type_ == ONLY_COPY).unwrap();
+    let words = "pod office-0 has the only copy of some data (the active office-1 lacks it: the disk is full)";
+    assert!(only.message.contains(words), "{only:?}");
 }
 
 #[test]

@@ -32,9 +32,7 @@ pub enum StoreError {
     #[error("{0}")]
     Settings(String),
     /// No answer came.
-    #[error(
-        "{endpoint} does not answer ({why}): check the store, and the way to it from this node"
-    )]
+    #[error("{endpoint} does not answer ({why}): {}", unreachable_remedy(why))]
     Unreachable {
         /// The store's URL.
         endpoint: String,
@@ -71,10 +69,21 @@ pub enum StoreError {
     Transfer(#[from] io::Error),
 }
 
+fn unreachable_remedy(why: &str) -> &'static str {
+    if why.contains("UnknownIssuer") {
+        "give the certificate of its authority, as ca.crt in the Secret or as s3.caFile on servers"
+    } else {
+        "check the store, and the way to it from this node"
+    }
+}
+
 fn folder_remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "make room there for one archive more than the retention keeps"
+        }
+        io::ErrorKind::PermissionDenied => {
+            "let the sidecar write there: on servers the group pbx-ha, in a pod the user of Asterisk (101 in the supplied image)"
         }
         _ => "mount that folder, and let the sidecar write there",
     }

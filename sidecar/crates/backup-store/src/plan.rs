@@ -2,6 +2,7 @@
 //!
 //! Each list of archives is sorted by time, the oldest first.
 
+use std::collections::BTreeSet;
 use std::str::FromStr as _;
 
 use croner::Cron;
@@ -130,10 +131,30 @@ pub fn start_archive<'a>(
     if let Some(wanted) = &start.archive {
         return all.iter().find(|it| it.name.to_string() == *wanted);
     }
-    let cluster = cluster_in_names(start.cluster.as_deref().unwrap_or(cluster));
-    let last = |among: &'a [StoredArchive]| among.iter().rfind(|it| it.name.cluster == cluster);
+    latest(all, start.cluster.as_deref().unwrap_or(cluster), None, now)
+}
+
+/// The newest archive of `cluster`, and of the identity `own` before a clone's. An identity without any complete archive comes last: that is a
+/// cluster which has lost its data.
+pub fn latest<'a>(
+    all: &'a [StoredArchive],
+    cluster: &str,
+    own: Option<&str>,
+    now: Timestamp,
+) -> Option<&'a StoredArchive> {
+    let cluster = cluster_in_names(cluster);
+    let complete = all.iter().filter(|it| !it.name.is_incomplete);
+    let with_data: BTreeSet<_> = complete.map(|it| &it.name.identity).collect();
+    let best = |among: &'a [StoredArchive]| {
+        let namesakes = among.iter().filter(|it| it.name.cluster == cluster);
+        // Of equal ones this takes the last.
+        namesakes.max_by_key(|it| {
+            let identity = &it.name.identity;
+            (with_data.contains(identity), own == Some(identity))
+        })
+    };
     // A new machine's clock may be behind all of them.
-    last(not_ahead(all, now)).or_else(|| last(all))
+    best(not_ahead(all, now)).or_else(|| best(all))
 }
 
 #[cfg(test)]
@@ -235,6 +256,21 @@ mod tests {
             archive.name.is_incomplete = true;
         }
         assert_eq!(gone(&own, None, Some(1), "04T03:00"), [first, third]);
+    }
+
+    #[test]
+    fn the_latest_archive_is_neither_a_clones_nor_one_from_after_a_loss() {
+        let mut all = archives(&["01T02:00", "02T02:00", "03T02:00", "04T02:00"]);
+        let original = all[0].name.identity.clone();
+        // An incomplete one of a cluster that has its data is still its newest.
+        all[1].name.is_incomplete = true;
+        all[2].name.identity = "clone".into();
+        (all[3].name.identity, all[3].name.is_incomplete) = ("emptied".into(), true);
+        let chosen = |all, own| latest(all, "office", own, at("09T00:00"));
+        assert_eq!(chosen(&all, Some(&*original)), Some(&all[1]));
+        assert_eq!(chosen(&all, Some("emptied")), Some(&all[2]));
+        assert_eq!(chosen(&all, None), Some(&all[2]));
+        assert_eq!(chosen(&all[3..], None), Some(&all[3]));
     }
 
     #[test]

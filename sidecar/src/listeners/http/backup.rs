@@ -2,12 +2,15 @@
 //! they hold SIP passwords and voicemail.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Path, RawQuery, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use futures::{Stream, StreamExt as _};
 use pbx_crds::copies::CopyLevel;
 use pbx_crds::error_chain::chain;
 use pbx_replication::backup::{
@@ -15,6 +18,8 @@ use pbx_replication::backup::{
 };
 use pbx_support::metrics::count_reason;
 use serde::Serialize;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::HttpState;
 use super::actions::{ErrorResponse, authorize, refused};
@@ -23,6 +28,8 @@ use super::server::OverTls;
 /// Lists what the archive lacks, for scripts that do not unpack it.
 const LEFT_OUT: HeaderName = HeaderName::from_static("pbx-ha-left-out");
 const REPLACE: &str = "replace=true";
+/// For each chunk of an archive that was refused.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where a request came from, and how.
 pub type ClientInfo = (
@@ -41,7 +48,7 @@ pub async fn save(
         Ok(()) => match parse_folders(query.as_deref().unwrap_or_default()) {
             Ok(folders) => shared
                 .backups
-                .save(folders, outdated_copies(&shared))
+                .save(folders, why_outdated(&shared))
                 .await
                 .map_err(|refusal| backup_error(&refusal)),
             Err(refused) => Err(refused),
@@ -74,7 +81,14 @@ pub async fn restore(
             None | Some("" | REPLACE | "replace=false") => {
                 let replaces = query.as_deref() == Some(REPLACE);
                 tracing::info!(%from, replaces, "audit: a restore by HTTP");
-                let restored = shared.backups.restore(body, replaces).await;
+                let body = Arc::new(Mutex::new(body.into_data_stream().fuse()));
+                let lent = futures::stream::unfold(body.clone(), async |body| {
+                    let chunk = body.lock().await.next().await?;
+                    Some((chunk, body))
+                });
+                let lent = Body::from_stream(lent.fuse());
+                let restored = shared.backups.restore(lent, replaces).await;
+                tokio::spawn(async move { discard(&mut *body.lock().await).await });
                 restored.map_err(|refusal| restore_error(&shared, &refusal))
             }
             Some(other) => Err(bad_query(other, "the only option is ?replace=true")),
@@ -82,6 +96,11 @@ pub async fn restore(
         Err(refused) => Err(refused),
     };
     report_response(&shared, from, restored)
+}
+
+/// Most clients read the answer only when they have sent all, and would see a refusal as a broken connection.
+async fn discard(rest: &mut (impl Stream<Item = Result<Bytes, axum::Error>> + Unpin)) {
+    while let Ok(Some(Ok(_))) = timeout(DISCARD_TIMEOUT, rest.next()).await {}
 }
 
 pub fn report_response(
@@ -107,14 +126,20 @@ pub fn pretty_json(value: &impl Serialize) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
-/// The kinds of data of which this node's copy is older than the active's.
-fn outdated_copies(shared: &HttpState) -> Option<String> {
+/// Why another node's archive would have newer data.
+fn why_outdated(shared: &HttpState) -> Option<String> {
     let report = shared.report.borrow();
+    if let Some(doubt) = crate::backups::why_data_may_be_old(&report) {
+        return Some(format!("{doubt}; ask the other nodes too"));
+    }
     let copies = report.copies.iter();
     let outdated =
         copies.filter(|copy| matches!(copy.level, CopyLevel::CatchingUp | CopyLevel::Behind));
     let names: Vec<&str> = outdated.map(|copy| &*copy.name).collect();
-    (!names.is_empty()).then(|| names.join(", "))
+    let kinds = (!names.is_empty()).then(|| names.join(", "))?;
+    Some(format!(
+        "this node's copy of {kinds} is not current: ask the active"
+    ))
 }
 
 /// The hashes of the last good configurations, newest first. The status shows hashes too, so no token is needed.

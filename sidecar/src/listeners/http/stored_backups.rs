@@ -3,7 +3,8 @@
 use axum::extract::{ConnectInfo, Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use pbx_backup_store::StoredArchive;
+use jiff::Timestamp;
+use pbx_backup_store::{StoredArchive, plan};
 use pbx_crds::error_chain::chain;
 use pbx_support::metrics::count_reason;
 use serde_json::{Value, json};
@@ -24,8 +25,13 @@ pub async fn list(
         let listed = shared.stored_backups.list().await;
         let (archives, identity) = listed.map_err(|it| refusal(&it))?;
         let is_own = |it: &StoredArchive| Some(&it.name.identity) == identity.as_ref();
+        let cluster = shared.stored_backups.cluster();
+        let latest = plan::latest(&archives, cluster, identity.as_deref(), Timestamp::now());
+        let latest = latest.map(|it| it.name.to_string());
         let archives: Value = archives.iter().map(|it| describe(it, is_own(it))).collect();
-        Ok(pretty_json(&json!({ "archives": archives })))
+        Ok(pretty_json(
+            &json!({"archives": archives, "latest": latest}),
+        ))
     };
     listed
         .await

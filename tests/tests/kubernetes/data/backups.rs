@@ -4,8 +4,10 @@ mod extended {
     use std::net::SocketAddrV4;
 
     use pbx_crds::backups::{
-        ACCESS_KEY_ENTRY, AWAITING_BACKUP, BACKUP_FAILED, SECRET_KEY_ENTRY, STARTED_FROM_BACKUP,
+        ACCESS_KEY_ENTRY, AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, SECRET_KEY_ENTRY,
+        STARTED_FROM_BACKUP,
     };
+    use pbx_crds::data_holders::DATA_LOST;
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
     use pbx_tests::object_store::{ACCESS_KEY, BUCKET, ObjectStore, SECRET_KEY};
@@ -80,5 +82,37 @@ mod extended {
         })
         .unwrap();
         call.hang_up().unwrap();
+    }
+
+    #[test]
+    fn the_latest_archive_after_a_loss_is_the_one_with_the_data_and_a_large_one_is_restored() {
+        let office = test_cluster();
+        let machine = office.cluster.nodes()[0].host();
+        let address = SocketAddrV4::new(machine.address, STORE_PORT);
+        let store = ObjectStore::start(&machine.path(), address).unwrap();
+        let volumes = Volumes::provide(office).unwrap();
+        let mut spec = with_volumes();
+        let s3 = json!({"endpoint": store.endpoint(), "bucket": BUCKET});
+        spec["backups"] = json!({"s3": s3, "secretName": "keys", "schedule": "0 0 1 1 *"});
+        let desk = Desk::prepare(&office.cluster);
+        create_secret(&desk);
+        desk.apply(spec);
+        let message = desk.leave_message();
+        // More than the buffers of a port-forward hold.
+        let fill = "mkdir -p /var/lib/asterisk/moh; head -c 40M /dev/urandom > /var/lib/asterisk/moh/noise";
+        desk.shell(&desk.wait_clean(), fill).unwrap();
+        desk.plugin(&["backup", "--now"]).assert(0, &[]);
+
+        desk.kubectl("delete pvc --all --wait=false");
+        desk.kubectl("delete pods --all --grace-period=1");
+        volumes.replace_released(2).unwrap();
+        desk.wait_reason(DATA_LOST, "restore --stored latest");
+        desk.wait_reason(BACKUP_INCOMPLETE, "DataLost");
+        for _ in 0..5 {
+            let restored = desk.plugin(&["restore", "--stored", "latest"]);
+            restored.assert(0, &["voicemail messages"]);
+        }
+        let active = desk.watcher.view().status.active.unwrap();
+        assert_eq!(desk.message_on(&active).unwrap(), message);
     }
 }

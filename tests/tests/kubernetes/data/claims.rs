@@ -45,7 +45,8 @@ mod extended {
         desk.kubectl("delete pvc --all --wait=false");
         desk.change(&json!({"hibernate": true}));
         desk.wait_reason("HibernationRefused", "deleted");
-        desk.plugin(&["status"]).assert(3, &[CLAIM_DELETED]);
+        desk.plugin(&["status"])
+            .assert(3, &[CLAIM_DELETED, "HibernationRefused"]);
         follow(
             &desk,
             &desk.wait_reason(CLAIM_DELETED, "kubectl delete pod"),

@@ -128,7 +128,7 @@ impl<'a> Desk<'a> {
         )
     }
 
-    fn shell(&self, pod: &str, script: &str) -> Result<String> {
+    pub fn shell(&self, pod: &str, script: &str) -> Result<String> {
         let exec = [
             "exec",
             pod,

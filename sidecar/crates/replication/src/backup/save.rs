@@ -130,7 +130,7 @@ impl BackupPlan {
 }
 
 impl Backups {
-    /// Begins an archive that has the folders of these names, too. `outdated` names the kinds of data of which this node's copy is not current.
+    /// Begins an archive that has the folders of these names, too. `outdated` says why this node's copy is not current.
     pub async fn save(
         &self,
         include: Vec<String>,
@@ -295,10 +295,6 @@ impl Backups {
             .iter()
             .any(|it| it.name.ends_with("asterisk/monitor"));
         let inaccessible = export::why_inaccessible(&self.voicemail_dir());
-        let outdated = plan
-            .outdated
-            .as_ref()
-            .map(|kinds| format!("this node's copy of {kinds} is not current: ask the active"));
         let trash = format!(
             "it is in no backup: see GET /v1/trash, or {}",
             trash::FOLDER
@@ -328,7 +324,7 @@ impl Backups {
                 "folders",
                 (!self.folders().spool.is_dir()).then_some("this sidecar sees none of Asterisk's folders"),
             ),
-            (NEWEST_CHANGES, outdated.as_deref()),
+            (NEWEST_CHANGES, plan.outdated.as_deref()),
             ("trash", (!self.trash.is_empty()).then_some(&*trash)),
         ];
         let omission = |(what, why): (&str, Option<&str>)| {

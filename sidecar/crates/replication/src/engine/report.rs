@@ -163,14 +163,21 @@ impl<S: Store> Node<S> {
                 && now.since(*since) >= MISSING_DELAY
             {
                 let message = format!(
-                    "{} is on no node that can be reached: start the nodes that are off, mount the disk that it was on, or restore it from a backup. What was deleted after it had been written may be in the trash: see `pbxctl trash`",
+                    "{} is on no node that can be reached: start the nodes that are off, mount the disk that it was on, or restore it from a backup. What was deleted after it had been written may be in the trash: see `pbxctl trash` or `kubectl pbx trash`",
                     S::describe(key)
                 );
                 problems.push((DataProblem::Missing, message));
             }
             let is_fetching = |since| !S::Value::IS_INLINE && now.since(since) >= FETCHING_DELAY;
-            if lag.fetching_since.is_some_and(is_fetching) && self.failure().is_none() {
-                let message = "this node serves, and is still fetching some from other nodes: keep those running until this ends";
+            if lag.fetching_since.is_some_and(is_fetching) {
+                let message = match self.failure() {
+                    None => {
+                        "this node serves, and is still fetching some from other nodes: keep those running until this ends"
+                    }
+                    Some(_) => {
+                        "this node serves, and cannot store some that other nodes have: keep those running, and see DataSkipped"
+                    }
+                };
                 problems.push((DataProblem::MayBeOld, message.into()));
             }
             if replica.misses_changes() {

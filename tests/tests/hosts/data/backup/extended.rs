@@ -190,6 +190,50 @@ fn a_folder_that_does_not_exist_is_named_and_the_rest_is_saved() {
 }
 
 #[test]
+fn backups_of_an_active_that_cannot_store_a_standbys_file_say_so() {
+    let (hosts, folder) = (
+        prepare("bkLack", StandbyMode::Hot),
+        tempfile::tempdir().unwrap(),
+    );
+    boot(&hosts, &json!({"folder": folder.path()}));
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let second = (first + 1) % hosts.count();
+    let monitor = |index| hosts.voicemail(index).with_file_name("monitor");
+    fs::create_dir_all(monitor(first).join("2026")).unwrap();
+    fs::create_dir_all(monitor(second)).unwrap();
+    fs::write(
+        monitor(second).join("2026"),
+        "a file in the way of a folder",
+    )
+    .unwrap();
+    fs::write(monitor(first).join("2026/a.wav"), "a call").unwrap();
+    hosts
+        .request_switchover(first, &format!("pbx-{second}"))
+        .unwrap();
+    assert_eq!(wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap(), second);
+    wait_until("DataMayBeOld", WAIT_TIMEOUT, || {
+        let problems = hosts.report(second)?.data_problems;
+        Ok(problems
+            .iter()
+            .any(|it| it.message.contains("cannot store some")))
+    })
+    .unwrap();
+    let run = |words: &[&str]| pbxctl(&hosts, second, words).unwrap();
+    run(&["backup", "a.tar.gz"]).assert(0, &["newest changes", "ask the other nodes"]);
+    run(&["backup", "--now"]).assert(3, &["-incomplete", "cannot store some"]);
+}
+
+#[test]
+fn the_refusal_of_a_large_archive_reaches_its_sender() {
+    let hosts = BareHosts::start("bkLarge", 3).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let path = hosts.folder(active).join("zeros.tar.gz");
+    File::create(&path).unwrap().set_len(64 << 20).unwrap();
+    let ran = pbxctl(&hosts, active, &["restore", path.to_str().unwrap()]).unwrap();
+    ran.assert(1, &["nothing was restored"]);
+}
+
+#[test]
 fn failover_during_an_upload_gives_one_archive() {
     let hosts = prepare("bkFail", StandbyMode::Hot);
     let store = start_store(&hosts);
