@@ -173,8 +173,11 @@ impl CallFile {
         if now < whole_second(original.modified) {
             return original.is_waiting(now).then_some(Step::Release);
         }
+        if self.is_move_pending && self.copy.is_some() && now < original.modified + MOVE_TIMEOUT {
+            // Asterisk has not seen a held file, so its note can be taken back.
+            return self.is_noted().then_some(Step::Replicate);
+        }
         match self.copy.map(|copy| copy.noted_at) {
-            Some(None) if self.is_move_pending && now < original.modified + MOVE_TIMEOUT => None,
             Some(None) => Some(Step::Note),
             Some(Some(at)) if !(self.is_indexed && self.is_known) && now < at + NOTE_TIMEOUT => {
                 None

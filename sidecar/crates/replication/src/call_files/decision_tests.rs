@@ -66,6 +66,7 @@ fn a_file_that_falls_due_during_a_planned_move_is_left_to_the_successor() {
         ..changed(replicated(), |it| it.is_held = true)
     };
     assert_eq!(serving(held, DUE + 9), None);
+    assert_eq!(serving(noted(held), DUE), Some(Step::Replicate));
     assert_eq!(held.next_step(STANDBY, at(DUE + 4)), Some(Step::Forget));
     assert_eq!(serving(at_successor(held), DUE + 2), Some(Step::Install));
     // The move was called off, or is tried again and again.
