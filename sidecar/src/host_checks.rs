@@ -41,7 +41,8 @@ pub struct HostFindings {
 pub struct HostChecks {
     view: watch::Receiver<Arc<View>>,
     in_use: watch::Receiver<Option<Arc<Snapshot>>>,
-    has_vips: bool,
+    /// Empty where nothing is probed.
+    vips: Vec<IpAddr>,
     /// Two rounds of probes at once would take each other's answers: see [`blocked_at`].
     probing: Arc<Mutex<()>>,
 }
@@ -55,14 +56,15 @@ impl HostChecks {
         findings: watch::Sender<HostFindings>,
     ) -> Self {
         let is_server = config.resource_namespace().is_none() && !config.file.vote_only;
-        let has_vips = config
-            .vip_plan
-            .as_ref()
-            .is_some_and(|plan| plan.ports.is_empty());
+        let plans = config.vip_plan.iter();
+        let plans = plans.filter(|plan| is_server && plan.ports.is_empty());
         let checks = Self {
             view,
             in_use,
-            has_vips: is_server && has_vips,
+            vips: plans
+                .flat_map(|plan| &plan.addresses)
+                .map(|it| it.ip)
+                .collect(),
             probing: Arc::default(),
         };
         if is_server {
@@ -96,10 +98,10 @@ impl HostChecks {
 
     pub async fn blocked_ports(&self) -> Vec<BlockedPort> {
         let (view, snapshot) = (self.view.borrow().clone(), self.in_use.borrow().clone());
-        let Some(snapshot) = snapshot.filter(|_| self.has_vips) else {
+        let Some(snapshot) = snapshot.filter(|_| !self.vips.is_empty()) else {
             return Vec::new();
         };
-        let ports: Vec<_> = snapshot.ports_to_probe();
+        let ports = snapshot.ports_to_probe(&self.vips);
         let peers = view.nodes.iter().enumerate().filter_map(|(seat, node)| {
             let has_asterisk = node.report.as_ref().is_some_and(|it| it.detail != VOTER);
             let is_probed = seat != view.own && node.is_up && has_asterisk;

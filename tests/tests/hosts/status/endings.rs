@@ -3,7 +3,7 @@
 mod extended {
     use std::fs;
 
-    use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+    use pbx_tests::bare_hosts::{BareHosts, BareSettings, VIP};
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
     use pbx_tests::netns::HOST_LINK;
@@ -156,7 +156,8 @@ mod extended {
     /// Linux limits the ICMP errors that tell a closed port from a blocked one.
     #[test]
     fn checks_in_quick_succession_find_no_firewall_where_there_is_none() {
-        let hosts = prepare("endicmp", true, &[]);
+        let second = format!("[second]\ntype=transport\nprotocol=udp\nbind={VIP}:5062\n");
+        let hosts = prepare("endicmp", true, &[("phones.conf", &second)]);
         boot(&hosts);
         let active = hosts.wait_healthy(TIMEOUT).unwrap();
         for _ in 0..16 {
@@ -180,7 +181,8 @@ mod extended {
             fs::create_dir_all(greeting(active).parent().unwrap()).unwrap();
             fs::write(greeting(active), "hello").unwrap();
             wait_until("a copy", TIMEOUT, || Ok(greeting(standby).exists())).unwrap();
-            fs::remove_dir_all(hosts.voicemail(standby)).unwrap();
+            let folder = hosts.voicemail(standby);
+            fs::rename(&folder, hosts.folder(standby).join("gone")).unwrap();
 
             // Asterisk has another root folder here, so only a relative link is followed.
             let link = hosts.voicemail(active).join("default/666");

@@ -1,6 +1,7 @@
 //! The ports at which Asterisk answers other machines, and those among them that the fence leaves open. Where no address floats, only
 //! `network.fence.ports` keeps a standby from answering. Pure.
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -93,16 +94,20 @@ impl Snapshot {
         entries(&self.transports, &self.rtp_ports)
     }
 
-    /// The same, without the ports of transports that listen at all addresses: those swallow a probe.
-    pub fn ports_to_probe(&self) -> Vec<FencedPorts> {
-        let is_everywhere = |ports: &FencedPorts| {
-            let mut transports = self.transports.iter();
-            transports
-                .any(|it| it.address.is_none() && it.port == Some((ports.protocol, ports.port)))
+    /// The same, without the ports of transports that swallow a probe: those at all addresses, and those of UDP at the machine's own.
+    pub fn ports_to_probe(&self, floating: &[IpAddr]) -> Vec<FencedPorts> {
+        let is_swallowed = |ports: &FencedPorts| {
+            let is_own = |ip: IpAddr| !ip.is_loopback() && !floating.contains(&ip);
+            self.transports.iter().any(|it| {
+                it.port == Some((ports.protocol, ports.port))
+                    && it
+                        .address
+                        .is_none_or(|ip| ports.protocol == Protocol::Udp && is_own(ip))
+            })
         };
         let mut found = Vec::new();
         for ports in self.ports_to_fence() {
-            if !is_everywhere(&ports) && !found.contains(&ports) {
+            if !is_swallowed(&ports) && !found.contains(&ports) {
                 found.push(ports);
             }
         }
