@@ -118,6 +118,10 @@ impl AddressReconciler {
 
     /// Sets whether another node is active, and reports no problem with the address.
     pub fn on_active_peer(&mut self, claims_address: bool) {
+        // The peer's take has worked since this standby last checked.
+        if claims_address && !self.is_claimed_by_peer && !self.is_serving {
+            self.is_here = false;
+        }
         self.is_claimed_by_peer = claims_address;
         self.dispute = self.dispute.filter(|_| claims_address);
     }

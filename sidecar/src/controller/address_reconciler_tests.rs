@@ -183,3 +183,15 @@ fn standby_reports_that_it_and_the_active_both_find_the_address() {
     node.run(60);
     assert_eq!(node.problem(), None);
 }
+
+#[test]
+fn address_that_a_peer_has_taken_since_the_last_check_is_not_presumed_here() {
+    let mut node = Node::standby(true);
+    node.has_address = false;
+    node.reconciler.on_active_peer(true);
+    node.reconciler.on_active_peer(false);
+    node.failing = vec![Verb::Check, Verb::Take];
+    node.reconciler.on_serving(node.now(), false);
+    node.run(3);
+    assert!(node.reconciler.address_problem("a").is_some());
+}
