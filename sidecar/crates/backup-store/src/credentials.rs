@@ -90,11 +90,15 @@ fn credentials(
 
 /// Reads a shell's assignments, and the first profile of AWS's own file, whose names are in lower case.
 fn value_in(text: &str, name: &str) -> Option<String> {
-    let text = text.trim_start_matches('\u{feff}');
+    let text = text.trim_start_matches('\u{feff}').replace('\r', "\n");
     let mut first_profile = text.split("\n[").filter(|part| part.contains('='));
     first_profile.next()?.lines().find_map(|line| {
         let (key, value) = line.trim().trim_start_matches("export ").split_once('=')?;
-        let value = value.trim().trim_matches(['"', '\'']);
+        let value = value.trim();
+        let value = match value.chars().next()? {
+            quote @ ('"' | '\'') => value[1..].split(quote).next()?,
+            _ => value.split(" #").next()?,
+        };
         key.trim().eq_ignore_ascii_case(name).then(|| value.into())
     })
 }
@@ -112,6 +116,10 @@ fn optional(path: &Path) -> Result<Option<String>, StoreError> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == ErrorKind::InvalidData => Err(StoreError::Settings(format!(
+            "{} is not UTF-8: save it in that encoding",
+            path.display()
+        ))),
         Err(error) => Err(StoreError::Settings(format!(
             "cannot read {}: {error}; give it the owner, group and mode of the heartbeat key",
             path.display()
@@ -128,6 +136,8 @@ mod tests {
         for text in [
             "\u{feff}AWS_ACCESS_KEY_ID=key\r\nAWS_SECRET_ACCESS_KEY=a/b=\r\n",
             "# AWS_ACCESS_KEY_ID=old\nexport AWS_ACCESS_KEY_ID='key'\nexport AWS_SECRET_ACCESS_KEY=\"a/b=\"",
+            "AWS_ACCESS_KEY_ID=key # of May\nAWS_SECRET_ACCESS_KEY='a/b=' # likewise",
+            "AWS_ACCESS_KEY_ID=key\rAWS_SECRET_ACCESS_KEY=a/b=\r",
             "[default]\naws_access_key_id = key\naws_secret_access_key = a/b=\n[other]\naws_session_token = x",
         ] {
             let read = credentials("the file", |name| Ok(value_in(text, name))).unwrap();
