@@ -95,16 +95,14 @@ mod extended {
     #[test]
     fn sidecar_of_release_0_3_is_known_by_its_unit() {
         let office = start("ownUnit");
-        let (server, programs) = (
-            &office.servers[0],
-            build_release(Release::V0_3, Profile::Local),
-        );
-        server
-            .receive(&programs.unwrap().join("pbx-sidecar"))
-            .unwrap();
-        server
-            .run("mv pbx-sidecar /usr/bin; systemctl reload pbx-ha-sidecar")
-            .unwrap();
+        let [server, standby, _] = &office.servers;
+        let programs = build_release(Release::V0_3, Profile::Local).unwrap();
+        // An active waits for a standby that builds the same configuration, which one of another release does not.
+        for one in [standby, server] {
+            one.receive(&programs.join("pbx-sidecar")).unwrap();
+            one.run("mv pbx-sidecar /usr/bin; systemctl reload pbx-ha-sidecar")
+                .unwrap();
+        }
         office.wait(
             0,
             "/proc/$(pgrep -x pbx-sidecar)/exe --version | grep -F 0.3.0; pbxctl status",
