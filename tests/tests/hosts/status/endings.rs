@@ -173,19 +173,22 @@ mod extended {
         use super::*;
 
         #[test]
-        fn notices_of_a_refused_link_and_of_a_folder_that_was_gone_end_by_themselves() {
+        fn notices_of_a_refused_link_and_of_a_deleted_astdb_end_by_themselves() {
             let hosts = BareHosts::start("endtime", 3).unwrap();
             let active = hosts.wait_healthy(TIMEOUT).unwrap();
             let standby = (active + 1) % hosts.count();
-            let greeting = |index| hosts.voicemail(index).join("default/100/greet.wav");
-            fs::create_dir_all(greeting(active).parent().unwrap()).unwrap();
-            fs::write(greeting(active), "hello").unwrap();
-            wait_until("a copy", TIMEOUT, || Ok(greeting(standby).exists())).unwrap();
-            let folder = hosts.voicemail(standby);
-            fs::rename(&folder, hosts.folder(standby).join("gone")).unwrap();
+            hosts.console(active, "database put CF 100 200").unwrap();
+            wait_until("a copy", TIMEOUT, || {
+                Ok(hosts.console(standby, "database show CF")?.contains("200"))
+            })
+            .unwrap();
+            hosts.shut_down(standby).unwrap();
+            fs::remove_file(hosts.astdb(standby)).unwrap();
+            hosts.boot(standby).unwrap();
 
             // Asterisk has another root folder here, so only a relative link is followed.
             let link = hosts.voicemail(active).join("default/666");
+            fs::create_dir_all(link.parent().unwrap()).unwrap();
             let up = "../".repeat(link.components().count());
             symlink(format!("{up}{}", hosts.folder(active).display()), &link).unwrap();
             wait_reasons(&hosts, "both notices", |all| {

@@ -229,8 +229,10 @@ impl Folder {
     }
 }
 
+pub(super) const SET_ASIDE: &str = "replication has set it aside on this node: copy it by hand";
+
 /// Of the sidecar's own folders only this one holds data of people.
 pub(crate) fn set_aside(path: PathBuf) -> Option<Entry> {
-    let why = "replication has set it aside on this node: copy it by hand";
-    path.ends_with(KEPT_DIR).then(|| Entry::left_out(path, why))
+    path.ends_with(KEPT_DIR)
+        .then(|| Entry::left_out(path, SET_ASIDE))
 }

@@ -124,7 +124,9 @@ impl BackupPlan {
         let is_gap = |it: &&LeftOut| {
             self.unsaved.contains(it) || [SINGLE_FILES, VOICEMAIL].contains(&&*it.what)
         };
+        // What lost a conflict is not the cluster's data, and DataKeptAside tells of it.
         let gaps = manifest.left_out.iter().filter(is_gap);
+        let gaps = gaps.filter(|it| !it.why.ends_with(super::folders::SET_ASIDE));
         gaps.map(|it| format!("{}: {}", it.what, it.why)).collect()
     }
 }

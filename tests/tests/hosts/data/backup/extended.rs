@@ -187,6 +187,15 @@ fn a_folder_that_does_not_exist_is_named_and_the_rest_is_saved() {
     let message = wait_reason(&hosts, active, BACKUP_INCOMPLETE);
     assert!(message.contains("recordings: no such folder"), "{message}");
     assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+
+    // What was set aside is no gap.
+    let spool = hosts.voicemail(active).with_file_name("recordings");
+    for folder in [spool, hosts.voicemail(active).join("pbx-ha-kept/2026")] {
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("a.wav"), "a call").unwrap();
+    }
+    let made = pbxctl(&hosts, active, &["backup", "--now"]).unwrap();
+    made.assert(0, &["Stored"]);
 }
 
 #[test]
