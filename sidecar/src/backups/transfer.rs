@@ -1,4 +1,4 @@
-//! Runs what waits for the store on threads of the lowest priority, and passes archives to and from them through short queues.
+//! Runs what waits for the store on threads of a low priority, and passes archives to and from them through short queues.
 
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
@@ -123,7 +123,7 @@ impl Threads {
         let permit = permit.map_err(|_| Failure::Busy)?;
         let (spec, (result, result_rx)) = (spec.clone(), oneshot::channel());
         let work = move || {
-            priority::make_lowest();
+            priority::lower();
             let ended = Store::open(&spec).and_then(|store| job(&store));
             drop(permit);
             let _ = result.send(ended);

@@ -1,8 +1,10 @@
-//! The scheduling priority of threads that must not delay Asterisk, calls or votes.
+//! The scheduling priority of the threads that copy and save data.
 
-const HIGHEST_NICE: i32 = 19;
+/// Behind Asterisk, calls and votes, but with a quarter of a processor beside a busy process. At nice 19 a thread on a crowded machine waits for
+/// seconds, also while it holds a lock of the whole process, such as that of the memory map.
+const BACKGROUND_NICE: i32 = 5;
 
-/// Gives the calling thread the lowest priority, for good. On Linux each thread has its own nice value.
-pub fn make_lowest() {
-    let _ = rustix::process::setpriority_process(None, HIGHEST_NICE);
+/// Lowers the calling thread's priority, for good. On Linux each thread has its own nice value.
+pub fn lower() {
+    let _ = rustix::process::setpriority_process(None, BACKGROUND_NICE);
 }

@@ -21,9 +21,9 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Starts pacing the current thread, and gives it the lowest priority.
+    /// Starts pacing the current thread, and lowers its priority.
     pub fn begin() -> Self {
-        priority::make_lowest();
+        priority::lower();
         Self {
             bytes: 0,
             started_at: Instant::now(),

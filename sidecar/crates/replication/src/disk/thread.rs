@@ -2,13 +2,10 @@
 
 use pbx_crds::names::ASTERISK_UID_VARIABLE;
 use pbx_support::priority;
-use rustix::process::{Uid, setpriority_process};
+use rustix::process::Uid;
 use rustix::thread::set_thread_uid;
 
 use crate::task_queue::TaskQueue;
-
-/// Behind Asterisk, calls and votes, but with a quarter of a processor beside a busy process: a message is copied at once there too.
-const REPLICATION_NICE: i32 = 5;
 
 /// Switches only this thread to Asterisk's user: the others need root's privileges.
 fn switch_to_asterisk_user() {
@@ -30,7 +27,7 @@ pub fn spawn_runtime<F: Future<Output = ()>>(
         .enable_all()
         .build()?;
     let work = move || {
-        let _ = setpriority_process(None, REPLICATION_NICE);
+        priority::lower();
         switch_to_asterisk_user();
         runtime.block_on(task());
     };
@@ -55,7 +52,7 @@ impl<S: Send + 'static> DiskThread<S> {
     pub fn start(name: &str, mut store: S) -> std::io::Result<Self> {
         let (queue, mut job_rx) = TaskQueue::new();
         let work = move || {
-            priority::make_lowest();
+            priority::lower();
             switch_to_asterisk_user();
             while let Some(job) = job_rx.blocking_recv() {
                 job(&mut store);
