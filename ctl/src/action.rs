@@ -147,7 +147,8 @@ impl Move<'_> {
             format!("the release that {active} runs has no dry run: upgrade it")
         })?;
         options.print(&forecast, || plain(&describe(&forecast)))?;
-        for risk in risks(cluster, &forecast) {
+        let risks = risks(cluster, &forecast).into_iter();
+        for risk in risks.chain(poor_health(cluster, &forecast)) {
             terminal::warn(&risk);
         }
         Ok(if forecast.objection.is_some() {
@@ -182,7 +183,10 @@ impl Move<'_> {
         if let Some(objection) = &forecast.objection {
             bail!("{objection}");
         }
-        if let Some(warning) = missing_data(forecast) {
+        for warning in missing_data(forecast)
+            .into_iter()
+            .chain(poor_health(cluster, forecast))
+        {
             terminal::warn_or_ask(options, &warning)?;
         }
         for risk in risks(cluster, forecast) {
@@ -259,6 +263,19 @@ fn missing_data(forecast: &Forecast) -> Option<String> {
     })
 }
 
+/// The warning of a successor that may not keep the role.
+fn poor_health(cluster: &Cluster, forecast: &Forecast) -> Option<String> {
+    let to = forecast.to.as_ref()?;
+    let report = cluster.sidecar(to).ok()?.status().ok()?.report;
+    let health = report.known_health()?;
+    (health.level == HealthLevel::Critical).then(|| {
+        let sensors = health.sensors.join(", ");
+        format!(
+            "The health of {to} is Critical (failing: {sensors}), so the role may move on by itself"
+        )
+    })
+}
+
 /// What would keep the successor from serving as the active does.
 fn risks(cluster: &Cluster, forecast: &Forecast) -> Vec<String> {
     let Some(to) = &forecast.to else {
@@ -272,15 +289,6 @@ fn risks(cluster: &Cluster, forecast: &Forecast) -> Vec<String> {
     if report.detail == "AwaitingDatabase" {
         risks.push(format!(
             "{to} does not reach its database, and cannot serve what is kept there"
-        ));
-    }
-    if let Some(health) = report
-        .known_health()
-        .filter(|it| it.level == HealthLevel::Critical)
-    {
-        risks.push(format!(
-            "the health of {to} is Critical (failing: {}), so the role may move on by itself",
-            health.sensors.join(", ")
         ));
     }
     // Unlike files and keys, two histories of a service's data are not merged later.
@@ -353,6 +361,13 @@ fn print_move(
         text.extend(forecast.and_then(|forecast| drain_remark(cluster, forecast)));
         plain(&text)
     })?;
+    // The job's log says after its first clause what the successor may lack.
+    if let Some((_, remarks)) = log
+        .split_once("; ")
+        .filter(|(first, _)| first.contains(" is active under epoch "))
+    {
+        terminal::warn(&plain(remarks));
+    }
     Ok(Outcome::Done)
 }
 

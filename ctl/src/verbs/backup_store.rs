@@ -101,14 +101,9 @@ pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<(String, i
         Some(wanted)
     };
     let found = archives.iter().find(|it| Some(&*it.name) == name);
-    if let Some(other) = found
-        .filter(|_| wanted == LATEST)
-        .and_then(|it| predecessor(&archives, it))
-    {
-        terminal::warn(&plain(&format!(
-            "an earlier cluster of this name has archives too. For the data from before {cluster} was made anew, use --stored {}",
-            other.name
-        )));
+    let chosen = found.filter(|_| wanted == LATEST);
+    if let Some(warning) = chosen.and_then(|it| other_choice(&archives, it)) {
+        terminal::warn(&plain(&warning));
     }
     let what = if wanted == LATEST {
         format!("of {cluster}")
@@ -126,11 +121,55 @@ pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<(String, i
     Ok((plain(name), response.into_body().into_reader()))
 }
 
-/// The last archive from before the first one of `chosen`'s identity. A cluster that was made anew backs up at once, so that may be the one wanted.
-fn predecessor<'a>(archives: &'a [Stored], chosen: &Stored) -> Option<&'a Stored> {
+/// The warning of an archive that may be wanted instead of `chosen`.
+fn other_choice(archives: &[Stored], chosen: &Stored) -> Option<String> {
+    if let Some(own) = archives.iter().rfind(|it| it.own && !chosen.own) {
+        return Some(format!(
+            "this takes an archive of a clone, or from before a loss of data, since all of this cluster's own are incomplete. For the newest of those, use --stored {}",
+            own.name
+        ));
+    }
+    // A cluster that was made anew backs up at once. Unlike a clone, its predecessor has stored nothing since.
     let first = archives
         .iter()
         .position(|it| it.identity == chosen.identity)?;
-    let mut earlier = archives[..first].iter();
-    earlier.rfind(|it| it.cluster == chosen.cluster && !it.incomplete)
+    let (earlier, later) = archives.split_at(first);
+    let has_ended = |it: &Stored| later.iter().all(|other| other.identity != it.identity);
+    let mut earlier = earlier.iter();
+    let last =
+        earlier.rfind(|it| it.cluster == chosen.cluster && !it.incomplete && has_ended(it))?;
+    Some(format!(
+        "another cluster of this name has older archives. If that was {} before it was made anew, and you want its data, use --stored {}",
+        chosen.cluster, last.name
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One archive for each letter, which is its identity; `o` is this cluster's. The names are the positions.
+    fn warning(identities: &str, chosen: usize) -> Option<String> {
+        let stored = |(position, identity): (usize, char)| Stored {
+            name: position.to_string(),
+            cluster: "office".into(),
+            identity: identity.into(),
+            own: identity == 'o',
+            time: Timestamp::UNIX_EPOCH,
+            completed_at: Timestamp::UNIX_EPOCH,
+            bytes: 1,
+            encrypted: false,
+            incomplete: false,
+            lacks: Vec::new(),
+        };
+        let archives: Vec<_> = identities.chars().enumerate().map(stored).collect();
+        other_choice(&archives, &archives[chosen])
+    }
+
+    #[test]
+    fn a_predecessor_is_named_but_no_living_clone_and_a_foreign_choice_is_told() {
+        assert!(warning("ppoo", 3).unwrap().ends_with("--stored 1"));
+        assert_eq!(warning("coc", 1), None);
+        assert!(warning("oco", 1).unwrap().ends_with("--stored 2"));
+    }
 }

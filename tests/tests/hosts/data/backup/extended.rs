@@ -216,9 +216,8 @@ fn backups_of_an_active_that_cannot_store_a_standbys_file_say_so() {
     )
     .unwrap();
     fs::write(monitor(first).join("2026/a.wav"), "a call").unwrap();
-    hosts
-        .request_switchover(first, &format!("pbx-{second}"))
-        .unwrap();
+    let moved = pbxctl(&hosts, first, &["switchover", &format!("pbx-{second}")]).unwrap();
+    moved.assert(0, &["was not confirmed to be up to date"]);
     assert_eq!(wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap(), second);
     wait_until("DataMayBeOld", WAIT_TIMEOUT, || {
         let problems = hosts.report(second)?.data_problems;
