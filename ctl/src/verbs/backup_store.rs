@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_predecessor_is_named_but_no_living_clone_and_a_foreign_choice_is_told() {
+    fn latest_warns_of_an_earlier_cluster_and_of_a_foreign_archive_but_not_of_a_clone() {
         assert!(warning("ppoo", 3).unwrap().ends_with("--stored 1"));
         assert_eq!(warning("coc", 1), None);
         assert!(warning("oco", 1).unwrap().ends_with("--stored 2"));
