@@ -62,7 +62,7 @@ fn what_a_reconcile_has_found_ends_with_the_next_one() {
 
 #[test]
 fn seat_is_taken_until_its_occupant_has_gone() {
-    assert_ends("SeatTaken", |it| {
+    assert_ends("StandbyNotReady", |it| {
         let report = &mut report_mut(it, "office-1").report;
         (report.ready, report.detail) = (false, "Quarantined".into());
         it.status.witness = Some(WitnessStatus {

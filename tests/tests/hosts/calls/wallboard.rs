@@ -61,7 +61,7 @@ fn a_client_can_follow_a_queue_call_to_its_new_channels_and_its_end() {
             events
                 .iter()
                 .find(|it| header(it, "Channel").starts_with(endpoint))
-                .unwrap()
+                .unwrap_or_else(|| panic!("no {endpoint} in {events:?}"))
         });
         assert_eq!(header(recovered, "Uniqueid"), header(created, "Uniqueid"));
         assert_eq!(header(recovered, "OldUniqueid"), header(&connect, old_id));

@@ -71,8 +71,9 @@ fn flushed_nftables_rules_are_restored_and_vip_conflict_is_reported() {
         HOST_LINK,
         &active_address,
     ]);
-    output_of(&mut arping).ok();
     wait_until("the address conflict to be reported", SHORT_TIMEOUT, || {
+        // For some seconds after its boot a peer says that its fence was missing, which explains a new claimant away.
+        output_of(&mut arping).ok();
         let problem = hosts.report(active)?.problem;
         Ok(problem.is_some_and(|problem| problem.reason == "AddressConflict"))
     })
