@@ -4,10 +4,16 @@
 //! A standby that is cut off goes on bidding: its beats and its calls to the API server are how it learns that the others are back. But it takes
 //! no witness, and says that it is not ready, so that other such standbys refuse their votes: whoever has voted for another can attest nothing (R18).
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
 use crate::{Body, BootTime, Effect, Message};
+
+/// Linux repeats an unanswered ARP request or neighbour solicitation after this time (`retrans_time_ms`). So of links that come back together, one may
+/// carry its first beat so much later than the others.
+const NEIGHBOUR_RETRY: Duration = Duration::from_secs(1);
 
 /// Whether this node waits for the candidate of its last vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -26,7 +32,7 @@ pub(crate) enum Wait {
 impl Wait {
     pub(crate) fn rebase(&mut self, rebase: &crate::Rebase<'_>) {
         if let Self::Until(until) = self {
-            *until = rebase.shift_own(*until, std::time::Duration::ZERO);
+            *until = rebase.shift_own(*until, Duration::ZERO);
         }
     }
 }
@@ -47,7 +53,7 @@ impl Node {
             Wait::Until(_) => self.set_wait(Wait::Over),
             _ if now.since(self.last_granted_at) > killed_by => self.set_wait(Wait::Over),
             _ if !self.hears_majority(now) => self.set_wait(Wait::CutOff),
-            _ if has_stalled => self.begin_wait(now, effects),
+            _ if has_stalled => self.begin_wait(now, Duration::ZERO, effects),
             _ => {}
         }
     }
@@ -55,7 +61,7 @@ impl Node {
     /// Begins the wait if the last input has brought a majority back.
     pub(crate) fn wait_if_reconnected(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         if self.is_cut_off() && self.hears_majority(now) {
-            self.begin_wait(now, effects);
+            self.begin_wait(now, NEIGHBOUR_RETRY, effects);
         }
     }
 
@@ -95,10 +101,10 @@ impl Node {
             || (self.is_cut_off() && !candidate.condition.is_ready)
     }
 
-    fn begin_wait(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    fn begin_wait(&mut self, now: BootTime, more: Duration, effects: &mut Vec<Effect>) {
         if self.asterisk.is_idle() {
             self.drop_bid(now, effects);
-            self.set_wait(Wait::Until(now.after(self.longest().deadtime)));
+            self.set_wait(Wait::Until(now.after(self.longest().deadtime + more)));
         }
     }
 

@@ -51,8 +51,8 @@ fn r17_asterisk_goes_on_after_all_links_were_down() {
     for (nodes, seed) in (2..=5).flat_map(|nodes| (0..SEEDS).map(move |seed| (nodes, seed))) {
         let (mut world, active) = settled(World::new(nodes, seed));
         let (since, outage) = (world.now, world.random.between(1_000, 20_000));
-        // R19: the active's port may come back half a second after the others.
-        all_links_down(&mut world, outage, 500);
+        // R19: the active's port may come back half a second after the others, and its first beat may wait a second for ARP.
+        all_links_down(&mut world, outage, 1_500);
         world.run_for(outage - 1);
         assert!(world.pods[active].asterisk.is_suspended());
         world.run_for(3_000);
