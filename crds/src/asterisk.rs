@@ -30,7 +30,7 @@ use crate::storage::{self, StorageSpec};
     validation = copied_folders::rule()
 )]
 pub struct AsteriskSpec {
-    /// Container image with Asterisk 20 or later; any that has `asterisk` on its PATH. Default: the image the operator was installed with.
+    /// Container image with Asterisk 16.28, 18.14, or 20 and later; any that has `asterisk` on its PATH. Default: the image the operator was installed with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 500))]
     pub image: Option<String>,

@@ -6,6 +6,7 @@
 //! - [`copies`]: how current a node's copies of the active's data are; [`data_holders`]: which pods have the data.
 //! - [`doors`]: `spec.doors`, the interfaces for clients; [`sidecar_doors`]: the same in a sidecar's file.
 //! - [`status`]: its status, printed by `kubectl get pbx`.
+//! - [`acknowledged`]: warnings that the owner has accepted.
 //! - [`asterisk_exit`]: how an Asterisk ended.
 //! - [`cause`]: the stable reasons of a change of roles.
 //! - [`duration`] and [`timing`]: durations as Kubernetes writes them, and the rules between them.
@@ -28,6 +29,7 @@
     reason = "descriptions are read by people (`kubectl explain`), who see no markdown"
 )]
 
+pub mod acknowledged;
 pub mod address_commands;
 pub mod asterisk;
 pub mod asterisk_exit;

@@ -101,6 +101,9 @@ pub struct Report {
     /// The node's problem, for an Event and a condition: a stable reason and a sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
+    /// The warnings that the owner has acknowledged. They are in no other field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acknowledged: Vec<Problem>,
     /// History and counts as it knows them.
     pub ledger: Ledger,
 }
@@ -145,6 +148,7 @@ impl Report {
                     .flat_map(|it| &mut it.problems)
                     .map(|it| &mut it.message),
             )
+            .chain(report.acknowledged.iter_mut().map(|it| &mut it.message))
             .chain(&mut report.asterisk.missing)
             .for_each(|text| *text = HIDDEN.into());
         let of_history = report

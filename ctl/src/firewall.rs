@@ -48,9 +48,15 @@ pub fn commands(file: &SidecarConfig, of_asterisk: &[FencedPorts]) -> String {
     let for_ami = ami
         .filter(|it| !it.ip().is_loopback())
         .map(|it| one(Protocol::Tcp, it.port()));
+    let has_gui = file.services.iter().any(|it| it.name == "gui");
+    let for_gui = [80, 443]
+        .into_iter()
+        .filter(|_| has_gui)
+        .map(|it| one(Protocol::Tcp, it));
     let groups = [
         ("between the servers", between),
         ("for phones and trunks", for_phones),
+        ("for the GUI", for_gui.collect()),
         ("if AMI has clients on other machines", for_ami.collect()),
     ];
     let lines = groups

@@ -189,6 +189,7 @@ pub fn report(name: &str) -> NodeReport {
         }]),
         release: None,
         holds_witness: false,
+        acknowledged: Vec::new(),
         key_rotation: None,
         copies: Vec::new(),
         data_problems: Vec::new(),

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use clap::{Parser, Subcommand};
 use pbx_recorder::replay;
-use pbx_replication::services::runner;
+use pbx_services::runner;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 use crate::address_commands::executor;
@@ -58,6 +58,9 @@ enum CliCommand {
         /// The sidecar's YAML file.
         #[arg(long, env = "PBXHA_CONFIG", default_value = "/etc/pbx-ha/sidecar.yaml")]
         config: PathBuf,
+        /// As root: also ask nft and the kernel whether they would take the fence's rules.
+        #[arg(long)]
+        fence: bool,
     },
     /// As root: have the file's `services` follow this node's role.
     Services {
@@ -88,9 +91,9 @@ fn main() -> ExitCode {
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         tracing::warn!(%error, "cannot forbid core dumps, which would hold the keys");
     }
-    let (path, is_check) = match Arguments::parse().command {
-        CliCommand::Run { config } => (config, false),
-        CliCommand::Check { config } => (config, true),
+    let (path, is_check, tries_fence) = match Arguments::parse().command {
+        CliCommand::Run { config } => (config, false, false),
+        CliCommand::Check { config, fence } => (config, true, fence),
         CliCommand::Services { config, stop } => return run_services(&config, stop),
         CliCommand::Replay(request) => return replay::run(&request),
         CliCommand::Commands { config } => return run_executor(&config),
@@ -101,7 +104,7 @@ fn main() -> ExitCode {
             eprintln!("{error}");
             ExitCode::from(2)
         }
-        Ok(validated) if is_check => print_check_result(&path, &validated),
+        Ok(validated) if is_check => print_check_result(&path, &validated, tries_fence),
         Ok(checked) => {
             pbx_guard::memory::limit_free_heap();
             startup::confinement::build(&checked, &path).apply();
@@ -140,7 +143,15 @@ fn run_services(path: &Path, stops: bool) -> ExitCode {
     }))
 }
 
-fn print_check_result(path: &Path, config: &ValidatedConfig) -> ExitCode {
+fn print_check_result(path: &Path, config: &ValidatedConfig, tries_fence: bool) -> ExitCode {
+    if let Some(plan) = config.vip_plan.as_ref().filter(|_| tries_fence)
+        && let Err(error) = pbx_vip::fence::try_rules(plan, config.settings.timing.deadtime)
+    {
+        eprintln!(
+            "no standby could be fenced, so this server would never serve: {error}. The fence needs nftables 1.0 and Linux 5.16, or later ones"
+        );
+        return ExitCode::FAILURE;
+    }
     if let Some(problem) = &config.next_key_problem {
         eprintln!("heartbeat.keyFile: the key beside it: {problem}");
         return ExitCode::from(2);
@@ -148,8 +159,22 @@ fn print_check_result(path: &Path, config: &ValidatedConfig) -> ExitCode {
     if let Some(unknown) = &config.unknown_fields {
         eprintln!("warning: {unknown}");
     }
+    let folders = config.file.asterisk.copied_folders.iter();
+    for folder in folders.filter(|it| is_read_only_in_unit(it)) {
+        let folder = folder.display();
+        eprintln!(
+            "warning: asterisk.copiedFolders: the sidecar's unit may not write {folder}, unless you have added ReadWritePaths={folder} by systemctl edit pbx-ha-sidecar"
+        );
+    }
     println!("{}: ok", path.display());
     ExitCode::SUCCESS
+}
+
+/// By `ProtectSystem` and `ReadWritePaths` of examples/systemd/pbx-ha-sidecar.service.
+fn is_read_only_in_unit(folder: &Path) -> bool {
+    let is_below = |parents: &[&str]| parents.iter().any(|it| folder.starts_with(it));
+    is_below(&["/usr", "/boot", "/efi"])
+        && !is_below(&["/usr/share/asterisk", "/usr/local/share/asterisk"])
 }
 
 fn exit_code(result: anyhow::Result<()>) -> ExitCode {

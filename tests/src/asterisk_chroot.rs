@@ -110,6 +110,17 @@ pub fn rootfs() -> Result<PathBuf> {
     })
 }
 
+/// Debian 11's Asterisk 16, which has `chan_sip`; made when missing.
+pub fn rootfs_of_release_16() -> Result<PathBuf> {
+    cached("asterisk-bullseye-1", |scratch| {
+        packages::ensure(&[ASTERISK_CHROOT])?;
+        let root = scratch.join("root");
+        bootstrap("bullseye", &root)?;
+        install_asterisk(&root)?;
+        Ok(root)
+    })
+}
+
 /// The image of [`rootfs`], named [`IMAGE`], which starts `asterisk -f` as user 101.
 pub fn image() -> Result<Image> {
     image_for(Architecture::Amd64)
@@ -213,13 +224,12 @@ fn foreign_rootfs(native: &Path, architecture: Architecture, scratch: &Path) -> 
     Ok(root)
 }
 
-/// Gives a copy of [`rootfs`] the image's documentation, with which Asterisk starts in a third of the time.
-pub(crate) fn shorten_documentation(copy: &Path) -> Result<()> {
-    let root = rootfs()?;
+/// Gives a copy of `root` the image's documentation, with which Asterisk starts in a third of the time.
+pub(crate) fn shorten_documentation(root: &Path, copy: &Path) -> Result<()> {
     let inputs = Sha256::digest(format!("{}{DOCUMENTATION_LEFT}", root.display()));
     let short = cached(&format!("documentation-{inputs:.8x}.xml"), |scratch| {
         let file = scratch.join("short.xml");
-        fs::write(&file, short_documentation(&root, scratch)?)?;
+        fs::write(&file, short_documentation(root, scratch)?)?;
         Ok(file)
     })?;
     fs::copy(short, copy.join(DOCUMENTATION)).context("copy Asterisk's documentation")?;
@@ -292,7 +302,7 @@ pub(crate) fn bootstrap(suite: &str, root: &Path) -> Result<()> {
 }
 
 fn install_asterisk(root: &Path) -> Result<()> {
-    let step = Step::begin("Asterisk 22 from Debian packages, once", "15 to 45 s");
+    let step = Step::begin("Asterisk from Debian packages, once", "15 to 45 s");
     step.run(
         Command::new("chroot")
             .arg(root)

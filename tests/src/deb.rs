@@ -1,7 +1,7 @@
 //! Builds the Debian package from the static programs and the files of packaging/, with dpkg-deb. `cargo xtask dist` and the tests share it.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,13 +12,15 @@ use crate::test_cluster::repository;
 
 const PROGRAMS: [&str; 4] = ["pbx-ami", "pbx-guard", "pbx-sidecar", "pbxctl"];
 const SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
+/// One program is all services, by the name that it is called with.
+const SERVICE_PROGRAM: &str = "pbx-service";
 const SERVICES: [&str; 2] = ["gui", "mariadb"];
 /// The only file of the package that an administrator may edit.
 const NEEDRESTART: &str = "etc/needrestart/conf.d/pbx-ha.conf";
 const DOC: &str = "usr/share/doc/pbx-ha";
 /// Files of the repository, and their places.
 #[rustfmt::skip]
-const FILES: [(&str, &str); 16] = [
+const FILES: [(&str, &str); 17] = [
     ("CHANGELOG.md", "usr/share/doc/pbx-ha/CHANGELOG.md"),
     ("README.md", "usr/share/doc/pbx-ha/README.md"),
     ("examples/systemd/pbx-ha-asterisk.service", "usr/lib/systemd/system/pbx-ha-asterisk.service"),
@@ -34,6 +36,7 @@ const FILES: [(&str, &str); 16] = [
     ("packaging/deb/not-in-a-cluster.conf", "usr/lib/systemd/system/freepbx.service.d/pbx-ha.conf"),
     ("packaging/deb/not-in-a-cluster.conf", "usr/lib/systemd/system/issabelpbx.service.d/pbx-ha.conf"),
     ("packaging/services/pbx-ha-fwconsole.service", "usr/lib/systemd/system/pbx-ha-fwconsole.service"),
+    ("packaging/services/start-daemons.php", "usr/lib/pbx-ha/start-daemons.php"),
     ("packaging/sidecar.yaml", "usr/share/doc/pbx-ha/examples/sidecar.yaml"),
 ];
 
@@ -50,6 +53,15 @@ pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -
             &root.join("usr/bin").join(name),
             0o755,
         )?;
+    }
+    let own = root.join("usr/lib/pbx-ha");
+    copy(
+        &programs.join(SERVICE_PROGRAM),
+        &own.join(SERVICE_PROGRAM),
+        0o755,
+    )?;
+    for name in SERVICES {
+        symlink(SERVICE_PROGRAM, own.join(name)).with_context(|| format!("link {name}"))?;
     }
     copy(licences, &root.join(DOC).join("third-party.txt"), 0o644)?;
     output_of(
@@ -77,10 +89,6 @@ pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -
             &root.join("DEBIAN").join(name),
             0o755,
         )?;
-    }
-    for name in SERVICES {
-        let source = repository().join("packaging/services").join(name);
-        copy(&source, &root.join("usr/lib/pbx-ha").join(name), 0o755)?;
     }
     fs::write(root.join("DEBIAN/conffiles"), format!("/{NEEDRESTART}\n"))
         .context("write conffiles")?;

@@ -15,10 +15,11 @@ pub const VARIABLE: &str = "PBXHA_PROGRAMS";
 /// The name of `cargo xtask` itself in that folder, for the tests of its commands.
 pub const XTASK: &str = "xtask";
 /// The static programs.
-pub const NAMES: [&str; 5] = [
+pub const NAMES: [&str; 6] = [
     "pbx-ami",
     "pbx-guard",
     "pbx-operator",
+    "pbx-service",
     "pbx-sidecar",
     "pbxctl",
 ];

@@ -29,7 +29,7 @@ pub const START_PACKAGES: &str = "systemctl enable --now cron mariadb";
 const INSTALL: &str = "mkdir upper work root
     mount -t overlay overlay -o lowerdir=\"$1\",upperdir=upper,workdir=work root
     mount -t proc proc root/proc
-    chroot root sh -ec 'apt-get update; apt-get install -y --no-install-recommends cron iproute2 mariadb-server nftables odbc-mariadb openssl procps systemd; apt-get clean'
+    chroot root sh -ec 'apt-get update; apt-get install -y --no-install-recommends cron iproute2 mariadb-server nftables odbc-mariadb openssl php-cli procps systemd; apt-get clean'
     rm root/usr/sbin/policy-rc.d root/var/lib/apt/lists/*_*";
 
 /// Runs until it is dropped.
@@ -46,7 +46,7 @@ pub struct Server {
 pub fn layer() -> Result<PathBuf> {
     let rootfs = asterisk_chroot::rootfs()?;
     let name = rootfs.file_name().unwrap_or_default().display();
-    cached(&format!("systemd-2-{name}"), |scratch| {
+    cached(&format!("systemd-3-{name}"), |scratch| {
         let step = Step::begin(
             "systemd and MariaDB for the tests' servers, once",
             "30 to 60 s",

@@ -38,6 +38,9 @@ impl Server {
                     "there is no {shown}: set this server up with pbxctl init, or name the file with --config; for Kubernetes use kubectl pbx"
                 )
             }
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                bail!("{shown} is not in UTF-8: save it as UTF-8")
+            }
             text => text.with_context(|| format!("cannot read {shown}: run this as root"))?,
         };
         let config: SidecarConfig = serde_yaml::from_str(text.trim_start_matches('\u{feff}'))

@@ -226,7 +226,7 @@ fn skip_trial(
 }
 
 /// The kind, the name and the field of an object whose entries are all files of /etc/asterisk itself.
-fn holder_of_files(config: &Value) -> Option<(&'static str, &str, &'static str)> {
+pub(super) fn holder_of_files(config: &Value) -> Option<(&'static str, &str, &'static str)> {
     let config_map = config["configMap"]
         .as_str()
         .map(|name| ("configmap", name, "data"));

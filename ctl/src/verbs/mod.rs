@@ -1,5 +1,6 @@
 //! The verbs, one file each.
 
+mod acknowledge;
 mod apply;
 mod backup;
 mod backup_services;
@@ -16,6 +17,7 @@ mod logs;
 mod pause;
 mod report;
 mod restore;
+mod restore_database;
 mod rotate_key;
 mod status;
 mod switchover;
@@ -37,6 +39,8 @@ use crate::options::Options;
 pub enum Verb {
     /// Show nodes, health, calls, data, the last moves and problems
     Status(status::Arguments),
+    /// Accept a warning of the status that is going to stay
+    Acknowledge(acknowledge::Arguments),
     /// List the changes of the active, with cause, pause and calls
     History,
     /// Tell why it failed over, what that cost, and what to do
@@ -91,6 +95,7 @@ impl Verb {
     pub fn run(self, options: &Options, command: clap::Command) -> Result<Outcome> {
         match self {
             Self::Status(arguments) => status::run(&arguments, options),
+            Self::Acknowledge(arguments) => acknowledge::run(&arguments, options),
             Self::History => history::run(options),
             Self::Why(arguments) => why::run(&arguments, options),
             Self::Logs(arguments) => logs::run(&arguments, options),

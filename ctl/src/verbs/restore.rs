@@ -13,6 +13,7 @@ use ureq::SendBody;
 use ureq::http::Method;
 
 use super::backup_store;
+use super::restore_database::{Restore, SAVED_IN};
 use crate::Outcome;
 use crate::cluster::Cluster;
 use crate::options::Options;
@@ -44,6 +45,9 @@ pub struct Arguments {
     /// Overwrite keys, greetings, PINs and files that have changed since the backup
     #[arg(long)]
     replace: bool,
+    /// On the active server: like --replace, and also put back MariaDB and Asterisk's files, as a GUI needs it. The present ones are saved first
+    #[arg(long)]
+    with_database: bool,
 }
 
 /// With its name, for messages.
@@ -88,7 +92,19 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let local = arguments.file.as_deref().map(open_file).transpose()?;
     let cluster = Cluster::one(options, None)?;
     let sidecar = cluster.authorized(&cluster.active()?.report.node)?;
-    if arguments.replace {
+    let database = arguments
+        .with_database
+        .then(|| Restore::check(&cluster, &sidecar.node))
+        .transpose()?;
+    if database.is_some() {
+        let name = cluster.full_name();
+        terminal::confirm(
+            options,
+            &format!(
+                "This takes the database, Asterisk's files and the keys of {name} back to the backup. The present ones are saved in {SAVED_IN} first"
+            ),
+        )?;
+    } else if arguments.replace {
         terminal::confirm(
             options,
             &format!(
@@ -111,17 +127,44 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         (name, Box::new(stored) as Box<dyn Read>)
     };
     let failed = || format!("cannot restore {shown}");
-    let file = decrypted(file, arguments.identity.as_deref()).with_context(failed)?;
+    let mut file = decrypted(file, arguments.identity.as_deref()).with_context(failed)?;
+    let mut begun = None;
+    if let Some(database) = &database {
+        let (copy, parts) = database.read(file).with_context(failed)?;
+        database.begin(&parts).with_context(failed)?;
+        (file, begun) = (Box::new(copy), Some((database, parts)));
+    }
+    let failed = || match database {
+        Some(_) => format!("only the database of {shown} is restored: run this command again"),
+        None => failed(),
+    };
     let spinner = terminal::spinner(&format!("restoring at {}", sidecar.node));
     let route = with_query(
         "/v1/restore",
-        &[("replace", arguments.replace.then_some("true"))],
+        &[(
+            "replace",
+            (arguments.replace || arguments.with_database).then_some("true"),
+        )],
     );
     let response = sidecar.transfer(Method::POST, &route, SendBody::from_owned_reader(file));
     let response = response.with_context(failed)?;
-    let report: Value = sidecar.parse(&route, &sidecar.read(response)?)?;
+    let mut report: Value = sidecar.parse(&route, &sidecar.read(response)?)?;
     spinner.finish_and_clear();
-    options.print(&report, || describe(&report) + "Asterisk's configuration files are not applied; they are in the archive's folder `configuration`.")?;
+    let mut last_line = "Asterisk's configuration files are not applied; they are in the archive's folder `configuration`.".to_owned();
+    if let Some((database, parts)) = begun {
+        database
+            .finish(parts)
+            .context("all is restored, but Asterisk may not run with it yet")?;
+        if let Some(left) = report["left"].as_array_mut() {
+            let is_restored =
+                |what: &str| what == "services/mariadb" || what.starts_with("configuration (");
+            left.retain(|it| !it["what"].as_str().is_some_and(is_restored));
+        }
+        last_line = format!(
+            "The database and Asterisk's files are restored and applied. The former ones are in the newest archive of {SAVED_IN}."
+        );
+    }
+    options.print(&report, || describe(&report) + &last_line)?;
     Ok(outcome(&report))
 }
 

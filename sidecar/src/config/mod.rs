@@ -24,7 +24,7 @@ use pbx_crds::timing::Timings;
 use pbx_crds::{copied_folders, names, timing};
 use pbx_peer::heartbeat::key_files::{KeyFileError, KeyFiles};
 use pbx_peer::heartbeat::{ClusterKey, LinkPlan, key_files};
-use pbx_replication::services::runner;
+use pbx_services::runner;
 use pbx_support::clock::unix_time;
 use pbx_vip::plan::VipPlan;
 use sha2::{Digest, Sha256};

@@ -315,7 +315,9 @@ impl AsteriskLifecycle {
     pub(super) fn unfenced_problem(&self, context: &Context) -> Option<Problem> {
         let fenced = only_fenced_ports(&context.config.file)?;
         let built_config = self.config.current()?;
-        built_config.snapshot.unfenced_ports(fenced)
+        built_config
+            .snapshot
+            .unfenced_ports(fenced, self.uses_chan_sip())
     }
 
     /// A cold standby runs Asterisk only to try files.
@@ -351,10 +353,23 @@ impl AsteriskLifecycle {
             let why = "network.fence.ports close this host's own address as well: leave them out";
             return Some(why.to_owned());
         }
+        if self.uses_chan_sip() {
+            return Some("the calls of chan_sip use the floating address".to_owned());
+        }
         let vips: Vec<IpAddr> = plan.addresses.iter().map(|address| address.ip).collect();
         let built_config = self.config.current()?;
         let blocker = drain_blocker(&built_config.snapshot, &vips);
         blocker.unwrap_or_else(|error| Some(error.to_string()))
+    }
+
+    /// Whether sip.conf has peers or registrations, and this Asterisk reads it.
+    pub(super) fn uses_chan_sip(&self) -> bool {
+        let inventory = self.booted().and_then(|it| it.inventory.as_ref());
+        inventory.is_some_and(pbx_asterisk::sip_readiness::Inventory::has_chan_sip)
+            && self
+                .config
+                .current()
+                .is_some_and(|it| it.snapshot.trunks.has_chan_sip)
     }
 
     pub(super) fn on_last_good(

@@ -271,6 +271,10 @@ impl<C: ConfigVersion> ConfigState<C> {
         } else if self.rollout.is_rejected(hash) {
             self.problem.clone_from(&self.rejection);
         }
+        // Other sources can give the same files, with other warnings: a syntax error is corrected to what Asterisk had in its place.
+        if hash == running {
+            self.current = Some(built.clone());
+        }
         self.candidate = Some(built);
         None
     }

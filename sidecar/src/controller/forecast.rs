@@ -18,26 +18,31 @@ pub(super) fn reply_with_calls(
     mut forecast: Forecast,
 ) {
     let (summary, booted) = (context.call_summary(), asterisk.booted().cloned());
+    let untracked = if asterisk.uses_chan_sip() {
+        "over chan_sip, whose calls are not recovered, or not yet answered"
+    } else {
+        "not yet answered, or not over SIP"
+    };
     spawn_local(async move {
         let answered = summary.await.by_kind;
         let all = match booted {
             Some(booted) => drain::count(&booted.ami).await.unwrap_or_default(),
             None => 0,
         };
-        forecast.calls = call_groups(forecast.strategy, answered, all);
+        forecast.calls = call_groups(forecast.strategy, answered, (all, untracked));
         // The client may have gone.
         let _ = request.reply.send(forecast);
     });
 }
 
-/// `all` is Asterisk's own count, which includes the calls that are not tracked.
+/// `all` is Asterisk's own count, which includes the calls that are not tracked. `untracked` describes those.
 fn call_groups(
     strategy: SwitchoverStrategy,
     mut calls: Vec<CallsOfKind>,
-    all: u32,
+    (all, untracked): (u32, &'static str),
 ) -> Vec<CallGroup> {
     calls.push(CallsOfKind {
-        kind: "not yet answered, or not over SIP",
+        kind: untracked,
         count: all.saturating_sub(calls.iter().map(|calls| calls.count).sum()),
         is_recoverable: false,
         relayed: Relayed::No,

@@ -55,7 +55,8 @@ pub struct Load {
     report: LoadReport,
     /// It is of a start. A reload skips unchanged files, and a sidecar that restarts finds only a part of the log.
     is_baseline: bool,
-    problem: Option<Problem>,
+    /// Those of the report, in the order of the status.
+    messages: Vec<String>,
     /// Of a reload: the errors that the files before did not have.
     new_errors: Vec<String>,
 }
@@ -90,7 +91,7 @@ impl Load {
     fn new(snapshot: &Snapshot, report: LoadReport, is_baseline: bool) -> Self {
         Self {
             hash: snapshot.hash.clone(),
-            problem: snapshot.problem_with(&report.messages()),
+            messages: report.messages(),
             report,
             is_baseline,
             new_errors: Vec::new(),
@@ -227,7 +228,7 @@ impl LoadChecks {
             let mut messages = report.messages();
             messages.sort_by_key(|message| !new_errors.contains(message));
             let event = LoadEvent::Reloaded(Load {
-                problem: new.problem_with(&messages),
+                messages,
                 new_errors: new_errors.clone(),
                 ..Load::new(&new, report, false)
             });
@@ -248,10 +249,10 @@ impl LoadChecks {
         context: &Context,
         configs: &ConfigState,
     ) -> Option<Problem> {
-        let of_asterisk = match self.current_load(configs) {
-            Some(load) => load.problem.clone(),
-            None => configs.current().and_then(|built| built.snapshot.problem()),
-        };
+        let logged = self.current_load(configs).map(|load| &load.messages[..]);
+        let of_asterisk = configs
+            .current()
+            .and_then(|built| built.snapshot.problem_with(logged.unwrap_or_default()));
         let unresolved = self.unresolved.as_ref().map(|(message, _)| message.clone());
         let messages = of_asterisk
             .map(|problem| problem.message)

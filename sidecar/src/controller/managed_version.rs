@@ -72,9 +72,13 @@ impl ManagedVersion {
         } else if configs.settled().is_none() {
             (VersionState::Pending, Vec::new())
         } else if configs.candidate_hash().is_none() {
+            let earlier = configs
+                .current()
+                .map(|it| it.snapshot.earlier_contents.clone());
+            let errors = asterisk.load_checks.errors_of_reload(configs);
             (
                 VersionState::InEffect,
-                asterisk.load_checks.errors_of_reload(configs),
+                [earlier.unwrap_or_default(), errors].concat(),
             )
         } else if let Some(what) = configs.restart_reason() {
             (VersionState::NeedsRestart, vec![what.to_owned()])

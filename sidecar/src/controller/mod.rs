@@ -61,6 +61,7 @@ mod switchover_tasks;
 mod traffic;
 mod traffic_wait;
 mod vip_events;
+mod warnings;
 mod write_fault;
 
 use std::sync::Arc;

@@ -142,6 +142,7 @@ impl Controller {
             is_busy: self.switchover.is_moving() || self.switchover.is_busy() && !is_stop,
             is_sick: self.health.assessment().status.level >= HealthLevel::Critical,
             drain_blocker: asterisk.drain_blocker(context),
+            uses_chan_sip: asterisk.uses_chan_sip(),
             standbys: seats.map(|seat| self.standby(seat)).collect(),
             calls: Calls {
                 are_outdated: is_stop && asterisk.graceful_stop.are_calls_outdated(now()),

@@ -21,7 +21,7 @@ use super::quorum_diagnosis::QuorumDiagnosis;
 use super::redundancy::Redundancy;
 use super::report::{
     ReportInputs, ServerInputs, build_report, key_mismatch_problem, no_quorum_problem,
-    slow_link_problem, timings_problem,
+    timings_problem,
 };
 use super::{Controller, data, database, now};
 use crate::config::ValidatedConfig;
@@ -187,6 +187,7 @@ impl Controller {
         let [database, database_warning] = self.database_problems();
         let [suspended, old_guard] = self.suspension_problems();
         let (server, [service, pending, of_host]) = self.server_inputs();
+        let warnings = self.warnings(&view);
         let stalled = self.probes.problem(&self.context, &self.health);
         let (context, config) = (&self.context, &self.context.config);
         let configs = &self.asterisk.config;
@@ -194,7 +195,6 @@ impl Controller {
         quorum.on_view(&view);
         let can_win_election = quorum.can_win_election(config, &view, self.api.is_reachable());
         let silent_peers = quorum.problem(config, &view, self.api.is_reachable());
-        let slow = slow_link_problem(config, &view);
         let timings = timings_problem(config, &view);
         let no_quorum = no_quorum_problem(&view);
         let key_mismatch = key_mismatch_problem(config, &view);
@@ -203,20 +203,15 @@ impl Controller {
         let serving = self.serving.problem(context, &self.asterisk.graceful_stop);
         let serving = serving.filter(|_| has_asterisk);
         let [elsewhere, check_failed] = self.traffic.address.problems(context);
-        let ignored = self.asterisk.load_checks.ignored_problem(context, configs);
         let unfenced = self.asterisk.unfenced_problem(context);
         let not_saved = self.last_good_writer.problem(context, configs);
         let (replication, behind) = data::copies(context);
         let of_files = self.call_records_problem().or_else(refused_path_problem);
         let cannot_write = self.write_fault.problem(context, &self.health);
-        let data_problems = data::data_problems(context);
-        let of_data = data_problems.first().map(|it| it.to_problem(&config.node));
-        let asterisk = self.diagnosis.status(&self.asterisk);
-        let incomplete = asterisk.problem(&config.node);
         let inputs = ReportInputs {
             view,
             replication: &replication,
-            data_problems: &data_problems,
+            data_problems: &warnings.data_problems,
             data: data::data_report(context),
             backups: context.channels.backups.borrow().status(),
             is_on_trial: self.asterisk.config.is_on_trial(),
@@ -231,7 +226,8 @@ impl Controller {
             is_terminating: self.shutdown.is_started(),
             is_paused: self.settings.live().paused,
             is_fenced: self.asterisk.lockout.is_set(),
-            asterisk: &asterisk,
+            asterisk: &warnings.asterisk,
+            acknowledged: &warnings.acknowledged,
             config_hash: configs
                 .effective(context.is_active())
                 .map(|built_config| built_config.snapshot.hash.as_str()),
@@ -262,15 +258,16 @@ impl Controller {
                 .or(cannot_write.as_ref())
                 .or(database_warning.as_ref())
                 .or(of_files.as_ref())
-                .or(slow.as_ref())
+                .or(warnings.slow_link.as_ref())
                 .or(timings.as_ref())
                 .or(of_host.as_ref())
                 .or(old_guard.as_ref())
                 .or(self.asterisk.writes.problem())
-                .or(ignored.as_ref())
+                .or(warnings.of_service.as_ref())
+                .or(warnings.ignored.as_ref())
                 .or(not_saved.as_ref())
-                .or(of_data.as_ref())
-                .or(incomplete.as_ref())
+                .or(warnings.of_data.as_ref())
+                .or(warnings.incomplete.as_ref())
                 .or_else(|| self.traffic.vips.warning()),
             health: &self.health.assessment().status,
             switchover: switchover.as_ref(),
@@ -358,6 +355,7 @@ fn refused_path_problem() -> Option<Problem> {
 /// The report of a node of which nothing is known yet.
 pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
     let inputs = ReportInputs {
+        acknowledged: &[],
         is_on_trial: false,
         view: crate::daemon::view_before_start(),
         replication: &[],

@@ -66,6 +66,7 @@ pub struct ReportInputs<'a> {
     /// The votes within its reach are a quorum.
     pub can_win_election: bool,
     pub problem: Option<&'a Problem>,
+    pub acknowledged: &'a [Problem],
     /// History and counts.
     pub ledger: &'a Ledger,
 }
@@ -143,6 +144,7 @@ pub fn build_report(
         paused: inputs.is_paused,
         fenced: inputs.is_fenced,
         problem: inputs.problem.cloned(),
+        acknowledged: inputs.acknowledged.to_vec(),
         ledger: inputs.ledger.clone(),
     }
 }

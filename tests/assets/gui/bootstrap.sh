@@ -15,11 +15,13 @@ write() { cat > "/etc/asterisk/$1"; sleep 0.015; }
 
 # The 50 files of an Apply. Each of the 45 parts sets a global, PART_1 to PART_45, to the number of users: so half an Apply can be seen.
 write_files() {
-    local users user part count batch size time
+    local users user part count batch size time server=
     users=$(sql 'select extension from users order by extension')
     count=$(wc -w <<< "$users")
     batch=$(setting CDR_BATCH) size=$(setting CDR_BATCH_SIZE) time=$(setting CDR_BATCH_TIME)
     [ "$batch" = 1 ] && batch=yes || batch=no
+    # libraries/extensions.class.php, `ext_agi`.
+    [ "$(setting LAUNCH_AGI_AS_FASTAGI)" != 1 ] || server=agi://127.0.0.1/
 
     printf '[transport-udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5060\n' | write pjsip.transports.conf
     for user in anonymous $users; do
@@ -35,7 +37,22 @@ write_files() {
     {
         printf '[globals]\n[from-internal]\n'
         for user in $users; do printf 'exten => %s,1,Answer()\n same => n,Echo()\n' "$user"; done
+        # A ring group is declined unless the script names a member (module core, `macro-dial`).
+        # shellcheck disable=SC2016  # Asterisk's variables
+        printf 'exten => 600,1,AGI(%sdialparties.agi)\n same => n,GotoIf($["${ds}" != ""]?${ds},1)\n same => n,Hangup(21)\n' "$server"
+        # Prompts of all languages are named, whichever are installed (module core, `app-pickup` and others with a branch for `ja`).
+        printf 'exten => ja,1,Playback(jp-no)\n'
     } | write extensions_additional.conf
+}
+
+# Apply Config. FreePBX reports success whatever POST_RELOAD returns, and puts its failure on the dashboard (libraries/Console/Reload.class.php,
+# `runPostReloadScript`). Here the exit code stands for that notice.
+apply_config() {
+    local post_reload
+    write_files
+    asterisk -rx 'core reload'
+    post_reload=$(setting POST_RELOAD)
+    sh -c "$post_reload"
 }
 
 # Like FreePBX's PHP, every start writes to the database, and ends if that is read-only.

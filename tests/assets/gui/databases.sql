@@ -6,7 +6,7 @@ grant all on asteriskcdrdb.* to freepbxuser@localhost;
 
 create table asterisk.freepbx_settings (keyword varchar(50) primary key, value varchar(255));
 insert into asterisk.freepbx_settings values
-    ('POST_RELOAD', ''), ('CDR_BATCH', '0'), ('CDR_BATCH_SIZE', '200'), ('CDR_BATCH_TIME', '300'),
+    ('POST_RELOAD', ''), ('LAUNCH_AGI_AS_FASTAGI', '1'), ('CDR_BATCH', '0'), ('CDR_BATCH_SIZE', '200'), ('CDR_BATCH_TIME', '300'),
     ('AMPWEBROOT', '/var/www/html'), ('AMPBIN', '/var/lib/asterisk/bin'), ('ASTAGIDIR', '/var/lib/asterisk/agi-bin'),
     ('AMPMGRUSER', 'admin'), ('AMPMGRPASS', '@AMI_SECRET@');
 create table asterisk.admin (variable varchar(20) primary key, value varchar(80));

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Installs a stand-in for FreePBX, with extension 100, and leaves its Asterisk running. It has no web server and no PHP: its "GUI" is
-# /var/www/html/admin/add-extension. Run it as root, on a fresh server with systemd, Asterisk, mariadb-server, cron and odbc-mariadb.
+# Installs a stand-in for FreePBX, with extension 100, and leaves its Asterisk running. It has no web server: its "GUI" is
+# /var/www/html/admin/add-extension. Run it as root, on a fresh server with systemd, Asterisk, mariadb-server, cron, php-cli and odbc-mariadb.
 set -euo pipefail
 cd "$(dirname "$0")"
 admin=/var/www/html/admin
@@ -13,8 +13,9 @@ systemctl --quiet enable --now mariadb.service cron.service
 sed "s/@DATABASE_PASSWORD@/$database_password/; s/@AMI_SECRET@/$ami_secret/" databases.sql | mariadb
 
 install -d $admin/modules/core/etc /var/lib/asterisk/{bin,agi-bin}
-install add-extension $admin
-install -m 644 bootstrap.sh $admin
+install add-extension pm2 $admin
+install -m 644 bootstrap.sh bootstrap.php daemon.php $admin
+install dialparties.agi /var/lib/asterisk/agi-bin
 install fwconsole /var/lib/asterisk/bin
 ln -s /var/lib/asterisk/bin/fwconsole /usr/sbin/fwconsole
 install -m 644 freepbx.service /etc/systemd/system
@@ -26,6 +27,7 @@ cat > /etc/freepbx.conf << END
 \$amp_conf['AMPDBHOST'] = 'localhost';
 \$amp_conf['AMPDBNAME'] = 'asterisk';
 \$amp_conf['AMPDBENGINE'] = 'mysql';
+require_once('$admin/bootstrap.php');
 END
 chmod 660 /etc/freepbx.conf
 

@@ -102,6 +102,8 @@ pub struct BareSettings {
     pub release: Release,
     /// The hosts that start with the working tree instead, as in the middle of an upgrade.
     pub upgraded: Vec<usize>,
+    /// A root file system with another Asterisk than the usual one.
+    pub rootfs: Option<PathBuf>,
 }
 
 impl BareSettings {
@@ -129,6 +131,7 @@ impl BareSettings {
             clocks_ahead: Vec::new(),
             profile: Profile::Local,
             upgraded: Vec::new(),
+            rootfs: None,
             release: if uses_first_release() {
                 Release::First
             } else {
@@ -205,7 +208,10 @@ impl BareHosts {
         for index in &settings.upgraded {
             programs[*index] = programs::folder(settings.profile)?;
         }
-        let rootfs = asterisk_chroot::rootfs()?;
+        let rootfs = settings
+            .rootfs
+            .clone()
+            .map_or_else(asterisk_chroot::rootfs, Ok)?;
         let folder = std::env::temp_dir().join(format!("pbxha-{}", settings.name));
         // Clean up after a run that was killed.
         for index in 0..usize::from(settings.hosts) {

@@ -362,7 +362,7 @@ pub(crate) fn mount_overlay(root: &Path, disk: &Path, rootfs: &Path) -> Result<(
     output_of(overlay.arg(root))?;
     // Benchmarks measure Asterisk's start as it is on a server.
     if !crate::programs::is_benchmark() {
-        crate::asterisk_chroot::shorten_documentation(root)?;
+        crate::asterisk_chroot::shorten_documentation(rootfs, root)?;
     }
     Ok(())
 }

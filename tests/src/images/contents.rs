@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::Architecture;
 use super::debian::{COMMON_LICENCES, Package};
-use super::project::{CTL_PACKAGE, PACKAGES};
+use super::project::{CTL_PACKAGE, PACKAGES, SERVICE_PACKAGE};
 use crate::progress::output_of;
 use crate::test_cluster::repository;
 use crate::tools::cargo;
@@ -61,7 +61,7 @@ impl Contents {
     pub fn of_programs(architecture: Architecture) -> Result<Self> {
         let crates = linked_crates(
             architecture.target(),
-            &[&PACKAGES[..], &[CTL_PACKAGE]].concat(),
+            &[&PACKAGES[..], &[CTL_PACKAGE, SERVICE_PACKAGE]].concat(),
         )?;
         let glibc = if architecture == Architecture::NATIVE {
             "libc6-dev".to_owned()

@@ -43,7 +43,13 @@ impl Release {
     /// The programs of this release that tests or benchmarks run.
     fn programs(self) -> &'static [&'static str] {
         match self {
-            Self::V0_3 => &crate::programs::NAMES,
+            Self::V0_3 => &[
+                "pbx-ami",
+                "pbx-guard",
+                "pbx-operator",
+                "pbx-sidecar",
+                "pbxctl",
+            ],
             Self::V0_2 => &["pbx-operator", "pbx-sidecar", "pbx-guard"],
             Self::V0_1 => &["pbx-sidecar", "pbx-guard"],
             Self::Present | Self::First => &PACKAGES,

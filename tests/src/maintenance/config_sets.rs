@@ -70,7 +70,7 @@ fn save_in_utf_16(text: &mut Vec<u8>) {
 }
 
 /// Boots a standby with only `files` and waits for `outcome`: `runs` (all files are in use), `runs but: WORDS` (the status names a
-/// part that has no effect), `runs without its database` or `refused: WORDS` (the status says what to change).
+/// part that has no effect), `runs incomplete: WORDS` (it names what Asterisk lacks), `runs without its database` or `refused: WORDS` (the status says what to change).
 pub fn boot_with(hosts: &BareHosts, index: usize, files: &Files, outcome: &str) -> Result<()> {
     hosts.crash(index)?;
     hosts.replace_files(index, files)?;
@@ -79,6 +79,7 @@ pub fn boot_with(hosts: &BareHosts, index: usize, files: &Files, outcome: &str) 
     let reason = match verdict {
         "runs" | "runs without its database" => None,
         "runs but" => Some("ConfigIgnored"),
+        "runs incomplete" => Some("AsteriskIncomplete"),
         // The host uses a peer's files until its own are fixed.
         "refused" => Some("ConfigRejected"),
         _ => bail!("no outcome: {outcome}"),

@@ -20,12 +20,12 @@ const SCRIPTS: [&str; 13] = [
     "packaging/deb/postinst",
     "packaging/deb/postrm",
     "packaging/deb/prerm",
-    "packaging/services/gui",
-    "packaging/services/mariadb",
     "tests/assets/gui/add-extension",
     "tests/assets/gui/bootstrap.sh",
+    "tests/assets/gui/dialparties.agi",
     "tests/assets/gui/fwconsole",
     "tests/assets/gui/install.sh",
+    "tests/assets/gui/pm2",
     "xtask/src/dist/push.sh",
 ];
 

@@ -1693,7 +1693,7 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                   image:
-                    description: 'Container image with Asterisk 20 or later; any that has `asterisk` on its PATH. Default: the image the operator was installed with.'
+                    description: 'Container image with Asterisk 16.28, 18.14, or 20 and later; any that has `asterisk` on its PATH. Default: the image the operator was installed with.'
                     maxLength: 500
                     minLength: 1
                     nullable: true

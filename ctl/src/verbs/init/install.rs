@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use pbx_crds::managed_dir::VERSIONS;
 
-use super::join_file::Contents;
+use super::join_file::{Contents, Manifest};
 use super::plan::Node;
 use super::{outside_files, units};
 use crate::cluster::server::DEFAULT_FILE;
@@ -97,8 +97,8 @@ pub fn asterisk_ids(option: &str) -> Result<Vec<u32>> {
     ids.trim().split(' ').map(|id| Ok(id.parse()?)).collect()
 }
 
-/// Writes the files, and stops the plain Asterisk once the sidecar has accepted them.
-pub fn configure(contents: &Contents, own: &Node, sidecar_file: &str) -> Result<()> {
+/// Writes the files, and has the sidecar check them and try the fence. Stops nothing.
+pub fn prepare(contents: &Contents, sidecar_file: &str) -> Result<()> {
     let manifest = &contents.manifest;
     write_file(Path::new(KEY), manifest.key.as_bytes())?;
     write_file(Path::new(TOKEN), manifest.token.as_bytes())?;
@@ -122,6 +122,11 @@ pub fn configure(contents: &Contents, own: &Node, sidecar_file: &str) -> Result<
     let check = ["/usr/bin/pbx-sidecar", "check", "--config", NEW_FILE];
     let as_sidecar = ["runuser", "-u", USER, "-g", USER, "-G", SECRETS_GROUP, "--"];
     output_of(&[&as_sidecar[..], &check[..]].concat())?;
+    output_of(&[&check[..], &["--fence"]].concat()).map(drop)
+}
+
+/// Stops the plain Asterisk, gives its folders to the cluster, and makes the server count as configured.
+pub fn commit(manifest: &Manifest, own: &Node) -> Result<()> {
     if !own.vote_only {
         units::retire_plain_asterisk()?;
         prepare_data_folders()?;
@@ -170,20 +175,27 @@ fn prepare_managed_dir(folder: &Path, is_first: bool) -> Result<()> {
     if !folder.exists() {
         output_of(&["install", "-d", "-m", "750", &name])?;
     }
-    output_of(&["chown", "-R", &format!("{USER}:"), &format!("{name}/.")])?;
+    let (top, owner) = (format!("{name}/."), format!("{USER}:"));
+    let each = |action: &[&str]| {
+        let words = [
+            &["find", &top, "-name", ".git", "-prune", "-o"],
+            action,
+            &["{}", "+"],
+        ];
+        output_of(&words.concat()).map(drop)
+    };
+    // git refuses a repository unless both it and its work tree are the caller's.
+    let top_owner = fs::metadata(folder)?.uid();
+    let has_repository =
+        fs::symlink_metadata(folder.join(".git")).is_ok_and(|it| it.uid() == top_owner);
+    each(&["-execdir", "chown", "--no-dereference", &owner])?;
     // With setgid, Asterisk can read what root adds later.
-    output_of(&[
-        "find",
-        &format!("{name}/."),
-        "-type",
-        "d",
-        "-exec",
-        "chmod",
-        "u+rwx,g+s",
-        "{}",
-        "+",
-    ])
-    .map(drop)
+    each(&["-type", "d", "-exec", "chmod", "u+rwx,g+s"])?;
+    if has_repository {
+        output_of(&["chown", &top_owner.to_string(), &top])?;
+        output_of(&["chmod", "g+rwx", &top])?;
+    }
+    Ok(())
 }
 
 /// An Asterisk from source usually ran as root.

@@ -120,10 +120,15 @@ fn configure(
             contents.manifest.first
         );
         units::ask_if_asterisk_runs(options, &consequence)?;
+    }
+    install::prepare(contents, &sidecar_file).context("nothing was stopped")?;
+    if !own.vote_only {
+        // First, since a GUI changes Asterisk's account, which no process may be using then.
+        units::retire_plain_asterisk()?;
         services::join(&contents.service_files, own)?;
         outside_files::place(file)?;
     }
-    install::configure(contents, own, &sidecar_file)
+    install::commit(&contents.manifest, own)
 }
 
 /// Why no server is active, with the remedy.

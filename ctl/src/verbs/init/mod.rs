@@ -1,7 +1,8 @@
 //! `init` makes a cluster of servers from the first one's Asterisk, and `join` adds each of the others.
 //!
 //! Reading order: [`plan`] (the cluster, and each server's sidecar.yaml), [`network`] (this server's interfaces), [`join_file`] (what the other
-//! servers get), [`outside_files`] (keys, sounds and scripts), [`prerequisites`], [`services`] (MariaDB, a GUI), [`install`] (/etc/pbx-ha), [`units`] (systemd), [`join`].
+//! servers get), [`outside_files`] (keys, sounds and scripts), [`prerequisites`], [`services`] (MariaDB, a GUI), [`install`] (/etc/pbx-ha), [`units`] (systemd),
+//! [`undo`], [`join`].
 //! Asterisk's files, AstDB, voicemail and recordings are left to the sidecars, which replicate them from the first active.
 
 mod install;
@@ -12,11 +13,13 @@ mod outside_files;
 mod plan;
 mod prerequisites;
 mod services;
+mod undo;
 mod units;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine as _;
@@ -25,17 +28,24 @@ use pbx_asterisk::config::{self, BuildInputs, Replacements, Snapshot, Takeover, 
 use pbx_crds::names::HEARTBEAT_PORT;
 use pbx_crds::node_values::ADDRESS;
 use pbx_crds::node_values::Values;
+use pbx_crds::report::{Problem, SIP_SILENT};
 use pbx_crds::sidecar_config::{FencedPorts, SidecarConfig};
+use pbx_crds::status::AsteriskState;
 use pbx_crds::{ShortDuration, timing};
 use ring::rand::SystemRandom;
 
 pub use self::install::NOTE;
 use self::join_file::{Contents, Manifest};
 use self::network::{Interface, Vip};
+use self::outside_files::Copied;
 use self::plan::{Node, Plan};
+use crate::cluster::Cluster;
 use crate::options::Options;
 use crate::{Outcome, firewall, terminal};
 
+const BOOT_TIMEOUT: Duration = Duration::from_mins(2);
+/// How the reasons begin that no further server ends.
+const FATAL_REASONS: [&str; 4] = ["AsteriskCrashLoop", "ConfigInvalid", "Fence", SIP_SILENT];
 const EXAMPLE: &str = "Example:
   pbxctl init --vip 192.0.2.50 pbx-a=192.0.2.11 pbx-b=192.0.2.12 --voter pbx-c=192.0.2.13
 
@@ -113,7 +123,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     confirm_addresses(&plan, &own, options)?;
     let consequence = "This stops the running Asterisk and ends its calls. Phones are served again once a majority of the servers has joined";
     units::ask_if_asterisk_runs(options, consequence)?;
-    let contents = Contents {
+    let mut contents = Contents {
         manifest: Manifest {
             format: join_file::FORMAT,
             node: own.name.clone(),
@@ -124,19 +134,37 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             named_paths: outside.named,
         },
         asterisk_files: BTreeMap::new(),
-        service_files: services::init(&plan, &own)?,
+        service_files: BTreeMap::new(),
     };
-    let mut steps = String::new();
-    for node in plan.nodes.iter().filter(|node| **node != own) {
-        let file = join_file::write(&contents, node, &outside.copied)?;
-        let (name, address) = (&node.name, node.address);
-        write!(steps, "\n  on {name} ({address}):  pbxctl join {file}")?;
+    tempfile::tempfile_in(".")
+        .context("cannot write the other servers' files into the current folder")
+        .and_then(|_| install::prepare(&contents, &sidecar_file))
+        .context("nothing was stopped")?;
+    let (before, mut join_files) = (undo::Before::note(), Vec::new());
+    if let Err(cause) = set_up(
+        &mut contents,
+        &own,
+        &outside.copied,
+        &mut join_files,
+        options,
+    ) {
+        return Err(before.restore(&plan, &join_files, &cause));
     }
-    install::configure(&contents, &own, &sidecar_file)?;
-    units::start_sidecar(&plan, &own)?;
-    units::start(units::ASTERISK)?;
-    let recovery = if plan.recovers_calls {
-        "\nCalls go on after a failover (calls.recover): try that with your phones."
+    let mut steps = String::new();
+    for (node, file) in plan
+        .nodes
+        .iter()
+        .filter(|node| **node != own)
+        .zip(&join_files)
+    {
+        write!(
+            steps,
+            "\n  on {} ({}):  pbxctl join {file}",
+            node.name, node.address
+        )?;
+    }
+    let recovery = if plan.recovers_calls && !snapshot.transports.is_empty() {
+        "\nCalls over PJSIP go on after a failover (calls.recover): try that with your phones."
     } else {
         ""
     };
@@ -154,6 +182,58 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         arguments.from.display()
     ));
     Ok(Outcome::Done)
+}
+
+/// All that stops or changes the running PBX.
+fn set_up(
+    contents: &mut Contents,
+    own: &Node,
+    outside: &Copied,
+    join_files: &mut Vec<String>,
+    options: &Options,
+) -> Result<()> {
+    contents.service_files = services::init(&contents.manifest.plan, own)?;
+    let plan = &contents.manifest.plan;
+    for node in plan.nodes.iter().filter(|node| *node != own) {
+        join_files.push(join_file::write(contents, node, outside)?);
+    }
+    install::commit(&contents.manifest, own)?;
+    units::start_sidecar(plan, own)?;
+    units::start(units::ASTERISK)?;
+    wait_for_asterisk(own, options)
+}
+
+/// Fails if this server could not serve once the others have joined.
+fn wait_for_asterisk(own: &Node, options: &Options) -> Result<()> {
+    let cluster = Cluster::one(options, None)?;
+    let _spinner = terminal::spinner("waiting for Asterisk");
+    let mut outcome = Ok(());
+    units::wait_for(BOOT_TIMEOUT, || {
+        let report = cluster
+            .sidecar(&own.name)
+            .and_then(|it| it.status())
+            .map(|it| it.report);
+        let problem = report.as_ref().ok().and_then(|it| it.problem.as_ref());
+        let fatal = problem.filter(|it| {
+            FATAL_REASONS
+                .iter()
+                .any(|start| it.reason.starts_with(start))
+        });
+        let has_booted = report
+            .as_ref()
+            .is_ok_and(|it| it.asterisk.state == AsteriskState::Running);
+        outcome = match (fatal, problem) {
+            (None, _) if has_booted => Ok(()),
+            (_, Some(Problem { reason, message })) => {
+                Err(anyhow!("this server cannot serve: {reason}: {message}"))
+            }
+            _ => Err(anyhow!(
+                "Asterisk has not started within {BOOT_TIMEOUT:?}: see journalctl -u pbx-ha-asterisk -u pbx-ha-sidecar"
+            )),
+        };
+        has_booted || fatal.is_some()
+    });
+    outcome
 }
 
 fn plan_of(arguments: &Arguments, options: &Options) -> Result<Plan> {
@@ -273,6 +353,7 @@ fn take_over(
     for warning in takeover.warnings.iter().chain(&snapshot.warnings) {
         terminal::warn(warning);
     }
+    prerequisites::warn_of_chan_sip(&takeover, &snapshot);
     let is_family = |own: &&Interface| {
         plan.vips
             .iter()

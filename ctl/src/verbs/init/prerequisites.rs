@@ -1,8 +1,8 @@
 //! What a server needs for what `init` promises: kernel, Asterisk's version and its modules. Checked before anything is stopped.
 
 use anyhow::{Result, ensure};
-use pbx_asterisk::config::Takeover;
-use pbx_asterisk::requirements::{recovery_modules, too_old};
+use pbx_asterisk::config::{Snapshot, Takeover};
+use pbx_asterisk::requirements::{WITHOUT_CHAN_SIP, recovery_modules, too_old};
 
 use super::install::{ASTERISK_PROGRAM, output_of};
 use crate::options::Options;
@@ -14,13 +14,7 @@ const OLDEST_KERNEL: (u32, u32) = (5, 16);
 /// Only asks, since a distribution may have added to an old release what is needed.
 pub fn check_versions(options: &Options) -> Result<()> {
     let kernel = too_old_kernel(&rustix::system::uname().release().to_string_lossy());
-    let version = output_of(&[ASTERISK_PROGRAM, "-V"])?;
-    let asterisk = too_old(
-        version
-            .trim()
-            .trim_start_matches("Asterisk ")
-            .trim_start_matches("certified-"),
-    );
+    let asterisk = too_old(&asterisk_version()?);
     let mut objections = kernel
         .into_iter()
         .chain(asterisk.map(|why| format!("Asterisk's {why}")));
@@ -34,6 +28,28 @@ fn too_old_kernel(release: &str) -> Option<String> {
     (found < OLDEST_KERNEL).then(|| {
         format!("With Linux {release} a standby cannot be fenced, so this server would never serve: boot Linux {major}.{minor} or later (Ubuntu 22.04: linux-generic-hwe-22.04)")
     })
+}
+
+pub fn warn_of_chan_sip(takeover: &Takeover, snapshot: &Snapshot) {
+    const LAST_RELEASE: u32 = 20;
+    let version = asterisk_version().unwrap_or_default();
+    let release = version.split('.').next().and_then(|it| it.parse().ok());
+    if takeover.uses_chan_sip() && release.is_some_and(|it: u32| it <= LAST_RELEASE) {
+        terminal::warn(
+            "sip.conf: the phones and trunks of chan_sip fail over, but its calls are not recovered: they end with their Asterisk",
+        );
+    } else if snapshot.trunks.has_chan_sip && snapshot.transports.is_empty() {
+        terminal::warn(WITHOUT_CHAN_SIP);
+    }
+}
+
+fn asterisk_version() -> Result<String> {
+    let line = output_of(&[ASTERISK_PROGRAM, "-V"])?;
+    let version = line.trim().trim_start_matches("Asterisk ");
+    Ok(version
+        .trim_start_matches("certified-")
+        .trim_start_matches("certified/")
+        .to_owned())
 }
 
 pub fn check_recovery(takeover: &Takeover) -> Result<()> {

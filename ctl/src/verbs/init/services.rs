@@ -1,5 +1,5 @@
 //! Sets up the services that the package brings: MariaDB, and a web GUI such as FreePBX. All that is particular to them is in their programs
-//! (`packaging/services`).
+//! (`services/`).
 
 use std::collections::BTreeMap;
 use std::io::{Seek as _, Write as _};
@@ -57,6 +57,7 @@ pub fn add_gui(plan: &mut Plan) -> Result<()> {
         match key {
             "name" => terminal::note(&format!("This server has {value}. For it:")),
             "change" => terminal::note(&format!("  {value}")),
+            "warning" => terminal::warn(value),
             "folder" => plan.copied_folders.push(value.into()),
             "unit" => units.push(RoleService {
                 name: value
@@ -111,6 +112,13 @@ pub fn init(plan: &Plan, own: &Node) -> Result<BTreeMap<String, Vec<u8>>> {
     Ok(files)
 }
 
+/// Gives them back. The database comes first, since the GUI's settings are in it.
+pub fn leave(plan: &Plan) -> Vec<Result<()>> {
+    let own = [MARIADB, GUI].into_iter().filter(|name| has(plan, name));
+    own.map(|name| run(name, &["leave"], b"").map(drop))
+        .collect()
+}
+
 /// Fails if this server lacks a package; changes nothing.
 pub fn check_join(files: &BTreeMap<String, Vec<u8>>) -> Result<()> {
     let mut known = [MARIADB, GUI]
@@ -144,7 +152,7 @@ fn run(name: &str, arguments: &[&str], input: &[u8]) -> Result<Vec<u8>> {
         .with_context(|| format!("cannot run {program}: install the package pbx-ha"))?;
     ensure!(
         output.status.success(),
-        "{program} {} has failed: do what it says, and run this command again",
+        "{program} {} has failed: do what it says above",
         arguments.join(" ")
     );
     Ok(output.stdout)

@@ -12,11 +12,11 @@ use crate::terminal;
 
 pub const SIDECAR: &str = "pbx-ha-sidecar.service";
 pub const ASTERISK: &str = "pbx-ha-asterisk.service";
-const SERVICES: &str = "pbx-ha-services.service";
-const PLAIN: &str = "asterisk.service";
+pub const SERVICES: &str = "pbx-ha-services.service";
+pub const PLAIN: &str = "asterisk.service";
 /// The socket of `asterisk -r`.
 const CONSOLE: &str = "/run/asterisk/asterisk.ctl";
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn check_installed() -> Result<()> {
@@ -33,7 +33,7 @@ pub fn is_active(unit: &str) -> bool {
     output_of(&["systemctl", "is-active", unit]).is_ok()
 }
 
-fn is_console_open() -> bool {
+pub fn is_console_open() -> bool {
     UnixStream::connect(CONSOLE).is_ok()
 }
 
@@ -68,6 +68,10 @@ pub fn start(unit: &str) -> Result<()> {
 /// With the runner of the services, if this server has any.
 pub fn start_sidecar(plan: &Plan, own: &Node) -> Result<()> {
     if !plan.services.is_empty() && !own.vote_only {
+        // One of an earlier cluster would keep that cluster's addresses.
+        if !is_active(SIDECAR) {
+            output_of(&["systemctl", "stop", SERVICES])?;
+        }
         start(SERVICES)?;
     }
     start(SIDECAR)

@@ -151,6 +151,7 @@ impl Overview {
                 .into_iter()
                 .chain(of_files.or_else(|| differing_configuration(&nodes)))
                 .chain(facts.operator_note())
+                .chain(facts.acknowledged_note())
                 .collect(),
             last_moves: ledger
                 .entries
@@ -256,6 +257,18 @@ impl Facts<'_> {
         };
         self.reports().next()?;
         Some(format!("This is what the sidecars report; {why}"))
+    }
+
+    fn acknowledged_note(&self) -> Option<String> {
+        let all = self.reports().flat_map(|it| &it.acknowledged);
+        let reasons: std::collections::BTreeSet<_> = all.map(|it| &*it.reason).collect();
+        (!reasons.is_empty()).then(|| {
+            let (reasons, file) = (
+                Vec::from_iter(reasons).join(", "),
+                pbx_crds::acknowledged::FILE,
+            );
+            format!("Acknowledged, in Asterisk's file {file}: {reasons}.")
+        })
     }
 
     fn operator_problem(&self) -> Option<Problem> {

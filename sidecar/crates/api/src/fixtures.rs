@@ -71,6 +71,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         peers: None,
         release: None,
         holds_witness: false,
+        acknowledged: Vec::new(),
         key_rotation: None,
         copies: Vec::new(),
         data_problems: Vec::new(),

@@ -11,6 +11,7 @@ pub mod ami_client;
 pub mod ari;
 pub mod bind_addresses;
 pub mod call_files;
+mod chan_sip;
 pub mod config;
 pub mod config_watch;
 pub mod database;
@@ -364,6 +365,10 @@ impl BuiltConfig {
 
     /// Makes the active's fully booted Asterisk register its trunks.
     pub async fn register_trunks(self) {
+        futures::join!(self.reload_trunk_modules(), self.enable_chan_sip());
+    }
+
+    async fn reload_trunk_modules(&self) {
         let modules = self.snapshot.trunks.modules_to_reload();
         if modules.is_empty() {
             return;

@@ -1,6 +1,7 @@
 //! All that the sidecar uses of Asterisk, as one table, and the check of a running Asterisk against it. Pure.
 //!
-//! Every name in the table is in the source of Asterisk 20.0, 21.0 and 23.4. Where releases differ, the code works around it:
+//! Every name in the table is in Asterisk 16.28, 18.14, 19.6 and all later releases but 17; [`LATE_INTERFACES`] has what earlier ones lack. Where
+//! releases differ, the code works around it:
 //!
 //! | release | difference | see |
 //! |---|---|---|
@@ -17,7 +18,18 @@ use self::Provider::{Core, Module, Optional};
 use super::sip_readiness::Inventory;
 use super::{BuiltConfig, Settings};
 
-const OLDEST_RELEASE: u32 = 20;
+const OLDEST_RELEASE: u32 = 16;
+/// What came late to the releases 16, 17, 18 and 19: the first minor version of each that has it, and the consequence without it.
+#[rustfmt::skip]
+const LATE_INTERFACES: [([u32; 4], &str); 4] = [
+    ([27, u32::MAX, 13, 5], "the option max_random_initial_delay, so it refuses the registrations of PJSIP trunks unless asterisk.trunks is Untouched"),
+    ([28, u32::MAX, 14, 6], "the action DBGetTree, so registrations of PJSIP phones are not replicated"),
+    ([21, u32::MAX, 7, 0], "the function FRAME_DROP, which the recovery of calls uses"),
+    ([17, u32::MAX, 3, 0], "the events of MixMonitor, so a recording ends at a failover"),
+];
+
+/// For a sip.conf that is all that Asterisk has, and that it does not read.
+pub const WITHOUT_CHAN_SIP: &str = "sip.conf has no effect, since chan_sip does not run (Asterisk has it up to release 20), and pjsip.conf has no transport, so no phone is answered: write its phones into pjsip.conf (contrib/scripts/sip_to_pjsip in Asterisk's source does that)";
 
 /// What is lost without a requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +103,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Drain, Core, &[Command(&["core stop gracefully"]), Event("Hangup", None)]),
     (F::Trunks, Optional("res_pjsip_outbound_registration"), &[Action(&["PJSIPRegister", "PJSIPShowRegistrationsOutbound", "PJSIPUnregister"])]),
     (F::Trunks, Optional("res_pjsip"), &[Action(&["PJSIPQualify", "PJSIPShowEndpoints"]), Command(&["pjsip reload qualify aor"])]),
+    (F::Trunks, Optional("chan_sip"), &[Action(&["SIPpeers", "SIPqualifypeer"]), Command(&["sip reload"])]),
     (F::Registrations, Core, &[Action(&["DBGet", "DBGetTree"]), Command(&["database query"]), Event("ContactStatus", Some("ast_endpoint_contact_state_type"))]),
     (F::Registrations, Optional("res_pjsip"), &[Action(&["PJSIPQualify", "PJSIPShowContacts"]), Command(&["pjsip reload qualify aor"])]),
     (F::Registrations, Module("res_ari"), &[]),
@@ -229,7 +242,16 @@ pub fn missing(
         F::Webrtc => settings.has_webrtc,
     };
     let modules = missing_modules(is_used, inventory);
-    too_old(version).into_iter().chain(modules).collect()
+    let answers_nobody = config.snapshot.trunks.has_chan_sip
+        && config.snapshot.transports.is_empty()
+        && !inventory.has_chan_sip()
+        && !inventory.has_transports();
+    let of_chan_sip = answers_nobody.then(|| WITHOUT_CHAN_SIP.to_owned());
+    too_old(version)
+        .into_iter()
+        .chain(of_chan_sip)
+        .chain(modules)
+        .collect()
 }
 
 /// The modules that `calls.recover` needs, as modules.conf names them.
@@ -242,12 +264,21 @@ pub fn recovery_modules() -> impl Iterator<Item = String> {
 
 /// The sentence of [`missing`] on this version. A build from git has no number, and counts as new.
 pub fn too_old(version: &str) -> Option<String> {
-    let release: u32 = version.split('.').next()?.parse().ok()?;
-    (release < OLDEST_RELEASE).then(|| {
-        format!(
-            "version {version} may lack what replication and the recovery of calls need: use Asterisk {OLDEST_RELEASE} or later"
-        )
-    })
+    const CURE: &str = "use Asterisk 16.28, 18.14, or 20 and later";
+    let mut numbers = version
+        .split(|it: char| !it.is_ascii_digit())
+        .map(str::parse::<u32>);
+    let (release, minor) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+    let Some(column) = release.checked_sub(OLDEST_RELEASE) else {
+        return Some(format!(
+            "version {version} lacks much of what replication and the recovery of calls need: {CURE}"
+        ));
+    };
+    let lacking = LATE_INTERFACES
+        .iter()
+        .filter(|(first, _)| first.get(column as usize).is_some_and(|it| minor < *it));
+    let lacks: Vec<_> = lacking.map(|(_, what)| *what).collect();
+    (!lacks.is_empty()).then(|| format!("version {version} lacks {}: {CURE}", lacks.join(", and ")))
 }
 
 fn missing_modules(is_used: impl Fn(Feature) -> bool, inventory: &Inventory) -> Vec<String> {
@@ -286,8 +317,23 @@ mod tests {
     }
 
     #[test]
-    fn a_release_before_20_is_too_old() {
-        let is_too_old = ["18.9-cert4", "20.0.0", "20.7-cert6", ""].map(|it| too_old(it).is_some());
-        assert_eq!(is_too_old, [true, false, false, false]);
+    fn an_old_version_is_told_what_it_lacks() {
+        for version in [
+            "16.28.0~dfsg-0+deb11u4",
+            "18.14.0",
+            "19.6.0",
+            "20.0.0",
+            "20.7-cert6",
+            "GIT-master-1a2b",
+            "",
+        ] {
+            assert_eq!(too_old(version), None);
+        }
+        let of_ubuntu = too_old("18.10.0~dfsg+~cs6.10.40431411-2").unwrap();
+        assert!(
+            of_ubuntu.contains("DBGetTree") && !of_ubuntu.contains("FRAME_DROP"),
+            "{of_ubuntu}"
+        );
+        assert!(too_old("17.9.4").unwrap().contains("FRAME_DROP") && too_old("13.38.3").is_some());
     }
 }

@@ -71,6 +71,16 @@ impl Inventory {
         self.modules.iter().map(String::as_str)
     }
 
+    /// Whether PJSIP has a transport.
+    pub fn has_transports(&self) -> bool {
+        !self.transports.is_empty()
+    }
+
+    /// Whether `chan_sip` runs.
+    pub fn has_chan_sip(&self) -> bool {
+        self.modules.contains(super::chan_sip::MODULE)
+    }
+
     /// Modules that run in `self` but not in `other`.
     pub fn modules_missing_in(&self, other: &Self) -> Vec<String> {
         // It runs only on the active.

@@ -16,6 +16,8 @@ pub struct Facts {
     pub is_sick: bool,
     /// Why Drain would lose the calls: floating addresses take their traffic to the successor.
     pub drain_blocker: Option<String>,
+    /// Phones or trunks use `chan_sip`, whose calls Move would cut.
+    pub uses_chan_sip: bool,
     /// The other nodes, the best first. A server that only votes is among them only while it is off.
     pub standbys: Vec<Standby>,
     /// What each strategy would do to the calls.

@@ -81,7 +81,10 @@ fn strategy(
     settings: &Settings,
     facts: &Facts,
 ) -> SwitchoverStrategy {
-    let is_possible = |it: &SwitchoverStrategy| check_strategy(*it, settings, facts).is_ok();
+    let avoids_move = facts.uses_chan_sip && rule.strategies.contains(&WhenIdle);
+    let is_possible = |it: &SwitchoverStrategy| {
+        check_strategy(*it, settings, facts).is_ok() && !(*it == Move && avoids_move)
+    };
     let first = rule.strategies.iter().copied().find(is_possible);
     match first.unwrap_or(rule.strategies[0]) {
         // Nobody has chosen Drain here: it was to spare the calls.

@@ -4,7 +4,7 @@
 //! its stores. `registrations` need no disk, and travel over a `link`. [`status`] and [`metrics`] say how current a standby is. [`trash`] keeps what was
 //! deleted. [`backup`] writes and restores archives; it reaches the replicas through a `task_queue`.
 //! [`call_records`] turns Asterisk's logs of calls into replicated files, and `call_files` lets only the active place those.
-//! On servers, [`managed_dir`] replicates Asterisk's own files as a whole, and [`services`] has databases and the like follow the role.
+//! On servers, [`managed_dir`] replicates Asterisk's own files as a whole, and `service_copies` shows the services that follow the role as copies.
 //! `legacy` speaks with nodes of release 0.1.0.
 //! Not here: calls (`pbx-calls`), building Asterisk's configuration.
 
@@ -23,7 +23,7 @@ pub mod managed_dir;
 pub mod metrics;
 mod registrations;
 mod rules;
-pub mod services;
+mod service_copies;
 pub mod status;
 pub mod sync;
 mod task_queue;
@@ -153,7 +153,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
     }));
     let mut syncs = vec![registration_syncs];
     let managed_dir = ManagedDir::start(&settings, &view, &status, (dialer, routes), &mut syncs);
-    syncs.extend(services::start(&services, view, &status));
+    syncs.extend(service_copies::start(&services, view, &status));
     let sent_bytes = metrics.files_sent_bytes.clone();
     let starter = versioned::Starter {
         settings: &settings,

@@ -243,6 +243,8 @@ pub struct ReplicationStatus {
     pub service_positions: BTreeMap<String, u64>,
     /// Of a service that does not do what the role demands.
     pub service_problem: Option<Problem>,
+    /// Of services that work.
+    pub service_warnings: Vec<Problem>,
 }
 
 impl Default for ReplicationStatus {
@@ -262,6 +264,7 @@ impl Default for ReplicationStatus {
             managed_problem: None,
             service_positions: BTreeMap::new(),
             service_problem: None,
+            service_warnings: Vec::new(),
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Runs a user's command with limits on time and output, and kills its process group afterwards.
 
 use std::fs::File;
+use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
+use tokio::sync::Notify;
 
 use crate::clock::sliced_timeout::SlicedTimeout;
 
@@ -48,19 +50,34 @@ pub async fn run_bounded(
     input: &[u8],
     limit: Duration,
 ) -> CommandOutcome {
-    run(command, environment, (input, Stdio::piped()), limit).await
+    run(
+        command,
+        environment,
+        (input, Stdio::piped()),
+        (limit, |_| false),
+    )
+    .await
 }
 
 /// As [`run_bounded`], but all of the standard output goes into `file`.
 pub async fn run_into_file(command: &[String], file: File, limit: Duration) -> CommandOutcome {
-    run(command, &[], (b"", file.into()), limit).await
+    run(command, &[], (b"", file.into()), (limit, |_| false)).await
+}
+
+/// As [`run_bounded`], but `on_line` gets each line of the standard error at once. If it returns true, `limit` begins anew.
+pub async fn run_watched(
+    command: &[String],
+    limit: Duration,
+    on_line: impl Fn(&str) -> bool,
+) -> CommandOutcome {
+    run(command, &[], (b"", Stdio::piped()), (limit, on_line)).await
 }
 
 async fn run(
     command: &[String],
     environment: &[(&str, &str)],
     (input, output): (&[u8], Stdio),
-    limit: Duration,
+    (limit, on_line): (Duration, impl Fn(&str) -> bool),
 ) -> CommandOutcome {
     let [program, arguments @ ..] = command else {
         return CommandOutcome::NotStarted(std::io::ErrorKind::InvalidInput.into());
@@ -80,7 +97,21 @@ async fn run(
     };
     let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let group = group.map(ProcessGroup);
-    let ended = SlicedTimeout::wait(limit, communicate(&mut child, input)).await;
+    let renewal = Notify::new();
+    let ended = {
+        let mut communication = pin!(communicate(&mut child, input, |line| {
+            if on_line(line) {
+                renewal.notify_one();
+            }
+        }));
+        loop {
+            tokio::select! {
+                biased;
+                () = renewal.notified() => {}
+                ended = SlicedTimeout::wait(limit, &mut communication) => break ended,
+            }
+        }
+    };
     // Always kill the group: the command's children may outlive it and hold its output open.
     drop(group);
     let Some(exited) = ended else {
@@ -91,7 +122,7 @@ async fn run(
     exited
 }
 
-async fn communicate(child: &mut Child, input: &[u8]) -> CommandOutcome {
+async fn communicate(child: &mut Child, input: &[u8], on_line: impl Fn(&str)) -> CommandOutcome {
     let (output, errors) = (child.stdout.take(), child.stderr.take());
     if let Some(mut stdin) = child.stdin.take() {
         // A command need not read its input.
@@ -101,8 +132,8 @@ async fn communicate(child: &mut Child, input: &[u8]) -> CommandOutcome {
     let status = {
         let reading = async {
             tokio::join!(
-                drain(output, &mut stdout, keep_beginning),
-                drain(errors, &mut stderr, keep_end)
+                drain(output, &mut stdout, keep_beginning, |_| ()),
+                drain(errors, &mut stderr, keep_end, on_line)
             );
         };
         tokio::pin!(reading);
@@ -122,12 +153,28 @@ async fn communicate(child: &mut Child, input: &[u8]) -> CommandOutcome {
     }
 }
 
-async fn drain(output: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>, cut: fn(&mut Vec<u8>)) {
+async fn drain(
+    output: Option<impl AsyncRead + Unpin>,
+    kept: &mut Vec<u8>,
+    cut: fn(&mut Vec<u8>),
+    on_line: impl Fn(&str),
+) {
     let Some(mut output) = output else { return };
-    let mut buffer = [0; 1024];
+    let (mut buffer, mut line) = ([0; 1024], Vec::new());
     while let Ok(length @ 1..) = output.read(&mut buffer).await {
         kept.extend_from_slice(&buffer[..length]);
         cut(kept);
+        for part in buffer[..length].split_inclusive(|byte| *byte == b'\n') {
+            line.extend_from_slice(part);
+            keep_beginning(&mut line);
+            if part.ends_with(b"\n") {
+                on_line(String::from_utf8_lossy(&line).trim_end());
+                line.clear();
+            }
+        }
+    }
+    if !line.is_empty() {
+        on_line(&String::from_utf8_lossy(&line));
     }
 }
 
@@ -156,5 +203,33 @@ mod tests {
             panic!("{flood:?}");
         };
         assert_eq!((code, stdout.len()), (Some(0), MAX_OUTPUT_BYTES));
+    }
+
+    #[tokio::test]
+    async fn a_command_outlasts_its_limit_only_by_the_lines_that_renew_it() {
+        let command = [
+            "sh",
+            "-c",
+            "for n in $(seq 25); do echo at work >&2; sleep 0.1; done; printf end >&2",
+        ]
+        .map(String::from);
+        let (limit, last) = (
+            Duration::from_secs(1),
+            std::cell::RefCell::new(String::new()),
+        );
+        let renew = |line: &str| {
+            last.replace(line.into());
+            true
+        };
+        let (renewed, plain) = tokio::join!(
+            run_watched(&command, limit, renew),
+            run_watched(&command, limit, |_| false)
+        );
+        assert!(
+            matches!(renewed, CommandOutcome::Exited { code: Some(0), .. }),
+            "{renewed:?}"
+        );
+        assert!(matches!(plain, CommandOutcome::TimedOut), "{plain:?}");
+        assert_eq!(*last.borrow(), "end");
     }
 }

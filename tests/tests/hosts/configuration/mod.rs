@@ -8,6 +8,7 @@ mod interrupted_trials;
 mod load_errors;
 mod named_files;
 mod node_values;
+mod old_asterisk;
 mod overwritten;
 mod reloads;
 mod requirements;

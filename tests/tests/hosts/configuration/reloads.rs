@@ -213,7 +213,7 @@ const SETS: [[&str; 4]; 14] = [
     ["iax", "runs", "iax2 show registry", "0 IAX2 registrations"],
     [
         "chan-sip",
-        "runs but: write its phones into pjsip.conf",
+        "runs incomplete: write its phones into pjsip.conf",
         "",
         "",
     ],

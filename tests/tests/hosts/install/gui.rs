@@ -4,26 +4,29 @@ use pbx_tests::systemd_server::START_PACKAGES;
 
 use super::office::Office;
 
-const LEADS: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 0; crontab -u asterisk -l | grep fwconsole; pgrep -fx 'sleep infinity'";
-const IS_READ_ONLY: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 1";
+pub const LEADS: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 0; crontab -u asterisk -l | grep fwconsole; pgrep '^PM2 v'";
+pub const IS_READ_ONLY: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 1";
 const RECORDS: &str = "select count(*) from asteriskcdrdb.cdr where dst = 101";
 
-fn start(name: &str) -> Office {
+pub fn start(name: &str) -> Office {
     let office = Office::boot(name);
     office.servers[0].install_gui().unwrap();
     office.servers[1].run(START_PACKAGES).unwrap();
     let said = office.form_cluster();
-    assert!(said.contains("This server has FreePBX"), "{said}");
+    assert!(
+        said.contains("This server has FreePBX") && said.contains("ufw allow 443/tcp"),
+        "{said}"
+    );
     office.wait(0, LEADS);
     wait_follows(&office, 1);
     office
 }
 
-fn wait_follows(office: &Office, at: usize) {
-    office.wait(at, &format!("{IS_READ_ONLY}; test -z \"$(crontab -u asterisk -l; pgrep -fx 'sleep infinity')\"; /usr/lib/pbx-ha/mariadb check | grep level=Current"));
+pub fn wait_follows(office: &Office, at: usize) {
+    office.wait(at, &format!("{IS_READ_ONLY}; test -z \"$(crontab -u asterisk -l; pgrep '^PM2 v')\"; /usr/lib/pbx-ha/mariadb check | grep level=Current"));
 }
 
-fn wait_sql(office: &Office, at: usize, query: &str, row: &str) {
+pub fn wait_sql(office: &Office, at: usize, query: &str, row: &str) {
     office.wait(at, &format!("test \"$(mariadb -BNe \"{query}\")\" = {row}"));
 }
 
@@ -31,7 +34,13 @@ fn wait_sql(office: &Office, at: usize, query: &str, row: &str) {
 fn gui_works_through_a_loss_of_power_and_without_the_package() {
     let office = start("gui");
     let [first, second, _] = &office.servers;
+    office.call("600").unwrap().hang_up().unwrap();
     office.wait(2, "pbxctl status");
+    assert_eq!(
+        first.run("cat fwconsole.log").unwrap(),
+        "start\n",
+        "root ran the GUI's code after its installation"
+    );
     let standby = second.run("pgrep -x asterisk").unwrap();
     assert!(
         first
@@ -52,6 +61,7 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
     office.wait(1, LEADS);
     second.add_extension(102).unwrap();
     office.call("102").unwrap().hang_up().unwrap();
+    office.call("600").unwrap().hang_up().unwrap();
     office.call("101").unwrap().hang_up().unwrap();
     second.run("pbxctl backup b.tar.gz; tar -xOf b.tar.gz services/mariadb | grep 'User 102'; pbxctl restore --yes b.tar.gz").unwrap();
 
@@ -81,9 +91,13 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
 }
 
 mod extended {
+    use std::net::SocketAddrV4;
+
+    use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
     use pbx_tests::systemd_server::{Server, TIMEOUT};
 
+    use super::super::office::INIT;
     use super::*;
 
     #[test]
@@ -114,7 +128,9 @@ mod extended {
         first
             .run("systemctl start mariadb; chown asterisk /usr/lib/pbx-ha/mariadb")
             .unwrap();
-        office.wait_status("another user can change /usr/lib/pbx-ha/mariadb");
+        office.wait_status(
+            "root does not use /usr/lib/pbx-ha/mariadb, since another user can change",
+        );
     }
 
     #[test]
@@ -200,6 +216,189 @@ mod extended {
             ""
         );
         assert!(said.contains("freepbx_settings is a view"), "{said}");
+    }
+
+    #[test]
+    fn a_restore_with_the_database_brings_back_all_of_an_extension_and_keeps_later_call_records() {
+        let office = start("guiRestore");
+        let [first, second, _] = &office.servers;
+        first.add_extension(101).unwrap();
+        first.run("pbxctl backup b.tar.gz").unwrap();
+        office.call("101").unwrap().hang_up().unwrap();
+        wait_sql(&office, 0, RECORDS, "1");
+        first
+            .sql("delete from asterisk.users where extension = 101")
+            .unwrap();
+        first.run("sed -i /^101/d /etc/asterisk/voicemail.conf; asterisk -rx 'database del AMPUSER 101'").unwrap();
+        first.add_extension(102).unwrap();
+
+        second.receive(&first.home("b.tar.gz").unwrap()).unwrap();
+        let said = office.refusal(1, "pbxctl restore --yes --with-database b.tar.gz");
+        assert!(said.contains("run this there"), "{said}");
+        first
+            .run("pbxctl restore --yes --with-database b.tar.gz")
+            .unwrap();
+        let has_all = "asterisk -rx 'voicemail show users' | grep 'User 101'; asterisk -rx 'database get AMPUSER 101' | grep 'User 101'
+            asterisk -rx 'dialplan show 101@from-internal' | grep Echo; ! grep -r 'exten => 102' /etc/asterisk";
+        first.run(has_all).unwrap();
+        office.wait(1, has_all);
+        wait_sql(
+            &office,
+            1,
+            "select group_concat(extension) from asterisk.users",
+            "100,101",
+        );
+        wait_sql(&office, 1, RECORDS, "1");
+        first
+            .run("tar -xOf /var/backups/pbx-ha/*.tar.gz services/mariadb | grep 'User 102'")
+            .unwrap();
+        office.wait(2, "pbxctl status");
+    }
+
+    #[test]
+    fn a_custom_file_with_a_syntax_error_holds_up_no_apply() {
+        let office = start("guiSyntax");
+        let [first, second, _] = &office.servers;
+        let custom = "/etc/asterisk/extensions_custom.conf";
+        first.run(&format!("printf '[own]\\nexten => 1,1,Echo()\\n' > {custom}; pbxctl apply --no-trial; echo '[open' >> {custom}")).unwrap();
+        let said = office.refusal(
+            0,
+            "runuser -u asterisk -- /var/www/html/admin/add-extension 101",
+        );
+        assert!(
+            said.contains("in effect") && said.contains("extensions_custom.conf:3"),
+            "{said}"
+        );
+        office.call("101").unwrap().hang_up().unwrap();
+        office.wait_status("extensions_custom.conf:3");
+        second.power_off().and_then(|()| second.power_on()).unwrap();
+        office.wait(1, "asterisk -rx 'dialplan show own' | grep Echo; asterisk -rx 'dialplan show 101@from-internal' | grep Echo");
+        first.run(&format!("sed -i /open/d {custom}")).unwrap();
+        office.wait(2, "pbxctl status");
+    }
+
+    #[test]
+    fn what_a_server_lacks_is_reported_until_it_is_mended_or_acknowledged() {
+        const FAIL2BAN: &str = "printf '[Service]\\nExecStart=sleep 9999\\n' > /etc/systemd/system/fail2ban.service; systemctl start fail2ban";
+        let office = Office::boot("guiLacks");
+        let [first, second, _] = &office.servers;
+        first
+            .install_gui()
+            .and_then(|()| first.run(FAIL2BAN))
+            .unwrap();
+        second.run(START_PACKAGES).unwrap();
+        let said = office.form_cluster();
+        assert!(
+            said.contains("would serve without the unit fail2ban"),
+            "{said}"
+        );
+        office.wait_status(
+            "ServiceWarning: gui on b: this server would serve without the unit fail2ban",
+        );
+        first.run("pbxctl acknowledge ServiceWarning").unwrap();
+        office.wait(
+            2,
+            "pbxctl status > s; grep 'Acknowledged.*ServiceWarning' s",
+        );
+        first.run("rm /etc/asterisk/pbx-ha-acknowledged").unwrap();
+        office.wait_status("would serve without");
+        second.run(FAIL2BAN).unwrap();
+        office.wait(2, "pbxctl status");
+
+        first.sql("update asterisk.freepbx_settings set value = 1 where keyword = 'LAUNCH_AGI_AS_FASTAGI'").unwrap();
+        first.add_extension(101).unwrap();
+        office.wait_status("until Node.js has started");
+    }
+
+    #[test]
+    fn fwconsole_restart_hands_over_and_no_pm2_stays_on_a_standby() {
+        let office = start("guiRestart");
+        let first = &office.servers[0];
+        first.run("pkill '^PM2 v'; while pgrep '^PM2 v'; do sleep 0.1; done; runuser -u asterisk -- /var/www/html/admin/pm2").unwrap();
+        let said = first
+            .run("PATH=/usr/local/sbin:$PATH fwconsole restart 2>&1")
+            .unwrap();
+        assert!(said.contains("hands its role over"), "{said}");
+        office.wait_healthy(1);
+        wait_follows(&office, 0);
+        assert_eq!(first.run("pgrep -cx asterisk").unwrap(), "1\n");
+
+        // What FreePBX's own `fwconsole restart` leaves, when it starts Asterisk in the same moment as the guard.
+        first.run("rm /run/asterisk/asterisk.ctl; safe_asterisk -U asterisk -G asterisk > /dev/null 2>&1").unwrap();
+        office.wait(0, "journalctl -u pbx-ha-services | grep 'a second Asterisk'; test $(pgrep -c '^(safe_)?asterisk$') = 1; asterisk -rx 'core show uptime'");
+        office.wait_healthy(1);
+    }
+
+    #[test]
+    fn an_init_that_fails_leaves_the_former_pbx_and_can_be_run_again() {
+        let office = Office::boot("guiUndo");
+        let [first, second, _] = &office.servers;
+        first.install_gui().unwrap();
+        first.run("mkdir /etc/asterisk/.git; chown root /etc/asterisk; chmod g+w /etc/asterisk; mv /usr/sbin/nft /usr/sbin/real-nft").unwrap();
+        let set_nft = |script: &str| {
+            first
+                .run(&format!(
+                    "printf '#!/bin/sh\\n%s\\n' '{script}' > /usr/sbin/nft; chmod +x /usr/sbin/nft"
+                ))
+                .unwrap()
+        };
+        let (asterisk, ring_group) = (
+            first.run("pgrep -x asterisk").unwrap(),
+            SocketAddrV4::new(first.host.address, 5060),
+        );
+        let phone = &office.lan.hosts()[3];
+        let assert_plain = || {
+            office.wait(0, &format!("{LEADS}; systemctl is-active freepbx; test ! -e /etc/pbx-ha/sidecar.yaml -a ! -e b.join"));
+            Call::begin(&phone.path(), phone.address, ring_group, "600")
+                .and_then(Call::hang_up)
+                .unwrap();
+        };
+
+        set_nft("echo syntax error >&2; exit 1");
+        let said = office.refusal(0, INIT);
+        assert!(
+            said.contains("nothing was stopped") && said.contains("nft refused"),
+            "{said}"
+        );
+        assert_eq!(first.run("pgrep -x asterisk").unwrap(), asterisk);
+        assert_plain();
+
+        set_nft("test $1 = --check");
+        let said = office.refusal(0, INIT);
+        assert!(
+            said.contains("FenceNotLoaded") && said.contains("The former PBX runs again"),
+            "{said}"
+        );
+        assert_plain();
+        assert_eq!(
+            first.add_extension(101).unwrap(),
+            "",
+            "Apply still has the hook"
+        );
+        assert_plain();
+
+        first.run("mv /usr/sbin/real-nft /usr/sbin/nft").unwrap();
+        second.run(&format!("{START_PACKAGES} asterisk")).unwrap();
+        office.form_cluster();
+        office.wait(0, LEADS);
+        office.call("600").unwrap().hang_up().unwrap();
+        assert_eq!(
+            first
+                .run("stat -c %U /etc/asterisk /etc/asterisk/.git")
+                .unwrap(),
+            "root\nroot\n"
+        );
+
+        // What the manual says for beginning anew leaves MariaDB read-only.
+        for server in &office.servers {
+            server
+                .run("systemctl stop pbx-ha-sidecar; rm /etc/pbx-ha/sidecar.yaml")
+                .unwrap();
+        }
+        office.wait(0, IS_READ_ONLY);
+        office.form_cluster();
+        office.wait(0, LEADS);
+        wait_follows(&office, 1);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod backups;
 mod editing;
 mod gui;
+mod mariadb;
 mod office;
 mod package;
 mod rights;

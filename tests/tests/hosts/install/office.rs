@@ -37,15 +37,15 @@ impl Office {
         Self { servers, lan }
     }
 
-    /// Returns what `init` has printed.
+    /// Returns what `init` and `join` have printed.
     pub fn form_cluster(&self) -> String {
-        let said = self.servers[0].run(&format!("{INIT} 2>&1")).unwrap();
+        let mut said = self.servers[0].run(&format!("{INIT} 2>&1")).unwrap();
         for (at, file) in [(2, "c.join"), (1, "b.join")] {
             self.servers[at]
                 .receive(&self.servers[0].home(file).unwrap())
                 .unwrap();
-            self.servers[at]
-                .run(&format!("pbxctl join {file}"))
+            said += &self.servers[at]
+                .run(&format!("pbxctl join --yes {file} 2>&1"))
                 .unwrap();
         }
         self.wait_healthy(0);

@@ -156,6 +156,7 @@ fn unpack_replacing(
     if snapshot::hash_of(&role_files, out_dir) != bundle.hash {
         return Err(ConfigError::InvalidBundle);
     }
+    role_files.plan.has_chan_sip = super::chan_sip::is_used(&role_files.active);
     role_files.active.extend(replacements.clone());
     role_files.standby.extend(replacements);
     let (transports, _) = super::read_pjsip(&role_files.active).unwrap_or_default();

@@ -22,6 +22,7 @@ fn fields() {
                 registrations: vec!["a".into()],
                 publishes: vec!["b".into()],
                 iax_registrations: 2,
+                has_chan_sip: false,
             },
             active: [("active.conf".into(), b"c".into())].into(),
             standby: [("standby.conf".into(), b"d".into())].into(),

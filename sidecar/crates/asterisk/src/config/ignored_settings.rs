@@ -24,9 +24,6 @@ const TYPES: [&str; 16] = [
     "transport",
 ];
 
-/// The warning for a sip.conf when pjsip.conf has no transport.
-pub(super) const CHAN_SIP_WARNING: &str = "sip.conf has no effect, since Asterisk has chan_sip only up to release 20, and pjsip.conf has no transport, so no phone is answered: write its phones into pjsip.conf (contrib/scripts/sip_to_pjsip in Asterisk's source does that)";
-
 /// The warning for a pjsip.conf that is mapped to a database.
 pub(super) fn realtime_warning(object: &str, source: &str) -> String {
     format!(

@@ -16,7 +16,7 @@
 //! text, with paths below /etc/asterisk rewritten (`path_rewrite.rs`) and statements appended. The standby's copy has lines blanked, so that line
 //! numbers in Asterisk's messages stay correct.
 //!
-//! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (files mapped to a database), `trunks.rs`,
+//! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (files mapped to a database), `trunks.rs`, `chan_sip.rs`,
 //! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `events.rs`, `queue_log.rs`, `ari.rs` and `contacts.rs` (registrations of
 //! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
@@ -27,7 +27,8 @@
 //! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
-//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users).
+//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users),
+//! `earlier_content.rs` (an Apply of a GUI beside a file with a syntax error).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
 mod affected_modules;
@@ -35,11 +36,13 @@ mod applications;
 mod ari;
 mod bundle;
 mod call_files;
+mod chan_sip;
 mod configured_modules;
 mod contacts;
 mod databases;
 mod dialplan;
 mod drain_check;
+mod earlier_content;
 mod error;
 mod events;
 mod expected;
@@ -178,7 +181,11 @@ impl BuildInputs {
         else {
             return sources::read(&self.defaults_dir, &self.user_dirs);
         };
-        let files = takeover::adapt(managed, replacements)?.files;
+        let Takeover {
+            files,
+            earlier_contents,
+            ..
+        } = takeover::adapt(managed, replacements)?;
         // An Asterisk without files would be the baseline of the first version's trial, in which every old error is then a new one.
         if files.is_empty() {
             let path = managed.clone();
@@ -187,6 +194,7 @@ impl BuildInputs {
         let mut sources = sources::Sources {
             user_files: files.keys().cloned().collect(),
             files,
+            earlier_contents,
             ..Default::default()
         };
         sources::add_user_dirs(&mut sources, others)?;
@@ -199,7 +207,12 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     let mut sources = inputs.sources()?;
     let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
     sources.user_files.remove(ACCEPT_FILE);
+    let earlier_contents = std::mem::take(&mut sources.earlier_contents);
     let mut snapshot = build_from(sources, inputs)?;
+    snapshot
+        .warnings
+        .splice(..0, earlier_contents.iter().cloned());
+    snapshot.earlier_contents = earlier_contents;
     let version = inputs.managed.as_ref().and(inputs.user_dirs.first());
     let lists = |text: &str| memchr::memmem::find(&accepted, text.as_bytes()).is_some();
     snapshot.skips_trial = version.is_some_and(|folder| folder.join(NO_TRIAL_FILE).exists())
@@ -270,9 +283,6 @@ fn build_from(
     // If no trunks are held back, pjsip.conf may be in a form that only Asterisk can read. No transports are expected then.
     let (transports, ignored) = read_pjsip(&files).unwrap_or_default();
     warnings.extend(ignored);
-    if transports.is_empty() && sources.user_files.contains("sip.conf") {
-        warnings.push(ignored_settings::CHAN_SIP_WARNING.into());
-    }
     let mut invalid_files = invalid_files::invalid(&files);
     invalid_files.extend(invalid_files::invalid_certificates(
         &transports,
@@ -280,13 +290,14 @@ fn build_from(
         &settings.config_dir,
     ));
     warnings.extend(invalid_files.iter().map(|file| file.why.clone()));
-    for remark in &warnings {
-        tracing::warn!(remark, "a part of the configuration has no effect");
-    }
     let ari_endpoint = contacts::ari_endpoint(&files, ari);
     let mut role_files = trunks::split_by_role(files, inputs.trunks, inputs.quick_registration)?;
     shared_tables::split(&mut role_files, inputs.trunks, &settings.config_dir)?;
     call_files::hold_back(&mut role_files.standby);
+    warnings.extend(chan_sip::hold_back(&mut role_files, inputs.trunks));
+    for remark in &warnings {
+        tracing::warn!(remark, "a part of the configuration has no effect");
+    }
     ami_secret(&inputs.out_dir)?;
     let ari_secret = secret::ari_path(&inputs.out_dir);
     let shared = log.paths.iter().chain([&settings.secret_file, &ari_secret]);

@@ -15,6 +15,7 @@ use super::sources::{self, Files};
 use super::tree::{OnUnresolved, Tree};
 
 const SENDMAIL: &str = "/usr/sbin/sendmail";
+const GUI_DIALPLAN: [&str; 2] = ["extensions.conf", "extensions_additional.conf"];
 /// `astdatadir` of Debian's build, and of one from source.
 const DATA_DIRS: [&str; 2] = ["/usr/share/asterisk", "/var/lib/asterisk"];
 const PATH: [&str; 6] = [
@@ -180,6 +181,14 @@ impl NamedFiles {
     }
 
     fn read_dialplan(&mut self, tree: &Tree) {
+        // The dialplan of FreePBX and Issabel names prompts for every language and feature, of which no package has all. The owner's own are in `custom`.
+        let is_of_gui = tree.lines.contains_key(GUI_DIALPLAN[1]);
+        let is_generated = |place: &str| {
+            is_of_gui
+                && place
+                    .rsplit_once(':')
+                    .is_some_and(|(file, _)| GUI_DIALPLAN.contains(&file))
+        };
         let mut recorded = BTreeSet::new();
         for (place, statement) in statements(tree) {
             let Some((application, data)) =
@@ -194,9 +203,10 @@ impl NamedFiles {
                 "system" | "trysystem" => self.add(Kind::Program, first_word(data), &place),
                 "playback" if argument(data, 1).contains("say") => {}
                 "playback" | "background" | "controlplayback" => {
-                    first
+                    let sounds = first
                         .split('&')
-                        .for_each(|sound| self.add(Kind::Sound, sound, &place));
+                        .filter(|it| !is_generated(&place) || it.contains("custom/"));
+                    sounds.for_each(|sound| self.add(Kind::Sound, sound, &place));
                 }
                 "musiconhold" | "startmusiconhold" => {
                     self.add(

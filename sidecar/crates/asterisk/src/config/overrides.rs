@@ -202,8 +202,9 @@ fn kept_directories(users: &Tree, image_config: &Tree) -> (Directories, Vec<Stri
         if !is_of_image && is_missing(&name, Path::new(&*path)) {
             let instead = known.map_or("its own", |at| &*kept[at].1);
             warnings.push(format!(
-                "{name} => {path} of asterisk.conf is not taken over, since Asterisk's image is not known to have it; {instead} \
-                 is used: remove that line, or write it into the image's own /etc/asterisk/asterisk.conf"
+                "{name} => {path} of asterisk.conf is not taken over, since Asterisk's files are not known to be there; {instead} \
+                 is used. On a server, install the same packages of Asterisk as on the others. In a pod, remove that line, or write it \
+                 into the image's own /etc/asterisk/asterisk.conf"
             ));
             continue;
         }

@@ -62,6 +62,7 @@ fn leading_port(text: &str) -> u16 {
 pub fn ports_in(folder: &Path) -> Result<Vec<FencedPorts>, ConfigError> {
     let files = sources::read_dir(folder)?;
     let mut ports = entries(&super::read_pjsip(&files)?.0, &rtp_ports(&files));
+    ports.extend(super::chan_sip::ports(&files));
     let iax = Tree::load(&files, "iax.conf", OnUnresolved::Ignore).unwrap_or_default();
     ports.extend(iax.section("general").map(|general| {
         FencedPorts {
@@ -91,10 +92,16 @@ fn entries(transports: &[Transport], rtp: &RangeInclusive<u16>) -> Vec<FencedPor
 impl Snapshot {
     /// The entries of `network.fence.ports` that cover SIP and RTP.
     pub fn ports_to_fence(&self) -> Vec<FencedPorts> {
-        entries(&self.transports, &self.rtp_ports)
+        let mut ports = entries(&self.transports, &self.rtp_ports);
+        for port in &self.chan_sip_ports {
+            if !ports.contains(port) {
+                ports.push(port.clone());
+            }
+        }
+        ports
     }
 
-    /// The same, without the ports of transports that swallow a probe: those at all addresses, and those of UDP at the machine's own.
+    /// Those of PJSIP and RTP, without the ports of transports that swallow a probe: those at all addresses, and those of UDP at the machine's own.
     pub fn ports_to_probe(&self, floating: &[IpAddr]) -> Vec<FencedPorts> {
         let is_swallowed = |ports: &FencedPorts| {
             let is_own = |ip: IpAddr| !ip.is_loopback() && !floating.contains(&ip);
@@ -106,7 +113,7 @@ impl Snapshot {
             })
         };
         let mut found = Vec::new();
-        for ports in self.ports_to_fence() {
+        for ports in entries(&self.transports, &self.rtp_ports) {
             if !is_swallowed(&ports) && !found.contains(&ports) {
                 found.push(ports);
             }
@@ -115,8 +122,19 @@ impl Snapshot {
     }
 
     /// The problem of ports that Asterisk uses and `fenced` lacks.
-    pub fn unfenced_ports(&self, fenced: &[FencedPorts]) -> Option<Problem> {
-        let missing = missing_entries(&self.transports, &self.rtp_ports, fenced);
+    pub fn unfenced_ports(&self, fenced: &[FencedPorts], runs_chan_sip: bool) -> Option<Problem> {
+        let mut missing = missing_entries(&self.transports, &self.rtp_ports, fenced);
+        let of_chan_sip = self
+            .chan_sip_ports
+            .iter()
+            .filter(|it| runs_chan_sip && !is_covered(it.protocol, &(it.port..=it.port), fenced));
+        missing.extend(of_chan_sip.map(|it| {
+            format!(
+                "{{protocol: {}, port: {}}} for sip.conf",
+                it.protocol.as_str(),
+                it.port
+            )
+        }));
         (!missing.is_empty()).then(|| Problem {
             reason: PORTS_NOT_FENCED.into(),
             message: format!(

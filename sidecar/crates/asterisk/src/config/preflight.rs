@@ -14,6 +14,9 @@ use super::{
     BuildInputs, ConfigError, build, load_errors, parser, path_rewrite, placeholders, sample_filter,
 };
 
+/// Which Asterisk will read the files is not known here.
+const ONLY_CHAN_SIP: &str = "pjsip.conf has no transport, and sip.conf needs chan_sip, which Asterisk has only up to release 20, and whose calls are not recovered: for a later Asterisk, write its phones into pjsip.conf (contrib/scripts/sip_to_pjsip in Asterisk's source does that)";
+
 /// The files that Asterisk reads beside [`MODULE_CONFIG_FILES`].
 const OTHER_FILES: [&str; 6] = [
     "asterisk.conf",
@@ -48,11 +51,14 @@ pub fn preflight(inputs: &BuildInputs, fenced: Option<&[FencedPorts]>) -> Prefli
     let mut found = Preflight::default();
     match build(inputs) {
         Ok(snapshot) => {
-            let unfenced = fenced.and_then(|fenced| snapshot.unfenced_ports(fenced));
+            let unfenced = fenced.and_then(|fenced| snapshot.unfenced_ports(fenced, true));
             found
                 .errors
                 .extend(snapshot.invalid_files.into_iter().map(|file| file.why));
             found.warnings = snapshot.warnings;
+            if snapshot.trunks.has_chan_sip && snapshot.transports.is_empty() {
+                found.warnings.push(ONLY_CHAN_SIP.into());
+            }
             found
                 .warnings
                 .extend(unfenced.map(|problem| problem.message));

@@ -26,7 +26,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use memchr::memmem::Finder;
+use pbx_crds::acknowledged::{self, Acknowledged};
 use pbx_crds::report::{CONFIG_IGNORED, Problem};
+use pbx_crds::sidecar_config::FencedPorts;
 use pbx_support::fs::{self, OpenConfined as _, symlink};
 use sha2::{Digest as _, Sha256};
 
@@ -76,6 +78,12 @@ pub struct Snapshot {
     pub transports: Vec<Transport>,
     /// The ports of RTP and RTCP.
     pub rtp_ports: RangeInclusive<u16>,
+    /// The ports of `chan_sip`, if sip.conf is in use.
+    pub chan_sip_ports: Vec<FencedPorts>,
+    /// The warnings that the owner has acknowledged.
+    pub acknowledged: Arc<Acknowledged>,
+    /// Of `warnings`, those on a file that has the content of an earlier version.
+    pub earlier_contents: Vec<String>,
     /// How registrations of phones are replicated.
     pub contacts: ContactPlan,
     /// What it keeps in databases.
@@ -120,12 +128,7 @@ impl Snapshot {
         self.invalid_files.iter().find(|file| !was(file))
     }
 
-    /// The warnings as a problem for the status; `None` if there are none.
-    pub fn problem(&self) -> Option<Problem> {
-        self.problem_with(&[])
-    }
-
-    /// Like [`Self::problem`], with `more` warnings.
+    /// Its warnings and `more` as a problem for the status; `None` if there are none.
     pub fn problem_with(&self, more: &[String]) -> Option<Problem> {
         let message = summarize(&[&self.warnings[..], more].concat());
         (!message.is_empty()).then(|| Problem {
@@ -252,6 +255,9 @@ pub(super) fn write(
         trunks: role_files.plan,
         transports: analysis.transports,
         rtp_ports: rtp_ports(&role_files.active),
+        chan_sip_ports: super::chan_sip::ports(&role_files.active),
+        acknowledged: acknowledged_in(&role_files.active),
+        earlier_contents: Vec::new(),
         databases: Arc::new(Databases::read(&role_files.active, &role_files.standby)),
         warnings: analysis.warnings,
         invalid_files: analysis.invalid_files,
@@ -267,6 +273,13 @@ pub(super) fn write(
         },
         path,
     })
+}
+
+pub(super) fn acknowledged_in(files: &Files) -> Arc<Acknowledged> {
+    let text = files
+        .get(acknowledged::FILE)
+        .map(|it| String::from_utf8_lossy(it));
+    Arc::new(Acknowledged::parse(&text.unwrap_or_default()))
 }
 
 /// Lower-case hex digits.

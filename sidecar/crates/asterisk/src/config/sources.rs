@@ -38,6 +38,8 @@ pub(super) struct Sources {
     pub(super) user_files: BTreeSet<String>,
     /// The image's own asterisk.conf, whether or not the user's has taken its place.
     pub(super) image_asterisk_conf: Files,
+    /// A message for each file that has the content of an earlier version.
+    pub(super) earlier_contents: Vec<String>,
 }
 
 /// Reads all layers.
@@ -47,6 +49,7 @@ pub(super) fn read(defaults_dir: &Path, user_dirs: &[PathBuf]) -> Result<Sources
     let image_asterisk_conf = files.get_key_value(OPTIONS);
     let image_asterisk_conf = image_asterisk_conf.map(|(name, text)| (name.clone(), text.clone()));
     let mut sources = Sources {
+        earlier_contents: Vec::new(),
         files,
         user_files: BTreeSet::new(),
         image_asterisk_conf: image_asterisk_conf.into_iter().collect(),

@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use super::super::raw_text;
+use super::chan_sip::{self, SIP};
 use super::contacts::type_filter;
 use super::error::ConfigError;
 use super::media_address::opens_socket;
@@ -18,7 +19,7 @@ use super::replacements::Replacements;
 use super::sources::{self, Files};
 use super::transports::host_of;
 use super::tree::{OnUnresolved, Section, Tree};
-use super::{manager, sample_filter, trunks};
+use super::{NO_TRIAL_FILE, earlier_content, manager, sample_filter, trunks};
 
 const PJSIP: &str = "pjsip.conf";
 const IAX: &str = "iax.conf";
@@ -31,7 +32,9 @@ const SAMPLE_CONTEXTS: [&str; 2] = ["sub-page", "macro-page"];
 /// The options that open a socket.
 const BIND_OPTIONS: [&str; 2] = ["bind", "bindaddr"];
 /// The options that tell phones an address.
-const ADVERTISED_OPTIONS: [&str; 3] = [
+const ADVERTISED_OPTIONS: [&str; 5] = [
+    "externaddr",
+    "externip",
     "external_media_address",
     "external_signaling_address",
     "media_address",
@@ -52,6 +55,8 @@ pub struct Takeover {
     pub warnings: Vec<String>,
     /// What stands against a cluster, with the remedy.
     pub obstacles: Vec<String>,
+    /// A message for each file that has the content of an earlier version.
+    pub earlier_contents: Vec<String>,
     /// Where AMI listened, if it was enabled.
     pub ami_listen: Option<SocketAddr>,
     /// Keys, certificates and included files outside of the folder.
@@ -74,6 +79,10 @@ pub(super) fn adapt(folder: &Path, replacements: &Replacements) -> Result<Takeov
     let mut sources = sources::read(folder, &[])?;
     // Without files of the user's this only makes includes relative.
     rewrite_paths(&mut sources, folder);
+    let mut earlier_contents = Vec::new();
+    if folder.join(NO_TRIAL_FILE).exists() {
+        earlier_contents = earlier_content::replace_invalid(&mut sources, folder);
+    }
     let mut samples = sample_filter::remove(&mut sources);
     if load(&sources.files, REFUSED_SAMPLE).is_err() {
         sources.files.remove(REFUSED_SAMPLE);
@@ -81,6 +90,7 @@ pub(super) fn adapt(folder: &Path, replacements: &Replacements) -> Result<Takeov
     }
     let mut takeover = Takeover {
         files: sources.files,
+        earlier_contents,
         ..Takeover::default()
     };
     if !samples.is_empty() {
@@ -91,7 +101,7 @@ pub(super) fn adapt(folder: &Path, replacements: &Replacements) -> Result<Takeov
     }
     takeover.disable_sample_step();
     takeover.choose_voicemail();
-    for root in [PJSIP, "pjsip_wizard.conf", IAX] {
+    for root in [PJSIP, "pjsip_wizard.conf", IAX, SIP] {
         takeover.replace_addresses(root, replacements);
     }
     if let Some(vip) = replacements.get(Ipv4Addr::UNSPECIFIED.into(), true) {
@@ -115,6 +125,11 @@ impl Takeover {
         excluded.any(|name| name.trim_end_matches(".so") == module.trim_end_matches(".so"))
     }
 
+    /// Whether sip.conf has peers or registrations, and modules.conf lets Asterisk load its module.
+    pub fn uses_chan_sip(&self) -> bool {
+        chan_sip::is_used(&self.files) && !self.excludes("chan_sip.so")
+    }
+
     /// The folder of Asterisk's modules, if asterisk.conf names it, even in a template.
     pub fn module_folder(&self) -> Option<PathBuf> {
         let tree = load(&self.files, "asterisk.conf").ok()?;
@@ -127,7 +142,7 @@ impl Takeover {
 
     /// A sample dialplan that was added to stays, since the additions may use its contexts.
     fn disable_sample_step(&mut self) {
-        if self.files.contains_key("sip.conf") {
+        if self.files.contains_key(SIP) {
             return;
         }
         let tree = load(&self.files, "extensions.conf").unwrap_or_default();
@@ -180,15 +195,26 @@ impl Takeover {
                 continue;
             };
             let (section, option) = (&tree.sections[section], name.to_ascii_lowercase());
-            let is_bind = BIND_OPTIONS.contains(&&*option)
-                && (root == IAX || section.is_template || opens_socket(section));
+            let is_bind = match root {
+                SIP => chan_sip::BIND_OPTIONS.contains(&&*option),
+                _ => {
+                    BIND_OPTIONS.contains(&&*option)
+                        && (root == IAX || section.is_template || opens_socket(section))
+                }
+            };
             let is_advertised =
                 ADVERTISED_OPTIONS.contains(&option.trim_start_matches("endpoint/"));
             let old =
                 host_of(value).filter(|old| is_bind || (is_advertised && !old.is_unspecified()));
             let place = format!("{}:{}", location.file, location.line + 1);
             let Some(old) = old else { continue };
-            match replacements.get(old, is_bind) {
+            // `chan_sip` answers IPv4 at `::` too.
+            let of_ipv4 = || {
+                replacements
+                    .get(Ipv4Addr::UNSPECIFIED.into(), true)
+                    .filter(|_| root == SIP && old.is_unspecified())
+            };
+            match replacements.get(old, is_bind).or_else(of_ipv4) {
                 None if !replacements.is_refused(old) => {}
                 None => self.obstacles.push(format!(
                     "{place}: only this server has the address {value}: add a --vip in that network, or remove the line"
@@ -234,7 +260,7 @@ impl Takeover {
             let mut variables = sections.iter().flat_map(|section| &section.variables);
             variables.any(|(name, _)| ["transport", PJSIP].contains(&&**name))
         });
-        let is_new = pjsip.sections.is_empty() && !self.files.contains_key("sip.conf");
+        let is_new = pjsip.sections.is_empty() && !self.files.contains_key(SIP);
         if is_new && !may_have_transports && self.files.contains_key(PJSIP) {
             addition = format!("[transport-udp]\ntype = transport\nprotocol = udp\nbind = {vip}\n");
             self.changes.push(format!(
@@ -249,6 +275,25 @@ impl Takeover {
             trunks::append(&mut self.files, IAX, &iax, &addition);
             self.changes
                 .push(format!("{IAX}: bindaddr = {vip} is added"));
+        }
+        let sip = load(&self.files, SIP).unwrap_or_default();
+        let general = sip.section("general");
+        if !sip.sections.is_empty()
+            && general.is_none_or(|it| lacks(it, "bindaddr") && lacks(it, "udpbindaddr"))
+        {
+            let header = if general.is_some() {
+                "[general](+)"
+            } else {
+                "[general]"
+            };
+            trunks::append(
+                &mut self.files,
+                SIP,
+                &sip,
+                &format!("{header}\nudpbindaddr = {vip}\n"),
+            );
+            self.changes
+                .push(format!("{SIP}: udpbindaddr = {vip} is added"));
         }
     }
 
@@ -406,6 +451,29 @@ mod tests {
         for (file, option) in [(PJSIP, "bind"), (IAX, "bindaddr")] {
             let tree = load(&takeover.files, file).unwrap();
             assert_eq!(tree.sections[0].values(option).last(), Some("192.0.2.50"));
+        }
+    }
+
+    #[test]
+    fn chan_sip_listens_at_the_floating_address_however_it_was_bound() {
+        for (general, wanted) in [
+            ("", "udpbindaddr=192.0.2.50"),
+            (
+                "[general]\nbindport=5160\n",
+                "bindport=5160 udpbindaddr=192.0.2.50",
+            ),
+            (
+                "[general]\nbindaddr=0.0.0.0\ntlsbindaddr=[::]:5161\n",
+                "bindaddr=192.0.2.50 tlsbindaddr=192.0.2.50:5161",
+            ),
+        ] {
+            let takeover = taken_over(&[(SIP, format!("{general}[101]\nsecret=x\n").as_bytes())]);
+            let tree = load(&takeover.files, SIP).unwrap();
+            let options = tree.section("general").unwrap().variables.iter();
+            let options: Vec<_> = options
+                .map(|(name, value)| format!("{}={}", &**name, &**value))
+                .collect();
+            assert_eq!(options.join(" "), wanted);
         }
     }
 

@@ -95,6 +95,7 @@ pub(super) fn dialplan_hash(copy: &Path) -> Option<String> {
 pub(super) fn unpack(bytes: &[u8]) -> Result<Sources, ConfigError> {
     let packed: Packed = postcard::from_bytes(bytes).map_err(|_| ConfigError::InvalidBundle)?;
     let sources = Sources {
+        earlier_contents: Vec::new(),
         files: packed.files,
         user_files: packed.user_files,
         image_asterisk_conf: packed.image_asterisk_conf,

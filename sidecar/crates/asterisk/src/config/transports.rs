@@ -154,11 +154,15 @@ fn port_of(transport: &Section) -> Option<(Protocol, u16)> {
         "tls" => (Protocol::Tcp, 5061),
         _ => (Protocol::Udp, 5060),
     };
+    Some((protocol, port_in(bind).unwrap_or(default)))
+}
+
+/// The port of an address to bind, if it has one.
+pub(super) fn port_in(bind: &str) -> Option<u16> {
     let parts = bind
         .rsplit_once(':')
         .filter(|_| bind.parse::<IpAddr>().is_err());
-    let port = parts.and_then(|(_, port)| port.parse::<u16>().ok());
-    Some((protocol, port.filter(|port| *port != 0).unwrap_or(default)))
+    parts?.1.parse().ok().filter(|port| *port != 0)
 }
 
 fn address_of(bind: &str) -> Option<IpAddr> {

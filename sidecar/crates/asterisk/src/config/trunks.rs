@@ -4,7 +4,7 @@
 //! Held back are `type=registration` and `type=outbound-publish` of pjsip.conf,
 //! `sends_registrations` of `pjsip_wizard.conf` and `register` of iax.conf, each with all includes.
 //! The active's copy is what the user wrote, plus two options at the end of pjsip.conf that make a
-//! promotion quick. Not here: registrations in a database (`shared_tables.rs`), and reloading Asterisk.
+//! promotion quick. Not here: registrations in a database (`shared_tables.rs`), sip.conf (`chan_sip.rs`), and reloading Asterisk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -42,6 +42,9 @@ pub struct TrunkPlan {
     pub publishes: Vec<String>,
     /// Lines `register =>` of iax.conf.
     pub iax_registrations: usize,
+    /// sip.conf has peers or registrations, whether or not this Asterisk has its module. It is in no stored format, and is read from the files again.
+    #[serde(skip)]
+    pub has_chan_sip: bool,
 }
 
 impl TrunkPlan {
@@ -180,11 +183,12 @@ fn cut_pjsip(tree: &Tree, plan: &mut TrunkPlan, cuts: &mut Cuts) -> Result<(), C
 
 /// Marks registrations, publishes, and sections that inherit from them, whose base would otherwise be missing.
 fn sections_to_cut(tree: &Tree) -> Vec<bool> {
-    let mut cut: Vec<bool> = tree
-        .sections
-        .iter()
-        .map(|section| !section.is_template && registers(section))
-        .collect();
+    let is_cut = |section: &Section| !section.is_template && registers(section);
+    with_heirs(tree, tree.sections.iter().map(is_cut).collect())
+}
+
+/// Also marks the sections that inherit from a marked one.
+pub(super) fn with_heirs(tree: &Tree, mut cut: Vec<bool>) -> Vec<bool> {
     loop {
         let more: Vec<usize> = (0..cut.len())
             .filter(|&index| {

@@ -65,9 +65,15 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
         hash: record.hash,
         path,
         config_dir: snapshot::config_dir_of(out_dir),
-        trunks: record.trunks,
+        trunks: TrunkPlan {
+            has_chan_sip: super::chan_sip::is_used(&files),
+            ..record.trunks
+        },
         transports: super::read_pjsip(&files).unwrap_or_default().0,
         rtp_ports: super::ports::rtp_ports(&files),
+        chan_sip_ports: super::chan_sip::ports(&files),
+        acknowledged: snapshot::acknowledged_in(&files),
+        earlier_contents: Vec::new(),
         contacts: ContactPlan {
             ari_endpoint: record.ari_endpoint,
             unqualified_aors: Arc::new(record.unqualified_aors),

@@ -54,7 +54,10 @@ impl AstDbReplica {
         let from = after.map_or(Bound::Unbounded, |key| Bound::Excluded(key.as_bytes()));
         let (mut page, mut length) = (Vec::new(), 0);
         for (key, entry) in self.replica.index.range(from) {
-            let Some(KeyValue(value)) = entry.wanted() else {
+            let Some(KeyValue(value)) = entry
+                .wanted()
+                .filter(|_| !super::families::is_short_lived(key_text(key)))
+            else {
                 continue;
             };
             if length >= bytes {

@@ -10,17 +10,18 @@ pub const KEPT_FAMILY: &str = "/pbx-ha-kept";
 /// not even asked for them.
 pub const NEVER_READ: [&str; 2] = ["/registrar/", "/subscription_persistence/"];
 /// Node-specific keys: the node's identity, its connections and its local files.
-const NODE_LOCAL_PREFIXES: [&str; 9] = [
+const NODE_LOCAL_PREFIXES: [&str; 7] = [
     "/pbx/UUID",
     "/IAX/Registry/",
     "/iax/provisioning/",
-    "/SIP/Registry",
-    "/SIP/PeerMethods/",
     "/dundi/",
     "/dahdi/registry/",
     "/MediaCache/",
     "/STIR_SHAKEN/",
 ];
+
+/// Where `chan_sip` keeps the address of a phone that has registered.
+const CHAN_SIP_PREFIXES: [&str; 3] = ["/SIP/Registry/", "/SIP/RegistryPath/", "/SIP/PeerMethods/"];
 
 /// Hex length of a SHA-1. Cached media files have such keys in addition to `MediaCache`.
 const HASH_LENGTH: usize = 40;
@@ -33,6 +34,13 @@ pub fn is_replicated(key: &str) -> bool {
         .chain(&NEVER_READ)
         .any(|family| key.starts_with(family));
     !is_ours && !is_node_local && !is_media_cache(key)
+}
+
+/// Whether an old value is worthless, and might lead calls to another phone. Such a key is in no trash and no backup, and is never set aside.
+pub fn is_short_lived(key: &str) -> bool {
+    CHAN_SIP_PREFIXES
+        .iter()
+        .any(|family| key.starts_with(family))
 }
 
 fn is_media_cache(key: &str) -> bool {
@@ -55,6 +63,7 @@ mod tests {
             "/Queue/PersistentMembers/sales",
             "/CustomDevstate/lamp",
             "/blacklist/0123",
+            "/SIP/Registry/100",
         ] {
             assert!(is_replicated(key), "{key}");
         }
@@ -63,7 +72,7 @@ mod tests {
             "/registrar/contact/100;@5d",
             "/subscription_persistence/1",
             "/pbx/UUID",
-            "/SIP/RegistryPath/100",
+            "/IAX/Registry/100",
             "/dundi/cache/1",
             "/pbx-ha/astdb",
             "/pbx-ha-kept/CF/100",

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 
 use super::action::Action;
 use super::asterisk_client::{AsteriskClient, ClientError};
-use super::families::KEPT_FAMILY;
+use super::families::{KEPT_FAMILY, is_short_lived};
 use super::marker::{Lineage, Marker};
 use super::queries::{Expected, MARKER_KEY, MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadPosition, Write};
 use super::reader::Reader;
@@ -365,7 +365,12 @@ impl AstDbStore {
         for (key, entry) in &entries {
             let own_actions = session.actions_for(key, entry);
             let (key, stored, value) = (key_text(key), text(entry.stored()), text(entry.wanted()));
-            for (number, KeyValue(value)) in entry.to_keep().iter().enumerate() {
+            for (number, KeyValue(value)) in entry
+                .to_keep()
+                .iter()
+                .filter(|_| !is_short_lived(key))
+                .enumerate()
+            {
                 kept.push((kept_key(key, value, number == 0, &session.reader), &**value));
             }
             let expected = if session.reader.is_too_long(key) {
@@ -417,7 +422,9 @@ impl AstDbStore {
                 index.backlog.push((*key).clone());
                 continue;
             }
-            if let (Some(stored), None, []) = (entry.stored(), entry.wanted(), entry.to_keep()) {
+            if let (Some(stored), None, []) = (entry.stored(), entry.wanted(), entry.to_keep())
+                && !is_short_lived(key_text(key))
+            {
                 deleted.push((key_text(key).to_owned(), stored.0.to_string()));
             }
             session.partly_loaded.remove(*key);

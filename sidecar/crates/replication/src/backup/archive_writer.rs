@@ -13,6 +13,7 @@ use flate2::write::GzEncoder;
 use futures::Stream;
 use pbx_crds::error_chain::chain;
 use pbx_crds::role_services::BACKUP_FOLDER;
+use pbx_services::dumps::Dump;
 use pbx_support::clock::unix_time;
 use serde::Serialize;
 use tar::{Builder, EntryType, Header};
@@ -24,7 +25,6 @@ use super::CLIENT_TIMEOUT;
 use super::entry::{Entry, EntryBody};
 use super::format::{LEFT_OUT, LeftOutFile, MANIFEST, Manifest, archive_path};
 use super::throttle::Throttle;
-use crate::services::dumps::Dump;
 
 /// Chunks of the archive that wait for the reader.
 const CHUNK_QUEUE_CAPACITY: usize = 2;

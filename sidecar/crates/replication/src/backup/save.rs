@@ -9,6 +9,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use pbx_asterisk::config::{ConfigError, user_files};
 use pbx_crds::copied_folders;
+use pbx_services::dumps::{self, Dump};
 use pbx_support::clock::now;
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -25,7 +26,6 @@ use super::format::{
 use super::{Backups, identity, on_disk_thread};
 use crate::astdb::AstDbReplica;
 use crate::disk::RawPath;
-use crate::services::dumps::{self, Dump};
 use crate::trash;
 use crate::voicemail::export;
 

@@ -218,8 +218,7 @@ impl StagedArchive {
                 self.count_skipped_bytes(file)?;
             }
             EntryKind::Service => {
-                let why =
-                    "a service restores its own data: see reference/services.md of the manual";
+                let why = "pbxctl restore --with-database brings MariaDB back: see reference/services.md of the manual";
                 self.report
                     .add_skipped(file.path.display().to_string(), why);
             }

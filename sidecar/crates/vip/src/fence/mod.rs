@@ -117,6 +117,16 @@ pub fn remove(plan: &VipPlan) -> Result<(), FenceError> {
     remove_by("delete").or_else(|_| remove_by("flush"))
 }
 
+/// Whether this host would take the rules for this deadtime. Changes nothing.
+pub fn try_rules(plan: &VipPlan, deadtime: Duration) -> Result<(), FenceError> {
+    let secrets = Secrets::random().map_err(FenceError::Start)?;
+    nftables::check(&ruleset::rules(
+        plan,
+        TimeoutSteps::new(deadtime, tick()),
+        secrets,
+    ))
+}
+
 impl Fence {
     /// Loads the rules, shut unless an earlier sidecar left them open. `max_timeouts`: how far ahead a deadline may be now, and
     /// after a change of the timings has ended.

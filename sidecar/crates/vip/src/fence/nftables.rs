@@ -187,7 +187,17 @@ pub fn load(rules: &str, family: &str, table: &str) -> Result<(), FenceError> {
 
 /// Gives these commands to `nft`: all of them or none take effect.
 pub fn run(commands: &str) -> Result<(), FenceError> {
+    run_with(&[], commands)
+}
+
+/// Has nft and the kernel judge `commands`, and changes nothing.
+pub fn check(commands: &str) -> Result<(), FenceError> {
+    run_with(&["--check"], commands)
+}
+
+fn run_with(options: &[&str], commands: &str) -> Result<(), FenceError> {
     let mut nft = Command::new("nft")
+        .args(options)
         .args(["-f", "-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

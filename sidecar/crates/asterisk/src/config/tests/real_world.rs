@@ -56,7 +56,7 @@ fn directories_without_which_asterisk_does_not_start_are_the_images() {
     assert_eq!(astmoddir("[options]\n").as_deref(), Some("/opt/modules"));
     let lacking = "[directories]\nastmoddir => /nonexistent\nastagidir => /srv/agi\n";
     assert_eq!(astmoddir(lacking).as_deref(), Some("/opt/modules"));
-    let message = fixture.build().problem().unwrap().message;
+    let message = fixture.build().problem_with(&[]).unwrap().message;
     assert!(message.contains("astmoddir => /nonexistent"), "{message}");
     let seen = format!("[directories]\nastmoddir => {}\n", modules.display());
     assert_eq!(astmoddir(&seen).as_deref(), modules.to_str());
@@ -207,7 +207,7 @@ fn files_mapped_to_a_database_are_detected() {
     fixture.write("user/pjsip.conf", "[udp]\ntype=transport\n");
     let untouched = fixture.build_with(Trunks::Untouched).unwrap();
     assert_eq!(untouched.transports, []);
-    let problem = untouched.problem().unwrap();
+    let problem = untouched.problem_with(&[]).unwrap();
     assert!(problem.message.contains("from odbc"), "{}", problem.message);
 }
 

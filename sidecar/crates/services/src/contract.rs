@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// What the role demands of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
+    /// It serves here.
     Lead,
     /// The active's address, if one is known.
     Follow(Option<IpAddr>),
@@ -17,18 +18,44 @@ pub enum Goal {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Check {
+    /// It serves here.
     pub is_leader: bool,
+    /// Where a follower copies from.
     pub source: Option<IpAddr>,
     /// None for a service without data.
     pub level: Option<CopyLevel>,
     /// As the report has it: 0 for an empty copy.
     pub position: Option<u64>,
+    /// Why the level is not Current.
     pub message: Option<String>,
+    /// Where data is that did not count.
     pub set_aside: Option<String>,
+    /// What the owner should know of a service that works.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// A line of the standard error of `lead` or `follow`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Message<'a> {
+    /// The command is at work, and its time limit begins anew.
+    Progress(&'a str),
+    Warning(&'a str),
+    Other,
+}
+
+impl<'a> Message<'a> {
+    pub(crate) fn parse(line: &'a str) -> Self {
+        match line.split_once(':') {
+            Some(("progress", text)) => Self::Progress(text.trim()),
+            Some(("warning", text)) => Self::Warning(text.trim()),
+            _ => Self::Other,
+        }
+    }
 }
 
 impl Goal {
-    pub fn arguments(self) -> Vec<String> {
+    pub(crate) fn arguments(self) -> Vec<String> {
         match self {
             Self::Lead => vec!["lead".into()],
             Self::Follow(None) => vec!["follow".into()],
@@ -36,7 +63,7 @@ impl Goal {
         }
     }
 
-    pub fn is_met(self, check: &Check) -> bool {
+    pub(crate) fn is_met(self, check: &Check) -> bool {
         match self {
             Self::Lead => check.is_leader,
             Self::Follow(active) => {
@@ -75,6 +102,7 @@ impl Check {
                 }
                 ("message", _) => check.message = Some(value.into()),
                 ("setAside", _) => check.set_aside = Some(value.into()),
+                ("warning", _) => check.warnings.push(value.into()),
                 _ => {}
             }
         }

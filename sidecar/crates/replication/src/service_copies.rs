@@ -1,4 +1,4 @@
-//! The sidecar's end: tells the runner who is active, and makes a copy in the status of each service.
+//! Tells the runner of `pbx-services` who is active, and makes a copy in the status of each service.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,14 +9,14 @@ use pbx_api::View;
 use pbx_core::BootTime;
 use pbx_crds::copies::CopyLevel;
 use pbx_crds::report::Problem;
-use pbx_crds::role_services::{RoleService, SERVICE_FAILED};
+use pbx_crds::role_services::{RoleService, SERVICE_FAILED, SERVICE_WARNING};
+use pbx_services::protocol::{ORDER_INTERVAL, Order, SOCKET, State, States, write_line};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 
-use super::protocol::{ORDER_INTERVAL, Order, SOCKET, State, States, write_line};
 use crate::status::{DataProblem, Findings, Progress, ProgressReporter, ReplicationStatus};
 use crate::{SyncRequest, sync};
 
@@ -116,7 +116,7 @@ impl Link {
 
     fn report(&mut self) {
         let view = self.view.borrow().clone();
-        let (mut positions, mut problem) = (BTreeMap::new(), None);
+        let (mut positions, mut problem, mut warnings) = (BTreeMap::new(), None, Vec::new());
         for service in &mut self.services {
             let state = self.states.as_ref().and_then(|all| all.get(&service.name));
             let position = state.and_then(|it| it.check.as_ref()?.position);
@@ -138,11 +138,13 @@ impl Link {
             );
             service.report_findings(&view, state, position);
             problem = problem.or(of_service);
+            warnings.extend(state.into_iter().flat_map(|it| service.warnings(&view, it)));
         }
         self.answer_sync(&view, &positions);
         let status = &self.services[0].progress;
         status.set(|it| &mut it.service_positions, positions);
         status.set(|it| &mut it.service_problem, problem);
+        status.set(|it| &mut it.service_warnings, warnings);
     }
 
     fn answer_sync(&mut self, view: &View, own: &BTreeMap<String, u64>) {
@@ -216,6 +218,15 @@ impl Service {
                 format!("{name} does not follow on {node}: {why}")
             },
         })
+    }
+
+    fn warnings(&self, view: &View, state: &State) -> Vec<Problem> {
+        let of_check = state.check.iter().flat_map(|it| &it.warnings);
+        let problem = |text| Problem {
+            reason: SERVICE_WARNING.into(),
+            message: format!("{} on {}: {text}", self.name, view.own().name),
+        };
+        state.warning.iter().chain(of_check).map(problem).collect()
     }
 
     /// Positions are compared only while no node is active: until then they change, and each node reads its own at another moment.

@@ -39,8 +39,12 @@ pub struct State {
     pub is_met: bool,
     /// Why the last command has failed.
     pub failure: Option<String>,
+    /// Of a `lead` or `follow` of the last hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
+/// Writes one message.
 pub async fn write_line(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,

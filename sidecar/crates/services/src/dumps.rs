@@ -21,8 +21,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::commands;
 use super::protocol::write_line;
-use super::runner;
 
 /// A dump has all of a database, so only those who can read the heartbeat key may connect.
 pub const SOCKET: &str = "/run/pbx-ha-services/dumps";
@@ -42,14 +42,17 @@ pub(super) enum Answer {
 
 /// A service's data, ready to be read.
 #[derive(Debug)]
-pub(crate) struct Dump {
+pub struct Dump {
+    /// Its name.
     pub service: String,
+    /// The length of `content`.
     pub bytes: u64,
+    /// The output of its `backup`.
     pub content: BlockingStream,
 }
 
 /// Has the runner dump `service`. `None` for a service without data; the error says why there is no dump.
-pub(crate) async fn request(service: &str) -> Result<Option<Dump>, String> {
+pub async fn request(service: &str) -> Result<Option<Dump>, String> {
     let stream = UnixStream::connect(SOCKET).await.map_err(|error| {
         format!("pbx-ha-services does not answer ({error}): systemctl restart pbx-ha-services")
     })?;
@@ -102,7 +105,7 @@ async fn answer(mut stream: UnixStream, services: &[RoleService]) -> io::Result<
     let name = timeout(REQUEST_TIMEOUT, read_line(&mut stream)).await??;
     let dumped = match services.iter().find(|it| it.name.as_bytes() == name) {
         Some(service) => tokio::select! {
-            dumped = runner::dump(service) => dumped,
+            dumped = commands::dump(service) => dumped,
             // The sidecar has given up: the command is killed.
             _ = stream.read_u8() => return Ok(()),
         },

@@ -1,0 +1,117 @@
+//! `acknowledge REASON`: accepts the present warnings of that reason, by adding them to a file among Asterisk's.
+
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+use pbx_crds::acknowledged::{Acknowledged, FILE, REASONS, line_of};
+use pbx_crds::report::Problem;
+use serde_json::{Value, json};
+
+use super::apply::holder_of_files;
+use super::history::reached;
+use crate::Outcome;
+use crate::action::Done;
+use crate::cluster::Cluster;
+use crate::cluster::resource::Resource;
+use crate::cluster::server::Server;
+use crate::options::Options;
+
+#[derive(Args)]
+pub struct Arguments {
+    /// As `status` shows it
+    #[arg(value_parser = PossibleValuesParser::new(REASONS))]
+    reason: String,
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let (cluster, reason) = (Cluster::one(options, None)?, &arguments.reason);
+    let (statuses, mut lines) = (cluster.statuses(), String::new());
+    for report in reached(&statuses).map(|it| &it.report) {
+        let of_data = report
+            .data_problems
+            .iter()
+            .map(|it| it.to_problem(&report.node));
+        let all = of_data
+            .chain(report.problem.clone())
+            .chain(report.asterisk.problem(&report.node));
+        for problem in all.filter(|it: &Problem| it.reason == *reason) {
+            if !Acknowledged::parse(&lines).covers(&problem) {
+                lines = lines + &line_of(&problem) + "\n";
+            }
+        }
+    }
+    ensure!(!lines.is_empty(), "no node reports {reason}");
+    let place = match &cluster {
+        Cluster::Servers(server) => {
+            append_on_server(server, &cluster.active()?.report.node, &lines)?
+        }
+        Cluster::Kubernetes(resource) => append_in_resource(resource, &lines)?,
+    };
+    Done::print(
+        options,
+        format!(
+            "{lines}This is added to {place}, and is no problem once that file is applied. It returns if its message changes, or if you delete the line."
+        ),
+    )
+}
+
+fn append_on_server(server: &Server, active: &str, lines: &str) -> Result<String> {
+    let Some(folder) = &server.config.asterisk.managed_dir else {
+        bail!(
+            "without asterisk.managedDir, add this to a file {FILE} among Asterisk's files, on every server:\n{lines}"
+        );
+    };
+    ensure!(
+        server.node == active,
+        "Asterisk's files are edited on the active: run this on {active}"
+    );
+    let path = folder.join(FILE);
+    // As Asterisk's user, who could have made that name a link.
+    let mut tee = Command::new("setpriv");
+    tee.args([
+        "--reuid=asterisk",
+        "--regid=asterisk",
+        "--init-groups",
+        "tee",
+        "--append",
+    ]);
+    let mut tee = tee
+        .arg(&path)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .context("cannot run setpriv: install util-linux")?;
+    // The last line may lack its end.
+    let _ = write!(tee.stdin.take().context("its input is piped")?, "\n{lines}");
+    ensure!(
+        tee.wait()?.success(),
+        "cannot write {}: run this as root",
+        path.display()
+    );
+    Ok(path.display().to_string())
+}
+
+fn append_in_resource(resource: &Resource, lines: &str) -> Result<String> {
+    let by_hand = || format!("add this to a file {FILE} among Asterisk's files yourself:\n{lines}");
+    let (kind, name, field) =
+        holder_of_files(&resource.object["spec"]["asterisk"]["config"]).with_context(by_hand)?;
+    let holder: Value = resource
+        .kubectl
+        .json(&["get", kind, name])
+        .with_context(by_hand)?;
+    let mut earlier = holder["data"][FILE].as_str().unwrap_or_default().to_owned();
+    if kind == "secret" {
+        earlier = String::from_utf8_lossy(&STANDARD.decode(earlier)?).into_owned();
+    }
+    let text = format!("{}\n{lines}", earlier.trim_end());
+    resource
+        .kubectl
+        .patch(kind, name, &json!({field: {FILE: text.trim_start()}}))
+        .with_context(by_hand)?;
+    Ok(format!("{FILE} in the {kind} {name}"))
+}

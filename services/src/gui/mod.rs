@@ -1,0 +1,187 @@
+//! All that is particular to FreePBX and Issabel (docs/freepbx.md).
+//!
+//! | verb | does |
+//! |---|---|
+//! | `detect` | prints the lines `name`, `folder`, `unit`, `change` and `warning`. Exit 1: there is no such GUI |
+//! | `init` | prepares the first server, and prints a [`bundle`] for the others |
+//! | `join [--check]` | prepares another server from that bundle. `--check` only looks for what it lacks |
+//! | `check`, `lead`, `follow [ADDRESS]` | the contract of a service, for the [`crontab`]; also [`daemons`], [`second_asterisk`] and [`protections`] |
+//! | `apply` | after a restore: sets the [`settings`] that a cluster needs, and has FreePBX write Asterisk's files |
+//! | `leave` | gives the server back to the GUI |
+//!
+//! The GUI runs as `asterisk`, so its files and its settings are not trusted: root runs none of them, and reaches them only through [`user`].
+
+mod bundle;
+mod crontab;
+mod daemons;
+mod edits;
+pub mod fwconsole;
+mod init;
+mod join;
+mod packages;
+mod protections;
+mod second_asterisk;
+mod settings;
+mod user;
+
+use std::fs;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+
+use self::crontab::Crontab;
+use self::settings::{DIALPLAN, FREEPBX, Gui, Settings};
+use crate::Usage;
+use crate::system::{self, PRIVATE, warn};
+
+const USAGE: &str =
+    "gui detect | init | join [--check] | check | lead | follow [ADDRESS] | apply | leave";
+/// Names that begin with `pbx-ha-` are the sidecar's own, and are not replicated.
+const REPLICATED: &str = "/var/lib/asterisk/gui-jobs";
+/// Root's: the mark of a server that is set up, and whatever was replaced.
+const STATE: &str = "/var/lib/pbx-ha-gui";
+/// Empty if 0.3.0 has set the server up, which left `FastAGI` on; otherwise [`FORMAT`].
+const SET_UP: &str = "/var/lib/pbx-ha-gui/set-up";
+const FORMAT: &[u8] = b"2\n";
+const RUN: &str = "/run/pbx-ha-gui";
+/// The stamp of the last dialplan that was found without `FastAGI`.
+const DIALPLAN_SEEN: &str = "/run/pbx-ha-gui/dialplan";
+const APACHE: &str = "apache2.service";
+/// Not replicated. Apply puts the modules' prompts there, so they must be asterisk's wherever they are on the first server.
+const SOUNDS: [&str; 3] = [
+    "/usr/share/asterisk/sounds",
+    "/usr/share/asterisk/moh",
+    "/usr/local/share/asterisk/sounds",
+];
+
+pub fn run(arguments: &[&str]) -> Result<ExitCode> {
+    if let ["check" | "lead" | "follow" | "apply", ..] = arguments {
+        ensure!(
+            is_set_up(),
+            "this server's GUI is not set up for pbx-ha. 'pbxctl init' or 'pbxctl join' does that"
+        );
+    }
+    match arguments {
+        ["detect"] => match Gui::find() {
+            Some(gui) => init::detect(gui),
+            None => return Ok(ExitCode::FAILURE),
+        },
+        ["init"] => init::init(),
+        ["join"] => join::join(),
+        ["join", "--check"] => join::check(),
+        ["check"] => check(),
+        ["lead"] => Crontab::lock()?.lead(),
+        ["follow"] | ["follow", _] => Crontab::lock()?
+            .follow()
+            .and_then(|()| daemons::end_strays()),
+        ["apply"] => apply(),
+        ["leave"] => leave(),
+        _ => bail!(Usage(USAGE)),
+    }
+    .map(|()| ExitCode::SUCCESS)
+}
+
+fn is_set_up() -> bool {
+    system::exists(SET_UP)
+}
+
+fn mark_set_up() -> Result<()> {
+    system::put(SET_UP, PRIVATE, FORMAT)
+}
+
+fn check() -> Result<()> {
+    let crontab = Crontab::lock()?;
+    let is_leader = crontab::is_leader();
+    let mut warnings = Vec::new();
+    if is_leader {
+        warnings.extend([
+            crontab.lead().map(|()| None),
+            fastagi_warning(),
+            Ok(daemons::warning()),
+        ]);
+    } else {
+        // A crontab from before the boot, or of a `lead` that was killed. Called a leader's, it would never be renewed.
+        crontab.follow().and_then(|()| daemons::end_strays())?;
+    }
+    warnings.push(second_asterisk::end(is_leader));
+    warnings.push(protections::warning(is_leader));
+    // A server of 0.3.0 lacks it.
+    warnings.push(fwconsole::install().map(|()| None));
+    let mut fields = vec![(
+        "role",
+        if is_leader { "leader" } else { "follower" }.to_owned(),
+    )];
+    let warnings = warnings
+        .into_iter()
+        .filter_map(|it| it.unwrap_or_else(|error| Some(format!("{error:#}"))));
+    fields.extend(warnings.map(|it| ("warning", it)));
+    system::print_fields(&fields)?;
+    // Otherwise a move of the role would leave the GUI unreachable without a word.
+    let is_enabled = system::exists(format!(
+        "/etc/systemd/system/multi-user.target.wants/{APACHE}"
+    ));
+    ensure!(
+        !is_enabled || system::systemctl(&["is-active", APACHE]).is_ok(),
+        "Apache does not run: systemctl start apache2"
+    );
+    Ok(())
+}
+
+/// On a leader. What 0.3.0 has left is mended; what the owner switches on later is only told.
+fn fastagi_warning() -> Result<Option<String>> {
+    let stamp = crontab::stamp(&[DIALPLAN]);
+    if Gui::find() != Some(FREEPBX) || fs::read_to_string(DIALPLAN_SEEN).is_ok_and(|it| it == stamp)
+    {
+        return Ok(None);
+    }
+    if fs::read(SET_UP)?.is_empty() {
+        Settings::open(FREEPBX)?.switch_fastagi_off()?;
+        return mark_set_up().map(|()| None);
+    }
+    if user::read(DIALPLAN)?
+        .as_deref()
+        .and_then(edits::without_fastagi)
+        .is_some()
+    {
+        return Ok(Some(
+            "after a failover, ring groups and Follow Me fail until Node.js has started: run fwconsole setting LAUNCH_AGI_AS_FASTAGI 0, and press Apply Config".into(),
+        ));
+    }
+    fs::write(DIALPLAN_SEEN, stamp)?;
+    Ok(None)
+}
+
+fn apply() -> Result<()> {
+    Settings::open(Gui::find().context("this server has neither FreePBX nor Issabel")?)?.adapt()?;
+    let Some(fwconsole) = fwconsole::original() else {
+        warn("press Apply in the GUI");
+        return Ok(());
+    };
+    // It prints its errors to its standard output.
+    let ended = user::command(fwconsole).arg("reload").output()?;
+    let said = String::from_utf8_lossy(&ended.stdout);
+    let last = said
+        .lines()
+        .rfind(|it| !it.trim().is_empty())
+        .unwrap_or_default();
+    ended.status.success().then_some(()).ok_or_else(|| {
+        anyhow!("fwconsole reload has failed: {last}. Press Apply Config in the GUI")
+    })
+}
+
+fn leave() -> Result<()> {
+    if !is_set_up() {
+        return Ok(());
+    }
+    let crontab = Crontab::lock()?;
+    if let Err(error) = crontab.lead() {
+        warn(&format!(
+            "the jobs of the user asterisk are not installed ({error:#}). They are in {REPLICATED}/crontab"
+        ));
+    }
+    fwconsole::uninstall()?;
+    if let Some(gui) = Gui::find() {
+        Settings::open(gui)?.undo()?;
+    }
+    system::remove(SET_UP).and_then(|()| crontab.forget())
+}

@@ -1,0 +1,256 @@
+//! The GUI's settings in its database, and those that a cluster needs.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+
+use super::edits::{self, HOOK};
+use super::{STATE, user};
+use crate::mariadb::connection::{Connection, literal, quoted};
+use crate::system::{self, PRIVATE, warn};
+
+/// FreePBX writes it at each Apply.
+pub const DIALPLAN: &str = "/etc/asterisk/extensions_additional.conf";
+const FASTAGI: &str = "LAUNCH_AGI_AS_FASTAGI";
+const POST_RELOAD: &str = "POST_RELOAD";
+/// With `FastAGI`, ring groups and Follow Me fail until Node.js runs. Without batches, calls wait for a MariaDB that hangs.
+const NEEDED: [(&str, &str); 4] = [
+    (FASTAGI, "0"),
+    ("CDR_BATCH", "1"),
+    ("CDR_BATCH_SIZE", "1"),
+    ("CDR_BATCH_TIME", "1"),
+];
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Gui {
+    pub name: &'static str,
+    conf: &'static str,
+    table: &'static str,
+}
+
+pub const FREEPBX: Gui = Gui {
+    name: "FreePBX",
+    conf: "/etc/freepbx.conf",
+    table: "freepbx_settings",
+};
+pub const ISSABEL: Gui = Gui {
+    name: "Issabel",
+    conf: "/etc/issabelpbx.conf",
+    table: "issabelpbx_settings",
+};
+
+impl Gui {
+    pub fn find() -> Option<Self> {
+        [ISSABEL, FREEPBX]
+            .into_iter()
+            .find(|it| Path::new(it.conf).exists())
+    }
+}
+
+pub struct Settings {
+    pub gui: Gui,
+    database: String,
+    connection: Connection,
+}
+
+/// Lines `NAME=VALUE` with what [`NEEDED`] has replaced on this server.
+fn earlier_values_file() -> String {
+    format!("{STATE}/earlier-settings")
+}
+
+impl Settings {
+    pub fn open(gui: Gui) -> Result<Self> {
+        let (
+            conf,
+            Gui {
+                name, conf: path, ..
+            },
+        ) = (user::read_text(gui.conf)?, gui);
+        let host = edits::conf_value(&conf, "AMPDBHOST").unwrap_or("localhost");
+        ensure!(
+            ["localhost", "127.0.0.1", "::1"].contains(&host),
+            "{name}'s database is on {host} (AMPDBHOST in {path}), and only a MariaDB on this server can be replicated. Move it here, and name localhost"
+        );
+        let database = edits::conf_value(&conf, "AMPDBNAME")
+            .unwrap_or("asterisk")
+            .to_owned();
+        let opened = Connection::with_timeout(Some(TIMEOUT)).and_then(|mut connection| {
+            // The standbys need these changes too.
+            connection.run("SET sql_log_bin = 1")?;
+            let mut settings = Self {
+                gui,
+                database,
+                connection,
+            };
+            settings.get(POST_RELOAD).map(|_| settings)
+        });
+        opened.map_err(|error| anyhow!("{name}'s settings cannot be read: {error:#}. See that 'mariadb' works for root without a password"))
+    }
+
+    /// A view in the table's place would run the GUI's functions as MariaDB's root. The lock keeps it a table until the end.
+    fn locked<T>(
+        &mut self,
+        lock: &str,
+        work: impl FnOnce(&mut Connection, &str) -> Result<T>,
+    ) -> Result<T> {
+        let table = format!("{}.{}", quoted(&self.database), self.gui.table);
+        self.connection
+            .run(&format!("LOCK TABLES {table} {lock}"))?;
+        let is_view: bool = self.connection.row(&format!(
+            "SELECT EXISTS (SELECT 1 FROM information_schema.views WHERE table_schema = {} AND table_name = '{}')",
+            literal(&self.database),
+            self.gui.table
+        ))?;
+        ensure!(
+            !is_view,
+            "{} is a view, and must be a table",
+            self.gui.table
+        );
+        let result = work(&mut self.connection, &table)?;
+        self.connection.run("UNLOCK TABLES").map(|()| result)
+    }
+
+    /// `None` if the GUI has no such setting.
+    pub fn get(&mut self, keyword: &str) -> Result<Option<String>> {
+        self.locked("READ", |connection, table| {
+            Ok(connection
+                .rows(&format!(
+                    "SELECT IFNULL(value, '') FROM {table} WHERE keyword = '{keyword}'"
+                ))?
+                .pop())
+        })
+    }
+
+    fn set(&mut self, keyword: &str, value: &str) -> Result<()> {
+        // Root can write to a standby's database, which would then be copied afresh. Outside of a cluster, it is read-only after an earlier `init`.
+        ensure!(
+            self.connection.status()?.is_writable || !system::exists(system::SIDECAR_FILE),
+            "MariaDB is read-only, so {}'s settings cannot be changed. Repeat this when it takes writes",
+            self.gui.name
+        );
+        self.locked("WRITE", |connection, table| {
+            connection.run(&format!(
+                "UPDATE {table} SET value = {} WHERE keyword = '{keyword}'",
+                literal(value)
+            ))
+        })
+    }
+
+    /// `POST_RELOAD` with the hook, if it lacks that.
+    fn wanted_hook(&mut self) -> Result<Option<String>> {
+        let name = self.gui.name;
+        let present = self.get(POST_RELOAD)?;
+        let present = present.with_context(|| {
+            format!("{name} has no setting {POST_RELOAD}. Complete or upgrade its installation")
+        })?;
+        let wanted = edits::with_hook(&present)
+            .filter(|it| system::text_of(&["sh", "-n", "-c", it]).is_ok());
+        let wanted = wanted.with_context(|| {
+            format!("no command can be added to {name}'s setting {POST_RELOAD} as it is. Put its commands into a script, and name only that")
+        })?;
+        Ok((wanted != present).then_some(wanted))
+    }
+
+    /// The present value of each of [`NEEDED`] that differs.
+    fn differing(&mut self) -> Result<Vec<(&'static str, String)>> {
+        let mut differing = Vec::new();
+        for (keyword, needed) in NEEDED {
+            differing.extend(
+                self.get(keyword)?
+                    .filter(|it| it != needed)
+                    .map(|it| (keyword, it)),
+            );
+        }
+        Ok(differing)
+    }
+
+    /// The file with the options of `[general]` in cdr.conf, and its new text if it needs one. FreePBX writes its own from the settings; Issabel has no
+    /// such settings.
+    fn records_file(&mut self) -> Result<(&'static str, Option<Vec<u8>>)> {
+        const GENERATED: &str = "/etc/asterisk/cdr_general_additional.conf";
+        let is_generated = self.get("CDR_BATCH")?.is_some() && system::exists(GENERATED);
+        let file = if is_generated {
+            GENERATED
+        } else {
+            "/etc/asterisk/cdr.conf"
+        };
+        let present = user::read(file)?.unwrap_or_default();
+        Ok((
+            file,
+            Some(edits::batched(&present, is_generated))
+                .filter(|it| edits::lines_differ(it, &present)),
+        ))
+    }
+
+    /// What [`Self::adapt`] would do, in sentences.
+    pub fn changes(&mut self) -> Result<Vec<String>> {
+        let (name, differing) = (self.gui.name, self.differing()?);
+        let hook = self.wanted_hook()?;
+        let hook = hook.map(|it| format!("{name}'s setting {POST_RELOAD} becomes '{it}', so that Apply reaches Asterisk and the other servers."));
+        let fastagi = differing.iter().any(|(keyword, _)| *keyword == FASTAGI).then(|| {
+            format!("{name}'s setting {FASTAGI} is switched off, also in its dialplan, so that no ring group waits for Node.js after a failover.")
+        });
+        let (file, text) = self.records_file()?;
+        let records = (text.is_some() || differing.iter().any(|(keyword, _)| *keyword != FASTAGI))
+            .then(|| format!("Call records are written in batches of one ({file}), so that calls do not wait for a MariaDB that hangs."));
+        Ok([hook, fastagi, records].into_iter().flatten().collect())
+    }
+
+    /// Changes the settings, and Asterisk's files as an Apply would. An Apply itself would also release what the owner has only saved.
+    pub fn adapt(&mut self) -> Result<()> {
+        let differing = self.differing()?;
+        if !system::exists(earlier_values_file()) {
+            let lines: Vec<_> = differing
+                .iter()
+                .map(|(keyword, value)| format!("{keyword}={}\n", system::one_line(value)))
+                .collect();
+            system::put(earlier_values_file(), PRIVATE, lines.concat().as_bytes())?;
+        }
+        for (keyword, needed) in NEEDED {
+            if differing.iter().any(|(it, _)| *it == keyword) {
+                self.set(keyword, needed)?;
+            }
+        }
+        if let (file, Some(text)) = self.records_file()? {
+            user::write(file, &text)?;
+        }
+        self.switch_fastagi_off()?;
+        self.wanted_hook()?
+            .map_or(Ok(()), |it| self.set(POST_RELOAD, &it))
+    }
+
+    pub fn switch_fastagi_off(&mut self) -> Result<()> {
+        if self.get(FASTAGI)?.is_some_and(|it| it != "0") {
+            self.set(FASTAGI, "0")?;
+        }
+        let dialplan = user::read(DIALPLAN)?
+            .as_deref()
+            .and_then(edits::without_fastagi);
+        dialplan.map_or(Ok(()), |it| user::write(DIALPLAN, &it))
+    }
+
+    /// Asterisk's files follow at the next Apply, and work as they are until then.
+    pub fn undo(&mut self) -> Result<()> {
+        let present = self.get(POST_RELOAD)?.unwrap_or_default();
+        if present.ends_with(HOOK) {
+            self.set(POST_RELOAD, edits::without_hook(&present))?;
+        } else if present.contains(HOOK) {
+            warn(&format!(
+                "{}'s setting {POST_RELOAD} was edited. Take '{HOOK}' out of it in the advanced settings",
+                self.gui.name
+            ));
+        }
+        let earlier = std::fs::read_to_string(earlier_values_file()).unwrap_or_default();
+        for (keyword, value) in earlier.lines().filter_map(|it| it.split_once('=')) {
+            let needed = NEEDED.into_iter().find(|(it, _)| *it == keyword);
+            if let Some((keyword, needed)) = needed
+                && self.get(keyword)?.as_deref() == Some(needed)
+            {
+                self.set(keyword, value)?;
+            }
+        }
+        system::remove(earlier_values_file())
+    }
+}

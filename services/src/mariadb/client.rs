@@ -1,0 +1,200 @@
+//! MariaDB's own programs `mariadb` and `mariadb-dump`: for dumps, and for sessions at another server.
+//!
+//! The library has no part in those sessions. The cluster's certificate is its own authority, which rustls refuses, and the library takes no verifier.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::IpAddr;
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::str::FromStr;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+
+use super::connection::literal;
+use super::files::SETTINGS;
+use crate::system;
+
+/// The programs have no limit for a server that falls silent.
+pub const SILENCE_LIMIT: Duration = Duration::from_mins(1);
+/// For a question that a working server answers at once.
+const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+/// No answer of ours has such a line: all are numbers, positions or hexadecimal.
+const END: &str = "end of answer";
+const MAX_ERROR_LENGTH: usize = 300;
+
+/// A server, as the programs reach it.
+#[derive(Clone, Copy)]
+pub enum Target<'a> {
+    /// As root.
+    Socket(&'a str),
+    /// As the account for replication, with TLS.
+    Address(IpAddr),
+}
+
+impl Target<'_> {
+    pub fn command(self, program: &str) -> Command {
+        let mut command = system::command(program);
+        match self {
+            Self::Socket(path) => command
+                .args([
+                    "--no-defaults",
+                    "--protocol=socket",
+                    "--user=root",
+                    "--skip-ssl",
+                ])
+                .arg(format!("--socket={path}")),
+            Self::Address(address) => command
+                .arg(format!("--defaults-file={SETTINGS}/client.cnf"))
+                .arg(format!("--host={address}")),
+        };
+        command.args(["--default-character-set=utf8mb4", "--max-allowed-packet=1G"]);
+        command
+    }
+
+    /// `mariadb`, which reads statements from a pipe. `--binary-mode` switches its own commands off, such as that for a shell.
+    pub fn client(self) -> Command {
+        let mut command = self.command("mariadb");
+        command.args([
+            "--batch",
+            "--skip-column-names",
+            "--binary-mode",
+            "--skip-reconnect",
+        ]);
+        command
+            .args(["--connect-timeout=5", "--local-infile=0"])
+            .stdin(Stdio::piped());
+        command
+    }
+}
+
+/// One of the programs, which is killed when this is dropped.
+pub struct Running {
+    pub child: Child,
+    error: Option<JoinHandle<String>>,
+}
+
+impl Running {
+    pub fn start(command: &mut Command) -> Result<Self> {
+        let program = command.get_program().to_string_lossy().into_owned();
+        let child = command.stderr(Stdio::piped()).spawn();
+        let mut child =
+            child.with_context(|| format!("cannot run {program}: install mariadb-client"))?;
+        let messages = BufReader::new(child.stderr.take().context("its standard error is piped")?);
+        // It also prints the statement that failed, which can hold a password or a call record.
+        let error = thread::spawn(move || {
+            let lines = messages.split(b'\n').map_while(Result::ok);
+            let errors = lines.filter(|it| it.starts_with(b"ERROR") || it.starts_with(b"mariadb"));
+            let last = errors.last().unwrap_or_default();
+            String::from_utf8_lossy(&last[..last.len().min(MAX_ERROR_LENGTH)]).into_owned()
+        });
+        Ok(Self {
+            child,
+            error: Some(error),
+        })
+    }
+
+    /// Closes its input, and waits for its end.
+    pub fn finish(&mut self) -> Result<()> {
+        let status = self.child.wait()?;
+        match self.error.take().and_then(|it| it.join().ok()) {
+            _ if status.success() => Ok(()),
+            Some(error) if !error.is_empty() => bail!(error),
+            _ => bail!("MariaDB's client has ended with {status}"),
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// One connection, which ends at the first error.
+pub struct Session {
+    client: Running,
+    input: ChildStdin,
+    lines: Receiver<Vec<u8>>,
+}
+
+impl Session {
+    pub fn open(target: Target<'_>) -> Result<Self> {
+        let mut command = target.client();
+        let mut client = Running::start(
+            command
+                .args(["--quick", "--unbuffered"])
+                .stdout(Stdio::piped()),
+        )?;
+        let pipes = client.child.stdin.take().zip(client.child.stdout.take());
+        let (input, output) = pipes.context("its input and output are piped")?;
+        let (sender, lines) = mpsc::sync_channel(1024);
+        thread::spawn(move || {
+            let mut lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
+            lines.try_for_each(|line| sender.send(line))
+        });
+        Ok(Self {
+            client,
+            input,
+            lines,
+        })
+    }
+
+    /// Runs one statement, and hands on each row, whose columns are separated by tabs.
+    pub fn each_row(
+        &mut self,
+        statement: &str,
+        take: impl FnMut(&str) -> Result<()>,
+    ) -> Result<()> {
+        self.exchange(statement, SILENCE_LIMIT, take)
+    }
+
+    pub fn run(&mut self, statement: &str) -> Result<()> {
+        self.each_row(statement, |_| Ok(()))
+    }
+
+    /// The rows of a quick query.
+    pub fn rows(&mut self, query: &str) -> Result<Vec<String>> {
+        let mut rows = Vec::new();
+        self.exchange(query, ANSWER_LIMIT, |row| {
+            rows.push(row.to_owned());
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
+    /// The only value of a quick query.
+    pub fn value<T: FromStr>(&mut self, query: &str) -> Result<T> {
+        let value = self.rows(query)?.pop().and_then(|it| it.parse().ok());
+        value.context("its answer has another form than expected: see that all servers run Debian's MariaDB, in the same version")
+    }
+
+    fn exchange(
+        &mut self,
+        statement: &str,
+        limit: Duration,
+        mut take: impl FnMut(&str) -> Result<()>,
+    ) -> Result<()> {
+        // The program splits its input by rules of its own, so it sees no name that a user has chosen. One that has ended says why below.
+        let text = format!(
+            "EXECUTE IMMEDIATE {};\nSELECT '{END}';\n",
+            literal(statement)
+        );
+        let _ = self.input.write_all(text.as_bytes());
+        loop {
+            match self.lines.recv_timeout(limit) {
+                Ok(line) if line == END.as_bytes() => return Ok(()),
+                Ok(line) => take(&String::from_utf8_lossy(&line))?,
+                Err(RecvTimeoutError::Timeout) => bail!("no answer for {} s", limit.as_secs()),
+                Err(RecvTimeoutError::Disconnected) => {
+                    return self
+                        .client
+                        .finish()
+                        .and(Err(anyhow!("the connection has ended")));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! MariaDB as a service that follows the role (docs/reference/mariadb.md).
+//!
+//! Reading order: [`gtid`], [`history`] (what to do with two histories), [`procedure`] (the order of the steps) and [`status`] (what `check` prints),
+//! which do no IO; [`files`], [`connection`] and [`client`]; [`server`] (the steps), with [`dump`], [`trial`], [`records`], [`events`] and
+//! [`accounts`]; [`backup`]; [`setup`], with [`prerequisites`], [`secrets`] and [`settings`].
+//!
+//! Any account of the database chooses names and the text of errors. So a name enters a statement only in backticks or in hexadecimal.
+
+mod accounts;
+mod backup;
+mod client;
+pub mod connection;
+mod dump;
+mod events;
+mod files;
+mod gtid;
+mod history;
+mod prerequisites;
+mod procedure;
+mod records;
+mod secrets;
+mod server;
+mod settings;
+mod setup;
+#[cfg(test)]
+mod simulation;
+mod status;
+mod trial;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+
+use self::connection::Connection;
+use self::files::{GOAL, Marks, SETTINGS};
+use self::prerequisites::parse_address;
+use self::server::Server;
+use crate::{Usage, system};
+
+const USAGE: &str = "mariadb check | lead | follow [ADDRESS] | backup | restore | leave | init OWN_ADDRESS OTHER_ADDRESS... | join OWN_ADDRESS | init --check | join --check";
+/// Two attempts fit into the runner's limit.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub fn run(arguments: &[&str]) -> Result<ExitCode> {
+    if let ["check" | "lead" | "follow" | "backup" | "restore", ..] = arguments {
+        files::require_set_up()?;
+    }
+    match arguments {
+        // An import ends all other connections.
+        ["check"] => check().or_else(|_| check()),
+        ["lead"] => files::lock().and_then(|_lock| procedure::lead(&mut Server::open(None)?)),
+        ["follow"] => server::refuse_writes(),
+        ["follow", address] => follow(address),
+        ["backup"] => backup::backup(),
+        ["restore"] => backup::restore(),
+        ["init" | "join", "--check"] => prerequisites::check_server().map(drop),
+        ["init", addresses @ ..] if addresses.len() >= 2 => setup::init(
+            &addresses
+                .iter()
+                .map(|it| parse_address(it))
+                .collect::<Result<Vec<_>>>()?,
+        ),
+        ["join", address] => setup::join(parse_address(address)?),
+        ["leave"] => setup::leave(),
+        _ => bail!(Usage(USAGE)),
+    }
+    .map(|()| ExitCode::SUCCESS)
+}
+
+fn check() -> Result<()> {
+    let mut own = Connection::with_timeout(Some(CHECK_TIMEOUT))?;
+    let status = own.status()?;
+    // The settings of 0.3.0 lack it, and are written only by `init` and `join`.
+    let needed: Vec<(String, u64)> =
+        own.rows("SHOW GLOBAL VARIABLES LIKE 'slave_connections_needed_for_purge'")?;
+    if needed.iter().any(|(_, count)| *count > 0) {
+        own.run("SET GLOBAL slave_connections_needed_for_purge = 0")?;
+    }
+    let goal = std::fs::read_to_string(GOAL)
+        .ok()
+        .and_then(|it| it.trim().parse().ok());
+    let mut fields = status.report(Marks(status.datadir.clone()).data(), goal.unwrap_or(0));
+    fields.extend(files::set_aside_message().map(|it| ("setAside", it)));
+    system::print_fields(&fields)
+}
+
+fn follow(address: &str) -> Result<()> {
+    server::refuse_writes()?;
+    let address = parse_address(address)?;
+    ensure!(
+        files::servers()?.contains(&address),
+        "{address} is not in {SETTINGS}/servers. Run init with all addresses, and join again"
+    );
+    ensure!(
+        files::setting("address")?.parse() != Ok(address),
+        "{address} is this server's own address"
+    );
+    let _lock = files::lock()?;
+    procedure::follow(&mut Server::open(Some(address))?)
+}

@@ -1,0 +1,165 @@
+//! sip.conf, which Asterisk reads up to release 20. Pure.
+//!
+//! A standby's copy has neither peers nor registrations. Its peers would be unreachable behind the fence, and their timers would delete the registrations
+//! that replication brings. At a promotion `chan_sip` makes each peer anew, and takes its address from AstDB (`reg_source_db` in `chan_sip.c`).
+
+use pbx_crds::service::Protocol;
+use pbx_crds::sidecar_config::FencedPorts;
+
+use super::parser;
+use super::sources::Files;
+use super::transports::{host_of, port_in};
+use super::tree::{LineKind, OnUnresolved, Section, Tree};
+use super::trunks::{self, RoleFiles, Trunks};
+
+pub(super) const SIP: &str = "sip.conf";
+/// The options that open a socket. TCP and TLS take the address of UDP unless they have their own, and so does RTP.
+pub(super) const BIND_OPTIONS: [&str; 5] = [
+    "bindaddr",
+    "udpbindaddr",
+    "tcpbindaddr",
+    "tlsbindaddr",
+    "rtpbindaddr",
+];
+
+fn is_peer(section: &Section) -> bool {
+    !section.is_template
+        && !["general", "authentication"]
+            .iter()
+            .any(|it| section.name.eq_ignore_ascii_case(it))
+}
+
+/// sip.conf, if it has a peer or a registration. FreePBX keeps an empty one, also for an Asterisk that has no such module.
+fn load_used(files: &Files) -> Option<Tree> {
+    let tree = Tree::load(files, SIP, OnUnresolved::Ignore).ok()?;
+    let registers = tree
+        .section("general")
+        .is_some_and(|it| it.values("register").next().is_some());
+    (registers || tree.sections.iter().any(is_peer)).then_some(tree)
+}
+
+pub(super) fn is_used(files: &Files) -> bool {
+    load_used(files).is_some()
+}
+
+/// Takes peers, registrations and subscriptions out of the standby's copy. Returns a warning if that cannot be done.
+pub(super) fn hold_back(role_files: &mut RoleFiles, trunks: Trunks) -> Option<String> {
+    let tree = load_used(&role_files.standby)?;
+    role_files.plan.has_chan_sip = true;
+    if trunks == Trunks::Untouched {
+        return None;
+    }
+    let cut = trunks::with_heirs(&tree, tree.sections.iter().map(is_peer).collect());
+    let blanked = trunks::blank_where(&mut role_files.standby, &tree, |location| {
+        match location.kind {
+            LineKind::Include {
+                opens_sections: true,
+            } => false,
+            _ => {
+                location.section.is_some_and(|it| cut[it])
+                    || ["register", "mwi"]
+                        .iter()
+                        .any(|name| trunks::is_variable(&tree, location, name))
+            }
+        }
+    });
+    blanked.err().map(|_| {
+        "sip.conf includes one file both into a peer and into [general] or a template, so its phones may be unreachable after a failover: give each a file of its own".into()
+    })
+}
+
+/// The ports at which it answers other machines.
+pub(super) fn ports(files: &Files) -> Vec<FencedPorts> {
+    let Some(tree) = load_used(files) else {
+        return Vec::new();
+    };
+    let option = |names: &[&str]| {
+        let variables = tree.section("general")?.variables.iter();
+        let mut values =
+            variables.filter(|(name, _)| names.iter().any(|it| name.eq_ignore_ascii_case(it)));
+        values.next_back().map(|(_, value)| &**value)
+    };
+    let udp = option(&["bindaddr", "udpbindaddr"]);
+    let udp_port = option(&["bindport"])
+        .and_then(|it| it.parse().ok())
+        .or(udp.and_then(port_in))
+        .unwrap_or(5060);
+    let is_on = |name| option(&[name]).is_some_and(parser::is_true);
+    let (tcp, tls) = (option(&["tcpbindaddr"]), option(&["tlsbindaddr"]));
+    let listeners = [
+        (true, Protocol::Udp, udp, udp_port),
+        (
+            is_on("tcpenable"),
+            Protocol::Tcp,
+            tcp.or(udp),
+            tcp.map_or(udp_port, |it| port_in(it).unwrap_or(5060)),
+        ),
+        (
+            is_on("tlsenable"),
+            Protocol::Tcp,
+            tls.or(udp),
+            tls.and_then(port_in).unwrap_or(5061),
+        ),
+    ];
+    let is_local = |bind: Option<&str>| bind.and_then(host_of).is_some_and(|it| it.is_loopback());
+    let open = listeners
+        .into_iter()
+        .filter(|(is_on, _, bind, _)| *is_on && !is_local(*bind));
+    open.map(|(_, protocol, _, port)| FencedPorts {
+        protocol,
+        port,
+        end_port: None,
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files(sip: &str) -> Files {
+        [(SIP, sip), ("peers.conf", "[102](phone)\nsecret=b\n")]
+            .map(|(name, text)| (name.to_owned(), text.into()))
+            .into()
+    }
+
+    #[test]
+    fn a_standby_keeps_only_the_general_settings_and_the_templates() {
+        let files = files(
+            "[general]\nregister => a:b@provider\nmwi => a@provider/1\nbindport=5160\n[phone](!)\ntype=friend\n[101](phone)\nsecret=a\n[like101](!,101)\n#include peers.conf\n",
+        );
+        let mut role_files =
+            trunks::split_by_role(files.clone(), Trunks::ActiveOnly, true).unwrap();
+        assert_eq!(hold_back(&mut role_files, Trunks::ActiveOnly), None);
+        let standby = Tree::load(&role_files.standby, SIP, OnUnresolved::Ignore).unwrap();
+        let sections: Vec<_> = standby
+            .sections
+            .iter()
+            .map(|it| (&*it.name, it.variables.len()))
+            .collect();
+        assert_eq!(sections, [("general", 1), ("phone", 1)]);
+        assert!(role_files.plan.has_chan_sip && role_files.active == files);
+    }
+
+    #[test]
+    fn ports_are_those_of_a_file_that_has_a_peer() {
+        let ports = |general: &str| {
+            let ports = ports(&files(&format!("[general]\n{general}\n")));
+            ports
+                .iter()
+                .map(FencedPorts::to_firewalld)
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        assert_eq!(ports("tcpenable=yes"), "");
+        assert_eq!(ports("[101]"), "5060/udp");
+        assert_eq!(
+            ports("udpbindaddr=[::]:5160\ntcpenable=yes\ntlsenable=yes\n[101]"),
+            "5160/udp 5160/tcp 5061/tcp"
+        );
+        assert_eq!(
+            ports("bindaddr=127.0.0.1\ntcpenable=yes\ntcpbindaddr=0.0.0.0\n[101]"),
+            "5060/tcp"
+        );
+    }
+}

@@ -1,0 +1,135 @@
+//! Fresh copies of MariaDB under the stand-in for a GUI, and the scripts of 0.3.0 beside today's program (docs/reference/mariadb.md).
+
+mod extended {
+    use pbx_tests::bare_hosts::Release;
+    use pbx_tests::systemd_server::{START_PACKAGES, Server};
+
+    use super::super::gui::{LEADS, start, wait_follows, wait_sql};
+    use super::super::office::Office;
+
+    const SET_ASIDE: &str = "ls /var/lib/pbx-ha-mariadb/set-aside-*";
+
+    /// Root's write on a standby makes its history differ.
+    fn write_on_standby(server: &Server, destination: &str) {
+        server
+            .sql(&format!(
+                "insert into asteriskcdrdb.cdr (dst) values ('{destination}')"
+            ))
+            .unwrap();
+    }
+
+    fn records(destination: &str) -> String {
+        format!("select count(*) from asteriskcdrdb.cdr where dst = '{destination}'")
+    }
+
+    #[test]
+    fn a_database_is_dropped_only_for_a_dump_that_imports() {
+        let office = start("sqlTrial");
+        let [first, second, _] = &office.servers;
+        let tables = "use asterisk; create table large (a longblob); insert into large values (repeat(x'ff', 50000000));
+            create table checked (a int check (a > 0)); set check_constraint_checks = 0; insert into checked values (0)";
+        first.sql(tables).unwrap();
+        wait_sql(&office, 1, "select count(*) from asterisk.checked", "1");
+        write_on_standby(second, "7");
+        office.wait_status("is not replaced, since the dump does not import: ERROR 4025");
+        assert_eq!(
+            second.sql("select length(a) from asterisk.large").unwrap(),
+            "50000000\n"
+        );
+        second
+            .run("journalctl -u pbx-ha-services | grep 'the database is set aside in'")
+            .unwrap();
+
+        let lax = "delete from asterisk.checked; set innodb_strict_mode = 0; create table asterisk.lax (a int) row_format = dynamic key_block_size = 4";
+        first.sql(lax).unwrap();
+        wait_sql(&office, 1, "select count(*) from asterisk.lax", "0");
+        wait_follows(&office, 1);
+        assert_eq!(
+            second.sql("select length(a) from asterisk.large").unwrap(),
+            "50000000\n"
+        );
+        wait_sql(&office, 1, &records("7"), "1");
+        assert_eq!(
+            second
+                .run(&format!(
+                    "{SET_ASIDE} | wc -l; test ! -e /var/lib/pbx-ha-mariadb-trial"
+                ))
+                .unwrap(),
+            "1\n"
+        );
+    }
+
+    #[test]
+    fn binary_logs_expire_on_a_standby_and_one_that_is_too_far_behind_is_copied_without_a_dump() {
+        let office = start("sqlExpire");
+        let [first, second, _] = &office.servers;
+        let expire = |at: usize| {
+            office.servers[at]
+                .sql("set global binlog_expire_logs_seconds = 1")
+                .unwrap();
+            let rotate = "first() { mariadb -BNe 'show binary logs' | head -n 1 | cut -f 1; }; before=$(first)";
+            let rotate = format!(
+                "{rotate}; for _ in 1 2; do mariadb -e 'flush local binary logs'; sleep 2; done; mariadb -e 'flush local binary logs'"
+            );
+            office.servers[at]
+                .run(&format!("{rotate}; test $(first) != $before"))
+                .unwrap();
+        };
+        expire(1);
+        second.power_off().unwrap();
+        first.add_extension(101).unwrap();
+        expire(0);
+        second.power_on().unwrap();
+        wait_sql(&office, 1, "select count(*) from asterisk.users", "2");
+        wait_follows(&office, 1);
+        second
+            .run(&format!(
+                "journalctl -u pbx-ha-services | grep 'replaced by a fresh copy'; ! {SET_ASIDE}"
+            ))
+            .unwrap();
+    }
+
+    #[test]
+    fn the_scripts_of_release_0_3_work_beside_the_program_and_are_upgraded() {
+        let office = Office::boot("sqlMixed");
+        let [first, second, _] = &office.servers;
+        for name in ["gui", "mariadb"] {
+            first
+                .receive(
+                    &Release::V0_3
+                        .sources()
+                        .unwrap()
+                        .join("packaging/services")
+                        .join(name),
+                )
+                .unwrap();
+        }
+        first.run("rm /usr/lib/pbx-ha/{gui,mariadb}; install gui mariadb /usr/lib/pbx-ha; rm gui mariadb").unwrap();
+        first
+            .install_gui()
+            .and_then(|()| second.run(START_PACKAGES))
+            .unwrap();
+        office.form_cluster();
+        for (active, standby) in [(0, 1), (1, 0)] {
+            office.wait(active, LEADS);
+            wait_follows(&office, standby);
+            write_on_standby(&office.servers[standby], &standby.to_string());
+            wait_sql(&office, active, &records(&standby.to_string()), "1");
+            office.wait(
+                standby,
+                "/usr/lib/pbx-ha/mariadb check | grep level=Current",
+            );
+            office.servers[standby]
+                .run(&format!("rm $({SET_ASIDE})"))
+                .unwrap();
+            office.wait(2, "pbxctl status --wait");
+            office.servers[active]
+                .run("pbxctl switchover --yes")
+                .unwrap();
+        }
+        first.run("grep -q agi://127.0.0.1/ /etc/asterisk/extensions_additional.conf; dpkg --install pbx-ha_*.deb").unwrap();
+        office.wait(0, "test -L /usr/lib/pbx-ha/gui; asterisk -rx 'dialplan show 600@from-internal' | grep 'AGI(dialparties'");
+        office.call("600").unwrap().hang_up().unwrap();
+        office.wait(2, "pbxctl status");
+    }
+}
