@@ -16,6 +16,7 @@
 //! | the sidecar's dialplan | expands variables, but not their values | foreign text stands only in variables |
 //! | targets of Goto and `GotoIf` | splits at `,` and `:`, and has no escape (`pbx_parseable_goto`) | `DialplanStep::target` refuses those |
 //! | dial strings | splits at `/` and `&` | `is_dial_safe` allows a list of characters; URI headers are percent-encoded |
+//! | `chan_sip`'s peers for `ChanIsAvail` | splits at `&`, `,` and `/` | `peer_of` allows a list of characters |
 //! | `Channel` and `CallerID` of a call record | splits at `@`, `/` and `<` | `sanitize` allows a list of characters |
 //! | words of a CLI command | splits at blanks and unquotes (`parse_args`) | [`cli_word`] |
 //! | keys and values of AstDB | runs SQL inside a CLI command | hexadecimal literals, in `astdb/queries.rs` |

@@ -114,7 +114,7 @@ mod extended {
                 Duration::from_secs(3),
                 || Ok(queue()?.contains("Not in use")),
             )
-            .unwrap();
+            .unwrap_or_else(|error| panic!("{error}: {:?}", queue()));
             for extension in ["201", "202", "700"] {
                 call(&hosts, CHAN_SIP, extension)
                     .unwrap()
