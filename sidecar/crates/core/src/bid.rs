@@ -204,6 +204,10 @@ impl Node {
     /// Drops the bid and releases all voters. Asterisk must not be serving under it (R4).
     pub(crate) fn drop_bid(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let Some(bid) = self.bid.take() else { return };
+        // Otherwise the peers would report the release as a lost quorum.
+        if self.is_leaving() {
+            self.send_to_others(now, None, self.highest_epoch, Body::Leave, effects);
+        }
         self.send_to_others(now, None, bid.epoch, Body::Release, effects);
         self.next_beat_at = now.after(self.settings.timing.keepalive);
     }

@@ -99,3 +99,30 @@ fn r6_pod_deletion_is_the_cause_until_another_node_has_bid() {
         assert_eq!(next_promotion_cause(&mut harness), expected);
     }
 }
+
+/// Its peers then report the stop, and no lost quorum.
+#[test]
+fn r6_an_active_that_leaves_without_a_successor_says_so_before_its_release() {
+    let mut harness = NodeHarness::active();
+    harness.advance_ms(1);
+    for seat in [1, 2] {
+        let mut unready = harness.message(seat, Epoch(0), Body::Hello);
+        unready.condition.is_ready = false;
+        harness.input(Input::Message(unready));
+    }
+    let mut bodies = Vec::new();
+    for input in [
+        Input::Command(Command::Leave),
+        Input::Guard(GuardEvent::Stopped),
+        Input::Tick,
+    ] {
+        harness.input(input);
+        bodies.extend(harness.sent_to(1));
+    }
+    assert!(
+        bodies
+            .windows(2)
+            .any(|it| it == [Body::Leave, Body::Release]),
+        "{bodies:?}"
+    );
+}
