@@ -141,10 +141,13 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let spinner = terminal::spinner(&format!("restoring at {}", sidecar.node));
     let route = with_query(
         "/v1/restore",
-        &[(
-            "replace",
-            (arguments.replace || arguments.with_database).then_some("true"),
-        )],
+        &[
+            (
+                "replace",
+                (arguments.replace || arguments.with_database).then_some("true"),
+            ),
+            ("deleteKeys", arguments.with_database.then_some("true")),
+        ],
     );
     let response = sidecar.transfer(Method::POST, &route, SendBody::from_owned_reader(file));
     let response = response.with_context(failed)?;
@@ -179,6 +182,12 @@ pub fn describe(report: &Value) -> String {
         &["DATA", "RESTORED", "ALREADY THERE", "NOT RESTORED"],
         &KINDS.iter().map(row).collect::<Vec<_>>(),
     );
+    if let Some(count) = report["deletedKeys"].as_u64() {
+        let _ = writeln!(
+            text,
+            "Deleted, since the backup lacks them: {count} of AstDB's keys"
+        );
+    }
     for item in report["left"].as_array().into_iter().flatten() {
         let [what, why] = ["what", "why"].map(|field| item[field].as_str().unwrap_or_default());
         let _ = writeln!(

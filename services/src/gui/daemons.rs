@@ -41,6 +41,6 @@ pub fn warning() -> Option<String> {
         .take(500)
         .collect();
     Some(format!(
-        "a start hook of FreePBX has failed, perhaps since it needs root: {shown}"
+        "a start hook of FreePBX has failed, perhaps since it needs root, or since the web root was not whole yet. Try systemctl restart {UNIT}: {shown}"
     ))
 }

@@ -7,7 +7,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::system::{self, SIDECAR_FILE, say};
 
@@ -75,15 +76,36 @@ pub fn run(words: &[OsString]) -> Result<ExitCode> {
         return Err(Command::new(original).args(words).exec())
             .with_context(|| format!("cannot run {original}"));
     };
+    if verb == "restart" && super::crontab::is_leader() {
+        wait_for_standby()?;
+    }
     say(&format!(
         "pbx-ha runs Asterisk here, so this does: systemctl {verb} {UNIT}"
     ));
     if verb != "start" {
         say(
-            "An active server first hands its role over. The GUI and fwconsole then work on the new active: see pbxctl status.",
+            "An active server first hands its role over, if a standby is ready. The GUI and fwconsole then work on the new active: see pbxctl status.",
         );
     }
     system::systemctl(&[verb, UNIT]).map(|_| ExitCode::SUCCESS)
+}
+
+/// A stop waits for no successor. After an Apply the standby may be restarting, and after `join` it has only a part of the web root.
+fn wait_for_standby() -> Result<()> {
+    say("waiting until a standby can take over");
+    let mut pbxctl = system::command("pbxctl");
+    let ended = pbxctl
+        .args(["status", "--wait", "--timeout=1m", "--output=json"])
+        .output();
+    let status: Value =
+        serde_json::from_slice(&ended.context("cannot run pbxctl")?.stdout).unwrap_or_default();
+    // Without any standby it is the restart of a single PBX.
+    let mut nodes = status["nodes"].as_array().into_iter().flatten();
+    ensure!(
+        !nodes.any(|it| it["detail"] == "Copying"),
+        "a standby has only a part of the data yet, and would take over with that. Try again once pbxctl status --wait has ended"
+    );
+    Ok(())
 }
 
 /// A user who may not look must not start a second Asterisk either.

@@ -1,5 +1,5 @@
 //! The linters of the workflows and of the release's shell script: actionlint and `ShellCheck`, from PATH or from conda-forge. Ruff and mypy
-//! check the PJSIP phone.
+//! check the PJSIP phone, and PHP checks the syntax of its own scripts.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -28,6 +28,11 @@ const SCRIPTS: [&str; 13] = [
     "tests/assets/gui/pm2",
     "xtask/src/dist/push.sh",
 ];
+const PHP_SCRIPTS: [&str; 3] = [
+    "packaging/services/start-daemons.php",
+    "tests/assets/gui/bootstrap.php",
+    "tests/assets/gui/daemon.php",
+];
 
 pub(super) fn lint(tally: &mut Tally) {
     let title = "PJSIP phone: Ruff and mypy";
@@ -36,6 +41,17 @@ pub(super) fn lint(tally: &mut Tally) {
         tally.check(title, "5 s", check_python);
     } else {
         tally.skip(title, "install Python with venv");
+    }
+    let title = "PHP: syntax";
+    if is_installed("micromamba") {
+        tally.check(title, "1 s", || {
+            let mut php = Command::new(from_conda_forge("php-1", &["php"])?.join("php"));
+            // From PHP 8.3 on it takes several files.
+            php.arg("-l").args(PHP_SCRIPTS);
+            run([php])
+        });
+    } else {
+        tally.skip(title, "install micromamba");
     }
     let title = "Workflows and scripts";
     if LINTERS.into_iter().all(is_installed) {
@@ -75,7 +91,7 @@ fn check_python() -> Result<()> {
     }))
 }
 
-fn run(linters: [Command; 2]) -> Result<()> {
+fn run(linters: impl IntoIterator<Item = Command>) -> Result<()> {
     for mut linter in linters {
         let output = linter.current_dir(repository()).output()?;
         let said = [output.stdout, output.stderr].concat();

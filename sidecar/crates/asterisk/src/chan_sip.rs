@@ -45,6 +45,8 @@ impl BuiltConfig {
         let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
         let ami = self.connect_without_events(AMI_TIMEOUT).await?;
         ami.command("sip reload").await?;
+        // A user of users.conf may be an IAX peer too, and had no host. Asterisk may lack that module.
+        let _ = ami.command("iax2 reload").await;
         // Taking an address from AstDB changes no device state, so the queues go on passing over a member that was unknown.
         let (unmonitored, monitored) = peers_with_address(&ami).await?;
         let qualify = async |name: &String| ami.action("SIPqualifypeer", &[("Peer", name)]).await;

@@ -104,6 +104,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Trunks, Optional("res_pjsip_outbound_registration"), &[Action(&["PJSIPRegister", "PJSIPShowRegistrationsOutbound", "PJSIPUnregister"])]),
     (F::Trunks, Optional("res_pjsip"), &[Action(&["PJSIPQualify", "PJSIPShowEndpoints"]), Command(&["pjsip reload qualify aor"])]),
     (F::Trunks, Optional("chan_sip"), &[Action(&["SIPpeers", "SIPqualifypeer"]), Command(&["sip reload"])]),
+    (F::Trunks, Optional("chan_iax2"), &[Command(&["iax2 reload"])]),
     (F::Trunks, Optional("app_chanisavail"), &[Application(&["ChanIsAvail"])]),
     (F::Registrations, Core, &[Action(&["DBGet", "DBGetTree"]), Command(&["database query"]), Event("ContactStatus", Some("ast_endpoint_contact_state_type"))]),
     (F::Registrations, Optional("res_pjsip"), &[Action(&["PJSIPQualify", "PJSIPShowContacts"]), Command(&["pjsip reload qualify aor"])]),

@@ -28,6 +28,7 @@ use super::server::OverTls;
 /// Lists what the archive lacks, for scripts that do not unpack it.
 const LEFT_OUT: HeaderName = HeaderName::from_static("pbx-ha-left-out");
 const REPLACE: &str = "replace=true";
+const REVERT: &str = "replace=true&deleteKeys=true";
 /// For each chunk of an archive that was refused.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -78,20 +79,28 @@ pub async fn restore(
 ) -> Response {
     let restored = match authorize_encrypted(&shared, &headers, from, over_tls) {
         Ok(()) => match query.as_deref() {
-            None | Some("" | REPLACE | "replace=false") => {
-                let replaces = query.as_deref() == Some(REPLACE);
-                tracing::info!(%from, replaces, "audit: a restore by HTTP");
+            None | Some("" | REPLACE | REVERT | "replace=false") => {
+                let deletes_keys = query.as_deref() == Some(REVERT);
+                let replaces = deletes_keys || query.as_deref() == Some(REPLACE);
+                tracing::info!(%from, replaces, deletes_keys, "audit: a restore by HTTP");
                 let body = Arc::new(Mutex::new(body.into_data_stream().fuse()));
                 let lent = futures::stream::unfold(body.clone(), async |body| {
                     let chunk = body.lock().await.next().await?;
                     Some((chunk, body))
                 });
                 let lent = Body::from_stream(lent.fuse());
-                let restored = shared.backups.restore(lent, replaces).await;
+                let restored = if deletes_keys {
+                    shared.backups.revert(lent).await
+                } else {
+                    shared.backups.restore(lent, replaces).await
+                };
                 tokio::spawn(async move { discard(&mut *body.lock().await).await });
                 restored.map_err(|refusal| restore_error(&shared, &refusal))
             }
-            Some(other) => Err(bad_query(other, "the only option is ?replace=true")),
+            Some(other) => Err(bad_query(
+                other,
+                "the only options are ?replace=true and ?replace=true&deleteKeys=true",
+            )),
         },
         Err(refused) => Err(refused),
     };

@@ -17,16 +17,20 @@ mod extended {
     const CHAN_SIP: SocketAddrV4 = SocketAddrV4::new(VIP, 5160);
     const DIALPLAN: &str = "[default]\nexten => 100,1,Dial(PJSIP/100)\nexten => _20X,1,Dial(SIP/${EXTEN})\nexten => 700,1,Queue(sales)\n";
 
-    /// Phone 100 is PJSIP's. 201 and 202 are `chan_sip`'s, and only 201 is qualified. The provider is the second client.
+    /// Phone 100 is PJSIP's. 201 and 202 are `chan_sip`'s, and 201 is qualified and in users.conf. The provider is the second client.
     fn start(name: &str) -> (BareHosts, usize) {
         let sip = format!(
             "[general]\nudpbindaddr={CHAN_SIP}\ncontext=default\nregister => office:secret@198.18.65.5\n\
-             [phone](!)\ntype=friend\nhost=dynamic\ndirectmedia=no\n[201](phone)\nqualify=yes\n[202](phone)\n"
+             [phone](!)\ntype=friend\nhost=dynamic\ndirectmedia=no\n[202](phone)\n"
         );
         let files = [
             ("extensions.conf", DIALPLAN),
             ("phones.conf", &phone_section("100", "")),
             ("sip.conf", &sip),
+            (
+                "users.conf",
+                "[201]\nhassip=yes\nhost=dynamic\nqualify=yes\ndirectmedia=no\ncontext=default\n",
+            ),
             ("queues.conf", "[sales]\nmember => SIP/202\n"),
         ];
         let mut settings = BareSettings {
@@ -95,6 +99,7 @@ mod extended {
                     Ok(ask("database show SIP/Registry")?.contains("/202"))
                 })
                 .unwrap();
+                assert!(ask("sip show peers").unwrap().contains("(Unspecified)"));
                 assert!(
                     ask("sip show registry")
                         .unwrap()

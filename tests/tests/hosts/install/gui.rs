@@ -231,6 +231,9 @@ mod extended {
             .unwrap();
         first.run("sed -i /^101/d /etc/asterisk/voicemail.conf; asterisk -rx 'database del AMPUSER 101'").unwrap();
         first.add_extension(102).unwrap();
+        first
+            .run("asterisk -rx 'database put CF 100 0900'")
+            .unwrap();
 
         second.receive(&first.home("b.tar.gz").unwrap()).unwrap();
         let said = office.refusal(1, "pbxctl restore --yes --with-database b.tar.gz");
@@ -239,6 +242,7 @@ mod extended {
             .run("pbxctl restore --yes --with-database b.tar.gz")
             .unwrap();
         let has_all = "asterisk -rx 'voicemail show users' | grep 'User 101'; asterisk -rx 'database get AMPUSER 101' | grep 'User 101'
+            asterisk -rx 'database get CF 100' | grep 'not found'
             asterisk -rx 'dialplan show 101@from-internal' | grep Echo; ! grep -r 'exten => 102' /etc/asterisk";
         first.run(has_all).unwrap();
         office.wait(1, has_all);

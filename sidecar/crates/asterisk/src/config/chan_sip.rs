@@ -1,4 +1,4 @@
-//! sip.conf, which Asterisk reads up to release 20. Pure.
+//! sip.conf and `chan_sip`'s part of users.conf, which Asterisk reads up to release 20. Pure.
 //!
 //! A standby's copy has neither peers nor registrations. Its peers would be unreachable behind the fence, and their timers would delete the registrations
 //! that replication brings. At a promotion `chan_sip` makes each peer anew, and takes its address from AstDB (`reg_source_db` in `chan_sip.c`).
@@ -13,6 +13,7 @@ use super::tree::{LineKind, OnUnresolved, Section, Tree};
 use super::trunks::{self, RoleFiles, Trunks};
 
 pub(super) const SIP: &str = "sip.conf";
+const USERS: &str = "users.conf";
 /// The options that open a socket. TCP and TLS take the address of UDP unless they have their own, and so does RTP.
 pub(super) const BIND_OPTIONS: [&str; 5] = [
     "bindaddr",
@@ -29,13 +30,28 @@ fn is_peer(section: &Section) -> bool {
             .any(|it| section.name.eq_ignore_ascii_case(it))
 }
 
-/// sip.conf, if it has a peer or a registration. FreePBX keeps an empty one, also for an Asterisk that has no such module.
+/// users.conf, if one of its users is a peer or registers.
+fn load_users(files: &Files) -> Option<Tree> {
+    let tree = Tree::load(files, USERS, OnUnresolved::Ignore).ok()?;
+    let is_on = |user: &Section, name| {
+        let mut values = [user]
+            .into_iter()
+            .chain(tree.section("general"))
+            .flat_map(|it| it.values(name));
+        values.next().is_some_and(parser::is_true)
+    };
+    let mut users = tree.sections.iter().filter(|it| is_peer(it));
+    let is_used = users.any(|it| is_on(it, "hassip") || is_on(it, "registersip"));
+    is_used.then_some(tree)
+}
+
+/// sip.conf, if there is a peer or a registration. FreePBX keeps an empty one, also for an Asterisk that has no such module.
 fn load_used(files: &Files) -> Option<Tree> {
     let tree = Tree::load(files, SIP, OnUnresolved::Ignore).ok()?;
     let registers = tree
         .section("general")
         .is_some_and(|it| it.values("register").next().is_some());
-    (registers || tree.sections.iter().any(is_peer)).then_some(tree)
+    (registers || tree.sections.iter().any(is_peer) || load_users(files).is_some()).then_some(tree)
 }
 
 pub(super) fn is_used(files: &Files) -> bool {
@@ -48,6 +64,13 @@ pub(super) fn hold_back(role_files: &mut RoleFiles, trunks: Trunks) -> Option<St
     role_files.plan.has_chan_sip = true;
     if trunks == Trunks::Untouched {
         return None;
+    }
+    // `pbx_config` makes extensions from `hassip`, so those users stay. Without a host they neither register nor are registered.
+    if let Some(users) = load_users(&role_files.standby) {
+        // An include is never blanked here, so this cannot fail.
+        let _ = trunks::blank_where(&mut role_files.standby, &users, |it| {
+            trunks::is_variable(&users, it, "host")
+        });
     }
     let cut = trunks::with_heirs(&tree, tree.sections.iter().map(is_peer).collect());
     let blanked = trunks::blank_where(&mut role_files.standby, &tree, |location| {
@@ -139,6 +162,23 @@ mod tests {
             .collect();
         assert_eq!(sections, [("general", 1), ("phone", 1)]);
         assert!(role_files.plan.has_chan_sip && role_files.active == files);
+    }
+
+    #[test]
+    fn on_a_standby_the_users_of_users_conf_have_no_host() {
+        let mut files = files("[general]\n");
+        files.insert(
+            USERS.into(),
+            "[general]\nhassip=yes\n[103]\nhost=dynamic\nsecret=a\n".into(),
+        );
+        let mut role_files = trunks::split_by_role(files, Trunks::ActiveOnly, true).unwrap();
+        assert_eq!(hold_back(&mut role_files, Trunks::ActiveOnly), None);
+        let standby = String::from_utf8_lossy(&role_files.standby[USERS]);
+        assert!(
+            standby.contains("secret=a") && !standby.contains("host="),
+            "{standby}"
+        );
+        assert!(role_files.plan.has_chan_sip);
     }
 
     #[test]

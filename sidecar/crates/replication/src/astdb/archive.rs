@@ -87,6 +87,16 @@ impl AstDbReplica {
         }
     }
 
+    /// Deletes the keys that a backup would have, and that are not to be kept. Returns their number.
+    pub fn delete_except(&mut self, is_kept: impl Fn(&str) -> bool) -> usize {
+        let mut keys = self.page(None, usize::MAX);
+        keys.retain(|(key, _)| !is_kept(key));
+        for (key, _) in &keys {
+            self.replica.index.write(&key.as_bytes().into(), None);
+        }
+        keys.len()
+    }
+
     /// How many keys this node's Asterisk has still to write.
     pub fn pending_writes(&self) -> usize {
         self.replica.index.counts().pending

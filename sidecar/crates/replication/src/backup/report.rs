@@ -24,6 +24,9 @@ pub struct RestoreReport {
     pub files: RestoreCounts,
     /// Keys of Asterisk's database.
     pub keys: RestoreCounts,
+    /// Keys that were deleted, since the archive lacks them.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub deleted_keys: usize,
     /// Registrations of phones.
     pub registrations: RestoreCounts,
     /// Items that were not restored, with reasons.

@@ -1,5 +1,6 @@
 //! Restores an archive on the active. The other nodes get the data by normal replication.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read};
 use std::time::Duration;
 
@@ -64,6 +65,8 @@ pub(super) enum Restore {
     Add,
     /// On the active: it is overwritten.
     Replace,
+    /// On the active: keys that the archive lacks are deleted too.
+    Revert,
     /// On a new node, while none is active.
     Start,
 }
@@ -77,6 +80,11 @@ impl Backups {
             Restore::Add
         };
         self.run(body, kind).await
+    }
+
+    /// Like a restore that replaces, and deletes the keys that the archive lacks.
+    pub async fn revert(&self, body: Body) -> Result<RestoreReport, RestoreError> {
+        self.run(body, Restore::Revert).await
     }
 
     pub(super) async fn run(
@@ -94,7 +102,7 @@ impl Backups {
 
     fn may_write(&self, kind: Restore) -> bool {
         match kind {
-            Restore::Add | Restore::Replace => self.is_active(),
+            Restore::Add | Restore::Replace | Restore::Revert => self.is_active(),
             Restore::Start => !self.role.borrow().has_active,
         }
     }
@@ -174,6 +182,15 @@ impl Backups {
     async fn apply_keys(&self, mut keys: Vec<KeyLine>, kind: Restore, report: &mut RestoreReport) {
         let replaces = kind != Restore::Add;
         self.astdb.run(AstDbReplica::refresh).await;
+        // An archive without any key was packed without them.
+        if kind == Restore::Revert && !keys.is_empty() && self.may_write(kind) {
+            let saved: BTreeSet<String> = keys.iter().map(|line| line.key.to_string()).collect();
+            let is_kept = move |key: &str| key == identity::KEY || saved.contains(key);
+            let deleted = self
+                .astdb
+                .run(move |replica| replica.delete_except(is_kept));
+            report.deleted_keys = deleted.await.unwrap_or_default();
+        }
         while !keys.is_empty() {
             if !self.may_write(kind) {
                 report.keys.left += keys.len();
@@ -221,7 +238,7 @@ impl Backups {
             let reason = "Asterisk has not written all of them yet: its log says why, and it is tried again every second";
             report.add_skipped("keys", reason);
         }
-        if report.keys.restored > 0 {
+        if report.keys.restored + report.deleted_keys > 0 {
             sleep(COMMIT_DELAY).await;
         }
     }
