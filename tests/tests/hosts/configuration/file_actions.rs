@@ -30,7 +30,7 @@ fn get_config_and_update_config_work_before_and_after_a_reload() {
     }
     for file in ["/etc/asterisk/rtp.conf", "../../ami-secret.conf"] {
         let answer = request("GetConfig", &[("Filename", file)]);
-        assert!(answer.contains("escalated privileges"), "{file}: {answer}");
+        assert!(answer.contains("requires escalated"), "{file}: {answer}");
     }
 
     let before = hosts.report(active).unwrap();

@@ -101,7 +101,7 @@ fn new_errors_refuse_a_change_until_its_owner_accepts_it() {
                 &format!("#include sales.conf\n{DIALPLAN}"),
             ),
             ("queues.conf", "[general]\n[sales]\nstrategie = linear\n"),
-            ("phones.conf", "\n[200]\ntype=auth\nusername=200\n"),
+            ("phones.conf", "\n[200]\ntype=auth\npassword=200\n"),
         ],
     );
     let parts = [

@@ -73,7 +73,9 @@ fn a_module_that_is_left_out_is_named_with_its_feature_if_that_is_in_use() {
         let is_provided = match provider {
             Provider::Core => true,
             Provider::Module(name) => !left_out.contains(name),
-            Provider::Optional(name) => running.contains(&format!("{name}.so ")),
+            Provider::Optional(name) => running
+                .lines()
+                .any(|it| it.starts_with(&format!("{name}.so ")) && !it.contains("Not Running")),
         };
         for interface in *interfaces {
             let (list, names) = match interface {

@@ -16,7 +16,7 @@ use crate::raw_text;
 /// Limit of a message in the status.
 const MESSAGE_CHARS: usize = 200;
 
-/// A source file of Asterisk 20 to 23; the file that it reads, for messages that name none; and a part of each message.
+/// A source file of Asterisk 18 to 23; the file that it reads, for messages that name none; and a part of each message.
 #[rustfmt::skip]
 const MESSAGES: [(&str, &str, &[&str]); 19] = [
     ("config.c", "", &[
