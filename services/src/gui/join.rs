@@ -167,6 +167,11 @@ pub fn join() -> Result<()> {
     };
     user::give("/var/log/asterisk")?;
     user::touch(&format!("/var/log/asterisk/{log}.log"))?;
+    // Likewise: FreePBX gives gpg's files to that user before it runs gpg, and refuses one of root's (libraries/BMO/GPG.class.php).
+    let gnupg = format!("{}/.gnupg", user::account()?.home);
+    if user::with_rights(|| std::fs::create_dir_all(&gnupg)).is_ok() {
+        user::touch(&format!("{gnupg}/random_seed"))?;
+    }
     user::with_rights(|| {
         SPOOL_FOLDERS
             .iter()

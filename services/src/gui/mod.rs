@@ -157,15 +157,12 @@ fn apply() -> Result<()> {
         warn("press Apply in the GUI");
         return Ok(());
     };
-    // It prints its errors to its standard output.
+    // It prints its errors to either output, among lines of progress.
     let ended = user::command(fwconsole).arg("reload").output()?;
-    let said = String::from_utf8_lossy(&ended.stdout);
-    let last = said
-        .lines()
-        .rfind(|it| !it.trim().is_empty())
-        .unwrap_or_default();
+    let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+    let said = Vec::from_iter(said.split_whitespace()).join(" ");
     ended.status.success().then_some(()).ok_or_else(|| {
-        anyhow!("fwconsole reload has failed: {last}. Press Apply Config in the GUI")
+        anyhow!("fwconsole reload has failed: {said:.600}. Press Apply Config in the GUI")
     })
 }
 

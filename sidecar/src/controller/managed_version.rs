@@ -106,7 +106,7 @@ impl ManagedVersion {
                     "a standby tries it first; pbxctl apply --no-trial does without".to_owned()
                 }
                 VersionState::NeedsRestart => format!(
-                    "{} needs a restart, for which the role moves to a standby",
+                    "Asterisk needs a restart for {}, so the role moves to a standby",
                     report.messages.first()?
                 ),
                 VersionState::InEffect | VersionState::Refused => return None,

@@ -31,7 +31,9 @@ pub const UNKNOWN_DIALOG: &str = "Unknown Call or Transaction";
 pub const HOLD_481_REQUEST: [u8; 8] = *b"pbxh-481";
 /// A datagram to one of the PBX's ports on loopback that has the fence turn the REFERs for that port to the relay.
 pub const TURN_REFERS_REQUEST: [u8; 8] = *b"pbxh-ref";
-/// How long the fence does either. Longer than the takeover of a thousand calls, and shorter than the 32 s for which a phone retransmits.
+/// A datagram to a port on loopback that has the fence let the 481 responses from that port pass.
+pub const PASS_481_REQUEST: [u8; 8] = *b"pbxh-pas";
+/// How long the fence does each. Longer than the takeover of a thousand calls, and shorter than the 32 s for which a phone retransmits.
 pub const HOLD_481_TIME: Duration = Duration::from_secs(20);
 /// The branch of the relay's own requests begins with this.
 const OWN_BRANCH: &str = "pbxha-own";

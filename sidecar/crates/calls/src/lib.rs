@@ -54,7 +54,7 @@ use pbx_asterisk::config::{HTTP_PORT, Transport};
 use pbx_call_state::connection::ProbeOutcome;
 use pbx_call_state::external_address::ExternalAddresses;
 use pbx_call_state::leg_store::Batch;
-use pbx_call_state::relay::{HOLD_481_REQUEST, RELAY_PORT, TURN_REFERS_REQUEST};
+use pbx_call_state::relay::{HOLD_481_REQUEST, PASS_481_REQUEST, RELAY_PORT, TURN_REFERS_REQUEST};
 use pbx_call_state::resets::SocketPair;
 use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast};
 use pbx_call_state::{Step, Tracker, recovery, tracker};
@@ -265,6 +265,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         relay_socket: RelaySocket::open(&addresses),
         connections: RelayConnections::open(&addresses, events.clone()),
         is_in_pod: inputs.pod.is_some(),
+        chan_sip_ports: Vec::new(),
         settings: inputs.settings,
         capture: HepCapture::open(),
         has_own_address: inputs.has_own_address,
@@ -365,6 +366,7 @@ struct CallTask {
     websockets: Websockets,
     /// A pod has no raw sockets.
     is_in_pod: bool,
+    chan_sip_ports: Vec<u16>,
     /// No address floats, so the dead Asterisk may have had another public address.
     has_own_address: bool,
     traffic_watch: TrafficWatch,
@@ -421,11 +423,23 @@ impl CallTask {
         }
         self.is_active.send_replace(is_active);
         if is_active {
+            self.pass_481_of_chan_sip();
             let known = self.journal.read(now());
             self.tracker.on_opened(now(), self.own_seat, known);
         } else {
             self.tracker.on_closed(self.own_seat);
             self.journal.remove();
+        }
+    }
+
+    /// A phone whose renewal gets a 481 subscribes anew.
+    fn pass_481_of_chan_sip(&self) {
+        for port in self
+            .chan_sip_ports
+            .iter()
+            .filter(|_| self.settings.recover && !self.is_in_pod)
+        {
+            RelaySocket::ask_fence(&PASS_481_REQUEST, *port);
         }
     }
 
@@ -457,6 +471,8 @@ impl CallTask {
         let Some(process) = process else { return };
         let transports = &process.built_config.snapshot.transports;
         self.connections.set_transports(transports);
+        self.chan_sip_ports = process.built_config.snapshot.udp_ports_of_chan_sip_alone();
+        self.pass_481_of_chan_sip();
         if self.has_own_address {
             self.tracker
                 .set_external_addresses(external_addresses(transports));
@@ -634,7 +650,10 @@ impl CallTask {
                     }
                 }
                 Step::WriteQueueLog(entry) => self.records.push(Record::QueueLog(entry)),
-                Step::Hold481 => RelaySocket::ask_fence(&HOLD_481_REQUEST, RELAY_PORT),
+                Step::Hold481 => {
+                    RelaySocket::ask_fence(&HOLD_481_REQUEST, RELAY_PORT);
+                    self.pass_481_of_chan_sip();
+                }
                 Step::TurnRefers(port) => RelaySocket::ask_fence(&TURN_REFERS_REQUEST, port),
                 Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
                 Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),

@@ -1,7 +1,7 @@
 //! Debian 11's Asterisk 16, with `chan_sip` beside PJSIP (docs/reference/install.md, "Versions of Asterisk").
 
 mod extended {
-    use std::net::SocketAddrV4;
+    use std::net::{SocketAddrV4, UdpSocket};
     use std::time::Duration;
 
     use pbx_tests::asterisk_chroot::rootfs_of_release_16;
@@ -10,6 +10,7 @@ mod extended {
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
     use pbx_tests::maintenance::{vip_settings, wait_for_other};
+    use pbx_tests::netns::run_in;
     use pbx_tests::phone::Phone;
     use pbx_tests::provider::Provider;
 
@@ -48,6 +49,22 @@ mod extended {
     fn call(hosts: &BareHosts, target: SocketAddrV4, extension: &str) -> anyhow::Result<Call> {
         let caller = hosts.host(hosts.count() + 1);
         Call::begin_with_audio(&caller.path(), caller.address, target, extension)
+    }
+
+    /// The answer to a SUBSCRIBE in a dialog that this Asterisk does not know.
+    fn renew_subscription(hosts: &BareHosts) -> anyhow::Result<String> {
+        let place = hosts.host(hosts.count());
+        let socket = run_in(&place.path(), || UdpSocket::bind((place.address, 0)))??;
+        let own = socket.local_addr()?;
+        let request = format!(
+            "SUBSCRIBE sip:201@{CHAN_SIP} SIP/2.0\r\nVia: SIP/2.0/UDP {own};branch=z9hG4bK-1\r\nFrom: <sip:202@{VIP}>;tag=1\r\nTo: <sip:201@{VIP}>;tag=2\r\n\
+             Call-ID: {own}\r\nCSeq: 2 SUBSCRIBE\r\nContact: <sip:202@{own}>\r\nEvent: dialog\r\nContent-Length: 0\r\n\r\n"
+        );
+        socket.set_read_timeout(Some(Duration::from_secs(5)))?;
+        socket.send_to(request.as_bytes(), CHAN_SIP)?;
+        let mut answer = [0; 2048];
+        let length = socket.recv(&mut answer)?;
+        Ok(String::from_utf8_lossy(&answer[..length]).into_owned())
     }
 
     #[test]
@@ -113,6 +130,11 @@ mod extended {
                 Ok(provider.knows(VIP.into()))
             })
             .unwrap();
+            assert!(
+                renew_subscription(&hosts)
+                    .unwrap()
+                    .starts_with("SIP/2.0 481")
+            );
             let queue = || hosts.console(active, "queue show sales");
             wait_until(
                 "the queue's member to be free",

@@ -28,6 +28,7 @@ use std::time::SystemTime;
 use memchr::memmem::Finder;
 use pbx_crds::acknowledged::{self, Acknowledged};
 use pbx_crds::report::{CONFIG_IGNORED, Problem};
+use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::FencedPorts;
 use pbx_support::fs::{self, OpenConfined as _, symlink};
 use sha2::{Digest as _, Sha256};
@@ -135,6 +136,15 @@ impl Snapshot {
             reason: CONFIG_IGNORED.into(),
             message,
         })
+    }
+
+    /// Those that are known not to be PJSIP's. A sip.conf that no module reads may name the same port, and the transports may be in a database.
+    pub fn udp_ports_of_chan_sip_alone(&self) -> Vec<u16> {
+        let of_pjsip: Vec<_> = self.transports.iter().filter_map(|it| it.port).collect();
+        let ports = self.chan_sip_ports.iter().map(|it| (it.protocol, it.port));
+        let alone = ports
+            .filter(|it| it.0 == Protocol::Udp && !of_pjsip.is_empty() && !of_pjsip.contains(it));
+        alone.map(|(_, port)| port).collect()
     }
 
     /// Whether it has PJSIP trunks that only the active registers.

@@ -27,7 +27,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pbx_call_state::relay::{
-    HOLD_481_REQUEST, HOLD_481_TIME, RELAY_PORT, RELAY_USER, TURN_REFERS_REQUEST,
+    HOLD_481_REQUEST, HOLD_481_TIME, PASS_481_REQUEST, RELAY_PORT, RELAY_USER, TURN_REFERS_REQUEST,
 };
 
 use pbx_crds::cluster::Protocol;
@@ -219,7 +219,8 @@ fn write_port_rules(text: &mut String, table: &str, plan: &VipPlan) {
 
 /// Drops Asterisk's 481 responses after a promotion and while recovered calls last: Asterisk does not know their old dialogs, and their phones would
 /// hang up. Every request to a shut fence renews the set `gap`, and the last of these is the request that opens the fence. Later the tracker of calls
-/// renews it, and sends the 481s that other dialogs deserve. These rules let nothing pass.
+/// renews it, and sends the 481s that other dialogs deserve. It does not see `chan_sip`'s, so it names those ports in the set `untracked`.
+/// These rules let nothing pass.
 fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
     line(text, &format!("add set {table} gap {SET}"));
     let is_closed = format!(
@@ -239,10 +240,20 @@ fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Sec
         text,
         &format!("add rule {table} out {is_request} {renew} drop"),
     );
+    line(
+        text,
+        &format!("add set {table} untracked {{ typeof udp dport; flags dynamic, timeout; }}"),
+    );
+    let (is_request, seconds) = (payload_begins(&PASS_481_REQUEST), HOLD_481_TIME.as_secs());
+    let renew = format!("update @untracked {{ udp dport timeout {seconds}s }}");
+    line(
+        text,
+        &format!("add rule {table} out oifname \"lo\" meta l4proto udp {is_request} {renew} drop"),
+    );
     let is_481 = payload_begins(b"SIP/2.0 481 Call");
     for ip in &plan.service_addresses() {
         let from_asterisk = format!(
-            "oifname != \"lo\" {} saddr {ip} udp sport != {RELAY_PORT}",
+            "oifname != \"lo\" {} saddr {ip} udp sport != {RELAY_PORT} udp sport != @untracked",
             family_of(*ip)
         );
         line(
