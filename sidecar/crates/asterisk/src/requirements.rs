@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_version_is_told_what_it_lacks() {
+    fn the_message_names_what_an_old_version_lacks() {
         for version in [
             "16.28.0~dfsg-0+deb11u4",
             "18.14.0",

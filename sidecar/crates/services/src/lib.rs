@@ -4,15 +4,15 @@
 //! commands and addresses come from the runner's own reading of the sidecar's file. No result of a command reaches the core, other than by this
 //! node's rank.
 //!
-//! Reading order: [`contract`] (what the commands print), [`protocol`] (what sidecar and runner say), [`runner`] (the goal), `keeper` (one service's
+//! Reading order: [`contract`] (what the commands print), [`protocol`] (what sidecar and runner say), [`runner`] (the goal), `reconciler` (one service's
 //! way to it), `commands` and `unit` (running them), [`dumps`] (how a backup gets the services' data). The services of the package are the program
 //! `pbx-service`.
 
 mod commands;
 pub mod contract;
 pub mod dumps;
-mod keeper;
 pub mod protocol;
+mod reconciler;
 pub mod runner;
 #[cfg(test)]
 mod sample_tests;

@@ -26,8 +26,8 @@ pub use super::commands::check_owner;
 use super::commands::reach;
 use super::contract::Goal;
 use super::dumps;
-use super::keeper::keep;
 use super::protocol::{ORDER_INTERVAL, Order, SOCKET, State, States, write_line};
+use super::reconciler::keep;
 
 /// How long an order holds by itself. At its start the runner waits as long for the first.
 const ORDER_LIFETIME: Duration = Duration::from_secs(1);

@@ -72,7 +72,7 @@ pub(super) fn hold_back(role_files: &mut RoleFiles, trunks: Trunks) -> Option<St
             trunks::is_variable(&users, it, "host")
         });
     }
-    let cut = trunks::with_heirs(&tree, tree.sections.iter().map(is_peer).collect());
+    let cut = trunks::with_inheriting_sections(&tree, tree.sections.iter().map(is_peer).collect());
     let blanked = trunks::blank_where(&mut role_files.standby, &tree, |location| {
         match location.kind {
             LineKind::Include {

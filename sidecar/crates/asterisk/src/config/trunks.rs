@@ -184,11 +184,11 @@ fn cut_pjsip(tree: &Tree, plan: &mut TrunkPlan, cuts: &mut Cuts) -> Result<(), C
 /// Marks registrations, publishes, and sections that inherit from them, whose base would otherwise be missing.
 fn sections_to_cut(tree: &Tree) -> Vec<bool> {
     let is_cut = |section: &Section| !section.is_template && registers(section);
-    with_heirs(tree, tree.sections.iter().map(is_cut).collect())
+    with_inheriting_sections(tree, tree.sections.iter().map(is_cut).collect())
 }
 
 /// Also marks the sections that inherit from a marked one.
-pub(super) fn with_heirs(tree: &Tree, mut cut: Vec<bool>) -> Vec<bool> {
+pub(super) fn with_inheriting_sections(tree: &Tree, mut cut: Vec<bool>) -> Vec<bool> {
     loop {
         let more: Vec<usize> = (0..cut.len())
             .filter(|&index| {

@@ -43,7 +43,7 @@ impl Attempts {
     }
 }
 
-struct Keeper<'a> {
+struct Reconciler<'a> {
     service: &'a RoleService,
     states: &'a watch::Sender<States>,
     /// The standard error of the last `check`.
@@ -54,7 +54,7 @@ struct Keeper<'a> {
     has_worked: Cell<bool>,
 }
 
-impl Keeper<'_> {
+impl Reconciler<'_> {
     fn update(&self, change: impl FnOnce(&mut State)) {
         self.states.send_if_modified(|all| {
             let state = all.entry(self.service.name.clone()).or_default();
@@ -147,7 +147,7 @@ pub(super) async fn keep(
     mut goals: watch::Receiver<Option<(Goal, u64)>>,
     states: &watch::Sender<States>,
 ) {
-    let keeper = Keeper {
+    let reconciler = Reconciler {
         service,
         states,
         check_said: RefCell::default(),
@@ -164,25 +164,25 @@ pub(super) async fn keep(
         }
         let round = async {
             if !is_promotion
-                && let Ok(found) = keeper.check().await
+                && let Ok(found) = reconciler.check().await
                 && goal.is_met(&found)
             {
                 return (Ok(found), None);
             }
-            keeper.update(|state| {
+            reconciler.update(|state| {
                 (state.serial, state.is_met) = (serial, false);
                 state.failure.take_if(|_| is_new);
             });
-            let failure = keeper.attempt(goal, attempts).await;
-            (keeper.check().await, failure)
+            let failure = reconciler.attempt(goal, attempts).await;
+            (reconciler.check().await, failure)
         };
         let (began, mut later) = (Instant::now(), goals.clone());
         let (checked, failure) = tokio::select! {
             ended = round => ended,
             _ = later.wait_for(|it| it.is_some_and(|it| it.0 != goal)) => continue,
         };
-        let has_worked = failure.is_some() && keeper.has_worked.get();
-        let pause = if keeper.conclude((goal, serial), checked, failure) {
+        let has_worked = failure.is_some() && reconciler.has_worked.get();
+        let pause = if reconciler.conclude((goal, serial), checked, failure) {
             attempts = Attempts::default();
             CHECK_INTERVAL
         } else {
