@@ -131,6 +131,7 @@ impl Connection {
             runs_events: column(&own, "scheduler")?,
             has_new_events: column(&own, "new_events")?,
             replication: replication.as_ref().map(replication_of).transpose()?,
+            is_source_silent: false,
         })
     }
 

@@ -19,6 +19,8 @@ pub const FETCHED: &str = "/var/lib/pbx-ha-mariadb/fetched.sql";
 pub const WORK: &str = "/var/lib/pbx-ha-mariadb/work";
 /// The sum of the source's position when this server began to follow it.
 pub const GOAL: &str = "/run/pbx-ha-mariadb.goal";
+/// What had come from the source when that last changed.
+pub const RECEIVED: &str = "/run/pbx-ha-mariadb.received";
 const LOCK: &str = "/run/pbx-ha-mariadb.lock";
 
 pub fn lock() -> Result<File> {

@@ -33,14 +33,17 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 
 use self::connection::Connection;
-use self::files::{GOAL, Marks, SETTINGS};
+use self::files::{GOAL, Marks, RECEIVED, SETTINGS};
 use self::prerequisites::parse_address;
 use self::server::Server;
+use self::status::Status;
 use crate::{Usage, system};
 
 const USAGE: &str = "mariadb check | lead | follow [ADDRESS] | backup | restore | leave | init OWN_ADDRESS OTHER_ADDRESS... | join OWN_ADDRESS | init --check | join --check";
 /// Two attempts fit into the runner's limit.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+/// A source sends a heartbeat each second.
+const MAX_SILENCE: Duration = Duration::from_secs(6);
 
 pub fn run(arguments: &[&str]) -> Result<ExitCode> {
     if let ["check" | "lead" | "follow" | "backup" | "restore", ..] = arguments {
@@ -70,7 +73,8 @@ pub fn run(arguments: &[&str]) -> Result<ExitCode> {
 
 fn check() -> Result<()> {
     let mut own = Connection::with_timeout(Some(CHECK_TIMEOUT))?;
-    let status = own.status()?;
+    let mut status = own.status()?;
+    status.is_source_silent = is_source_silent(&mut own, &status)?;
     // The settings of 0.3.0 lack it, and are written only by `init` and `join`.
     let needed: Vec<(String, u64)> =
         own.rows("SHOW GLOBAL VARIABLES LIKE 'slave_connections_needed_for_purge'")?;
@@ -83,6 +87,23 @@ fn check() -> Result<()> {
     let mut fields = status.report(Marks(status.datadir.clone()).data(), goal.unwrap_or(0));
     fields.extend(files::set_aside_message().map(|it| ("setAside", it)));
     system::print_fields(&fields)
+}
+
+fn is_source_silent(own: &mut Connection, status: &Status) -> Result<bool> {
+    let Some(replication) = &status.replication else {
+        return system::remove(RECEIVED).map(|()| false);
+    };
+    let (_, heartbeats): (String, String) =
+        own.row("SHOW GLOBAL STATUS LIKE 'Slave_received_heartbeats'")?;
+    let received = format!(
+        "{} {} {heartbeats}",
+        replication.source, replication.received
+    );
+    if std::fs::read_to_string(RECEIVED).ok().as_ref() != Some(&received) {
+        std::fs::write(RECEIVED, received)?;
+    }
+    let age = std::fs::metadata(RECEIVED)?.modified()?.elapsed();
+    Ok(age.is_ok_and(|it| it > MAX_SILENCE))
 }
 
 fn follow(address: &str) -> Result<()> {

@@ -25,6 +25,8 @@ pub struct Status {
     /// Replication has made or altered an event, and has switched it off.
     pub has_new_events: bool,
     pub replication: Option<Replication>,
+    /// Neither a transaction nor a heartbeat has come from the source for some seconds.
+    pub is_source_silent: bool,
 }
 
 /// The row of SHOW SLAVE STATUS.
@@ -132,6 +134,15 @@ impl Status {
                 format!(
                     "no connection to MariaDB at {}; see that it runs, and that the firewall admits port {}",
                     it.source, it.port
+                ),
+            ),
+            // A source that waits for an earlier dump thread to end accepts the connection, and sends nothing.
+            (_, Some(it)) if self.is_source_silent => (
+                "Behind",
+                true,
+                format!(
+                    "MariaDB at {} is connected, and sends nothing; if this stays, run systemctl restart mariadb there",
+                    it.source
                 ),
             ),
             (_, Some(it))

@@ -97,10 +97,6 @@ impl Layout {
         if trouble.is(Trait::WithGui) {
             return self.has_gui();
         }
-        // The steps that this trouble follows are those for a server without services.
-        if self.has_gui() && trouble.name == "replace-server" {
-            return false;
-        }
         if trouble.is(Trait::StopsDatabase) {
             return self.has_database();
         }

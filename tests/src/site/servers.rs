@@ -155,6 +155,10 @@ impl Servers {
             "echo nameserver {name_server} > /etc/resolv.conf; echo 127.0.0.1 localhost $(uname -n) > /etc/hosts
             cp -a {SPOOL} {SPOOL}.new; rm -r {SPOOL}; mv {SPOOL}.new {SPOOL}"
         ))?;
+        // A trouble restarts it, and a GUI's servers must all have the same firewall.
+        if self.has_gui {
+            server.run("systemctl enable --now nftables")?;
+        }
         if let Some(package) = &self.package {
             server.receive(package)?;
             server.run(INSTALL)?;
@@ -258,11 +262,40 @@ impl Servers {
             groupadd --system --force pbx-ha; chgrp pbx-ha /etc/pbx-ha/key /etc/pbx-ha/token $(find /etc/pbx-ha -name s3)
             mkdir -p /etc/systemd/system/pbx-ha-sidecar.service.d
             printf '[Service]\\nSupplementaryGroups=pbx-ha\\n' > /etc/systemd/system/pbx-ha-sidecar.service.d/secrets.conf
-            systemctl mask --now asterisk; rm -r /etc/asterisk; install -d -m 2750 -o asterisk -g asterisk /etc/asterisk
-            systemctl enable --now pbx-ha-sidecar pbx-ha-asterisk",
+            systemctl mask --now asterisk; rm -r /etc/asterisk; install -d -m 2750 -o asterisk -g asterisk /etc/asterisk",
             self.name(node)
         );
-        server.run(&script).map(drop)
+        server.run(&script)?;
+        if self.has_gui {
+            self.join_services(server)?;
+        }
+        server
+            .run("systemctl enable --now pbx-ha-sidecar pbx-ha-asterisk")
+            .map(drop)
+    }
+
+    /// The steps of docs/reference/services.md for a new server.
+    fn join_services(&self, server: &Server) -> Result<()> {
+        let active = self.active()?;
+        let (own, new) = (active.host.address, server.host.address);
+        let all = self.all[..self.asterisks()]
+            .iter()
+            .map(|it| it.host.address);
+        let others: Vec<_> = all
+            .filter(|it| *it != own)
+            .map(|it| it.to_string())
+            .collect();
+        active.run(&format!("/usr/lib/pbx-ha/gui init > gui.join; /usr/lib/pbx-ha/mariadb init {own} {} > mariadb.join", others.join(" ")))?;
+        for name in ["gui.join", "mariadb.join"] {
+            server.receive(&active.home(name)?)?;
+        }
+        server.run(systemd_server::START_PACKAGES)?;
+        let join = format!(
+            "/usr/lib/pbx-ha/mariadb join {new} < mariadb.join; /usr/lib/pbx-ha/gui join < gui.join"
+        );
+        server
+            .run(&format!("{join}; systemctl enable --now pbx-ha-services"))
+            .map(drop)
     }
 
     /// Upgrades a node by the steps of docs/standalone.md. To dpkg the same version is an upgrade like any other.

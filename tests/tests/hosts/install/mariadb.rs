@@ -90,6 +90,24 @@ mod extended {
     }
 
     #[test]
+    fn a_standby_that_is_connected_and_gets_nothing_is_behind() {
+        let office = start("sqlSilent");
+        let set_heartbeat = |seconds: u8| {
+            let change = format!(
+                "stop slave; set global slave_net_timeout = 600; change master to master_heartbeat_period = {seconds}; start slave"
+            );
+            office.servers[1].sql(&change).unwrap();
+        };
+        set_heartbeat(0);
+        office.wait_status("is connected, and sends nothing");
+        set_heartbeat(1);
+        wait_follows(&office, 1);
+        office.servers[1]
+            .run("sleep 8; /usr/lib/pbx-ha/mariadb check | grep level=Current")
+            .unwrap();
+    }
+
+    #[test]
     fn the_scripts_of_release_0_3_work_beside_the_program_and_are_upgraded() {
         let office = Office::boot("sqlMixed");
         let [first, second, _] = &office.servers;
