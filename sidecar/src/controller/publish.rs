@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
+use pbx_asterisk::refused_records::REFUSED;
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{BootTime, Condition, Input, LeaseView, Role, Seat};
@@ -137,6 +138,8 @@ impl Controller {
     fn database_problems(&self) -> [Option<Problem>; 2] {
         let (node, obstacle) = (&self.context.config.node, self.write_fault.obstacle());
         let warning = self.health.assessment().database_warning.as_deref();
+        // A standby's own MariaDB is read-only, and no call of its own would end the warning.
+        let warning = warning.filter(|it| self.context.is_active() || !it.starts_with(REFUSED));
         [
             self.database_fault()
                 .map(|why| database::unreachable_problem(node, &why, obstacle)),
