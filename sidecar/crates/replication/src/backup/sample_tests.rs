@@ -58,6 +58,7 @@ fn restore_report() {
         created_at: "2026-01-02T03:04:05Z".parse().unwrap(),
     };
     let report = RestoreReport {
+        deleted_keys: 0,
         archive,
         messages: counts,
         greetings: counts,
