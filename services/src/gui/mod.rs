@@ -160,7 +160,7 @@ fn apply() -> Result<()> {
     // It prints its errors to either output, among lines of progress.
     let ended = user::command(fwconsole).arg("reload").output()?;
     let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
-    let said = Vec::from_iter(said.split_whitespace()).join(" ");
+    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
     ended.status.success().then_some(()).ok_or_else(|| {
         anyhow!("fwconsole reload has failed: {said:.600}. Press Apply Config in the GUI")
     })
