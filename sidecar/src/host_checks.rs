@@ -16,6 +16,7 @@ use pbx_crds::report::{BlockedPort, Problem, RESTART_DUE, VOTER};
 use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::FencedPorts;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::watch::Latest as _;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -97,7 +98,7 @@ impl HostChecks {
     }
 
     pub async fn blocked_ports(&self) -> Vec<BlockedPort> {
-        let (view, snapshot) = (self.view.borrow().clone(), self.in_use.borrow().clone());
+        let (view, snapshot) = (self.view.latest(), self.in_use.latest());
         let Some(snapshot) = snapshot.filter(|_| !self.vips.is_empty()) else {
             return Vec::new();
         };
@@ -119,7 +120,7 @@ impl HostChecks {
     }
 
     fn ports_problem(&self, blocked: &[BlockedPort]) -> Option<Problem> {
-        let view = self.view.borrow();
+        let view = self.view.latest();
         view.active.filter(|seat| *seat == view.own)?;
         view.nodes.iter().find_map(|node| {
             BlockedPort::problem(
@@ -136,7 +137,7 @@ impl HostChecks {
             message: format!(
                 "Asterisk on {} runs files that an upgrade has replaced ({}): on one server after the other, and the active last, run \
                  pbxctl status --wait && systemctl restart pbx-ha-sidecar",
-                self.view.borrow().own().name,
+                self.view.latest().own().name,
                 summarize(&replaced)
             ),
         })

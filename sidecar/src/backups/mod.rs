@@ -19,6 +19,7 @@ use pbx_crds::copies::DATA_MAY_BE_OLD;
 use pbx_crds::report::Report;
 use pbx_replication::backup::{BackupError, Backups};
 use pbx_support::role::RoleState;
+use pbx_support::watch::Latest as _;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -176,7 +177,7 @@ impl StoredBackups {
     /// All archives, the oldest first, and this cluster's identity if it has one.
     pub async fn list(&self) -> Result<(Vec<StoredArchive>, Option<String>), Failure> {
         let archives = self.threads.call(&self.spec()?, Store::list).await?;
-        let settings = self.settings.borrow().clone().unwrap_or_default();
+        let settings = self.settings.latest().unwrap_or_default();
         let identity = self.data.identity().await;
         Ok((archives, identity.map(|it| settings.identity(&it))))
     }
@@ -194,7 +195,7 @@ impl StoredBackups {
     /// Makes a backup besides those of the schedule. It goes on if the future is dropped.
     pub async fn make(&self) -> Result<Made, Failure> {
         self.spec()?;
-        if !self.role.borrow().is_active {
+        if !self.role.latest().is_active {
             return Err(Failure::NotActive);
         }
         let (reply, answer) = oneshot::channel();
@@ -203,7 +204,7 @@ impl StoredBackups {
     }
 
     fn spec(&self) -> Result<BackupsSpec, Failure> {
-        spec_of(self.settings.borrow().as_ref())
+        spec_of(self.settings.latest().as_ref())
             .cloned()
             .ok_or(Failure::NotSet)
     }

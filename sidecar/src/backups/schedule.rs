@@ -16,6 +16,7 @@ use pbx_crds::backups::{
 };
 use pbx_crds::error_chain::chain;
 use pbx_replication::backup::{BackupError, Unattended};
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
@@ -94,8 +95,8 @@ struct Scheduler<'a> {
 pub async fn run(inputs: Arc<Inputs>, mut requests: mpsc::Receiver<Reply>) {
     let (threads, mut role) = (Threads::default(), inputs.role.clone());
     loop {
-        let spec = spec_of(inputs.settings.borrow().as_ref()).cloned();
-        let is_active = role.borrow().is_active;
+        let spec = spec_of(inputs.settings.latest().as_ref()).cloned();
+        let is_active = role.latest().is_active;
         let work = async {
             if let Some(spec) = spec.as_ref().filter(|_| is_active) {
                 let scheduler = Scheduler::new(&inputs, &threads, spec);
@@ -124,7 +125,7 @@ async fn watch_the_active(inputs: &Inputs, has_spec: bool) {
     let mut before = None;
     loop {
         sleep(ACTIVE_CHECK_INTERVAL).await;
-        let view = inputs.view.borrow().clone();
+        let view = inputs.view.latest();
         let active = view.active.and_then(|seat| view.nodes.get(seat));
         let lacking = active.filter(|it| it.report.as_ref().is_some_and(|it| it.backups.is_none()));
         let name = lacking.map(|it| it.name.clone());
@@ -176,7 +177,7 @@ impl<'a> Scheduler<'a> {
     async fn report(&self) {
         let (since, mut changes) = (Timestamp::now(), self.known.subscribe());
         loop {
-            let known = changes.borrow_and_update().clone();
+            let known = changes.latest_and_update();
             let overdue_at = known.overdue_at(self.schedule(), since);
             let is_overdue = overdue_at.is_some_and(|at| at <= Timestamp::now());
             let status = known.status(&self.inputs.config.node, is_overdue);
@@ -246,7 +247,7 @@ impl<'a> Scheduler<'a> {
         is_requested: bool,
     ) -> Result<(Vec<StoredArchive>, Option<Made>), Failure> {
         let number = self.inputs.data.ensure_identity().await?;
-        let settings = self.inputs.settings.borrow().clone().unwrap_or_default();
+        let settings = self.inputs.settings.latest().unwrap_or_default();
         let identity = settings.identity(&number);
         let (own, namesakes) = self.list(&identity).await?;
         let time = if is_requested {
@@ -294,11 +295,11 @@ impl<'a> Scheduler<'a> {
     ) -> Result<(ArchiveName, Vec<String>), Failure> {
         let file = &self.inputs.config.file;
         let with_command = file.services.iter().filter(|it| !it.command.is_empty());
-        let view = self.inputs.view.borrow().clone();
+        let view = self.inputs.view.latest();
         let is_data_lost = self
             .inputs
             .settings
-            .borrow()
+            .latest()
             .iter()
             .any(|it| it.is_data_lost);
         let loss = is_data_lost.then(|| {
@@ -330,7 +331,7 @@ impl<'a> Scheduler<'a> {
     async fn remove_expired(&self, own: &[StoredArchive]) -> Result<(), Failure> {
         let retention = self.spec.retention.unwrap_or_default();
         for archive in plan::expired(own, retention, Timestamp::now()) {
-            let settings = self.inputs.settings.borrow().clone();
+            let settings = self.inputs.settings.latest();
             if settings.is_some_and(|it| it.is_data_lost) {
                 break;
             }

@@ -16,6 +16,7 @@ use pbx_crds::backups::{
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::VOTER;
 use pbx_replication::backup::RestoreReport;
+use pbx_support::watch::Latest as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::transfer::Threads;
@@ -63,7 +64,7 @@ fn turn(view: &View) -> Turn {
 
 /// Ends when this node's start needs no more attention.
 pub async fn run(inputs: Arc<Inputs>) {
-    if !inputs.state.borrow().holds_bid {
+    if !inputs.state.latest().holds_bid {
         return inputs.data.end_start().await;
     }
     let warning = tokio::select! {
@@ -118,7 +119,7 @@ async fn start(inputs: &Inputs) -> Option<String> {
         .await
         .ok()?;
     loop {
-        let spec = spec_of(inputs.settings.borrow().as_ref()).cloned()?;
+        let spec = spec_of(inputs.settings.latest().as_ref()).cloned()?;
         let from = spec.start_from.as_ref()?;
         tokio::select! {
             () = inputs.spec_differs(Some(&spec)) => {}
@@ -159,7 +160,7 @@ async fn restore(
     report(inputs, RESTORING_BACKUP, &waits);
     let mut unclear_since = Instant::now();
     loop {
-        let turn = turn(&inputs.view.borrow());
+        let turn = turn(&inputs.view.latest());
         match turn {
             Turn::Own => break,
             Turn::OfPeer => unclear_since = Instant::now(),

@@ -66,7 +66,7 @@ impl AddressCalls {
         let Some(calls) = &mut self.state else {
             return;
         };
-        let view = *context.view();
+        let view = context.view();
         for (was_heard, links) in calls.is_peer_heard.iter_mut().zip(&view.links) {
             let is_heard = links.iter().any(|link| link.is_up);
             if !std::mem::replace(was_heard, is_heard) && is_heard {

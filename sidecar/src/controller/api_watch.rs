@@ -11,6 +11,7 @@ use pbx_core::{ApiAnswer, ApiCall, Holder, Role, Seat};
 use pbx_crds::PbxCluster;
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 
@@ -106,14 +107,14 @@ async fn probe_api_server(
         let (answer, is_reachable) = tokio::time::timeout(PROBE_TIMEOUT, reading)
             .await
             .unwrap_or((ApiAnswer::Failed, false));
-        if needs_lease_read(&answer, &view.borrow()) {
+        if needs_lease_read(&answer, &view.latest()) {
             let _ = task_events.send(TaskEvent::SeatsDiffer).await;
         }
         let _ = task_events
             .send(TaskEvent::ApiReachable(is_reachable))
             .await;
         // The active probes less often: reachability matters for choosing a standby.
-        let is_active = view.borrow().role == Role::Active;
+        let is_active = view.latest().role == Role::Active;
         let factor = if is_active { PROBES_PER_ETCD_READ } else { 1 };
         cached_reads_left = match cached_reads_left {
             _ if is_active || !is_reachable => 0,
@@ -191,7 +192,7 @@ async fn resolve_silent_peers(
 ) {
     let mut lookups = 0;
     loop {
-        let silent = silent_peers(&config, &view.borrow_and_update());
+        let silent = silent_peers(&config, &view.latest_and_update());
         lookups = if silent.is_empty() { 0 } else { lookups + 1 };
         for seat in silent {
             resolve_peer(&objects, &config, seat, &to_core).await;

@@ -8,6 +8,7 @@ use pbx_asterisk::config_watch;
 use pbx_asterisk::local_files::LocalFiles;
 use pbx_asterisk::voicemail_pins::{self, PinInputs};
 use pbx_crds::report::Problem;
+use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
@@ -67,7 +68,7 @@ impl AsteriskWrites {
             return;
         };
         let (snapshot, writes) = (&built_config.snapshot, &self);
-        let known = writes.snapshot.borrow().clone();
+        let known = writes.snapshot.latest();
         let is_new = known.is_none_or(|known| known.hash != snapshot.hash);
         if is_new {
             writes
@@ -77,7 +78,7 @@ impl AsteriskWrites {
         let may_write = context.is_active() && configs.settled().is_some();
         let could_write = writes
             .pin_inputs
-            .borrow()
+            .latest()
             .as_ref()
             .map(|inputs| inputs.may_write);
         if is_new || could_write == Some(!may_write) {

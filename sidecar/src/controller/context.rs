@@ -9,7 +9,8 @@ use pbx_core::{Command, Epoch, Input, Seat};
 use pbx_replication::status::ReplicationStatus;
 use pbx_support::clock::coalescing_timer::sleep;
 use pbx_support::metrics::{Reason, count_reason};
-use tokio::sync::{mpsc, oneshot, watch};
+use pbx_support::watch::Latest as _;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::quorum_diagnosis::{node_count, peer_seats};
@@ -42,12 +43,12 @@ impl Context {
         self.active_epoch.is_some()
     }
 
-    pub(super) fn view(&self) -> watch::Ref<'_, CoreView> {
-        self.channels.view.borrow()
+    pub(super) fn view(&self) -> CoreView {
+        self.channels.view.latest()
     }
 
-    pub(super) fn replication(&self) -> watch::Ref<'_, ReplicationStatus> {
-        self.channels.replication.borrow()
+    pub(super) fn replication(&self) -> ReplicationStatus {
+        self.channels.replication.latest()
     }
 
     /// Runs `task` beside the loop, which gets its result.
@@ -80,7 +81,7 @@ impl Context {
 
     /// None until its first report.
     pub(super) fn peer(&self, seat: usize) -> Option<PeerState> {
-        self.channels.peer_states.borrow()[seat].clone()
+        self.channels.peer_states.latest()[seat].clone()
     }
 
     /// Empty if calls are not tracked.

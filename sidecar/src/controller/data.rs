@@ -43,7 +43,7 @@ impl DataWait {
     }
 
     pub(super) fn tick(&mut self, context: &Context) {
-        let view = *context.view();
+        let view = context.view();
         let active = view.active.and_then(|seat| context.peer(seat.0.into()));
         context
             .channels
@@ -99,7 +99,7 @@ pub(super) fn sync(
 }
 
 pub(super) fn data_report(context: &Context) -> Option<DataReport> {
-    let view = *context.view();
+    let view = context.view();
     let named = |seat| (seat, context.config.name_of(Seat(seat as u8)));
     let peers = peer_seats(&context.config, &view).map(named);
     context.replication().data_report(peers)

@@ -266,7 +266,7 @@ impl Controller {
         if self.serving.fault_follows_role(&self.context) {
             return Err("another fault follows the role".into());
         }
-        let view = *self.context.view();
+        let view = self.context.view();
         let has_database_fault = self.database_fault().is_some();
         let probed = match self.probes.verdict() {
             _ if !has_database_fault => None,

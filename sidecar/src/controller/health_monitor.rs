@@ -12,7 +12,8 @@ use pbx_health::{
     SensorContext,
 };
 use pbx_support::metrics::Reason;
-use tokio::sync::{mpsc, watch};
+use pbx_support::watch::Latest as _;
+use tokio::sync::mpsc;
 
 use super::asterisk_lifecycle::AsteriskLifecycle;
 use super::config_state::ConfigState;
@@ -78,7 +79,7 @@ impl HealthState {
         &self.assessment
     }
 
-    pub(super) fn sensor_context(&self) -> watch::Ref<'_, SensorContext> {
+    pub(super) fn sensor_context(&self) -> SensorContext {
         self.sensors.context()
     }
 
@@ -183,7 +184,7 @@ impl HealthState {
 
     /// What the sensors found while Asterisk stood still says nothing of it.
     pub(super) fn resume_sensors(&mut self, context: &Context) {
-        let process = context.channels.asterisk.borrow().clone();
+        let process = context.channels.asterisk.latest();
         self.scoreboard.on_asterisk_restart(now());
         self.sensors
             .update_context(|context| context.asterisk = process);

@@ -147,7 +147,7 @@ impl Jobs {
         switchover: &Switchover,
     ) -> Option<JobOutcome> {
         let wait_for = &mut self.running.as_mut()?.wait_for;
-        let view = *context.view();
+        let view = context.view();
         let own = context.config.settings.seat;
         let name = view.active.map(|seat| context.config.name_of(seat));
         let active = match &name {

@@ -2,6 +2,7 @@
 
 use pbx_crds::managed_dir::{CONFIG_PENDING, ManagedDirReport, VersionName, VersionState};
 use pbx_crds::report::Problem;
+use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
 
 use super::asterisk_lifecycle::AsteriskLifecycle;
@@ -42,7 +43,7 @@ impl ManagedVersion {
     pub(super) fn tick(&mut self, context: &Context, configs: &ConfigState) {
         let newest = context.replication().managed_version.clone();
         let has_begun = configs.current().is_some() || configs.problem().is_some();
-        if has_begun && *self.to_build.borrow() != newest {
+        if has_begun && self.to_build.latest() != newest {
             self.to_build.send_replace(newest);
         }
         if std::mem::replace(&mut self.io_failures, configs.io_failures()) != configs.io_failures()

@@ -85,6 +85,7 @@ use pbx_peer::heartbeat::key_files;
 use pbx_replication::SyncRequest;
 use pbx_replication::status::ReplicationStatus;
 use pbx_support::clock::now;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 
@@ -367,7 +368,7 @@ impl Controller {
         );
         spawn_local(async move {
             while call_losses.changed().await.is_ok() {
-                let loss = *call_losses.borrow_and_update();
+                let loss = call_losses.latest_and_update();
                 if let Some(loss) = loss {
                     let _ = task_events.send(TaskEvent::CallsLost(loss)).await;
                 }
@@ -648,7 +649,7 @@ impl Controller {
 
     /// A new node may have to start from a backup. One that knows of a service does not wait until the network thread has seen that too.
     fn awaits_backup(&self) -> bool {
-        self.context.channels.backups.borrow().holds_bid
+        self.context.channels.backups.latest().holds_bid
             && self.context.view().active.is_none()
             && self.history.ledger().entries.is_empty()
     }

@@ -152,7 +152,7 @@ impl Controller {
     }
 
     fn standby(&self, seat: usize) -> Standby {
-        let (context, view) = (&self.context, *self.context.view());
+        let (context, view) = (&self.context, self.context.view());
         let (peer, services) = (context.peer(seat), &context.config.file.services);
         let is_service = |name: &str| services.iter().any(|it| it.name == name);
         // A copy that only waits for the active's scan keeps its rank, and the move's sync has the active scan.

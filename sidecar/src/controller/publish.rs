@@ -14,6 +14,7 @@ use pbx_crds::managed_dir::{ManagedDirReport, VersionState};
 use pbx_crds::report::{Problem, Report};
 use pbx_crds::status::AsteriskStatus;
 use pbx_crds::switchover::{HookEvent, SwitchoverStatus};
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 
 use super::config_state::WAITING;
 use super::hooks::HookPayload;
@@ -165,10 +166,7 @@ impl Controller {
         self.managed_version
             .on_report(is_catching_up, is_pending && !context.is_active());
         let pending = ManagedVersion::problem(context, managed_dir.as_ref(), &self.asterisk.config);
-        let (host, replication) = (
-            context.channels.host.borrow().clone(),
-            context.replication(),
-        );
+        let (host, replication) = (context.channels.host.latest(), context.replication());
         let inputs = ServerInputs {
             managed_dir,
             service_positions: replication.service_positions.clone(),
@@ -181,7 +179,7 @@ impl Controller {
     }
 
     pub(super) fn publish(&mut self) {
-        let view = *self.context.channels.view.borrow_and_update();
+        let view = self.context.channels.view.latest_and_update();
         if !view.has_started {
             return;
         }
@@ -216,7 +214,7 @@ impl Controller {
             replication: &replication,
             data_problems: &warnings.data_problems,
             data: data::data_report(context),
-            backups: context.channels.backups.borrow().status(),
+            backups: context.channels.backups.latest().status(),
             is_on_trial: self.asterisk.config.is_on_trial(),
             lacks_database: self.standby_lacks_database(),
             is_catching_up: self.managed_version.is_awaited(),

@@ -253,7 +253,7 @@ impl StandbyProbes {
 
 /// In the order of the core's `ranking_key`.
 fn standbys(context: &Context, own_rank: Option<u8>) -> Vec<Standby> {
-    let view = *context.view();
+    let view = context.view();
     let mut seats: Vec<_> = peer_seats(&context.config, &view)
         .filter(|seat| view.is_peer_up[*seat] && !context.is_voter(*seat))
         .collect();

@@ -11,6 +11,7 @@ use pbx_core::Seat;
 use pbx_crds::error_chain::chain;
 use pbx_crds::names;
 use pbx_pinned_tls::Key;
+use pbx_support::watch::Latest as _;
 use serde_json::json;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -59,7 +60,7 @@ impl OperatorTrust {
     pub async fn is_operator(&self, fingerprint: &str) -> bool {
         let mut known = self.fingerprint.subscribe();
         let is_same = |known: &Option<String>| known.as_deref() == Some(fingerprint);
-        if !is_same(&known.borrow()) {
+        if !is_same(&known.latest()) {
             self.unknown_key.notify_one();
         }
         timeout(LOOKUP_TIMEOUT, known.wait_for(is_same))
@@ -71,7 +72,7 @@ impl OperatorTrust {
     pub async fn look_up(self: Arc<Self>, client: Client) {
         loop {
             self.unknown_key.notified().await;
-            let lease = self.lease.borrow().clone().unwrap_or_default();
+            let lease = self.lease.latest().unwrap_or_default();
             let Some((namespace, name)) = lease.split_once('/') else {
                 continue;
             };

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use pbx_api::{Action, ApiContext, Job, JobState, Refusal, Request, Step};
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Incoming, PeerStream, PeerStreamError, Service};
+use pbx_support::watch::Latest as _;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{broadcast, mpsc, oneshot};
@@ -59,7 +60,7 @@ impl Dispatcher {
     /// Serves the requests of this node's listeners.
     pub async fn serve(self, mut incoming: mpsc::Receiver<Request>) {
         while let Some(request) = incoming.recv().await {
-            let route = route(&self.api.view.borrow(), request.action.clone());
+            let route = route(&self.api.view.latest(), request.action.clone());
             tracing::info!(who = request.who, action = ?request.action, ?route, "an action was asked for");
             match route {
                 Route::Here(action) => self.submit(Request { action, ..request }),
@@ -124,7 +125,7 @@ impl Dispatcher {
     }
 
     async fn begin(&self, seat: usize, forwarded: ForwardedAction) -> Result<u64, Refusal> {
-        let view = self.api.view.borrow().clone();
+        let view = self.api.view.latest();
         // Never forward a forwarded action: it could loop while roles change.
         let Route::Here(action) = route(&view, forwarded.action) else {
             let message = "the role moved just now: ask again";
@@ -162,7 +163,7 @@ impl Dispatcher {
 
     /// The cluster may have been scaled down since the seat was chosen.
     fn name_of(&self, seat: usize) -> String {
-        let view = self.api.view.borrow();
+        let view = self.api.view.latest();
         let node = view.nodes.get(seat);
         node.map_or_else(|| format!("seat {seat}"), |node| node.name.clone())
     }

@@ -27,6 +27,7 @@ use pbx_crds::sidecar_doors::AmiDoor;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, Routes, Service, serve_each_peer};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
@@ -208,7 +209,7 @@ async fn watch_users(
 ) {
     let version = |report: &Report| report.managed_dir.as_ref()?.version.clone();
     loop {
-        let before = version(&report.borrow());
+        let before = version(&report.latest());
         tokio::select! {
             () = sleep_coalesced(USERS_POLL_INTERVAL) => {}
             true = async { report.wait_for(|it| version(it) != before).await.is_ok() } => {}
@@ -272,7 +273,7 @@ async fn follow_active(
     let mut last: Option<(usize, Arc<dyn Connector>)> = None;
     loop {
         let (active, own) = {
-            let view = view.borrow_and_update();
+            let view = view.latest_and_update();
             (view.active, view.own)
         };
         if active != known {

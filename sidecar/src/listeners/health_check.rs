@@ -6,6 +6,7 @@ use anyhow::Context;
 use axum::Router;
 use axum::http::{StatusCode, header};
 use pbx_core::Role;
+use pbx_support::watch::Latest as _;
 
 use super::{ListenerInputs, http, open};
 use crate::tcp_listener;
@@ -33,7 +34,7 @@ pub fn open(inputs: &ListenerInputs) -> anyhow::Result<()> {
     let core = inputs.core.clone();
     // The answer stays 200 while Asterisk is restarted in place, or the traffic would leave for seconds.
     let router = Router::new().fallback(move || {
-        let (status, text) = match core.borrow().role {
+        let (status, text) = match core.latest().role {
             Role::Active => (StatusCode::OK, "active\n"),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "standby\n"),
         };

@@ -10,6 +10,7 @@ use pbx_compat::heartbeat::{ApiAuth, FromPeer, Rule, Settings, ToPeers};
 use pbx_crds::sidecar_doors::HeartbeatDoor;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service, serve_each_peer};
+use pbx_support::watch::Latest as _;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -47,7 +48,7 @@ pub async fn relay_messages(
     streams: mpsc::Receiver<Incoming>,
     on_dropped: OnDropped,
 ) {
-    let own = view.borrow().own;
+    let own = view.latest().own;
     let peers = names.iter().enumerate().map(|(seat, name)| {
         let (queue, pending) = mpsc::channel(PEER_QUEUE);
         if seat != own {
@@ -59,7 +60,7 @@ pub async fn relay_messages(
     tokio::spawn(receive_from_peers(streams, names, peer_channel.incoming));
     let mut outgoing = peer_channel.outgoing;
     while let Some(ToPeers { to, body }) = outgoing.recv().await {
-        let present = peers.iter().enumerate().take(view.borrow().nodes.len());
+        let present = peers.iter().enumerate().take(view.latest().nodes.len());
         let others = present.filter(|(seat, _)| *seat != own);
         let recipients = others.filter(|(_, (name, _))| to.as_ref().is_none_or(|to| to == name));
         for (_, (_, queue)) in recipients {

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use pbx_api::{NodeView, View};
 use pbx_core::{MAX_NODES, Seat};
 use pbx_crds::report::Report;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, watch};
 
 use crate::config::ValidatedConfig;
@@ -25,7 +26,7 @@ pub fn follow(
         started_at: Timestamp::now(),
         reports: Default::default(),
     };
-    let first = sources.view(&report.borrow(), &core.borrow());
+    let first = sources.view(&report.latest(), &core.latest());
     let (view, view_rx) = watch::channel(Arc::new(first));
     let task = update_view(sources, report, core, peer_reports, view);
     (view_rx, task)
@@ -47,8 +48,8 @@ async fn update_view(
         if !is_open {
             return;
         }
-        let known = *core.borrow_and_update();
-        let new = sources.view(&report.borrow_and_update(), &known);
+        let known = core.latest_and_update();
+        let new = sources.view(&report.latest_and_update(), &known);
         publish(&view, new);
     }
 }

@@ -22,6 +22,7 @@ use pbx_api::tls::TlsStream;
 use pbx_asterisk::config::{HTTP_PORT, MAX_WEB_CLIENTS};
 use pbx_calls::Websockets;
 use pbx_support::role::RoleState;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use socket2::SockRef;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -109,7 +110,7 @@ pub fn router(
 async fn follow_role(mut core: watch::Receiver<CoreView>, active: watch::Sender<bool>) {
     loop {
         // The phones of a suspended Asterisk keep their connections.
-        let now = RoleState::from(&*core.borrow_and_update()).is_active;
+        let now = RoleState::from(&core.latest_and_update()).is_active;
         active.send_if_modified(|known| std::mem::replace(known, now) != now);
         if core.changed().await.is_err() {
             return;
@@ -140,7 +141,7 @@ async fn forward(
     if !is_served(request.uri().path(), &shared.paths) {
         return Err(Refusal::Path);
     }
-    if !*shared.is_active.borrow() {
+    if !shared.is_active.latest() {
         return Err(Refusal::NotActive);
     }
     let Ok(permit) = shared.permits.clone().try_acquire_owned() else {

@@ -7,6 +7,7 @@ use pbx_asterisk::config::{MAX_BUNDLE_BYTES, Snapshot, pack};
 use pbx_core::MAX_NODES;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service};
+use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -33,7 +34,7 @@ pub async fn serve(
     in_use: watch::Receiver<Option<Arc<Snapshot>>>,
 ) {
     while let Some(Incoming { seat, stream }) = incoming.recv().await {
-        let snapshot = in_use.borrow().clone();
+        let snapshot = in_use.latest();
         match timeout(TRANSFER_TIMEOUT, send_config(stream, snapshot)).await {
             Ok(Ok(())) => tracing::info!(seat, "a peer asked for this node's configuration"),
             Ok(Err(error)) => {

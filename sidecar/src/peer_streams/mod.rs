@@ -10,6 +10,7 @@ use pbx_crds::error_chain::chain;
 use pbx_crds::report::Report;
 use pbx_peer::stream::{Dialer, Listeners, PeerAddresses, Routes, Service, StreamKey};
 use pbx_support::metrics::count_reason;
+use pbx_support::watch::LatestAndUpdate as _;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::ValidatedConfig;
@@ -37,10 +38,10 @@ impl PeerStreams {
         keys: watch::Receiver<Vec<StreamKey>>,
         mut core: watch::Receiver<CoreView>,
     ) -> Self {
-        let (addresses, addresses_rx) = watch::channel(peer_addresses(&core.borrow_and_update()));
+        let (addresses, addresses_rx) = watch::channel(peer_addresses(&core.latest_and_update()));
         tokio::spawn(async move {
             while core.changed().await.is_ok() {
-                addresses.send_replace(peer_addresses(&core.borrow_and_update()));
+                addresses.send_replace(peer_addresses(&core.latest_and_update()));
             }
         });
         Self {

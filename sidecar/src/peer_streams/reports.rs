@@ -11,6 +11,7 @@ use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Report, VOTER};
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service, serve_each_peer};
+use pbx_support::watch::LatestAndUpdate as _;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -108,7 +109,7 @@ async fn send_on_stream(
         let trimmed = Report {
             ledger: Ledger::default(),
             switchover: None,
-            ..Report::clone(&report.borrow_and_update())
+            ..Report::clone(&report.latest_and_update())
         };
         let json = serde_json::to_vec(&trimmed).expect("a report is JSON");
         let written = timeout(WRITE_TIMEOUT, write_message(&mut stream, &json)).await;

@@ -14,6 +14,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pbx_support::watch::Latest as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -75,7 +76,7 @@ pub fn router(queue: Queue, users: Users) -> Router {
 /// `GET /readyz` of a hub that runs by itself: whether actions reach Asterisk, and why not.
 pub fn readiness(state: watch::Receiver<Readiness>) -> Router {
     let handler = move || {
-        let state = state.borrow().clone();
+        let state = state.latest();
         std::future::ready(match state {
             Readiness::Ready => (StatusCode::OK, "ok\n".to_owned()),
             Readiness::Degraded(problem) => (StatusCode::OK, format!("ok, but {problem}\n")),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use md5::{Digest, Md5};
+use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
 
 use crate::class::Classes;
@@ -156,7 +157,7 @@ impl Users {
 
     /// The user of this name, without authentication.
     pub fn get(&self, name: &str) -> Option<Arc<User>> {
-        self.0.borrow().get(name).cloned()
+        self.0.latest().get(name).cloned()
     }
 }
 

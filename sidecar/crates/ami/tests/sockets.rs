@@ -16,6 +16,7 @@ use pbx_ami::hub::{Account, Readiness};
 use pbx_ami::queue::Queue;
 use pbx_ami::shell::{self, Connector, TcpConnector};
 use pbx_ami::user::Secret;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::watch;
 
 /// Whatever takes longer has failed.
@@ -226,7 +227,7 @@ fn calls_end_with_their_asterisk() {
     manager.end();
     let received = read_to(&mut stream, "Event: Hangup\r\n");
     assert!(!received.contains("Outcome unknown"), "{received}");
-    let readiness = hub.readiness.borrow_and_update().clone();
+    let readiness = hub.readiness.latest_and_update();
     assert!(matches!(readiness, Readiness::Unready(_)), "{readiness:?}");
 }
 
@@ -236,7 +237,7 @@ fn a_refused_login_is_reported_as_the_reason() {
     let (manager, settings) = (Manager::start(), settings(folder.path()));
     let first = Readiness::Unready("it has not connected yet".into());
     let hub = start_as("stranger", &manager, &settings, |now| *now != first);
-    let readiness = hub.readiness.borrow().clone();
+    let readiness = hub.readiness.latest();
     assert!(
         matches!(&readiness, Readiness::Unready(why) if why.contains("refused the login of stranger")),
         "{readiness:?}"

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pbx_support::watch::Latest as _;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use subtle::ConstantTimeEq;
@@ -112,12 +113,12 @@ impl Token {
 
     /// Whether there is a token at all.
     pub fn is_set(&self) -> bool {
-        self.known.borrow().is_some()
+        self.known.latest().is_some()
     }
 
     /// Whether `presented` is the token.
     pub fn matches(&self, presented: &[u8]) -> bool {
-        is_same(self.known.borrow().map(|it| it.token), presented)
+        is_same(self.known.latest().map(|it| it.token), presented)
     }
 
     /// Whether the value of an `Authorization` header is `Bearer` and the token.
@@ -127,12 +128,12 @@ impl Token {
 
     /// Whether `presented` is the [`read_token`].
     pub fn is_read_token(&self, presented: &[u8]) -> bool {
-        is_same(self.known.borrow().map(|it| it.read_token), presented)
+        is_same(self.known.latest().map(|it| it.read_token), presented)
     }
 
     /// The [`proof`], if there is a token.
     pub fn proof(&self, challenge: &str, ends: [SocketAddr; 2]) -> Option<String> {
-        let known = (*self.known.borrow())?;
+        let known = (self.known.latest())?;
         Some(proof_by_digest(&known.token, challenge, ends))
     }
 

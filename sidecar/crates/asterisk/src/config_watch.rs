@@ -12,6 +12,7 @@ use pbx_crds::managed_dir::VersionName;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::fs;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
@@ -47,7 +48,7 @@ pub async fn watch<E>(
             () = sleep_coalesced(pause) => false,
             Ok(()) = version.changed() => true,
         };
-        let version = version.borrow().clone();
+        let version = version.latest();
         let is_new_version = version != last_version;
         last_version.clone_from(&version);
         if is_asked && !is_new_version {
@@ -83,7 +84,7 @@ pub async fn watch_snapshot<E>(
 ) {
     let mut known = Vec::new();
     loop {
-        let current = snapshot.borrow_and_update().clone();
+        let current = snapshot.latest_and_update();
         if let Some(current) = current {
             let log = current.log_channel();
             let _ = spawn_blocking(move || log.trim()).await;

@@ -17,6 +17,7 @@ use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
 use pbx_support::clock::input_watch::watch_input;
 use pbx_support::folder_watch::FolderWatch;
 use pbx_support::fs::{self, OpenConfined as _};
+use pbx_support::watch::LatestAndUpdate as _;
 use rustix::fs::inotify::{WatchFlags, add_watch};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, watch};
@@ -66,8 +67,8 @@ pub async fn run<E>(
     };
     let mut reported = None;
     loop {
-        let current = inputs.borrow_and_update().clone();
-        let process = asterisk.borrow_and_update().clone();
+        let current = inputs.latest_and_update();
+        let process = asterisk.latest_and_update();
         let is_used = current.is_some();
         let failure = match current {
             Some(current) => follower.apply(current, process).await.err(),

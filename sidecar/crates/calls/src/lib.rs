@@ -62,6 +62,7 @@ use pbx_crds::calls::CallsSpec;
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::clock::{now, unix_time};
 use pbx_support::role::RoleState;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -291,11 +292,11 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     call_task.on_traffic(&inputs.traffic);
     loop {
         // Nothing may be sent to phones, and nothing changes in a suspended Asterisk.
-        if inputs.role.borrow().is_suspended {
+        if inputs.role.latest().is_suspended {
             // If another node takes over, it gets these by the greeting.
             call_task.tracker.set_connections(connection_watch.list());
             let _ = inputs.role.wait_for(|role| !role.is_suspended).await;
-            call_task.on_role_change(*inputs.role.borrow_and_update());
+            call_task.on_role_change(inputs.role.latest_and_update());
             call_task.on_traffic(&inputs.traffic);
         }
         if call_task.batching.take_paused() {
@@ -314,7 +315,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
                 None => return,
             },
             changed = inputs.role.changed() => {
-                let active_rx = *inputs.role.borrow_and_update();
+                let active_rx = inputs.role.latest_and_update();
                 call_task.on_role_change(active_rx);
                 call_task.on_traffic(&inputs.traffic);
                 if changed.is_err() { return }
@@ -326,7 +327,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
                 let _ = inputs.traffic_arrivals.try_send(());
             },
             changed = inputs.asterisk.changed() => {
-                let process = inputs.asterisk.borrow_and_update().clone();
+                let process = inputs.asterisk.latest_and_update();
                 call_task.on_asterisk_change(process);
                 call_task.on_traffic(&inputs.traffic);
                 if changed.is_err() { return }
@@ -408,7 +409,7 @@ impl Drop for AsteriskConnection {
 impl CallTask {
     fn on_role_change(&mut self, role: RoleState) {
         let (is_active, epoch) = (role.is_active, role.epoch);
-        let was_active = *self.is_active.borrow();
+        let was_active = self.is_active.latest();
         if is_active && !was_active {
             self.tracker.set_local_ips(capture::local_ips());
         }
@@ -444,14 +445,14 @@ impl CallTask {
     }
 
     fn on_traffic(&mut self, traffic: &watch::Receiver<Traffic>) {
-        let traffic = *traffic.borrow();
-        let is_active = *self.is_active.borrow();
+        let traffic = traffic.latest();
+        let is_active = self.is_active.latest();
         self.traffic_watch
             .set_watching(is_active && matches!(traffic, Traffic::Awaited | Traffic::Overdue));
         self.tracker.set_clock(unix_time().as_secs());
         // Nor has the traffic anywhere to go while Asterisk boots, which may take longer than a phone is waited for.
         let awaits_asterisk = self.settings.recover && self.connection.is_none();
-        let acknowledged_at = *self.acknowledged_at.borrow();
+        let acknowledged_at = self.acknowledged_at.latest();
         self.tracker.set_acknowledged_at(acknowledged_at);
         // A successor that nobody hears loses the role again, and the next one would not know the phones' new connections and dialogs.
         let awaits_quorum = acknowledged_at == pbx_core::BootTime::default();
@@ -563,7 +564,7 @@ impl CallTask {
                         self.connections
                             .retain(|remote| self.tracker.accepts_tcp_from(remote));
                         // A journal that failed gets another try with each list.
-                        if *self.is_active.borrow() && !self.journal.is_open() {
+                        if self.is_active.latest() && !self.journal.is_open() {
                             self.tracker.on_opened(now(), self.own_seat, Vec::new());
                         }
                     }

@@ -13,6 +13,7 @@ use pbx_call_state::connection::{ProbeOutcome, TlsPeer};
 use pbx_call_state::message::{StartLine, first_message_length};
 use pbx_call_state::relay::{OutgoingMessage, RELAY_PORT};
 use pbx_call_state::tracker::Probe;
+use pbx_support::watch::Latest as _;
 use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, Type};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -98,7 +99,7 @@ impl RelayConnections {
     pub fn probe(&mut self, Probe { from, to, tls }: Probe) {
         let asterisk = tls.as_ref().and_then(|peer| {
             let transport_port = peer.transport_port;
-            let port = TlsTransport::find(self.transports.borrow().as_ref()?, from, transport_port)
+            let port = TlsTransport::find(self.transports.latest().as_ref()?, from, transport_port)
                 .ok()?
                 .port;
             let own = TlsPeer {

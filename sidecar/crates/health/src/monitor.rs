@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pbx_crds::health::{HealthSpec, SensorKind};
 use pbx_support::clock::coalescing_timer;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, spawn_local};
 
@@ -64,8 +65,8 @@ impl HealthMonitor {
     }
 
     /// The node state.
-    pub fn context(&self) -> watch::Ref<'_, SensorContext> {
-        self.context.borrow()
+    pub fn context(&self) -> SensorContext {
+        self.context.latest()
     }
 
     /// Updates the node state and wakes the sensors.
@@ -100,7 +101,7 @@ async fn run_sensor<E>(
         u32::from(sensor.failures.max(2))..u32::from(sensor.failures) + RECOVERY_PROBES;
     let mut last_exported = None;
     loop {
-        let current = context.borrow_and_update().clone();
+        let current = context.latest_and_update();
         let started_at = tokio::time::Instant::now();
         let is_retry = timeouts > 0 && !awaits_recovery.contains(&timeouts);
         let timeout_divisor = if is_retry { RETRY_TIMEOUT_DIVISOR } else { 1 };

@@ -13,6 +13,7 @@ use pbx_crds::role_services::{RoleService, SERVICE_FAILED, SERVICE_WARNING};
 use pbx_services::protocol::{ORDER_INTERVAL, Order, SOCKET, State, States, write_line};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
@@ -90,7 +91,7 @@ impl Link {
         let (reader, mut writer) = stream.split();
         let mut lines = BufReader::new(reader).lines();
         loop {
-            let view = self.view.borrow_and_update().clone();
+            let view = self.view.latest_and_update();
             let active = view.active.map(|seat| view.nodes[seat].name.clone());
             if active != self.order.active {
                 self.order = Order {
@@ -115,7 +116,7 @@ impl Link {
     }
 
     fn report(&mut self) {
-        let view = self.view.borrow().clone();
+        let view = self.view.latest();
         let (mut positions, mut problem, mut warnings) = (BTreeMap::new(), None, Vec::new());
         for service in &mut self.services {
             let state = self.states.as_ref().and_then(|all| all.get(&service.name));

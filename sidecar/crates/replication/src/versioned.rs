@@ -8,6 +8,7 @@ use pbx_asterisk::config::Snapshot;
 use pbx_crds::names::ASTDB_MOUNT;
 use pbx_peer::stream::{Dialer, Routes, Service};
 use pbx_support::role::RoleState;
+use pbx_support::watch::Latest as _;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -106,7 +107,7 @@ impl Starter<'_> {
     }
 
     fn folder_inputs(&self, layout: Layout, contents: Streams) -> FolderInputs {
-        let role = *self.role.borrow();
+        let role = self.role.latest();
         FolderInputs {
             layout,
             seat: self.settings.seat,

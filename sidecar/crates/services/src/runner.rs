@@ -16,6 +16,7 @@ use pbx_core::BootTime;
 use pbx_crds::role_services::RoleService;
 use pbx_support::clock::now;
 use pbx_support::fs;
+use pbx_support::watch::Latest as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -114,7 +115,7 @@ async fn serve(
                 lines.get_mut().get_mut().set_limit(MAX_ORDER_BYTES);
             }
             Ok(()) = states.changed() => {
-                let all = states.borrow().clone();
+                let all = states.latest();
                 write_line(&mut writer, &all).await?;
             }
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::watch::Latest as _;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -27,7 +28,7 @@ pub struct RoleState {
 /// Waits until this node is active, and its promotion is `delay` old. False once the sidecar ends.
 pub async fn wait_until_active(is_active: &mut watch::Receiver<bool>, delay: Duration) -> bool {
     while let Ok(has_changed) = is_active.has_changed() {
-        if !has_changed && *is_active.borrow() {
+        if !has_changed && is_active.latest() {
             return true;
         }
         if is_active.wait_for(|is_active| *is_active).await.is_ok() {

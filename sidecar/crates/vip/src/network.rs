@@ -3,6 +3,7 @@
 //! One task maintains the addresses and sends events to the controller, which owns all state. Without a fence only a node that
 //! already serves has them.
 
+use pbx_support::watch::Latest as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
@@ -121,8 +122,8 @@ impl VipNetwork {
     pub fn is_unfenced_standby(&self) -> bool {
         let Inputs { fence, serving } = &self.inputs;
         // In this order: a restarted sidecar tells its role before the state of its fence.
-        let is_broken = matches!(*fence.borrow(), Some(FenceEvent::Broken { .. }));
-        is_broken && serving.borrow().is_none()
+        let is_broken = matches!(fence.latest(), Some(FenceEvent::Broken { .. }));
+        is_broken && serving.latest().is_none()
     }
 
     /// Announces the addresses at once, and repeats that a few times at growing intervals.

@@ -17,6 +17,7 @@ use pbx_replication::backup::{
     Archive, BackupError, Manifest, RestoreError, RestoreReport, folders,
 };
 use pbx_support::metrics::count_reason;
+use pbx_support::watch::Latest as _;
 use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -137,7 +138,7 @@ pub fn pretty_json(value: &impl Serialize) -> Response {
 
 /// Why another node's archive would have newer data.
 fn why_outdated(shared: &HttpState) -> Option<String> {
-    let report = shared.report.borrow();
+    let report = shared.report.latest();
     if let Some(doubt) = crate::backups::why_data_may_be_old(&report) {
         return Some(format!("{doubt}; ask the other nodes too"));
     }
@@ -238,7 +239,7 @@ pub(super) fn backup_error(refusal: &BackupError) -> ErrorResponse {
 pub fn restore_error(shared: &HttpState, refusal: &RestoreError) -> ErrorResponse {
     let (status, reason) = match refusal {
         RestoreError::NotActive => {
-            let view = shared.api.view.borrow();
+            let view = shared.api.view.latest();
             let active = view
                 .active
                 .map(|seat| format!(": {}", view.nodes[seat].name));

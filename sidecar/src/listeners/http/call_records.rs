@@ -13,6 +13,7 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use pbx_crds::copies::CopyLevel;
 use pbx_replication::call_records::CallRecordsError;
+use pbx_support::watch::Latest as _;
 
 use super::HttpState;
 use super::actions::{ErrorResponse, refused};
@@ -42,7 +43,7 @@ pub async fn read(
     match records {
         Ok(records) => {
             tracing::info!(%from, file, query, "audit: call records by HTTP");
-            let report = shared.report.borrow().clone();
+            let report = shared.report.latest();
             let files = report.copies.iter().find(|copy| copy.name == "files");
             let level = files.map_or(CopyLevel::Current, |copy| copy.level);
             let headers = [

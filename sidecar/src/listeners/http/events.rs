@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use futures::stream::{select, unfold};
 use futures::{Stream, StreamExt as _};
 use pbx_api::{JOB_UPDATES_CAPACITY, Job, View};
+use pbx_support::watch::LatestAndUpdate as _;
 use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
@@ -148,7 +149,7 @@ impl Source {
                 biased;
                 changed = self.view.changed() => {
                     changed.ok()?;
-                    let view = self.view.borrow_and_update().clone();
+                    let view = self.view.latest_and_update();
                     return Some(sse_event("cluster", &cluster(&view)));
                 }
                 job = self.jobs.recv() => match job {

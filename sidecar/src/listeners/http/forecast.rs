@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use pbx_api::forecast::Forecast;
+use pbx_support::watch::Latest as _;
 use tokio::sync::oneshot;
 
 use super::actions::{ErrorResponse, refused};
@@ -21,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 pub async fn forecast(State(shared): State<HttpState>, request: Request) -> Response {
     let answered = async {
         let question = parse_query(request.uri().query().unwrap_or_default())?;
-        let view = shared.api.view.borrow().clone();
+        let view = shared.api.view.latest();
         let active = view.active.ok_or_else(|| {
             refused(
                 StatusCode::SERVICE_UNAVAILABLE,

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use pbx_api::ApiContext;
 use pbx_crds::error_chain::chain;
 use pbx_peer::stream::{Incoming, Service};
+use pbx_support::watch::Latest as _;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::HttpState;
@@ -43,7 +44,7 @@ pub async fn to_named_node(
         let seat = shared
             .api
             .view
-            .borrow()
+            .latest()
             .nodes
             .iter()
             .position(|known| known.name == node);
@@ -80,7 +81,7 @@ pub async fn to_seat(
 ) -> Result<Response, ErrorResponse> {
     let name = api
         .view
-        .borrow()
+        .latest()
         .nodes
         .get(seat)
         .map(|node| node.name.clone())
@@ -132,7 +133,7 @@ pub async fn serve_peers(mut incoming: mpsc::Receiver<Incoming>, api: ApiContext
         };
         let address = api
             .view
-            .borrow()
+            .latest()
             .nodes
             .get(seat)
             .and_then(|node| node.address);

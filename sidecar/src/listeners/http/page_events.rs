@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use pbx_api::View;
 use pbx_crds::report::Report;
 use pbx_crds::status::{ClusterCounts, FailoverRecord};
+use pbx_support::watch::LatestAndUpdate as _;
 use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -71,7 +72,7 @@ pub fn details(shared: &HttpState, reader: Reader) -> impl Stream<Item = Event> 
                 biased;
                 changed = view.changed() => {
                     changed.ok()?;
-                    let current = view.borrow_and_update().clone();
+                    let current = view.latest_and_update();
                     break sse_event("overview", &overview(&current, reader));
                 }
                 // The view of a stuck core is old, and must not pass for live.

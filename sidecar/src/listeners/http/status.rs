@@ -14,6 +14,7 @@ use futures::Stream;
 use pbx_crds::report::{Report, ReportedRole, VOTER};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::metrics::SecondsGauge;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
@@ -63,7 +64,7 @@ pub async fn status(
     State(shared): State<HttpState>,
     Extension(reader): Extension<Reader>,
 ) -> Response {
-    let report = shared.report.borrow().clone();
+    let report = shared.report.latest();
     let status = Status {
         report: &reader.view(&report),
         link_times: link_times(&shared.metrics),
@@ -112,7 +113,7 @@ fn lines(
             None => Bytes::from_static(b"\n"),
             Some(Err(_)) => return None,
             Some(Ok(())) => {
-                let mut text = serde_json::to_vec(&reader.view(&report.borrow_and_update()))
+                let mut text = serde_json::to_vec(&reader.view(&report.latest_and_update()))
                     .expect("a report is JSON");
                 text.push(b'\n');
                 text.into()
@@ -143,7 +144,7 @@ pub async fn healthz(State(shared): State<HttpState>) -> Response {
 
 /// Admitted, out of quarantine, fully booted: independent of the role and of the API.
 pub async fn readyz(State(shared): State<HttpState>) -> Response {
-    let report = shared.report.borrow().clone();
+    let report = shared.report.latest();
     if report.ready || report.detail == VOTER || report.role == ReportedRole::Active {
         "ok\n".into_response()
     } else {

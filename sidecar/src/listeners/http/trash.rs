@@ -12,6 +12,7 @@ use pbx_crds::error_chain::chain;
 use pbx_replication::backup::TrashError;
 use pbx_replication::trash::Selection;
 use pbx_support::metrics::count_reason;
+use pbx_support::watch::Latest as _;
 
 use super::HttpState;
 use super::actions::{ErrorResponse, refused};
@@ -50,7 +51,7 @@ pub async fn restore(
         authorize_encrypted(&shared, &headers, from, over_tls)?;
         let (selection, replaces) = parse_query(query.as_deref())?;
         tracing::info!(%from, ?selection, replaces, "audit: a restore from the trash by HTTP");
-        let active = shared.api.view.borrow().active;
+        let active = shared.api.view.latest().active;
         let restored = shared
             .backups
             .restore_trash(selection, replaces, active)

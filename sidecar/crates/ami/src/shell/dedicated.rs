@@ -4,6 +4,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use pbx_support::watch::Latest as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 
@@ -34,7 +35,7 @@ pub(super) async fn run(shared: Rc<Shared>, route: Route) {
             let (shared, permits, route) = (shared.clone(), permits.clone(), route.clone());
             tokio::task::spawn_local(async move {
                 let _permit = permits.acquire().await;
-                let connector = route.borrow().clone();
+                let connector = route.latest();
                 let end = match connector {
                     Some(connector) => call(&*connector, &dedicated.action).await,
                     None => DedicatedOutcome::NotSent(

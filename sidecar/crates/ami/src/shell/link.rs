@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -81,7 +82,7 @@ impl Connector for TcpConnector {
 pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
     let mut pause = BACKOFF.0;
     loop {
-        let connector = route.borrow_and_update().clone();
+        let connector = route.latest_and_update();
         let Some(connector) = connector else {
             shared.set_readiness(Readiness::Unready(NO_ROUTE.to_owned()));
             if route.changed().await.is_err() {
@@ -127,9 +128,9 @@ async fn replaced(shared: &Shared, route: &mut Route, connector: &Arc<dyn Connec
     loop {
         changed(route).await;
         let limit = connector.suspend_limit();
-        if route.borrow_and_update().is_none() && shared.hub.borrow().is_ready() && !limit.is_zero()
+        if route.latest_and_update().is_none() && shared.hub.borrow().is_ready() && !limit.is_zero()
         {
-            let readiness = shared.readiness.borrow().clone();
+            let readiness = shared.readiness.latest();
             wait_for_route(shared, route, limit).await;
             if is_routed_to(route, connector) {
                 shared.apply(Hub::resume_upstream);
@@ -150,7 +151,7 @@ async fn wait_for_route(shared: &Shared, route: &mut Route, limit: Duration) {
 }
 
 fn is_routed_to(route: &Route, connector: &Arc<dyn Connector>) -> bool {
-    let current = route.borrow();
+    let current = route.latest();
     current
         .as_ref()
         .is_some_and(|it| Arc::ptr_eq(it, connector))

@@ -13,6 +13,7 @@ use std::cell::RefCell;
 use std::task::Waker;
 use std::time::Instant;
 
+use pbx_support::watch::Latest as _;
 use tokio::sync::{Notify, mpsc, watch};
 
 pub use link::{Connection, Connector, Route, Stream, TcpConnector};
@@ -118,7 +119,7 @@ impl Shared {
 
     /// Logs and publishes the hub's readiness, once per change.
     fn set_readiness(&self, readiness: Readiness) {
-        if *self.readiness.borrow() == readiness {
+        if self.readiness.latest() == readiness {
             return;
         }
         match &readiness {

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pbx_support::suspension::timeout;
+use pbx_support::watch::Latest as _;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -156,7 +157,7 @@ impl Ami {
 
     /// Whether FullyBooted has been seen.
     pub fn is_fully_booted(&self) -> bool {
-        *self.fully_booted.borrow()
+        self.fully_booted.latest()
     }
 
     /// Waits for FullyBooted, without a timeout; fails when the connection ends.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
@@ -60,7 +61,7 @@ impl LocalFiles {
     ) {
         loop {
             sleep_coalesced(POLL_INTERVAL).await;
-            let (current, running) = (snapshot.borrow().clone(), asterisk.borrow().clone());
+            let (current, running) = (snapshot.latest(), asterisk.latest());
             let Some((current, running)) = current.zip(running) else {
                 continue;
             };

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pbx_api::view::View;
+use pbx_support::watch::Latest as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
@@ -54,7 +55,7 @@ impl Droonga {
 
     /// The body of the status, as of now.
     pub fn status_body(&self) -> Status {
-        status(&self.view.borrow(), &self.naming, Timestamp::now())
+        status(&self.view.latest(), &self.naming, Timestamp::now())
     }
 
     /// Serves clients until the process ends; `on_dropped` counts those that were dropped, by reason.

@@ -10,6 +10,7 @@ use pbx_api::job::{Action, Refusal, Request};
 use pbx_api::tls::Tls;
 use pbx_api::token::Token;
 use pbx_api::view::View;
+use pbx_support::watch::Latest as _;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
@@ -172,7 +173,7 @@ async fn serve_client(
         };
         for byte in &piece[..bytes] {
             let outcome = {
-                let view = context.view.borrow();
+                let view = context.view.latest();
                 session.push(*byte, &view, Timestamp::now())
             };
             let Some(outcome) = outcome else {

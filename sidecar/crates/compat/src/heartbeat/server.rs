@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use pbx_api::OnDropped;
 use pbx_api::job::Request;
 use pbx_api::view::View;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use thiserror::Error;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
@@ -86,7 +87,7 @@ pub async fn serve(
     on_dropped: OnDropped,
 ) {
     let (events, mut incoming) = mpsc::channel(QUEUED_EVENTS);
-    let first = view.borrow_and_update().clone();
+    let first = view.latest_and_update();
     let opened_at = Instant::now();
     let mut server = Server {
         hub: Hub::new(settings, first, moment(opened_at)),
@@ -111,7 +112,7 @@ pub async fn serve(
             biased;
             changed = view.changed() => match changed {
                 Ok(()) => {
-                    let current = view.borrow_and_update().clone();
+                    let current = view.latest_and_update();
                     server.step(Input::View(current));
                 }
                 Err(_) => return,
@@ -124,7 +125,7 @@ pub async fn serve(
             Some(_) = server.tasks.join_next() => {}
             () = sleep(until_deadline.unwrap_or_default()), if until_deadline.is_some() => server.step(Input::Deadline),
             () = sleep_until(next_beat), if wants_beats => {
-                let keepalive = view.borrow().keepalive;
+                let keepalive = view.latest().keepalive;
                 next_beat = Instant::now() + keepalive;
                 server.step(Input::Beat);
             }

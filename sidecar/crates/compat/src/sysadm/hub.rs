@@ -8,6 +8,7 @@ use pbx_api::ApiContext;
 use pbx_api::job::{Action, Job};
 use pbx_api::view::View;
 use pbx_crds::copies::{CopyLevel, CopyStatus};
+use pbx_support::watch::LatestAndUpdate as _;
 use tokio::sync::broadcast;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
@@ -82,7 +83,7 @@ impl Hub {
                 },
                 changed = view.changed() => {
                     if changed.is_err() { return }
-                    let view = view.borrow_and_update();
+                    let view = view.latest_and_update();
                     let news = [snapshots.on_view(&view), replication.on_view(&view)].concat();
                     for entry in &news {
                         self.publish(Topic::LifePreserver, events::life_preserver(entry));

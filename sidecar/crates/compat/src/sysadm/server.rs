@@ -9,6 +9,7 @@ use pbx_api::ApiContext;
 use pbx_api::token::Token;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Incoming, PeerStream, Service};
+use pbx_support::watch::Latest as _;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -173,7 +174,7 @@ impl Sysadm {
 
     /// The reachable nodes.
     fn connections(&self) -> Vec<String> {
-        let view = self.shared.api.view.borrow();
+        let view = self.shared.api.view.latest();
         let up = view.nodes.iter().filter(|node| node.is_up);
         up.map(|node| node.name.clone()).collect()
     }
@@ -187,7 +188,7 @@ impl Sysadm {
         relayed: &mpsc::Sender<String>,
     ) -> Vec<String> {
         relays.retain(|_, relay| !relay.is_closed());
-        let nodes = self.shared.api.view.borrow().clone();
+        let nodes = self.shared.api.view.latest();
         let Some(seat) = nodes.nodes.iter().position(|node| node.name == id) else {
             let mut nobody = Session::new(ServerKind::Bridge, false);
             return nobody.on_text("", &*self.shared);

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use pbx_support::watch::Latest as _;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -40,7 +41,7 @@ impl Dialer {
     /// Opens a stream to `service` on the node in `seat`, over the first address that answers. A peer that does not offer the service closes the
     /// stream. Takes at most a second per address.
     pub async fn open(&self, seat: usize, service: Service) -> Result<PeerStream, PeerStreamError> {
-        let addresses = self.addresses.borrow().get(seat).cloned();
+        let addresses = self.addresses.latest().get(seat).cloned();
         let mut outcome = Err(PeerStreamError::NoAddress(seat));
         for address in addresses.unwrap_or_default() {
             let opened = self.open_at(address, seat as u8, service);
@@ -60,7 +61,7 @@ impl Dialer {
         seat: u8,
         service: Service,
     ) -> Result<PeerStream, PeerStreamError> {
-        let keys = self.keys.borrow().clone();
+        let keys = self.keys.latest();
         let mut outcome = Err(PeerStreamError::NotAuthentic);
         for key in &keys {
             outcome = self.open_with(key, address, seat, service).await;

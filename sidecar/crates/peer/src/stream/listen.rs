@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pbx_support::watch::Latest as _;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -123,7 +124,7 @@ impl Shared {
 
     /// Answers a hello with whichever of our keys authenticates it.
     fn answer(&self, hello: &[u8]) -> Result<(KeyInUse, Responder, Vec<u8>), PeerStreamError> {
-        let keys = self.keys.borrow().clone();
+        let keys = self.keys.latest();
         let mut failure = PeerStreamError::NotAuthentic;
         for key in keys {
             match Responder::new(&key, self.own_seat, hello) {

@@ -1,6 +1,7 @@
 //! Keys and handshake: Noise `NNpsk0` under a key derived from the cluster's. Holding the key proves membership of the cluster. The hello names
 //! the seats of both sender and recipient, so it is refused if it is relayed to another node or reflected to its sender.
 
+use pbx_support::watch::LatestAndUpdate as _;
 use snow::{Builder, HandshakeState, TransportState};
 use tokio::sync::watch;
 
@@ -38,7 +39,7 @@ impl KeyInUse {
     /// Whether the stream's key has been retired. Cheap while the keys do not change.
     pub fn is_retired(&mut self) -> bool {
         if self.keys.has_changed().unwrap_or(false) {
-            self.is_retired = !self.keys.borrow_and_update().contains(&self.key);
+            self.is_retired = !self.keys.latest_and_update().contains(&self.key);
         }
         self.is_retired
     }

@@ -11,6 +11,7 @@ use pbx_core::BootTime;
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Notify, watch};
 
@@ -159,7 +160,7 @@ impl AstDbStore {
     }
 
     fn follow_asterisk(&mut self) {
-        let process = self.asterisk.borrow_and_update().clone();
+        let process = self.asterisk.latest_and_update();
         let number = process.as_ref().map(|process| process.number);
         if number == self.session.as_ref().map(|session| session.number) {
             return;
@@ -260,7 +261,7 @@ impl AstDbStore {
     }
 
     fn was_promoted_unseen(&self, replica: &Replica<KeyValue>) -> bool {
-        *self.is_writing.borrow() && !replica.is_writing()
+        self.is_writing.latest() && !replica.is_writing()
     }
 
     /// Gives a complete reading to the index. `has_booted`: Asterisk has started since the reading before.
@@ -379,7 +380,7 @@ impl AstDbStore {
                 stored.map_or(Expected::Absent, Expected::Value)
             } else {
                 // The actions write the key themselves, so it can only be compared before them.
-                let serves = *self.is_writing.borrow();
+                let serves = self.is_writing.latest();
                 if serves && session.client.value(key).await?.as_deref() != stored {
                     changed.insert(key);
                     continue;

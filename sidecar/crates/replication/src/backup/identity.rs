@@ -4,6 +4,7 @@
 
 use super::Backups;
 use super::save::BackupError;
+use pbx_support::watch::Latest as _;
 
 /// Outside the family `pbx-ha`, which is not replicated. So every release carries it.
 pub const KEY: &str = "/pbx-ha-cluster/identity";
@@ -18,7 +19,7 @@ impl Backups {
     pub async fn ensure_identity(&self) -> Result<Box<str>, BackupError> {
         let role = self.role.clone();
         let known = self.astdb.run(move |replica| {
-            if !role.borrow().is_active || !replica.is_complete() {
+            if !role.latest().is_active || !replica.is_complete() {
                 return Err(BackupError::AstDbNotLoaded);
             }
             if replica.value(KEY).is_none() {

@@ -42,6 +42,7 @@ use jiff::Timestamp;
 use pbx_asterisk::AsteriskProcess;
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::role::RoleState;
+use pbx_support::watch::Latest as _;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 pub use self::archive_writer::Chunks;
@@ -151,7 +152,7 @@ impl Backups {
     }
 
     fn is_active(&self) -> bool {
-        self.role.borrow().is_active
+        self.role.latest().is_active
     }
 
     fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {

@@ -8,6 +8,7 @@ use axum::body::{Body, BodyDataStream, Bytes};
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use pbx_support::clock;
+use pbx_support::watch::Latest as _;
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
@@ -103,7 +104,7 @@ impl Backups {
     fn may_write(&self, kind: Restore) -> bool {
         match kind {
             Restore::Add | Restore::Replace | Restore::Revert => self.is_active(),
-            Restore::Start => !self.role.borrow().has_active,
+            Restore::Start => !self.role.latest().has_active,
         }
     }
 
@@ -165,7 +166,7 @@ impl Backups {
     }
 
     async fn refresh_mwi(&self, report: &mut RestoreReport) {
-        let process = self.asterisk.borrow().clone();
+        let process = self.asterisk.latest();
         let Some(process) =
             process.filter(|_| report.messages.restored + report.messages.present > 0)
         else {
@@ -226,7 +227,7 @@ impl Backups {
             }
         }
         // A cold standby's Asterisk gets them from the index when it starts.
-        if kind == Restore::Start && self.asterisk.borrow().is_none() {
+        if kind == Restore::Start && self.asterisk.latest().is_none() {
             return;
         }
         let written = timeout(WRITE_TIMEOUT, async {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use pbx_asterisk::config::Snapshot;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -31,7 +32,7 @@ impl Revisions {
         in_use.mark_changed();
         tokio::spawn(async move {
             while in_use.changed().await.is_ok() {
-                let snapshot = in_use.borrow_and_update().clone();
+                let snapshot = in_use.latest_and_update();
                 let Some(Snapshot {
                     hash,
                     sources: Some(sources),
@@ -59,7 +60,7 @@ impl Revisions {
 
     /// Newest first.
     pub fn list(&self) -> Vec<Revision> {
-        self.0.borrow().clone()
+        self.0.latest()
     }
 }
 

@@ -11,6 +11,7 @@ use pbx_asterisk::config::{ConfigError, user_files};
 use pbx_crds::copied_folders;
 use pbx_services::dumps::{self, Dump};
 use pbx_support::clock::now;
+use pbx_support::watch::Latest as _;
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -301,7 +302,7 @@ impl Backups {
             "it is in no backup: see GET /v1/trash, or {}",
             trash::FOLDER
         );
-        let has_database = self.asterisk.borrow().as_ref().is_some_and(|process| {
+        let has_database = self.asterisk.latest().as_ref().is_some_and(|process| {
             let databases = &process.built_config.snapshot.databases;
             !databases.connections.is_empty() || !databases.tables.is_empty()
         });

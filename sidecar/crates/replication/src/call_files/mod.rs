@@ -22,6 +22,7 @@ use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
+use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -132,18 +133,18 @@ impl Task {
 
     /// None while there is nothing to do. Starts the module when that is due.
     async fn phase(&mut self) -> Option<Phase> {
-        let role = *self.inputs.role.borrow();
+        let role = self.inputs.role.latest();
         if (role.is_active, role.has_active) != (self.role.0.is_active, self.role.0.has_active) {
             self.role = (role, now());
         }
         let lasted = now().since(self.role.1);
         if !role.is_active {
             (self.failures[0], self.flushed_at) = (None, None);
-            let is_writing = *self.inputs.is_writing.borrow();
+            let is_writing = self.inputs.is_writing.latest();
             let is_standby = role.has_active && lasted >= STANDBY_DELAY;
             return is_standby.then_some(Phase::Standby { is_writing });
         }
-        let process = self.inputs.asterisk.borrow().clone();
+        let process = self.inputs.asterisk.latest();
         let process = process.filter(|_| !role.is_suspended && lasted >= REPLICATION_DELAY)?;
         if self.started != Some(process.number) {
             let started = timeout(AMI_TIMEOUT, self.start_module(&process)).await;
@@ -208,7 +209,7 @@ impl Task {
             _ if matches!(phase, Phase::Standby { .. }) => return None,
             _ => unindexed,
         };
-        if self.inputs.role.borrow().is_active == matches!(phase, Phase::Standby { .. }) {
+        if self.inputs.role.latest().is_active == matches!(phase, Phase::Standby { .. }) {
             return None;
         }
         let (pause, failure) = disk.run(move |it| take_steps(it, &listing, phase)).await;

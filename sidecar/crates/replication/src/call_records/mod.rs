@@ -30,6 +30,7 @@ use pbx_crds::copied_folders::{CALL_RECORD_RETENTION_DAYS, CALL_RECORDS};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
+use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
 
 use self::collector::Collector;
@@ -131,7 +132,7 @@ impl CallRecords {
         let Some(disk) = &self.disk else { return };
         let mut was_active = false;
         loop {
-            let is_active = role.borrow().is_active;
+            let is_active = role.latest().is_active;
             if std::mem::replace(&mut was_active, is_active) != is_active {
                 tokio::time::sleep(REPLICATION_DELAY).await;
                 self.flush().await;

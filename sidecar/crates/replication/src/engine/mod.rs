@@ -20,6 +20,7 @@ use pbx_core::BootTime;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
@@ -215,8 +216,8 @@ impl<S: Store> Engine<S> {
     }
 
     fn on_role(&mut self) {
-        let role = *self.role.borrow_and_update();
-        let is_writing = *self.is_writing.borrow_and_update();
+        let role = self.role.latest_and_update();
+        let is_writing = self.is_writing.latest_and_update();
         let Node { replica, store, .. } = &mut self.node;
         let was_writing = replica.is_writing();
         if role.has_active && std::mem::replace(&mut self.epoch, role.epoch) != role.epoch {
@@ -280,7 +281,7 @@ impl<S: Store> Engine<S> {
         }
         self.send();
         self.answer_syncs(scan);
-        let epoch = self.role.borrow().epoch;
+        let epoch = self.role.latest().epoch;
         self.node.update_old_peers(epoch, now(), written_at);
         self.report(written_at)
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_core::BootTime;
+use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
 
 use super::{Node, Store};
@@ -64,7 +65,7 @@ impl OldPeers {
 impl<S: Store> Node<S> {
     /// Whether neither this node serves, nor a peer that has versions. The stream of a dead active lingers for seconds.
     pub fn may_follow_old_active(&self) -> bool {
-        let epoch = Some(self.old_peers.outline.borrow().epoch);
+        let epoch = Some(self.old_peers.outline.latest().epoch);
         let active = self.replica.active();
         !self.replica.index.is_active()
             && active.is_none_or(|(_, active)| active.active_epoch < epoch)

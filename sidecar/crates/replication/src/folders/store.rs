@@ -12,6 +12,7 @@ use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
 use pbx_support::fs;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, watch};
 
@@ -199,7 +200,7 @@ impl FolderStore {
 
     /// `None` while no Asterisk runs.
     pub(super) fn message_storage(&self) -> Option<MessageStorage> {
-        let (asterisk, in_use) = (self.asterisk.borrow(), self.configuration.borrow());
+        let (asterisk, in_use) = (self.asterisk.latest(), self.configuration.latest());
         let at_boot = asterisk.as_ref()?.built_config.snapshot.message_storage;
         Some(in_use.as_ref().map_or(at_boot, |it| it.message_storage))
     }
@@ -276,7 +277,7 @@ impl Store for FolderStore {
         tokio::select! {
             Some(fetch) = self.fetcher.results.recv() => self.pending.results.push(fetch),
             Some(()) = async { watches?.readable().await; Some(()) } => self.schedule.events_since = Some(now()),
-            Ok(()) = self.asterisk.changed() => if self.asterisk.borrow_and_update().is_none() {
+            Ok(()) = self.asterisk.changed() => if self.asterisk.latest_and_update().is_none() {
                 self.died_at = SystemTime::now();
             },
             () = sleep_coalesced(next_at.since(now())) => {}

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pbx_peer::stream::{Backoff, PeerStream, PeerStreamError, Service};
 use pbx_support::role::REPLICATION_DELAY;
+use pbx_support::watch::Latest as _;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -203,7 +204,7 @@ impl<S: Store> Sender<S> {
     /// Whether the list goes on, or changes are known to wait.
     pub fn has_more(&self) -> bool {
         self.cursor.list.is_some()
-            || self.cursor.next_change < Some(self.outline.borrow().next_change)
+            || self.cursor.next_change < Some(self.outline.latest().next_change)
     }
 
     /// Waits until there may be more to send.

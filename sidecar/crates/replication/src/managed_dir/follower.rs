@@ -16,6 +16,7 @@ use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::input_watch::watch_input;
 use pbx_support::clock::now;
 use pbx_support::folder_watch::FolderWatch;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -103,7 +104,7 @@ impl Follower {
             .and_then(watch_input)
             .ok();
         loop {
-            let view = self.view.borrow_and_update().clone();
+            let view = self.view.latest_and_update();
             let rule = self.edit_rule(&view);
             if now() >= self.retry_at {
                 let result = self.step(&view, rule);
@@ -237,7 +238,7 @@ impl Follower {
     }
 
     fn apply(&mut self, request: ApplyRequest) -> Result<VersionName, String> {
-        let view = self.view.borrow().clone();
+        let view = self.view.latest();
         match view.active {
             Some(seat) if seat == view.own => {}
             Some(seat) => {
@@ -292,7 +293,7 @@ impl Follower {
     }
 
     fn on_fetched(&mut self, (seat, fetched): Fetched) -> Result<(), String> {
-        let view = self.view.borrow().clone();
+        let view = self.view.latest();
         let (theirs, contents) = match fetched {
             Err(error) if view.active == Some(seat) => {
                 return Err(format!(

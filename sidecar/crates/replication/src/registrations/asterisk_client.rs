@@ -12,6 +12,7 @@ use pbx_asterisk::{BuiltConfig, raw_text};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::unix_time;
 use pbx_support::role::REPLICATION_DELAY;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use serde::de::IgnoredAny;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -93,7 +94,7 @@ impl AsteriskClient<'_> {
         self.list(&ami).await?;
         let mut list_at = Instant::now() + LIST_INTERVAL;
         loop {
-            let is_active = *self.is_active.borrow();
+            let is_active = self.is_active.latest();
             tokio::select! {
                 event = events.recv() => match event {
                     Some(event) if events.len() + 1 < EVENT_QUEUE_CAPACITY => self.on_event(&ami, &event).await?,
@@ -125,7 +126,7 @@ impl AsteriskClient<'_> {
 
     /// Sets the event mask for the current role (a standby needs no events); returns whether this node is active.
     async fn set_event_mask(&mut self, ami: &Ami) -> Result<bool, AmiError> {
-        let is_active = *self.is_active.borrow_and_update();
+        let is_active = self.is_active.latest_and_update();
         let mask = if is_active { "system" } else { "off" };
         ami.action("Events", &[("EventMask", mask)]).await?;
         Ok(is_active)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use pbx_peer::stream::{Dialer, Service};
 use pbx_support::clock::unix_time;
 use pbx_support::role::RoleState;
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -84,7 +85,7 @@ impl Task {
                 Ok(()) = self.role.changed() => None,
                 else => return,
             };
-            let role = *self.role.borrow_and_update();
+            let role = self.role.latest_and_update();
             if role.is_active {
                 if request.is_some() {
                     // A busy Asterisk may keep the file locked. Then every contact counts as changed.
@@ -113,7 +114,7 @@ impl Task {
         while !has_exited {
             let exit = self.is_writing.wait_for(|is_writing| !is_writing);
             has_exited = timeout(POLL_INTERVAL, exit).await.is_ok();
-            if self.role.borrow().is_active {
+            if self.role.latest().is_active {
                 return;
             }
             let Some((rows, stamp)) = self.read(sent_stamp.filter(|_| !has_exited)).await else {

@@ -30,6 +30,7 @@ use pbx_core::MAX_NODES;
 use pbx_peer::stream::{Backoff, Dialer, PeerStreamError, Service};
 use pbx_support::clock::now;
 use pbx_support::role::RoleState;
+use pbx_support::watch::LatestAndUpdate as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
@@ -115,7 +116,7 @@ pub async fn run(mut inputs: Inputs) {
         active_disabled_reason: None,
     };
     inputs.asterisk.mark_changed();
-    replication.on_role_change(*inputs.role.borrow_and_update());
+    replication.on_role_change(inputs.role.latest_and_update());
     loop {
         let wait = replication.drive();
         tokio::select! {
@@ -126,12 +127,12 @@ pub async fn run(mut inputs: Inputs) {
             Some(job) = inputs.jobs.recv() => job(&mut replication.replica),
             Some(request) = inputs.sync_requests.recv() => replication.on_sync_request(request),
             changed = inputs.role.changed() => {
-                let role = *inputs.role.borrow_and_update();
+                let role = inputs.role.latest_and_update();
                 replication.on_role_change(role);
                 if changed.is_err() { return }
             }
             changed = inputs.asterisk.changed() => {
-                let process = inputs.asterisk.borrow_and_update().clone();
+                let process = inputs.asterisk.latest_and_update();
                 replication.on_asterisk_change(process);
                 if changed.is_err() { return }
             }

@@ -6,6 +6,7 @@ use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::ami_client::{AmiError, SequentialAmi};
 use pbx_support::clock::coalescing_timer::{sleep, timeout};
 use pbx_support::role::RoleState;
+use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, watch};
 
 use crate::disk::RawPath;
@@ -58,7 +59,7 @@ async fn run(
 ) {
     let mut connection: Option<(u64, SequentialAmi)> = None;
     while let Some(request) = request.recv().await {
-        let process = asterisk.borrow().clone();
+        let process = asterisk.latest();
         let Some(process) = process else { continue };
         connection = connection.filter(|(number, _)| *number == process.number);
         match timeout(AMI_TIMEOUT, refresh(&process, &mut connection, &request)).await {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pbx_support::watch::Latest as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -18,7 +19,7 @@ pub async fn relay(pair: &Pair, round_trip: Duration, bytes: usize) -> Arc<Semap
     pair.sync_from(0).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (target, budget) = (
-        pair.addresses.borrow()[0][0],
+        pair.addresses.latest()[0][0],
         Arc::new(Semaphore::new(bytes)),
     );
     pair.addresses

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pbx_peer::stream::Service;
+use pbx_support::watch::Latest as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -106,7 +107,7 @@ impl Protocol for AstDb {
 }
 
 fn batch_of(node: &AstDbReplica, keys: Unsent) -> Batch {
-    let outline = node.old_peers.outline().borrow().clone();
+    let outline = node.old_peers.outline().latest();
     let mut batch = Batch {
         epoch: outline.epoch,
         inherited_epoch: node.old_peers.inherited_epoch,
