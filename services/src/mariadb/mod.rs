@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`gtid`], [`history`] (what to do with two histories), [`procedure`] (the order of the steps) and [`status`] (what `check` prints),
 //! which do no IO; [`files`], [`connection`] and [`client`]; [`server`] (the steps), with [`dump`], [`trial`], [`records`], [`events`] and
-//! [`accounts`]; [`backup`]; [`setup`], with [`prerequisites`], [`secrets`] and [`settings`].
+//! [`accounts`]; [`dump_threads`]; [`backup`]; [`setup`], with [`prerequisites`], [`secrets`] and [`settings`].
 //!
 //! Any account of the database chooses names and the text of errors. So a name enters a statement only in backticks or in hexadecimal.
 
@@ -11,6 +11,7 @@ mod backup;
 mod client;
 pub mod connection;
 mod dump;
+mod dump_threads;
 mod events;
 mod files;
 mod gtid;
@@ -73,6 +74,7 @@ pub fn run(arguments: &[&str]) -> Result<ExitCode> {
 
 fn check() -> Result<()> {
     let mut own = Connection::with_timeout(Some(CHECK_TIMEOUT))?;
+    dump_threads::end_unanswered(&mut own)?;
     let mut status = own.status()?;
     status.is_source_silent = is_source_silent(&mut own, &status)?;
     // The settings of 0.3.0 lack it, and are written only by `init` and `join`.

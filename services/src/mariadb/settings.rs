@@ -114,7 +114,7 @@ max_binlog_size = 100M
 sync_binlog = 1
 innodb_flush_log_at_trx_commit = 1
 gtid_strict_mode = ON
-slave_net_timeout = 4
+slave_net_timeout = 5
 # With a binary log, an account without SUPER could otherwise not make triggers.
 log_bin_trust_function_creators = ON
 

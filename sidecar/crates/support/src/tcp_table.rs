@@ -6,17 +6,32 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 /// ESTABLISHED and SYN-RECEIVED, as the kernel prints them.
 const OPEN_STATES: [&str; 2] = ["01", "03"];
 
-/// The local and the remote address of each. A socket for IPv6 has IPv4 connections too, and a kernel may lack that table.
+/// The local and the remote address of each.
+pub fn connections() -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
+    rows().filter_map(|row| open_connection(&row))
+}
+
+/// The same, of those that have sent a segment again at least `times` times in a row, and have had no acknowledgement.
+pub fn retransmitting(times: u32) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
+    let unanswered = rows().filter(move |row| retransmissions(row) >= Some(times));
+    unanswered.filter_map(|row| open_connection(&row))
+}
+
+/// A socket for IPv6 has IPv4 connections too, and a kernel may lack that table.
 #[expect(
     clippy::disallowed_methods,
     reason = "Asterisk cannot change these paths"
 )]
-pub fn connections() -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
+fn rows() -> impl Iterator<Item = String> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
         .into_iter()
         .flat_map(std::fs::File::open);
-    let rows = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok));
-    rows.filter_map(|row| open_connection(&row))
+    tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok))
+}
+
+/// The column `retrnsmt`.
+fn retransmissions(row: &str) -> Option<u32> {
+    u32::from_str_radix(row.split_ascii_whitespace().nth(6)?, 16).ok()
 }
 
 fn open_connection(row: &str) -> Option<(SocketAddr, SocketAddr)> {

@@ -107,6 +107,32 @@ mod extended {
             .unwrap();
     }
 
+    /// After 18 s, TCP's next retransmission is about 8 s away.
+    #[test]
+    fn the_active_takes_connections_when_its_standby_returns_from_an_outage() {
+        let office = start("sqlOutage");
+        let [first, second, _] = &office.servers;
+        // At the receivers, since a sender whose own firewall drops a segment does not back off.
+        for (server, port) in [(first, "dport"), (second, "sport")] {
+            let chain = format!("type filter hook input priority 0; tcp {port} 3306 drop;");
+            server
+                .run(&format!(
+                    "nft 'table inet cut {{ chain in {{ {chain} }}; }}'"
+                ))
+                .unwrap();
+        }
+        std::thread::sleep(std::time::Duration::from_secs(18));
+        for server in [first, second] {
+            server.run("nft delete table inet cut").unwrap();
+        }
+        first
+            .run("for _ in $(seq 20); do sleep 0.4; timeout 2 mariadb -e 'do 1' || exit; done")
+            .unwrap();
+        first.add_extension(101).unwrap();
+        wait_sql(&office, 1, "select count(*) from asterisk.users", "2");
+        wait_follows(&office, 1);
+    }
+
     #[test]
     fn the_scripts_of_release_0_3_work_beside_the_program_and_are_upgraded() {
         let office = Office::boot("sqlMixed");
