@@ -266,8 +266,7 @@ fn false_health(history: &History) -> Vec<Objection> {
             .with(StopsVote)
             .chain(history.with(OpensFence))
             .filter(|other| !std::ptr::eq(*other, event));
-        let may_have_ended =
-            others.any(|other| other.befalls(event.node) || other.is(Trait::InTurn));
+        let may_have_ended = others.any(|other| other.meets(event) || other.is(Trait::InTurn));
         if let Some(at) = healthy_in(event.held.start + STALENESS_SHOWN, event.held.end)
             .filter(|_| !may_have_ended)
         {

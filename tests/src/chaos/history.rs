@@ -87,6 +87,15 @@ impl Event {
             && (self.is(Trait::OnAll) || (node == self.node) != self.is(Trait::OnOthers))
     }
 
+    /// Whether it befalls a node that `event` is on.
+    pub(super) fn meets(&self, event: &Self) -> bool {
+        if event.is(Trait::OnOthers) {
+            self.is(Trait::OnOthers) || self.is(Trait::OnAll) || self.node != event.node
+        } else {
+            self.befalls(event.node)
+        }
+    }
+
     pub(super) fn befalls_active(&self) -> bool {
         self.is(Trait::OnAll) || (self.was_active && self.befalls(self.node))
     }
