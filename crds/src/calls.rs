@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use kube::KubeSchema;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::duration::ShortDuration;
@@ -74,5 +75,48 @@ impl CallsSpec {
         ];
         let fields = fields.into_iter();
         fields.filter_map(|(field, context)| Some((field, context.as_deref()?)))
+    }
+}
+
+/// Models that are named in [`CallOutcomes`].
+const MAX_MODELS: usize = 3;
+
+/// What a change of the active has done to calls, besides the answered ones that went on or ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CallOutcomes {
+    /// Calls that were not answered yet, and that ring, wait or are connected on the new active.
+    pub unanswered_recovered: u32,
+    /// Calls that were not answered yet, and ended.
+    pub unanswered_lost: u32,
+    /// Parties of recovered calls who send audio that Asterisk does not accept. Their calls were not ended.
+    pub one_way: u32,
+    /// Up to three of their models, as their User-Agent names them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub one_way_models: Vec<String>,
+}
+
+impl CallOutcomes {
+    /// Counts a party who is not heard.
+    pub fn add_one_way(&mut self, model: Option<&str>) {
+        self.one_way += 1;
+        self.add_model(model);
+    }
+
+    /// Takes over a later state of the same change. The counts only grow.
+    pub fn merge(&mut self, other: &Self) {
+        self.unanswered_recovered = self.unanswered_recovered.max(other.unanswered_recovered);
+        self.unanswered_lost = self.unanswered_lost.max(other.unanswered_lost);
+        self.one_way = self.one_way.max(other.one_way);
+        for model in &other.one_way_models {
+            self.add_model(Some(model));
+        }
+    }
+
+    fn add_model(&mut self, model: Option<&str>) {
+        let models = &mut self.one_way_models;
+        let new =
+            model.filter(|it| models.len() < MAX_MODELS && models.iter().all(|known| known != it));
+        models.extend(new.map(Into::into));
     }
 }

@@ -120,13 +120,13 @@ impl Ledger {
         *self != before
     }
 
-    /// The ledger as release 0.1.0 knows it, which drops the fields `exit` and `suspensions`. Peers compare digests of this form.
+    /// The ledger as release 0.1.0 knows it, which drops the fields `exit`, `call_outcomes` and `suspensions`. Peers compare digests of this form.
     #[must_use]
     pub fn without_exits(&self) -> Self {
         let mut ledger = self.clone();
         ledger.suspensions.clear();
         for record in ledger.entries.values_mut() {
-            record.exit = None;
+            (record.exit, record.call_outcomes) = (None, None);
         }
         ledger
     }
@@ -206,12 +206,15 @@ impl Ledger {
     }
 }
 
-/// Fills in the fields that are reported after the change. Each is set once.
+/// Fills in the fields that are reported after the change. Each is set once, or only grows.
 fn complete(known: &mut FailoverRecord, later: &FailoverRecord) {
     known.traffic_ms = known.traffic_ms.or(later.traffic_ms);
     known.calls_before = known.calls_before.or(later.calls_before);
     known.calls_recovered = known.calls_recovered.or(later.calls_recovered);
     known.calls_lost = known.calls_lost.or(later.calls_lost);
+    if let Some(later) = &later.call_outcomes {
+        known.call_outcomes.get_or_insert_default().merge(later);
+    }
     known.exit = known.exit.take().or_else(|| later.exit.clone());
 }
 
@@ -283,6 +286,7 @@ mod tests {
             calls_before: None,
             calls_recovered: None,
             calls_lost: None,
+            call_outcomes: None,
             exit: None,
         }
     }

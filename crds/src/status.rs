@@ -318,6 +318,9 @@ pub struct FailoverRecord {
     /// Calls that were lost; their phones are notified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls_lost: Option<u32>,
+    /// Unanswered calls, and recovered ones with one-way audio. Omitted if there were none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call_outcomes: Option<crate::calls::CallOutcomes>,
     /// With cause AsteriskExited: how the previous active's Asterisk ended, if its sidecar could tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<AsteriskExit>,

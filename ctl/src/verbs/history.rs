@@ -278,12 +278,19 @@ pub fn pause(record: &FailoverRecord) -> Option<Duration> {
 }
 
 fn calls_in_words(record: &FailoverRecord) -> Option<String> {
-    match (record.calls_recovered?, record.calls_lost?) {
-        (0, 0) => None,
-        (0, lost) => Some(format!("{lost} lost")),
-        (recovered, 0) => Some(format!("{recovered} recovered")),
-        (recovered, lost) => Some(format!("{recovered} recovered, {lost} lost")),
-    }
+    let outcomes = record.call_outcomes.clone().unwrap_or_default();
+    let counts = [
+        (record.calls_recovered.unwrap_or(0), "recovered"),
+        (record.calls_lost.unwrap_or(0), "lost"),
+        (outcomes.one_way, "one-way"),
+        (outcomes.unanswered_recovered, "unanswered recovered"),
+        (outcomes.unanswered_lost, "unanswered lost"),
+    ];
+    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+    let words: Vec<_> = counts
+        .map(|(count, what)| format!("{count} {what}"))
+        .collect();
+    (!words.is_empty()).then(|| words.join(", "))
 }
 
 pub fn milliseconds(count: i64) -> Duration {

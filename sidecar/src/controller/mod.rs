@@ -76,6 +76,7 @@ use pbx_asterisk::{AsteriskProcess, BootedAsterisk, config_watch};
 use pbx_call_state::tracker::{CallLoss, HandoverForecast};
 use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_core::{Command, Epoch, LeaseView, Notice};
+use pbx_crds::calls::CallOutcomes;
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::managed_dir::VersionName;
@@ -227,6 +228,8 @@ pub struct Channels {
     pub sync_requests: mpsc::Sender<SyncRequest>,
     /// Calls lost with the previous active.
     pub call_losses: watch::Receiver<Option<CallLoss>>,
+    /// What becomes known of them later, with the epoch of the promotion.
+    pub call_outcomes: watch::Receiver<(u64, CallOutcomes)>,
     /// Announces a planned move; answered once the peers know whether the calls stay or move.
     pub handover_notices: mpsc::Sender<HandoverNotice>,
     /// Whether lost calls wait for the traffic.
@@ -386,6 +389,7 @@ impl Controller {
         let mut replication = self.context.channels.replication.subscribe();
         let mut peer_states = self.context.channels.peer_states.subscribe();
         peer_states.mark_changed();
+        let mut call_outcomes = self.context.channels.call_outcomes.clone();
         let mut host = self.context.channels.host.subscribe();
         let mut backups = self.context.channels.backups.subscribe();
         loop {
@@ -411,6 +415,7 @@ impl Controller {
                 Some(request) = self.context.channels.forecast_requests.recv() => self.on_forecast_request(request),
                 changed = self.context.channels.view.changed() => if changed.is_err() { return },
                 _ = replication.changed() => {}
+                Ok(()) = call_outcomes.changed() => self.on_call_outcomes(call_outcomes.latest_and_update()),
                 _ = host.changed() => {}
                 _ = backups.changed() => {}
                 _ = peer_states.changed() => self.settings.adopt_pause(&self.context),

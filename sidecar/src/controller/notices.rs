@@ -138,6 +138,15 @@ impl Controller {
         }
     }
 
+    pub(super) fn on_call_outcomes(
+        &mut self,
+        (epoch, outcomes): (u64, pbx_crds::calls::CallOutcomes),
+    ) {
+        if let Some(part) = self.history.on_call_outcomes(epoch.cast_signed(), outcomes) {
+            self.context.send_to_peers_repeatedly(part);
+        }
+    }
+
     fn notify_promotion(&self, cause: Cause, from: Option<String>) {
         let why = Some(crd_cause(cause).to_string());
         self.notify_hooks(HookEvent::Promote, why.clone(), from.clone());

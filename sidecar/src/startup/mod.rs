@@ -69,7 +69,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let flight_writer = FlightWriter::new(recorder.clone()).run(snapshots);
     let (in_use_tx, in_use) = watch::channel(None);
     let (fetch_tx, fetch_requests) = mpsc::channel(1);
-    let (losses, losses_rx) = watch::channel(None);
+    let (losses, call_outcomes) = (watch::Sender::default(), watch::Sender::default());
     let (handover_tx, handover_rx) = mpsc::channel(1);
     let (count_tx, call_count_requests) = mpsc::channel(1);
     let (forecasts, forecast_requests) = mpsc::channel(1);
@@ -85,7 +85,8 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         backup_settings,
         backups: watch::Sender::new(BackupState::at_start(&config)),
         sync_requests: sync_tx,
-        call_losses: losses_rx,
+        call_losses: losses.subscribe(),
+        call_outcomes: call_outcomes.subscribe(),
         handover_notices: handover_tx,
         call_count_requests: count_tx,
         forecast_requests,
@@ -131,6 +132,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         host: channels.host.clone(),
         backups: (backup_settings_rx, channels.backups.clone()),
         losses,
+        call_outcomes,
         traffic: channels.traffic.subscribe(),
         traffic_arrivals: arrivals_tx,
         handover_notices: handover_rx,

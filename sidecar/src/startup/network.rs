@@ -42,6 +42,7 @@ pub struct NetworkInputs {
     pub replication: watch::Sender<ReplicationStatus>,
     /// Calls that ended with the previous active.
     pub losses: watch::Sender<Option<CallLoss>>,
+    pub call_outcomes: watch::Sender<(u64, pbx_crds::calls::CallOutcomes)>,
     /// Whether those wait for the traffic.
     pub traffic: watch::Receiver<Traffic>,
     /// Signals its first packet.
@@ -155,6 +156,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         settings: config.file.calls.clone(),
         metrics: metrics.calls.clone(),
         losses: inputs.losses,
+        outcomes: inputs.call_outcomes,
         handovers: inputs.handover_notices,
         count_requests: inputs.call_count_requests,
     });

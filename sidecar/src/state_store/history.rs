@@ -4,13 +4,14 @@
 //! parts may be lost, doubled and reordered. Peers notice a difference by the digest in every beat.
 //!
 //! How an Asterisk ended is known only to its own node, which adds it to the successor's entry. The digest leaves it out, since peers of 0.1.0
-//! drop it: so that entry is sent unasked.
+//! drop it: so that entry is sent unasked. The same holds for the outcomes of calls.
 
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pbx_core::{BootTime, Cause, MAX_NODES, Seat};
 use pbx_crds::asterisk_exit::AsteriskExit;
+use pbx_crds::calls::CallOutcomes;
 use pbx_crds::error_chain::chain;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::status::FailoverRecord;
@@ -104,6 +105,7 @@ impl History {
             calls_before: None,
             calls_recovered: None,
             calls_lost: None,
+            call_outcomes: None,
             exit: None,
         });
         self.save();
@@ -155,6 +157,18 @@ impl History {
         self.save();
     }
 
+    /// Adds what has become known of the calls since. Returns that entry as a part for the peers.
+    pub fn on_call_outcomes(&mut self, epoch: i64, outcomes: CallOutcomes) -> Option<Vec<u8>> {
+        let record = FailoverRecord {
+            call_outcomes: Some(outcomes),
+            ..self.promotion_of(epoch)?
+        };
+        let part = part_with_details(&record);
+        self.ledger.record(record);
+        self.save();
+        part
+    }
+
     /// The traffic points here, `took` after the promotion; later times of the same epoch are repairs, and not counted.
     pub fn on_traffic_moved(&mut self, epoch: i64, took: Duration) {
         let known = self.promotion_of(epoch);
@@ -183,7 +197,7 @@ impl History {
             return None;
         }
         record.exit = Some(exit);
-        let part = part_with_exit(record);
+        let part = part_with_details(record);
         self.save();
         part
     }
@@ -246,19 +260,19 @@ impl History {
     }
 }
 
-/// The counts first, then the entries a few at a time, then again each that has an exit.
+/// The counts first, then the entries a few at a time, then again each that has an exit or outcomes of calls.
 fn parts(ledger: &Ledger) -> Vec<Vec<u8>> {
     let mut head = ledger.without_exits();
     let entries: Vec<_> = std::mem::take(&mut head.entries).into_values().collect();
     let tails = entries.chunks(ENTRIES_PER_PART).map(part_of);
-    let exits = ledger.entries.values().filter_map(part_with_exit);
+    let exits = ledger.entries.values().filter_map(part_with_details);
     let head = std::iter::once(to_json(&head));
     head.chain(tails).chain(exits).collect()
 }
 
-/// `None` if the entry has no exit, or node names are so long that it does not fit into a datagram.
-fn part_with_exit(record: &FailoverRecord) -> Option<Vec<u8>> {
-    record.exit.as_ref()?;
+/// `None` if the entry has neither, or node names are so long that it does not fit into a datagram.
+fn part_with_details(record: &FailoverRecord) -> Option<Vec<u8>> {
+    (record.exit.is_some() || record.call_outcomes.is_some()).then_some(())?;
     Some(part_of(std::slice::from_ref(record))).filter(|part| part.len() < MAX_PAYLOAD_BYTES)
 }
 

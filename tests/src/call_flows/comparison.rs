@@ -1,11 +1,12 @@
 //! Runs a flow in two offices, step by step, and kills the active Asterisk of one. After each step it waits until both are as they should be.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use jiff::Timestamp;
+use rustix::process::Signal;
 
 use super::differences::{self, Kill};
 use super::exemptions;
@@ -29,8 +30,6 @@ pub(super) struct Comparison {
     control: Office,
     killed: Office,
     model: Model,
-    /// The phones that have been on hold since the kill.
-    without_music: BTreeSet<Phone>,
     /// The dialogs that each phone has had beyond those in the control.
     further_dialogs: BTreeMap<Phone, usize>,
 }
@@ -47,7 +46,6 @@ impl Comparison {
             control: control.map_err(|_| anyhow!("the start of the control panicked"))??,
             killed: killed?,
             model: Model::default(),
-            without_music: BTreeSet::new(),
             further_dialogs: BTreeMap::new(),
         })
     }
@@ -71,14 +69,26 @@ impl Comparison {
             at: Timestamp::from_second(Timestamp::now().as_second())?,
             answered_calls: 0,
         };
+        let mut taken = 0;
         if has_kill {
             kill.answered_calls = self.model.answered_calls();
-            self.kill(active).context("at the kill")?;
+            taken = self
+                .kill(active, flow.step_in_gap())
+                .context("at the kill")?;
         }
         self.control.begin(Period::AfterKill)?;
         self.killed.begin(Period::AfterKill)?;
-        wait_for_none(|| self.phone_differences()).context("after the kill")?;
-        flow.after.iter().try_for_each(|step| self.perform(*step))?;
+        let may_ring = has_kill && exemptions::caller_who_gave_up_may_be_replayed(flow);
+        wait_for_none(|| {
+            if may_ring {
+                self.accept_dialogs_so_far();
+            }
+            self.phone_differences()
+        })
+        .context("after the kill")?;
+        flow.after[taken..]
+            .iter()
+            .try_for_each(|step| self.perform(*step))?;
         // The dead Asterisk's lines come first.
         let mut roots = self.killed.roots();
         roots.swap(0, active);
@@ -103,52 +113,91 @@ impl Comparison {
         ended.context("at the end")
     }
 
+    pub(super) fn print_messages(&self) -> Result<()> {
+        self.killed.print_messages()
+    }
+
     fn perform(&mut self, step: Step) -> Result<()> {
         self.control.perform(step)?;
         self.killed.perform(step)?;
         self.model.apply(step);
-        self.without_music
-            .retain(|phone| self.model.holder_of(*phone).is_some());
         wait_for_none(|| self.phone_differences()).with_context(|| format!("after {step:?}"))
     }
 
-    /// Returns when the successor has counted every answered call as recovered.
-    fn kill(&mut self, active: usize) -> Result<()> {
-        for phone in PHONES {
-            let rung_again =
-                exemptions::ringing_phone_is_rung_again(&self.model.phone_state(phone));
-            *self.further_dialogs.entry(phone).or_default() += rung_again;
-            if exemptions::hold_has_no_music(&self.model, phone) {
-                self.without_music.insert(phone);
-            }
-        }
+    /// Returns when the successor has counted every call, with the number of steps that are done.
+    fn kill(&mut self, active: usize, in_gap: Option<Step>) -> Result<usize> {
+        let is_released = matches!(in_gap, Some(Step::Answer(phone)) if exemptions::answer_in_gap_is_released(&self.model, phone));
+        let mut calls = [
+            self.model.answered_calls(),
+            0,
+            self.model.unanswered_calls(),
+            0,
+        ];
+        let rang = PHONES.map(|phone| self.model.phone_state(phone));
         let hosts = &self.killed.hosts;
+        if let Some(step) = in_gap {
+            hosts.asterisk(active)?.signal(Signal::STOP)?;
+            self.killed.perform(step)?;
+            thread::sleep(POLL_INTERVAL);
+        }
         hosts.kill_asterisk(active)?;
+        let taken = in_gap.filter(|_| !is_released);
+        if let Some(step) = taken {
+            self.control.perform(step)?;
+            self.model.apply(step);
+        }
+        let mut if_given_up = calls;
+        if let Some(Step::HangUp(_)) = taken {
+            let answered = self.model.answered_calls();
+            (calls[0], calls[1]) = (answered, calls[0] - answered);
+            if_given_up = [calls[0], calls[1], self.model.unanswered_calls(), 0];
+        }
+        for (phone, before) in PHONES.into_iter().zip(rang) {
+            let now = self.model.phone_state(phone);
+            *self.further_dialogs.entry(phone).or_default() +=
+                exemptions::ringing_phone_is_rung_again(&before).min(now.incoming);
+        }
         let successor = wait_for_other(hosts, active, WAIT_TIMEOUT)?;
-        let calls = u32::try_from(self.model.answered_calls())?;
         wait_for_none(|| {
             let history = hosts.report(successor)?.ledger.history();
-            let counts = history
-                .first()
-                .map(|last| [last.calls_recovered, last.calls_lost].map(Option::unwrap_or_default));
-            let wrong = (counts != Some([calls, 0]))
-                .then(|| format!("recovered and lost of {calls} calls: {counts:?}"));
+            let counts = history.first().map(|last| {
+                let outcomes = last.call_outcomes.clone().unwrap_or_default();
+                let [recovered, lost] =
+                    [last.calls_recovered, last.calls_lost].map(Option::unwrap_or_default);
+                [
+                    recovered,
+                    lost,
+                    outcomes.unanswered_recovered,
+                    outcomes.unanswered_lost,
+                ]
+                .map(|it| it as usize)
+            });
+            let wrong = (counts != Some(calls) && counts != Some(if_given_up)).then(|| format!("answered and unanswered calls, recovered and lost: {counts:?}, instead of {calls:?}"));
             Ok(Vec::from_iter(wrong))
-        })
+        })?;
+        Ok(usize::from(taken.is_some()))
+    }
+
+    fn accept_dialogs_so_far(&mut self) {
+        for phone in PHONES {
+            let [control, killed] =
+                [&self.control, &self.killed].map(|it| it.reception(phone).dialogs.len());
+            self.further_dialogs
+                .insert(phone, killed.saturating_sub(control));
+        }
     }
 
     /// Calls and audio are compared to the model, which so is checked by the control. Dialogs are compared to the control.
     fn phone_differences(&mut self) -> Result<Vec<String>> {
         let mut found = Vec::new();
         for phone in PHONES {
-            let mut expected = self.model.phone_state(phone);
+            let expected = self.model.phone_state(phone);
             let (control, killed) = (self.control.observe(phone)?, self.killed.observe(phone)?);
             if control != expected {
                 found.push(format!(
                     "phone {phone} in the control: {control:?}, in the model {expected:?}"
                 ));
             }
-            expected.has_music &= killed.has_music || !self.without_music.contains(&phone);
             if killed != expected {
                 found.push(format!(
                     "phone {phone}: {killed:?}, instead of {expected:?}"

@@ -23,10 +23,11 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     let queue_calls = unmatched(both.map(queue_calls), |one, other| {
         is_same_queue_call(one, other)
     });
-    let queue_calls = unmatched(queue_calls, |control, killed| {
+    let mut queue_calls = unmatched(queue_calls, |control, killed| {
         exemptions::is_queue_call_with_other_end(flow, control, killed)
             || exemptions::is_queue_call_of_transferee(control, killed)
     });
+    exemptions::drop_old_entries_of_unanswered_callers(flow, &mut queue_calls[1]);
     let mut recordings = unmatched(both.map(recordings), PartialEq::eq);
     for side in &mut recordings {
         side.retain(|name| {
@@ -44,6 +45,10 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
             || exemptions::is_handler_with_variable_of_phone(flow, control, killed)
     });
     hangups[0].retain(|line| !exemptions::is_h_of_local_channel(line));
+    let mut unmatched_calls = unmatched_calls(flow, both, kill);
+    if exemptions::has_call_that_ends_in_gap(flow) {
+        (hangups[0], unmatched_calls[0], queue_calls) = Default::default();
+    }
     let dead_parts = killed
         .calls
         .iter()
@@ -52,7 +57,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     let found = [
         (dead_parts != calls)
             .then(|| format!("{dead_parts} call records up to the kill, for {calls} calls")),
-        describe("call records", &unmatched_calls(flow, both, kill))
+        describe("call records", &unmatched_calls)
             .filter(|_| !exemptions::is_handed_to_conference(flow)),
         describe("doubled call records", &[Vec::new(), doubled_calls(both)]),
         describe("queue_log", &queue_calls),

@@ -3,11 +3,37 @@
 use super::flow::Flow;
 use super::model::{Model, PhoneState};
 use super::records::{CallRecord, Parties};
-use super::step::{Entry, PHONES, Phone, Step, Target, Transport};
+use super::step::{Entry, PHONES, Phone, Route, Step, Target, Transport};
 
-/// A call that is on hold at the kill has no music until it is resumed.
-pub(super) fn hold_has_no_music(at_kill: &Model, phone: Phone) -> bool {
-    at_kill.holder_of(phone).is_some()
+/// A phone that is picked up in the gap is released and rung again, unless its caller's own channel has dialled it.
+pub(super) fn answer_in_gap_is_released(at_kill: &Model, phone: Phone) -> bool {
+    !matches!(
+        at_kill.caller_of(phone),
+        Some((
+            _,
+            Target::Extension(_, Route::Plain | Route::Recorded | Route::AnsweredFirst)
+        ))
+    )
+}
+
+/// No dialplan runs for a call that ends in the gap. So its `h`, its handlers and its ordinary records are missing, and `queue_log` ends as for a lost call.
+pub(super) fn has_call_that_ends_in_gap(flow: &Flow) -> bool {
+    matches!(flow.step_in_gap(), Some(Step::HangUp(_)))
+}
+
+/// A caller who gives up in the gap may be replayed before its CANCEL is repeated. A phone then rings for a moment, and the call counts as recovered.
+pub(super) fn caller_who_gave_up_may_be_replayed(flow: &Flow) -> bool {
+    matches!(flow.step_in_gap(), Some(Step::HangUp(phone)) if flow.model_at_kill().phone_state(phone).outgoing > 0)
+}
+
+/// A caller whom the queue has not answered enters it again under a new ID, and the old one gets no last line.
+pub(super) fn drop_old_entries_of_unanswered_callers(flow: &Flow, killed: &mut Vec<Vec<String>>) {
+    for agent in flow.model_at_kill().free_queues_with_callers() {
+        let is_old = |call: &Vec<String>| matches!(&call[..], [only] if only.starts_with(&format!("ENTERQUEUE 40{agent} ")));
+        if let Some(at) = killed.iter().position(is_old) {
+            killed.remove(at);
+        }
+    }
 }
 
 /// A phone that rings at the kill gets a CANCEL and a new INVITE. Returns the number of further dialogs.
@@ -106,10 +132,9 @@ pub(super) fn second_ring_names_the_transferee(at_kill: &Model) -> bool {
 
 /// Asterisk's own record says `NO ANSWER` if a queue's caller hangs up while an agent's phone rings. The takeover's record counts the caller as answered.
 pub(super) fn is_dead_part_of_waiting_caller(flow: &Flow, record: &CallRecord) -> bool {
-    let mut model = Model::default();
-    flow.before.iter().for_each(|step| model.apply(*step));
     is_record_of_dead_part(record)
-        && model
+        && flow
+            .model_at_kill()
             .queues_with_callers()
             .any(|agent| record.parties.dst == format!("40{agent}"))
 }

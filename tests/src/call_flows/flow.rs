@@ -23,6 +23,8 @@ pub struct Flow {
     pub before: Vec<Step>,
     /// The steps after the kill.
     pub after: Vec<Step>,
+    /// The first of those is taken while no Asterisk answers.
+    pub acts_in_gap: bool,
 }
 
 impl Flow {
@@ -77,12 +79,31 @@ impl Flow {
         }
         // The later of two draws: the first moments of all flows are much alike.
         let moment = moments[below(moments.len()).max(below(moments.len()))];
+        let acts_in_gap = match steps[moment] {
+            Step::Answer(phone) | Step::HangUp(phone) => {
+                transport.of(phone) == Transport::Udp && below(2) == 0
+            }
+            _ => false,
+        };
         Self {
             name: format!("seed {seed}"),
+            acts_in_gap,
             transport,
             after: steps.split_off(moment),
             before: steps,
         }
+    }
+
+    /// The step that is taken while no Asterisk answers.
+    pub(super) fn step_in_gap(&self) -> Option<Step> {
+        self.after.first().copied().filter(|_| self.acts_in_gap)
+    }
+
+    /// The calls at the kill.
+    pub(super) fn model_at_kill(&self) -> Model {
+        let mut model = Model::default();
+        self.before.iter().for_each(|step| model.apply(*step));
+        model
     }
 }
 
@@ -90,8 +111,16 @@ impl fmt::Display for Flow {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "{}, {:?}: {:?}, kill, {:?}",
-            self.name, self.transport, self.before, self.after
+            "{}, {:?}: {:?}, kill{}, {:?}",
+            self.name,
+            self.transport,
+            self.before,
+            if self.acts_in_gap {
+                " with a step in the gap"
+            } else {
+                ""
+            },
+            self.after
         )
     }
 }
@@ -100,6 +129,7 @@ impl fmt::Display for Flow {
 fn kind(step: Step) -> (&'static str, usize) {
     match step {
         Step::Dial(_, Target::Queue(..)) => ("queue", 2),
+        Step::Dial(_, Target::FreeQueue(_)) => ("free queue", 2),
         Step::Dial(_, Target::Conference(..)) => ("conference", 2),
         Step::Dial(_, Target::Pickup(_)) => ("pickup", 5),
         Step::Dial(_, Target::Unpark) => ("unpark", 10),

@@ -2,7 +2,7 @@
 //! hears whom, the identities that phones are told, recordings, call records, `queue_log` and hangup handlers, and must leave no channel and no leg.
 //! `exemptions.rs` has the differences that the manual states.
 //!
-//! `PBX_SEED=7` runs that seed instead of a test's own. `PBX_NO_KILL=1` compares the control with a second control, which checks a change of the
+//! `PBX_SEED=7` runs that seed instead of a test's own, and `PBX_SEED=7-20` those. `PBX_NO_KILL=1` compares the control with a second control, which checks a change of the
 //! generator or the dialplan.
 
 use std::env;
@@ -26,10 +26,14 @@ use comparison::Comparison;
 pub use flow::Flow;
 pub use step::{Entry, Phone, Role, Route, Step, Target, Transport};
 
-/// Generates the flows of these seeds, or of the one in `PBX_SEED`.
+/// Generates the flows of these seeds, or of those in `PBX_SEED`.
 pub fn generate(seeds: Range<u64>) -> Result<Vec<Flow>> {
     Ok(match env::var("PBX_SEED") {
-        Ok(seed) => vec![Flow::generate(seed.parse().context("read PBX_SEED")?)],
+        Ok(text) => {
+            let (first, last) = text.split_once('-').unwrap_or((&text, &text));
+            let [first, last] = [first, last].map(|it| it.parse().context("read PBX_SEED"));
+            (first?..=last?).map(Flow::generate).collect()
+        }
         Err(_) => seeds.map(Flow::generate).collect(),
     })
 }
@@ -55,6 +59,7 @@ pub fn compare(name: &str, flows: &[Flow]) -> Result<()> {
             }
             Err(error) => {
                 eprintln!("{flow}\n  differs {error:#}");
+                comparison.print_messages()?;
                 failures.push(format!("{flow}\n  {error:#}"));
             }
         }

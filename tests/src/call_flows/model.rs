@@ -18,6 +18,8 @@ struct Call {
     local_queue: Option<Phone>,
     /// The caller has taken the place of the phone that dialled.
     is_handed_over: bool,
+    /// What the caller has dialled, or was sent to.
+    target: Option<Target>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -76,13 +78,11 @@ impl Call {
     }
 
     fn is_answered(&self) -> bool {
-        !matches!(
-            self.state,
-            State::Ringing {
-                is_answered: false,
-                ..
-            }
-        )
+        match self.state {
+            State::Ringing { is_answered, .. } => is_answered,
+            State::Queued { .. } => !matches!(self.target, Some(Target::FreeQueue(_))),
+            _ => true,
+        }
     }
 
     fn holder(&self) -> Option<Phone> {
@@ -142,10 +142,22 @@ impl Model {
         })
     }
 
-    /// The phone that has put `phone` on hold.
-    pub(super) fn holder_of(&self, phone: Phone) -> Option<Phone> {
-        let holder = self.calls_of(phone).find_map(Call::holder);
-        holder.filter(|holder| *holder != phone)
+    /// The caller for whom `phone` rings, and what that has dialled.
+    pub(super) fn caller_of(&self, phone: Phone) -> Option<(Phone, Target)> {
+        let call = self.calls.iter().find(|it| it.ringing().contains(&phone))?;
+        Some((call.caller, call.target?))
+    }
+
+    /// The agents for whom callers wait unanswered.
+    pub(super) fn free_queues_with_callers(&self) -> impl Iterator<Item = Phone> {
+        self.calls.iter().filter_map(|call| match call.state {
+            State::Queued { agent, .. } if !call.is_answered() => Some(agent),
+            _ => None,
+        })
+    }
+
+    pub(super) fn unanswered_calls(&self) -> usize {
+        self.calls.len() - self.answered_calls()
     }
 
     pub(super) fn phone_state(&self, phone: Phone) -> PhoneState {
@@ -167,7 +179,7 @@ impl Model {
                     state.voices = heard.map(|(other, _)| other).collect();
                 }
                 State::Conference { .. } | State::Queued { .. } | State::Parked => {
-                    state.has_music = true;
+                    state.has_music = call.is_answered();
                 }
             }
         }
@@ -190,6 +202,11 @@ impl Model {
             let all = [
                 self.phone_targets(phone),
                 application_targets(&[phone]),
+                AGENTS
+                    .into_iter()
+                    .filter(|agent| *agent != phone)
+                    .map(Target::FreeQueue)
+                    .collect(),
                 targets.clone(),
             ];
             steps.extend(all.concat().into_iter().map(|to| Step::Dial(phone, to)));
@@ -311,7 +328,7 @@ impl Model {
                 callees: vec![first, second],
                 is_answered,
             },
-            Target::Queue(agent, _) => State::Queued {
+            Target::Queue(agent, _) | Target::FreeQueue(agent) => State::Queued {
                 agent,
                 is_ringing: false,
             },
@@ -342,6 +359,7 @@ impl Model {
             state,
             local_queue,
             is_handed_over: false,
+            target: Some(target),
         });
     }
 
@@ -355,6 +373,7 @@ impl Model {
             state,
             local_queue: None,
             is_handed_over: false,
+            target: None,
         });
     }
 

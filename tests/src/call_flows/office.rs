@@ -190,6 +190,22 @@ impl Office {
         &self.receptions[index(phone)]
     }
 
+    /// Prints the first line of each message that a phone has received.
+    pub(super) fn print_messages(&self) -> Result<()> {
+        for (phone, softphone) in PHONES.iter().zip(&self.phones) {
+            let messages = softphone.received_since(&mut 0)?;
+            let starts: Vec<_> = messages
+                .iter()
+                .filter_map(|it| it.lines().next()?.split(" sip:").next())
+                .collect();
+            eprintln!(
+                "  phone {phone} got {:?}",
+                &starts[starts.len().saturating_sub(20)..]
+            );
+        }
+        Ok(())
+    }
+
     /// The channels of the active's Asterisk, and the legs that any sidecar tracks.
     pub(super) fn leftovers(&self) -> Result<Vec<String>> {
         let active = *self.hosts.actives().first().context("no host is active")?;

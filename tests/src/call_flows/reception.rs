@@ -100,6 +100,8 @@ impl Reception {
             .iter_mut()
             .find(|known| known.call_id == call_id)?;
         dialog.has_ended |= matches!(method, "BYE" | "CANCEL");
+        // A CANCEL that comes after the answer has no effect (RFC 3261, 9.2).
+        dialog.has_ended &= !(message.starts_with("INVITE") && header("To")?.contains(";tag="));
         let (own, remote) = if message.starts_with("SIP/") {
             ("From", "To")
         } else {

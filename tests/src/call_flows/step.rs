@@ -69,6 +69,8 @@ pub enum Target {
     Pickup(Phone),
     /// The queue of this agent. Recorded.
     Queue(Phone, Entry),
+    /// The same queue, which does not answer before its agent does.
+    FreeQueue(Phone),
     /// The conference.
     Conference(Role, Entry),
     /// The parking lot.
@@ -124,6 +126,7 @@ impl Target {
             Self::RingGroup(first, second) => 200 + u16::from(10 * first + second),
             Self::Pickup(phone) => 150 + u16::from(phone),
             Self::Queue(agent, entry) => 400 + entry as u16 + u16::from(agent),
+            Self::FreeQueue(agent) => 420 + u16::from(agent),
             Self::Conference(role, entry) => role as u16 + entry as u16,
             Self::Park => 600,
             Self::ParkingExtension => 700,

@@ -4667,6 +4667,34 @@ spec:
                 items:
                   description: One change of the active.
                   properties:
+                    callOutcomes:
+                      description: Unanswered calls, and recovered ones with one-way audio. Omitted if there were none.
+                      nullable: true
+                      properties:
+                        oneWay:
+                          default: 0
+                          description: Parties of recovered calls who send audio that Asterisk does not accept. Their calls were not ended.
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
+                        oneWayModels:
+                          description: Up to three of their models, as their User-Agent names them.
+                          items:
+                            type: string
+                          type: array
+                        unansweredLost:
+                          default: 0
+                          description: Calls that were not answered yet, and ended.
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
+                        unansweredRecovered:
+                          default: 0
+                          description: Calls that were not answered yet, and that ring, wait or are connected on the new active.
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
+                      type: object
                     callsBefore:
                       description: Answered calls that were up when the previous active stopped. Omitted if none is known.
                       format: uint32

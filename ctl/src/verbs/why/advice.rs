@@ -28,6 +28,9 @@ pub fn advice(evidence: &Evidence) -> Vec<String> {
             "Answered calls go on only with calls.recover. If that is set, the log of the new active says why these did not.".into()
         });
     }
+    if record.call_outcomes.iter().any(|it| it.one_way > 0) {
+        lines.push("Calls with one-way audio were not ended: those people have to call again. The log of the new active names their endpoints.".into());
+    }
     if !record.planned {
         let whole_seconds = |time: jiff::Timestamp| time.strftime("%Y-%m-%dT%H:%M:%SZ");
         let (since, until) = (

@@ -131,6 +131,7 @@ pub fn change(
         calls_before: None,
         calls_recovered: None,
         calls_lost: None,
+        call_outcomes: None,
         exit: None,
     }
 }

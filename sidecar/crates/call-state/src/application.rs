@@ -1,7 +1,7 @@
 //! The application that a single caller is in: a queue, conference, parking space, menu, mailbox, or a Dial that still rings. The new PBX sends the
 //! caller back there, but only into applications that are safe to run twice.
 
-use pbx_syntax::arguments::{argument, fits, split};
+use pbx_syntax::arguments::{argument, fits, options, split};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::{Assignment, DialplanStep};
@@ -26,6 +26,8 @@ pub const CONFBRIDGE: &str = "ConfBridge";
 pub const PARK: &str = "Park";
 /// The variable that says whether the caller's number and name may be shown.
 pub const PRESENTATION: &str = "CALLERID(pres)";
+/// The options with which Dial does something between the answer and the bridge, such as asking the callee to confirm.
+const OPTIONS_AT_ANSWER: &str = "AaDEGMOpPU";
 const MAX_VARIABLES: usize = 8;
 /// The place of the timeout among Queue's arguments.
 const QUEUE_TIMEOUT: usize = 4;
@@ -166,6 +168,12 @@ impl Application {
         }
         application.data = arguments.join(",").into();
         Some(application)
+    }
+
+    /// Whether this is a Dial that connects its caller as soon as a phone answers.
+    pub fn connects_at_answer(&self) -> bool {
+        *self.name == *DIAL
+            && !options(&argument(&self.data, 2)).any(|(it, _)| OPTIONS_AT_ANSWER.contains(it))
     }
 
     /// The name of the conference, if this is one.

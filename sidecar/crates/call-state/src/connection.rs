@@ -99,7 +99,5 @@ impl Transport {
 /// Whether a phone's message announces `Replaces`.
 pub(crate) fn supports_replaces(captured: &CapturedMessage) -> bool {
     let mut options = entries(captured.message.all("supported"));
-    !captured.is_udp
-        && !captured.is_outgoing
-        && options.any(|option| option.eq_ignore_ascii_case("replaces"))
+    !captured.is_outgoing && options.any(|option| option.eq_ignore_ascii_case("replaces"))
 }

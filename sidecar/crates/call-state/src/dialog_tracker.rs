@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
-use pbx_core::BootTime;
-
 use crate::address::{
     entries, host_and_port, next_hop, socket_address, split_host, tag, uri, without_tag,
 };
@@ -21,6 +19,8 @@ use crate::sdp::{self, PayloadType};
 const MAX_PENDING_REQUESTS: usize = 4096;
 /// A subscription's `CSeq` grows with every NOTIFY. Peers are updated once per this many, which is less than [`CSEQ_STEP`].
 const NOTIFY_CSEQ_STEP: u32 = CSEQ_STEP / 2;
+
+const MAX_USER_AGENT_BYTES: usize = 60;
 
 /// A SIP message that the PBX sent or received.
 #[derive(Clone, Debug)]
@@ -53,8 +53,9 @@ struct InitialRequest {
     sdp: Option<SentSdp>,
     /// The identity, if the PBX sent the request.
     identity: Option<Identity>,
+    user_agent: Option<Box<str>>,
     /// Is stored with the first provisional response.
-    ringing: Option<Ringing>,
+    ringing: Option<Leg>,
 }
 
 /// What is kept of an SDP that the PBX has sent.
@@ -64,6 +65,7 @@ struct SentSdp {
     media: Vec<Box<str>>,
     payload_types: Vec<PayloadType>,
     address: Option<IpAddr>,
+    audio_port: Option<u16>,
     is_fax: bool,
 }
 
@@ -96,7 +98,6 @@ impl DialogTracker {
     /// Updates `store` from a message; returns the leg that the message ends. New legs are recorded only if `is_active`.
     pub fn on_message(
         &mut self,
-        now: BootTime,
         store: &mut LegStore,
         captured: &CapturedMessage,
         local_ips: &BTreeSet<IpAddr>,
@@ -123,26 +124,12 @@ impl DialogTracker {
             (StartLine::Response(..200), "INVITE")
                 if is_active && self.is_pending(&request_key, cseq) =>
             {
-                let mut ringing = self.invites.get_mut(&request_key)?.ringing.take()?;
-                let mut leg = Leg::new(call_id, captured.local, captured.remote);
-                // An INVITE is replayed once, because it may be the cause of the crash.
-                let was_replayed = |known: &Leg| {
-                    known.is_lost || known.ringing.iter().any(|one| one.invite.is_none())
-                };
-                if store.get(&leg.name()).is_some_and(was_replayed) {
-                    ringing.invite = None;
-                }
-                (leg.cseq, leg.ringing) = (cseq, Some(Box::new(ringing)));
-                if leg.is_within_limits() {
-                    store.upsert(leg, true);
-                }
+                let first = self.invites.get_mut(&request_key)?.ringing.take();
+                on_provisional(store, captured, call_id, first);
             }
             (StartLine::Request(_), "INVITE" | "SUBSCRIBE") if tag(to).is_none() => {
-                let may_ring = method == "INVITE" && captured.is_udp;
-                // Only an IPv4 packet can be given its sender's address.
-                let replays = self.replays && captured.remote.is_ipv4();
-                let ringing = may_ring
-                    .then(|| Ringing::from_invite(now, message, captured.is_outgoing, replays));
+                let ringing =
+                    (method == "INVITE").then(|| self.ringing_leg(captured, &sides, cseq));
                 self.add_pending(request_key, invite(captured, cseq, ringing.flatten()));
             }
             (StartLine::Response(200..300), "INVITE" | "SUBSCRIBE")
@@ -165,6 +152,45 @@ impl DialogTracker {
             _ => return on_in_dialog(store, captured, &sides, (cseq, method)),
         }
         None
+    }
+
+    /// Whether a request with this Call-ID and caller's tag, as in [`name`], is unanswered.
+    pub fn has_request(&self, request_key: &str) -> bool {
+        self.invites.contains_key(request_key)
+    }
+
+    /// The PBX has ended, and its requests with it.
+    pub fn forget_requests(&mut self) {
+        (self.invites, self.order) = Default::default();
+    }
+
+    fn ringing_leg(&self, invite: &CapturedMessage, sides: &DialogSides, cseq: u32) -> Option<Leg> {
+        let message = &invite.message;
+        // Only an IPv4 packet can be given its sender's address.
+        let can_replay = invite.is_udp && invite.remote.is_ipv4();
+        let is_kept = self.replays && (invite.is_outgoing || can_replay);
+        let ringing = Ringing::from_invite(message, invite.is_outgoing, is_kept)?;
+        let mut leg = Leg::new(sides.call_id, invite.local, invite.remote);
+        (leg.cseq, leg.ringing) = (cseq, Some(Box::new(ringing)));
+        (leg.is_udp, leg.is_caller) = (invite.is_udp, !invite.is_outgoing);
+        if !invite.is_udp {
+            let contact = message.get("contact").map(uri);
+            let target = if leg.is_caller {
+                contact
+            } else {
+                message.uri()
+            };
+            (leg.remote, leg.remote_target) = (sides.remote.into(), target?.into());
+            leg.connection = Some(connection(invite, false)?);
+            // HEP names an ephemeral port for a connection that the PBX has opened.
+            let port = contact
+                .filter(|_| !leg.is_caller)
+                .and_then(|it| split_host(it)?.1);
+            leg.local_address
+                .set_port(port.unwrap_or(invite.local.port()));
+            self.devices.identify(&mut leg);
+        }
+        Some(leg)
     }
 
     /// Follows what the PBX sends before the final response: a 183, an UPDATE or a PRACK.
@@ -200,6 +226,60 @@ impl DialogTracker {
     }
 }
 
+/// `first` is the leg if this is the INVITE's first provisional response.
+fn on_provisional(
+    store: &mut LegStore,
+    captured: &CapturedMessage,
+    call_id: &str,
+    first: Option<Leg>,
+) -> Option<()> {
+    let name = name(call_id, "");
+    let known = store.get(&name);
+    let contact = captured
+        .message
+        .get("contact")
+        .filter(|_| captured.is_outgoing);
+    let lacks_contact = |leg: &&Leg| {
+        let mut ringing = leg.ringing.iter();
+        contact.is_some() && ringing.any(|it| it.invite.is_some() && it.own_contact.is_none())
+    };
+    let was_replayed = known.is_some_and(|it| it.ringing.iter().any(|it| it.was_replayed));
+    let mut leg = first.or_else(|| {
+        let own = known.filter(|_| store.is_local(&name));
+        own.filter(lacks_contact).cloned()
+    })?;
+    let ringing = leg.ringing.as_mut()?;
+    (ringing.was_replayed, ringing.own_contact) = (was_replayed, contact.map(|it| uri(it).into()));
+    leg.is_within_limits().then(|| store.upsert(leg, true))
+}
+
+/// The dialog that a 200 begins for an INVITE of a dead PBX's time. Of the PBX's own INVITE, Contact and SDP are enough.
+pub(crate) fn late_dialog(
+    request: &Message,
+    answer: &CapturedMessage,
+    local_ips: &BTreeSet<IpAddr>,
+) -> Option<Leg> {
+    let message = &answer.message;
+    let (from, to) = (message.get("from")?, message.get("to")?);
+    let (local, remote) = if answer.is_outgoing {
+        (to, from)
+    } else {
+        (from, to)
+    };
+    let sides = DialogSides {
+        call_id: message.get("call-id")?,
+        local,
+        remote,
+    };
+    let request = CapturedMessage {
+        is_outgoing: !answer.is_outgoing,
+        message: request.clone(),
+        ..*answer
+    };
+    let invite = invite(&request, message.cseq()?.0, None);
+    establish_dialog(&invite, answer, &sides, local_ips).filter(Leg::is_within_limits)
+}
+
 /// A final response ends the ringing. So does an ACK or a CANCEL, since the response's HEP packet may be lost, and the sidecar's own 503 is not captured.
 fn end_ringing(
     store: &mut LegStore,
@@ -221,9 +301,10 @@ fn end_ringing(
     }
 }
 
-fn invite(captured: &CapturedMessage, cseq: u32, ringing: Option<Ringing>) -> InitialRequest {
+fn invite(captured: &CapturedMessage, cseq: u32, ringing: Option<Leg>) -> InitialRequest {
     InitialRequest {
         ringing,
+        user_agent: user_agent(captured),
         supports_replaces: supports_replaces(captured),
         is_outgoing: captured.is_outgoing,
         cseq,
@@ -237,6 +318,35 @@ fn invite(captured: &CapturedMessage, cseq: u32, ringing: Option<Ringing>) -> In
         sdp: pbx_sdp(captured),
         identity: sent_identity(captured),
     }
+}
+
+/// What the phone calls itself in a message that it has sent.
+fn user_agent(captured: &CapturedMessage) -> Option<Box<str>> {
+    let message = &captured.message;
+    let header = message.get("user-agent").or(message.get("server"));
+    header.filter(|_| !captured.is_outgoing).map(printable)
+}
+
+/// A model's name, as it may stand in a status and on a terminal.
+pub fn printable(user_agent: &str) -> Box<str> {
+    let letters = user_agent.chars().take(MAX_USER_AGENT_BYTES);
+    letters
+        .map(|it| if matches!(it, ' '..='~') { it } else { '?' })
+        .collect()
+}
+
+fn connection(captured: &CapturedMessage, supports_replaces: bool) -> Option<Connection> {
+    let transport = Transport::of(&captured.message).filter(|_| !captured.is_udp)?;
+    Some(Connection {
+        transport,
+        remote: captured.remote,
+        port: captured.local.port(),
+        supports_replaces,
+        is_trunk: false,
+        needs_recall: false,
+        device: None,
+        new_remote: None,
+    })
 }
 
 fn routes(message: &Message) -> Vec<Box<str>> {
@@ -276,6 +386,8 @@ fn establish_dialog(
         .unwrap_or_default();
     let identity = sent_identity(captured).or_else(|| invite.identity.clone());
     let hop = next_hop(&routes, &target, captured.remote).unwrap_or(captured.remote);
+    let takes_replaces = invite.supports_replaces || supports_replaces(captured);
+    let is_call = invite.event.is_none();
     Some(Leg {
         sdp_origin: sdp.origin,
         sdp_media: sdp.media,
@@ -293,18 +405,14 @@ fn establish_dialog(
         remote_tag: tag(sides.remote)?.into(),
         cseq: invite.sent_cseq,
         is_udp: captured.is_udp,
-        connection: Transport::of(&captured.message)
-            .filter(|_| !captured.is_udp)
-            .map(|transport| Connection {
-                transport,
-                remote: captured.remote,
-                port: captured.local.port(),
-                supports_replaces: invite.supports_replaces || supports_replaces(captured),
-                is_trunk: false,
-                needs_recall: false,
-                device: None,
-                new_remote: None,
-            }),
+        connection: connection(captured, takes_replaces),
+        supports_replaces: takes_replaces && captured.is_udp && is_call,
+        user_agent: invite
+            .user_agent
+            .clone()
+            .or_else(|| user_agent(captured))
+            .filter(|_| is_call),
+        audio_port: sdp.audio_port,
         is_caller: !invite.is_outgoing,
         remote_target: target,
         routes,
@@ -321,11 +429,13 @@ fn establish_dialog(
 fn pbx_sdp(captured: &CapturedMessage) -> Option<SentSdp> {
     let body = Some(&captured.message.body).filter(|_| captured.is_outgoing)?;
     let (origin, media) = sdp::origin_and_media(body)?;
+    let address = sdp::own_address(body);
     Some(SentSdp {
+        audio_port: address.and(sdp::audio_port(body)),
         origin,
         media,
         payload_types: sdp::payload_types(body),
-        address: sdp::own_address(body),
+        address,
         is_fax: sdp::is_fax(body),
     })
 }
@@ -393,6 +503,9 @@ fn on_in_dialog(
     if let Some(sdp) = pbx_sdp(captured) {
         (leg.sdp_origin, leg.sdp_media) = (sdp.origin, sdp.media);
         (leg.payload_types, leg.is_fax) = (sdp.payload_types, sdp.is_fax);
+        leg.audio_port = sdp.audio_port;
+    } else if !captured.is_outgoing {
+        leg.is_held = sdp::is_any_hold(&captured.message.body).unwrap_or(leg.is_held);
     }
     if let Some(identity) = sent_identity(captured) {
         leg.identity = Some(identity);

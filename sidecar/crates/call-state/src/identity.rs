@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::Message;
 
-const HEADERS: [&str; 4] = [
+pub(crate) const HEADERS: [&str; 4] = [
     "p-asserted-identity",
     "p-preferred-identity",
     "remote-party-id",

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::address::{split_host, uri};
+use crate::address::{split_host, uri, user};
 use crate::application::Application;
 use crate::connection::{Connection, TlsPeer, Transport};
 use crate::identity::Identity;
 use crate::message::to_bytes;
 use crate::relay::RelayDialog;
-use crate::ringing::Ringing;
+use crate::ringing::{Ringing, RingingChannel};
 use crate::sdp::{self, PayloadType};
 use crate::snapshot::ChannelSnapshot;
 
@@ -20,6 +20,8 @@ use crate::snapshot::ChannelSnapshot;
 pub(crate) const CSEQ_STEP: u32 = 1000;
 /// Limit on the successive PBXs that may have used a dialog without this node learning of it.
 const MAX_MISSED_EPOCHS: u64 = 100;
+/// PJSIP and Linphone begin below 32,768, and send 50 packets a second: so theirs wraps after 11 to 22 minutes.
+const SRTP_WRAP_SECONDS: u64 = 600;
 /// Limit on a leg's strings in total. No real phone exceeds it; larger legs are dropped.
 pub const MAX_TEXT_BYTES: usize = 4000;
 
@@ -61,6 +63,27 @@ pub struct Leg {
     /// The Unix time, in seconds, since which the present PBX carries the leg; zero if that is not known.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub answered_at: u64,
+    /// The Unix time of the first answer, once the leg has been claimed for a recovery.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub first_answered_at: u64,
+    /// The Unix time at which the relay has replaced the dialog; zero if it has not.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub replaced_at: u64,
+    /// The phone has announced `Supported: replaces` over UDP. A connection has its own field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub supports_replaces: bool,
+    /// The phone's User-Agent or Server header, in printable ASCII.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user_agent: Option<Box<str>>,
+    /// The phone's last SDP has put the call on hold.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
+    /// Where the PBX receives the phone's audio. None with direct media.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audio_port: Option<u16>,
+    /// Where the dead PBX did.
+    #[serde(skip)]
+    pub old_audio_port: Option<u16>,
     /// Where the next request goes: an address that messages of this dialog went to or came from.
     #[serde(rename = "hop")]
     pub next_hop: SocketAddr,
@@ -145,6 +168,13 @@ impl Leg {
             connection: None,
             is_caller: false,
             answered_at: 0,
+            first_answered_at: 0,
+            replaced_at: 0,
+            supports_replaces: false,
+            user_agent: None,
+            is_held: false,
+            audio_port: None,
+            old_audio_port: None,
             next_hop,
             local_address,
             sdp_origin: "".into(),
@@ -177,6 +207,35 @@ impl Leg {
     pub fn is_partner_withheld(&self) -> bool {
         self.identity.as_ref().is_none_or(Identity::is_private)
             || self.local.to_ascii_lowercase().contains("anonymous")
+    }
+
+    /// Whether the relay may put a new dialog in the place of this one. That would end a hold, and a provider may take it for a second call.
+    pub(crate) fn is_replaceable(&self) -> bool {
+        let users = [user(uri(&self.remote)), user(&self.remote_target)];
+        let is_extension = self.endpoint.is_some() && users.contains(&self.endpoint.as_deref());
+        self.is_udp && self.supports_replaces && !self.is_held && is_extension
+    }
+
+    /// Whether the phone has sent SRTP for so long that its sequence number has probably wrapped, at the Unix time `now`.
+    pub(crate) fn has_long_srtp(&self, now: u64) -> bool {
+        let since = self.first_answered_at.max(self.replaced_at);
+        let mut media = self.sdp_media.iter();
+        media.any(|it| it.starts_with("audio RTP/SAVP"))
+            && since > 0
+            && now.saturating_sub(since) >= SRTP_WRAP_SECONDS
+    }
+
+    /// The application of an answered or a ringing caller.
+    pub(crate) fn application_mut(&mut self) -> Option<&mut Application> {
+        match &mut self.ringing {
+            Some(ringing) => ringing.channel.as_mut()?.application.as_deref_mut(),
+            None => self.application.as_deref_mut(),
+        }
+    }
+
+    /// What is known of a ringing leg's channel.
+    pub(crate) fn ringing_channel(&self) -> Option<&RingingChannel> {
+        self.ringing.as_ref()?.channel.as_ref()
     }
 
     /// Whether the leg has a connection with this transport.
@@ -270,10 +329,7 @@ impl Leg {
         let more = [&self.remote_tag, &self.remote_target, &self.sdp_origin].into_iter();
         let identity = self.identity.iter().flat_map(Identity::values);
         let lists = self.routes.iter().chain(&self.sdp_media).chain(identity);
-        let ringing = self
-            .ringing
-            .iter()
-            .flat_map(|one| one.invite.iter().chain([&one.teardown_message]));
+        let ringing = self.ringing.iter().flat_map(|one| one.texts());
         let encodings = self.payload_types.iter().map(|one| &one.encoding);
         let all = fixed
             .into_iter()
@@ -286,15 +342,20 @@ impl Leg {
 
     /// Whether this is a leg of a call, and none of the PBX's channels is its own.
     pub(crate) fn lacks_channel(&self, call_ids: &BTreeSet<Box<str>>) -> bool {
-        // The PBX knows a recovered leg by the Call-ID of its dialog with the relay.
+        self.event.is_none() && !call_ids.contains(self.pbx_call_id())
+    }
+
+    /// The PBX knows a recovered leg by the Call-ID of its dialog with the relay.
+    pub(crate) fn pbx_call_id(&self) -> &str {
         let relay_dialog = self.relay_dialog.as_deref();
-        self.event.is_none()
-            && !call_ids.contains(relay_dialog.map_or(&self.call_id, |it| &it.call_id))
+        relay_dialog.map_or(&self.call_id, |it| &it.call_id)
     }
 
     /// The size of the leg's snapshot.
     pub(crate) fn snapshot_size(&self) -> usize {
-        self.snapshot.as_deref().map_or(0, ChannelSnapshot::size)
+        let of_ringing = self.ringing_channel().and_then(|it| it.snapshot.as_deref());
+        let snapshot = self.snapshot.as_deref().or(of_ringing);
+        snapshot.map_or(0, ChannelSnapshot::size)
     }
 
     /// Advances `CSeq` and SDP version once for each epoch missed before `epoch`, whose PBX may have sent requests that were never replicated. A phone
@@ -302,6 +363,8 @@ impl Leg {
     pub fn skip_missed_epochs(&mut self, epoch: u64) {
         let missed = match self.epoch {
             0 => 0,
+            // Its only request is the INVITE, whose number the responses have.
+            _ if self.ringing.is_some() => 0,
             known => epoch.saturating_sub(known + 1).min(MAX_MISSED_EPOCHS),
         };
         if let Ok(count @ 1..) = u32::try_from(missed) {

@@ -73,6 +73,10 @@ pub struct ChannelUpdate {
     pub snapshot: Option<Arc<ChannelSnapshot>>,
     /// The channel is gone.
     pub has_hung_up: bool,
+    /// It is in a bridge with another phone.
+    pub is_bridged: bool,
+    /// It still rings, for the channel with this unique ID. `linkedid` is Asterisk's then.
+    pub dialled_by: Option<Box<str>>,
 }
 
 impl ChannelUpdate {
@@ -84,6 +88,7 @@ impl ChannelUpdate {
             application: leg.application.clone(),
             snapshot: leg.snapshot.clone(),
             has_hung_up: leg.has_hung_up,
+            ..Self::default()
         }
     }
 
@@ -339,8 +344,12 @@ impl LegStore {
             if leg.answered_at == 0 && leg.is_answered() {
                 leg.answered_at = self.clock;
             }
-            if leg.ringing.is_none()
-                && let Some(update) = self.early_updates.remove(&leg.call_id)
+            if let Some(ringing) = &mut leg.ringing {
+                if let Some(update) = self.early_updates.get(&leg.call_id) {
+                    ringing.apply(update);
+                }
+            } else if let Some(update) = self.early_updates.remove(&leg.call_id)
+                && update.dialled_by.is_none()
             {
                 update.apply(&mut leg);
             }
@@ -424,10 +433,15 @@ impl LegStore {
         let found = found.take_while(|(name, _)| name.starts_with(&begin));
         let mut changed = Vec::new();
         let mut is_known = false;
-        for (name, entry) in
-            found.filter(|(_, entry)| entry.is_local && entry.leg.ringing.is_none())
-        {
+        for (name, entry) in found.filter(|(_, entry)| entry.is_local) {
+            if let Some(ringing) = &mut entry.leg.ringing {
+                changed.extend(ringing.apply(update).then(|| name.clone()));
+                continue;
+            }
             is_known = true;
+            if update.dialled_by.is_some() {
+                continue;
+            }
             self.calls.remove(&entry.leg);
             if update.apply(&mut entry.leg) {
                 changed.push(name.clone());
@@ -580,16 +594,20 @@ impl LegStore {
     pub fn claim(&mut self, name: &Arc<str>) {
         self.update(name, |leg| {
             (leg.is_lost, leg.is_recovering, leg.relay_dialog) = (false, true, None);
+            if leg.first_answered_at == 0 {
+                leg.first_answered_at = leg.answered_at;
+            }
+            leg.old_audio_port = leg.audio_port;
             // The rest of the call gets a CDR of its own.
             leg.answered_at = 0;
         });
     }
 
-    /// Gives the callers of each queue priorities that fall in the order in which they waited. So they keep their places, whichever phone answers
-    /// first, and stay ahead of new callers.
+    /// Gives the callers of each queue, answered or not, priorities that fall in the order in which they waited. So they keep their places, whichever
+    /// phone answers first, and stay ahead of new callers.
     pub fn preserve_queue_order(&mut self) {
         let lost = self.entries.values_mut().filter(|entry| entry.leg.is_lost);
-        let applications = lost.filter_map(|entry| entry.leg.application.as_deref_mut());
+        let applications = lost.filter_map(|entry| entry.leg.application_mut());
         let mut waiting: Vec<_> = applications
             .filter_map(|application| Some((application.queue()?.to_lowercase(), application)))
             .collect();

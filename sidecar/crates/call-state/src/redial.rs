@@ -44,6 +44,8 @@ pub struct Redial {
     pub channel_id: Option<Box<str>>,
     /// The channel ID of a caller who waits for the end of this call, which is a consultation.
     pub held_channel_id: Option<Box<str>>,
+    /// The partner has answered in the gap, so the options of the caller's Dial have not taken effect yet.
+    pub is_first_bridge: bool,
 }
 
 /// A phone to dial.
@@ -59,6 +61,8 @@ pub struct Party {
     pub replacement: Option<Replacement>,
     /// Its own number is withheld, as far as the dialogs tell.
     pub is_withheld: bool,
+    /// The Unix time at which it first answered, or was answered; zero if that is not known.
+    pub answered_at: u64,
     /// What its channel carried.
     pub snapshot: Option<Arc<ChannelSnapshot>>,
     /// The application as it was replicated.
@@ -118,6 +122,7 @@ impl Redial {
             destination,
             channel_id: None,
             held_channel_id: None,
+            is_first_bridge: false,
         }
     }
 
@@ -219,6 +224,7 @@ impl Party {
                 .application
                 .as_deref()
                 .is_some_and(Application::is_withheld),
+            answered_at: leg.first_answered_at,
             snapshot: leg.snapshot.clone(),
             application: leg.application.clone(),
             ..Self::default()

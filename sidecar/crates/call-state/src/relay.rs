@@ -33,7 +33,9 @@ pub const HOLD_481_REQUEST: [u8; 8] = *b"pbxh-481";
 pub const TURN_REFERS_REQUEST: [u8; 8] = *b"pbxh-ref";
 /// A datagram to a port on loopback that has the fence let the 481 responses from that port pass.
 pub const PASS_481_REQUEST: [u8; 8] = *b"pbxh-pas";
-/// How long the fence does each. Longer than the takeover of a thousand calls, and shorter than the 32 s for which a phone retransmits.
+/// A datagram to a port on loopback that has the fence hold back the 481 responses from that port at any address. It has no time limit.
+pub const WILDCARD_PORT_REQUEST: [u8; 8] = *b"pbxh-any";
+/// How long the fence does each of the others. Longer than the takeover of a thousand calls, and shorter than the 32 s for which a phone retransmits.
 pub const HOLD_481_TIME: Duration = Duration::from_secs(20);
 /// The branch of the relay's own requests begins with this.
 const OWN_BRANCH: &str = "pbxha-own";
@@ -106,11 +108,8 @@ impl RelayDialog {
             sdp_version: sdp::version(&message.body).unwrap_or_default(),
             media_count: sdp::media(&message.body),
             identity: Identity::of(message),
-            // The answer of ICE or DTLS is no valid offer.
             is_renumbered: sdp::renumber(&message.body, &leg.payload_types).is_some()
-                && !["a=ice-ufrag:", "a=fingerprint:"]
-                    .iter()
-                    .any(|line| message.body.contains(line)),
+                && sdp::is_valid_offer(&message.body),
         })
     }
 
@@ -330,25 +329,9 @@ impl RelayedLeg<'_> {
         branch(response).is_some_and(|branch| branch.ends_with(&self.relay_dialog.branch_suffix()))
     }
 
-    /// The ACK for a final response that the PBX does not get (RFC 3261, 17.1.1.3 and 13.2.2.4).
+    /// The ACK for a final response that the PBX does not get.
     pub fn build_ack(&self, response: &Message) -> Option<OutgoingMessage> {
-        let mut message = response.with_only(&["from", "to", "call-id"]);
-        message.set("cseq", format!("{} ACK", response.cseq()?.0));
-        message.set("max-forwards", "70");
-        // The ACK of a success is a transaction of its own.
-        let suffix = if matches!(response.start, StartLine::Response(..300)) {
-            "a"
-        } else {
-            ""
-        };
-        self.route_to_phone(&mut message, "ACK", &(branch(response)? + suffix));
-        Some(OutgoingMessage {
-            from: self.source,
-            to: self.leg.destination()?,
-            is_udp: self.leg.is_udp,
-            tls: self.leg.tls_peer(),
-            message,
-        })
+        ack(self.leg, self.source, response)
     }
 
     /// Translates a message that the phone has sent to `port` into the PBX's dialog.
@@ -568,6 +551,34 @@ impl RelayedLeg<'_> {
     fn phone_in_relay_dialog(&self) -> String {
         format!("{};tag={}", self.relay_dialog.to, self.leg.local_tag)
     }
+}
+
+/// The ACK for a phone's final response to an INVITE that the sidecar has sent, or that a dead PBX has. `leg` has the route of that request.
+pub(crate) fn ack(leg: &Leg, source: SocketAddr, response: &Message) -> Option<OutgoingMessage> {
+    let mut message = response.with_only(&["from", "to", "call-id"]);
+    let (target, routes) = leg.request_route();
+    message.set_request("ACK", target);
+    message.set("cseq", format!("{} ACK", response.cseq()?.0));
+    message.set("max-forwards", "70");
+    for route in routes.into_iter().rev() {
+        message.prepend("route", route);
+    }
+    // The ACK of a success is a transaction of its own (RFC 3261, 17.1.1.3 and 13.2.2.4).
+    let (via, branch) = (entries(response.all("via")).next()?, branch(response)?);
+    let is_success = matches!(response.start, StartLine::Response(..300));
+    let suffix = if is_success { "a" } else { "" };
+    let sent_by = via.split(';').next()?;
+    message.prepend(
+        "via",
+        format!("{sent_by};rport;branch={MAGIC_COOKIE}{branch}{suffix}"),
+    );
+    Some(OutgoingMessage {
+        from: source,
+        to: leg.destination()?,
+        is_udp: leg.is_udp,
+        tls: leg.tls_peer(),
+        message,
+    })
 }
 
 /// The branch of the top Via, without the magic cookie.

@@ -9,6 +9,8 @@ const FIRST_DYNAMIC: u8 = 35;
 /// Attributes whose value begins with a payload type.
 const FORMAT_ATTRIBUTES: [&str; 3] = ["a=rtpmap:", "a=fmtp:", "a=rtcp-fb:"];
 
+const NO_ADDRESS: &str = "c=IN IP4 0.0.0.0";
+
 /// A dynamic payload type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PayloadType {
@@ -99,7 +101,7 @@ pub fn own_address(body: &str) -> Option<IpAddr> {
 
 /// Has media go to `external` that would go to one of the addresses `own`.
 pub fn replace_address(body: &str, own: &[IpAddr], external: IpAddr) -> String {
-    let line = |ip: &IpAddr| format!("c=IN IP{} {ip}\r\n", if ip.is_ipv4() { 4 } else { 6 });
+    let line = |ip: &IpAddr| format!("c={}\r\n", network_address(*ip));
     let replace = |body: String, ip| body.replace(&line(ip), &line(&external));
     own.iter().fold(body.to_owned(), replace)
 }
@@ -134,6 +136,60 @@ pub fn is_hold(body: &str) -> Option<bool> {
         "a=sendrecv" | "a=recvonly" => false,
         _ => is_hold,
     }))
+}
+
+/// Whether the sender has the call on hold, also by the address 0.0.0.0 (RFC 2543); `None` without audio.
+pub fn is_any_hold(body: &str) -> Option<bool> {
+    Some(is_hold(body)? || body.lines().any(|line| line == NO_ADDRESS))
+}
+
+/// The SDP as it would be without a hold. `sender` takes the place of the address 0.0.0.0.
+pub fn without_hold(body: &str, sender: IpAddr) -> String {
+    let lines = body.lines().map(|line| match line {
+        "a=sendonly" | "a=inactive" => "a=sendrecv\r\n".to_owned(),
+        NO_ADDRESS => format!("c={}\r\n", network_address(sender)),
+        _ => format!("{line}\r\n"),
+    });
+    lines.collect()
+}
+
+/// Whether an answer can be sent on as an offer. One of ICE or DTLS cannot.
+pub fn is_valid_offer(answer: &str) -> bool {
+    let lines = ["a=ice-ufrag:", "a=fingerprint:"];
+    !lines.iter().any(|line| answer.contains(line))
+}
+
+/// An answer that accepts the offer's first audio stream at the discard port (RFC 863). `None` if that stream is missing or encrypted.
+pub fn discarding_answer(offer: &str, ip: IpAddr) -> Option<String> {
+    let (audio, line) = sections(offer).find(|(_, line)| line.starts_with("m=audio "))?;
+    line.split(' ')
+        .nth(2)?
+        .starts_with("RTP/AVP")
+        .then_some(())?;
+    let address = network_address(ip);
+    let mut text = format!("v=0\r\no=- 1 1 {address}\r\ns=-\r\nc={address}\r\nt=0 0\r\n");
+    for (media, line) in sections(offer) {
+        if let Some(description) = line.strip_prefix("m=") {
+            let (kind, rest) = description.split_once(' ')?;
+            let port = if media == audio { " 9 " } else { " 0 " };
+            text.extend(["m=", kind, port, rest.split_once(' ')?.1, "\r\n"]);
+        } else if media == audio && FORMAT_ATTRIBUTES.iter().any(|it| line.starts_with(it)) {
+            text.extend([line, "\r\n"]);
+        }
+    }
+    Some(text)
+}
+
+/// The port of the first audio stream.
+pub fn audio_port(body: &str) -> Option<u16> {
+    let rest = body
+        .lines()
+        .find_map(|line| line.strip_prefix("m=audio "))?;
+    rest.split(' ').next()?.parse().ok().filter(|it| *it != 0)
+}
+
+fn network_address(ip: IpAddr) -> String {
+    format!("IN IP{} {ip}", if ip.is_ipv4() { 4 } else { 6 })
 }
 
 /// The session version of an SDP.

@@ -20,9 +20,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::channels::{self, Channels, Continuation, Effect, Question};
 use super::conferences::{Conferences, ENTRY_DELAY, list};
-use super::dialplan;
 use super::originate::{self, Originator};
 use super::record_writer::{Record, RecordWriter};
+use super::{dialplan, inquiries};
+use pbx_call_state::admission::Challenge;
+use pbx_call_state::tracker::OneWay;
 
 /// A list of thousands takes Asterisk a while.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,6 +56,14 @@ pub enum AsteriskEvent {
     Ambiguous(u64),
     /// The [`AsteriskRequest::Dial`] of this leg was not placed.
     Unrecoverable(Arc<str>, Unrecoverable),
+    /// The answer to [`AsteriskRequest::FindRegistrations`], with its Call-ID.
+    Registrations(Box<str>, Vec<Box<str>>),
+    /// The answer to [`AsteriskRequest::Digest`], with its Call-ID.
+    Digest(Box<str>, Option<String>),
+    /// The answer to [`AsteriskRequest::CountAudio`].
+    AudioCounts(Vec<(Box<str>, Option<u64>)>),
+    /// The party of [`AsteriskRequest::FindModel`].
+    OneWay(OneWay),
     /// All events from before [`AsteriskRequest::Flush`] have been delivered.
     Flushed,
 }
@@ -65,6 +75,18 @@ pub enum AsteriskRequest {
     Dial(Box<Redial>),
     /// To record conferences again: all members who could be reached are back.
     RestoreConferences,
+    /// To name, for the INVITE with this Call-ID, the registrations of this endpoint.
+    FindRegistrations(Box<str>, Box<str>),
+    /// To give what is needed for the response to this challenge.
+    Digest(Box<Challenge>),
+    /// To give this channel, in this queue, this priority.
+    SetQueuePriority(Box<str>, Box<str>, i32),
+    /// To count the audio that it has accepted on the channels with these Call-IDs.
+    CountAudio(Vec<Box<str>>),
+    /// To send a re-INVITE on the channel with this Call-ID.
+    Reinvite(Box<str>),
+    /// To name the model of this party, if its dialog has not.
+    FindModel(OneWay),
     /// To flush all pending events.
     Flush,
 }
@@ -161,19 +183,7 @@ impl AsteriskClient<'_> {
             tokio::select! {
                 // Redials come first: callers are waiting.
                 biased;
-                Some(request) = self.requests.recv() => match request {
-                    AsteriskRequest::Dial(redial) => self.dial(&ami, *redial).await?,
-                    AsteriskRequest::RestoreConferences => self.restore_at = Some(Instant::now() + ENTRY_DELAY),
-                    AsteriskRequest::Flush => {
-                        // Asterisk sends the events that wait before it answers.
-                        feed.action("Ping", &[]).await?;
-                        while let Ok(event) = events.try_recv() {
-                            self.on_events(&ami, &event, &mut events).await?;
-                        }
-                        self.scan_conferences(&ami).await?;
-                        self.emit(AsteriskEvent::Flushed).await;
-                    }
-                },
+                Some(request) = self.requests.recv() => self.on_request((&ami, &feed), request, &mut events).await?,
                 () = self.conferences.due(), if recovers => self.scan_conferences(&ami).await?,
                 () = sleep_until(self.restore_at.unwrap_or(list_at)), if self.restore_at.is_some() => {
                     self.conferences.restore(&ami).await?;
@@ -206,6 +216,84 @@ impl AsteriskClient<'_> {
                 }
             }
         }
+    }
+
+    async fn on_request(
+        &mut self,
+        (ami, feed): (&Ami, &Ami),
+        request: AsteriskRequest,
+        events: &mut mpsc::Receiver<Message>,
+    ) -> Result<(), AmiError> {
+        let answer = match request {
+            AsteriskRequest::Dial(redial) => return self.dial(ami, *redial).await,
+            AsteriskRequest::RestoreConferences => {
+                self.restore_at = Some(Instant::now() + ENTRY_DELAY);
+                return Ok(());
+            }
+            AsteriskRequest::SetQueuePriority(channel, queue, priority) => {
+                return originate::set_queue_priority(ami, &channel, &queue, priority).await;
+            }
+            AsteriskRequest::Reinvite(call_id) => {
+                let channel = self.channels.names_by_call_id().remove(&*call_id);
+                return originate::reinvite(ami, channel).await;
+            }
+            AsteriskRequest::FindRegistrations(call_id, endpoint) => {
+                AsteriskEvent::Registrations(call_id, inquiries::client_uris(ami, &endpoint).await?)
+            }
+            AsteriskRequest::Digest(challenge) => {
+                let response = inquiries::digest(ami, &challenge).await?;
+                AsteriskEvent::Digest(challenge.call_id, response)
+            }
+            AsteriskRequest::CountAudio(call_ids) => {
+                self.on_waiting_events(ami, events).await?;
+                AsteriskEvent::AudioCounts(self.count_audio(ami, call_ids).await?)
+            }
+            AsteriskRequest::FindModel(mut party) => {
+                if party.user_agent.is_none() {
+                    party.user_agent = inquiries::user_agent(ami, &party.endpoint).await?;
+                }
+                AsteriskEvent::OneWay(party)
+            }
+            AsteriskRequest::Flush => {
+                // Asterisk sends the events that wait before it answers.
+                feed.action("Ping", &[]).await?;
+                self.on_waiting_events(ami, events).await?;
+                self.scan_conferences(ami).await?;
+                AsteriskEvent::Flushed
+            }
+        };
+        self.emit(answer).await;
+        Ok(())
+    }
+
+    async fn on_waiting_events(
+        &mut self,
+        ami: &Ami,
+        events: &mut mpsc::Receiver<Message>,
+    ) -> Result<(), AmiError> {
+        while let Ok(event) = events.try_recv() {
+            self.on_events(ami, &event, events).await?;
+        }
+        Ok(())
+    }
+
+    async fn count_audio(
+        &self,
+        ami: &Ami,
+        call_ids: Vec<Box<str>>,
+    ) -> Result<Vec<(Box<str>, Option<u64>)>, AmiError> {
+        let (names, mut counts) = (self.channels.names_by_call_id(), Vec::new());
+        for some in call_ids.chunks(QUESTION_BATCH_SIZE) {
+            let asked = some.iter().map(async |call_id| {
+                let Some(channel) = names.get(&**call_id) else {
+                    return Ok(None);
+                };
+                let count = inquiries::variable(ami, channel, "CHANNEL(rtcp,rxcount)").await?;
+                Ok::<_, AmiError>(count.and_then(|it| it.parse().ok()))
+            });
+            counts.extend(try_join_all(asked).await?);
+        }
+        Ok(call_ids.into_iter().zip(counts).collect())
     }
 
     async fn dial(&mut self, ami: &Ami, redial: Redial) -> Result<(), AmiError> {
@@ -302,6 +390,7 @@ impl AsteriskClient<'_> {
                     .on_answer(&question.channel, status.as_ref(), call_id);
             }
         }
+        self.ask_call_ids(ami, &self.channels.new_callees()).await?;
         for (channel, call_id) in self.channels.missed() {
             let (reply, known) = oneshot::channel();
             self.emit(AsteriskEvent::ChannelWanted(call_id, reply))
@@ -342,16 +431,22 @@ impl AsteriskClient<'_> {
         let rows = ami.action("CoreShowChannels", &[]).await?.entries;
         let bridges = list(ami, "BridgeList", &[]).await?;
         self.channels.on_lists(unix_time(), &bridges, &rows);
-        for channels in self.channels.without_call_id().chunks(QUESTION_BATCH_SIZE) {
+        self.ask_call_ids(ami, &self.channels.without_call_id())
+            .await?;
+        self.report(ami).await?;
+        self.emit(AsteriskEvent::ChannelList(self.channels.call_ids()))
+            .await;
+        Ok(())
+    }
+
+    async fn ask_call_ids(&mut self, ami: &Ami, channels: &[Box<str>]) -> Result<(), AmiError> {
+        for channels in channels.chunks(QUESTION_BATCH_SIZE) {
             let call_ids =
                 try_join_all(channels.iter().map(|channel| call_id(ami, channel))).await?;
             for (channel, call_id) in channels.iter().zip(call_ids) {
                 self.channels.on_answer(channel, None, call_id);
             }
         }
-        self.report(ami).await?;
-        self.emit(AsteriskEvent::ChannelList(self.channels.call_ids()))
-            .await;
         Ok(())
     }
 
@@ -389,14 +484,5 @@ async fn ask(
 }
 
 async fn call_id(ami: &Ami, channel: &str) -> Result<Option<Box<str>>, AmiError> {
-    let headers = [("Channel", channel), ("Variable", "CHANNEL(pjsip,call-id)")];
-    match ami.action("Getvar", &headers).await {
-        Ok(answer) => Ok(answer
-            .message
-            .get("Value")
-            .filter(|it| !it.is_empty())
-            .map(Into::into)),
-        Err(AmiError::Refused { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
+    inquiries::variable(ami, channel, "CHANNEL(pjsip,call-id)").await
 }

@@ -34,6 +34,8 @@ pub const RETURN: u32 = 110;
 pub const HANGUP: u32 = 111;
 /// Dials the partner, and after the conversation goes to `PBXHA_NEXT`.
 pub const CONVERSATION: u32 = 120;
+/// Where it goes after that conversation.
+const AFTER_CONVERSATION: u32 = 125;
 /// Joins the bridge of the channel `PBXHA_DATA`.
 pub const THIRD_PARTY: u32 = 130;
 /// Takes the caller `PBXHA_HELD` from its music.
@@ -42,6 +44,8 @@ pub const END_CONSULTATION: u32 = 140;
 pub const HELD: u32 = 150;
 /// Stays answered for as long, without a CDR.
 pub const IN_USE: u32 = 160;
+/// An agent's hangup handler: tells the queue that the conversation `PBXHA_QUEUE_CALL` is over, so that the wrap-up time begins.
+pub const WRAP_UP: u32 = 167;
 /// As [`CONVERSATION`], for a partner that gets a new dialog. If it declines `Replaces`, `PBXHA_RING` is dialled.
 pub const NEW_DIALOG: u32 = 170;
 /// Goes to the owner's fallback context.
@@ -72,7 +76,15 @@ pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
     for extension in ["h", "T"] {
         let own = format!("${{PBXHA_CONTEXT}},{extension},1");
         let run_own = format!("${{DIALPLAN_EXISTS({own})}}?{own}");
-        let steps = [("GotoIf", &*run_own), ("Hangup", "")];
+        let has_talked =
+            format!(r#"$["${{PBXHA_RUN}}"="{CONVERSATION}" | "${{PBXHA_RUN}}"="{NEW_DIALOG}"]"#);
+        let is_corrected = format!("$[{has_talked} & {HAS_ANSWER_TIME}]?2:3");
+        let steps = [
+            ("GotoIf", &*is_corrected),
+            ("MSet", WHOLE_TIMES),
+            ("GotoIf", &*run_own),
+            ("Hangup", ""),
+        ];
         add_steps(ami, CONTEXT, extension, 1, &steps).await?;
     }
     // From the end: Originate finds its first step only once all others are there.
@@ -95,7 +107,17 @@ pub async fn is_installed(ami: &Ami) -> Result<bool, AmiError> {
 
 type Steps = Vec<(&'static str, String)>;
 
-const IF_ANSWERED: &str = r#"$["${DIALSTATUS}"="ANSWER"]?${PBXHA_NEXT}"#;
+const HAS_ANSWER_TIME: &str = "$[0${PBXHA_ANSWERED_AT}>0]";
+/// Dial counts these from the answer of the new channel.
+const WHOLE_TIMES: &str = "ANSWEREDTIME=$[${EPOCH}-${PBXHA_ANSWERED_AT}],DIALEDTIME=$[${EPOCH}-${PBXHA_ANSWERED_AT}],\
+                           ANSWEREDTIME_MS=$[${EPOCH}-${PBXHA_ANSWERED_AT}]000,DIALEDTIME_MS=$[${EPOCH}-${PBXHA_ANSWERED_AT}]000";
+
+fn if_answered() -> (&'static str, String) {
+    (
+        "GotoIf",
+        format!(r#"$["${{DIALSTATUS}}"="ANSWER"]?{AFTER_CONVERSATION}"#),
+    )
+}
 
 fn step(name: &'static str, data: &str) -> (&'static str, String) {
     (name, data.to_owned())
@@ -113,11 +135,11 @@ fn sections_for_connections(settings: &CallsSpec) -> [(u32, Steps); 5] {
     let rings = r#"$["${PBXHA_RING:0:1}"="P" & ("${DIALSTATUS}"="NOANSWER" | ${HANGUPCAUSE}=17 | ${HANGUPCAUSE}=21)]"#;
     let new_dialog = vec![
         step("Dial", "${PBXHA_DATA}"),
-        step("GotoIf", IF_ANSWERED),
+        if_answered(),
         ("GotoIf", format!("{rings}?:{PARTNER_LOST}")),
         step("Wait", SETTLE_TIME),
         step("Dial", "${PBXHA_RING}"),
-        step("GotoIf", IF_ANSWERED),
+        if_answered(),
     ];
     let mut partner_lost = vec![step("Set", "PBXHA_PARTNER_LOST=1")];
     partner_lost.extend(
@@ -169,6 +191,25 @@ fn sections_for_connections(settings: &CallsSpec) -> [(u32, Steps); 5] {
     ]
 }
 
+fn sections_after_conversation() -> [(u32, Steps); 2] {
+    let after = vec![
+        (
+            "GotoIf",
+            format!("{HAS_ANSWER_TIME}?:{}", AFTER_CONVERSATION + 2),
+        ),
+        step("MSet", WHOLE_TIMES),
+        step("Goto", "${PBXHA_NEXT}"),
+    ];
+    let wrap_up = vec![
+        step(
+            "QueueUpdate",
+            "${PBXHA_QUEUE_CALL},ANSWER,$[${EPOCH}-${PBXHA_CONNECTED_AT}],pbxha",
+        ),
+        step("Return", ""),
+    ];
+    [(AFTER_CONVERSATION, after), (WRAP_UP, wrap_up)]
+}
+
 fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
     let (hangup, next) = (step("Hangup", ""), step("Goto", "${PBXHA_NEXT}"));
     let mut restore = vec![
@@ -207,7 +248,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
             vec![
                 step("Dial", "${PBXHA_DATA}"),
                 // A partner who does not come back is no reason to try the next trunk.
-                step("GotoIf", IF_ANSWERED),
+                if_answered(),
                 hangup.clone(),
             ],
         ),
@@ -245,6 +286,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
         ),
     ];
     sections.extend(sections_for_connections(settings));
+    sections.extend(sections_after_conversation());
     sections.extend(REPEATABLE.into_iter().filter_map(|name| {
         // A member's profile must not count in a later conference.
         let clear = (name == CONFBRIDGE).then(|| step("Set", "CONFBRIDGE(user,clear)=yes"));
@@ -331,7 +373,9 @@ mod tests {
             waiting_context: Some("own".into()),
             ..CallsSpec::default()
         };
-        for pair in sections(&settings).windows(2) {
+        let mut sections = sections(&settings);
+        sections.sort_by_key(|(priority, _)| *priority);
+        for pair in sections.windows(2) {
             assert!(pair[0].0 + pair[0].1.len() as u32 <= pair[1].0, "{pair:?}");
         }
     }

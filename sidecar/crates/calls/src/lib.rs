@@ -9,10 +9,11 @@
 //! - From Asterisk: `capture` (HEP packets), `asterisk_client` and `channels` (which legs form a call, and what their channels
 //!   carry), `conferences` (their members' state), `batching` (fewer wake-ups under load).
 //! - Replication: `replication_stream` (to the peers), `journal` (to a file).
-//! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over),
+//! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over), `inquiries` (what it is asked meanwhile),
 //!   `sip_sender` (messages to phones), `relay_socket`, `relay_tcp` and `relay_tls` (the relay's
 //!   transports), `websockets` (requests to browsers), `record_writer` (CDRs and `queue_log`).
-//! - From the network: `traffic_watch` (when the address has arrived) and `connection_watch` (what a successor resets), by `packet_filter`.
+//! - From the network: `traffic_watch` (when the address has arrived), `connection_watch` (what a successor resets) and `audio_watch` (who is not
+//!   heard), by `packet_filter`.
 //! - [`metrics`], which `reporting` updates.
 //!
 //! If any of these fails, the rest of the sidecar keeps working.
@@ -20,12 +21,14 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod asterisk_client;
+mod audio_watch;
 mod batching;
 mod capture;
 mod channels;
 mod conferences;
 mod connection_watch;
 mod dialplan;
+mod inquiries;
 mod journal;
 pub mod metrics;
 mod originate;
@@ -54,11 +57,14 @@ use pbx_asterisk::config::{HTTP_PORT, Transport};
 use pbx_call_state::connection::ProbeOutcome;
 use pbx_call_state::external_address::ExternalAddresses;
 use pbx_call_state::leg_store::Batch;
-use pbx_call_state::relay::{HOLD_481_REQUEST, PASS_481_REQUEST, RELAY_PORT, TURN_REFERS_REQUEST};
+use pbx_call_state::relay::{
+    HOLD_481_REQUEST, PASS_481_REQUEST, RELAY_PORT, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
+};
 use pbx_call_state::resets::SocketPair;
 use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast};
 use pbx_call_state::{Step, Tracker, recovery, tracker};
-use pbx_crds::calls::CallsSpec;
+use pbx_crds::calls::{CallOutcomes, CallsSpec};
+use pbx_crds::cluster::Protocol;
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::clock::{now, unix_time};
 use pbx_support::role::RoleState;
@@ -69,6 +75,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
 use self::asterisk_client::{AsteriskEvent, AsteriskRequest};
+use self::audio_watch::AudioWatch;
 use self::batching::Batching;
 use self::capture::HepCapture;
 use self::connection_watch::ConnectionWatch;
@@ -141,6 +148,8 @@ pub struct Inputs {
     pub metrics: CallMetrics,
     /// Publishes lost calls for the failover history.
     pub losses: watch::Sender<Option<CallLoss>>,
+    /// Publishes what becomes known later, with the epoch of its promotion.
+    pub outcomes: watch::Sender<(u64, CallOutcomes)>,
     /// Notices of switchovers.
     pub handovers: mpsc::Receiver<HandoverNotice>,
     /// Requests for the summary of the calls.
@@ -267,6 +276,8 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         connections: RelayConnections::open(&addresses, events.clone()),
         is_in_pod: inputs.pod.is_some(),
         chan_sip_ports: Vec::new(),
+        wildcard_ports: Vec::new(),
+        audio_watch: AudioWatch::new(&inputs.vips),
         settings: inputs.settings,
         capture: HepCapture::open(),
         has_own_address: inputs.has_own_address,
@@ -282,7 +293,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         connection: None,
         records: RecordWriter::start(&inputs.asterisk, inputs.metrics.clone()),
         events,
-        metrics: MetricsReporter::new(inputs.metrics),
+        metrics: MetricsReporter::new(inputs.metrics, inputs.outcomes),
         losses: inputs.losses,
         flushing: None,
         handover: None,
@@ -337,6 +348,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
             // A phone may register before this loop has seen the promotion.
             () = call_task.capture.wait() => if !inputs.role.has_changed().unwrap_or(false) { call_task.read_hep_packets() },
             () = call_task.relay_socket.wait() => call_task.relay_socket.read(now(), &mut call_task.tracker),
+            () = call_task.audio_watch.wait() => call_task.audio_watch.read(now(), &mut call_task.tracker),
             () = call_task.sip_sender.wait() => call_task.sip_sender.read(now(), &mut call_task.tracker),
             () = tokio::time::sleep(wait) => {}
         }
@@ -368,6 +380,9 @@ struct CallTask {
     /// A pod has no raw sockets.
     is_in_pod: bool,
     chan_sip_ports: Vec<u16>,
+    /// The UDP ports of the transports that are bound to no single address.
+    wildcard_ports: Vec<u16>,
+    audio_watch: AudioWatch,
     /// No address floats, so the dead Asterisk may have had another public address.
     has_own_address: bool,
     traffic_watch: TrafficWatch,
@@ -424,7 +439,7 @@ impl CallTask {
         }
         self.is_active.send_replace(is_active);
         if is_active {
-            self.pass_481_of_chan_sip();
+            self.name_ports_to_fence();
             let known = self.journal.read(now());
             self.tracker.on_opened(now(), self.own_seat, known);
         } else {
@@ -433,14 +448,16 @@ impl CallTask {
         }
     }
 
-    /// A phone whose renewal gets a 481 subscribes anew.
-    fn pass_481_of_chan_sip(&self) {
-        for port in self
-            .chan_sip_ports
-            .iter()
-            .filter(|_| self.settings.recover && !self.is_in_pod)
-        {
+    /// `chan_sip`'s 481s pass, since a phone whose renewal gets one subscribes anew. Those of a wildcard transport leave from the machine's own address.
+    fn name_ports_to_fence(&self) {
+        if !self.settings.recover || self.is_in_pod {
+            return;
+        }
+        for port in &self.chan_sip_ports {
             RelaySocket::ask_fence(&PASS_481_REQUEST, *port);
+        }
+        for port in &self.wildcard_ports {
+            RelaySocket::ask_fence(&WILDCARD_PORT_REQUEST, *port);
         }
     }
 
@@ -472,8 +489,11 @@ impl CallTask {
         let Some(process) = process else { return };
         let transports = &process.built_config.snapshot.transports;
         self.connections.set_transports(transports);
+        let wildcards = transports.iter().filter(|it| it.address.is_none());
+        let ports = wildcards.filter_map(|it| it.port.filter(|it| it.0 == Protocol::Udp));
+        self.wildcard_ports = ports.map(|(_, port)| port).collect();
         self.chan_sip_ports = process.built_config.snapshot.udp_ports_of_chan_sip_alone();
-        self.pass_481_of_chan_sip();
+        self.name_ports_to_fence();
         if self.has_own_address {
             self.tracker
                 .set_external_addresses(external_addresses(transports));
@@ -547,39 +567,53 @@ impl CallTask {
             Event::GreetingRequested(reply) => drop(reply.send(self.tracker.greeting_at(now()))),
             Event::Batch(batch) => self.tracker.on_batch(now(), batch),
             Event::Asterisk(process_number, asterisk_event) if is_current(process_number) => {
-                match asterisk_event {
-                    AsteriskEvent::ChannelUpdates(updates) => {
-                        for (call_id, update) in updates {
-                            self.tracker.on_channel_update(now(), &call_id, &update);
-                        }
-                    }
-                    AsteriskEvent::ChannelWanted(call_id, reply) => {
-                        drop(reply.send(self.tracker.channel(&call_id)));
-                    }
-                    AsteriskEvent::ChannelList(call_ids) => {
-                        self.tracker.on_channel_list(now(), &call_ids);
-                        if self.capture.is_open() {
-                            self.tracker.confirm_tracking();
-                        }
-                        self.connections
-                            .retain(|remote| self.tracker.accepts_tcp_from(remote));
-                        // A journal that failed gets another try with each list.
-                        if self.is_active.latest() && !self.journal.is_open() {
-                            self.tracker.on_opened(now(), self.own_seat, Vec::new());
-                        }
-                    }
-                    AsteriskEvent::Ambiguous(count) => self.metrics.on_ambiguous(count),
-                    AsteriskEvent::Unrecoverable(leg, reason) => {
-                        self.tracker.on_unrecoverable(now(), &leg, reason);
-                    }
-                    AsteriskEvent::Flushed => self.on_flushed(),
-                }
+                self.on_asterisk_event(asterisk_event);
             }
             Event::ServerResolved(process_number, server) if is_current(process_number) => {
                 self.capture.set_server(Some(server));
             }
             // Messages from an earlier Asterisk process are ignored, and connections from unknown addresses closed.
             Event::Accepted(..) | Event::Asterisk(..) | Event::ServerResolved(..) => {}
+        }
+    }
+
+    fn on_asterisk_event(&mut self, event: AsteriskEvent) {
+        match event {
+            AsteriskEvent::ChannelUpdates(updates) => {
+                for (call_id, update) in updates {
+                    self.tracker.on_channel_update(now(), &call_id, &update);
+                }
+            }
+            AsteriskEvent::ChannelWanted(call_id, reply) => {
+                drop(reply.send(self.tracker.channel(&call_id)));
+            }
+            AsteriskEvent::ChannelList(call_ids) => {
+                self.tracker.on_channel_list(now(), &call_ids);
+                if self.capture.is_open() {
+                    self.tracker.confirm_tracking();
+                }
+                self.connections
+                    .retain(|remote| self.tracker.accepts_tcp_from(remote));
+                // A journal that failed gets another try with each list.
+                if self.is_active.latest() && !self.journal.is_open() {
+                    self.tracker.on_opened(now(), self.own_seat, Vec::new());
+                }
+            }
+            AsteriskEvent::Ambiguous(count) => self.metrics.on_ambiguous(count),
+            AsteriskEvent::Unrecoverable(leg, reason) => {
+                self.tracker.on_unrecoverable(now(), &leg, reason);
+            }
+            AsteriskEvent::Registrations(call_id, client_uris) => {
+                self.tracker.on_registrations(now(), &call_id, client_uris);
+            }
+            AsteriskEvent::Digest(call_id, response) => {
+                self.tracker.on_digest(now(), &call_id, response.as_deref());
+            }
+            AsteriskEvent::AudioCounts(counts) => self.tracker.on_audio_counts(now(), counts),
+            AsteriskEvent::OneWay(party) => {
+                self.metrics.on_one_way(self.tracker.promotion(), &party);
+            }
+            AsteriskEvent::Flushed => self.on_flushed(),
         }
     }
 
@@ -617,66 +651,93 @@ impl CallTask {
         connection.is_some_and(|connection| connection.requests.try_send(request).is_ok())
     }
 
+    fn run_step(&mut self, step: Step) {
+        match step {
+            Step::Replicate(seat, batch) if seat == self.own_seat => {
+                match self.journal.write(batch) {
+                    JournalNeed::Changes => self.tracker.on_sent(seat),
+                    JournalNeed::FullList => self.tracker.on_opened(now(), seat, Vec::new()),
+                    JournalNeed::Nothing => self.tracker.on_closed(seat),
+                }
+            }
+            // Only one item is in flight per queue, so the queue has room.
+            Step::Replicate(seat, batch) => {
+                let mut batch_senders = self.batch_senders.iter();
+                if let Some((_, batch_tx)) = batch_senders.find(|(peer_seat, _)| *peer_seat == seat)
+                {
+                    let _ = batch_tx.try_send(batch);
+                }
+            }
+            Step::Teardown(leg) => self.sip_sender.send_teardown(&leg),
+            Step::Probe(probe) => self.connections.probe(probe),
+            Step::SendOnWebsocket(address, request) => self.websockets.send(address, request),
+            Step::RestoreConferences => {
+                self.send_request(AsteriskRequest::RestoreConferences);
+            }
+            // The phone notices at its next keepalive instead.
+            Step::ResetConnection(pair) => drop(self.sip_sender.reset_connection(pair)),
+            Step::WriteCdrs(cdrs) => {
+                for cdr in cdrs {
+                    self.records.push(Record::Cdr(cdr));
+                }
+            }
+            Step::WriteQueueLog(entry) => self.records.push(Record::QueueLog(entry)),
+            Step::Hold481 => {
+                RelaySocket::ask_fence(&HOLD_481_REQUEST, RELAY_PORT);
+                self.name_ports_to_fence();
+            }
+            Step::TurnRefers(port) => RelaySocket::ask_fence(&TURN_REFERS_REQUEST, port),
+            Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
+            Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),
+            Step::Send(outgoing) => self.sip_sender.send_raw(&outgoing),
+            Step::Replay(outgoing) => self.sip_sender.replay(&outgoing),
+            // Without an Asterisk the redial times out.
+            Step::Dial(redial) => {
+                self.metrics.on_redial(&redial);
+                self.send_request(AsteriskRequest::Dial(redial));
+            }
+            Step::Lost(loss) => {
+                if loss.calls > 0 {
+                    self.metrics.on_lost(loss);
+                    self.send_request(AsteriskRequest::RestoreConferences);
+                }
+                if loss.is_promotion {
+                    self.losses.send_replace(Some(loss));
+                }
+            }
+            Step::FindRegistrations { call_id, endpoint } => {
+                self.send_request(AsteriskRequest::FindRegistrations(call_id, endpoint));
+            }
+            Step::Digest(challenge) => {
+                self.send_request(AsteriskRequest::Digest(challenge));
+            }
+            Step::SetQueuePriority {
+                channel,
+                queue,
+                priority,
+            } => {
+                self.send_request(AsteriskRequest::SetQueuePriority(channel, queue, priority));
+            }
+            Step::CountAudio(call_ids) => {
+                self.send_request(AsteriskRequest::CountAudio(call_ids));
+            }
+            Step::WatchAudio(ports) => self.audio_watch.set_ports(&ports),
+            Step::Reinvite(call_id) => {
+                self.send_request(AsteriskRequest::Reinvite(call_id));
+            }
+            Step::OneWay(party) => {
+                self.send_request(AsteriskRequest::FindModel(party));
+            }
+            Step::Unanswered(calls) => self.metrics.on_unanswered(self.tracker.promotion(), calls),
+            Step::Unrecoverable(reason) => self.metrics.on_unrecoverable(reason),
+            Step::Ended(outcome) => self.metrics.on_ended(outcome),
+        }
+    }
+
     /// Runs all due steps; returns the time until the next one.
     fn drive(&mut self) -> Duration {
         while let Some(step) = self.tracker.next_step(now()) {
-            match step {
-                Step::Replicate(seat, batch) if seat == self.own_seat => {
-                    match self.journal.write(batch) {
-                        JournalNeed::Changes => self.tracker.on_sent(seat),
-                        JournalNeed::FullList => self.tracker.on_opened(now(), seat, Vec::new()),
-                        JournalNeed::Nothing => self.tracker.on_closed(seat),
-                    }
-                }
-                // Only one item is in flight per queue, so the queue has room.
-                Step::Replicate(seat, batch) => {
-                    let mut batch_senders = self.batch_senders.iter();
-                    if let Some((_, batch_tx)) =
-                        batch_senders.find(|(peer_seat, _)| *peer_seat == seat)
-                    {
-                        let _ = batch_tx.try_send(batch);
-                    }
-                }
-                Step::Teardown(leg) => self.sip_sender.send_teardown(&leg),
-                Step::Probe(probe) => self.connections.probe(probe),
-                Step::SendOnWebsocket(address, request) => self.websockets.send(address, request),
-                Step::RestoreConferences => {
-                    self.send_request(AsteriskRequest::RestoreConferences);
-                }
-                // The phone notices at its next keepalive instead.
-                Step::ResetConnection(pair) => drop(self.sip_sender.reset_connection(pair)),
-                Step::WriteCdrs(cdrs) => {
-                    for cdr in cdrs {
-                        self.records.push(Record::Cdr(cdr));
-                    }
-                }
-                Step::WriteQueueLog(entry) => self.records.push(Record::QueueLog(entry)),
-                Step::Hold481 => {
-                    RelaySocket::ask_fence(&HOLD_481_REQUEST, RELAY_PORT);
-                    self.pass_481_of_chan_sip();
-                }
-                Step::TurnRefers(port) => RelaySocket::ask_fence(&TURN_REFERS_REQUEST, port),
-                Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
-                Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),
-                Step::Send(outgoing) => self.sip_sender.send_raw(&outgoing),
-                Step::Replay(outgoing) => self.sip_sender.replay(&outgoing),
-                // Without an Asterisk the redial times out.
-                Step::Dial(redial) => {
-                    self.metrics.on_redial(&redial);
-                    self.send_request(AsteriskRequest::Dial(redial));
-                }
-                Step::Lost(loss) => {
-                    if loss.calls > 0 {
-                        self.metrics.on_lost(loss);
-                        self.send_request(AsteriskRequest::RestoreConferences);
-                    }
-                    if loss.is_promotion {
-                        self.losses.send_replace(Some(loss));
-                    }
-                }
-                Step::Unrecoverable(reason) => self.metrics.on_unrecoverable(reason),
-                Step::Ended(outcome) => self.metrics.on_ended(outcome),
-            }
+            self.run_step(step);
         }
         if self.tracker.is_replicated()
             && let Some(handover) = self.handover.take()
@@ -688,6 +749,11 @@ impl CallTask {
         let may_pause = self.tracker.is_idle() && self.flushing.is_none();
         self.batching.update(now(), may_pause);
         let due = self.tracker.next_deadline();
-        due.map_or(IDLE_TIMEOUT, |at| at.since(now()))
+        let longest = if self.tracker.ringing() > 0 {
+            tracker::CONFIRM_INTERVAL
+        } else {
+            IDLE_TIMEOUT
+        };
+        due.map_or(longest, |at| at.since(now()).min(longest))
     }
 }

@@ -17,7 +17,7 @@ const DROP_SHOWN_FOR: Duration = Duration::from_hours(1);
 pub struct CallMetrics {
     /// Legs of answered calls that this node knows.
     pub legs: Gauge,
-    /// Legs over UDP that are not answered yet.
+    /// Legs that are not answered yet.
     pub ringing: Gauge,
     /// The phones' subscriptions that this node knows.
     pub subscriptions: Gauge,
@@ -29,6 +29,12 @@ pub struct CallMetrics {
     pub lost: Counter,
     /// Calls whose Asterisk died, and that went on through this node's.
     pub recovered: Counter,
+    /// Unanswered calls whose Asterisk died, and that went on through this node's.
+    pub unanswered_recovered: Counter,
+    /// Those that ended.
+    pub unanswered_lost: Counter,
+    /// Parties of recovered calls whose audio Asterisk does not accept.
+    pub one_way: Counter,
     /// Callers who were dialled for `calls.fallbackContext`.
     pub fallback: Counter,
     /// Calls that were dialled again without a part of their state.
@@ -65,6 +71,7 @@ impl CallMetrics {
     }
 
     /// Registers the metrics.
+    #[allow(clippy::too_many_lines, reason = "one entry for each metric")]
     pub fn new(metrics_registry: &mut Registry) -> Self {
         Self {
             legs: register(
@@ -80,7 +87,7 @@ impl CallMetrics {
             ringing: register(
                 metrics_registry,
                 "ringing_legs",
-                "Unanswered legs over UDP that this node knows",
+                "Unanswered legs that this node knows",
             ),
             calls: register(
                 metrics_registry,
@@ -101,6 +108,21 @@ impl CallMetrics {
                 metrics_registry,
                 "calls_recovered",
                 "Calls whose Asterisk died, and that went on through this node's",
+            ),
+            unanswered_recovered: register(
+                metrics_registry,
+                "calls_unanswered_recovered",
+                "Unanswered calls whose Asterisk died, and that went on through this node's",
+            ),
+            unanswered_lost: register(
+                metrics_registry,
+                "calls_unanswered_lost",
+                "Unanswered calls that ended with their Asterisk",
+            ),
+            one_way: register(
+                metrics_registry,
+                "calls_one_way",
+                "Parties of recovered calls whose audio Asterisk does not accept",
             ),
             fallback: register(
                 metrics_registry,

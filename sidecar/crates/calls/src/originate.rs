@@ -220,3 +220,53 @@ pub async fn record(ami: &Ami, channel: &str, recording: &Recording) -> Result<(
     }
     muted.map(drop)
 }
+
+/// Moves a caller who has entered its queue again. The variable keeps that place through another failover.
+pub async fn set_queue_priority(
+    ami: &Ami,
+    channel: &str,
+    queue: &str,
+    priority: i32,
+) -> Result<(), AmiError> {
+    let priority = &*priority.to_string();
+    let change = [
+        ("Queue", queue),
+        ("Caller", channel),
+        ("Priority", priority),
+        ("Immediate", "true"),
+    ];
+    is_accepted(ami.action("QueueChangePriorityCaller", &change).await)?;
+    let variable = [
+        ("Channel", channel),
+        ("Variable", "QUEUE_PRIO"),
+        ("Value", priority),
+    ];
+    is_accepted(ami.action("Setvar", &variable).await).map(drop)
+}
+
+/// Has Asterisk offer the channel's session again, unless that has ended.
+///
+/// `PJSIP_SEND_SESSION_REFRESH` sends nothing unless the streams change. A change of the DTMF mode always sends a re-INVITE, and so does the change back.
+pub async fn reinvite(ami: &Ami, channel: Option<&str>) -> Result<(), AmiError> {
+    const DTMF_MODE: &str = "PJSIP_DTMF_MODE()";
+    let Some(channel) = channel else {
+        return Ok(());
+    };
+    let Some(mode) = crate::inquiries::variable(ami, channel, DTMF_MODE).await? else {
+        return Ok(());
+    };
+    let other = if &*mode == "rfc4733" {
+        "auto"
+    } else {
+        "rfc4733"
+    };
+    for value in [other, &mode] {
+        let change = [
+            ("Channel", channel),
+            ("Variable", DTMF_MODE),
+            ("Value", value),
+        ];
+        is_accepted(ami.action("Setvar", &change).await)?;
+    }
+    Ok(())
+}

@@ -8,7 +8,12 @@ use std::task::Poll;
 use socket2::{Protocol, SockFilter};
 use tokio::net::UdpSocket;
 
-use crate::sip_sender::open_raw;
+use crate::sip_sender::{UDP_HEADER_BYTES, open_raw};
+
+/// The longest IPv4 header, UDP's, and the beginning of the payload.
+const CAPTURED_BYTES: usize = 96;
+/// Datagrams read before yielding to other tasks.
+const MAX_READS_PER_TURN: usize = 64;
 
 /// It is read as a datagram socket is. Of TCP it gets only the segments with SYN.
 pub fn open_filtered(
@@ -31,6 +36,30 @@ pub async fn wait_readable(sockets: &[UdpSocket]) {
             .map(drop)
     })
     .await;
+}
+
+/// Gives `take` the sender, the destination port and the beginning of each datagram that waits.
+pub fn read_datagrams(sockets: &[UdpSocket], mut take: impl FnMut(IpAddr, u16, &[u8])) {
+    let mut packet = [0; CAPTURED_BYTES];
+    for socket in sockets {
+        for _ in 0..MAX_READS_PER_TURN {
+            let Ok((length, from)) = socket.try_recv_from(&mut packet) else {
+                break;
+            };
+            // Only IPv4 delivers its header (raw(7), ipv6(7)).
+            let header_words = if from.is_ipv4() { packet[0] & 0xf } else { 0 };
+            let datagram = packet.get(usize::from(header_words) * 4..length);
+            if let Some((header, payload)) =
+                datagram.and_then(|it| it.split_at_checked(UDP_HEADER_BYTES))
+            {
+                take(
+                    from.ip(),
+                    u16::from_be_bytes([header[2], header[3]]),
+                    payload,
+                );
+            }
+        }
+    }
 }
 
 /// Accepts the packets to `ports`. The machine's own address also gets heartbeats, and all traffic of an overlay network.

@@ -1,4 +1,4 @@
-//! The calls' metrics, and the log lines that go with them.
+//! The calls' metrics, the log lines that go with them, and what the failover history learns after its count of answered calls.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,9 +8,11 @@ use pbx_call_state::Tracker;
 use pbx_call_state::leg_store::MAX_LEGS;
 use pbx_call_state::redial::{Destination, Redial, Unrecoverable};
 use pbx_call_state::refusals::RefusedCounts;
-use pbx_call_state::tracker::{CallLoss, TeardownOutcome};
+use pbx_call_state::tracker::{CallLoss, OneWay, TeardownOutcome, UnansweredCalls};
 use pbx_core::BootTime;
+use pbx_crds::calls::CallOutcomes;
 use pbx_support::metrics::{Reason, count_reason};
+use tokio::sync::watch;
 
 use crate::metrics::CallMetrics;
 
@@ -20,6 +22,7 @@ const REFUSALS_WINDOW: Duration = Duration::from_mins(1);
 
 pub struct MetricsReporter {
     metrics: CallMetrics,
+    outcomes: watch::Sender<(u64, CallOutcomes)>,
     has_logged_full: bool,
     /// Refusals in the window that ends at `refusals_until`.
     refusals: u64,
@@ -27,9 +30,10 @@ pub struct MetricsReporter {
 }
 
 impl MetricsReporter {
-    pub fn new(metrics: CallMetrics) -> Self {
+    pub fn new(metrics: CallMetrics, outcomes: watch::Sender<(u64, CallOutcomes)>) -> Self {
         Self {
             metrics,
+            outcomes,
             has_logged_full: false,
             refusals: 0,
             refusals_until: BootTime::default(),
@@ -104,6 +108,41 @@ impl MetricsReporter {
         );
         self.metrics.lost.inc_by(ended.into());
         self.metrics.recovered.inc_by(loss.recovered.into());
+    }
+
+    pub fn on_unanswered(&self, promotion: Option<u64>, calls: UnansweredCalls) {
+        let UnansweredCalls { recovered, lost } = calls;
+        tracing::warn!(
+            recovered,
+            lost,
+            "the previous Asterisk had unanswered calls"
+        );
+        self.metrics.unanswered_recovered.inc_by(recovered.into());
+        self.metrics.unanswered_lost.inc_by(lost.into());
+        self.add_outcome(promotion, |it| {
+            it.unanswered_recovered += recovered;
+            it.unanswered_lost += lost;
+        });
+    }
+
+    pub fn on_one_way(&self, promotion: Option<u64>, party: &OneWay) {
+        tracing::warn!(
+            endpoint = &*party.endpoint,
+            model = party.user_agent.as_deref(),
+            "a party of a recovered call is not heard, and has to call again: see docs/reference/calls.md"
+        );
+        self.metrics.one_way.inc();
+        self.add_outcome(promotion, |it| it.add_one_way(party.user_agent.as_deref()));
+    }
+
+    fn add_outcome(&self, promotion: Option<u64>, add: impl FnOnce(&mut CallOutcomes)) {
+        let Some(promotion) = promotion else { return };
+        self.outcomes.send_modify(|(epoch, outcomes)| {
+            if std::mem::replace(epoch, promotion) != promotion {
+                *outcomes = CallOutcomes::default();
+            }
+            add(outcomes);
+        });
     }
 
     pub fn on_redial(&self, redial: &Redial) {

@@ -30,6 +30,9 @@ const NO_NATIVE_BRIDGE: &str = "FRAME_DROP(RX)";
 /// Where Asterisk looks up the number to which a phone redirects a call. The sidecar's context lets none in.
 const FORWARD_CONTEXT: &str = "FORWARD_CONTEXT";
 
+/// The options of Dial that take effect when its bridge begins: DTMF features and time limits.
+const OPTIONS_OF_BRIDGE: &str = "hHkKLStTwWxX";
+
 /// What a redial's headers depend on.
 pub struct Circumstances<'a> {
     /// The Unix time.
@@ -177,22 +180,31 @@ impl Builder<'_> {
     fn state_of(&self, party: &Party, partner: Option<&Party>, seed: u64) -> Assignments {
         let mut state = Assignments::default();
         state.set(SEED, seed);
+        if party.answered_at > 0 {
+            state.set("PBXHA_ANSWERED_AT", party.answered_at);
+        }
         if let Some(snapshot) = &party.snapshot {
             state.extend(snapshot.variables.iter().chain(&snapshot.settings));
             if !snapshot.channel.is_empty() {
                 state.set("PBXHA_OLD_UNIQUEID", &snapshot.unique_id);
             }
-            let handlers = snapshot.hangup_handlers.iter();
-            state.0.extend(
-                handlers.map(|it| ("CHANNEL(hangup_handler_push)".to_owned(), it.to_string())),
-            );
-            if snapshot
-                .queue_call
-                .as_ref()
-                .is_some_and(|it| it.is_with_agent)
-            {
+            let mut handlers: Vec<String> = snapshot
+                .hangup_handlers
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            let queue_call = snapshot.queue_call.as_ref().filter(|it| it.is_with_agent);
+            if let Some((call, agent)) = queue_call.and_then(|it| Some((it, it.agent.as_ref()?))) {
                 state.set(&format!("GROUP({AGENT_CATEGORY})"), seed);
+                // QueueUpdate writes a line of its own, which must not count as one of the call.
+                let (queue, name) = (escape(&call.queue), escape(&agent.name));
+                state.set("PBXHA_QUEUE_CALL", format!("{queue},NONE,{name}"));
+                state.set("PBXHA_CONNECTED_AT", agent.connected_at);
+                // Below the dialplan's own, one of which it may pop.
+                handlers.insert(0, format!("{CONTEXT},s,{}", dialplan::WRAP_UP));
             }
+            let push = |handler| ("CHANNEL(hangup_handler_push)".to_owned(), handler);
+            state.0.extend(handlers.into_iter().map(push));
             if snapshot.hangup_at != 0 {
                 let left =
                     Duration::from_secs(snapshot.hangup_at).saturating_sub(self.circumstances.now);
@@ -382,9 +394,11 @@ impl Builder<'_> {
         }
         self.set_next(next_step.as_deref());
         self.keep_transfer_context(
-            self.snapshot
-                .setting("CHANNEL(dtmf_features)")
-                .is_some_and(|it| it.contains('T')),
+            self.redial.is_first_bridge
+                || self
+                    .snapshot
+                    .setting("CHANNEL(dtmf_features)")
+                    .is_some_and(|it| it.contains('T')),
         );
         if partner.replacement.is_some() {
             dialplan::NEW_DIALOG
@@ -410,6 +424,18 @@ impl Builder<'_> {
         let now_ms = self.circumstances.now.as_millis() as u64;
         let limit = self.snapshot.time_limit.as_ref();
         let mut text = limit.map(|limit| limit.option(now_ms)).unwrap_or_default();
+        if let Some(step) = self
+            .snapshot
+            .step
+            .as_ref()
+            .filter(|_| self.redial.is_first_bridge)
+        {
+            let all = argument(&step.data, 2);
+            for (letter, argument) in options(&all).filter(|it| OPTIONS_OF_BRIDGE.contains(it.0)) {
+                text.push(letter);
+                text.extend(argument.map(|it| format!("({it})")));
+            }
+        }
         if self.redial.held_channel_id.is_some() {
             return (text + &consultation_options(), None);
         }

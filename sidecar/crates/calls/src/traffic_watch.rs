@@ -10,13 +10,7 @@ use pbx_call_state::Tracker;
 use socket2::Protocol;
 use tokio::net::UdpSocket;
 
-use crate::packet_filter::{open_filtered, wait_readable};
-use crate::sip_sender::UDP_HEADER_BYTES;
-
-/// The longest IPv4 header, UDP's, and the beginning of the payload.
-const CAPTURED_BYTES: usize = 96;
-/// Datagrams read before yielding to other tasks.
-const MAX_READS_PER_TURN: usize = 64;
+use crate::packet_filter::{open_filtered, read_datagrams, wait_readable};
 
 /// Whether the address that phones use has arrived at this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,20 +64,10 @@ impl TrafficWatch {
 
     /// Whether one of the received datagrams proves that the traffic is here.
     pub fn read(&self, tracker: &Tracker) -> bool {
-        let mut packet = [0; CAPTURED_BYTES];
-        for socket in &self.sockets {
-            for _ in 0..MAX_READS_PER_TURN {
-                let Ok((length, from)) = socket.try_recv_from(&mut packet) else {
-                    break;
-                };
-                // Only IPv4 delivers its header (raw(7), ipv6(7)).
-                let header_words = if from.is_ipv4() { packet[0] & 0xf } else { 0 };
-                let payload = packet.get(usize::from(header_words) * 4 + UDP_HEADER_BYTES..length);
-                if payload.is_some_and(|payload| tracker.proves_traffic(from.ip(), payload)) {
-                    return true;
-                }
-            }
-        }
-        false
+        let mut is_proved = false;
+        read_datagrams(&self.sockets, |from, _, payload| {
+            is_proved = is_proved || tracker.proves_traffic(from, payload);
+        });
+        is_proved
     }
 }

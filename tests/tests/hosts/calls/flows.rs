@@ -13,6 +13,7 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
         Flow {
             name: "a ring group and follow-me".into(),
             transport: Transport::Udp,
+            acts_in_gap: false,
             before: vec![
                 Dial(4, RingGroup(1, 2)),
                 Answer(1),
@@ -29,6 +30,7 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
         Flow {
             name: "an agent behind Local channels, and a caller who waits".into(),
             transport: Transport::Udp,
+            acts_in_gap: false,
             before: vec![
                 Dial(4, Queue(2, Entry::Direct)),
                 Answer(2),
@@ -39,6 +41,7 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
         Flow {
             name: "an attended transfer of two recovered calls".into(),
             transport: Transport::Udp,
+            acts_in_gap: false,
             before: vec![
                 Dial(1, Extension(2, Route::Plain)),
                 Answer(2),
@@ -51,6 +54,7 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
         Flow {
             name: "a recovered call is transferred by a REFER in a new call".into(),
             transport: Transport::Udp,
+            acts_in_gap: false,
             before: vec![Dial(4, Extension(1, Route::Plain)), Answer(1)],
             after: vec![
                 Hold(1),
@@ -66,7 +70,7 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
 
 mod extended {
     use pbx_tests::call_flows::Role;
-    use pbx_tests::call_flows::Target::{Conference, ParkingExtension, Unpark};
+    use pbx_tests::call_flows::Target::{Conference, FreeQueue, ParkingExtension, Unpark};
 
     use super::*;
 
@@ -89,6 +93,7 @@ mod extended {
         let flows = flows.map(|(target, after)| Flow {
             name: format!("{target:?}"),
             transport: Transport::Udp,
+            acts_in_gap: false,
             before: vec![
                 Dial(4, Extension(1, Route::Plain)),
                 Answer(1),
@@ -101,6 +106,40 @@ mod extended {
             after,
         });
         compare("handed", &flows).unwrap();
+    }
+
+    #[test]
+    fn callers_who_wait_or_ring_are_the_same_after_a_kill() {
+        let rings = |route| vec![Dial(4, Extension(1, route))];
+        let waits = vec![
+            Dial(2, FreeQueue(1)),
+            Answer(1),
+            Dial(4, FreeQueue(1)),
+            Dial(3, Queue(1, Entry::Direct)),
+        ];
+        let flows = [
+            (rings(Route::Plain), true, vec![Answer(1), HangUp(1)]),
+            (
+                rings(Route::AnsweredFirst),
+                true,
+                vec![Answer(1), HangUp(4)],
+            ),
+            (rings(Route::FollowMe), true, vec![Answer(1), HangUp(4)]),
+            (rings(Route::Plain), true, vec![HangUp(4)]),
+            (
+                waits,
+                false,
+                vec![HangUp(2), Answer(1), HangUp(4), Answer(1), HangUp(3)],
+            ),
+        ];
+        let flows = flows.map(|(before, acts_in_gap, after)| Flow {
+            name: "unanswered".into(),
+            transport: Transport::Udp,
+            before,
+            after,
+            acts_in_gap,
+        });
+        compare("waits", &flows).unwrap();
     }
 
     #[test]

@@ -136,6 +136,7 @@ impl Recovery {
                 store.update(name, |leg| {
                     (leg.is_recovering, leg.answered_at) = (false, clock);
                 });
+                self.returned.push(name.clone());
             }
         }
         if attempt.call.kind == Kind::Wait {
@@ -250,15 +251,12 @@ impl Recovery {
         (at, place): (usize, usize),
         new: &Arc<str>,
     ) -> Option<()> {
-        let attempt = &mut self.attempts[at];
-        let old = attempt.invites[place].replaced.as_deref()?;
-        let old_name = std::mem::replace(&mut attempt.call.legs[place], new.clone());
+        let attempt = &self.attempts[at];
+        let old = &*attempt.invites[place].replaced.clone()?;
+        let old_name = attempt.call.legs[place].clone();
         store.end(&old_name);
         self.waiting.remove(&old_name);
-        let names = self.searching.iter_mut().flat_map(|call| &mut call.legs);
-        names
-            .filter(|it| **it == old_name)
-            .for_each(|it| *it = new.clone());
+        self.rename(&old_name, new);
         let mut leg = store.get(new)?.clone();
         if leg.linkedid.is_none() {
             ChannelUpdate::of(old).apply(&mut leg);
@@ -266,7 +264,7 @@ impl Recovery {
         let (connection, before) = (leg.connection.as_mut()?, old.connection?);
         (connection.supports_replaces, connection.new_remote) =
             (before.supports_replaces, before.new_remote);
-        leg.is_recovering = true;
+        (leg.is_recovering, leg.first_answered_at) = (true, old.first_answered_at);
         store.upsert(leg, true);
         Some(())
     }
@@ -335,11 +333,18 @@ impl Recovery {
         if attempt.unanswered().next().is_some() {
             return attempt.restart_timer(now);
         }
-        let kind = self.end_attempt(now, store, at).call.kind;
-        self.recovered += u32::from(kind.is_counted());
+        let call = self.end_attempt(now, store, at).call;
+        self.recovered += u32::from(call.is_counted());
+        self.connected += u32::from(call.was_unanswered);
         if self.attempts.iter().all(|it| it.call.kind.is_deferred()) {
             self.deferred_at = self.deferred_at.min(now);
         }
+    }
+
+    /// Whether the leg is being dialled for a conversation.
+    pub fn is_dialled_for_partner(&self, name: &str) -> bool {
+        self.find(|known, _| known == name)
+            .is_some_and(|(at, _)| matches!(self.attempts[at].call.kind, Kind::Conversation { .. }))
     }
 
     /// Gives up the call of this leg at the next step.

@@ -7,6 +7,7 @@
 //! ```
 
 mod attempt;
+mod late_answer;
 mod plan;
 mod search;
 
@@ -118,11 +119,19 @@ pub struct Recovery {
     used_channel_ids: BTreeSet<Box<str>>,
     attempts: Vec<Attempt>,
     recovered: u32,
+    /// Unanswered calls whose callee has answered in the gap, and that are connected.
+    connected: u32,
+    /// Callers who are not dialled yet, since a phone that rang for them may have answered.
+    held_back: BTreeSet<Arc<str>>,
+    /// The legs that are back, until the tracker takes them.
+    pub(crate) returned: LegNames,
     bridged_at: BootTime,
     /// Legs by the Call-ID that the PBX has with the relay.
     legs: BTreeMap<Box<str>, Arc<str>>,
     /// By that Call-ID, the relay's own UPDATEs that wait for the PBX's ACK. One that overtakes the phone's answer is refused with 491.
     pub(crate) updates: BTreeMap<Box<str>, OutgoingMessage>,
+    /// Likewise, the UPDATEs with a phone's hold, which wait for the bridge.
+    pub(crate) holds: BTreeMap<Box<str>, OutgoingMessage>,
 }
 
 impl Recovery {
@@ -315,6 +324,7 @@ impl Recovery {
             destination,
             channel_id: name.and_then(|name| self.channel_id(name, call.kind, store.clock())),
             held_channel_id: call.holds.as_deref().map(unique_channel_id),
+            is_first_bridge: call.is_first_bridge,
         })
     }
 
@@ -346,13 +356,30 @@ impl Recovery {
 
     /// The number of calls that are neither recovered nor given up.
     pub fn pending_calls(&self) -> u32 {
-        let queued = self
-            .searching
-            .iter()
-            .chain(&self.ready)
-            .chain(&self.deferred);
-        let calls = queued.chain(self.attempts.iter().map(|attempt| &attempt.call));
-        calls.filter(|call| call.kind.is_counted()).count() as u32
+        self.calls().filter(|call| call.is_counted()).count() as u32
+    }
+
+    fn calls(&self) -> impl Iterator<Item = &Call> {
+        let queued = self.searching.iter().chain(&self.ready);
+        let dialled = self.attempts.iter().map(|attempt| &attempt.call);
+        queued.chain(&self.deferred).chain(dialled)
+    }
+
+    /// A leg has got a new dialog.
+    pub(crate) fn rename(&mut self, old: &str, new: &Arc<str>) {
+        let queued = self.searching.iter_mut().chain(&mut self.ready);
+        let dialled = self.attempts.iter_mut().map(|attempt| &mut attempt.call);
+        let calls = queued.chain(&mut self.deferred).chain(dialled);
+        let names = calls.flat_map(|call| &mut call.legs);
+        for name in names
+            .chain(self.legs.values_mut())
+            .filter(|it| ***it == *old)
+        {
+            name.clone_from(new);
+        }
+        if let Some(has_answered) = self.waiting.remove(old) {
+            self.waiting.insert(new.clone(), has_answered);
+        }
     }
 
     /// Whether a pending leg has a channel in which it waits for its partner.
@@ -439,14 +466,20 @@ impl Recovery {
         if self.deferred.is_empty() || self.concurrent() >= MAX_CONCURRENT {
             return None;
         }
+        Some(self.agents_busy_at())
+    }
+
+    /// From when on no call that is in a conversation is waited for; `None` while some are not dialled yet.
+    pub(crate) fn conversations_back_at(&self) -> Option<BootTime> {
+        self.ready.is_empty().then(|| self.agents_busy_at())
+    }
+
+    fn agents_busy_at(&self) -> BootTime {
         // From then on an agent is in use while it waits, or else is not registered.
         let is_awaited = |call: &&Call| call.kind == Kind::Conversation { is_awaited: true };
-        let search = self
-            .searching
-            .iter()
-            .find(is_awaited)
-            .map(|_| self.wait_at());
-        Some(self.deferred_at.max(search.unwrap_or_default()))
+        let search = self.searching.iter().find(is_awaited);
+        self.deferred_at
+            .max(search.map(|_| self.wait_at()).unwrap_or_default())
     }
 
     /// When the next action is due.
@@ -491,8 +524,9 @@ impl Recovery {
     /// Forgets legs that are no longer in `store`.
     pub fn forget_ended(&mut self, store: &LegStore) {
         self.legs.retain(|_, name| store.get(name).is_some());
-        self.updates
-            .retain(|call_id, _| self.legs.contains_key(call_id));
+        for updates in [&mut self.updates, &mut self.holds] {
+            updates.retain(|call_id, _| self.legs.contains_key(call_id));
+        }
     }
 }
 

@@ -24,6 +24,10 @@ pub(super) struct Call {
     pub(super) not_before: BootTime,
     /// The number of the acknowledgement that it waits for, and since when.
     pub(super) ack: Option<(u64, BootTime)>,
+    /// Its second phone has answered in the gap.
+    pub(super) is_first_bridge: bool,
+    /// Its caller was not answered before that.
+    pub(super) was_unanswered: bool,
 }
 
 impl Call {
@@ -36,7 +40,15 @@ impl Call {
             follows: None,
             not_before: BootTime::default(),
             ack: None,
+            is_first_bridge: false,
+            was_unanswered: false,
         }
+    }
+
+    /// Whether it counts as an answered call. The others are a part of another call, or of a lost one.
+    pub(super) fn is_counted(&self) -> bool {
+        !self.was_unanswered
+            && !matches!(self.kind, Kind::ThirdParty | Kind::PartnerLost | Kind::Wait)
     }
 }
 
@@ -61,11 +73,6 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// The others are a part of another call, or of a lost one.
-    pub(super) fn is_counted(self) -> bool {
-        !matches!(self, Self::ThirdParty | Self::PartnerLost | Self::Wait)
-    }
-
     /// Whether it waits for all other calls: a queue would ring an agent who talks, and a third party would find no bridge.
     pub(super) fn is_deferred(self) -> bool {
         matches!(self, Self::Queued | Self::ThirdParty)

@@ -188,6 +188,7 @@ impl Recovery {
         is_blocked: bool,
     ) -> Option<Call> {
         if now < call.not_before
+            || self.held_back.contains(&call.legs[0])
             || call
                 .legs
                 .iter()

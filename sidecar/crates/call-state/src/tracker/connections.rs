@@ -71,6 +71,10 @@ impl Tracker {
                 .collect()
         };
         self.resets.begin(now, pairs(true), pairs(false));
+        self.probe_recovering();
+    }
+
+    pub(super) fn probe_recovering(&mut self) {
         self.probe(|leg| leg.is_recovering && !leg.is_lost);
     }
 
@@ -99,6 +103,7 @@ impl Tracker {
         }
         self.store.on_registered(registration);
         self.recovery.on_registered(now);
+        self.on_callee_registered(registration);
         self.unnotified.retain_mut(|(_, leg)| {
             let is_back = registration.is_of(leg);
             if let Some(connection) = leg.connection.as_mut().filter(|_| is_back) {
@@ -149,7 +154,7 @@ pub(super) fn bye_on_websocket(leg: &Leg) -> Option<Step> {
     ))
 }
 
-fn bye_to_own_port(leg: &Leg) -> Option<Step> {
+pub(super) fn bye_to_own_port(leg: &Leg) -> Option<Step> {
     Some(Step::Send(Box::new(OutgoingMessage {
         from: leg.local_address,
         to: leg.destination()?,

@@ -8,9 +8,13 @@
 //!
 //! Only the active sends to phones: another node may own their calls by now. See [`recovery`] and [`teardown`].
 
+mod audio;
+mod callees;
+mod callers;
 mod connections;
 mod predecessor;
 mod relaying;
+mod replacing;
 mod restart;
 mod traffic_wait;
 
@@ -21,17 +25,24 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use self::audio::AudioChecks;
+pub use self::audio::OneWay;
+use self::callees::Callees;
+use self::callers::Callers;
+pub use self::callers::{CONFIRM_INTERVAL, UnansweredCalls};
 pub use self::connections::Probe;
 use self::predecessor::Succession;
+use self::replacing::Replacements;
 use self::restart::Restoration;
 use self::traffic_wait::TrafficWait;
+use crate::admission::Challenge;
 use crate::cdr::{Cdr, build_cdrs};
 use crate::dialog_tracker::{CapturedMessage, DialogTracker};
 use crate::external_address::ExternalAddresses;
 use crate::hep::HepPacket;
 use crate::leg::Leg;
 use crate::leg_store::{Batch, ChannelUpdate, LegStore, Relayed, RelayedCall};
-use crate::message::{Message, to_bytes};
+use crate::message::Message;
 use crate::recovery::{self, Recovery};
 use crate::redial::{Redial, Unrecoverable};
 use crate::refusals::{RefusedCounts, ResponseLimiter};
@@ -156,6 +167,34 @@ pub enum Step {
     Send(Box<OutgoingMessage>),
     /// Give a phone's request to this node's PBX, with the phone's source address.
     Replay(Box<OutgoingMessage>),
+    /// Ask the PBX for the client URIs of an endpoint's registrations with `line=yes`, then call [`Tracker::on_registrations`].
+    FindRegistrations {
+        /// The INVITE's.
+        call_id: Box<str>,
+        /// The endpoint.
+        endpoint: Box<str>,
+    },
+    /// Compute the response to this challenge, then call [`Tracker::on_digest`].
+    Digest(Box<Challenge>),
+    /// Have the PBX move a caller to its old place.
+    SetQueuePriority {
+        /// The caller's.
+        channel: Box<str>,
+        /// The queue's name.
+        queue: Box<str>,
+        /// The new `QUEUE_PRIO`.
+        priority: i32,
+    },
+    /// Ask the PBX how much audio it has accepted on the channels with these Call-IDs, then call [`Tracker::on_audio_counts`].
+    CountAudio(Vec<Box<str>>),
+    /// Give [`Tracker::on_audio_packet`] the datagrams that come to these ports, and no others.
+    WatchAudio(Vec<u16>),
+    /// Have the PBX send a re-INVITE on the channel with this Call-ID.
+    Reinvite(Box<str>),
+    /// Report a party that stays unheard.
+    OneWay(OneWay),
+    /// Report what became of the unanswered calls.
+    Unanswered(UnansweredCalls),
     /// Report the loss, now that the number of recovered calls is known.
     Lost(CallLoss),
     /// Report why a call is ended instead of recovered.
@@ -165,6 +204,7 @@ pub enum Step {
 }
 
 /// The call-tracking state machine.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Debug, Default)]
 pub struct Tracker {
     role: RoleState,
@@ -173,6 +213,16 @@ pub struct Tracker {
     teardowns: TeardownSchedule,
     recovery: Recovery,
     transfers: DelayedRefers,
+    callees: Callees,
+    callers: Callers,
+    /// At the last review of those callers.
+    were_conversations_back: bool,
+    /// When the active's PBX was last known to have its ringing calls.
+    confirmed_at: BootTime,
+    replacements: Replacements,
+    audio: AudioChecks,
+    /// The epoch of the promotion whose calls this PBX has taken over; `None` after a restart in place.
+    promotion: Option<u64>,
     /// The ports whose REFERs the fence was asked to turn to the relay.
     turned_ports: BTreeSet<u16>,
     resets: Resets,
@@ -350,7 +400,9 @@ impl Tracker {
     pub fn is_idle(&self) -> bool {
         let is_waited_for = self.handover.is_some()
             || self.teardowns.next_deadline().is_some()
-            || self.traffic_wait.postponed.is_some();
+            || self.traffic_wait.postponed.is_some()
+            || !self.callers.is_empty()
+            || self.replacements.next_deadline().is_some();
         self.role.is_active && self.recovery.is_finished() && !is_waited_for
     }
 
@@ -419,6 +471,7 @@ impl Tracker {
             self.hold_481(now);
         }
         self.stop_recovery();
+        self.dialogs.forget_requests();
         self.store.on_pbx_ended();
         self.restoration.channels = None;
     }
@@ -430,7 +483,9 @@ impl Tracker {
             loss.calls = loss.calls.saturating_sub(self.recovery.pending_calls());
         }
         self.recovery.clear();
-        self.transfers = DelayedRefers::default();
+        (self.transfers, self.replacements) = Default::default();
+        (self.callees, self.callers) = Default::default();
+        self.stop_audio_checks();
         self.report_loss();
     }
 
@@ -489,6 +544,12 @@ impl Tracker {
                 remote,
                 message,
             };
+            if self.role.is_active {
+                self.on_caller_message(now, &captured);
+                if self.on_callee_message(now, &captured).is_some() {
+                    continue;
+                }
+            }
             if self.relay_captured(now, &captured) {
                 continue;
             }
@@ -511,15 +572,17 @@ impl Tracker {
                 remote: response.from,
                 message,
             };
-            self.on_captured(now, &captured);
+            if self.on_callee_message(now, &captured).is_none() {
+                self.on_captured(now, &captured);
+            }
         }
     }
 
     fn on_captured(&mut self, now: BootTime, captured: &CapturedMessage) {
         let is_active = self.role.is_active;
-        let ended =
-            self.dialogs
-                .on_message(now, &mut self.store, captured, &self.local_ips, is_active);
+        let ended = self
+            .dialogs
+            .on_message(&mut self.store, captured, &self.local_ips, is_active);
         if ended.is_some_and(|leg| leg.is_lost && leg.is_answered()) {
             self.steps
                 .push_back(Step::Ended(TeardownOutcome::Acknowledged));
@@ -531,6 +594,11 @@ impl Tracker {
     pub fn on_channel_update(&mut self, now: BootTime, call_id: &str, update: &ChannelUpdate) {
         let old = self.old_call_id(call_id).to_owned();
         self.store.apply_update(&old, update);
+        self.restore_place(call_id, update);
+        if update.is_bridged {
+            let hold = self.recovery.holds.remove(call_id);
+            self.steps.extend(hold.map(Box::new).map(Step::Send));
+        }
         self.schedule_replication(now);
     }
 
@@ -552,6 +620,10 @@ impl Tracker {
         self.store.retain_listed(call_ids);
         self.restoration.channels = Some(call_ids.clone());
         self.recovery.forget_ended(&self.store);
+        self.callees.expire(now);
+        self.callers.retain_places(call_ids);
+        self.replacements.expire(now);
+        self.watch_audio();
         self.keep_connections(now);
         self.schedule_replication(now);
     }
@@ -562,7 +634,7 @@ impl Tracker {
             self.refused.state += batch.legs.len() as u64;
             return;
         }
-        self.source_epoch = batch.epoch;
+        (self.source_epoch, self.confirmed_at) = (batch.epoch, now);
         self.succession = Succession::None;
         self.source_revision = batch
             .revision
@@ -576,13 +648,10 @@ impl Tracker {
             self.is_listing = true;
             self.store.begin_list();
         }
-        for mut leg in batch.legs {
+        for leg in batch.legs {
             if !leg.is_within_limits() {
                 self.refused.state += 1;
                 continue;
-            }
-            if let Some(ringing) = &mut leg.ringing {
-                ringing.known_since = now;
             }
             self.store.upsert(leg, false);
         }
@@ -615,14 +684,13 @@ impl Tracker {
         if let Some(step) = self.steps.pop_front() {
             return Some(step);
         }
-        while let Some(due) = self.teardowns.next(now) {
-            if let Some(step) = self.teardown_step(now, &due) {
-                return Some(step);
-            }
+        if let Some(step) = self.next_teardown(now) {
+            return Some(step);
         }
         if let Some(pair) = self.resets.next(now) {
             return Some(Step::ResetConnection(pair));
         }
+        self.hold_callers_back(now);
         while let Some(due) = self.recovery.next(now, &mut self.store) {
             match due {
                 recovery::Due::Send(message) => return Some(Step::Send(message)),
@@ -648,11 +716,15 @@ impl Tracker {
             }
         }
         self.report_loss();
+        self.advance_callers(now);
+        self.confirm_callers(now);
+        self.end_late_replacements(now);
+        self.check_audio(now);
         self.release_transfers(now);
         if self.next_481_hold().is_some_and(|at| at <= now) {
             self.hold_481(now);
         }
-        if let Some(step) = self.steps.pop_front() {
+        if let Some(step) = self.steps.pop_front().or_else(|| self.next_teardown(now)) {
             return Some(step);
         }
         if self.handover.take_if(|(_, until)| *until <= now).is_some() {
@@ -674,11 +746,20 @@ impl Tracker {
         Some(Step::Replicate(seat, batch))
     }
 
-    fn teardown_step(&mut self, now: BootTime, due: &Due) -> Option<Step> {
+    fn next_teardown(&mut self, now: BootTime) -> Option<Step> {
+        loop {
+            let due = self.teardowns.next(now)?;
+            if let Some(step) = self.teardown_step(&due) {
+                return Some(step);
+            }
+        }
+    }
+
+    fn teardown_step(&mut self, due: &Due) -> Option<Step> {
         let (Due::Send(name) | Due::GiveUp(name)) = due;
         // A replayed INVITE rings again under the same name.
         let leg = Box::new(self.store.get(name).filter(|leg| leg.is_lost)?.clone());
-        let replay = self.replay(now, &leg).map(Box::new);
+        let replay = self.callers.replay_of(&leg).cloned().map(Box::new);
         if let Due::Send(_) = due {
             return Some(replay.map_or(Step::Teardown(leg), Step::Replay));
         }
@@ -686,15 +767,9 @@ impl Tracker {
         replay.map(|_| Step::Teardown(leg))
     }
 
-    fn replay(&self, now: BootTime, leg: &Leg) -> Option<OutgoingMessage> {
-        let invite = leg.ringing.as_ref()?.replay(now)?;
-        Some(OutgoingMessage {
-            from: leg.next_hop,
-            is_udp: true,
-            tls: None,
-            to: SocketAddr::new(self.recovery.relay_of(leg)?.ip(), leg.local_address.port()),
-            message: Message::parse(&to_bytes(invite)).ok()?,
-        })
+    /// The epoch of the promotion to which [`Step::Unanswered`] and [`Step::OneWay`] belong; `None` after a restart in place.
+    pub fn promotion(&self) -> Option<u64> {
+        self.promotion
     }
 
     /// When the next timer expires.
@@ -703,6 +778,10 @@ impl Tracker {
             self.teardowns.next_deadline(),
             self.recovery.next_deadline(),
             self.resets.next_deadline(),
+            self.callees.next_deadline(),
+            self.callers.next_deadline(),
+            self.replacements.next_deadline(),
+            self.next_audio_check(),
             self.recovery
                 .bridged_at()
                 .filter(|_| !self.transfers.is_empty()),
@@ -777,14 +856,21 @@ impl Tracker {
             self.store.clock(),
         );
         self.cdrs.extend(cdrs);
+        self.promotion = is_promotion.then_some(self.role.epoch);
         let mut others = self.recovery.begin(now, &mut self.store, orphaned.clone());
         self.look_for_phones(now, &orphaned);
         if self.recovery.is_fenced() && !self.recovery.is_finished() {
             self.turn_refers();
         }
         self.report_loss();
-        // After a restart in place these are being torn down already.
-        others.extend(known.into_iter().filter(|_| is_promotion));
+        // After a restart in place the answered ones are being torn down already.
+        let is_open = |name: &Arc<str>| {
+            let leg = self.store.get(name);
+            is_promotion || leg.is_some_and(|leg| leg.ringing.is_some())
+        };
+        others.extend(known.into_iter().filter(is_open));
+        self.watch_callees(now, &[&orphaned[..], &others].concat());
+        self.queue_callers(now, &mut others);
         self.tear_down(now, others);
         self.schedule_replication(now);
     }
@@ -794,11 +880,18 @@ impl Tracker {
         let (mut calls, mut subscriptions) = (Vec::new(), Vec::new());
         for name in names {
             let leg = self.store.get(&name);
-            let queue_call = leg.and_then(|leg| leg.snapshot.as_ref()?.queue_call.as_ref());
+            let queue_call = leg.and_then(|leg| match leg.ringing_channel() {
+                Some(channel) => channel.queue_call.as_ref(),
+                None => leg.snapshot.as_ref()?.queue_call.as_ref(),
+            });
             let end = queue_call.map(|call| call.end(self.store.clock(), true));
             self.steps.extend(end.map(Step::WriteQueueLog));
-            if let Some(leg) = leg.filter(|leg| !leg.is_udp && leg.is_answered()) {
-                self.notify_phone(now, leg.clone());
+            match leg.filter(|leg| !leg.is_udp) {
+                Some(leg) if leg.is_answered() => self.notify_phone(now, leg.clone()),
+                Some(leg) if leg.ringing.is_some() => {
+                    self.steps.extend(connections::bye_to_own_port(leg));
+                }
+                _ => {}
             }
             if !self.store.give_up(&name) {
                 self.end(&name, TeardownOutcome::ConnectionLost);
@@ -808,13 +901,6 @@ impl Tracker {
                 calls.push(name);
             }
         }
-        // A phone must stop ringing before a replayed INVITE rings it again.
-        calls.sort_by_key(|name| {
-            self.store
-                .get(name)
-                .and_then(|leg| leg.ringing.as_ref()?.replay(now))
-                .is_some()
-        });
         self.teardowns.schedule(now, teardown::CALL_INTERVAL, calls);
         let first = now.after(teardown::SUBSCRIPTION_DELAY);
         self.teardowns

@@ -16,7 +16,7 @@ use crate::message::{Message, StartLine};
 use crate::relay::{
     HOLD_481_TIME, OutgoingMessage, RelayDialog, UNKNOWN_DIALOG, accepts_own_request,
 };
-use crate::transfer;
+use crate::{sdp, transfer};
 
 impl Tracker {
     /// Handles a datagram on the relay's port.
@@ -180,6 +180,9 @@ impl Tracker {
 
     /// `None` unless the message's leg is being taken over, or has been.
     fn on_phone_message(&mut self, now: BootTime, captured: &CapturedMessage) -> Option<()> {
+        if self.on_replacement_message(now, captured).is_some() {
+            return Some(());
+        }
         let leg = self
             .leg_of_phone(&captured.message)
             .filter(|leg| !leg.is_lost)?;
@@ -276,7 +279,7 @@ impl Tracker {
     }
 
     /// Responds from the port that the request came to.
-    fn respond(&mut self, request: &CapturedMessage, status: u16, reason: &str) {
+    pub(super) fn respond(&mut self, request: &CapturedMessage, status: u16, reason: &str) {
         let relay = self.recovery.relay_near(request.local, request.remote);
         self.steps.extend(relay.map(|relay| {
             Step::Send(Box::new(OutgoingMessage {
@@ -302,18 +305,21 @@ impl Tracker {
     }
 
     /// Relays a message from this node's PBX to a phone.
-    fn on_pbx_message(&mut self, now: BootTime, pbx: SocketAddr, message: &Message) -> Option<()> {
+    pub(super) fn on_pbx_message(
+        &mut self,
+        now: BootTime,
+        pbx: SocketAddr,
+        message: &Message,
+    ) -> Option<()> {
         if accepts_own_request(message) {
             return Some(());
         }
         let mut leg = self.recovery.leg_of(&mut self.store, pbx, message)?;
         let relayed = self.recovery.relayed(&leg)?;
         let outgoing = relayed.from_pbx(message.clone())?;
-        let mut relay_dialog = leg.relay_dialog.take();
         let is_changed = |dialog: &mut Box<RelayDialog>| dialog.on_pbx_message(message);
-        if relay_dialog.as_mut().is_some_and(is_changed) {
-            leg.relay_dialog = relay_dialog;
-            self.store.upsert(leg, true);
+        if leg.relay_dialog.as_mut().is_some_and(is_changed) {
+            self.store.upsert(leg.clone(), true);
         }
         self.on_captured(
             now,
@@ -325,7 +331,8 @@ impl Tracker {
                 message: outgoing.message.clone(),
             },
         );
-        self.steps.push_back(Step::Send(Box::new(outgoing)));
+        let outgoing = self.replace_if_needed(now, &leg, (pbx, message), outgoing);
+        self.steps.extend(outgoing.map(Box::new).map(Step::Send));
         if message.cseq()?.1 == "ACK" {
             let update = self.recovery.updates.remove(message.get("call-id")?);
             self.steps.extend(update.map(Box::new).map(Step::Send));
@@ -340,18 +347,30 @@ impl Tracker {
             .relayed(self.leg_of_phone(&captured.message)?)?;
         let mut message = captured.message.clone();
         self.translate_replaces(&mut message);
-        let outgoing = relayed.from_phone(captured.remote, captured.local.port(), message)?;
-        let is_answer = matches!(outgoing.message.start, StartLine::Response(200..300))
-            && !outgoing.message.body.is_empty();
-        let update = (is_answer && relayed.relay_dialog.is_renumbered)
+        let mut outgoing = relayed.from_phone(captured.remote, captured.local.port(), message)?;
+        let body = &outgoing.message.body;
+        let is_answer =
+            matches!(outgoing.message.start, StartLine::Response(200..300)) && !body.is_empty();
+        // The PBX starts the partner's music only for a hold that begins in a bridge.
+        let is_early_hold = is_answer
+            && sdp::is_any_hold(body) == Some(true)
+            && sdp::is_valid_offer(body)
+            && self.recovery.is_dialled_for_partner(&relayed.leg.name());
+        let update = (is_early_hold || (is_answer && relayed.relay_dialog.is_renumbered))
             .then(|| (relayed.build_update(&outgoing), relayed.leg.clone()));
+        if is_early_hold {
+            outgoing.message.body = sdp::without_hold(body, captured.remote.ip()).into();
+        }
         self.steps.push_back(Step::Send(Box::new(outgoing)));
         if let Some((update, mut leg)) = update {
             let relay_dialog = leg.relay_dialog.as_mut()?;
             relay_dialog.is_renumbered = false;
-            self.recovery
-                .updates
-                .insert(relay_dialog.call_id.clone(), update);
+            let waiting = if is_early_hold {
+                &mut self.recovery.holds
+            } else {
+                &mut self.recovery.updates
+            };
+            waiting.insert(relay_dialog.call_id.clone(), update);
             self.store.upsert(leg, true);
         }
         self.on_captured(now, captured);

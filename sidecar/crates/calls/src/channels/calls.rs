@@ -99,6 +99,12 @@ impl Channels {
             [phone.1].into_iter().chain(locals.map(|(_, it)| *it)),
         );
         let channels = || members.iter().map(|(_, channel)| *channel);
+        // Neither phone of a click-to-call has run the dialplan, once its Local channel has left. The number is that of the later one.
+        if is_first && snapshot.extension.is_empty() {
+            let dialled =
+                channels().filter_map(|it| Some((it.number, it.dialled_extension.as_ref()?)));
+            snapshot.extension = dialled.max().map(|(_, it)| it.clone()).unwrap_or_default();
+        }
         if is_first {
             let limits = channels().filter_map(|channel| channel.state.time_limit.clone());
             snapshot.time_limit = limits.min_by_key(|limit| limit.ends_at_ms);
@@ -109,7 +115,10 @@ impl Channels {
             let is_own_side = side.iter().any(|it| std::ptr::eq(*it, channel));
             (is_own_side == call.is_with_agent).then(|| with_agent(call))?
         });
-        Some(self.update(phone, snapshot))
+        Some(ChannelUpdate {
+            is_bridged: true,
+            ..self.update(phone, snapshot)
+        })
     }
 
     fn single_caller(&self, phone: Named, members: &[Named]) -> Option<ChannelUpdate> {
@@ -263,6 +272,27 @@ impl Channels {
         }
         Some(snapshot)
     }
+}
+
+/// What a called phone has inherited, or got from a pre-dial handler. It is needed if the phone is picked up while no Asterisk runs.
+pub(super) fn ringing_snapshot(
+    (name, channel): Named,
+    (linkedid, unique_id): (&str, &str),
+) -> Arc<ChannelSnapshot> {
+    let mut snapshot = ChannelSnapshot {
+        linkedid: linkedid.into(),
+        channel: name.into(),
+        unique_id: unique_id.into(),
+        variables: channel.variables.plain().to_vec(),
+        omitted: channel.variables.omitted.clone(),
+        is_complete: channel.variables.omitted.is_none(),
+        ..ChannelSnapshot::default()
+    };
+    merge(&mut snapshot, channel, true);
+    if snapshot.size() > MAX_SNAPSHOT_BYTES {
+        (snapshot.variables, snapshot.is_complete) = (Vec::new(), false);
+    }
+    Arc::new(snapshot)
 }
 
 /// The phones of a call. The first runs the dialplan: the oldest that has one.

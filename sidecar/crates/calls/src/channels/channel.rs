@@ -78,6 +78,8 @@ pub struct Channel {
     pub is_running: bool,
     /// Starts of `MixMonitor` that the sidecar has asked for itself.
     pub own_recording_starts: usize,
+    /// The extension of the channel that has dialled it.
+    pub dialled_extension: Option<Box<str>>,
     /// Takes effect with its next step.
     pub expected_masquerade: Option<Box<Masquerade>>,
     /// Another channel's Dial has made it. The steps of a pre-dial handler hide that in `announced`.

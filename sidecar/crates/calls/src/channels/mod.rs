@@ -20,6 +20,7 @@ use std::time::Duration;
 use pbx_asterisk::ami_client::Message;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::Member;
+use pbx_call_state::redial::original_channel_id;
 use pbx_call_state::snapshot::{MAX_SNAPSHOT_BYTES, QueueLogEntry, Recording};
 use pbx_crds::calls::CallsSpec;
 
@@ -39,11 +40,11 @@ const MAX_RECHECKS: u8 = 20;
 /// The events to listen to. To count and end calls, bridges are enough.
 pub fn events(recovers: bool) -> &'static [&'static str] {
     #[rustfmt::skip]
-    const ALL: [&str; 30] = [
+    const ALL: [&str; 31] = [
         "BridgeEnter", "BridgeLeave", "Hangup", "AgentComplete", "AgentConnect", "ConfbridgeJoin", "ConfbridgeLeave", "ConfbridgeMute",
         "ConfbridgeRecord", "ConfbridgeStopRecord", "ConfbridgeUnmute", "HangupHandlerPop", "HangupHandlerPush", "HangupRequest", "MixMonitorMute",
         "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
-        "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer",
+        "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer", "DialBegin",
     ];
     if recovers { &ALL } else { &ALL[..3] }
 }
@@ -107,6 +108,8 @@ pub struct Channels {
     changed: BTreeSet<Box<str>>,
     /// Channels that await their first step after a transfer, and how often they were asked again.
     redirected: BTreeMap<Box<str>, u8>,
+    /// Phones that have been dialled, until the tracker has been told for whom.
+    callees: BTreeMap<Box<str>, ChannelUpdate>,
     /// The Call-IDs of reported channels that have ended.
     ended: Vec<Box<str>>,
     /// The state of channels that are being recovered, by the number in their variable [`SEED`].
@@ -152,6 +155,9 @@ impl Channels {
         };
         if kind == "AttendedTransfer" {
             return self.on_attended_transfer(event);
+        }
+        if kind == "DialBegin" {
+            return self.on_dial(event);
         }
         if kind == "ConfbridgeLeave" {
             self.by_name.get_mut(event.only("Channel")?)?.member = None;
@@ -280,6 +286,20 @@ impl Channels {
             .collect()
     }
 
+    /// The phones that have just been dialled, to be asked for their Call-IDs before [`Self::take_updates`].
+    pub fn new_callees(&self) -> Vec<Box<str>> {
+        let callees = self.callees.keys().filter_map(|name| self.named(name));
+        let unknown = callees.filter(|(_, it)| it.call_id.is_none());
+        unknown.map(|(name, _)| name.into()).collect()
+    }
+
+    /// The names of the phones' channels.
+    pub fn names_by_call_id(&self) -> BTreeMap<&str, &str> {
+        let all = self.by_name.iter();
+        all.filter_map(|(name, it)| Some((it.call_id.as_deref()?, &**name)))
+            .collect()
+    }
+
     /// What Asterisk has answered: the channel's entry of `Status`, its Call-ID, or both.
     pub fn on_answer(&mut self, name: &str, status: Option<&Message>, call_id: Option<Box<str>>) {
         let Some(channel) = self.by_name.get_mut(name) else {
@@ -365,7 +385,12 @@ impl Channels {
                 },
             )
         });
-        ended.chain(updates).collect()
+        let callees = std::mem::take(&mut self.callees).into_iter();
+        let callees = callees.filter_map(|(name, update)| {
+            let channel = self.by_name.get(&name).filter(|it| !it.is_reported)?;
+            Some((channel.call_id.clone()?, update))
+        });
+        ended.chain(callees).chain(updates).collect()
     }
 
     pub fn take_effects(&mut self) -> Vec<Effect> {
@@ -443,6 +468,32 @@ impl Channels {
             }
             _ => {}
         }
+        Some(())
+    }
+
+    /// Originate raises the event without a caller.
+    fn on_dial(&mut self, event: &Message) -> Option<()> {
+        let (name, caller) = (
+            event.only("DestChannel")?,
+            self.by_name.get(event.only("Channel")?)?,
+        );
+        let extension = caller.state.extension.clone();
+        let is_direct = self.settings.recover && calls::endpoint(event.only("Channel")?).is_some();
+        let dialled = self
+            .by_name
+            .get_mut(name)
+            .filter(|it| it.history == History::Known && !it.is_recovered)?;
+        dialled.dialled_extension = Some(extension);
+        let linkedid = original_channel_id(event.only("Linkedid")?);
+        let ids = (linkedid, event.only("DestUniqueid")?);
+        let update = ChannelUpdate {
+            snapshot: is_direct.then(|| calls::ringing_snapshot((name, dialled), ids)),
+            linkedid: linkedid.into(),
+            endpoint: Some(calls::endpoint(name)?.into()),
+            dialled_by: Some(event.only("Uniqueid")?.into()),
+            ..ChannelUpdate::default()
+        };
+        self.callees.insert(name.into(), update);
         Some(())
     }
 
@@ -604,8 +655,8 @@ impl Channels {
         self.end_queue_call(now, name);
         let channel = self.by_name.remove(name)?;
         self.variable_bytes = self.variable_bytes.saturating_sub(channel.variables.size());
-        self.ended
-            .extend(channel.call_id.filter(|_| channel.is_reported));
+        let is_known = channel.is_reported || channel.dialled_extension.is_some();
+        self.ended.extend(channel.call_id.filter(|_| is_known));
         Some(())
     }
 

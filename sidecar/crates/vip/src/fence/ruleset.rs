@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use pbx_call_state::relay::{
     HOLD_481_REQUEST, HOLD_481_TIME, PASS_481_REQUEST, RELAY_PORT, RELAY_USER, TURN_REFERS_REQUEST,
+    WILDCARD_PORT_REQUEST,
 };
 
 use pbx_crds::cluster::Protocol;
@@ -220,7 +221,7 @@ fn write_port_rules(text: &mut String, table: &str, plan: &VipPlan) {
 /// Drops Asterisk's 481 responses after a promotion and while recovered calls last: Asterisk does not know their old dialogs, and their phones would
 /// hang up. Every request to a shut fence renews the set `gap`, and the last of these is the request that opens the fence. Later the tracker of calls
 /// renews it, and sends the 481s that other dialogs deserve. It does not see `chan_sip`'s, so it names those ports in the set `untracked`.
-/// These rules let nothing pass.
+/// In `wildcard` it names those from which Asterisk sends with the machine's own address. These rules let nothing pass.
 fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
     line(text, &format!("add set {table} gap {SET}"));
     let is_closed = format!(
@@ -250,7 +251,24 @@ fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Sec
         text,
         &format!("add rule {table} out oifname \"lo\" meta l4proto udp {is_request} {renew} drop"),
     );
+    line(
+        text,
+        &format!("add set {table} wildcard {{ typeof udp dport; flags dynamic; }}"),
+    );
+    let is_request = payload_begins(&WILDCARD_PORT_REQUEST);
+    line(
+        text,
+        &format!(
+            "add rule {table} out oifname \"lo\" meta l4proto udp {is_request} add @wildcard {{ udp dport }} drop"
+        ),
+    );
     let is_481 = payload_begins(b"SIP/2.0 481 Call");
+    line(
+        text,
+        &format!(
+            "add rule {table} out oifname != \"lo\" udp sport @wildcard udp sport != @untracked {is_481} {KEY} @gap drop"
+        ),
+    );
     for ip in &plan.service_addresses() {
         let from_asterisk = format!(
             "oifname != \"lo\" {} saddr {ip} udp sport != {RELAY_PORT} udp sport != @untracked",

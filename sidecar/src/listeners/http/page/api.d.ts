@@ -43,6 +43,7 @@ export interface Move {
   trafficMs?: number;
   callsRecovered?: number;
   callsLost?: number;
+  callOutcomes?: { unansweredLost: number; oneWay: number };
   exit?: { signal?: string; exitCode?: number; startError?: string; log?: string[] };
 }
 

@@ -120,6 +120,8 @@ function moveItem(move) {
     move.from && `${(move.detectionMs + move.promotionMs + (move.trafficMs ?? 0)).toLocaleString("en")} ms`,
     move.callsRecovered && `${count(move.callsRecovered, "call")} recovered`,
     move.callsLost && `${count(move.callsLost, "call")} lost`,
+    move.callOutcomes?.unansweredLost && `${count(move.callOutcomes.unansweredLost, "unanswered call")} lost`,
+    move.callOutcomes?.oneWay && `${count(move.callOutcomes.oneWay, "phone")} not heard`,
   ];
   return element(
     "li",

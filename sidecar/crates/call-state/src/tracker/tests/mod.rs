@@ -8,6 +8,7 @@ use crate::hep;
 use crate::hep::tests::packet;
 use crate::redial::{Destination, Party};
 
+mod audio;
 mod billing;
 mod connections;
 mod dialog;
@@ -18,6 +19,7 @@ mod predecessor;
 mod privacy;
 mod route;
 mod traffic_wait;
+mod unanswered;
 
 const PBX: &str = "192.0.2.50:5060";
 const ALICE: &str = "192.0.2.21:5060";
@@ -102,6 +104,26 @@ fn steps(tracker: &mut Tracker, now: BootTime) -> Vec<Step> {
         steps.extend((!matches!(step, Step::Hold481 | Step::TurnRefers(_))).then_some(step));
     }
     steps
+}
+
+/// The steps of all deadlines up to `end`.
+fn run(tracker: &mut Tracker, end: BootTime) -> Vec<Step> {
+    let mut all = steps(tracker, at(21));
+    for _ in 0..1000 {
+        match tracker.next_deadline().filter(|due| *due <= end) {
+            Some(due) => all.extend(steps(tracker, due)),
+            None => return all,
+        }
+    }
+    panic!("the deadline {:?} stays", tracker.next_deadline())
+}
+
+fn sent_texts(steps: &[Step]) -> Vec<String> {
+    let sent = steps.iter().filter_map(|step| match step {
+        Step::Send(sent) => Some(sent.message.text()),
+        _ => None,
+    });
+    sent.collect()
 }
 
 fn replicate(from: &mut Tracker, to: &mut Tracker, now: BootTime) {
@@ -672,6 +694,8 @@ fn recovered() -> Tracker {
     steps(&mut successor, at(21));
     accept_reinvite(&mut successor, "192.0.2.22:5062", &second, "2");
     steps(&mut successor, at(22));
+    // The tests in `audio` follow these.
+    successor.stop_audio_checks();
     successor
 }
 
@@ -949,69 +973,10 @@ fn returning_leg_survives_one_stale_channel_list() {
     assert!(store.get(&leg.name()).is_none());
 }
 
-/// A message of Alice's unanswered call, in the direction that its start line implies.
-fn alice_rings(tracker: &mut Tracker, start: &str, body: &str) {
-    let text = message(
-        start,
-        "<sip:a@h>;tag=a",
-        "<sip:5@h>",
-        "r",
-        "Via: SIP/2.0/UDP a\r\nCSeq: 7 INVITE",
-    );
-    let (from, to) = if start.starts_with("SIP") {
-        (PBX, ALICE)
-    } else {
-        (ALICE, PBX)
-    };
-    capture(tracker, from, to, &(text + body));
-}
-
-fn ringing(body: &str) -> Tracker {
-    let local_ip = PBX.parse::<SocketAddr>().unwrap().ip();
-    let mut tracker = Tracker::new(vec![local_ip]);
-    tracker.set_local_ips([local_ip].into());
-    tracker.on_role_change(at(0), active(1));
-    alice_rings(&mut tracker, "INVITE sip:5@h SIP/2.0", body);
-    alice_rings(&mut tracker, "SIP/2.0 100 Trying", "");
-    assert_eq!((tracker.ringing(), tracker.calls()), (1, 0));
-    tracker
-}
-
 fn restart_pbx(tracker: &mut Tracker, now: BootTime) -> Vec<Step> {
     tracker.on_pbx_ended(at(0));
     tracker.on_pbx_started(now);
     steps(tracker, now)
-}
-
-#[test]
-fn an_invite_is_replayed_to_one_new_pbx_only() {
-    let mut tracker = ringing("");
-    assert!(matches!(
-        restart_pbx(&mut tracker, at(1))[..],
-        [Step::Replay(_)]
-    ));
-    alice_rings(&mut tracker, "INVITE sip:5@h SIP/2.0", "");
-    alice_rings(&mut tracker, "SIP/2.0 100 Trying", "");
-    while let Some(due) = tracker.next_deadline() {
-        assert_eq!(steps(&mut tracker, due), []);
-    }
-    assert!(byes(&restart_pbx(&mut tracker, at(9000)))[0].starts_with("SIP/2.0 503"));
-}
-
-#[test]
-fn an_invite_that_is_old_or_has_a_key_is_refused_and_the_key_is_not_kept() {
-    for (body, now) in [("", at(61_000)), ("a=crypto:1 AES inline:secret", at(1))] {
-        let mut tracker = ringing(body);
-        assert!(!format!("{tracker:?}").contains("secret"));
-        assert!(byes(&restart_pbx(&mut tracker, now))[0].starts_with("SIP/2.0 503"));
-    }
-}
-
-#[test]
-fn an_invite_with_a_final_response_is_not_replayed() {
-    let mut tracker = ringing("");
-    alice_rings(&mut tracker, "SIP/2.0 486 Busy Here", "");
-    assert_eq!(restart_pbx(&mut tracker, at(1)), []);
 }
 
 /// Captures a message over TLS between the PBX and `phone`, which is its receiver if `is_out`.

@@ -1,0 +1,487 @@
+//! The callers whom a dead PBX had not answered. Their INVITEs are replayed after the conversations are back, those of a queue in its order.
+//!
+//! ```text
+//!  Waiting ──► Line ──► Challenge ──► Digest ──► Replayed      a step that the INVITE does not need is left out
+//!     └──► Answered                                            a phone that rang for it has answered in the gap
+//! ```
+//!
+//! The INVITE names a `line` and a nonce of the dead PBX, and the new one knows neither. Both are renewed for the endpoint that had been accepted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pbx_core::BootTime;
+
+use super::{Step, Tracker};
+use crate::admission::{self, Challenge, Lines};
+use crate::dialog_tracker::{CapturedMessage, late_dialog};
+use crate::leg::Leg;
+use crate::leg_store::ChannelUpdate;
+use crate::message::{Message, StartLine};
+use crate::relay::OutgoingMessage;
+use crate::ringing::refusal;
+use crate::teardown;
+
+/// While legs ring, [`Tracker::next_step`] has to be called this often. The active then tells its peers that they still do.
+pub const CONFIRM_INTERVAL: Duration = Duration::from_secs(10);
+/// After a longer time without that, the caller may have given up unseen, and a replay would ring a phone for nobody.
+const MAX_UNCONFIRMED: Duration = Duration::from_mins(1);
+/// For Asterisk to update its device states, after the phones of the conversations have answered.
+const SETTLE_TIME: Duration = Duration::from_millis(200);
+/// Between two callers of a queue, so that a free agent gets the first.
+const QUEUE_INTERVAL: Duration = Duration::from_millis(20);
+/// For the new PBX to register at the provider.
+const LINE_TIMEOUT: Duration = Duration::from_secs(5);
+/// For one of the PBX's answers.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longer than the replay is retransmitted.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(8);
+const ANSWER_INTERVAL: Duration = Duration::from_millis(500);
+const ANSWER_ATTEMPTS: u8 = 6;
+
+/// What became of the calls that a dead PBX had not answered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UnansweredCalls {
+    /// Those that ring or wait again, or are connected.
+    pub recovered: u32,
+    /// The others, unless their callers have given up.
+    pub lost: u32,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Waiting,
+    /// With the client URIs of the endpoint's registrations, once the PBX has named them.
+    Line(Vec<Box<str>>),
+    Challenge,
+    Digest(Challenge),
+    Replayed,
+    /// The leg that the 200 begins, and how often that is still sent.
+    Answered(Arc<str>, Box<OutgoingMessage>, u8),
+}
+
+#[derive(Debug)]
+struct Caller {
+    leg: Leg,
+    /// From the caller's address.
+    invite: OutgoingMessage,
+    phase: Phase,
+    /// Of every phase but the first.
+    deadline: Option<BootTime>,
+}
+
+impl Caller {
+    fn queue(&self) -> Option<String> {
+        self.leg.ringing_channel()?.queue().map(str::to_lowercase)
+    }
+
+    /// `None` unless the INVITE was accepted, and names a line.
+    fn find_registrations(&self) -> Option<Step> {
+        let endpoint = self.leg.ringing_channel()?.endpoint.clone();
+        let call_id = self.leg.call_id.clone();
+        admission::has_line(&self.invite.message)
+            .then_some(Step::FindRegistrations { call_id, endpoint })
+    }
+
+    fn enter(&mut self, phase: Phase, deadline: BootTime) {
+        (self.phase, self.deadline) = (phase, Some(deadline));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Callers {
+    /// In the order of their replays.
+    pending: Vec<Caller>,
+    review_at: Option<BootTime>,
+    queued_at: BootTime,
+    /// The queue and the priority of each replayed caller who has not entered it again, by Call-ID.
+    places: BTreeMap<Box<str>, (Box<str>, i32)>,
+    lines: Lines,
+    /// Callers who are to be counted, and those of them that the PBX has accepted again.
+    total: u32,
+    accepted: u32,
+}
+
+impl Callers {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(super) fn review_at(&mut self, now: BootTime) {
+        self.review_at = (!self.is_empty()).then_some(now);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<BootTime> {
+        self.review_at
+    }
+
+    /// The legs that wait for their caller's ACK.
+    pub(super) fn unacknowledged(&self) -> impl Iterator<Item = Arc<str>> {
+        self.pending.iter().filter_map(|it| match &it.phase {
+            Phase::Answered(name, ..) => Some(name.clone()),
+            _ => None,
+        })
+    }
+
+    /// The INVITE of a leg that is being replayed.
+    pub(super) fn replay_of(&self, leg: &Leg) -> Option<&OutgoingMessage> {
+        let caller = &self.pending[self.find(&leg.call_id)?];
+        (leg.ringing.is_some() && matches!(caller.phase, Phase::Replayed)).then_some(&caller.invite)
+    }
+
+    /// Forgets the places of callers who have no channel.
+    pub(super) fn retain_places(&mut self, call_ids: &BTreeSet<Box<str>>) {
+        if self.is_empty() {
+            self.places.retain(|call_id, _| call_ids.contains(call_id));
+        }
+    }
+
+    fn find(&self, call_id: &str) -> Option<usize> {
+        let mut callers = self.pending.iter();
+        callers.position(|it| *it.leg.call_id == *call_id)
+    }
+}
+
+impl Tracker {
+    pub(super) fn confirm_callers(&mut self, now: BootTime) {
+        let is_due = self.store.ringing() > 0 && now.since(self.confirmed_at) >= CONFIRM_INTERVAL;
+        let is_own = |leg: &Leg| leg.ringing.is_some() && self.store.is_local(&leg.name());
+        if is_due && self.role.is_active && self.store.iter().any(is_own) {
+            self.confirmed_at = now;
+            self.store.force_batch();
+        }
+    }
+
+    /// Takes the callers whose INVITEs are replayed out of `lost`.
+    pub(super) fn queue_callers(&mut self, now: BootTime, lost: &mut Vec<Arc<str>>) {
+        let is_confirmed = now.since(self.confirmed_at) < MAX_UNCONFIRMED;
+        lost.retain(|name| {
+            let leg = self.store.get(name);
+            let Some((leg, ringing)) = leg.and_then(|leg| Some((leg, leg.ringing.as_ref()?)))
+            else {
+                return true;
+            };
+            if ringing.is_callee() {
+                return true;
+            }
+            self.callers.total += 1;
+            let message = ringing
+                .invite()
+                .filter(|_| is_confirmed && !ringing.was_replayed);
+            let Some((message, relay)) = message.zip(self.recovery.relay_of(leg)) else {
+                return true;
+            };
+            self.callers.pending.push(Caller {
+                leg: leg.clone(),
+                invite: OutgoingMessage {
+                    from: leg.next_hop,
+                    to: SocketAddr::new(relay.ip(), leg.local_address.port()),
+                    is_udp: true,
+                    tls: None,
+                    message,
+                },
+                phase: Phase::Waiting,
+                deadline: None,
+            });
+            false
+        });
+        self.callers.pending.sort_by_key(|it| {
+            let application = it
+                .leg
+                .ringing_channel()
+                .and_then(|it| it.application.as_ref());
+            std::cmp::Reverse(application.map(|it| it.queue_priority))
+        });
+        self.callers.review_at(now);
+    }
+
+    /// Takes each caller as far as it can go now, and reports the counts after the last.
+    pub(super) fn advance_callers(&mut self, now: BootTime) {
+        let back_at = self
+            .recovery
+            .conversations_back_at()
+            .map(|at| at.after(SETTLE_TIME));
+        let may_begin = back_at.is_some_and(|at| at <= now);
+        let is_due = self.callers.review_at.is_some_and(|at| at <= now);
+        if !self.callers.is_empty() && (is_due || may_begin != self.were_conversations_back) {
+            self.were_conversations_back = may_begin;
+            self.review_callers(now, may_begin);
+        }
+        if let Some(at) = back_at.filter(|at| *at > now && !self.callers.is_empty()) {
+            self.callers.review_at = Some(self.callers.review_at.map_or(at, |it| it.min(at)));
+        }
+        if self.callers.total > 0
+            && self.callers.is_empty()
+            && let Some(connected) = self.recovery.take_connected()
+        {
+            let total = std::mem::take(&mut self.callers.total);
+            let recovered = (std::mem::take(&mut self.callers.accepted) + connected).min(total);
+            let lost = total - recovered;
+            self.steps
+                .push_back(Step::Unanswered(UnansweredCalls { recovered, lost }));
+        }
+    }
+
+    fn review_callers(&mut self, now: BootTime, may_begin: bool) {
+        let (mut kept, mut behind) = (Vec::new(), BTreeSet::new());
+        for mut caller in std::mem::take(&mut self.callers.pending) {
+            let is_late = caller.deadline.is_some_and(|at| at <= now);
+            let (queue, channel) = (caller.queue(), caller.leg.ringing_channel());
+            let is_held = channel.is_some_and(|it| self.callees.holds_back(&it.linkedid));
+            let is_behind = queue.as_ref().is_some_and(|it| {
+                behind.contains(it) || now < self.callers.queued_at.after(QUEUE_INTERVAL)
+            });
+            let has_line = self.renew_line(&mut caller).is_some();
+            match &mut caller.phase {
+                Phase::Waiting if may_begin && !is_held && !is_behind => {
+                    self.begin_replay(now, &mut caller);
+                }
+                Phase::Line(_) if has_line || is_late => {
+                    self.ask_for_challenge(now, &mut caller);
+                }
+                Phase::Challenge | Phase::Digest(_) if is_late => self.replay(now, &mut caller),
+                Phase::Replayed if is_late => continue,
+                Phase::Answered(_, _, 0) if is_late => {
+                    self.on_caller_acknowledged();
+                    continue;
+                }
+                Phase::Answered(_, answer, attempts) if is_late => {
+                    *attempts -= 1;
+                    self.steps.push_back(Step::Send(answer.clone()));
+                    caller.deadline = Some(now.after(ANSWER_INTERVAL));
+                }
+                _ => {}
+            }
+            behind.extend(queue.filter(|_| !matches!(caller.phase, Phase::Replayed)));
+            kept.push(caller);
+        }
+        let next_in_queue = self.callers.queued_at.after(QUEUE_INTERVAL);
+        let next_in_queue = Some(next_in_queue).filter(|at| *at > now && !behind.is_empty());
+        let deadlines = kept.iter().filter_map(|it| it.deadline);
+        self.callers.review_at = deadlines.chain(next_in_queue).min();
+        self.callers.pending = kept;
+    }
+
+    fn begin_replay(&mut self, now: BootTime, caller: &mut Caller) {
+        match caller.find_registrations() {
+            Some(step) => {
+                self.steps.push_back(step);
+                caller.enter(Phase::Line(Vec::new()), now.after(LINE_TIMEOUT));
+            }
+            None => self.ask_for_challenge(now, caller),
+        }
+    }
+
+    /// The result of [`Step::FindRegistrations`].
+    pub fn on_registrations(&mut self, now: BootTime, call_id: &str, client_uris: Vec<Box<str>>) {
+        let caller = self
+            .callers
+            .find(call_id)
+            .map(|at| &mut self.callers.pending[at]);
+        if let Some(caller) = caller.filter(|it| matches!(it.phase, Phase::Line(_))) {
+            caller.phase = Phase::Line(client_uris);
+            self.callers.review_at(now);
+        }
+    }
+
+    fn renew_line(&self, caller: &mut Caller) -> Option<()> {
+        let Phase::Line(client_uris) = &caller.phase else {
+            return None;
+        };
+        let line = client_uris
+            .iter()
+            .find_map(|it| self.callers.lines.of(it))?;
+        admission::set_line(&mut caller.invite.message, line)
+    }
+
+    fn ask_for_challenge(&mut self, now: BootTime, caller: &mut Caller) {
+        let is_accepted = caller.leg.ringing_channel().is_some();
+        match admission::request_for_challenge(&caller.invite.message).filter(|_| is_accepted) {
+            Some(message) => {
+                let request = OutgoingMessage {
+                    message,
+                    ..caller.invite.clone()
+                };
+                self.steps.push_back(Step::Replay(Box::new(request)));
+                caller.enter(Phase::Challenge, now.after(STEP_TIMEOUT));
+            }
+            None => self.replay(now, caller),
+        }
+    }
+
+    fn on_challenge(&mut self, now: BootTime, call_id: &str, response: &Message) -> Option<()> {
+        let at = self.callers.find(call_id)?;
+        let caller = &mut self.callers.pending[at];
+        matches!(caller.phase, Phase::Challenge).then_some(())?;
+        let endpoint = &caller.leg.ringing_channel()?.endpoint;
+        if let Some(challenge) = Challenge::of(response, &caller.invite.message, endpoint) {
+            self.steps
+                .push_back(Step::Digest(Box::new(challenge.clone())));
+            caller.enter(Phase::Digest(challenge), now.after(STEP_TIMEOUT));
+        } else {
+            caller.deadline = Some(now);
+        }
+        self.callers.review_at(now);
+        Some(())
+    }
+
+    /// The result of [`Step::Digest`]. Without a `response` the INVITE is replayed as it is, and the caller is challenged.
+    pub fn on_digest(&mut self, now: BootTime, call_id: &str, response: Option<&str>) {
+        if let Some(caller) = self
+            .callers
+            .find(call_id)
+            .map(|at| &mut self.callers.pending[at])
+            && let Phase::Digest(challenge) = &caller.phase
+        {
+            if let Some(response) = response {
+                challenge.authorize(&mut caller.invite.message, response);
+            }
+            caller.deadline = Some(now);
+            self.callers.review_at(now);
+        }
+    }
+
+    fn replay(&mut self, now: BootTime, caller: &mut Caller) {
+        let name: Arc<str> = caller.leg.name().into();
+        self.store.update(&name, |leg| {
+            leg.ringing.iter_mut().for_each(|it| it.was_replayed = true);
+        });
+        let application = caller
+            .leg
+            .ringing_channel()
+            .and_then(|it| it.application.as_ref());
+        if let Some((queue, priority)) =
+            application.and_then(|it| Some((it.queue()?, it.queue_priority)))
+        {
+            self.callers
+                .places
+                .insert(caller.leg.call_id.clone(), (queue.into(), priority));
+            self.callers.queued_at = now;
+        }
+        self.teardowns
+            .schedule(now, teardown::CALL_INTERVAL, [name]);
+        caller.enter(Phase::Replayed, now.after(REPLAY_TIMEOUT));
+    }
+
+    /// Gives a replayed caller its place once it is in its queue again.
+    pub(super) fn restore_place(&mut self, call_id: &str, update: &ChannelUpdate) -> Option<()> {
+        let (queue, _) = self.callers.places.get(call_id)?;
+        let entered = update.application.as_ref()?.queue()?;
+        let snapshot = update
+            .snapshot
+            .as_ref()
+            .filter(|it| it.queue_call.is_some())?;
+        entered.eq_ignore_ascii_case(queue).then_some(())?;
+        let (queue, priority) = self.callers.places.remove(call_id)?;
+        let channel = snapshot.channel.clone();
+        self.steps.push_back(Step::SetQueuePriority {
+            channel,
+            queue,
+            priority,
+        });
+        Some(())
+    }
+
+    /// Follows the PBX's registrations, and its responses to these callers.
+    pub(super) fn on_caller_message(
+        &mut self,
+        now: BootTime,
+        captured: &CapturedMessage,
+    ) -> Option<()> {
+        let message = &captured.message;
+        if captured.is_outgoing && self.callers.lines.on_request(message).is_some() {
+            // A standby has no registrations, so an earlier answer may have come before they were loaded.
+            let callers = self.callers.pending.iter();
+            let unknown =
+                callers.filter(|it| matches!(&it.phase, Phase::Line(uris) if uris.is_empty()));
+            self.steps
+                .extend(unknown.filter_map(Caller::find_registrations));
+            self.callers.review_at(now);
+        }
+        (!self.callers.is_empty()).then_some(())?;
+        let call_id = message.get("call-id")?;
+        if let Some(call_id) = admission::challenged_call(message).filter(|_| captured.is_outgoing)
+        {
+            return self.on_challenge(now, call_id, message);
+        }
+        let at = self.callers.find(call_id)?;
+        let caller = &self.callers.pending[at];
+        match (&message.start, message.cseq()?.1, &caller.phase) {
+            // The caller may try again with credentials.
+            (StartLine::Response(401 | 407), ..) => return None,
+            (&StartLine::Response(status), "INVITE", _) if captured.is_outgoing => {
+                self.callers.accepted += u32::from(status < 300);
+            }
+            (StartLine::Request(_), "ACK", Phase::Answered(..)) => self.on_caller_acknowledged(),
+            (StartLine::Request(_), "CANCEL", phase) if !matches!(phase, Phase::Answered(..)) => {
+                if !matches!(phase, Phase::Replayed) {
+                    let terminated = refusal(&caller.invite.message, 487, "Request Terminated")?;
+                    let terminated = reply(&caller.invite, terminated);
+                    self.respond(captured, 200, "OK");
+                    self.steps.push_back(Step::Send(terminated));
+                }
+                self.callers.total = self.callers.total.saturating_sub(1);
+            }
+            _ => return None,
+        }
+        self.callers.pending.remove(at);
+        self.callers.review_at(now);
+        Some(())
+    }
+
+    /// Answers the waiting caller whose channel had this unique ID, and has it connected with `partner`.
+    pub(super) fn answer_caller(
+        &mut self,
+        now: BootTime,
+        unique_id: &str,
+        partner: &Leg,
+    ) -> Option<()> {
+        let is_caller = |caller: &Caller| {
+            let snapshot = caller
+                .leg
+                .ringing_channel()
+                .and_then(|it| it.snapshot.as_ref());
+            matches!(caller.phase, Phase::Waiting)
+                && snapshot.is_some_and(|it| *it.unique_id == *unique_id)
+        };
+        let caller = self.callers.pending.iter_mut().find(|it| is_caller(it))?;
+        let (ringing, channel) = (caller.leg.ringing.as_ref()?, caller.leg.ringing_channel()?);
+        let answer = CapturedMessage {
+            is_outgoing: true,
+            is_udp: true,
+            local: caller.invite.to,
+            remote: caller.invite.from,
+            message: ringing.answer(&format!("{}a", partner.local_tag), caller.invite.to.ip())?,
+        };
+        let leg = Leg {
+            linkedid: Some(unique_id.into()),
+            endpoint: Some(channel.endpoint.clone()),
+            snapshot: channel.snapshot.clone(),
+            ..late_dialog(&caller.invite.message, &answer, &self.local_ips)?
+        };
+        self.recovery.can_connect(&leg).then_some(())?;
+        self.store.end(&caller.leg.name());
+        self.recovery
+            .connect_unanswered(now, &mut self.store, [&leg, partner]);
+        let mut answer = reply(&caller.invite, answer.message);
+        answer.from.set_port(leg.local_address.port());
+        caller.enter(
+            Phase::Answered(leg.name().into(), answer, ANSWER_ATTEMPTS),
+            now,
+        );
+        self.callers.review_at(now);
+        Some(())
+    }
+}
+
+fn reply(invite: &OutgoingMessage, message: Message) -> Box<OutgoingMessage> {
+    Box::new(OutgoingMessage {
+        from: invite.to,
+        to: invite.from,
+        is_udp: true,
+        tls: None,
+        message,
+    })
+}

@@ -1,0 +1,87 @@
+//! What the tracker needs to know of Asterisk's endpoints and channels during a takeover.
+
+use md5::{Digest as _, Md5};
+use pbx_asterisk::ami_client::{Ami, AmiError, Message};
+use pbx_call_state::admission::Challenge;
+use pbx_call_state::dialog_tracker::printable;
+use pbx_call_state::message::to_bytes;
+
+use crate::conferences::list;
+
+/// The client URIs of the registrations by whose `line` Asterisk identifies the endpoint.
+pub async fn client_uris(ami: &Ami, endpoint: &str) -> Result<Vec<Box<str>>, AmiError> {
+    let rows = list(ami, "PJSIPShowRegistrationsOutbound", &[]).await?;
+    let own = rows
+        .iter()
+        .filter(|row| row.get("Endpoint") == Some(endpoint));
+    Ok(own
+        .filter_map(|row| row.get("ClientUri"))
+        .map(Into::into)
+        .collect())
+}
+
+/// `None` unless the endpoint still authenticates that user, by a password or `md5_cred`.
+pub async fn digest(ami: &Ami, challenge: &Challenge) -> Result<Option<String>, AmiError> {
+    let rows = endpoint(ami, &challenge.endpoint).await?;
+    Ok(response(&rows, challenge))
+}
+
+/// The model that has registered at the endpoint, if all its contacts agree.
+pub async fn user_agent(ami: &Ami, name: &str) -> Result<Option<Box<str>>, AmiError> {
+    let rows = endpoint(ami, name).await?;
+    let mut models = rows.iter().filter_map(|row| row.get("UserAgent"));
+    let first = models
+        .next()
+        .filter(|first| !first.is_empty() && models.all(|it| it == *first));
+    Ok(first.map(printable))
+}
+
+/// The value of a variable or function; `None` if it is empty, or the channel has ended.
+pub async fn variable(ami: &Ami, channel: &str, name: &str) -> Result<Option<Box<str>>, AmiError> {
+    match ami
+        .action("Getvar", &[("Channel", channel), ("Variable", name)])
+        .await
+    {
+        Ok(answer) => Ok(answer
+            .message
+            .get("Value")
+            .filter(|it| !it.is_empty())
+            .map(Into::into)),
+        Err(AmiError::Refused { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+async fn endpoint(ami: &Ami, name: &str) -> Result<Vec<Message>, AmiError> {
+    list(ami, "PJSIPShowEndpoint", &[("Endpoint", name)]).await
+}
+
+/// `rows` also has the endpoint's `outbound_auth`, which must not let anybody in.
+fn response(rows: &[Message], challenge: &Challenge) -> Option<String> {
+    let [username, realm, nonce, uri] = [
+        &challenge.username,
+        &challenge.realm,
+        &challenge.nonce,
+        &challenge.uri,
+    ]
+    .map(|it| to_bytes(it));
+    let inbound = rows.first()?.get("Auth")?;
+    let auth = rows
+        .iter()
+        .filter(|row| row.event() == Some("AuthDetail"))
+        .find(|row| {
+            row.get("Username")
+                .is_some_and(|it| it.as_bytes() == username)
+                && inbound
+                    .split(',')
+                    .any(|it| Some(it.trim()) == row.get("ObjectName"))
+        })?;
+    let hash = |parts: &[&[u8]]| format!("{:x}", Md5::digest(parts.join(&b':')));
+    let setting = |name| auth.get(name).filter(|it| !it.is_empty());
+    let secret = match setting("Md5Cred") {
+        Some(secret) => secret.to_owned(),
+        None => hash(&[&username, &realm, setting("Password")?.as_bytes()]),
+    };
+    let request = hash(&[b"INVITE", &uri]);
+    Some(hash(&[secret.as_bytes(), &nonce, request.as_bytes()]))
+}
