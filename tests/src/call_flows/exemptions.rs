@@ -16,6 +16,14 @@ pub(super) fn answer_in_gap_is_released(at_kill: &Model, phone: Phone) -> bool {
     )
 }
 
+/// A queue may offer a caller to an agent who has been released, before that agent's own caller has started again. The generator puts no such step in the gap.
+pub(super) fn queue_may_ring_a_released_phone(before: &[Step], in_gap: Step) -> bool {
+    let mut model = Model::default();
+    before.iter().for_each(|step| model.apply(*step));
+    matches!(in_gap, Step::Answer(phone) if model.queues_with_callers().any(|agent| agent == phone)
+        && !matches!(model.caller_of(phone), Some((_, Target::Queue(..) | Target::FreeQueue(_)))))
+}
+
 /// No dialplan runs for a call that ends in the gap. So its `h`, its handlers and its ordinary records are missing, and `queue_log` ends as for a lost call.
 pub(super) fn has_call_that_ends_in_gap(flow: &Flow) -> bool {
     matches!(flow.step_in_gap(), Some(Step::HangUp(_)))

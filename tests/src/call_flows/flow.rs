@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::exemptions;
 use super::model::Model;
-use super::step::{Step, Target, Transport};
+use super::step::{Entry, Step, Target, Transport};
 
 /// The steps of a generated flow before it begins to end its calls.
 const FREE_STEPS: usize = 7;
@@ -63,7 +63,14 @@ impl Flow {
                 .flat_map(|((_, weight), steps)| vec![steps; *weight]);
             let weighted: Vec<_> = weighted.collect();
             let of_kind = weighted[below(weighted.len())];
-            let step = of_kind[below(of_kind.len())];
+            let step = match of_kind[below(of_kind.len())] {
+                Step::Dial(phone, Target::Queue(agent, Entry::Direct))
+                    if (seed + u64::from(phone)).is_multiple_of(2) =>
+                {
+                    Step::Dial(phone, Target::FreeQueue(agent))
+                }
+                step => step,
+            };
             model.apply(step);
             steps.push(step);
             let is_exempt = exemptions::either_caller_gets_the_free_agent(&model)
@@ -80,8 +87,9 @@ impl Flow {
         // The later of two draws: the first moments of all flows are much alike.
         let moment = moments[below(moments.len()).max(below(moments.len()))];
         let acts_in_gap = match steps[moment] {
-            Step::Answer(phone) | Step::HangUp(phone) => {
-                transport.of(phone) == Transport::Udp && below(2) == 0
+            step @ (Step::Answer(phone) | Step::HangUp(phone)) => {
+                let is_exempt = exemptions::queue_may_ring_a_released_phone(&steps[..moment], step);
+                transport.of(phone) == Transport::Udp && !is_exempt && below(2) == 0
             }
             _ => false,
         };
@@ -129,7 +137,6 @@ impl fmt::Display for Flow {
 fn kind(step: Step) -> (&'static str, usize) {
     match step {
         Step::Dial(_, Target::Queue(..)) => ("queue", 2),
-        Step::Dial(_, Target::FreeQueue(_)) => ("free queue", 2),
         Step::Dial(_, Target::Conference(..)) => ("conference", 2),
         Step::Dial(_, Target::Pickup(_)) => ("pickup", 5),
         Step::Dial(_, Target::Unpark) => ("unpark", 10),

@@ -202,11 +202,6 @@ impl Model {
             let all = [
                 self.phone_targets(phone),
                 application_targets(&[phone]),
-                AGENTS
-                    .into_iter()
-                    .filter(|agent| *agent != phone)
-                    .map(Target::FreeQueue)
-                    .collect(),
                 targets.clone(),
             ];
             steps.extend(all.concat().into_iter().map(|to| Step::Dial(phone, to)));
