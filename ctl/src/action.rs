@@ -336,7 +336,9 @@ fn print_move(
             .filter(|record| record.epoch > after_epoch);
         // A move without calls may never get their numbers.
         if record.as_ref().is_some_and(|record| {
-            record.calls_before > Some(0) || poll >= 5 && !is_recovering(cluster, &record.to)
+            record.calls_before > Some(0)
+                || record.call_outcomes.is_some()
+                || poll >= 5 && !is_recovering(cluster, &record.to)
         }) {
             break;
         }
@@ -358,6 +360,7 @@ fn print_move(
                 counted(before.into(), "call")
             );
         }
+        text += &crate::verbs::history::call_outcomes(&record);
         text.extend(forecast.and_then(|forecast| drain_remark(cluster, forecast)));
         plain(&text)
     })?;

@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::cluster::operator::{self, Liveness};
 use crate::options::Options;
 use crate::sidecar::Status;
+use crate::terminal::counted;
 use crate::{Outcome, terminal};
 
 /// What each node says of itself, or why it cannot be asked.
@@ -303,6 +304,29 @@ pub fn duration_in_words(duration: Duration) -> String {
         1..120 => format!("{:.1} s", duration.as_secs_f64()),
         seconds => format!("{} min", seconds / 60),
     }
+}
+
+/// The sentences about unanswered calls and one-way audio, each after a blank.
+pub fn call_outcomes(record: &FailoverRecord) -> String {
+    let outcomes = record.call_outcomes.clone().unwrap_or_default();
+    let mut sentences = vec![String::new()];
+    let (recovered, lost) = (outcomes.unanswered_recovered, outcomes.unanswered_lost);
+    let all = counted((recovered + lost).into(), "unanswered call");
+    sentences.extend(match (recovered, lost) {
+        (0, 0) => None,
+        (0, _) => Some(format!("{all} ended.")),
+        (_, 0) => Some(format!("{all} went on.")),
+        _ => Some(format!("Of {all}, {recovered} went on and {lost} ended.")),
+    });
+    if outcomes.one_way > 0 {
+        let models = match &*outcomes.one_way_models.join("; ") {
+            "" => "of an unknown model".to_owned(),
+            models => format!("({models})"),
+        };
+        let phones = counted(outcomes.one_way.into(), "phone");
+        sentences.push(format!("{phones} {models} could not be heard afterwards."));
+    }
+    sentences.join(" ")
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod completion;
 mod console;
 mod drill;
 mod fence;
-mod history;
+pub mod history;
 #[cfg(target_os = "linux")]
 mod init;
 mod logs;

@@ -19,7 +19,9 @@ pub(super) fn answer_in_gap_is_released(at_kill: &Model, phone: Phone) -> bool {
 /// A queue may offer a caller to an agent who has been released, before that agent's own caller has started again. The generator puts no such step in the gap.
 pub(super) fn queue_may_ring_a_released_phone(before: &[Step], in_gap: Step) -> bool {
     let mut model = Model::default();
-    before.iter().for_each(|step| model.apply(*step));
+    for step in before {
+        model.apply(*step);
+    }
     matches!(in_gap, Step::Answer(phone) if model.queues_with_callers().any(|agent| agent == phone)
         && !matches!(model.caller_of(phone), Some((_, Target::Queue(..) | Target::FreeQueue(_)))))
 }

@@ -400,25 +400,7 @@ fn phones(evidence: &Evidence) -> String {
 }
 
 fn calls(evidence: &Evidence) -> String {
-    let outcomes = evidence.record.call_outcomes.clone().unwrap_or_default();
-    let mut sentences = vec![answered_calls(evidence)];
-    let (recovered, lost) = (outcomes.unanswered_recovered, outcomes.unanswered_lost);
-    let all = counted((recovered + lost).into(), "unanswered call");
-    sentences.extend(match (recovered, lost) {
-        (0, 0) => None,
-        (0, _) => Some(format!("{all} ended.")),
-        (_, 0) => Some(format!("{all} went on.")),
-        _ => Some(format!("Of {all}, {recovered} went on and {lost} ended.")),
-    });
-    if outcomes.one_way > 0 {
-        let models = match &*outcomes.one_way_models.join("; ") {
-            "" => "of an unknown model".to_owned(),
-            models => format!("({models})"),
-        };
-        let phones = counted(outcomes.one_way.into(), "phone");
-        sentences.push(format!("{phones} {models} could not be heard afterwards."));
-    }
-    sentences.join(" ")
+    answered_calls(evidence) + &crate::verbs::history::call_outcomes(&evidence.record)
 }
 
 fn answered_calls(evidence: &Evidence) -> String {

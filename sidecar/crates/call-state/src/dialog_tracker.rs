@@ -235,22 +235,13 @@ fn on_provisional(
 ) -> Option<()> {
     let name = name(call_id, "");
     let known = store.get(&name);
-    let contact = captured
-        .message
-        .get("contact")
-        .filter(|_| captured.is_outgoing);
-    let lacks_contact = |leg: &&Leg| {
-        let mut ringing = leg.ringing.iter();
-        contact.is_some() && ringing.any(|it| it.invite.is_some() && it.own_contact.is_none())
-    };
     let was_replayed = known.is_some_and(|it| it.ringing.iter().any(|it| it.was_replayed));
-    let mut leg = first.or_else(|| {
-        let own = known.filter(|_| store.is_local(&name));
-        own.filter(lacks_contact).cloned()
-    })?;
+    let is_first = first.is_some();
+    let mut leg = first.or_else(|| known.filter(|_| store.is_local(&name)).cloned())?;
     let ringing = leg.ringing.as_mut()?;
-    (ringing.was_replayed, ringing.own_contact) = (was_replayed, contact.map(|it| uri(it).into()));
-    leg.is_within_limits().then(|| store.upsert(leg, true))
+    ringing.was_replayed = was_replayed;
+    let is_new = ringing.on_provisional(&captured.message) || is_first;
+    (is_new && leg.is_within_limits()).then(|| store.upsert(leg, true))
 }
 
 /// The dialog that a 200 begins for an INVITE of a dead PBX's time. Of the PBX's own INVITE, Contact and SDP are enough.

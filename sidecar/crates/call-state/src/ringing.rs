@@ -38,6 +38,9 @@ pub struct Ringing {
     /// The URI in the Contact of the PBX's provisional response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_contact: Option<Box<str>>,
+    /// The headers of a callee's provisional response that make a dialog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub early_dialog: Option<Box<str>>,
     /// `None` until the PBX has reported the channel. Older releases would take a leg with an endpoint of its own for an answered one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub channel: Option<RingingChannel>,
@@ -91,6 +94,7 @@ impl Ringing {
             was_replayed: false,
             own_invite: fit((is_kept && is_outgoing).then(|| without_keys(invite).text())),
             own_contact: None,
+            early_dialog: None,
             channel: None,
         })
     }
@@ -105,8 +109,44 @@ impl Ringing {
         Message::parse(&to_bytes(self.invite.as_ref()?)).ok()
     }
 
+    /// Keeps what is new in a provisional response, and returns whether there was any.
+    pub(crate) fn on_provisional(&mut self, response: &Message) -> bool {
+        let Some(contact) = response.get("contact") else {
+            return false;
+        };
+        if self.invite.is_some() && self.own_contact.is_none() {
+            self.own_contact = Some(crate::address::uri(contact).into());
+        } else if self.own_invite.is_some() && self.early_dialog.is_none() {
+            let headers = [
+                "via",
+                "record-route",
+                "from",
+                "to",
+                "call-id",
+                "cseq",
+                "contact",
+            ];
+            self.early_dialog = Some(response.with_only(&headers).text().into());
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// The callee's 200 as it would be, but for its SDP.
+    pub(crate) fn assumed_answer(&self) -> Option<Message> {
+        let mut answer = Message::parse(&to_bytes(self.early_dialog.as_ref()?)).ok()?;
+        answer.set_response(200, "OK");
+        Some(answer)
+    }
+
     pub(crate) fn texts(&self) -> impl Iterator<Item = &Box<str>> {
-        let optional = [&self.invite, &self.own_invite, &self.own_contact];
+        let optional = [
+            &self.invite,
+            &self.own_invite,
+            &self.own_contact,
+            &self.early_dialog,
+        ];
         let optional = optional.into_iter().flatten();
         optional.chain([&self.teardown_message])
     }

@@ -109,8 +109,8 @@ type Steps = Vec<(&'static str, String)>;
 
 const HAS_ANSWER_TIME: &str = "$[0${PBXHA_ANSWERED_AT}>0]";
 /// Dial counts these from the answer of the new channel.
-const WHOLE_TIMES: &str = "ANSWEREDTIME=$[${EPOCH}-${PBXHA_ANSWERED_AT}],DIALEDTIME=$[${EPOCH}-${PBXHA_ANSWERED_AT}],\
-                           ANSWEREDTIME_MS=$[${EPOCH}-${PBXHA_ANSWERED_AT}]000,DIALEDTIME_MS=$[${EPOCH}-${PBXHA_ANSWERED_AT}]000";
+const WHOLE_TIMES: &str = "ANSWEREDTIME=$[${EPOCH}-${PBXHA_CONNECTED_AT}],DIALEDTIME=$[${EPOCH}-${PBXHA_ANSWERED_AT}],\
+                           ANSWEREDTIME_MS=$[${EPOCH}-${PBXHA_CONNECTED_AT}]000,DIALEDTIME_MS=$[${EPOCH}-${PBXHA_ANSWERED_AT}]000";
 
 fn if_answered() -> (&'static str, String) {
     (

@@ -182,11 +182,20 @@ impl Builder<'_> {
         state.set(SEED, seed);
         if party.answered_at > 0 {
             state.set("PBXHA_ANSWERED_AT", party.answered_at);
+            // A greeting or a queue has answered the caller before its partner did.
+            let connected_at = partner
+                .map_or(0, |it| it.answered_at)
+                .max(party.answered_at);
+            state.set("PBXHA_CONNECTED_AT", connected_at);
         }
         if let Some(snapshot) = &party.snapshot {
             state.extend(snapshot.variables.iter().chain(&snapshot.settings));
             if !snapshot.channel.is_empty() {
                 state.set("PBXHA_OLD_UNIQUEID", &snapshot.unique_id);
+                state.set(
+                    "PBXHA_FIRST_UNIQUEID",
+                    pbx_call_state::redial::original_channel_id(&snapshot.unique_id),
+                );
             }
             let mut handlers: Vec<String> = snapshot
                 .hangup_handlers

@@ -10,13 +10,13 @@ use std::time::Duration;
 use pbx_core::BootTime;
 
 use super::{Step, Tracker, connections};
-use crate::address::tag;
+use crate::address::{socket_address, tag};
 use crate::connection::Transport;
 use crate::devices::Registration;
 use crate::dialog_tracker::{CapturedMessage, late_dialog};
 use crate::leg::{Leg, name};
 use crate::message::{Message, StartLine, to_bytes};
-use crate::relay::ack;
+use crate::relay::{OutgoingMessage, ack};
 
 /// For a response to the CANCEL, which is sent twice in that time.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -212,8 +212,11 @@ impl Tracker {
             (StartLine::Response(200..), "CANCEL", false) => {
                 let callee = self.callees.ringing.get_mut(call_id)?;
                 callee.until = callee.until.map(|_| callee.since.after(FINAL_TIMEOUT));
+                self.end_unseen_answer(now, call_id, captured);
             }
             (StartLine::Response(300..), "INVITE", false) => {
+                let leg = self.callees.ringing.get(call_id)?.leg.clone();
+                self.acknowledge_refusal(&leg, captured);
                 self.callees.release(call_id, false);
             }
             (StartLine::Response(200..), "INVITE", false) => {
@@ -222,6 +225,66 @@ impl Tracker {
             _ => {}
         }
         None
+    }
+
+    /// The final response goes to the address that the INVITE came from, which may be the dead node's own. So the phone is released as if it had
+    /// answered. One that has not says 481.
+    fn end_unseen_answer(
+        &mut self,
+        now: BootTime,
+        call_id: &str,
+        response: &CapturedMessage,
+    ) -> Option<()> {
+        let callee = &self.callees.ringing.get(call_id)?.leg;
+        let ringing = callee.ringing.as_ref().filter(|_| callee.is_udp)?;
+        // Asterisk's copy names the machine's own address also for a transport that is bound to another.
+        let (_, sent_by) = response
+            .message
+            .get("via")?
+            .split(';')
+            .next()?
+            .rsplit_once(' ')?;
+        let is_own = socket_address(&format!("sip:{sent_by}"))?.ip() == callee.local_address.ip();
+        (is_own && !self.recovery.is_relay_ip(callee.local_address)).then_some(())?;
+        let message = ringing.assumed_answer();
+        self.store.end(&name(call_id, ""));
+        if let Some(message) = message {
+            self.on_answer(
+                now,
+                call_id,
+                &CapturedMessage {
+                    message,
+                    ..*response
+                },
+            );
+        }
+        self.callees.release(call_id, false)
+    }
+
+    /// RFC 3261, 17.1.1.3.
+    fn acknowledge_refusal(&mut self, callee: &Leg, refusal: &CapturedMessage) -> Option<()> {
+        let cancel = &callee
+            .ringing
+            .as_ref()
+            .filter(|_| refusal.is_udp)?
+            .teardown_message;
+        let mut message = Message::parse(&to_bytes(cancel)).ok()?;
+        let target = message.uri()?.to_owned();
+        message.set_request("ACK", &target);
+        message.set("cseq", format!("{} ACK", callee.cseq));
+        message.set("to", refusal.message.get("to")?.to_owned());
+        let from = SocketAddr::new(
+            self.recovery.relay_of(callee)?.ip(),
+            callee.local_address.port(),
+        );
+        self.steps.push_back(Step::Send(Box::new(OutgoingMessage {
+            from,
+            to: callee.next_hop,
+            is_udp: true,
+            tls: None,
+            message,
+        })));
+        Some(())
     }
 
     fn on_answer(&mut self, now: BootTime, call_id: &str, answer: &CapturedMessage) -> Option<()> {
@@ -259,7 +322,11 @@ impl Tracker {
             self.store.end(&ringing_name);
             if is_fork {
                 self.steps.push_back(Step::Teardown(Box::new(leg)));
-            } else if callee.and_then(|it| self.connect(now, &it, &leg)).is_none() {
+            } else if callee
+                .filter(|_| !message.body.is_empty())
+                .and_then(|it| self.connect(now, &it, &leg))
+                .is_none()
+            {
                 let name = leg.name().into();
                 self.store.upsert(leg, false);
                 self.tear_down(now, vec![name]);

@@ -273,10 +273,9 @@ fn a_trunks_invite_gets_the_line_of_its_own_new_registration() {
 fn a_caller_is_replayed_once_the_phone_has_stopped_ringing() {
     let mut tracker = lost_while_bob_rings("");
     assert_eq!(replays(&of_bob(&mut tracker, "200 OK", "CANCEL")), [""; 0]);
-    assert_eq!(
-        replays(&of_bob(&mut tracker, "487 Terminated", "INVITE")).len(),
-        1
-    );
+    let stopped = of_bob(&mut tracker, "487 Terminated", "INVITE");
+    assert_eq!(replays(&stopped).len(), 1);
+    assert!(sent_texts(&stopped)[0].starts_with("ACK sip:bob@h "));
 }
 
 #[test]
@@ -338,6 +337,24 @@ fn a_phone_that_would_have_had_to_confirm_is_released_and_its_caller_replayed() 
     ]
     .concat();
     assert!(sent_texts(&all)[0].starts_with("ACK "), "{all:?}");
+    assert!(byes(&all)[0].starts_with("BYE sip:bob@"), "{all:?}");
+    assert_eq!(replays(&all).len(), 1);
+}
+
+#[test]
+fn a_phone_whose_answer_would_go_to_the_dead_machine_is_released_at_once() {
+    let mut tracker = lost_while_bob_rings("");
+    // The INVITE has come from an address that this node lacks.
+    tracker.recovery = Recovery::new(vec!["192.0.2.99".parse().unwrap()], true);
+    let all = [
+        of_bob(&mut tracker, "200 OK", "CANCEL"),
+        run(&mut tracker, at(400)),
+    ]
+    .concat();
+    assert!(
+        sent_texts(&all)[0].starts_with("ACK sip:bob@192.0.2.22"),
+        "{all:?}"
+    );
     assert!(byes(&all)[0].starts_with("BYE sip:bob@"), "{all:?}");
     assert_eq!(replays(&all).len(), 1);
 }
