@@ -143,13 +143,20 @@ pub fn is_any_hold(body: &str) -> Option<bool> {
     Some(is_hold(body)? || body.lines().any(|line| line == NO_ADDRESS))
 }
 
-/// The SDP as it would be without a hold. `sender` takes the place of the address 0.0.0.0.
-pub fn without_hold(body: &str, sender: IpAddr) -> String {
-    let lines = body.lines().map(|line| match line {
-        "a=sendonly" | "a=inactive" => "a=sendrecv\r\n".to_owned(),
-        NO_ADDRESS => format!("c={}\r\n", network_address(sender)),
-        _ => format!("{line}\r\n"),
-    });
+/// An SDP that is no hold, and under which the phone still gets nothing: its streams go to the discard port (RFC 863) on loopback.
+pub fn without_hold(body: &str) -> String {
+    let lines = body
+        .lines()
+        .map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+            ["a=sendonly" | "a=inactive"] => "a=sendrecv\r\n".to_owned(),
+            ["c=IN", "IP4", _] => "c=IN IP4 127.0.0.1\r\n".to_owned(),
+            ["c=IN", "IP6", _] => "c=IN IP6 ::1\r\n".to_owned(),
+            [kind, port, ref rest @ ..] if kind.starts_with("m=") && port != "0" => {
+                format!("{kind} 9 {}\r\n", rest.join(" "))
+            }
+            _ if line.starts_with("a=rtcp:") => String::new(),
+            _ => format!("{line}\r\n"),
+        });
     lines.collect()
 }
 

@@ -359,7 +359,7 @@ impl Tracker {
         let update = (is_early_hold || (is_answer && relayed.relay_dialog.is_renumbered))
             .then(|| (relayed.build_update(&outgoing), relayed.leg.clone()));
         if is_early_hold {
-            outgoing.message.body = sdp::without_hold(body, captured.remote.ip()).into();
+            outgoing.message.body = sdp::without_hold(body).into();
         }
         self.steps.push_back(Step::Send(Box::new(outgoing)));
         if let Some((update, mut leg)) = update {
