@@ -18,10 +18,7 @@ pub(super) fn answer_in_gap_is_released(at_kill: &Model, phone: Phone) -> bool {
 
 /// A queue may offer a caller to an agent who has been released, before that agent's own caller has started again. The generator puts no such step in the gap.
 pub(super) fn queue_may_ring_a_released_phone(before: &[Step], in_gap: Step) -> bool {
-    let mut model = Model::default();
-    for step in before {
-        model.apply(*step);
-    }
+    let model = Model::after(before);
     matches!(in_gap, Step::Answer(phone) if model.queues_with_callers().any(|agent| agent == phone)
         && !matches!(model.caller_of(phone), Some((_, Target::Queue(..) | Target::FreeQueue(_)))))
 }

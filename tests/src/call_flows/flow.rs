@@ -109,9 +109,7 @@ impl Flow {
 
     /// The calls at the kill.
     pub(super) fn model_at_kill(&self) -> Model {
-        let mut model = Model::default();
-        self.before.iter().for_each(|step| model.apply(*step));
-        model
+        Model::after(&self.before)
     }
 }
 

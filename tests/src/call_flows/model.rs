@@ -100,6 +100,12 @@ impl Call {
 }
 
 impl Model {
+    pub(super) fn after(steps: &[Step]) -> Self {
+        let mut model = Self::default();
+        steps.iter().for_each(|step| model.apply(*step));
+        model
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.calls.is_empty()
     }

@@ -76,6 +76,24 @@ struct DialogSides<'a> {
     remote: &'a str,
 }
 
+impl<'a> DialogSides<'a> {
+    fn of(captured: &'a CapturedMessage) -> Option<Self> {
+        let message = &captured.message;
+        let (from, to) = (message.get("from")?, message.get("to")?);
+        let is_request = matches!(message.start, StartLine::Request(_));
+        let (local, remote) = if captured.is_outgoing == is_request {
+            (from, to)
+        } else {
+            (to, from)
+        };
+        Some(Self {
+            call_id: message.get("call-id")?,
+            local,
+            remote,
+        })
+    }
+}
+
 /// Unanswered initial requests, by Call-ID and the caller's tag.
 #[derive(Debug, Default)]
 pub struct DialogTracker {
@@ -105,18 +123,8 @@ impl DialogTracker {
     ) -> Option<Leg> {
         let message = &captured.message;
         let (from, to) = (message.get("from")?, message.get("to")?);
-        let (call_id, (cseq, method)) = (message.get("call-id")?, message.cseq()?);
-        let is_request = matches!(message.start, StartLine::Request(_));
-        let (local, remote) = if captured.is_outgoing == is_request {
-            (from, to)
-        } else {
-            (to, from)
-        };
-        let sides = DialogSides {
-            call_id,
-            local,
-            remote,
-        };
+        let sides = DialogSides::of(captured)?;
+        let (call_id, (cseq, method)) = (sides.call_id, message.cseq()?);
         let request_key = name(call_id, tag(from).unwrap_or_default());
         end_ringing(store, message, call_id, (cseq, method));
         self.on_early_dialog(captured, &sides, cseq);
@@ -236,12 +244,15 @@ fn on_provisional(
     let name = name(call_id, "");
     let known = store.get(&name);
     let was_replayed = known.is_some_and(|it| it.ringing.iter().any(|it| it.was_replayed));
-    let is_first = first.is_some();
-    let mut leg = first.or_else(|| known.filter(|_| store.is_local(&name)).cloned())?;
+    let has_news = |leg: &&Leg| {
+        let ringing = leg.ringing.as_ref();
+        ringing.is_some_and(|it| it.learns_from(&captured.message)) && store.is_local(&name)
+    };
+    let mut leg = first.or_else(|| known.filter(has_news).cloned())?;
     let ringing = leg.ringing.as_mut()?;
     ringing.was_replayed = was_replayed;
-    let is_new = ringing.on_provisional(&captured.message) || is_first;
-    (is_new && leg.is_within_limits()).then(|| store.upsert(leg, true))
+    ringing.on_provisional(&captured.message);
+    leg.is_within_limits().then(|| store.upsert(leg, true))
 }
 
 /// The dialog that a 200 begins for an INVITE of a dead PBX's time. Of the PBX's own INVITE, Contact and SDP are enough.
@@ -250,24 +261,13 @@ pub(crate) fn late_dialog(
     answer: &CapturedMessage,
     local_ips: &BTreeSet<IpAddr>,
 ) -> Option<Leg> {
-    let message = &answer.message;
-    let (from, to) = (message.get("from")?, message.get("to")?);
-    let (local, remote) = if answer.is_outgoing {
-        (to, from)
-    } else {
-        (from, to)
-    };
-    let sides = DialogSides {
-        call_id: message.get("call-id")?,
-        local,
-        remote,
-    };
+    let sides = DialogSides::of(answer)?;
     let request = CapturedMessage {
         is_outgoing: !answer.is_outgoing,
         message: request.clone(),
         ..*answer
     };
-    let invite = invite(&request, message.cseq()?.0, None);
+    let invite = invite(&request, answer.message.cseq()?.0, None);
     establish_dialog(&invite, answer, &sides, local_ips).filter(Leg::is_within_limits)
 }
 

@@ -14,7 +14,7 @@ use crate::message::to_bytes;
 use crate::relay::RelayDialog;
 use crate::ringing::{Ringing, RingingChannel};
 use crate::sdp::{self, PayloadType};
-use crate::snapshot::ChannelSnapshot;
+use crate::snapshot::{ChannelSnapshot, QueueCall};
 
 /// Added to the `CSeq` to exceed every request of the dead PBX, including those whose HEP packets were lost.
 pub(crate) const CSEQ_STEP: u32 = 1000;
@@ -231,6 +231,23 @@ impl Leg {
             Some(ringing) => ringing.channel.as_mut()?.application.as_deref_mut(),
             None => self.application.as_deref_mut(),
         }
+    }
+
+    /// The call that a ringing or an answered leg has in a queue.
+    pub(crate) fn queue_call(&self) -> Option<&QueueCall> {
+        match self.ringing_channel() {
+            Some(channel) => channel.queue_call.as_ref(),
+            None => self.snapshot.as_ref()?.queue_call.as_ref(),
+        }
+    }
+
+    /// Asterisk's linkedid of a ringing or an answered caller who waits in a queue.
+    pub(crate) fn linkedid_in_queue(&self) -> Option<&str> {
+        if let Some(channel) = self.ringing_channel() {
+            return channel.queue().map(|_| &*channel.linkedid);
+        }
+        self.application.as_ref()?.queue()?;
+        Some(&self.snapshot.as_ref()?.linkedid)
     }
 
     /// What is known of a ringing leg's channel.

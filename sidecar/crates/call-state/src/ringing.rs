@@ -19,6 +19,16 @@ use crate::snapshot::{ChannelSnapshot, QueueCall};
 /// Lines of an SDP that carry keys of encrypted media (RFC 4568, 4567, 8866).
 const KEY_LINES: [&str; 3] = ["a=crypto:", "a=key-mgmt:", "k="];
 
+const DIALOG_HEADERS: [&str; 7] = [
+    "via",
+    "record-route",
+    "from",
+    "to",
+    "call-id",
+    "cseq",
+    "contact",
+];
+
 /// The messages that end an unanswered INVITE, or start it again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -109,28 +119,23 @@ impl Ringing {
         Message::parse(&to_bytes(self.invite.as_ref()?)).ok()
     }
 
-    /// Keeps what is new in a provisional response, and returns whether there was any.
-    pub(crate) fn on_provisional(&mut self, response: &Message) -> bool {
-        let Some(contact) = response.get("contact") else {
-            return false;
-        };
-        if self.invite.is_some() && self.own_contact.is_none() {
-            self.own_contact = Some(crate::address::uri(contact).into());
-        } else if self.own_invite.is_some() && self.early_dialog.is_none() {
-            let headers = [
-                "via",
-                "record-route",
-                "from",
-                "to",
-                "call-id",
-                "cseq",
-                "contact",
-            ];
-            self.early_dialog = Some(response.with_only(&headers).text().into());
-        } else {
-            return false;
+    /// Whether a provisional response has anything that is not kept yet.
+    pub(crate) fn learns_from(&self, response: &Message) -> bool {
+        let lacks_contact = self.invite.is_some() && self.own_contact.is_none();
+        let lacks_dialog = self.own_invite.is_some() && self.early_dialog.is_none();
+        (lacks_contact || lacks_dialog) && response.get("contact").is_some()
+    }
+
+    pub(crate) fn on_provisional(&mut self, response: &Message) {
+        if !self.learns_from(response) {
+            return;
         }
-        true
+        if self.invite.is_some() {
+            let contact = response.get("contact");
+            self.own_contact = contact.map(|it| crate::address::uri(it).into());
+        } else {
+            self.early_dialog = Some(response.with_only(&DIALOG_HEADERS).text().into());
+        }
     }
 
     /// The callee's 200 as it would be, but for its SDP.

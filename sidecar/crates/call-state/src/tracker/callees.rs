@@ -119,14 +119,7 @@ impl Tracker {
         // A caller whose phones have all lost their connections would find nobody to ring. A queue keeps trying by itself.
         let is_away = |leg: &Leg| leg.connection.is_some_and(|it| !it.is_trunk);
         let linkedid = |leg: &Leg| leg.ringing_channel().map(|it| it.linkedid.clone());
-        let queued = legs().filter_map(|leg| match leg.ringing_channel() {
-            Some(channel) => channel.queue().map(|_| channel.linkedid.clone()),
-            None => leg
-                .application
-                .as_ref()?
-                .queue()
-                .and(leg.snapshot.as_ref().map(|it| it.linkedid.clone())),
-        });
+        let queued = legs().filter_map(Leg::linkedid_in_queue).map(Box::from);
         let reached = callees().filter(|leg| !is_away(leg)).filter_map(linkedid);
         let can_go_on: BTreeSet<_> = reached.chain(queued).collect();
         for mut leg in callees().cloned() {

@@ -95,6 +95,8 @@ pub(super) struct Callers {
     /// In the order of their replays.
     pending: Vec<Caller>,
     review_at: Option<BootTime>,
+    /// At the last review.
+    were_conversations_back: bool,
     queued_at: BootTime,
     /// The queue and the priority of each replayed caller who has not entered it again, by Call-ID.
     places: BTreeMap<Box<str>, (Box<str>, i32)>,
@@ -205,8 +207,9 @@ impl Tracker {
             .map(|at| at.after(SETTLE_TIME));
         let may_begin = back_at.is_some_and(|at| at <= now);
         let is_due = self.callers.review_at.is_some_and(|at| at <= now);
-        if !self.callers.is_empty() && (is_due || may_begin != self.were_conversations_back) {
-            self.were_conversations_back = may_begin;
+        if !self.callers.is_empty() && (is_due || may_begin != self.callers.were_conversations_back)
+        {
+            self.callers.were_conversations_back = may_begin;
             self.review_callers(now, may_begin);
         }
         if let Some(at) = back_at.filter(|at| *at > now && !self.callers.is_empty()) {

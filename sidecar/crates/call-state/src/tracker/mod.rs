@@ -215,8 +215,6 @@ pub struct Tracker {
     transfers: DelayedRefers,
     callees: Callees,
     callers: Callers,
-    /// At the last review of those callers.
-    were_conversations_back: bool,
     /// When the active's PBX was last known to have its ringing calls.
     confirmed_at: BootTime,
     replacements: Replacements,
@@ -880,10 +878,7 @@ impl Tracker {
         let (mut calls, mut subscriptions) = (Vec::new(), Vec::new());
         for name in names {
             let leg = self.store.get(&name);
-            let queue_call = leg.and_then(|leg| match leg.ringing_channel() {
-                Some(channel) => channel.queue_call.as_ref(),
-                None => leg.snapshot.as_ref()?.queue_call.as_ref(),
-            });
+            let queue_call = leg.and_then(Leg::queue_call);
             let end = queue_call.map(|call| call.end(self.store.clock(), true));
             self.steps.extend(end.map(Step::WriteQueueLog));
             match leg.filter(|leg| !leg.is_udp) {
