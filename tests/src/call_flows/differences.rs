@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use super::exemptions;
 use super::flow::Flow;
 use super::records::{CallRecord, Parties, Records};
+use super::step::Phone;
 
 /// What the records are compared by.
 #[derive(Clone, Copy, Debug)]
@@ -28,9 +29,13 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
             || exemptions::is_queue_call_of_transferee(control, killed)
     });
     exemptions::drop_old_entries_of_unanswered_callers(flow, &mut queue_calls[1]);
-    let mut recordings = unmatched(both.map(recordings), PartialEq::eq);
+    let recordings = unmatched(both.map(recordings), PartialEq::eq);
+    let mut recordings = unmatched(recordings, |(name, control), (other, killed)| {
+        name == other && exemptions::may_lack_voices(flow, name) && killed.is_subset(control)
+    });
+    recordings[0].retain(|(name, _)| !exemptions::may_lack_voices(flow, name));
     for side in &mut recordings {
-        side.retain(|name| {
+        side.retain(|(name, _)| {
             !exemptions::is_recording_of_left_queue(flow, name)
                 && !exemptions::is_voice_of_member_behind_local_channel(flow, name)
         });
@@ -45,6 +50,9 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
             || exemptions::is_handler_with_variable_of_phone(flow, control, killed)
     });
     hangups[0].retain(|line| !exemptions::is_h_of_local_channel(line));
+    if exemptions::transfers_phone_for_local_channel(flow) {
+        hangups[1].retain(|line| !line.starts_with("h-PJSIP "));
+    }
     let mut unmatched_calls = unmatched_calls(flow, both, kill);
     if exemptions::has_call_that_ends_in_gap(flow) {
         (hangups[0], unmatched_calls[0], queue_calls) = Default::default();
@@ -108,7 +116,10 @@ fn unmatched_calls<'a>(
         !due.iter()
             .any(|due| exemptions::has_dst_of_later_transfer(flow, due, written))
     });
-    unknown.retain(|written| !exemptions::has_dst_of_called_phone(flow, written));
+    unknown.retain(|written| {
+        !exemptions::has_dst_of_called_phone(flow, written)
+            && !exemptions::is_record_of_transferred_phone(flow, written)
+    });
     unknown.retain(|written| {
         !control
             .calls
@@ -155,6 +166,15 @@ fn queue_calls(records: &Records) -> Vec<Vec<String>> {
     calls
         .iter_mut()
         .for_each(exemptions::drop_second_enterqueue);
+    // Also without a kill, Asterisk may log an attended transfer under the ID of the channel that has taken the caller's place.
+    let is_lone = |call: &mut Vec<String>| matches!(&call[..], [only] if only.starts_with("ATTENDEDTRANSFER "));
+    for lone in Vec::from_iter(calls.extract_if(.., is_lone)) {
+        let connect = lone[0].replacen("ATTENDEDTRANSFER", "CONNECT", 1);
+        match calls.iter_mut().find(|it| it.last() == Some(&connect)) {
+            Some(call) => call.extend(lone),
+            None => calls.push(lone),
+        }
+    }
     calls
 }
 
@@ -172,7 +192,7 @@ fn is_same_queue_call(one: &[String], other: &[String]) -> bool {
 }
 
 /// The recordings with a voice after the kill, without the unique ID in their names.
-fn recordings(records: &Records) -> Vec<String> {
+fn recordings(records: &Records) -> Vec<(String, BTreeSet<Phone>)> {
     let with_voices = records
         .recordings
         .iter()
@@ -180,9 +200,12 @@ fn recordings(records: &Records) -> Vec<String> {
     let described = with_voices.map(|(file, voices)| {
         let first = exemptions::recording_goes_on_in_second_file(file);
         if first.is_some_and(|first| !records.recordings.contains_key(&first)) {
-            return format!("{file} without its first part");
+            return (format!("{file} without its first part"), voices.clone());
         }
-        format!("{} {voices:?}", file.split('_').next().unwrap_or(file))
+        (
+            file.split('_').next().unwrap_or(file).to_owned(),
+            voices.clone(),
+        )
     });
     described.collect()
 }

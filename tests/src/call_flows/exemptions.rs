@@ -3,7 +3,9 @@
 use super::flow::Flow;
 use super::model::{Model, PhoneState};
 use super::records::{CallRecord, Parties};
-use super::step::{Entry, PHONES, Phone, Route, Step, Target, Transport};
+use super::step::{AGENTS, Entry, PHONES, Phone, Route, Step, Target, Transport};
+
+const AGENT_BEHIND_LOCAL: Phone = AGENTS[1];
 
 /// A phone that is picked up in the gap is released and rung again, unless its caller's own channel has dialled it.
 pub(super) fn answer_in_gap_is_released(at_kill: &Model, phone: Phone) -> bool {
@@ -174,13 +176,14 @@ fn is_target_of_later_transfer(flow: &Flow, written: &Parties) -> bool {
 }
 
 /// A caller who reached a queue behind Local channels and transfers the agent away ends the queue call, which lasts longer without the kill.
-/// So its last line in `queue_log` may be another or missing.
+/// So its last line in `queue_log` may be another or missing. The same holds for a transfer of or by a member that is a Local channel.
 pub(super) fn is_queue_call_with_other_end(
     flow: &Flow,
     control: &[String],
     killed: &[String],
 ) -> bool {
-    let queues = queues_left_by_transfer(flow.before.iter().chain(&flow.after));
+    let mut queues = queues_left_by_transfer(flow.before.iter().chain(&flow.after));
+    queues.extend(has_transfer(flow.steps()).then(|| format!("40{AGENT_BEHIND_LOCAL}")));
     let is_left = |enter: &String| {
         queues
             .iter()
@@ -199,11 +202,50 @@ pub(super) fn is_recording_of_left_queue(flow: &Flow, name: &str) -> bool {
         .any(|queue| name.starts_with(&format!("queue-{queue}-")))
 }
 
-/// Such a transfer before the kill may leave two called phones with each other, and neither has an extension. Then `dst` is `s`, and in the
+/// A recording that ran on a Local channel goes on with a phone's channel, and ends or pauses with that one after a transfer. So may one whose party hands its
+/// partner on by an attended transfer. It then lacks voices, and never has further ones.
+pub(super) fn may_lack_voices(flow: &Flow, name: &str) -> bool {
+    let is_of_local_channel = name.starts_with("followme-")
+        || (name.starts_with("queue-") && has_local_channels(&flow.before));
+    let is_attended = |it: &Step| {
+        matches!(
+            it,
+            Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
+        )
+    };
+    (is_of_local_channel && has_transfer(flow.steps())) || flow.steps().any(is_attended)
+}
+
+/// A transfer after the kill sends the phone's channel where it would have sent a Local channel. That one has its own variables, `h` and records.
+pub(super) fn transfers_phone_for_local_channel(flow: &Flow) -> bool {
+    has_local_channels(&flow.before) && has_transfer(flow.after.iter())
+}
+
+/// The record of that phone, for the target of the transfer or for the number behind that.
+pub(super) fn is_record_of_transferred_phone(flow: &Flow, written: &Parties) -> bool {
+    let numbers = flow.after.iter().flat_map(|step| match *step {
+        Step::BlindTransfer(_, to @ (Target::Queue(_, entry) | Target::Conference(_, entry))) => {
+            vec![to.number(), to.number() - entry as u16]
+        }
+        Step::BlindTransfer(_, to) => vec![to.number()],
+        _ => Vec::new(),
+    });
+    transfers_phone_for_local_channel(flow)
+        && numbers.map(|it| it.to_string()).any(|it| it == written.dst)
+}
+
+/// A called phone that is parked by the lot's own extension has run no dialplan. And a transfer as above, before the kill, may leave two called phones with each other, of which neither has an extension. Then `dst` is `s`, and in the
 /// takeover's record the user of the phone's Contact, which baresip makes of its number and an address.
 pub(super) fn has_dst_of_called_phone(flow: &Flow, written: &Parties) -> bool {
-    !queues_left_by_transfer(flow.before.iter()).is_empty()
-        && (written.dst == "s" || written.dst.starts_with(&format!("{}-0x", written.src)))
+    let parks = |it: &Step| {
+        matches!(
+            it,
+            Step::BlindTransfer(_, Target::ParkingExtension)
+                | Step::Consult(_, Target::ParkingExtension)
+        )
+    };
+    (!queues_left_by_transfer(flow.before.iter()).is_empty() || flow.before.iter().any(parks))
+        && (written.dst == "s" || written.dst.get(3..6) == Some("-0x"))
 }
 
 /// The hangup handler of that queue's Local channel then runs on a phone of another call, and reads that phone's `FIRST_NUMBER`.
@@ -237,6 +279,7 @@ pub(super) fn has_mixed_variables(flow: &Flow) -> bool {
         .iter()
         .any(|it| matches!(it, Step::Dial(_, Target::Unpark)));
     is_handed_to_conference(flow)
+        || transfers_phone_for_local_channel(flow)
         || (has_unpark && !queues_left_by_transfer(flow.before.iter()).is_empty())
 }
 
@@ -251,7 +294,7 @@ pub(super) fn is_voice_of_member_behind_local_channel(flow: &Flow, recording: &s
     flow.before.iter().any(is_sent_there) && !recording.ends_with("without its first part")
 }
 
-/// If the consulted conference was behind Local channels, the transferee's phone goes on showing the transferer. The generator puts no kill at such a moment.
+/// If the consulted conference or queue was behind Local channels, the transferee's phone goes on showing the transferer. The generator puts no kill at such a moment.
 pub(super) fn transferee_keeps_its_display(steps: &[Step]) -> bool {
     let mut since_transfer = steps.iter().rev().take_while(|it| {
         !matches!(
@@ -259,7 +302,43 @@ pub(super) fn transferee_keeps_its_display(steps: &[Step]) -> bool {
             Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
         )
     });
-    since_transfer.any(|it| matches!(it, Step::Consult(_, Target::Conference(_, Entry::Local))))
+    since_transfer.any(|it| {
+        matches!(
+            it,
+            Step::Consult(
+                _,
+                Target::Conference(_, Entry::Local) | Target::Queue(_, Entry::Local)
+            )
+        )
+    })
+}
+
+fn has_transfer<'a>(mut steps: impl Iterator<Item = &'a Step>) -> bool {
+    steps.any(|it| {
+        matches!(
+            it,
+            Step::BlindTransfer(..) | Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
+        )
+    })
+}
+
+/// Whether these steps make Local channels that stay.
+fn has_local_channels(steps: &[Step]) -> bool {
+    let mut targets = steps.iter().filter_map(|step| match *step {
+        Step::Dial(_, to) | Step::Consult(_, to) | Step::BlindTransfer(_, to) => Some(to),
+        _ => None,
+    });
+    targets.any(|it| {
+        matches!(
+            it,
+            Target::Extension(_, Route::FollowMe)
+                | Target::RingGroup(..)
+                | Target::Queue(_, Entry::Local)
+                | Target::Conference(_, Entry::Local)
+                | Target::Queue(AGENT_BEHIND_LOCAL, _)
+                | Target::FreeQueue(AGENT_BEHIND_LOCAL)
+        )
+    })
 }
 
 fn queues_left_by_transfer<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {

@@ -102,6 +102,10 @@ impl Flow {
         }
     }
 
+    pub(super) fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.before.iter().chain(&self.after)
+    }
+
     /// The step that is taken while no Asterisk answers.
     pub(super) fn step_in_gap(&self) -> Option<Step> {
         self.after.first().copied().filter(|_| self.acts_in_gap)

@@ -2,7 +2,7 @@
 //! hears whom, the identities that phones are told, recordings, call records, `queue_log` and hangup handlers, and must leave no channel and no leg.
 //! `exemptions.rs` has the differences that the manual states.
 //!
-//! `PBX_SEED=7` runs that seed instead of a test's own, and `PBX_SEED=7-20` those. `PBX_NO_KILL=1` compares the control with a second control, which checks a change of the
+//! `PBX_SEED=7` runs that seed instead of a test's own, and `PBX_SEED=7-20,31` those. `PBX_NO_KILL=1` compares the control with a second control, which checks a change of the
 //! generator or the dialplan.
 
 use std::env;
@@ -27,15 +27,22 @@ pub use flow::Flow;
 pub use step::{Entry, Phone, Role, Route, Step, Target, Transport};
 
 /// Generates the flows of these seeds, or of those in `PBX_SEED`.
-pub fn generate(seeds: Range<u64>) -> Result<Vec<Flow>> {
-    Ok(match env::var("PBX_SEED") {
-        Ok(text) => {
-            let (first, last) = text.split_once('-').unwrap_or((&text, &text));
-            let [first, last] = [first, last].map(|it| it.parse().context("read PBX_SEED"));
-            (first?..=last?).map(Flow::generate).collect()
-        }
-        Err(_) => seeds.map(Flow::generate).collect(),
-    })
+pub fn generate(own: Range<u64>) -> Result<Vec<Flow>> {
+    Ok(seeds(own)?.into_iter().map(Flow::generate).collect())
+}
+
+/// Those in `PBX_SEED`, or else a test's `own`.
+pub fn seeds(own: Range<u64>) -> Result<Vec<u64>> {
+    let Ok(text) = env::var("PBX_SEED") else {
+        return Ok(own.collect());
+    };
+    let mut seeds = Vec::new();
+    for part in text.split(',') {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let [first, last] = [first, last].map(|it| it.parse::<u64>().context("read PBX_SEED"));
+        seeds.extend(first?..=last?);
+    }
+    Ok(seeds)
 }
 
 /// Runs the flows one after the other. The error has each flow that differs from its control, and the difference. `name` (at most 7 bytes) must be
