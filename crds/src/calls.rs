@@ -18,7 +18,8 @@ const DEFAULT_RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[x_kube(
-    validation = Rule::new("!has(self.reconnectTimeout) || (duration(self.reconnectTimeout) >= duration('1s') && duration(self.reconnectTimeout) <= duration('5m'))").message("reconnectTimeout is not between 1s and 5m: correct it, or leave it out")
+    validation = Rule::new("!has(self.reconnectTimeout) || (duration(self.reconnectTimeout) >= duration('1s') && duration(self.reconnectTimeout) <= duration('5m'))").message("reconnectTimeout is not between 1s and 5m: correct it, or leave it out"),
+    validation = Rule::new("self.recover || !has(self.applications) || size(self.applications) == 0").message("applications needs the recovery of calls: set recover to true, or leave it out")
 )]
 pub struct CallsSpec {
     /// Answered calls go on through the new active, after a tenth of a second: conversations, and callers in queues, conferences, parking
@@ -40,7 +41,7 @@ pub struct CallsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[A-Za-z0-9_.-]{1,79}$"))]
     pub gosub_context: Option<String>,
-    /// How long a call waits for a phone over TCP, TLS or websocket to connect again (1s to 5m). Default: 30s.
+    /// How long a call waits for a phone over TCP, TLS or websocket, or for the program of an ARI application, to connect again (1s to 5m). Default: 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reconnect_timeout: Option<ShortDuration>,
     /// A dialplan context whose extension `s` runs by Gosub for the party that waits meanwhile, to play an announcement or music. Without it,
@@ -52,6 +53,24 @@ pub struct CallsSpec {
     /// ends. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ring_again: bool,
+    /// The ARI applications that keep their calls through a failover. Their programs have to use `doors.ari`, and to connect again when their
+    /// websocket closes. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 64),
+        inner(length(max = 72), regex(pattern = r"^[A-Za-z0-9_.-]+$"))
+    )]
+    pub applications: Vec<String>,
+    /// A caller whom the dialplan has connected with a bot, by `AudioSocket()`, `Dial(AudioSocket/…)` or `Dial(WebSocket/…)`, is connected
+    /// with it again. The bot gets a new connection. With false that caller goes to the fallback context. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reconnect_bots: bool,
+}
+
+/// Whether `calls.applications` may have this name. Asterisk makes a context of at most 79 bytes from it.
+pub fn is_application_name(name: &str) -> bool {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "_.-".contains(it);
+    (1..=72).contains(&name.len()) && name.chars().all(is_plain)
 }
 
 impl CallsSpec {
@@ -66,6 +85,16 @@ impl CallsSpec {
             .map_or(DEFAULT_RECONNECT_TIMEOUT, ShortDuration::get)
     }
 
+    /// Whether `excludeVariables` has this variable.
+    pub fn excludes(&self, variable: &str) -> bool {
+        let name = variable.trim_start_matches('_');
+        let matches = |pattern: &String| match pattern.strip_suffix('*') {
+            Some(start) => name.starts_with(start),
+            None => name == pattern,
+        };
+        self.exclude_variables.iter().any(matches)
+    }
+
     /// The dialplan contexts that are named, each with its field.
     pub fn contexts(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let fields = [
@@ -78,8 +107,8 @@ impl CallsSpec {
     }
 }
 
-/// Models that are named in [`CallOutcomes`].
-const MAX_MODELS: usize = 3;
+/// Limit on each list of [`CallOutcomes`].
+const MAX_NAMES: usize = 3;
 
 /// What a change of the active has done to calls, besides the answered ones that went on or ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -94,13 +123,33 @@ pub struct CallOutcomes {
     /// Up to three of their models, as their User-Agent names them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub one_way_models: Vec<String>,
+    /// Calls of `calls.applications` that were recovered without their applications, since they had used what cannot be restored.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub unrestored: u32,
+    /// Up to three of those requests, or kinds of channels.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unrestored_requests: Vec<String>,
+    /// Parties in those applications whose program did not connect again in time.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub without_program: u32,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks in this way")]
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl CallOutcomes {
     /// Counts a party who is not heard.
     pub fn add_one_way(&mut self, model: Option<&str>) {
         self.one_way += 1;
-        self.add_model(model);
+        add_name(&mut self.one_way_models, model);
+    }
+
+    /// Counts a call that has left its ARI application for this request.
+    pub fn add_unrestored(&mut self, request: &str) {
+        self.unrestored += 1;
+        add_name(&mut self.unrestored_requests, Some(request));
     }
 
     /// Takes over a later state of the same change. The counts only grow.
@@ -108,15 +157,18 @@ impl CallOutcomes {
         self.unanswered_recovered = self.unanswered_recovered.max(other.unanswered_recovered);
         self.unanswered_lost = self.unanswered_lost.max(other.unanswered_lost);
         self.one_way = self.one_way.max(other.one_way);
+        self.unrestored = self.unrestored.max(other.unrestored);
+        self.without_program = self.without_program.max(other.without_program);
         for model in &other.one_way_models {
-            self.add_model(Some(model));
+            add_name(&mut self.one_way_models, Some(model));
+        }
+        for request in &other.unrestored_requests {
+            add_name(&mut self.unrestored_requests, Some(request));
         }
     }
+}
 
-    fn add_model(&mut self, model: Option<&str>) {
-        let models = &mut self.one_way_models;
-        let new =
-            model.filter(|it| models.len() < MAX_MODELS && models.iter().all(|known| known != it));
-        models.extend(new.map(Into::into));
-    }
+fn add_name(names: &mut Vec<String>, name: Option<&str>) {
+    let new = name.filter(|it| names.len() < MAX_NAMES && names.iter().all(|known| known != it));
+    names.extend(new.map(Into::into));
 }

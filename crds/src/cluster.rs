@@ -47,6 +47,7 @@ use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, Switcho
     validation = Rule::new("(has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))").message("the strategy Move takes calls along by calls.recover: set that to true (it needs network.mode Host), or choose another strategy"),
     validation = Rule::new("self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)").message("with network.mode Host the sidecar must know Asterisk's user: set asterisk.podSecurityContext.runAsUser"),
     validation = Rule::new("!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != 'Move' || (has(self.spec.calls) && self.spec.calls.recover)").message("rollout.strategy Move takes calls along by calls.recover: set that to true, or choose another strategy"),
+    validation = Rule::new("!has(self.spec.calls) || !has(self.spec.calls.applications) || size(self.spec.calls.applications) == 0 || (has(self.spec.doors) && ((has(self.spec.doors.ari) && self.spec.doors.ari.enabled) || (has(self.spec.doors.webrtc) && self.spec.doors.webrtc.enabled && has(self.spec.doors.webrtc.paths))))").message("calls.applications needs programs that connect through the sidecar: set doors.ari.enabled"),
     printcolumn(name = "Active", type_ = "string", json_path = ".status.active", description = "The node that serves"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.ready", description = "Standbys that could take over, of those configured"),
     printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.epoch", description = "Grows with every promotion"),
@@ -107,7 +108,7 @@ pub struct PbxClusterSpec {
     /// pbxha.dev/accept-data-loss is `hibernate`. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hibernate: bool,
-    /// Interfaces for other programs: status, events and actions, AMI, WebRTC phones.
+    /// Interfaces for other programs: status, events and actions, AMI, ARI, WebRTC phones.
     #[serde(default)]
     pub doors: DoorsSpec,
 }

@@ -16,7 +16,11 @@ use serde::{Deserialize, Serialize};
     validation = Rule::new("!has(self.ami) || !has(self.ami.tlsPort) || has(self.tlsSecret)")
         .message("ami.tlsPort needs a certificate: set tlsSecret, or remove ami.tlsPort"),
     validation = Rule::new("!has(self.webrtc) || !has(self.webrtc.tlsPort) || has(self.tlsSecret)")
-        .message("webrtc.tlsPort needs a certificate: set tlsSecret, or remove webrtc.tlsPort")
+        .message("webrtc.tlsPort needs a certificate: set tlsSecret, or remove webrtc.tlsPort"),
+    validation = Rule::new("!has(self.ari) || !has(self.ari.tlsPort) || has(self.tlsSecret)")
+        .message("ari.tlsPort needs a certificate: set tlsSecret, or remove ari.tlsPort"),
+    validation = Rule::new("!has(self.ari) || !has(self.webrtc) || !self.ari.enabled || !self.webrtc.enabled || (self.ari.port != self.webrtc.port && (!has(self.ari.tlsPort) || !has(self.webrtc.tlsPort) || self.ari.tlsPort != self.webrtc.tlsPort))")
+        .message("ari and webrtc have the same port: choose another for one of them, such as ari.port 8090")
 )]
 pub struct DoorsSpec {
     /// Name of a Secret with the entry `token`. Clients have to show it for actions, and SysAdm's clients for everything. Read again when it
@@ -49,6 +53,9 @@ pub struct DoorsSpec {
     /// WebRTC phones: SIP over websocket, at /ws of ports of its own.
     #[serde(default)]
     pub webrtc: WebrtcDoorSpec,
+    /// ARI: the REST interface of the active's Asterisk, for the users of ari.conf.
+    #[serde(default, skip_serializing_if = "AriDoorSpec::is_default")]
+    pub ari: AriDoorSpec,
 }
 
 /// HTTP.
@@ -184,7 +191,7 @@ pub struct WebrtcDoorSpec {
     #[serde(default)]
     pub enabled: bool,
     /// TCP port for ws://. Default: 8088.
-    #[serde(default = "default_webrtc_port")]
+    #[serde(default = "default_asterisk_http_port")]
     #[schemars(range(min = 1024, max = 65535))]
     pub port: u16,
     /// A port for wss://, the only kind that a page from https:// may use. Default: none.
@@ -204,13 +211,50 @@ impl Default for WebrtcDoorSpec {
     fn default() -> Self {
         Self {
             enabled: false,
-            port: default_webrtc_port(),
+            port: default_asterisk_http_port(),
             tls_port: None,
             paths: Vec::new(),
         }
     }
 }
 
-fn default_webrtc_port() -> u16 {
+/// ARI.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("!has(self.tlsPort) || self.tlsPort != self.port")
+        .message("ari.port and ari.tlsPort are the same: choose another port for one of them")
+)]
+pub struct AriDoorSpec {
+    /// Whether programs can connect. Default: false.
+    #[serde(default)]
+    pub enabled: bool,
+    /// TCP port for http:// and ws://. Default: 8088.
+    #[serde(default = "default_asterisk_http_port")]
+    #[schemars(range(min = 1024, max = 65535))]
+    pub port: u16,
+    /// A port for https:// and wss://. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1024, max = 65535))]
+    pub tls_port: Option<u16>,
+}
+
+impl AriDoorSpec {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Default for AriDoorSpec {
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            port: default_asterisk_http_port(),
+            tls_port: None,
+        }
+    }
+}
+
+fn default_asterisk_http_port() -> u16 {
     8088
 }

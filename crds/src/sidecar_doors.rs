@@ -35,6 +35,17 @@ pub struct DoorsConfig {
     /// WebRTC phones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webrtc: Option<WebrtcDoor>,
+    /// ARI.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ari: Option<AriDoor>,
+}
+
+impl DoorsConfig {
+    /// Whether ARI is served: by its own door, or as a path of `webrtc`.
+    pub fn has_ari(&self) -> bool {
+        let mut paths = self.webrtc.iter().flat_map(|it| &it.paths);
+        self.ari.is_some() || paths.any(|it| it.ends_with("/ari"))
+    }
 }
 
 /// PEM files.
@@ -158,4 +169,16 @@ pub struct WebrtcDoor {
     /// Further paths of Asterisk's HTTP server that are served there, each with all below it, such as `/ari`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
+}
+
+/// ARI, at `/ari`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct AriDoor {
+    /// Where it listens for `http://` and `ws://`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listen: Option<SocketAddr>,
+    /// Where it listens for `https://` and `wss://`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_listen: Option<SocketAddr>,
 }

@@ -186,6 +186,7 @@ impl Move<'_> {
         for warning in missing_data(forecast)
             .into_iter()
             .chain(poor_health(cluster, forecast))
+            .chain(lost_to_programs(forecast))
         {
             terminal::warn_or_ask(options, &warning)?;
         }
@@ -426,11 +427,21 @@ fn describe(forecast: &Forecast) -> String {
     if forecast.calls.is_empty() {
         text.push_str("  There are no calls.\n");
     }
-    if let Some(warning) = missing_data(forecast) {
+    for warning in missing_data(forecast)
+        .into_iter()
+        .chain(lost_to_programs(forecast))
+    {
         let _ = writeln!(text, "{warning}.");
     }
     if let Some(objection) = &forecast.objection {
         let _ = writeln!(text, "It would be refused: {objection}.");
     }
     text
+}
+
+fn lost_to_programs(forecast: &Forecast) -> Option<String> {
+    let calls = counted(forecast.lost_to_programs?.into(), "call");
+    Some(format!(
+        "ARI programs would lose control of {calls}: choose WhenIdle, or Move with their applications in calls.applications"
+    ))
 }

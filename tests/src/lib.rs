@@ -5,6 +5,7 @@
 //! Tests build and install nothing: see [`programs`] and [`prerequisites`]. Everything here blocks; an async test calls it through `spawn_blocking`.
 
 pub mod ami;
+pub mod ari;
 pub mod asterisk_chroot;
 pub mod bare_hosts;
 pub mod browser;

@@ -37,6 +37,7 @@ pub fn install() -> Result<()> {
     clients::jssip()?;
     clients::sip_js()?;
     clients::pjsip_phone()?;
+    clients::asyncari()?;
     clients::debian("fail2ban")?;
     crate::release_folder::Registry::program()?;
     clients::debian("prometheus")?;

@@ -1,6 +1,7 @@
 //! Measures, from each phone's view, how answered calls survive an Asterisk crash or a switchover on bare hosts.
 
 use std::collections::VecDeque;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -10,7 +11,8 @@ use anyhow::{Context, Result, ensure};
 use pbx_crds::calls::CallsSpec;
 use rustix::process::Signal;
 
-use crate::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
+use crate::ari::{self, Client, Program, subject};
+use crate::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section};
 use crate::call::Call;
 use crate::call_capture::CallCapture;
 use crate::clock::Moment;
@@ -38,7 +40,7 @@ const AUDIO_CHECK_TIME: Duration = Duration::from_millis(500);
 /// The most two-party calls at a time.
 const MAX_PAIRS: u16 = 100;
 /// `dial7` has Asterisk place seven calls between two legs of the phone.
-const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\nexten => 102,1,Dial(PJSIP/102,5)\n\
+const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\nexten => 102,1,Dial(PJSIP/102,5)\nexten => 600,1,Stasis(desk,caller)\n\
     exten => _dialZ!,1,Originate(PJSIP/100,exten,default,500,1,30,a)\n same => n,Goto(dial$[${EXTEN:4}-1],1)\n\
     exten => dial0,1,Answer()\n same => n,Echo()\n";
 
@@ -123,16 +125,32 @@ pub struct Leftovers {
 impl Recovery {
     /// Starts the hosts and the phone; `name` has at most 8 bytes.
     pub fn start(name: &str, profile: Profile) -> Result<Self> {
+        Self::start_with(name, profile, false)
+    }
+
+    /// `has_application`: the extension 600 enters an ARI application that keeps its calls.
+    pub fn start_with(name: &str, profile: Profile, has_application: bool) -> Result<Self> {
         let hosts = BareHosts::start_with(BareSettings {
+            has_ari: has_application,
             clients: 2,
             has_vip: true,
             has_ami_hub: false,
             profile,
             calls: CallsSpec {
                 recover: true,
+                applications: Vec::from_iter(has_application.then(|| "desk".into())),
                 ..CallsSpec::default()
             },
             files: vec![
+                (
+                    "ari.conf".into(),
+                    if has_application {
+                        ari::CONFIGURATION
+                    } else {
+                        ""
+                    }
+                    .into(),
+                ),
                 (
                     "extensions.conf".into(),
                     [DIALPLAN, conversations::DIALPLAN].concat(),
@@ -279,6 +297,61 @@ impl Recovery {
             all,
             counted: counted.unwrap_or_default(),
         })
+    }
+
+    /// Like `many`, for calls that a program has bridged. Returns the time until the program's last channel is back in its bridge.
+    pub fn many_in_application(&self, count: usize) -> Result<Duration> {
+        let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
+        let (path, address) = self.caller();
+        let program = Program::start(Client::new(&path, VIP, ari::KEY), "desk", bridge_with_phone)?;
+        let calls = (0..count).map(|_| Call::begin(&path, address, PBX, "600"));
+        let calls = calls.collect::<Result<Vec<Call>>>()?;
+        self.wait_calls(count)?;
+        self.hosts.wait_calls_replicated(WAIT_TIMEOUT)?;
+        let killed_at = Instant::now();
+        self.hosts.kill_asterisk(active)?;
+        let (_, calls) = follow(calls, killed_at);
+        // The list waits for the hub.
+        let bridges = program.client.ask("GET bridges")?;
+        let took = killed_at.elapsed();
+        let bridges = bridges.as_array().into_iter().flatten();
+        let whole = bridges
+            .filter(|it| it["channels"].as_array().is_some_and(|it| it.len() == 2))
+            .count();
+        ensure!(
+            whole == count,
+            "{whole} calls of {count} are back in their bridges"
+        );
+        calls.into_iter().try_for_each(Call::hang_up)?;
+        self.wait_calls(0)?;
+        Ok(took)
+    }
+
+    /// The median time of a request at the door, and at Asterisk's own port; each on a new connection from the active's host.
+    pub fn request_times(&self) -> Result<[Duration; 2]> {
+        let active = self
+            .hosts
+            .host(self.hosts.wait_healthy(WAIT_TIMEOUT)?)
+            .path();
+        let clients = [ari::PORT, 15088].map(|port| {
+            Client::at(
+                &active,
+                SocketAddrV4::new(Ipv4Addr::LOCALHOST, port),
+                ari::KEY,
+            )
+        });
+        let mut times = [Vec::new(), Vec::new()];
+        for _ in 0..500 {
+            for (client, times) in clients.iter().zip(&mut times) {
+                let began = Instant::now();
+                client.ask("GET asterisk/ping")?;
+                times.push(began.elapsed());
+            }
+        }
+        Ok(times.map(|mut it| {
+            it.sort();
+            it[it.len() / 2]
+        }))
     }
 
     /// The time that an Asterisk needs to dial both legs of `count` calls without the relay. Like a successor, it has had no call before.
@@ -499,4 +572,27 @@ fn follow(calls: Vec<Call>, killed_at: Instant) -> (Vec<Duration>, Vec<Call>) {
         let moved = waiting.into_iter().map(thread::ScopedJoinHandle::join);
         moved.flatten().flatten().unzip()
     })
+}
+
+/// Answers each caller, and bridges it with the phone.
+fn bridge_with_phone(client: &Client, event: &serde_json::Value) {
+    let (id, first_argument) = (subject(event), event["args"][0].as_str());
+    let requests = match (event["type"].as_str(), first_argument) {
+        (Some("StasisStart"), Some("caller")) => vec![
+            format!("POST channels/{id}/answer"),
+            format!("POST bridges/of-{id}"),
+            format!("POST channels/for-{id}-?endpoint=PJSIP/100&app=desk&appArgs={id}"),
+        ],
+        (Some("StasisStart"), Some(caller)) => vec![format!(
+            "POST bridges/of-{caller}/addChannel?channel={caller},{id}"
+        )],
+        (Some("StasisEnd"), _) => vec![
+            format!("DELETE channels/for-{id}-"),
+            format!("DELETE bridges/of-{id}"),
+        ],
+        _ => Vec::new(),
+    };
+    for request in requests {
+        drop(client.send(&request));
+    }
 }

@@ -15,7 +15,7 @@ use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
-const FIGURES: [Definition; 34] = [
+const FIGURES: [Definition; 37] = [
     figure(
         "calls.one.back_ms",
         "one call, `kill -9` of the active's Asterisk → both phones have agreed to go on through the new one",
@@ -81,6 +81,24 @@ const FIGURES: [Definition; 34] = [
         "… the one divided by the other",
         "×",
         Goal::Median(1.3),
+    ),
+    figure(
+        "calls.ari.door_ms",
+        "an ARI request through the door and the hub: the time beyond that at Asterisk's own port",
+        "ms",
+        Goal::Median(1.0),
+    ),
+    figure(
+        "calls.ari.all_ms",
+        "100 calls that an ARI program has bridged, `kill -9`: until the last is back in its bridge",
+        "ms",
+        Goal::None,
+    ),
+    figure(
+        "calls.ari.ratio",
+        "… divided by the time for 100 plain calls",
+        "×",
+        Goal::Median(2.0),
     ),
     figure(
         "calls.audio.cut",
@@ -258,11 +276,12 @@ enum Run {
     Tls(usize, fn(&TlsOffice, usize) -> Result<Values>),
 }
 
-const GROUPS: [Group; 14] = [
+const GROUPS: [Group; 15] = [
     ("one", |asked| asked.runs, Run::Udp(single_call)),
     ("baresip", |asked| asked.runs / 2, Run::Udp(baresip)),
     ("linphone", |asked| asked.runs / 2, Run::Udp(linphone)),
     ("hundred", |asked| asked.hundreds, Run::Udp(hundred)),
+    ("ari", |asked| asked.hundreds, Run::Udp(ari)),
     (
         "audio",
         |asked| asked.hundreds,
@@ -289,7 +308,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         match *run {
             Run::Udp(measure) => {
                 // New hosts, since a sidecar waits up to 30 s before it restarts an Asterisk that has crashed repeatedly soon after starting.
-                let mut recovery = Recovery::start(HOSTS, profile)?;
+                let mut recovery = Recovery::start_with(HOSTS, profile, *name == "ari")?;
                 measured.repeat(&FIGURES, &prefix, runs, || measure(&mut recovery));
             }
             Run::Tls(phones, measure) => measured.repeat(&FIGURES, &prefix, runs, || {
@@ -341,6 +360,16 @@ fn hundred(recovery: &mut Recovery) -> Result<Values> {
         ("calls.hundred.all_ms", all),
         ("calls.hundred.direct_ms", direct),
         ("calls.hundred.ratio", all / direct),
+    ])
+}
+
+fn ari(recovery: &mut Recovery) -> Result<Values> {
+    let [door, direct] = recovery.request_times()?.map(ms);
+    let ([.., plain], all) = (many(recovery, 100)?, ms(recovery.many_in_application(100)?));
+    Ok(vec![
+        ("calls.ari.door_ms", door - direct),
+        ("calls.ari.all_ms", all),
+        ("calls.ari.ratio", all / plain),
     ])
 }
 

@@ -286,6 +286,8 @@ fn calls_in_words(record: &FailoverRecord) -> Option<String> {
         (outcomes.one_way, "one-way"),
         (outcomes.unanswered_recovered, "unanswered recovered"),
         (outcomes.unanswered_lost, "unanswered lost"),
+        (outcomes.unrestored, "without application"),
+        (outcomes.without_program, "without program"),
     ];
     let counts = counts.into_iter().filter(|(count, _)| *count > 0);
     let words: Vec<_> = counts
@@ -306,7 +308,7 @@ pub fn duration_in_words(duration: Duration) -> String {
     }
 }
 
-/// The sentences about unanswered calls and one-way audio, each after a blank.
+/// The sentences about unanswered calls, one-way audio and ARI applications, each after a blank.
 pub fn call_outcomes(record: &FailoverRecord) -> String {
     let outcomes = record.call_outcomes.clone().unwrap_or_default();
     let mut sentences = vec![String::new()];
@@ -325,6 +327,19 @@ pub fn call_outcomes(record: &FailoverRecord) -> String {
         };
         let phones = counted(outcomes.one_way.into(), "phone");
         sentences.push(format!("{phones} {models} could not be heard afterwards."));
+    }
+    if outcomes.unrestored > 0 {
+        let calls = counted(outcomes.unrestored.into(), "call");
+        let requests = outcomes.unrestored_requests.join("; ");
+        sentences.push(format!(
+            "ARI applications lost {calls} for what cannot be restored: {requests}."
+        ));
+    }
+    if outcomes.without_program > 0 {
+        let phones = counted(outcomes.without_program.into(), "phone");
+        sentences.push(format!(
+            "The ARI program of {phones} did not connect again in time."
+        ));
     }
     sentences.join(" ")
 }

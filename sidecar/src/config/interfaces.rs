@@ -1,5 +1,6 @@
 //! Validates the section `doors` of the file: each problem with its path and what to change. Pure.
 
+use pbx_crds::calls::is_application_name;
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_crds::sidecar_doors::WebrtcDoor;
 
@@ -9,7 +10,9 @@ pub fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
     let haast = doors.haast.as_ref().and_then(|interface| interface.listen);
     let ami = doors.ami.as_ref();
     let webrtc = doors.webrtc.as_ref();
+    let ari = doors.ari.as_ref();
     let tls = [
+        ("ari.tlsListen", ari.and_then(|it| it.tls_listen)),
         ("http.tlsListen", doors.http.tls_listen),
         ("haast.listen", haast),
         (
@@ -46,8 +49,10 @@ pub fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
     if let Some(interface) = webrtc {
         check_webrtc(interface, problems);
     }
+    check_ari(file, problems);
     let plain = [
         ("http", Some(file.http)),
+        ("doors.ari.listen", ari.and_then(|it| it.listen)),
         (
             "doors.droonga.listen",
             doors.droonga.as_ref().map(|interface| interface.listen),
@@ -74,6 +79,29 @@ pub fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
                 "{field}: {listen} is that of {other} already: choose another port"
             ));
         }
+    }
+}
+
+fn check_ari(file: &SidecarConfig, problems: &mut Vec<String>) {
+    let (doors, calls) = (&file.doors, &file.calls);
+    if doors
+        .ari
+        .as_ref()
+        .is_some_and(|it| it.listen.or(it.tls_listen).is_none())
+    {
+        problems.push("doors.ari.listen: missing: give listen or tlsListen".into());
+    }
+    if !calls.applications.is_empty() && !(calls.recover && doors.has_ari()) {
+        problems.push("calls.applications: needs the recovery of calls, and programs that connect through the sidecar: set calls.recover and doors.ari.listen".into());
+    }
+    for name in calls
+        .applications
+        .iter()
+        .filter(|it| !is_application_name(it))
+    {
+        problems.push(format!(
+            "calls.applications: {name:?} cannot be listed: give the application a name of up to 72 letters, digits and `_.-`"
+        ));
     }
 }
 
@@ -105,7 +133,8 @@ nodes: []
 heartbeat: {keyFile: /key}
 asterisk: {userDirs: []}
 http: '0.0.0.0:8081'
-doors: {http: {tlsListen: '0.0.0.0:8443'}, haast: {listen: '0.0.0.0:3002'}, droonga: {listen: '0.0.0.0:8081'}, ami: {}, webrtc: {paths: [/, /ari, ari/]}}
+calls: {applications: ['a,b']}
+doors: {http: {tlsListen: '0.0.0.0:8443'}, haast: {listen: '0.0.0.0:3002'}, droonga: {listen: '0.0.0.0:8081'}, ami: {}, ari: {}, webrtc: {paths: [/, /ari, ari/]}}
 ";
         let file = serde_yaml::from_str(text).unwrap();
         let mut problems = Vec::new();
@@ -117,6 +146,9 @@ doors: {http: {tlsListen: '0.0.0.0:8443'}, haast: {listen: '0.0.0.0:3002'}, droo
             "doors.haast.listen: needs a token",
             "doors.ami.usersFile: missing",
             "doors.ami.listen: missing",
+            "doors.ari.listen: missing",
+            "calls.applications: needs the recovery of calls",
+            "calls.applications: \"a,b\" cannot be listed",
             "doors.webrtc.listen: missing",
             "doors.webrtc.paths: \"/\" is no path",
             "doors.webrtc.paths: \"ari/\" is no path",

@@ -135,6 +135,7 @@ impl ValidatedConfig {
             asterisk: self.file.asterisk.clone(),
             replacements: pbx_asterisk::config::Replacements::of(&self.file),
             has_webrtc: self.file.doors.webrtc.is_some(),
+            has_ari: self.file.doors.ari.is_some(),
             recovers_calls: self.file.calls.recover,
             values: self.values.clone(),
             own_address: pbx_asterisk::config::OwnAddress::of(&self.file, &self.values),

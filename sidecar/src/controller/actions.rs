@@ -310,6 +310,7 @@ impl Controller {
         let missing = plan.successor.iter().flat_map(|it| &it.missing);
         let missing: Vec<String> = missing.map(|it| it.name.clone()).collect();
         Forecast {
+            lost_to_programs: None,
             from: self.context.config.node.clone(),
             to: question.to.clone().or(plan.successor.map(|it| it.name)),
             strategy: plan.strategy,

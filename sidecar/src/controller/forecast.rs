@@ -24,7 +24,16 @@ pub(super) fn reply_with_calls(
         "not yet answered, or not over SIP"
     };
     spawn_local(async move {
-        let answered = summary.await.by_kind;
+        let summary = summary.await;
+        let lost = match forecast.strategy {
+            SwitchoverStrategy::WhenIdle => 0,
+            SwitchoverStrategy::Drain => summary.in_stasis.count,
+            SwitchoverStrategy::Move | SwitchoverStrategy::Immediate => {
+                summary.in_stasis.unrestored
+            }
+        };
+        forecast.lost_to_programs = Some(lost).filter(|it| *it > 0);
+        let answered = summary.by_kind;
         let all = match booted {
             Some(booted) => drain::count(&booted.ami).await.unwrap_or_default(),
             None => 0,

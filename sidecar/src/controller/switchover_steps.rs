@@ -205,10 +205,12 @@ impl Controller {
         }
         if request.strategy == SwitchoverStrategy::Drain
             && plan.strategy != request.strategy
-            && calls.drain_splits_one
+            && (calls.drain_splits_one || calls.has_application)
         {
-            tracing::info!(strategy = ?plan.strategy, "Drain would split a call: the switchover takes another strategy");
+            tracing::info!(strategy = ?plan.strategy, "Drain would split a call, or take it from its ARI program: the switchover takes another strategy");
             self.switchover.change_strategy(now(), plan.strategy);
+        } else if request.strategy == SwitchoverStrategy::Drain && calls.has_application {
+            tracing::warn!("Drain takes calls from their ARI programs: choose Move or WhenIdle");
         }
         // A sync without a named successor waits only for the standbys that keep up.
         let has_all = request.to.is_some() || plan.successor.is_none_or(|it| it.missing.is_empty());

@@ -156,7 +156,9 @@ fn calls_of(summary: &CallSummary) -> Calls {
     let calls = || summary.by_kind.iter().filter(|calls| calls.count > 0);
     Calls {
         drain_splits_one: calls().any(|calls| calls.relayed == Relayed::Partly),
-        move_cuts_one: calls().any(|calls| !calls.is_recoverable),
+        has_application: summary.in_stasis.count > 0,
+        move_cuts_one: calls().any(|calls| !calls.is_recoverable)
+            || summary.in_stasis.unrestored > 0,
         ..Calls::default()
     }
 }

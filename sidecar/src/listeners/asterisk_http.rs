@@ -1,5 +1,5 @@
-//! The reverse proxy for WebRTC phones. Asterisk serves the same paths, including ARI, on all its HTTP listeners, so it stays on loopback. This proxy
-//! forwards only `/ws` and the paths that the user lists.
+//! The reverse proxy to Asterisk's HTTP server, for WebRTC phones and ARI programs. Asterisk serves the same paths on all its HTTP listeners, so it
+//! stays on loopback. Each door forwards only its own paths, and hands those of ARI to [`super::ari`].
 //!
 //! A phone stays connected only while this node is active. After a move this Asterisk answers no phones, and the phone's next connection reaches
 //! the new active.
@@ -29,6 +29,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::ari::AriDoor;
 use super::fd_limit;
 use crate::daemon::CoreView;
 
@@ -44,10 +45,10 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Why a request is not forwarded; the text is sent to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-enum Refusal {
+pub(super) enum Refusal {
     /// The path is not exposed.
     #[error(
-        "nothing is served at this path: phones connect to /ws, and doors.webrtc.paths lists what else of Asterisk is served here"
+        "nothing is served at this path: doors.ari serves /ari, and doors.webrtc serves /ws and what doors.webrtc.paths lists"
     )]
     Path,
     /// Another node serves.
@@ -75,19 +76,28 @@ impl IntoResponse for Refusal {
     }
 }
 
+/// What a door serves.
+#[derive(Clone)]
+pub enum Served {
+    /// [`WEBSOCKET_PATH`], and these paths with all below them.
+    Webrtc(Arc<[String]>),
+    Ari,
+}
+
 #[derive(Clone)]
 struct ProxyState {
     asterisk: SocketAddr,
-    paths: Arc<[String]>,
+    served: Served,
+    ari: Option<AriDoor>,
     is_active: watch::Receiver<bool>,
     permits: Arc<Semaphore>,
     on_dropped: OnDropped,
     websockets: Websockets,
 }
 
-/// Serves [`WEBSOCKET_PATH`] and `paths` while `core` says that this node is active.
+/// Serves while `core` says that this node is active.
 pub fn router(
-    paths: &[String],
+    (served, ari): (Served, AriDoor),
     core: watch::Receiver<CoreView>,
     on_dropped: OnDropped,
     websockets: Websockets,
@@ -98,7 +108,8 @@ pub fn router(
     let permits = MAX_WEB_CLIENTS.min(fd_limit::soft_limit() / 8);
     serve(ProxyState {
         asterisk: SocketAddr::from((Ipv4Addr::LOCALHOST, HTTP_PORT)),
-        paths: paths.into(),
+        served,
+        ari: Some(ari),
         is_active,
         permits: Arc::new(Semaphore::new(permits)),
         on_dropped,
@@ -138,14 +149,20 @@ async fn forward(
     from: IpAddr,
     mut request: Request,
 ) -> Result<Response, Refusal> {
-    if !is_served(request.uri().path(), &shared.paths) {
+    let path = request.uri().path();
+    let ari = shared.ari.filter(|it| it.serves(path));
+    let (is_served, crowd) = match &shared.served {
+        Served::Webrtc(paths) => (is_served(path, paths), "WebrtcCrowd"),
+        Served::Ari => (ari.is_some(), "AriCrowd"),
+    };
+    if !is_served {
         return Err(Refusal::Path);
     }
     if !shared.is_active.latest() {
         return Err(Refusal::NotActive);
     }
     let Ok(permit) = shared.permits.clone().try_acquire_owned() else {
-        shared.on_dropped.report("WebrtcCrowd");
+        shared.on_dropped.report(crowd);
         return Err(Refusal::TooManyClients);
     };
     let active_permit = ActivePermit {
@@ -156,26 +173,55 @@ async fn forward(
     // A client may send an absolute URI, as to a proxy.
     let target = request.uri().path_and_query().cloned();
     *request.uri_mut() = Uri::from(target.unwrap_or(PathAndQuery::from_static("/")));
-    let client = request.extensions_mut().remove::<OnUpgrade>();
-    let upstream = send_upstream(shared.asterisk, request, active_permit.clone());
-    let answered = tokio::time::timeout(ANSWER_TIMEOUT, upstream).await;
-    let (mut response, address) = answered
-        .map_err(|_| Refusal::NoAnswer)?
-        .inspect_err(|error| tracing::debug!(%error, "Asterisk's HTTP server does not answer"))
-        .map_err(|_| Refusal::NoAnswer)?;
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS
-        && let Some(client) = client
-    {
-        let asterisk = hyper::upgrade::on(&mut response);
-        tokio::spawn(tunnel(
-            client,
-            asterisk,
-            active_permit,
-            shared.websockets,
-            address,
-        ));
+    let upstream = Upstream {
+        asterisk: shared.asterisk,
+        active_permit,
+        websockets: shared.websockets,
+    };
+    match ari {
+        Some(ari) => ari.forward(upstream, request).await,
+        None => upstream.pass(request).await,
     }
-    Ok(response)
+}
+
+/// The way to Asterisk for one client.
+#[derive(Clone)]
+pub(super) struct Upstream {
+    asterisk: SocketAddr,
+    pub(super) active_permit: ActivePermit,
+    websockets: Websockets,
+}
+
+impl Upstream {
+    /// Forwards a request as it is, and the websocket that it may open.
+    pub(super) async fn pass(self, mut request: Request) -> Result<Response, Refusal> {
+        let client = request.extensions_mut().remove::<OnUpgrade>();
+        let answered = tokio::time::timeout(ANSWER_TIMEOUT, self.send(request)).await;
+        let (mut response, address) = answered
+            .ok()
+            .and_then(Result::ok)
+            .ok_or(Refusal::NoAnswer)?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS
+            && let Some(client) = client
+        {
+            let asterisk = hyper::upgrade::on(&mut response);
+            tokio::spawn(tunnel(
+                client,
+                asterisk,
+                self.active_permit,
+                self.websockets,
+                address,
+            ));
+        }
+        Ok(response)
+    }
+
+    /// Also returns the address at which Asterisk sees the request.
+    pub(super) async fn send(&self, request: Request) -> anyhow::Result<(Response, SocketAddr)> {
+        send_upstream(self.asterisk, request, self.active_permit.clone())
+            .await
+            .inspect_err(|error| tracing::debug!(%error, "Asterisk's HTTP server does not answer"))
+    }
 }
 
 /// Matches whole path segments: `/ari` allows `/ari/channels` but not `/arid`.
@@ -198,14 +244,14 @@ fn append_forwarded_for(headers: &mut HeaderMap, from: IpAddr) {
 
 /// A client's permit, valid for as long as this node is active.
 #[derive(Clone)]
-struct ActivePermit {
+pub(super) struct ActivePermit {
     is_active: watch::Receiver<bool>,
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl ActivePermit {
     /// Runs `exchange` until it ends or this node is no longer active.
-    async fn run_while_active(&mut self, exchange: impl Future<Output = ()>) {
+    pub(super) async fn run_while_active(&mut self, exchange: impl Future<Output = ()>) {
         tokio::select! {
             biased;
             _ = self.is_active.wait_for(|is_active| !is_active) => {}
@@ -300,5 +346,5 @@ async fn exchange(
 }
 
 #[cfg(test)]
-#[path = "webrtc_tests.rs"]
+#[path = "asterisk_http_tests.rs"]
 mod tests;

@@ -25,7 +25,8 @@ impl Fixture {
         let (active, is_active) = watch::channel(true);
         let shared = ProxyState {
             asterisk: asterisk.local_addr().unwrap(),
-            paths: ["/ari".to_owned()].into(),
+            served: Served::Webrtc(["/ari".to_owned()].into()),
+            ari: None,
             is_active,
             permits: Arc::new(Semaphore::new(permits)),
             on_dropped: OnDropped::new(|_| {}),

@@ -1,18 +1,20 @@
-//! The interfaces for clients: HTTP, AMI, WebRTC and the compatibility protocols.
+//! The interfaces for clients: HTTP, AMI, ARI, WebRTC and the compatibility protocols.
 //!
 //! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`route`] and [`actions`] (which node carries out a request), [`http`],
-//! [`ami_hub`], [`webrtc`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
+//! [`ami_hub`], [`asterisk_http`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
 
 mod actions;
 mod ami_hub;
+pub mod ari;
+mod asterisk_http;
 pub mod fd_limit;
 pub mod health_check;
 mod heartbeat;
 pub mod http;
 mod open;
+pub use open::on_dropped;
 mod route;
 pub mod view;
-mod webrtc;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -64,7 +66,7 @@ pub struct ListenerInputs {
 pub fn start(
     inputs: &ListenerInputs,
     view: watch::Receiver<Arc<View>>,
-    served: Served,
+    (served, ari): (Served, ari::AriDoor),
     streams: &mut PeerStreams,
 ) {
     let (requests, requests_rx) = mpsc::channel(REQUESTS);
@@ -78,5 +80,6 @@ pub fn start(
     let from_peers = streams.routes.subscribe(Service::Action);
     tokio::spawn(dispatcher.clone().serve_peers(from_peers));
     tokio::spawn(dispatcher.serve(requests_rx));
+    open::open_to_asterisk(inputs, &ari);
     open::open(inputs, &api, served, &mut streams.routes);
 }

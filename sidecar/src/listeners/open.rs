@@ -12,13 +12,15 @@ use pbx_compat::haast;
 use pbx_compat::heartbeat::peers;
 use pbx_compat::sysadm::{Hub, Sysadm};
 use pbx_crds::error_chain::chain;
-use pbx_crds::sidecar_doors::{DroongaDoor, HaastDoor, HeartbeatDoor, SysadmDoor, WebrtcDoor};
+use pbx_crds::sidecar_doors::{DroongaDoor, HaastDoor, HeartbeatDoor, SysadmDoor};
 use pbx_peer::stream::{Routes, Service};
 use pbx_support::metrics::count_reason;
 use tokio::net::TcpListener;
 
+use super::ari::AriDoor;
+use super::asterisk_http::{self, Served};
 use super::http::Transport;
-use super::{ListenerInputs, ami_hub, heartbeat, http, webrtc};
+use super::{ListenerInputs, ami_hub, heartbeat, http};
 use crate::tcp_listener;
 
 /// Opens the listeners; those that also serve peers subscribe to `routes`.
@@ -54,9 +56,6 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, served: super::Served, ro
     }
     if let Some(interface) = &doors.heartbeat {
         open_heartbeat(inputs, api, routes, interface);
-    }
-    if let Some(interface) = &doors.webrtc {
-        open_webrtc(inputs, interface);
     }
     let ami = ami_hub::open(inputs, api, routes);
     open_http(
@@ -144,7 +143,7 @@ fn open_heartbeat(
     tokio::spawn(relay);
 }
 
-pub(super) fn on_dropped(inputs: &ListenerInputs) -> OnDropped {
+pub fn on_dropped(inputs: &ListenerInputs) -> OnDropped {
     let dropped = inputs.metrics.clients_dropped.clone();
     OnDropped::new(move |reason| count_reason(&dropped, reason))
 }
@@ -232,7 +231,7 @@ fn open_http(
                 inputs.report.clone(),
             ))
         });
-    serve_http(inputs, ["HTTP", "HTTPS"], listen, plain, &router);
+    serve_http(inputs, ["HTTP", "HTTPS"], listen, plain, (&router, false));
     // Some routes are only for clients on this machine, which are known by their loopback address.
     if !file.http.ip().is_unspecified() && !file.http.ip().is_loopback() {
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, file.http.port()));
@@ -241,26 +240,42 @@ fn open_http(
             ["HTTP", "HTTPS"],
             (Some(loopback), None),
             Transport::Plain,
-            &router,
+            (&router, false),
         );
     }
 }
 
-fn open_webrtc(inputs: &ListenerInputs, interface: &WebrtcDoor) {
-    let router = webrtc::router(
-        &interface.paths,
-        inputs.core.clone(),
-        on_dropped(inputs),
-        inputs.websockets.clone(),
-    );
-    let names = ["WebRTC phones' ws", "WebRTC phones' wss"];
-    serve_http(
-        inputs,
-        names,
-        (interface.listen, interface.tls_listen),
-        Transport::Plain,
-        &router,
-    );
+/// Opens the doors to Asterisk's HTTP server.
+pub fn open_to_asterisk(inputs: &ListenerInputs, ari: &AriDoor) {
+    let doors = &inputs.config.file.doors;
+    let for_phones = doors.webrtc.as_ref().map(|it| {
+        let names = ["WebRTC phones' ws", "WebRTC phones' wss"];
+        (
+            Served::Webrtc(it.paths.clone().into()),
+            names,
+            (it.listen, it.tls_listen),
+        )
+    });
+    let for_programs = doors.ari.as_ref();
+    let for_programs = for_programs.map(|it| {
+        (
+            Served::Ari,
+            ["ARI", "ARI over TLS"],
+            (it.listen, it.tls_listen),
+        )
+    });
+    for (served, names, listen) in for_phones.into_iter().chain(for_programs) {
+        let (core, websockets) = (inputs.core.clone(), inputs.websockets.clone());
+        let router =
+            asterisk_http::router((served, ari.clone()), core, on_dropped(inputs), websockets);
+        serve_http(
+            inputs,
+            names,
+            listen,
+            Transport::Plain,
+            (&router, doors.has_ari()),
+        );
+    }
 }
 
 /// Serves `router` on a plain port and on one for TLS, as far as they are asked for.
@@ -269,12 +284,16 @@ fn serve_http(
     [plain_name, tls_name]: [&'static str; 2],
     (listen, tls_listen): (Option<SocketAddr>, Option<SocketAddr>),
     plain: Transport,
-    router: &axum::Router,
+    (router, has_sockets): (&axum::Router, bool),
 ) {
     let serve = |name, address, transport| {
         let (router, on_dropped) = (router.clone(), on_dropped(inputs));
-        listen_on(name, address, move |listener| {
-            http::serve(listener, transport, router, on_dropped)
+        listen_on(name, address, async move |listener| {
+            if has_sockets {
+                http::serve_with_sockets(listener, transport, router, on_dropped).await;
+            } else {
+                http::serve(listener, transport, router, on_dropped).await;
+            }
         });
     };
     if let Some(address) = listen {

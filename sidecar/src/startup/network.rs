@@ -134,7 +134,20 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         plan.map(|it| it.service_ports(protocol))
             .unwrap_or_default()
     };
+    let (calls_end, door_end) = pbx_calls::hub_link::pair();
+    let ari = listeners::ari::AriDoor::start(listeners::ari::Inputs {
+        calls: config.file.calls.clone(),
+        floating_addresses: plan
+            .filter(|it| !it.addresses.is_empty())
+            .map(VipPlan::service_addresses)
+            .unwrap_or_default(),
+        asterisk: inputs.asterisk.clone(),
+        role: inputs.role.clone(),
+        link: door_end,
+        on_dropped: listeners::on_dropped(&inputs.listeners),
+    });
     pbx_calls::start(pbx_calls::Inputs {
+        ari: calls_end,
         role: inputs.role,
         acknowledged_at: inputs.acknowledged_at,
         asterisk: inputs.asterisk,
@@ -162,13 +175,13 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     });
     streams.exchange_configurations(inputs.configurations);
     let served = (stored_data, stored_backups, host);
-    listeners::start(&inputs.listeners, view, served, &mut streams);
+    listeners::start(&inputs.listeners, view, (served, ari), &mut streams);
     streams.listen(metrics);
     // Keep the runtime, and with it the spawned tasks, alive.
     std::future::pending::<()>().await;
 }
 
-/// Those of browsers and AMI clients, which need no fence.
+/// Those of browsers, and of the clients of AMI and ARI, which need no fence.
 fn door_ports(config: &ValidatedConfig) -> Vec<std::ops::RangeInclusive<u16>> {
     let doors = &config.file.doors;
     let webrtc = doors
@@ -176,8 +189,10 @@ fn door_ports(config: &ValidatedConfig) -> Vec<std::ops::RangeInclusive<u16>> {
         .iter()
         .flat_map(|it| [it.listen, it.tls_listen]);
     let ami = doors.ami.iter().flat_map(|it| [it.listen, it.tls_listen]);
+    let ari = doors.ari.iter().flat_map(|it| [it.listen, it.tls_listen]);
     webrtc
         .chain(ami)
+        .chain(ari)
         .flatten()
         .map(|it| it.port()..=it.port())
         .collect()

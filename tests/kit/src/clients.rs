@@ -51,6 +51,11 @@ pub fn pjsip_phone() -> Result<[PathBuf; 2]> {
     Ok([folder.join("bin/python3"), asset("pjsip_phone.py")])
 }
 
+/// A Python that has the ARI library asyncari.
+pub fn asyncari() -> Result<PathBuf> {
+    Ok(virtual_environment("asyncari", "asyncari", &["asyncari==0.20.6"])?.join("bin/python3"))
+}
+
 /// The folder of the programs ruff and mypy.
 pub fn python_linters() -> Result<PathBuf> {
     Ok(

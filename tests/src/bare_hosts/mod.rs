@@ -84,6 +84,8 @@ pub struct BareSettings {
     pub calls: CallsSpec,
     /// Whether the WebRTC listener is enabled, with a certificate ([`BareHosts::certificate`]).
     pub has_webrtc: bool,
+    /// Whether ARI has a door of its own, in the place of that.
+    pub has_ari: bool,
     /// Whether each host has an AMI hub, which receives every event of the active.
     pub has_ami_hub: bool,
     /// Extra Asterisk configuration files, as name and content.
@@ -123,6 +125,7 @@ impl BareSettings {
             trunks: TrunkPolicy::default(),
             calls: CallsSpec::default(),
             has_webrtc: false,
+            has_ari: false,
             has_ami_hub: true,
             files: Vec::new(),
             sections: Vec::new(),

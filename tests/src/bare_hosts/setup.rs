@@ -12,7 +12,8 @@ use pbx_crds::sidecar_config::{
     VipConfig,
 };
 use pbx_crds::sidecar_doors::{
-    AmiDoor, DoorsConfig, DroongaDoor, HaastDoor, HeartbeatDoor, SysadmDoor, TlsFiles, WebrtcDoor,
+    AmiDoor, AriDoor, DoorsConfig, DroongaDoor, HaastDoor, HeartbeatDoor, SysadmDoor, TlsFiles,
+    WebrtcDoor,
 };
 
 use super::{BareHosts, Release, VIP, VIP6, locked, name_of, write};
@@ -242,7 +243,13 @@ impl BareHosts {
                     &self.folder,
                 )
             } else {
-                interfaces_config(home, self.settings.has_ami_hub)
+                DoorsConfig {
+                    ari: self.settings.has_ari.then(|| AriDoor {
+                        listen: Some(SocketAddr::from((any, crate::ari::PORT))),
+                        tls_listen: None,
+                    }),
+                    ..interfaces_config(home, self.settings.has_ami_hub)
+                }
             },
             services: Vec::new(),
             asterisk: AsteriskConfig {

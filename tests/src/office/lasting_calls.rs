@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 
 use super::joined;
 use super::setup::{OfficeNetwork, new_certificate};
+use crate::ari::{self, Client, Program};
 use crate::call::{Call, Caller};
 use crate::cluster::wait_until;
 use crate::linphone::Linphone;
@@ -66,6 +67,8 @@ pub(super) struct Phones {
     /// A phone whose partner has to wait for it, and a trunk over TLS.
     pjsip: [Option<PjsipPhone>; 2],
     callers: Vec<Call>,
+    /// Of the ARI application `office`.
+    program: Program,
 }
 
 impl Phones {
@@ -88,6 +91,11 @@ impl Phones {
             remote: None,
             pjsip: [None, None],
             callers: Vec::new(),
+            program: Program::spawn(
+                Client::new(&network.desk.path(), *pbx.ip(), ari::KEY),
+                "office",
+                ari::answer_with_tone,
+            ),
         })
     }
 
@@ -137,7 +145,9 @@ impl Phones {
         };
         let started = trunk.take().map_or_else(start_trunk, Ok)?;
         trunk.insert(started).ask("dial 901")?;
+        self.program.wait_connections(1)?;
         for (host, number) in [
+            (desk, "310"),
             (desk, "101"),
             (desk, "400"),
             (outside, "900"),
@@ -187,7 +197,8 @@ impl Phones {
         let mut callers = self.callers.drain(..);
         let desk_hears = |phone: &Phone| is_audible(|| phone.take_audio_gap());
         #[rustfmt::skip]
-        let others: [(_, _, &(dyn Fn() -> bool + Sync)); 9] = [
+        let others: [(_, _, &(dyn Fn() -> bool + Sync)); 10] = [
+            ("caller in an ARI application", Manner::OverUdp, &|| true),
             ("recorded call over UDP", Manner::OverUdp, &|| desk_hears(recorded)),
             ("caller who waits in a queue", Manner::OverUdp, &|| true),
             ("trunk's call to an agent over TCP", Manner::OverConnection, &|| hears(agent)),
@@ -212,7 +223,7 @@ impl Phones {
         });
         // Its caller has left. A phone that has lost its call has none to end.
         transferred.hang_up().ok();
-        let [_, _, of_agent, of_home, .., of_trunk, of_remote] = &outcomes;
+        let [_, _, _, of_agent, of_home, .., of_trunk, of_remote] = &outcomes;
         for (phone, outcome) in self.pjsip.iter_mut().zip([of_home, of_trunk]) {
             phone.take_if(|phone| phone.ask("hangup").is_err() || needs_restart(outcome));
         }

@@ -102,6 +102,7 @@ pub fn files(bind: Ipv4Addr, provider: &str) -> Result<Files> {
             ]
             .concat(),
         ),
+        ("ari.conf", crate::ari::CONFIGURATION.into()),
         ("edited.conf", "[edited]\n".into()),
         ("mistyped.conf", "[mistyped]\n".into()),
         ("queues.conf", include_str!("asterisk/queues.conf").into()),

@@ -105,6 +105,7 @@ impl Pods {
             ("sip-tcp", SIP_PORT, "TCP"),
             ("sips", 5061, "TCP"),
             ("ami", setup::AMI_PORT, "TCP"),
+            ("ari", crate::ari::PORT, "TCP"),
         ];
         let ports = ports.map(
             |(name, port, protocol)| json!({"name": name, "port": port, "protocol": protocol}),
@@ -127,9 +128,9 @@ impl Pods {
                     "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": [elsewhere]}]}}},
                 },
                 "backups": backups,
-                "calls": {"recover": settings.recovers_calls},
+                "calls": {"recover": settings.recovers_calls, "applications": settings.recovers_calls.then_some(["office"])},
                 "failover": settings.suspend_limit.map(|limit| json!({"suspendLimit": limit.to_string()})),
-                "doors": {"ami": {"enabled": true, "usersSecret": "hub-users"}},
+                "doors": {"ami": {"enabled": true, "usersSecret": "hub-users"}, "ari": {"enabled": true}},
                 "network": network,
             }},
         ]});

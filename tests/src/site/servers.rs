@@ -167,6 +167,7 @@ impl Servers {
     }
 
     fn form_cluster(&self, settings: Settings) -> Result<()> {
+        const FILE: &str = "/etc/pbx-ha/sidecar.yaml";
         let [a, b, c] =
             [0, 1, 2].map(|node| format!("{}={}", self.name(node), self.all[node].host.address));
         let voter = if self.setup == Setup::WithVoter {
@@ -187,13 +188,15 @@ impl Servers {
             self.all[node].receive(&self.all[0].home(&file)?)?;
             self.all[node].run(&format!("pbxctl join {file}"))?;
         }
+        // By the steps of docs/ari.md.
+        let mut edit = format!(
+            "grep -q voteOnly {FILE} || sed -i -e '/^doors:/a\\  ari: {{listen: \"0.0.0.0:8088\"}}' -e '/^  recover: true/a\\  applications: [office]' {FILE}"
+        );
         if let Some(limit) = settings.suspend_limit {
-            let set = format!(
-                "echo 'failover: {{suspendLimit: {limit}}}' >> /etc/pbx-ha/sidecar.yaml; systemctl restart pbx-ha-sidecar"
-            );
-            for server in self.all.iter().rev() {
-                server.run(&set)?;
-            }
+            edit += &format!("; echo 'failover: {{suspendLimit: {limit}}}' >> {FILE}");
+        }
+        for server in self.all.iter().rev() {
+            server.run(&format!("{edit}; systemctl restart pbx-ha-sidecar"))?;
         }
         broadcast_neighbour(&self.lan, SocketAddrV4::new(VIP, SIP_PORT))
     }

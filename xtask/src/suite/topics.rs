@@ -13,7 +13,7 @@ pub(super) struct Topic {
 
 #[rustfmt::skip]
 static TOPICS: [Topic; 14] = [
-    topic("calls", &["pbx-call-state", "pbx-calls", "pbx-syntax"]),
+    topic("calls", &["pbx-ari-state", "pbx-call-state", "pbx-calls", "pbx-syntax"]),
     topic("configuration", &["pbx-asterisk", "pbx-sidecar"]),
     topic("ctl", &["pbx-ctl"]),
     topic("data", &["pbx-backup-store", "pbx-replication"]),

@@ -60,6 +60,9 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
             Trunks::ActiveOnly
         },
         quick_registration: true,
+        has_ari: server
+            .as_ref()
+            .is_some_and(|config| config.doors.ari.is_some()),
         has_webrtc: server
             .as_ref()
             .is_some_and(|config| config.doors.webrtc.is_some()),

@@ -334,6 +334,7 @@ fn take_over(
         trunks: Trunks::ActiveOnly,
         quick_registration: true,
         has_webrtc: false,
+        has_ari: false,
         recovers_calls: plan.recovers_calls,
         has_voicemail_folder: true,
         vips: plan.vips.iter().map(|vip| vip.ip).collect(),

@@ -31,6 +31,9 @@ pub fn advice(evidence: &Evidence) -> Vec<String> {
     if record.call_outcomes.iter().any(|it| it.one_way > 0) {
         lines.push("Calls with one-way audio were not ended: those people have to call again. The log of the new active names their endpoints.".into());
     }
+    if record.call_outcomes.iter().any(|it| it.without_program > 0) {
+        lines.push("An ARI program has to connect again when its websocket closes, within calls.reconnectTimeout: see ari.md of the manual.".into());
+    }
     if !record.planned {
         let whole_seconds = |time: jiff::Timestamp| time.strftime("%Y-%m-%dT%H:%M:%SZ");
         let (since, until) = (

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use pbx_crds::doors::DoorsSpec;
 use pbx_crds::sidecar_doors::{
-    AmiDoor, DoorsConfig, DroongaDoor, HaastDoor, HeartbeatDoor, HttpDoor, SysadmDoor, TlsFiles,
-    WebrtcDoor,
+    AmiDoor, AriDoor, DoorsConfig, DroongaDoor, HaastDoor, HeartbeatDoor, HttpDoor, SysadmDoor,
+    TlsFiles, WebrtcDoor,
 };
 
 const TOKEN_DIR: &str = "/etc/pbx-ha/doors/token";
@@ -47,6 +47,8 @@ pub fn ports(doors: &DoorsSpec) -> impl Iterator<Item = (&'static str, u16)> {
         ("ami-tls", ami.tls_port.filter(|_| ami.enabled)),
         ("ws", webrtc.enabled.then_some(webrtc.port)),
         ("wss", webrtc.tls_port.filter(|_| webrtc.enabled)),
+        ("ari", doors.ari.enabled.then_some(doors.ari.port)),
+        ("ari-tls", doors.ari.tls_port.filter(|_| doors.ari.enabled)),
     ];
     all.into_iter()
         .filter_map(|(name, port)| port.map(|port| (name, port)))
@@ -99,6 +101,10 @@ pub fn config(doors: &DoorsSpec) -> DoorsConfig {
             listen: Some(any_address(webrtc.port)),
             tls_listen: webrtc.tls_port.map(any_address),
             paths: webrtc.paths.clone(),
+        }),
+        ari: doors.ari.enabled.then(|| AriDoor {
+            listen: Some(any_address(doors.ari.port)),
+            tls_listen: doors.ari.tls_port.map(any_address),
         }),
     }
 }

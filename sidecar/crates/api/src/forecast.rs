@@ -25,6 +25,9 @@ pub struct Forecast {
     pub missing: Vec<String>,
     /// The active's calls.
     pub calls: Vec<CallGroup>,
+    /// Those of them that the programs of their ARI applications would lose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_to_programs: Option<u32>,
 }
 
 /// Calls of one kind.

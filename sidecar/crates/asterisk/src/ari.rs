@@ -1,5 +1,5 @@
 //! A minimal client of ARI, Asterisk's REST interface, that adds a phone's registration to a running Asterisk. A contact written with `DBPut`
-//! instead can be called, but has no device state. It also sets the device states of ARI applications, which AMI cannot.
+//! instead can be called, but has no device state. It also sets the device states of ARI applications, which AMI cannot, and carries the ARI hub's own requests.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -66,7 +66,7 @@ impl Ari {
         Self {
             address: SocketAddr::from(([127, 0, 0, 1], endpoint.port)),
             prefix: endpoint.prefix.clone(),
-            key: format!("?api_key={AMI_USER}:{secret}"),
+            key: format!("api_key={AMI_USER}:{secret}"),
             connection: None,
         }
     }
@@ -127,12 +127,29 @@ impl Ari {
         id: &str,
         body: String,
     ) -> Result<(StatusCode, Bytes), AriError> {
-        let uri = format!(
-            "{}/ari/{resource}/{}{}",
-            self.prefix,
-            percent_encode(id),
-            self.key
-        );
+        let target = format!("{resource}/{}", percent_encode(id));
+        self.request(method, &target, body).await
+    }
+
+    /// The `prefix` of http.conf.
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// The path and query, with the sidecar's password, for a `target` below `/ari/`.
+    pub fn uri(&self, target: &str) -> String {
+        let separator = if target.contains('?') { '&' } else { '?' };
+        format!("{}/ari/{target}{separator}{}", self.prefix, self.key)
+    }
+
+    /// Sends any request, once. `target` has to be encoded.
+    pub async fn request(
+        &mut self,
+        method: Method,
+        target: &str,
+        body: String,
+    ) -> Result<(StatusCode, Bytes), AriError> {
+        let uri = self.uri(target);
         let request = Request::builder()
             .method(method)
             .uri(uri)

@@ -412,7 +412,7 @@ impl BuiltConfig {
     }
 
     async fn try_remove_dead_contacts(&self, node: &str, nodes: &[String]) -> Result<(), String> {
-        let mut ari = self.shared_contacts_ari()?;
+        let mut ari = self.own_ari()?;
         // It gives Asterisk the same work for each contact as a reload does.
         let list = self.run_reload(async |ami| {
             let _under_way = UnderWay::begin();

@@ -71,6 +71,8 @@ pub struct Settings {
     pub replacements: Replacements,
     /// The sidecar proxies WebRTC phones to Asterisk's HTTP server.
     pub has_webrtc: bool,
+    /// ARI has a door of its own, which leads there too.
+    pub has_ari: bool,
     /// The floating addresses.
     pub vips: Vec<IpAddr>,
     /// `calls.recover`.
@@ -142,6 +144,7 @@ fn build_inputs(settings: &Settings) -> BuildInputs {
         },
         quick_registration: true,
         has_webrtc: settings.has_webrtc,
+        has_ari: settings.has_ari,
         vips: settings.vips.clone(),
         values: settings.values.clone(),
         own_address: settings.own_address,
@@ -345,8 +348,8 @@ impl BuiltConfig {
         Ok(Ari::new(endpoint, &self.secret))
     }
 
-    /// The same for contacts in a shared table, which are not replicated.
-    fn shared_contacts_ari(&self) -> Result<Ari, String> {
+    /// The same for any other use, such as contacts in a shared table.
+    pub fn own_ari(&self) -> Result<Ari, String> {
         let endpoint = self.snapshot.databases.shared.ari_endpoint.as_ref();
         let endpoint = endpoint.ok_or("ari.conf is taken from a database: keep it as a file")?;
         Ok(Ari::new(endpoint, &self.secret))

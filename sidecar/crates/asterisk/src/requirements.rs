@@ -56,6 +56,8 @@ pub enum Feature {
     Database,
     /// The WebRTC proxy.
     Webrtc,
+    /// ARI's own door.
+    Ari,
 }
 
 /// The part of Asterisk that has an interface.
@@ -191,6 +193,10 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Webrtc, Module("res_http_websocket"), &[Route("/ws")]),
     (F::Webrtc, Module("res_pjsip_transport_websocket"), &[]),
     (F::Webrtc, Module("res_srtp"), &[]),
+    (F::Ari, Module("app_stasis"), &[Application(&["Stasis"])]),
+    (F::Ari, Module("res_ari_applications"), &[Route("/ari/applications")]),
+    (F::Ari, Module("res_ari_channels"), &[Route("/ari/channels")]),
+    (F::Ari, Module("res_mutestream"), &[Function(&["MUTEAUDIO"])]),
 ];
 
 impl Feature {
@@ -210,6 +216,7 @@ impl Feature {
             }
             Self::Database => "a database that fails is not noticed",
             Self::Webrtc => "WebRTC phones cannot call",
+            Self::Ari => "ARI applications cannot run, or lose their calls at a failover",
         }
     }
 }
@@ -245,6 +252,7 @@ pub fn missing(
         F::Recovery => has_calls && settings.recovers_calls,
         F::Database => !config.snapshot.databases.connections.is_empty(),
         F::Webrtc => settings.has_webrtc,
+        F::Ari => settings.has_ari,
     };
     let modules = missing_modules(is_used, inventory);
     let answers_nobody = config.snapshot.trunks.has_chan_sip

@@ -8,9 +8,9 @@ use crate::snapshot::{Assignment, DialplanStep};
 
 /// Started again with the arguments that they had. Never AGI, System, or anything else that acts outside the call.
 #[rustfmt::skip]
-pub const REPEATABLE: [&str; 22] = [
+pub const REPEATABLE: [&str; 23] = [
     QUEUE, PARK, CONFBRIDGE, DIAL, "Answer", "Authenticate", "ControlPlayback", "Echo", "Milliwatt", "MusicOnHold", "Playback", "Read", "Record",
-    "SayAlpha", "SayDigits", "SayNumber", "SayPhonetic", "SayUnixTime", "VoiceMail", "VoiceMailMain", "Wait", "WaitForSilence",
+    "SayAlpha", "SayDigits", "SayNumber", "SayPhonetic", "SayUnixTime", "VoiceMail", "VoiceMailMain", "Wait", "WaitForSilence", AUDIO_SOCKET,
 ];
 /// These match DTMF digits against the current context, so the caller goes back to the original dialplan step.
 const MENUS: [&str; 4] = ["BackGround", "Directory", "ReadExten", "WaitExten"];
@@ -24,6 +24,10 @@ pub const QUEUE: &str = "Queue";
 pub const CONFBRIDGE: &str = "ConfBridge";
 /// The application of parking spaces.
 pub const PARK: &str = "Park";
+/// The application that hands a channel to an ARI application.
+pub const STASIS: &str = "Stasis";
+/// Connects a bot, and so is started again only by the owner's choice.
+const AUDIO_SOCKET: &str = "AudioSocket";
 /// The variable that says whether the caller's number and name may be shown.
 pub const PRESENTATION: &str = "CALLERID(pres)";
 /// The options with which Dial does something between the answer and the bridge, such as asking the callee to confirm.
@@ -110,6 +114,14 @@ impl Application {
             expires_at: timeout.map(|seconds| began_at + u64::from(seconds)),
             ..Self::default()
         })
+    }
+
+    /// Whether it connects the caller with a bot, and with nobody else.
+    pub fn is_bot(&self) -> bool {
+        let target = argument(&self.data, 0).to_ascii_lowercase();
+        let dials = |technology| *self.name == *DIAL && target.starts_with(technology);
+        *self.name == *AUDIO_SOCKET
+            || ((dials("audiosocket/") || dials("websocket/")) && !target.contains('&'))
     }
 
     /// Whether the application is on the list, and the texts can be given to the PBX.

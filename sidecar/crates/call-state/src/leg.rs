@@ -11,6 +11,7 @@ use crate::application::Application;
 use crate::connection::{Connection, TlsPeer, Transport};
 use crate::identity::Identity;
 use crate::message::to_bytes;
+use crate::redial::original_channel_id;
 use crate::relay::RelayDialog;
 use crate::ringing::{Ringing, RingingChannel};
 use crate::sdp::{self, PayloadType};
@@ -231,6 +232,12 @@ impl Leg {
             Some(ringing) => ringing.channel.as_mut()?.application.as_deref_mut(),
             None => self.application.as_deref_mut(),
         }
+    }
+
+    /// The ID by which ARI applications know the leg's channel, if that is in one.
+    pub(crate) fn stasis_id(&self) -> Option<&str> {
+        let snapshot = self.snapshot.as_ref().filter(|it| it.is_in_stasis())?;
+        Some(original_channel_id(&snapshot.unique_id))
     }
 
     /// The call that a ringing or an answered leg has in a queue.

@@ -9,6 +9,7 @@ use pbx_core::MAX_NODES;
 use serde::{Deserialize, Serialize};
 
 use crate::application::Application;
+use crate::ari_records::{AriRecords, RecordChange};
 use crate::connection::Connection;
 use crate::devices::Registration;
 use crate::leg::Leg;
@@ -23,6 +24,8 @@ const MAX_RINGING: usize = 1000;
 const BATCH_SIZE: usize = 64;
 /// A batch ends with the leg that brings its snapshots to this size, so that it stays below the stream's limit on a message.
 const BATCH_SNAPSHOT_BYTES: usize = 96 << 10;
+/// Records of the ARI hub per batch, for the same reason.
+const BATCH_RECORDS: usize = 24;
 
 /// One message of the active's replication stream.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -58,6 +61,9 @@ pub struct Batch {
     /// All TCP connections at the sender's service addresses, if they have changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections: Option<Vec<SocketPair>>,
+    /// New, changed or ended records of the ARI hub.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ari_records: Vec<RecordChange>,
 }
 
 /// A channel's call and state, as reported by the PBX.
@@ -168,6 +174,7 @@ impl BatchSize {
 #[derive(Debug)]
 struct PeerQueue {
     pending: BTreeSet<Arc<str>>,
+    pending_records: BTreeSet<Arc<str>>,
     begins_list: bool,
     /// A batch is due even if no leg has changed.
     is_forced: bool,
@@ -185,7 +192,11 @@ impl PeerQueue {
     }
 
     fn has_pending(&self) -> bool {
-        self.begins_list || self.is_forced || !self.pending.is_empty()
+        self.begins_list || self.is_forced || self.has_changes()
+    }
+
+    fn has_changes(&self) -> bool {
+        !self.pending.is_empty() || !self.pending_records.is_empty()
     }
 }
 
@@ -250,6 +261,7 @@ impl CallCounts {
 pub struct LegStore {
     entries: BTreeMap<Arc<str>, Entry>,
     calls: CallCounts,
+    pub(crate) ari_records: AriRecords,
     /// Channel events that arrived before the HEP packet of the 200, by Call-ID. Many applications answer the call themselves.
     early_updates: BTreeMap<Box<str>, ChannelUpdate>,
     peers: [Option<PeerQueue>; MAX_NODES],
@@ -641,6 +653,7 @@ impl LegStore {
 
     /// Starts receiving a full list.
     pub fn begin_list(&mut self) {
+        self.ari_records.begin_list();
         for entry in self.entries.values_mut() {
             entry.is_listed = false;
         }
@@ -648,6 +661,7 @@ impl LegStore {
 
     /// Ends a full list, and removes the legs that were not in it.
     pub fn end_list(&mut self) {
+        self.ari_records.end_list();
         let calls = &mut self.calls;
         self.entries.retain(|_, entry| {
             if !entry.is_listed {
@@ -662,6 +676,7 @@ impl LegStore {
         if let Some(peer) = self.peers.get_mut(seat) {
             *peer = Some(PeerQueue {
                 pending: self.entries.keys().cloned().collect(),
+                pending_records: self.ari_records.uris().collect(),
                 begins_list: true,
                 is_forced: false,
                 is_idle: true,
@@ -749,7 +764,9 @@ impl LegStore {
                 None => batch.ended.push((*name).into()),
             }
         }
-        batch.is_complete = peer.pending.is_empty();
+        let uris = std::iter::from_fn(|| peer.pending_records.pop_first()).take(BATCH_RECORDS);
+        batch.ari_records = uris.map(|it| self.ari_records.change_of(it)).collect();
+        batch.is_complete = !peer.has_changes();
         if batch.is_complete && peer.ack_asked < self.ack_requests {
             (batch.needs_ack, peer.ack_asked) = (true, self.ack_requests);
         }
@@ -773,12 +790,28 @@ impl LegStore {
             }
             batches.push(batch);
         }
+        let records = self.ari_records.uris();
+        let records: Vec<_> = records.map(|it| self.ari_records.change_of(it)).collect();
+        batches.extend(records.chunks(BATCH_RECORDS).map(|records| Batch {
+            epoch,
+            ari_records: records.into(),
+            ..Batch::default()
+        }));
         batches.push(Batch {
             epoch,
             is_complete: true,
             ..Batch::default()
         });
         batches
+    }
+
+    /// Keeps a record of this node's ARI hub, and queues it for every connected peer.
+    pub(crate) fn save_record(&mut self, change: RecordChange) {
+        self.revision += 1;
+        for peer in self.peers.iter_mut().flatten() {
+            peer.pending_records.insert(change.0.clone());
+        }
+        self.ari_records.apply(change, true);
     }
 
     /// Queues the leg for every connected peer.

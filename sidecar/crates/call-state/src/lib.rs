@@ -13,7 +13,7 @@
 //! - Recovering them: [`recovery`] (which, and when), [`redial`] (the order to the PBX), [`snapshot`] (what a channel carries), [`relay`] (between
 //!   old and new dialogs), [`application`] (queues, conferences, menus), [`sdp`],
 //!   [`identity`] (caller ID and privacy), [`transfer`] (REFER), [`ringing`] and [`admission`] (unanswered calls), [`connection`] (TCP, TLS, websockets),
-//!   [`devices`] (their phones), [`external_address`] (NAT).
+//!   [`devices`] (their phones), [`ari_records`] (the state of ARI applications), [`external_address`] (NAT).
 //! - Bad input: [`refusals`] (counters and a rate limit), [`fuzz`] (the fuzz target).
 //!
 //! Not here: sockets and AMI (`pbx-calls`), and the keys of encrypted media, which are forwarded and never stored.
@@ -21,6 +21,7 @@
 pub mod address;
 pub mod admission;
 pub mod application;
+pub mod ari_records;
 pub mod cdr;
 pub mod connection;
 pub mod devices;

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pbx_ari_state::CHANNEL_ID_SUFFIX;
+
 use crate::address::{uri, user};
 use crate::application::Application;
 use crate::leg::Leg;
@@ -16,7 +18,6 @@ use crate::transfer::percent_encode;
 const MAX_DIAL_STRING: usize = 255;
 /// Takes the place of `Replaces` in the INVITE that rings a phone again.
 pub(crate) const RING_AGAIN_HEADER: &str = "x-pbxha-continues";
-const CHANNEL_ID_SUFFIX: &str = "-pbxha";
 
 /// Why a call is ended although its phones can be reached: its recovery would do harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub enum Unrecoverable {
     OutboundProxy,
     /// The PBX would cut the dial string.
     LongUri,
-    /// A member of a conference might become audible.
+    /// A muted party might become audible.
     MuteUnknown,
     /// A fax cannot go on, and its sender would wait for a timeout before it tries again.
     Fax,
@@ -93,6 +94,8 @@ pub enum Destination {
     Application(Box<Application>),
     /// The bridge of the channel with this ID: the phone is a third party.
     Bridge(Box<str>),
+    /// This ARI application, whose hub puts the channel back.
+    Stasis(Box<str>),
     /// Music, until a consultation is over.
     Held,
     /// The context that the owner has named for all other callers.

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use pbx_syntax::arguments::argument;
 use serde::{Deserialize, Serialize};
 
 use crate::application::Application;
@@ -76,6 +77,9 @@ pub struct RingingChannel {
     /// With a Queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue_call: Option<QueueCall>,
+    /// The ARI application in which a caller is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stasis_application: Option<Box<str>>,
 }
 
 impl RingingChannel {
@@ -171,6 +175,9 @@ impl Ringing {
                 .filter(|_| connects || update.dialled_by.is_some())
                 .cloned(),
             queue_call: snapshot.and_then(|it| it.queue_call.clone()),
+            stasis_application: snapshot
+                .filter(|it| it.is_in_stasis())
+                .and_then(|it| Some(argument(&it.step.as_ref()?.data, 0).into())),
         });
         // An INVITE that has led into a queue has crashed nothing.
         self.was_replayed &= !is_queued;

@@ -1,8 +1,11 @@
 //! What a channel carries beside its dialog: identity, variables, its place in the dialplan, recordings, limits. The active replicates it with the
 //! leg, and the new PBX's channel gets it back.
 
+use pbx_ari_state::mute::Mute;
 use pbx_syntax::arguments::{argument, escape, options, unquote};
 use serde::{Deserialize, Serialize};
+
+use crate::application::STASIS;
 
 /// Limit on a snapshot, by [`ChannelSnapshot::size`].
 pub const MAX_SNAPSHOT_BYTES: usize = 64 << 10;
@@ -56,6 +59,9 @@ pub struct ChannelSnapshot {
     pub queue_call: Option<QueueCall>,
     /// The caller waits while its partner consults, by the feature `atxfer`, in the call of this name.
     pub held_by: Option<Box<str>>,
+    /// What ARI has muted, as far as the door has seen it.
+    #[serde(skip_serializing_if = "Mute::is_none")]
+    pub mute: Mute,
 }
 
 /// A step of the dialplan.
@@ -169,6 +175,11 @@ impl ChannelSnapshot {
     pub fn setting(&self, name: &str) -> Option<&str> {
         let found = self.settings.iter().find(|(found, _)| **found == *name);
         found.map(|(_, value)| &**value)
+    }
+
+    /// Whether the channel is in an ARI application.
+    pub fn is_in_stasis(&self) -> bool {
+        self.step.as_ref().is_some_and(|step| step.runs(STASIS))
     }
 
     /// For a channel that only plays to the phone: what the phone shows and hears stays as it was.

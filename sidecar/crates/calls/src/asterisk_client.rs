@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use pbx_ari_state::mute::MuteChange;
 use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk::config::Dialplan;
@@ -64,6 +65,10 @@ pub enum AsteriskEvent {
     AudioCounts(Vec<(Box<str>, Option<u64>)>),
     /// The party of [`AsteriskRequest::FindModel`].
     OneWay(OneWay),
+    /// The application of [`AsteriskRequest::FindApplication`] with this Call-ID is registered.
+    ApplicationFound(Box<str>),
+    /// The updates with the changes of [`AsteriskRequest::NoteMutes`] have been delivered.
+    MutesNoted(oneshot::Sender<()>),
     /// All events from before [`AsteriskRequest::Flush`] have been delivered.
     Flushed,
 }
@@ -87,6 +92,10 @@ pub enum AsteriskRequest {
     Reinvite(Box<str>),
     /// To name the model of this party, if its dialog has not.
     FindModel(OneWay),
+    /// To tell, for the INVITE with this Call-ID, whether this ARI application is registered.
+    FindApplication(Box<str>, Box<str>),
+    /// To put what ARI has done to these channels into their snapshots.
+    NoteMutes(Vec<(String, MuteChange)>, oneshot::Sender<()>),
     /// To flush all pending events.
     Flush,
 }
@@ -253,6 +262,23 @@ impl AsteriskClient<'_> {
                     party.user_agent = inquiries::user_agent(ami, &party.endpoint).await?;
                 }
                 AsteriskEvent::OneWay(party)
+            }
+            AsteriskRequest::FindApplication(call_id, name) => {
+                if !inquiries::is_registered(ami, &name).await? {
+                    return Ok(());
+                }
+                AsteriskEvent::ApplicationFound(call_id)
+            }
+            AsteriskRequest::NoteMutes(changes, reply) => {
+                if changes.iter().any(|(_, change)| change.mutes()) {
+                    feed.action("Ping", &[]).await?;
+                    self.on_waiting_events(ami, events).await?;
+                }
+                for (channel, change) in &changes {
+                    self.channels.on_mute(channel, change);
+                }
+                self.report(ami).await?;
+                AsteriskEvent::MutesNoted(reply)
             }
             AsteriskRequest::Flush => {
                 // Asterisk sends the events that wait before it answers.

@@ -9,6 +9,7 @@ use pbx_call_state::application::{CONFBRIDGE, QUEUE, REPEATABLE};
 use pbx_call_state::recovery::RECOVERY_TIMEOUT;
 use pbx_crds::calls::CallsSpec;
 
+/// Its name.
 pub const CONTEXT: &str = "pbxha-calls";
 /// The first variable of a recovered channel: the number under which the sidecar keeps its state.
 pub const SEED: &str = "PBXHA_SEED";
@@ -16,12 +17,18 @@ pub const SEED: &str = "PBXHA_SEED";
 pub const RECOVERED: &str = "PBXHA_RECOVERED";
 /// Set to the name of a locked conference by a member who is about to enter it again.
 pub const UNLOCK: &str = "PBXHA_UNLOCK";
+/// Set when a channel is taken from its ARI application.
+pub const LEFT_STASIS: &str = "PBXHA_LEFT_STASIS";
 /// The category of the group that keeps a caller waiting for a consultation.
 pub const HELD_CATEGORY: &str = "pbxha-held";
 /// The category of the group that keeps an agent's Local channel in use.
 pub const AGENT_CATEGORY: &str = "pbxha-agent";
 pub const GROUP_CATEGORIES: [&str; 2] = [HELD_CATEGORY, AGENT_CATEGORY];
 
+/// Enters the ARI application `PBXHA_DATA`, which has until `PBXHA_UNTIL` to be registered, and then goes to `PBXHA_NEXT`.
+pub const ENTER_STASIS: u32 = 80;
+/// Ends a mute by ARI, and goes to the owner's fallback context.
+pub const LEAVE_STASIS: u32 = 85;
 /// Pushes a frame of the Gosub stack, then goes on as [`ASSIGN`].
 pub const PUSH_FRAME: u32 = 100;
 /// Where a dialled channel begins, with the number of its first list.
@@ -210,6 +217,31 @@ fn sections_after_conversation() -> [(u32, Steps); 2] {
     [(AFTER_CONVERSATION, after), (WRAP_UP, wrap_up)]
 }
 
+fn sections_for_applications(settings: &CallsSpec) -> [(u32, Steps); 2] {
+    let enter = vec![
+        step("Stasis", "${PBXHA_DATA}"),
+        step("GotoIf", r#"$["${STASISSTATUS}"="SUCCESS"]?${PBXHA_NEXT}"#),
+        step("Wait", "0.05"),
+        (
+            "GotoIf",
+            format!("$[${{EPOCH}}<${{PBXHA_UNTIL}}]?{ENTER_STASIS}"),
+        ),
+        ("Goto", LEAVE_STASIS.to_string()),
+    ];
+    let mut leave = vec![
+        ("Set", format!("{LEFT_STASIS}=1")),
+        (
+            "GotoIf",
+            format!("${{PBXHA_IS_MUTED}}?:{}", LEAVE_STASIS + 3),
+        ),
+        step("Set", "MUTEAUDIO(all)=off"),
+    ];
+    let fallback = settings.fallback_context.as_deref();
+    leave.extend(fallback.map(|it| if_exists("GotoIf", it)));
+    leave.push(step("Hangup", ""));
+    [(ENTER_STASIS, enter), (LEAVE_STASIS, leave)]
+}
+
 fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
     let (hangup, next) = (step("Hangup", ""), step("Goto", "${PBXHA_NEXT}"));
     let mut restore = vec![
@@ -287,6 +319,9 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
     ];
     sections.extend(sections_for_connections(settings));
     sections.extend(sections_after_conversation());
+    if !settings.applications.is_empty() {
+        sections.extend(sections_for_applications(settings));
+    }
     sections.extend(REPEATABLE.into_iter().filter_map(|name| {
         // A member's profile must not count in a later conference.
         let clear = (name == CONFBRIDGE).then(|| step("Set", "CONFBRIDGE(user,clear)=yes"));
@@ -371,6 +406,7 @@ mod tests {
             gosub_context: Some("own".into()),
             fallback_context: Some("own".into()),
             waiting_context: Some("own".into()),
+            applications: vec!["desk".into()],
             ..CallsSpec::default()
         };
         let mut sections = sections(&settings);

@@ -26,6 +26,19 @@ pub async fn digest(ami: &Ami, challenge: &Challenge) -> Result<Option<String>, 
     Ok(response(&rows, challenge))
 }
 
+/// Whether a program has registered this ARI application since Asterisk's start, for which Asterisk makes a context. A name that cannot be asked for counts as registered.
+pub async fn is_registered(ami: &Ami, application: &str) -> Result<bool, AmiError> {
+    if !pbx_crds::calls::is_application_name(application) {
+        return Ok(true);
+    }
+    let question = format!("DIALPLAN_EXISTS(stasis-{application})");
+    match ami.action("Getvar", &[("Variable", &question)]).await {
+        Ok(answer) => Ok(answer.message.get("Value") != Some("0")),
+        Err(AmiError::Refused { .. }) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
 /// The model that has registered at the endpoint, if all its contacts agree.
 pub async fn user_agent(ami: &Ami, name: &str) -> Result<Option<Box<str>>, AmiError> {
     let rows = endpoint(ami, name).await?;

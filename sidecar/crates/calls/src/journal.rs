@@ -107,6 +107,7 @@ impl Journal {
         for leg in batch.legs.iter_mut().filter(|_| !self.is_in_memory) {
             leg.snapshot = None;
         }
+        batch.ari_records.retain(|_| self.is_in_memory);
         let mut line = serde_json::to_vec(&batch).expect("a batch serializes to JSON");
         line.push(b'\n');
         self.written_bytes += line.len();

@@ -8,7 +8,7 @@
 //!
 //! - From Asterisk: `capture` (HEP packets), `asterisk_client` and `channels` (which legs form a call, and what their channels
 //!   carry), `conferences` (their members' state), `batching` (fewer wake-ups under load).
-//! - Replication: `replication_stream` (to the peers), `journal` (to a file).
+//! - Replication: `replication_stream` (to the peers), `journal` (to a file), [`hub_link`] (from and to the ARI door).
 //! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over), `inquiries` (what it is asked meanwhile),
 //!   `sip_sender` (messages to phones), `relay_socket`, `relay_tcp` and `relay_tls` (the relay's
 //!   transports), `websockets` (requests to browsers), `record_writer` (CDRs and `queue_log`).
@@ -28,6 +28,7 @@ mod channels;
 mod conferences;
 mod connection_watch;
 mod dialplan;
+pub mod hub_link;
 mod inquiries;
 mod journal;
 pub mod metrics;
@@ -61,7 +62,7 @@ use pbx_call_state::relay::{
     HOLD_481_REQUEST, PASS_481_REQUEST, RELAY_PORT, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
 };
 use pbx_call_state::resets::SocketPair;
-use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast};
+use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast, HubNotice};
 use pbx_call_state::{Step, Tracker, recovery, tracker};
 use pbx_crds::calls::{CallOutcomes, CallsSpec};
 use pbx_crds::cluster::Protocol;
@@ -79,6 +80,7 @@ use self::audio_watch::AudioWatch;
 use self::batching::Batching;
 use self::capture::HepCapture;
 use self::connection_watch::ConnectionWatch;
+use self::hub_link::{CallsEnd, FromDoor, ToHub};
 use self::journal::{Journal, JournalNeed};
 use self::record_writer::{Record, RecordWriter};
 use self::relay_socket::RelaySocket;
@@ -136,6 +138,8 @@ pub struct Inputs {
     pub tcp_ports: Vec<RangeInclusive<u16>>,
     /// Those of WebRTC phones.
     pub websockets: Websockets,
+    /// The queues to and from the ARI door.
+    pub ari: CallsEnd,
     /// Whether the phones' traffic has arrived.
     pub traffic: watch::Receiver<Traffic>,
     /// Signals the first packet of that traffic.
@@ -225,6 +229,7 @@ fn tracker(inputs: &Inputs) -> (Tracker, Vec<IpAddr>) {
     tracker.set_settings(recovery::Settings {
         has_fallback: inputs.settings.fallback_context.is_some(),
         rings_again: inputs.settings.ring_again,
+        has_applications: !inputs.settings.applications.is_empty(),
         reconnect_timeout: inputs.settings.reconnect_timeout(),
     });
     tracker.set_journal_seat(inputs.own_seat);
@@ -297,6 +302,9 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         losses: inputs.losses,
         flushing: None,
         handover: None,
+        to_hub: inputs.ari.to_hub,
+        hub_notices: Vec::new(),
+        awaited_acks: Vec::new(),
     };
     inputs.asterisk.mark_changed();
     inputs.role.mark_changed();
@@ -343,6 +351,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
                 call_task.on_traffic(&inputs.traffic);
                 if changed.is_err() { return }
             }
+            Some(message) = inputs.ari.from_door.recv() => call_task.on_door(message),
             Some(handover) = inputs.handovers.recv() => call_task.on_handover(handover),
             Some(reply) = inputs.count_requests.recv() => drop(reply.send(call_task.tracker.summary())),
             // A phone may register before this loop has seen the promotion.
@@ -404,11 +413,16 @@ struct CallTask {
     flushing: Option<HandoverNotice>,
     /// A switchover that waits until the peers are up to date.
     handover: Option<HandoverNotice>,
+    to_hub: mpsc::Sender<ToHub>,
+    /// A restarted sidecar may have its records before it knows its Asterisk.
+    hub_notices: Vec<HubNotice>,
+    /// The door's mutes, with the numbers of the acknowledgements that they wait for.
+    awaited_acks: Vec<(u64, oneshot::Sender<()>)>,
 }
 
 /// The connection to one Asterisk process; closed on drop.
 struct AsteriskConnection {
-    process_number: u64,
+    process: AsteriskProcess,
     requests: mpsc::Sender<AsteriskRequest>,
     tasks: [AbortHandle; 3],
 }
@@ -445,6 +459,46 @@ impl CallTask {
         } else {
             self.tracker.on_closed(self.own_seat);
             self.journal.remove();
+            self.stop_hub();
+        }
+    }
+
+    fn stop_hub(&mut self) {
+        self.hub_notices.clear();
+        let _ = self.to_hub.try_send(ToHub::Stop);
+    }
+
+    fn on_door(&mut self, message: FromDoor) {
+        let running = self.connection.as_ref().map(|it| it.process.number);
+        match message {
+            FromDoor::Save(number, change) if running == Some(number) => {
+                self.tracker.save_ari_record(now(), change);
+            }
+            FromDoor::Save(..) => {}
+            FromDoor::Mutes(changes, reply) => {
+                self.send_request(AsteriskRequest::NoteMutes(changes, reply));
+            }
+            FromDoor::ProgramAbsent(application, phones) => {
+                self.metrics
+                    .on_program_absent(self.tracker.promotion(), &application, phones);
+            }
+        }
+    }
+
+    /// Answers the door, and tells its hub what is new.
+    fn drive_door(&mut self) {
+        let is_done = |(request, reply): &mut (u64, oneshot::Sender<()>)| {
+            reply.is_closed() || self.tracker.is_acknowledged(*request)
+        };
+        for (_, reply) in self.awaited_acks.extract_if(.., is_done) {
+            let _ = reply.send(());
+        }
+        if let Some(connection) = &self.connection {
+            for notice in self.hub_notices.drain(..) {
+                let _ = self
+                    .to_hub
+                    .try_send(ToHub::Notice(connection.process.clone(), notice));
+            }
         }
     }
 
@@ -479,10 +533,11 @@ impl CallTask {
     }
 
     fn on_asterisk_change(&mut self, process: Option<AsteriskProcess>) {
-        let before = self.connection.take().map(|process| process.process_number);
+        let before = self.connection.take().map(|it| it.process.number);
         let process_number = process.as_ref().map(|process| process.number);
         if before.is_some() && before != process_number {
             self.tracker.on_pbx_ended(now());
+            self.stop_hub();
             self.connections.retain(|_| false);
             self.capture.set_server(None);
         }
@@ -530,8 +585,9 @@ impl CallTask {
             }
         });
         let events = self.events.clone();
+        let configured = Arc::clone(&process.built_config);
         let resolver = tokio::spawn(async move {
-            if let Some(server) = capture::resolve_server(&process.built_config.snapshot).await {
+            if let Some(server) = capture::resolve_server(&configured.snapshot).await {
                 let _ = events
                     .send(Event::ServerResolved(process_number, server))
                     .await;
@@ -539,7 +595,7 @@ impl CallTask {
         });
         let tasks = [client_task, forwarder, resolver];
         self.connection = Some(AsteriskConnection {
-            process_number,
+            process,
             requests,
             tasks: tasks.map(|task| task.abort_handle()),
         });
@@ -549,7 +605,7 @@ impl CallTask {
         let is_current = |process_number| {
             self.connection
                 .as_ref()
-                .is_some_and(|connection| connection.process_number == process_number)
+                .is_some_and(|connection| connection.process.number == process_number)
         };
         match event {
             Event::Opened(seat, known) => self.tracker.on_opened(now(), seat, known),
@@ -612,6 +668,12 @@ impl CallTask {
             AsteriskEvent::AudioCounts(counts) => self.tracker.on_audio_counts(now(), counts),
             AsteriskEvent::OneWay(party) => {
                 self.metrics.on_one_way(self.tracker.promotion(), &party);
+            }
+            AsteriskEvent::ApplicationFound(call_id) => {
+                self.tracker.on_application(now(), &call_id)
+            }
+            AsteriskEvent::MutesNoted(reply) => {
+                self.awaited_acks.push((self.tracker.request_ack(), reply))
             }
             AsteriskEvent::Flushed => self.on_flushed(),
         }
@@ -708,6 +770,13 @@ impl CallTask {
             Step::FindRegistrations { call_id, endpoint } => {
                 self.send_request(AsteriskRequest::FindRegistrations(call_id, endpoint));
             }
+            Step::FindApplication { call_id, name } => {
+                self.send_request(AsteriskRequest::FindApplication(call_id, name));
+            }
+            Step::TellHub(notice) => self.hub_notices.push(notice),
+            Step::Unrestored(reason) => self
+                .metrics
+                .on_unrestored(self.tracker.promotion(), &reason),
             Step::Digest(challenge) => {
                 self.send_request(AsteriskRequest::Digest(challenge));
             }
@@ -745,8 +814,10 @@ impl CallTask {
             // The requester may have stopped waiting.
             let _ = handover.reply.send(self.tracker.forecast());
         }
+        self.drive_door();
         self.metrics.update(now(), &mut self.tracker);
-        let may_pause = self.tracker.is_idle() && self.flushing.is_none();
+        let may_pause =
+            self.tracker.is_idle() && self.flushing.is_none() && self.awaited_acks.is_empty();
         self.batching.update(now(), may_pause);
         let due = self.tracker.next_deadline();
         let longest = if self.tracker.ringing() > 0 {

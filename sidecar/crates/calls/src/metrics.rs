@@ -43,6 +43,8 @@ pub struct CallMetrics {
     pub ended_legs: Family<Reason, Counter>,
     /// Lost calls whose recovery would have done harm.
     pub unrecoverable: Family<Reason, Counter>,
+    /// What listed ARI applications have lost at takeovers.
+    pub left_applications: Family<Reason, Counter>,
     /// Messages at the relay, and legs from other nodes, that could not be used.
     pub refused: Family<Reason, Counter>,
     /// CDRs and lines of `queue_log` that Asterisk has not taken yet.
@@ -143,6 +145,11 @@ impl CallMetrics {
                 metrics_registry,
                 "calls_unrecoverable",
                 "Lost calls that were ended because they could not be recovered safely",
+            ),
+            left_applications: register(
+                metrics_registry,
+                "calls_left_application",
+                "Calls that could not be restored for their ARI application, and phones whose program did not return",
             ),
             records_waiting: register(
                 metrics_registry,

@@ -1,8 +1,10 @@
 //! Has Asterisk call a phone whose call is taken over, and connect it with its partner or its application.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pbx_ari_state::mute::Mute;
 use pbx_asterisk::ami_client::{Ami, AmiError};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
@@ -53,6 +55,15 @@ impl Originator {
             self.has_transfer_context =
                 global.message.get("Value").is_some_and(|it| !it.is_empty());
         }
+        let mute_for = match redial.destination {
+            Destination::Stasis(_) => Mute::clone,
+            Destination::Fallback | Destination::PartnerLost => |_: &Mute| Mute::default(),
+            _ => |it: &Mute| Mute {
+                is_in: it.is_in || it.bridge.is_some(),
+                is_out: it.is_out,
+                bridge: None,
+            },
+        };
         let partner = match &mut redial.destination {
             Destination::Partner(partner) => Some(&mut **partner),
             _ => None,
@@ -68,6 +79,17 @@ impl Originator {
                 _ if !endpoint.has_proxy => {}
                 Some(dial_string) if !endpoint.has_strict_proxy => party.dial_string = dial_string,
                 _ => return Ok(Some(Unrecoverable::OutboundProxy)),
+            }
+            if let Some(snapshot) = party.snapshot.as_mut().filter(|it| !it.mute.is_none()) {
+                Arc::make_mut(snapshot).mute = mute_for(&snapshot.mute);
+                let module = [("Module", "res_mutestream")];
+                if !snapshot.mute.is_none()
+                    && !is_accepted(ami.action("ModuleCheck", &module).await)?
+                {
+                    return Ok(Some(Unrecoverable::MuteUnknown));
+                }
+                // Asterisk cannot mute audio that does not pass it.
+                has_direct_media = false;
             }
             has_direct_media &= endpoint.has_direct_media;
             *seed = channels.add_seed(seed_of(party, &dialplan.hash));
@@ -127,7 +149,7 @@ impl Originator {
 fn seed_of(party: &Party, dialplan: &str) -> ChannelUpdate {
     let mut snapshot = party.snapshot.clone();
     if let Some(snapshot) = snapshot.as_mut().filter(|it| *it.dialplan != *dialplan) {
-        std::sync::Arc::make_mut(snapshot).is_complete = false;
+        Arc::make_mut(snapshot).is_complete = false;
     }
     ChannelUpdate {
         snapshot,

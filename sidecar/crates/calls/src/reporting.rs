@@ -135,6 +135,31 @@ impl MetricsReporter {
         self.add_outcome(promotion, |it| it.add_one_way(party.user_agent.as_deref()));
     }
 
+    pub fn on_unrestored(&self, promotion: Option<u64>, reason: &str) {
+        tracing::warn!(
+            reason,
+            "a call is recovered without its ARI application: see docs/reference/ari.md"
+        );
+        count_reason(&self.metrics.left_applications, "NotRestored");
+        self.add_outcome(promotion, |it| it.add_unrestored(reason));
+    }
+
+    pub fn on_program_absent(&self, promotion: Option<u64>, application: &str, phones: u32) {
+        tracing::warn!(
+            application,
+            phones,
+            "the program of an ARI application has not connected again within calls.reconnectTimeout: let it reconnect, as docs/ari.md shows"
+        );
+        let reason = Reason {
+            reason: "ProgramAbsent",
+        };
+        self.metrics
+            .left_applications
+            .get_or_create(&reason)
+            .inc_by(phones.into());
+        self.add_outcome(promotion, |it| it.without_program += phones);
+    }
+
     fn add_outcome(&self, promotion: Option<u64>, add: impl FnOnce(&mut CallOutcomes)) {
         let Some(promotion) = promotion else { return };
         self.outcomes.send_modify(|(epoch, outcomes)| {

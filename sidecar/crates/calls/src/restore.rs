@@ -5,6 +5,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use pbx_ari_state::RECOVERED_ARGUMENT;
 use pbx_call_state::application::{Application, DIAL, GOTO, PRESENTATION, QUEUE};
 use pbx_call_state::recovery::{RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
 use pbx_call_state::redial::{Destination, Party, Redial};
@@ -190,6 +191,10 @@ impl Builder<'_> {
         }
         if let Some(snapshot) = &party.snapshot {
             state.extend(snapshot.variables.iter().chain(&snapshot.settings));
+            if let Some(direction) = snapshot.mute.function_argument() {
+                state.set(&format!("MUTEAUDIO({direction})"), "on");
+                state.set("PBXHA_IS_MUTED", 1);
+            }
             if !snapshot.channel.is_empty() {
                 state.set("PBXHA_OLD_UNIQUEID", &snapshot.unique_id);
                 state.set(
@@ -262,7 +267,7 @@ impl Builder<'_> {
         if may_lose_partner
             || matches!(
                 self.redial.destination,
-                Destination::Fallback | Destination::PartnerLost
+                Destination::Fallback | Destination::PartnerLost | Destination::Stasis(_)
             )
         {
             variables.set("PBXHA_EXTEN", &step.extension);
@@ -293,6 +298,7 @@ impl Builder<'_> {
                 self.variables.set("PBXHA_DATA", channel_id);
                 dialplan::THIRD_PARTY
             }
+            Destination::Stasis(application) => self.add_stasis(application),
             Destination::Held => {
                 let id = self.redial.channel_id.as_deref().unwrap_or_default();
                 self.variables
@@ -307,6 +313,21 @@ impl Builder<'_> {
             },
         };
         priority.to_string()
+    }
+
+    fn add_stasis(&mut self, application: &str) -> u32 {
+        let until = self.circumstances.now + self.circumstances.reconnect_timeout;
+        self.variables.set("PBXHA_UNTIL", until.as_secs());
+        self.variables.set(
+            "PBXHA_DATA",
+            format!("{},{RECOVERED_ARGUMENT}", escape(application)),
+        );
+        if !self.circumstances.has_direct_media {
+            self.variables.set(NO_NATIVE_BRIDGE, "");
+        }
+        let step = self.snapshot.step.as_ref().filter(|it| it.priority > 0);
+        self.set_next(step.and_then(|it| it.target(1)).as_deref());
+        dialplan::ENTER_STASIS
     }
 
     fn add_application(&mut self, application: &Application) -> u32 {
@@ -373,7 +394,8 @@ impl Builder<'_> {
         let (mut options, next_step) = self.dial_options(&mut state);
         // A partner that ran a dialplan, as one that has fetched a parked call, has an `h` of its own. Dial takes only one of `e` and `F`.
         let own_step = partner.snapshot.as_ref().and_then(|it| it.step.as_ref());
-        if let Some(step) = own_step.filter(|_| !options.contains("F(")) {
+        if let Some(step) = own_step.filter(|it| !it.context.is_empty() && !options.contains("F("))
+        {
             options.push('e');
             state.set("PBXHA_CONTEXT", &step.context);
         }

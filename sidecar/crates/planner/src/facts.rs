@@ -66,11 +66,14 @@ impl Missing {
 }
 
 /// The active's calls. They are counted only once a move has begun, so the default stands for none.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Calls {
     /// A call was recovered in part: with Drain some of its legs would move, and the others stay.
     pub drain_splits_one: bool,
-    /// A call cannot be recovered.
+    /// A call is in an ARI application. With Drain its program would follow the role, and leave the call behind.
+    pub has_application: bool,
+    /// A call cannot be recovered, or not for its ARI application.
     pub move_cuts_one: bool,
     /// Asterisk refuses AMI, so what is known of its calls has grown old.
     pub are_outdated: bool,

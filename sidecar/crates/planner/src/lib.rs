@@ -88,6 +88,16 @@ fn strategy(
     let first = rule.strategies.iter().copied().find(is_possible);
     match first.unwrap_or(rule.strategies[0]) {
         // Nobody has chosen Drain here: it was to spare the calls.
+        Drain if rule.strategies.len() > 1 && facts.calls.has_application => {
+            // An Asterisk that stops gracefully takes no new calls, so nothing may wait for it.
+            let may_wait = trigger != Trigger::GracefulStop;
+            match (is_possible(&Move), facts.calls.move_cuts_one) {
+                (true, false) => Move,
+                _ if may_wait => WhenIdle,
+                (true, true) => Move,
+                (false, _) => Drain,
+            }
+        }
         Drain if rule.strategies.len() > 1 && facts.calls.drain_splits_one => {
             if is_possible(&Move) && !facts.calls.move_cuts_one {
                 Move

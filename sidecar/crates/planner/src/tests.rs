@@ -171,7 +171,7 @@ fn the_planner_does_not_choose_a_drain_that_splits_a_call() {
             calls: Calls {
                 drain_splits_one: true,
                 move_cuts_one,
-                are_outdated: false,
+                ..Calls::default()
             },
             ..facts(&[standby(1, &[])])
         };
@@ -190,6 +190,22 @@ fn the_planner_does_not_choose_a_drain_that_splits_a_call() {
         ..Wish::of(Trigger::Request)
     };
     assert_eq!(strategy(&asked, false), Drain);
+}
+
+#[test]
+fn the_planner_does_not_choose_a_drain_that_takes_a_call_from_its_program() {
+    let strategy = |trigger, move_cuts_one| {
+        let mut facts = facts(&[standby(1, &[])]);
+        (facts.calls.has_application, facts.calls.move_cuts_one) = (true, move_cuts_one);
+        plan(&Wish::of(trigger), &settings(), &facts).strategy
+    };
+    for trigger in [Trigger::RenewedCertificate, Trigger::WriteFault] {
+        assert_eq!(
+            [false, true].map(|cuts| strategy(trigger, cuts)),
+            [Move, WhenIdle]
+        );
+    }
+    assert_eq!(strategy(Trigger::GracefulStop, true), Move);
 }
 
 #[test]

@@ -47,7 +47,7 @@ use tokio::sync::{Mutex, Semaphore, mpsc, watch};
 use self::access::Access;
 use self::events::JobList;
 pub use self::operator::OperatorPort;
-pub use self::server::{Transport, serve};
+pub use self::server::{ClientSocket, OverTls, Transport, serve, serve_with_sockets};
 use crate::backups::StoredBackups;
 use crate::host_checks::HostChecks;
 use crate::kubernetes::operator_trust::OperatorTrust;

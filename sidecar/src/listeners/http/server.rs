@@ -1,6 +1,7 @@
 //! HTTP connections, with limits on their number and on the time and size of a request's head.
 
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,18 @@ pub struct OverTls(pub bool);
 #[derive(Clone, Copy, Debug)]
 pub struct OwnAddress(pub Option<SocketAddr>);
 
+/// The socket of a connection at a door to Asterisk.
+#[derive(Clone, Debug)]
+pub struct ClientSocket(Arc<OwnedFd>);
+
+impl ClientSocket {
+    /// A RST is the only packet that the fence lets out once the role has moved.
+    pub fn reset(&self) {
+        // A connection that has already closed needs no reset.
+        let _ = rustix::net::connect_unspec(&*self.0);
+    }
+}
+
 /// What a port speaks.
 #[derive(Clone)]
 pub enum Transport {
@@ -54,6 +67,25 @@ pub async fn serve(
     listener: TcpListener,
     transport: Transport,
     router: Router,
+    on_dropped: OnDropped,
+) {
+    accept(listener, transport, (router, false), on_dropped).await;
+}
+
+/// As [`serve`], and each request has its [`ClientSocket`]. That takes a further descriptor.
+pub async fn serve_with_sockets(
+    listener: TcpListener,
+    transport: Transport,
+    router: Router,
+    on_dropped: OnDropped,
+) {
+    accept(listener, transport, (router, true), on_dropped).await;
+}
+
+async fn accept(
+    listener: TcpListener,
+    transport: Transport,
+    (router, has_sockets): (Router, bool),
     on_dropped: OnDropped,
 ) {
     let permits = MAX_CONNECTIONS.min(fd_limit::soft_limit() / 4);
@@ -78,6 +110,10 @@ pub async fn serve(
         tokio::spawn(async move {
             // A client that has already gone is not worth a log line.
             let _ = set_socket_options(&socket);
+            let router = match has_sockets.then(|| socket.as_fd().try_clone_to_owned()) {
+                Some(Ok(copy)) => router.layer(axum::Extension(ClientSocket(Arc::new(copy)))),
+                _ => router,
+            };
             match transport {
                 Transport::PlainAndOperator(operator) if begins_tls(&socket).await => {
                     Box::pin(operator.serve(socket, from, permit, &on_dropped)).await;

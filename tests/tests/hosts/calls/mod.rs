@@ -2,6 +2,7 @@
 
 mod after_recovery;
 mod applications;
+mod ari;
 mod awkward_text;
 mod caller_text;
 mod channel_state;

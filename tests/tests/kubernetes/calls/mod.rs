@@ -1,3 +1,4 @@
 //! Calls and trunks through failovers and switchovers.
 
+mod ari;
 mod service;

@@ -2,6 +2,8 @@
 //!
 //! - ari.conf: our user `[pbx-ha]`, and ARI enabled;
 //! - http.conf: the HTTP server enabled, on the user's port or else on ours. `overrides.rs` binds it to loopback.
+//!
+//! No program may place a call through a standby: there the user's accounts only read, and Asterisk opens no websockets.
 
 use std::path::Path;
 
@@ -12,12 +14,14 @@ use super::extconfig::RealtimeMappings;
 use super::overrides::{AMI_USER, append, general};
 use super::parser;
 use super::sources::Files;
-use super::tree::{OnUnresolved, Tree};
+use super::tree::{LineKind, OnUnresolved, Section, Tree};
+use super::trunks::{self, RoleFiles, Trunks};
 
 /// Where Asterisk's HTTP server listens on loopback if the user has none: the usual port may be another program's.
 const OWN_PORT: u16 = 15088;
 /// Asterisk's own default.
 const DEFAULT_PORT: u16 = 8088;
+const HELD_BACK: &str = "; Until the promotion no program places calls.\n";
 
 /// Where ARI is found on loopback.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +58,50 @@ pub(super) fn overlay(
     );
     append(files, "ari.conf", &tree, &addition);
     overlay_http(files).map(Some)
+}
+
+/// Takes outbound websockets and the right to write out of the standby's copy. Returns a warning if that cannot be done.
+pub(super) fn hold_back(role_files: &mut RoleFiles, policy: Trunks) -> Option<String> {
+    (policy == Trunks::ActiveOnly).then_some(())?;
+    let standby = &mut role_files.standby;
+    let tree = Tree::load(standby, "ari.conf", OnUnresolved::Ignore).ok()?;
+    let is = |section: &Section, kind| {
+        !section.is_template && section.is_of_type(kind) && section.name != AMI_USER
+    };
+    let websockets = tree.sections.iter().map(|it| is(it, "outbound_websocket"));
+    let cut = trunks::with_inheriting_sections(&tree, websockets.collect());
+    let users = (0..cut.len()).filter(|at| is(&tree.sections[*at], "user") && !cut[*at]);
+    let headers: Vec<_> = users
+        .filter_map(|at| tree.addition_header(at, "type=^user$"))
+        .collect();
+    if headers.is_empty() && !cut.contains(&true) {
+        return None;
+    }
+    let blanked = trunks::blank_where(standby, &tree, |location| {
+        !matches!(
+            location.kind,
+            LineKind::Include {
+                opens_sections: true
+            }
+        ) && location.section.is_some_and(|it| cut[it])
+    });
+    let addition = headers.iter().fold(HELD_BACK.to_owned(), |text, header| {
+        text + header + "read_only = yes\n"
+    });
+    let tree = Tree::load(standby, "ari.conf", OnUnresolved::Ignore).ok()?;
+    append(standby, "ari.conf", &tree, &addition);
+    role_files.plan.has_ari_programs = true;
+    blanked.err().map(|_| {
+        "ari.conf includes one file both into an outbound websocket and into another section, so a standby opens that websocket too: give each a file of its own".into()
+    })
+}
+
+/// Whether [`hold_back`] has changed these files of a standby.
+pub(super) fn is_held_back(standby: &Files) -> bool {
+    let text = standby
+        .get("ari.conf")
+        .map(|it| String::from_utf8_lossy(it));
+    text.is_some_and(|it| it.contains(HELD_BACK))
 }
 
 /// Where ARI is found with files that have our settings.
@@ -134,6 +182,24 @@ mod tests {
         let section = tree.section("general").unwrap();
         assert_eq!(section.values("bindport").last(), Some("15088"));
         assert_eq!(section.values("enabled").last(), Some("yes"));
+    }
+
+    #[test]
+    fn a_standby_opens_no_websocket_and_its_programs_only_read() {
+        let users = "[desk]\ntype=user\nread_only=no\n[far]\ntype=outbound_websocket\napps=far\n";
+        let (files, _) = overlaid(&[("ari.conf", users)]);
+        let mut role_files =
+            trunks::split_by_role(files.clone(), Trunks::ActiveOnly, false).unwrap();
+        assert_eq!(hold_back(&mut role_files, Trunks::ActiveOnly), None);
+        let tree = Tree::load(&role_files.standby, "ari.conf", OnUnresolved::Ignore).unwrap();
+        let read_only = |name| tree.section(name).map(|it| it.values("read_only").last());
+        assert_eq!(
+            ["desk", AMI_USER, "far"].map(read_only),
+            [Some(Some("yes")), Some(None), None]
+        );
+        assert_eq!(role_files.active["ari.conf"], files["ari.conf"]);
+        assert!(is_held_back(&role_files.standby) && !is_held_back(&role_files.active));
+        assert_eq!(role_files.plan.modules_to_reload(), ["res_ari.so"]);
     }
 
     #[test]

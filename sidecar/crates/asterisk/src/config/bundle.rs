@@ -157,6 +157,7 @@ fn unpack_replacing(
         return Err(ConfigError::InvalidBundle);
     }
     role_files.plan.has_chan_sip = super::chan_sip::is_used(&role_files.active);
+    role_files.plan.has_ari_programs = super::ari::is_held_back(&role_files.standby);
     role_files.active.extend(replacements.clone());
     role_files.standby.extend(replacements);
     let (transports, _) = super::read_pjsip(&role_files.active).unwrap_or_default();

@@ -23,6 +23,7 @@ fn fields() {
                 publishes: vec!["b".into()],
                 iax_registrations: 2,
                 has_chan_sip: false,
+                has_ari_programs: false,
             },
             active: [("active.conf".into(), b"c".into())].into(),
             standby: [("standby.conf".into(), b"d".into())].into(),

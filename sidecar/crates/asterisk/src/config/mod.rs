@@ -163,6 +163,8 @@ pub struct BuildInputs {
     pub quick_registration: bool,
     /// Whether the WebRTC proxy is enabled: Asterisk then serves its phones on loopback.
     pub has_webrtc: bool,
+    /// Whether ARI has a door of its own.
+    pub has_ari: bool,
     /// Whether calls are recovered, which needs more AMI events.
     pub recovers_calls: bool,
     /// Whether the sidecar has the voicemail folder. Without it, nothing could remove a PIN that Asterisk saved there.
@@ -256,6 +258,7 @@ fn build_from(
         secret_file: secret::ami_path(&inputs.out_dir),
         changes_user: matches!(run_user, RunUser::Group(_)),
         has_webrtc: inputs.has_webrtc,
+        has_ari: inputs.has_ari,
     };
     let mut warnings = Vec::new();
     if inputs.managed.is_some() {
@@ -294,6 +297,7 @@ fn build_from(
     let mut role_files = trunks::split_by_role(files, inputs.trunks, inputs.quick_registration)?;
     shared_tables::split(&mut role_files, inputs.trunks, &settings.config_dir)?;
     call_files::hold_back(&mut role_files.standby);
+    warnings.extend(ari::hold_back(&mut role_files, inputs.trunks));
     warnings.extend(chan_sip::hold_back(&mut role_files, inputs.trunks));
     for remark in &warnings {
         tracing::warn!(remark, "a part of the configuration has no effect");

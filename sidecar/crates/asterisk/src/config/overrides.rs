@@ -3,7 +3,7 @@
 //! - asterisk.conf: the writable directories are ours, those of modules and data come from the image, and options that would break Asterisk here are
 //!   reset. Everything else stays as the user wrote it.
 //! - manager.conf: our user `[pbx-ha]`, and AMI on loopback whatever the user says: clients reach AMI only through the sidecar.
-//! - http.conf: on loopback likewise, plain and TLS. With the WebRTC proxy (the sidecar's `listeners/webrtc.rs`), the HTTP server is always enabled, on a
+//! - http.conf: on loopback likewise, plain and TLS. With a door for WebRTC or ARI (the sidecar's `listeners/asterisk_http.rs`), the HTTP server is always enabled, on a
 //!   port of its own.
 //! - pjsip.conf: an endpoint for the sidecar's own OPTIONS.
 //! - modules.conf: the user's choice; the modules that health, trunks and WebRTC phones need are added where
@@ -108,6 +108,8 @@ pub(super) struct OverrideSettings {
     pub(super) changes_user: bool,
     /// Whether the WebRTC proxy is enabled.
     pub(super) has_webrtc: bool,
+    /// Whether ARI has a door of its own.
+    pub(super) has_ari: bool,
 }
 
 /// Adds our settings to the files. Returns a warning for each of the user's settings that is not applied.
@@ -323,7 +325,8 @@ fn overlay_manager(files: &mut Files, settings: &OverrideSettings) -> Result<(),
 
 fn overlay_http(files: &mut Files, settings: &OverrideSettings) -> Result<(), ConfigError> {
     let tree = Tree::load(files, "http.conf", OnUnresolved::Fail)?;
-    let https_port = if settings.has_webrtc {
+    let has_door = settings.has_webrtc || settings.has_ari;
+    let https_port = if has_door {
         HTTPS_PORT
     } else {
         https_port(&tree)
@@ -332,7 +335,7 @@ fn overlay_http(files: &mut Files, settings: &OverrideSettings) -> Result<(), Co
         "{}bindaddr = 127.0.0.1\ntlsbindaddr = 127.0.0.1:{https_port}\n",
         general(&tree)
     );
-    if settings.has_webrtc {
+    if has_door {
         let _ = writeln!(addition, "enabled = yes\nbindport = {HTTP_PORT}");
         let general = tree.section("general");
         if general.is_none_or(|section| section.values("sessionlimit").next().is_none()) {
@@ -386,7 +389,11 @@ fn overlay_modules(files: &mut Files, settings: &OverrideSettings) -> Result<(),
     let webrtc = WEBRTC_MODULES.into_iter().filter(|_| settings.has_webrtc);
     require_modules(
         files,
-        &NEEDED_MODULES.into_iter().chain(webrtc).collect::<Vec<_>>(),
+        &NEEDED_MODULES
+            .into_iter()
+            .chain(webrtc)
+            .chain(settings.has_ari.then_some("res_mutestream.so"))
+            .collect::<Vec<_>>(),
     );
     Ok(())
 }
@@ -453,6 +460,7 @@ mod tests {
             secret_file: "/run/c/ami-secret.conf".into(),
             changes_user: false,
             has_webrtc,
+            has_ari: false,
         };
         let files = list
             .iter()

@@ -180,6 +180,7 @@ mod tests {
             trunks: Trunks::ActiveOnly,
             quick_registration: true,
             has_webrtc: false,
+            has_ari: false,
             recovers_calls: false,
             has_voicemail_folder: true,
             vips: Vec::new(),

@@ -326,7 +326,7 @@ impl Takeover {
         if is_enabled(&load(&self.files, "http.conf")?) {
             self.warnings.push(
                 "http.conf: Asterisk's HTTP server moves to 127.0.0.1. For WebRTC phones and ARI clients on other machines set up doors.webrtc \
-                 (webrtc.md of the manual)"
+                 and doors.ari (webrtc.md and ari.md of the manual)"
                     .into(),
             );
         }

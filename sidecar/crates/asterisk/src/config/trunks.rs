@@ -45,13 +45,17 @@ pub struct TrunkPlan {
     /// sip.conf has peers or registrations, whether or not this Asterisk has its module. It is in no stored format, and is read from the files again.
     #[serde(skip)]
     pub has_chan_sip: bool,
+    /// ari.conf has users or outbound websockets, which a standby's copy holds back. It is read from the files again too.
+    #[serde(skip)]
+    pub has_ari_programs: bool,
 }
 
 impl TrunkPlan {
     /// The modules to reload, in order, after the files were switched: only those that read what
     /// changed.
     pub fn modules_to_reload(&self) -> Vec<&'static str> {
-        let mut modules = Vec::new();
+        // First: programs are about to connect.
+        let mut modules = Vec::from_iter(self.has_ari_programs.then_some("res_ari.so"));
         if !self.registrations.is_empty() {
             modules.push("res_pjsip_outbound_registration.so");
         }

@@ -67,6 +67,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
         config_dir: snapshot::config_dir_of(out_dir),
         trunks: TrunkPlan {
             has_chan_sip: super::chan_sip::is_used(&files),
+            has_ari_programs: super::ari::is_held_back(&standby),
             ..record.trunks
         },
         transports: super::read_pjsip(&files).unwrap_or_default().0,

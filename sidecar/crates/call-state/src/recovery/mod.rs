@@ -71,6 +71,8 @@ pub struct Settings {
     pub has_fallback: bool,
     /// A phone that does not take `Replaces` rings.
     pub rings_again: bool,
+    /// There is a hub for ARI applications.
+    pub has_applications: bool,
     /// How long a call waits for a phone to connect again.
     pub reconnect_timeout: Duration,
 }
@@ -80,6 +82,7 @@ impl Default for Settings {
         Self {
             has_fallback: false,
             rings_again: false,
+            has_applications: false,
             reconnect_timeout: RECOVERY_TIMEOUT,
         }
     }
@@ -216,6 +219,13 @@ impl Recovery {
         Some(SocketAddr::new(*ip, RELAY_PORT))
     }
 
+    /// The IDs of the channels that are to be dialled for ARI applications.
+    pub(crate) fn stasis_ids(&self, store: &LegStore) -> BTreeSet<Box<str>> {
+        let calls = self.searching.iter().filter(|it| it.application.is_some());
+        let legs = calls.filter_map(|call| store.get(&call.legs[0]));
+        legs.filter_map(Leg::stasis_id).map(Into::into).collect()
+    }
+
     /// Queues the lost legs that can be recovered; returns the others.
     pub fn begin(
         &mut self,
@@ -243,8 +253,15 @@ impl Recovery {
                 .get(&call.legs[0])
                 .and_then(|leg| leg.application.as_ref());
             let kind = match (call.kind, application.map(|application| &*application.name)) {
-                (Kind::ThirdParty | Kind::PartnerLost | Kind::Wait, _) => continue,
+                (
+                    Kind::ThirdParty
+                    | Kind::PartnerLost
+                    | Kind::Wait
+                    | Kind::Stasis { is_first: false },
+                    _,
+                ) => continue,
                 _ if self.obstacle(store, &call).is_some() => continue,
+                (Kind::Stasis { .. }, _) => "in an ARI application",
                 (Kind::Conversation { .. }, _) => "between two parties",
                 (Kind::Queued, _) => "waiting in a queue",
                 (Kind::Held, _) => "on hold for a consultation",
@@ -280,14 +297,22 @@ impl Recovery {
 
     /// The calls that can be taken over, and all other legs.
     fn group(&self, store: &LegStore, names: LegNames) -> (Vec<Call>, LegNames) {
-        let (mut legs, mut others) = (Vec::new(), Vec::new());
+        let (mut legs, mut in_stasis, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let verdicts = store.ari_records.verdicts();
         for name in names {
-            match store.get(&name).filter(|leg| self.may_recover(leg)) {
-                Some(leg) => legs.push((name, leg)),
-                None => others.push(name),
+            let Some(leg) = store.get(&name).filter(|leg| self.may_recover(leg)) else {
+                others.push(name);
+                continue;
+            };
+            match leg.stasis_id().and_then(|id| verdicts.get(id)) {
+                Some(Ok(application)) if self.settings.has_applications => {
+                    in_stasis.push((name, leg, *application))
+                }
+                _ => legs.push((name, leg)),
             }
         }
-        let (calls, unpaired) = plan::group(&legs, self.settings.has_fallback);
+        let (mut calls, unpaired) = plan::group(&legs, self.settings.has_fallback);
+        calls.extend(plan::in_applications(in_stasis));
         others.extend(unpaired);
         (calls, others)
     }
@@ -309,15 +334,17 @@ impl Recovery {
                 Destination::Application(Box::new(resumed_application(store, leg)?))
             }
             Kind::ThirdParty => Destination::Bridge(unique_channel_id(leg.linkedid.as_ref()?)),
+            Kind::Stasis { .. } => Destination::Stasis(call.application.clone()?),
             Kind::Held => Destination::Held,
             Kind::Fallback => Destination::Fallback,
             Kind::PartnerLost => Destination::PartnerLost,
             Kind::Wait => return Some(Redial::without_state(leg, first, Destination::Wait)),
         };
-        let name = leg
-            .linkedid
-            .as_deref()
-            .filter(|_| call.kind != Kind::ThirdParty);
+        let name = match call.kind {
+            Kind::ThirdParty => None,
+            Kind::Stasis { .. } => leg.stasis_id(),
+            _ => leg.linkedid.as_deref(),
+        };
         Some(Redial {
             leg: call.legs.first()?.clone(),
             first,

@@ -1,7 +1,7 @@
 //! Sorts the legs of a dead PBX into calls, in the order in which they are dialled.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pbx_core::BootTime;
@@ -28,6 +28,8 @@ pub(super) struct Call {
     pub(super) is_first_bridge: bool,
     /// Its caller was not answered before that.
     pub(super) was_unanswered: bool,
+    /// For [`Kind::Stasis`].
+    pub(super) application: Option<Box<str>>,
 }
 
 impl Call {
@@ -42,13 +44,20 @@ impl Call {
             ack: None,
             is_first_bridge: false,
             was_unanswered: false,
+            application: None,
         }
     }
 
     /// Whether it counts as an answered call. The others are a part of another call, or of a lost one.
     pub(super) fn is_counted(&self) -> bool {
         !self.was_unanswered
-            && !matches!(self.kind, Kind::ThirdParty | Kind::PartnerLost | Kind::Wait)
+            && !matches!(
+                self.kind,
+                Kind::ThirdParty
+                    | Kind::PartnerLost
+                    | Kind::Wait
+                    | Kind::Stasis { is_first: false }
+            )
     }
 }
 
@@ -62,6 +71,8 @@ pub(super) enum Kind {
     Queued,
     /// A caller in another application.
     Application,
+    /// A party in an ARI application, which is dialled alone. `is_first`: it stands for its call in the counts.
+    Stasis { is_first: bool },
     /// A caller whose partner consults somebody.
     Held,
     /// A caller who cannot be put back.
@@ -77,6 +88,19 @@ impl Kind {
     pub(super) fn is_deferred(self) -> bool {
         matches!(self, Self::Queued | Self::ThirdParty)
     }
+}
+
+/// A call for each of these legs and its ARI application.
+pub(super) fn in_applications(legs: Vec<(Arc<str>, &Leg, &str)>) -> Vec<Call> {
+    let mut seen = BTreeSet::new();
+    let calls = legs.into_iter().map(|(name, leg, application)| {
+        let is_first = seen.insert(&leg.linkedid);
+        Call {
+            application: Some(application.into()),
+            ..Call::new(Kind::Stasis { is_first }, vec![name])
+        }
+    });
+    calls.collect()
 }
 
 /// The calls among `legs`, and the legs that are in none. Conversations come first, then marked users of conferences and the heads of the queues.

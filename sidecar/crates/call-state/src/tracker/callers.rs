@@ -1,8 +1,8 @@
 //! The callers whom a dead PBX had not answered. Their INVITEs are replayed after the conversations are back, those of a queue in its order.
 //!
 //! ```text
-//!  Waiting ──► Line ──► Challenge ──► Digest ──► Replayed      a step that the INVITE does not need is left out
-//!     └──► Answered                                            a phone that rang for it has answered in the gap
+//!  Waiting ──► Application ──► Line ──► Challenge ──► Digest ──► Replayed      a step that the INVITE does not need is left out
+//!     └──► Answered                                                            a phone that rang for it has answered in the gap
 //! ```
 //!
 //! The INVITE names a `line` and a nonce of the dead PBX, and the new one knows neither. Both are renewed for the endpoint that had been accepted.
@@ -34,6 +34,9 @@ const SETTLE_TIME: Duration = Duration::from_millis(200);
 const QUEUE_INTERVAL: Duration = Duration::from_millis(20);
 /// For the new PBX to register at the provider.
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
+/// For an ARI application's program to connect again, and between two questions whether it has.
+const APPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
+const APPLICATION_INTERVAL: Duration = Duration::from_millis(100);
 /// For one of the PBX's answers.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than the replay is retransmitted.
@@ -53,6 +56,8 @@ pub struct UnansweredCalls {
 #[derive(Debug)]
 enum Phase {
     Waiting,
+    /// Until then the caller waits for its ARI application, without which Stasis would fail.
+    Application(BootTime),
     /// With the client URIs of the endpoint's registrations, once the PBX has named them.
     Line(Vec<Box<str>>),
     Challenge,
@@ -239,7 +244,10 @@ impl Tracker {
             let has_line = self.renew_line(&mut caller).is_some();
             match &mut caller.phase {
                 Phase::Waiting if may_begin && !is_held && !is_behind => {
-                    self.begin_replay(now, &mut caller);
+                    self.await_application(now, &mut caller, now.after(APPLICATION_TIMEOUT));
+                }
+                &mut Phase::Application(until) if is_late => {
+                    self.await_application(now, &mut caller, until);
                 }
                 Phase::Line(_) if has_line || is_late => {
                     self.ask_for_challenge(now, &mut caller);
@@ -265,6 +273,29 @@ impl Tracker {
         let deadlines = kept.iter().filter_map(|it| it.deadline);
         self.callers.review_at = deadlines.chain(next_in_queue).min();
         self.callers.pending = kept;
+    }
+
+    fn await_application(&mut self, now: BootTime, caller: &mut Caller, until: BootTime) {
+        let channel = caller.leg.ringing_channel().filter(|_| now < until);
+        let Some(name) = channel.and_then(|it| it.stasis_application.clone()) else {
+            return self.begin_replay(now, caller);
+        };
+        let call_id = caller.leg.call_id.clone();
+        self.steps
+            .push_back(Step::FindApplication { call_id, name });
+        caller.enter(Phase::Application(until), now.after(APPLICATION_INTERVAL));
+    }
+
+    /// The ARI application of this caller is registered: the result of [`Step::FindApplication`].
+    pub fn on_application(&mut self, now: BootTime, call_id: &str) {
+        let caller = self
+            .callers
+            .find(call_id)
+            .map(|at| &mut self.callers.pending[at]);
+        if let Some(caller) = caller.filter(|it| matches!(it.phase, Phase::Application(_))) {
+            caller.enter(Phase::Application(now), now);
+            self.callers.review_at(now);
+        }
     }
 
     fn begin_replay(&mut self, now: BootTime, caller: &mut Caller) {

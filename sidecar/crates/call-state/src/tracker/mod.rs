@@ -8,6 +8,7 @@
 //!
 //! Only the active sends to phones: another node may own their calls by now. See [`recovery`] and [`teardown`].
 
+mod applications;
 mod audio;
 mod callees;
 mod callers;
@@ -25,6 +26,8 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use self::applications::Applications;
+pub use self::applications::{HubNotice, StasisCalls};
 use self::audio::AudioChecks;
 pub use self::audio::OneWay;
 use self::callees::Callees;
@@ -110,6 +113,8 @@ pub struct CallSummary {
     pub relayed: BTreeMap<Box<str>, RelayedCall>,
     /// The seats of the peers that get them.
     pub connected_seats: Vec<usize>,
+    /// Those that a program controls.
+    pub in_stasis: StasisCalls,
 }
 
 /// How a lost leg has ended.
@@ -174,6 +179,17 @@ pub enum Step {
         /// The endpoint.
         endpoint: Box<str>,
     },
+    /// Ask the PBX whether an ARI application is registered, then call [`Tracker::on_application`].
+    FindApplication {
+        /// The INVITE's.
+        call_id: Box<str>,
+        /// The application.
+        name: Box<str>,
+    },
+    /// Pass this on to the ARI hub.
+    TellHub(HubNotice),
+    /// Report the request, or the kind of channel, for which a call of a listed ARI application is not restored.
+    Unrestored(String),
     /// Compute the response to this challenge, then call [`Tracker::on_digest`].
     Digest(Box<Challenge>),
     /// Have the PBX move a caller to its old place.
@@ -215,6 +231,7 @@ pub struct Tracker {
     transfers: DelayedRefers,
     callees: Callees,
     callers: Callers,
+    applications: Applications,
     /// When the active's PBX was last known to have its ringing calls.
     confirmed_at: BootTime,
     replacements: Replacements,
@@ -427,6 +444,7 @@ impl Tracker {
             by_kind: self.calls_by_kind(),
             relayed: self.store.relayed_calls(),
             connected_seats: self.store.connected_seats(),
+            in_stasis: self.stasis_calls(),
         }
     }
 
@@ -482,7 +500,8 @@ impl Tracker {
         }
         self.recovery.clear();
         (self.transfers, self.replacements) = Default::default();
-        (self.callees, self.callers) = Default::default();
+        (self.callees, self.callers, self.applications) = Default::default();
+        self.store.ari_records.disown();
         self.stop_audio_checks();
         self.report_loss();
     }
@@ -653,6 +672,9 @@ impl Tracker {
             }
             self.store.upsert(leg, false);
         }
+        for change in batch.ari_records {
+            self.store.ari_records.apply(change, false);
+        }
         for name in batch.ended {
             self.store.end(&name);
         }
@@ -716,6 +738,7 @@ impl Tracker {
         self.report_loss();
         self.advance_callers(now);
         self.confirm_callers(now);
+        self.review_applications(now);
         self.end_late_replacements(now);
         self.check_audio(now);
         self.release_transfers(now);
@@ -778,6 +801,7 @@ impl Tracker {
             self.resets.next_deadline(),
             self.callees.next_deadline(),
             self.callers.next_deadline(),
+            self.applications.next_deadline(),
             self.replacements.next_deadline(),
             self.next_audio_check(),
             self.recovery
@@ -856,6 +880,9 @@ impl Tracker {
         self.cdrs.extend(cdrs);
         self.promotion = is_promotion.then_some(self.role.epoch);
         let mut others = self.recovery.begin(now, &mut self.store, orphaned.clone());
+        if self.recovery.settings.has_applications {
+            self.hand_over_to_hub(&orphaned);
+        }
         self.look_for_phones(now, &orphaned);
         if self.recovery.is_fenced() && !self.recovery.is_finished() {
             self.turn_refers();

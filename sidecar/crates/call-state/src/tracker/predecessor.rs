@@ -82,6 +82,12 @@ impl Tracker {
             }
         }
         if self.legs() > before {
+            // Otherwise this node has had them, and its hub has ended some.
+            if self.store.ari_records.uris().next().is_none() {
+                for change in greeting.iter().flat_map(|it| it.ari_records.clone()) {
+                    self.store.ari_records.apply(change, false);
+                }
+            }
             self.on_pbx_lost(now, true);
         }
     }

@@ -14,8 +14,8 @@ use crate::teardown;
 pub(super) struct Restoration {
     /// These have had their legs from this sidecar since, and so know nothing that it lacks.
     greeted_seats: BTreeSet<usize>,
-    /// The legs that any of them has returned. One that is no longer in the store has ended.
-    returned: BTreeSet<String>,
+    /// The legs and records that any of them has returned. One that is no longer in the store has ended.
+    pub(super) returned: BTreeSet<String>,
     /// The Call-IDs in the PBX's last list of channels, which is newer than any returned leg.
     pub(super) channels: Option<BTreeSet<Box<str>>>,
 }
@@ -28,12 +28,12 @@ impl Tracker {
         if self.role.is_active && self.restoration.greeted_seats.insert(seat) {
             let epoch = self.role.epoch;
             let local = known.into_iter().filter(|batch| batch.epoch == epoch);
-            for leg in local
-                .flat_map(|batch| batch.legs)
-                .filter(Leg::is_within_limits)
-            {
+            let (legs, records): (Vec<_>, Vec<_>) =
+                local.map(|it| (it.legs, it.ari_records)).unzip();
+            for leg in legs.into_iter().flatten().filter(Leg::is_within_limits) {
                 self.restore_leg(now, leg);
             }
+            self.restore_records(records.concat());
             if self.store.iter().any(|leg| leg.is_postponed) {
                 self.on_pbx_lost(now, true);
             }

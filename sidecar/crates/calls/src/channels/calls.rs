@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pbx_call_state::ChannelUpdate;
+use pbx_call_state::application::DIAL;
 use pbx_call_state::redial::original_channel_id;
 use pbx_call_state::snapshot::{
     Assignment, ChannelSnapshot, DialplanStep, MAX_SNAPSHOT_BYTES, QueueCall,
@@ -149,11 +150,7 @@ impl Channels {
             if application.is_none() && dialplan.is_recovered && dialplan.awaits_bridge() {
                 return None;
             }
-            let is_in_stasis = snapshot
-                .step
-                .as_ref()
-                .is_some_and(|step| step.runs("Stasis"));
-            if application.is_none() && dialplan.has_left_bridge && !is_in_stasis {
+            if application.is_none() && dialplan.has_left_bridge && !snapshot.is_in_stasis() {
                 return Some(ChannelUpdate::default());
             }
             let is_elsewhere = snapshot.step.as_ref().is_some_and(|step| step.priority > 0)
@@ -167,6 +164,12 @@ impl Channels {
         }) {
             // Its partner is about to enter, or consults somebody.
             snapshot.held_by = self.name_of(&self.call_of(bridge.last_left.as_ref()?));
+        }
+        if self.settings.reconnect_bots {
+            application = application.or_else(|| side.iter().find_map(|it| it.bot()));
+        } else {
+            // A Dial that still rings starts again, whatever it calls.
+            application.take_if(|it| it.is_bot() && *it.name != *DIAL);
         }
         Some(ChannelUpdate {
             application: application.map(Box::new),
@@ -225,7 +228,8 @@ impl Channels {
         snapshot
             .settings
             .extend(status.connected_line.iter().cloned());
-        if is_first {
+        // Each party of an ARI application may come back by itself.
+        if is_first || dialplan.state.is_in_stasis() {
             snapshot.settings.extend(own.numbers.iter().cloned());
             snapshot.frames = dialplan.variables.frames();
             snapshot.held_by.clone_from(&phone.state.held_by);
@@ -331,10 +335,16 @@ fn with_agent(call: &QueueCall) -> Option<QueueCall> {
     })
 }
 
-/// Adds a channel's recordings and hangup handlers, the latter with the variables that they may read.
+/// Adds a channel's mute, recordings and hangup handlers, the latter with the variables that they may read.
 fn merge(snapshot: &mut ChannelSnapshot, channel: &Channel, has_variables: bool) {
     let state = &channel.state;
     snapshot.recordings.extend(state.recordings.iter().cloned());
+    let (mute, bridge) = (&mut snapshot.mute, channel.bridge.as_deref());
+    mute.is_in |= state.mute.is_in;
+    mute.is_out |= state.mute.is_out;
+    if bridge.is_some() && state.mute.bridge.as_deref() == bridge {
+        mute.bridge.clone_from(&state.mute.bridge);
+    }
     // The last one runs first, and the phone's channel is the first to end.
     snapshot
         .hangup_handlers

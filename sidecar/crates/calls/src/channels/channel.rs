@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pbx_asterisk::ami_client::Message;
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK, QUEUE};
+use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK, QUEUE, STASIS};
 use pbx_call_state::snapshot::{
     Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, Recording, TimeLimit,
 };
@@ -53,6 +53,7 @@ pub enum Answer {
 #[derive(Debug, Default)]
 pub struct Channel {
     pub call_id: Option<Box<str>>,
+    pub unique_id: Box<str>,
     pub history: History,
     pub answer: Answer,
     /// The parts of its snapshot that events tell, but for the variables.
@@ -76,6 +77,8 @@ pub struct Channel {
     pub is_reported: bool,
     /// Its last step returns at once, so another event follows.
     pub is_running: bool,
+    /// Stasis has begun on it. If it was originated there, no step tells of that.
+    pub may_be_in_stasis: bool,
     /// Starts of `MixMonitor` that the sidecar has asked for itself.
     pub own_recording_starts: usize,
     /// The extension of the channel that has dialled it.
@@ -118,8 +121,9 @@ struct Restored {
 
 impl Channel {
     /// A channel whose events are all seen.
-    pub fn new(number: u64) -> Self {
+    pub fn new(number: u64, unique_id: &str) -> Self {
         let mut channel = Self {
+            unique_id: unique_id.into(),
             history: History::Known,
             number,
             ..Self::default()
@@ -279,6 +283,7 @@ impl Channel {
     }
 
     pub fn on_variable(&mut self, name: &str, value: Option<&str>) {
+        self.may_be_in_stasis |= name == "STASISSTATUS";
         let step = &self.last_step;
         let is_gosub = step.runs("Gosub")
             || step.runs("GosubIf")
@@ -331,6 +336,15 @@ impl Channel {
             self.state.time_limit =
                 TimeLimit::of_dial(&status.step.data, self.bridged_at.as_millis() as u64);
         }
+        if self.state.step.is_none() && status.step.runs(STASIS) && fits("", &status.step.data) {
+            // Originate has put it there, so it has no place in the dialplan.
+            self.state.step = Some(DialplanStep {
+                application: STASIS.into(),
+                data: status.step.data.clone(),
+                ..DialplanStep::default()
+            });
+        }
+        self.unique_id.clone_from(&status.unique_id);
         self.answer = Answer::Current(Box::new(status));
     }
 
@@ -538,6 +552,16 @@ impl Channel {
         };
         application.variables.extend(status.own.iter().cloned());
         (application.is_valid() && !self.was_moved_from(&application)).then_some(application)
+    }
+
+    /// The application by which it talks to a bot.
+    pub fn bot(&self) -> Option<Application> {
+        let step = self
+            .state
+            .step
+            .as_ref()
+            .filter(|_| self.is_at_step() && !self.has_left_bridge)?;
+        Application::from_dialplan_step(step, 0).filter(|it| it.is_bot() && it.is_valid())
     }
 
     /// A transfer can put a channel into a parking lot or another such bridge, while its Dial or Queue has not returned.

@@ -17,6 +17,7 @@ mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use pbx_ari_state::mute::{Mute, MuteChange};
 use pbx_asterisk::ami_client::Message;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::Member;
@@ -30,7 +31,7 @@ pub use self::headers::FUNCTIONS;
 use self::headers::{Status, is_intact};
 use self::variables::argument_of;
 pub use self::variables::{bare, is_argument};
-use crate::dialplan::{RECOVERED, SEED};
+use crate::dialplan::{LEFT_STASIS, RECOVERED, SEED};
 
 /// Limit on the variables of all channels together. The legs hold them once more.
 const MAX_VARIABLE_BYTES: usize = 24 << 20;
@@ -175,7 +176,9 @@ impl Channels {
             "Newchannel" => {
                 self.count += 1;
                 self.remove(now, name);
-                self.by_name.insert(name.into(), Channel::new(self.count));
+                let unique_id = event.only("Uniqueid").unwrap_or_default();
+                self.by_name
+                    .insert(name.into(), Channel::new(self.count, unique_id));
                 return None;
             }
             "Hangup" => return self.remove(now, name),
@@ -198,8 +201,8 @@ impl Channels {
         self.on_channel_event(now, name, kind, event);
         let channel = self.by_name.get_mut(name)?;
         self.variable_bytes = (self.variable_bytes + channel.variables.size()).saturating_sub(size);
-        // A variable changes nothing that `Status` tells, but the end of a handler may.
-        if kind != "VarSet" || event.get("Variable") == Some("ARGC") {
+        // A variable changes nothing that `Status` tells, but the end of a handler may, and so may the start of Stasis.
+        if kind != "VarSet" || matches!(event.get("Variable"), Some("ARGC" | "STASISSTATUS")) {
             channel.answer = Answer::Outdated;
         }
         self.mark_changed(name);
@@ -359,6 +362,20 @@ impl Channels {
         if channel.is_some_and(|channel| channel.member.replace(member) != Some(member)) {
             self.mark_changed(name);
         }
+    }
+
+    /// What ARI has done to the channel with this unique ID or name.
+    pub fn on_mute(&mut self, id_or_name: &str, change: &MuteChange) -> Option<()> {
+        let mut channels = self.by_name.iter_mut();
+        let (name, channel) = channels.find(|(name, it)| {
+            *it.unique_id == *id_or_name || name.eq_ignore_ascii_case(id_or_name)
+        })?;
+        let before = channel.state.mute.clone();
+        channel.state.mute.apply(change);
+        if before != channel.state.mute {
+            self.changed.insert(name.clone());
+        }
+        Some(())
     }
 
     /// The state of each changed phone, by its Call-ID.
@@ -553,6 +570,7 @@ impl Channels {
         let channel = self.by_name.get_mut(name)?;
         match variable {
             SEED => channel.history = History::Restoring,
+            LEFT_STASIS => channel.state.mute = Mute::default(),
             RECOVERED => {
                 let known = value
                     .parse()
@@ -592,18 +610,12 @@ impl Channels {
             .iter()
             .find_map(|it| argument_of(it, variable));
         let name = bare(scoped.unwrap_or(variable));
-        let matches = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(start) => name.starts_with(start),
-            None => name == pattern,
-        };
         let size = self
             .by_name
             .get(channel)
             .map_or(0, |it| it.variables.size());
         let has_room = size < MAX_SNAPSHOT_BYTES / 2 && self.variable_bytes < MAX_VARIABLE_BYTES;
-        value.is_empty()
-            || name == "ARGC"
-            || (has_room && !self.settings.exclude_variables.iter().any(matches))
+        value.is_empty() || name == "ARGC" || (has_room && !self.settings.excludes(name))
     }
 
     /// The channel of this name, which is added if it is not known.
@@ -707,6 +719,7 @@ impl Channels {
                     || it.is_reported
                     || it.member.is_some()
                     || it.is_restored()
+                    || it.may_be_in_stasis
                     || it.history == History::Missed
             };
             if calls::phones(&members).iter().any(has_state) && !members.iter().any(is_moving) {

@@ -67,6 +67,7 @@ export interface Forecast {
   timeoutSeconds: number;
   objection: string | null;
   mayLackData?: boolean;
+  lostToPrograms?: number;
   missing?: string[];
   calls: { kind: string; count: number; fate: string }[];
 }

@@ -96,7 +96,8 @@ export async function refreshForecast() {
   const title = `From ${forecast.from} to ${forecast.to ?? "the best standby"}, with ${forecast.strategy}`;
   if (!lines.length) lines.push("No call is in progress.");
   if (forecast.mayLackData) lines.push(`The successor does not have all of the active's ${forecast.missing?.join(", ") ?? "data"}.`);
-  showForecast(cut || forecast.mayLackData ? "bad" : "good", title, lines, cut ? `Cut ${count(cut, "call")} and switch over` : "Switch over");
+  if (forecast.lostToPrograms) lines.push(`ARI programs will lose control of ${count(forecast.lostToPrograms, "call")}.`);
+  showForecast(cut || forecast.mayLackData || forecast.lostToPrograms ? "bad" : "good", title, lines, cut ? `Cut ${count(cut, "call")} and switch over` : "Switch over");
 }
 
 function onChoice() {

@@ -58,6 +58,7 @@ impl Fixture {
             quick_registration: true,
             recovers_calls: false,
             has_webrtc: false,
+            has_ari: false,
             has_voicemail_folder: true,
             vips: Vec::new(),
             values: Values::new(),

@@ -1,0 +1,293 @@
+//! What the hub learns from Asterisk's events, which of them the program must not see, and those that a dead Asterisk still owes it.
+
+use serde_json::{Value, json};
+
+use super::restoration::Phase;
+use super::{Hub, Now, id_of};
+use crate::RECOVERED_ARGUMENT;
+use crate::record::{BRIDGE, CHANNEL, PLAYBACK, RECORDING, Resource, text};
+
+/// Limit on [`Hub::recent`].
+const MAX_RECENT: usize = 4096;
+/// Q.850, as in the BYE of a lost call.
+pub(super) const TEMPORARY_FAILURE: (u16, &str) = (41, "Temporary failure");
+
+/// An event whose IDs are those that the program knows.
+struct Event<'a> {
+    application: &'a str,
+    kind: &'a str,
+    /// The URI of its channel; empty if it has none.
+    channel: &'a str,
+    /// Asterisk's URI for its playback, recording or channel, or else its bridge's.
+    subject: &'a str,
+    json: &'a Value,
+}
+
+impl Hub {
+    /// An event on the application's websocket.
+    pub fn on_event(&mut self, now: Now, application: &str, text_of_event: String) {
+        let Ok(mut json) = serde_json::from_str::<Value>(&text_of_event) else {
+            return self.deliver(application, "", "", text_of_event);
+        };
+        let kind = text(&json, "type").to_owned();
+        let real_name = text(&json["channel"], "name").to_owned();
+        let is_own_dialplan =
+            text(&json["channel"]["dialplan"], "context") == self.settings.context;
+        let activity = uri_in(&json, "playback", PLAYBACK, "id");
+        let activity = activity.or_else(|| uri_in(&json, "recording", RECORDING, "name"));
+        let is_changed = self.translate(&mut json);
+        let channel = uri_in(&json, "channel", CHANNEL, "id");
+        let channel = channel.or_else(|| uri_in(&json, "peer", CHANNEL, "id"));
+        let subject = activity.or(channel.clone());
+        let subject = subject.or_else(|| uri_in(&json, "bridge", BRIDGE, "id"));
+        let event = Event {
+            application,
+            kind: &kind,
+            channel: &channel.unwrap_or_default(),
+            subject: &subject.unwrap_or_default(),
+            json: &json,
+        };
+        if kind == "StasisStart" && self.on_return(&event, real_name) {
+            return;
+        }
+        if self.is_internal(&event) || (kind == "ChannelDialplan" && is_own_dialplan) {
+            return;
+        }
+        if !self.is_repeated(&event) {
+            let text = if is_changed {
+                json.to_string()
+            } else {
+                text_of_event
+            };
+            self.deliver(application, &kind, event.channel, text);
+        }
+        if kind == "ApplicationReplaced" {
+            self.on_replaced(application);
+        } else if self.is_listed(application) {
+            self.observe(now, &event);
+        }
+    }
+
+    /// Returns whether this `StasisStart` is that of a channel which has been in the application before.
+    fn on_return(&mut self, event: &Event, real_name: String) -> bool {
+        let resource = self.resources.get_mut(event.channel);
+        let was_in_stasis = resource.filter(|it| it.is_recovered).is_some_and(|it| {
+            it.real_name = real_name;
+            it.is_in_stasis
+        });
+        match self.phases.get_mut(event.channel) {
+            Some(phase @ (Phase::Away(_) | Phase::Making)) if was_in_stasis => *phase = Phase::Back,
+            Some(Phase::Making) => {
+                self.phases.remove(event.channel);
+                return false;
+            }
+            // Its program has been told that it is lost.
+            _ if event.json["args"] == json!([RECOVERED_ARGUMENT]) => {
+                if !was_in_stasis {
+                    self.release_unknown(id_of(event.channel));
+                }
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Whether the event comes only from the hub's or the sidecar's own work.
+    fn is_internal(&self, event: &Event) -> bool {
+        if event.kind == "ChannelVarset" && text(event.json, "variable").contains("PBXHA_") {
+            return true;
+        }
+        if self.phases.get(event.channel).is_some_and(Phase::is_absent) {
+            return true;
+        }
+        // The hub subscribes to each recovered channel, to see its end.
+        let registration = self.applications.get(event.application);
+        let has_all = registration.is_some_and(|it| it.record.has_all_events);
+        let is_unwanted = |it: &Resource| {
+            let is_in_application = it.is_in_stasis && it.application == event.application;
+            it.is_recovered && !it.is_subscribed && !is_in_application
+        };
+        !has_all
+            && !["StasisStart", "StasisEnd", "ChannelDestroyed"].contains(&event.kind)
+            && self.resources.get(event.channel).is_some_and(is_unwanted)
+    }
+
+    fn is_repeated(&self, event: &Event) -> bool {
+        if event.kind == "ChannelDestroyed" {
+            let registration = self.applications.get(event.application);
+            let resource = self.resources.get(event.channel);
+            return resource.is_some_and(|it| it.is_recovered && !it.is_subscribed)
+                && !registration.is_some_and(|it| it.record.has_all_events);
+        }
+        !self.repeated.is_empty()
+            && self
+                .repeated
+                .contains(&(event.kind.into(), event.subject.into()))
+    }
+
+    fn observe(&mut self, now: Now, event: &Event) -> Option<()> {
+        let (uri, snapshot) = (event.channel, &event.json["channel"]);
+        let is_of_activity =
+            event.kind.starts_with("Playback") || event.kind.starts_with("Recording");
+        if is_of_activity || ["StasisEnd", "ChannelDestroyed"].contains(&event.kind) {
+            if self.recent.len() == MAX_RECENT {
+                self.recent.pop_front();
+            }
+            self.recent
+                .push_back((event.kind.into(), event.subject.into()));
+            self.event_count += 1;
+        }
+        match event.kind {
+            _ if is_of_activity => self.on_activity_event(now, event.kind, event.subject),
+            "StasisStart" => self.on_stasis_start(now, event),
+            "StasisEnd" => self.on_stasis_end(event),
+            "ChannelDestroyed" if self.resources.get(uri)?.is_in_stasis => {
+                self.update(uri, |it| it.is_destroyed = true)
+            }
+            "ChannelDestroyed" | "BridgeDestroyed" => self.remove(event.subject).map(drop),
+            "ChannelEnteredBridge" | "ChannelLeftBridge" => self.on_bridge_event(event),
+            "ChannelStateChange" | "ChannelCallerId" => self.update(uri, |it| {
+                it.snapshot = without_variables(snapshot);
+                if it.is_phone() && it.text("state") == "Up" {
+                    it.creation = None;
+                }
+            }),
+            _ => None,
+        }
+    }
+
+    fn on_stasis_start(&mut self, now: Now, event: &Event) -> Option<()> {
+        let registration = self.applications.get_mut(event.application)?;
+        registration.on_new_call(now);
+        let is_unannounced = !registration.has_client();
+        let resource = self.resource(event.channel)?;
+        resource.snapshot = without_variables(&event.json["channel"]);
+        event.application.clone_into(&mut resource.application);
+        (resource.is_in_stasis, resource.is_unannounced) = (true, is_unannounced);
+        if resource.is_phone() {
+            resource.creation = None;
+        }
+        self.save(event.channel)
+    }
+
+    /// After a move, the next application's `StasisStart` may come first.
+    fn on_stasis_end(&mut self, event: &Event) -> Option<()> {
+        let resource = self.resources.get(event.channel)?;
+        (resource.application == event.application).then_some(())?;
+        if resource.is_destroyed || !(resource.is_subscribed || resource.is_recovered) {
+            return self.remove(event.channel).map(drop);
+        }
+        self.clear_activities(event.channel);
+        self.phases.remove(event.channel);
+        self.update(event.channel, |it| it.is_in_stasis = false)
+    }
+
+    fn on_bridge_event(&mut self, event: &Event) -> Option<()> {
+        let snapshot = &event.json["bridge"];
+        let (id, has_entered) = (text(snapshot, "id"), event.kind == "ChannelEnteredBridge");
+        let (uri, entry) = (
+            format!("{BRIDGE}{id}"),
+            ("ChannelEnteredBridge".into(), event.channel.into()),
+        );
+        if text(snapshot, "bridge_class") != "stasis"
+            || (has_entered && self.repeated.contains(&entry))
+        {
+            return None;
+        }
+        self.repeated.remove(&entry);
+        if has_entered && self.resources.contains_key(event.channel) {
+            self.resource(&uri);
+        }
+        self.update(&uri, |it| {
+            it.snapshot = without_variables(snapshot);
+            event.application.clone_into(&mut it.application);
+        });
+        let ends_music = !has_entered && text(snapshot, "bridge_type") == "holding";
+        self.update(event.channel, |it| {
+            if has_entered {
+                it.bridge = Some(id.into());
+            } else {
+                it.bridge.take_if(|it| it == id);
+            }
+            it.activities.retain(|it| !ends_music || it.uri != "moh");
+        })
+    }
+
+    /// Tells the program all that Asterisk would tell of a channel's end, and forgets the channel.
+    pub(super) fn lose(&mut self, now: Now, uri: &str, (cause, reason): (u16, &str)) -> Option<()> {
+        let resource = self.resources.get(uri)?.clone();
+        let (application, channel) = (
+            &resource.application,
+            ("channel", resource.snapshot.clone()),
+        );
+        for activity in &resource.activities {
+            self.end_activity(now, uri, &activity.uri, "done");
+        }
+        self.leave_bridge(now, uri);
+        if resource.is_in_stasis {
+            self.announce(now, application, "StasisEnd", uri, [channel.clone()]);
+        }
+        let registration = self.applications.get(application);
+        if resource.is_subscribed || registration.is_some_and(|it| it.record.has_all_events) {
+            let members = [
+                channel,
+                ("cause", cause.into()),
+                ("cause_txt", reason.into()),
+            ];
+            self.announce(now, application, "ChannelDestroyed", uri, members);
+        }
+        self.remove(uri).map(drop)
+    }
+
+    /// Tells the program that the channel is no longer in its bridge.
+    pub(super) fn leave_bridge(&mut self, now: Now, uri: &str) -> Option<()> {
+        let resource = self.resources.get_mut(uri)?;
+        let bridge = format!("{BRIDGE}{}", resource.bridge.take()?);
+        let (application, channel) = (resource.application.clone(), resource.snapshot.clone());
+        self.repeated
+            .remove(&("ChannelEnteredBridge".into(), uri.into()));
+        self.save(uri);
+        self.update(&bridge, |it| {
+            if let Some(Value::Array(ids)) = it.snapshot.get_mut("channels") {
+                ids.retain(|id| id != id_of(uri));
+            }
+        })?;
+        let members = [
+            ("channel", channel),
+            ("bridge", self.resources.get(&bridge)?.snapshot.clone()),
+        ];
+        self.announce(now, &application, "ChannelLeftBridge", uri, members);
+        Some(())
+    }
+
+    /// Makes an event in Asterisk's place.
+    pub(super) fn announce<const N: usize>(
+        &mut self,
+        now: Now,
+        application: &str,
+        kind: &str,
+        uri: &str,
+        members: [(&str, Value); N],
+    ) {
+        let time = jiff::Timestamp::UNIX_EPOCH.checked_add(now.unix);
+        let time = time
+            .unwrap_or_default()
+            .strftime("%Y-%m-%dT%H:%M:%S%.3f+0000");
+        let mut event = json!({"type": kind, "application": application, "timestamp": time.to_string(), "asterisk_id": self.asterisk_id});
+        for (name, value) in members {
+            event[name] = value;
+        }
+        self.deliver(application, kind, uri, event.to_string());
+    }
+}
+
+fn uri_in(event: &Value, member: &str, scheme: &str, id: &str) -> Option<String> {
+    Some(format!("{scheme}{}", event.get(member)?[id].as_str()?))
+}
+
+/// `calls.excludeVariables` may name any of them.
+pub(super) fn without_variables(snapshot: &Value) -> Value {
+    let mut snapshot = snapshot.as_object().cloned().unwrap_or_default();
+    snapshot.retain(|name, _| !name.ends_with("vars"));
+    snapshot.into()
+}

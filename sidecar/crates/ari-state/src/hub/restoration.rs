@@ -1,0 +1,440 @@
+//! A takeover: bridges and the channels of bots are made again, and each phone is put back where it was once it has entered Stasis alone.
+//!
+//! ```text
+//!  a phone:                              Away ──► Back ──► Restoring
+//!  external media, a snoop:  Unmade ──► Making ──► Away ──► Back ──► Restoring
+//!  a phone that rang:        Unmade ──► Making
+//!  a bridge:                 Unmade ──► Making ──► Empty ──► Restoring
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::applications::subscription;
+use super::events::TEMPORARY_FAILURE;
+use super::requests::rtp_address;
+use super::tasks::{OnFailure, Step, Then};
+use super::{Effect, Hub, Now, Records, id_of};
+use crate::CHANNEL_ID_SUFFIX;
+use crate::record::{Activity, BRIDGE, CHANNEL, Record, Resource, obstacles, text};
+use crate::request::Request;
+
+/// From a phone's answer, or the making of a channel, until it is in Stasis.
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a list of channels or bridges waits for those that are not back.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// From the program's return until a phone that rang is called again. Meanwhile its CANCEL is answered, and the program may hang it up.
+const RING_DELAY: Duration = Duration::from_secs(1);
+/// Nobody knows when the old Asterisk has stopped playing. To repeat a second is better than to skip one.
+const PLAYBACK_OVERLAP_MS: u64 = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// With the earliest time.
+    Unmade(Option<Duration>),
+    Making,
+    /// With the time at which it counts as lost.
+    Away(Option<Duration>),
+    /// In Stasis, and waiting for its bridge.
+    Back,
+    /// Its playbacks and recordings wait for a member, without whom Asterisk sends no events.
+    Empty,
+    Restoring,
+}
+
+impl Phase {
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        match self {
+            Self::Unmade(at) | Self::Away(at) => *at,
+            _ => None,
+        }
+    }
+
+    /// Whether the channel is not in Stasis yet.
+    pub(super) fn is_absent(&self) -> bool {
+        matches!(self, Self::Unmade(_) | Self::Making | Self::Away(_))
+    }
+}
+
+impl Hub {
+    /// The records of a dead Asterisk, and the IDs of the phones that are dialled for their applications.
+    pub fn take_over(&mut self, now: Now, records: Records, dialled: &BTreeSet<Box<str>>) {
+        let uris = self.adopt(now, records, true);
+        let all: BTreeMap<_, _> = self
+            .resources
+            .iter()
+            .map(|(uri, it)| (&**uri, it))
+            .collect();
+        let obstacles = obstacles(&all);
+        let phones = dialled.iter().map(|id| format!("{CHANNEL}{id}"));
+        for uri in uris.into_iter().chain(phones).collect::<BTreeSet<_>>() {
+            let Some(resource) = self.resources.get_mut(&uri) else {
+                continue;
+            };
+            for activity in &mut resource.activities {
+                activity.halt(now.unix_ms().saturating_sub(PLAYBACK_OVERLAP_MS));
+            }
+            let phase = if uri.starts_with(BRIDGE) {
+                self.repeated.insert(("BridgeCreated".into(), uri.clone()));
+                Phase::Unmade(None)
+            } else if dialled.contains(id_of(&uri)) {
+                Phase::Away(None)
+            } else if resource.creation.is_some() && !obstacles.contains_key(&uri) {
+                Phase::Unmade(None)
+            } else {
+                self.lose(now, &uri, TEMPORARY_FAILURE);
+                continue;
+            };
+            resource.is_recovered = true;
+            self.save(&uri);
+            self.phases.insert(uri, phase);
+            self.lists_at = Some(now.monotonic + LIST_TIMEOUT);
+        }
+    }
+
+    /// The records of the running Asterisk, for a sidecar that has restarted.
+    pub fn resume(&mut self, now: Now, records: Records) {
+        self.adopt(now, records, false);
+        for name in Vec::from_iter(self.applications.keys().cloned()) {
+            if self.is_registered(&name) {
+                self.verify(&name);
+            } else {
+                self.applications.entry(name).or_default().has_gap = true;
+            }
+        }
+    }
+
+    /// A dialled phone has answered, or else its call has ended.
+    pub fn on_dialled(&mut self, now: Now, id: &str, has_answered: bool) {
+        let uri = format!("{CHANNEL}{id}");
+        match self.phases.get_mut(&uri) {
+            Some(Phase::Away(at)) if has_answered => *at = Some(now.monotonic + ENTRY_TIMEOUT),
+            Some(Phase::Away(_)) => drop(self.lose(now, &uri, TEMPORARY_FAILURE)),
+            _ => {}
+        }
+    }
+
+    /// Asterisk sends to the bot itself then.
+    pub fn on_relay_failed(&mut self, local: SocketAddr) {
+        self.relayed_hosts.remove(&local);
+        for resource in self.resources.values_mut() {
+            resource.relay.take_if(|it| it.local == local);
+        }
+    }
+
+    /// Returns the URIs of the new resources.
+    fn adopt(&mut self, now: Now, records: Records, has_fallback: bool) -> Vec<String> {
+        let (mut uris, mut awaited) = (Vec::new(), BTreeSet::new());
+        for (uri, record) in records {
+            match &*record {
+                Record::Asterisk { id } => self.asterisk_id = Some(id.clone()),
+                Record::Application(record) if self.is_listed(id_of(&uri)) => {
+                    let registration = self.applications.entry(id_of(&uri).into()).or_default();
+                    registration.record = record.clone();
+                    awaited.insert(id_of(&uri).to_owned());
+                }
+                Record::Resource(_) if self.resources.contains_key(&*uri) => {}
+                Record::Resource(resource) => {
+                    if uri.starts_with(CHANNEL) {
+                        awaited.insert(resource.application.clone());
+                    }
+                    if let Some((relay, creation)) =
+                        resource.relay.clone().zip(resource.creation.as_ref())
+                    {
+                        let host = creation.get("external_host").unwrap_or_default();
+                        self.relayed_hosts.insert(relay.local, host);
+                        let asterisk = relay.asterisk.filter(|_| !has_fallback);
+                        self.effects
+                            .push(Effect::Relay(crate::record::Relay { asterisk, ..relay }));
+                    }
+                    self.resources.insert((*uri).into(), (**resource).clone());
+                    self.index_activities(&uri);
+                    uris.push((*uri).into());
+                }
+                _ => self.effects.push(Effect::Save(uri, None)),
+            }
+        }
+        let until = now.monotonic + self.settings.reconnect_timeout;
+        for name in awaited {
+            let registration = self.applications.entry(name).or_default();
+            registration.await_program(until, has_fallback);
+        }
+        uris
+    }
+
+    /// Asks Asterisk for what may have ended unseen.
+    pub(super) fn verify(&mut self, application: &str) {
+        let channels = self.channels_of(application);
+        let present = channels.filter(|(uri, _)| !self.phases.contains_key(*uri));
+        for (uri, resource) in Vec::from_iter(present.map(|(uri, it)| (uri.clone(), it.clone()))) {
+            let channel = Step(
+                Request::new("GET", &["channels", id_of(&uri)]),
+                OnFailure::Gone,
+            );
+            let activities = resource.activities.iter().filter(|it| it.has_events());
+            let activities = activities
+                .map(|it| Step(it.own_request("GET"), OnFailure::Finished(it.uri.clone())));
+            self.run(
+                &uri,
+                [channel].into_iter().chain(activities).collect(),
+                Then::Nothing,
+            );
+        }
+    }
+
+    pub(super) fn advance_restoration(&mut self, now: Now) {
+        let mut is_changed = !self.phases.is_empty();
+        while std::mem::take(&mut is_changed) {
+            let waiting = self.phases.iter();
+            let waiting = waiting.filter(|(_, it)| {
+                !matches!(it, Phase::Away(None) | Phase::Making | Phase::Restoring)
+            });
+            for (uri, phase) in Vec::from_iter(waiting.map(|(uri, it)| (uri.clone(), *it))) {
+                is_changed |= self.advance_resource(now, &uri, phase).is_some();
+            }
+        }
+    }
+
+    /// `Some` if it has taken a step.
+    fn advance_resource(&mut self, now: Now, uri: &str, phase: Phase) -> Option<()> {
+        let resource = self.resources.get(uri)?;
+        let is_due = phase.deadline().is_none_or(|at| at <= now.monotonic);
+        match phase {
+            Phase::Unmade(_) if uri.starts_with(BRIDGE) => self.make_bridge(now, uri),
+            Phase::Unmade(None) if resource.is_phone() => {
+                let attached_at = self.applications.get(&resource.application)?.attached_at?;
+                self.phases
+                    .insert(uri.into(), Phase::Unmade(Some(attached_at + RING_DELAY)));
+                Some(())
+            }
+            Phase::Unmade(_) if is_due && self.is_registered(&resource.application) => {
+                match resource.snooped() {
+                    Some(snooped) if self.phases.contains_key(&snooped) => None,
+                    _ => self.make_channel(uri),
+                }
+            }
+            Phase::Away(Some(_)) if is_due => self.lose(now, uri, TEMPORARY_FAILURE),
+            Phase::Back => {
+                let bridge = resource.bridge.as_ref().map(|id| format!("{BRIDGE}{id}"));
+                let phase = bridge.and_then(|it| self.phases.get(&it));
+                (!phase.is_some_and(Phase::is_absent)).then(|| self.restore_channel(now, uri))?
+            }
+            Phase::Empty => {
+                let members = resource
+                    .members()
+                    .filter(|it| self.resources.contains_key(it));
+                let are_back: Vec<_> = members.map(|it| !self.phases.contains_key(&it)).collect();
+                (are_back.is_empty() || are_back.contains(&true)).then_some(())?;
+                let steps = self.continue_activities(now, uri, Activity::has_events);
+                self.begin_phase(uri, Phase::Restoring, steps)
+            }
+            _ => None,
+        }
+    }
+
+    fn begin_phase(&mut self, uri: &str, phase: Phase, steps: Vec<Step>) -> Option<()> {
+        *self.phases.get_mut(uri)? = phase;
+        self.run(uri, steps, Then::Leave(phase));
+        Some(())
+    }
+
+    /// The task of this phase is done.
+    pub(super) fn leave_phase(&mut self, now: Now, uri: &str, phase: Phase) -> Option<()> {
+        let present = self.phases.get_mut(uri).filter(|it| **it == phase)?;
+        match phase {
+            Phase::Making if uri.starts_with(BRIDGE) => *present = Phase::Empty,
+            Phase::Making if self.resources.get(uri)?.is_in_stasis => {
+                *present = Phase::Away(Some(now.monotonic + ENTRY_TIMEOUT));
+            }
+            _ => drop(self.phases.remove(uri)),
+        }
+        Some(())
+    }
+
+    fn make_bridge(&mut self, now: Now, uri: &str) -> Option<()> {
+        let bridge = self.resources.get(uri)?;
+        let creation = bridge.creation.clone().unwrap_or_else(|| {
+            Request::new("POST", &["bridges"])
+                .with("bridgeId", id_of(uri))
+                .with("type", bridge.text("bridge_type"))
+                .with("name", bridge.text("name"))
+        });
+        // A subscription needs its application.
+        let subscribers = bridge
+            .settings
+            .values()
+            .filter(|it| it.path[0] == "applications");
+        let mut subscribers =
+            subscribers.filter_map(|it| self.applications.get_key_value(it.path.get(1)?));
+        subscribers
+            .all(|(name, it)| self.is_registered(name) || !(it.is_awaited() || it.has_client()))
+            .then_some(())?;
+        let requests = [creation]
+            .into_iter()
+            .chain(bridge.settings.values().cloned());
+        let mut steps: Vec<_> = requests.map(|it| Step(it, OnFailure::GoOn)).collect();
+        steps.extend(self.continue_activities(now, uri, |it| !it.has_events()));
+        self.begin_phase(uri, Phase::Making, steps)
+    }
+
+    fn make_channel(&mut self, uri: &str) -> Option<()> {
+        let resource = self.resources.get(uri)?;
+        let mut creation = resource.creation.clone()?;
+        creation.path.truncate(3);
+        let name = if resource.snooped().is_some() {
+            "snoopId"
+        } else {
+            "channelId"
+        };
+        creation = creation
+            .with(name, format!("{}{CHANNEL_ID_SUFFIX}", id_of(uri)))
+            .with("app", &resource.application);
+        if let Some(relay) = &resource.relay {
+            creation = creation.with("external_host", relay.local.to_string());
+        }
+        let originator = creation
+            .get("originator")
+            .map(|it| self.uri_of_channel(&it));
+        if originator
+            .is_some_and(|it| !self.resources.contains_key(&it) || self.phases.contains_key(&it))
+        {
+            creation.remove("originator");
+        }
+        self.begin_phase(uri, Phase::Making, vec![Step(creation, OnFailure::Lose)])
+    }
+
+    /// The response to a channel's creation.
+    pub(super) fn on_made(&mut self, uri: &str, channel: &Value) -> Option<()> {
+        let resource = self.resources.get_mut(uri)?;
+        text(channel, "name").clone_into(&mut resource.real_name);
+        if let Some(relay) = &mut resource.relay {
+            relay.asterisk = rtp_address(channel);
+            self.effects.push(Effect::Relay(relay.clone()));
+        }
+        self.save(uri)
+    }
+
+    /// The mute comes first, and without it nothing follows.
+    fn restore_channel(&mut self, now: Now, uri: &str) -> Option<()> {
+        let (resource, id) = (self.resources.get(uri)?, id_of(uri));
+        let mut steps =
+            Vec::from_iter(mute_request(resource, "POST").map(|it| Step(it, OnFailure::Release)));
+        let mut rest = Vec::from_iter(resource.settings.values().cloned());
+        if resource.is_phone() || resource.snooped().is_some() {
+            rest.push(subscription(&resource.application, uri));
+        }
+        if let Some(bridge) = &resource.bridge {
+            let entry = resource
+                .entry
+                .clone()
+                .filter(|it| it.path.get(1) == Some(bridge));
+            let entry =
+                entry.unwrap_or_else(|| Request::new("POST", &["bridges", bridge, "addChannel"]));
+            // Each phone still shows its partner.
+            let entry = entry
+                .with("channel", id)
+                .with("inhibitConnectedLineUpdates", "true");
+            steps.push(Step(entry, OnFailure::LeaveBridge));
+            self.repeated
+                .insert(("ChannelEnteredBridge".into(), uri.into()));
+        }
+        steps.extend(rest.into_iter().map(|it| Step(it, OnFailure::GoOn)));
+        steps.extend(self.continue_activities(now, uri, |_| true));
+        self.begin_phase(uri, Phase::Restoring, steps)
+    }
+
+    /// Phones that hear each other talk on. All other callers go to the fallback context.
+    pub(super) fn give_up_program(&mut self, now: Now, application: &str) {
+        let channels = self.channels_of(application);
+        let present = |uri: &str| {
+            self.resources
+                .get(uri)
+                .filter(|_| !self.phases.contains_key(uri))
+        };
+        let is_in_conversation = |channel: &Resource| {
+            let bridge = channel
+                .bridge
+                .as_ref()
+                .and_then(|id| self.resources.get(&format!("{BRIDGE}{id}")));
+            let members = bridge
+                .filter(|it| it.is_mixing())
+                .into_iter()
+                .flat_map(Resource::members);
+            members
+                .filter(|it| present(it).is_some_and(Resource::is_phone))
+                .count()
+                > 1
+        };
+        let (mut phones, mut left) = (0, Vec::new());
+        for (uri, channel) in channels {
+            phones += u32::from(channel.is_phone() && channel.is_in_stasis);
+            if !is_in_conversation(channel) {
+                left.push(uri.clone());
+            }
+        }
+        for uri in left {
+            self.release(now, &uri);
+        }
+        if phones > 0 {
+            self.effects
+                .push(Effect::ProgramAbsent(application.into(), phones));
+        }
+    }
+
+    /// Takes a channel from its program: a phone goes to the fallback context, and any other ends. Asterisk runs a channel's requests in order.
+    pub(super) fn release(&mut self, now: Now, uri: &str) -> Option<()> {
+        let (resource, id) = (self.resources.get(uri)?, id_of(uri));
+        let mut requests = Vec::new();
+        if resource.is_phone() {
+            requests.extend(
+                resource
+                    .activities
+                    .iter()
+                    .rev()
+                    .map(|it| it.own_request("DELETE")),
+            );
+            let bridge = resource.bridge.as_ref();
+            requests.extend(bridge.map(|it| {
+                Request::new("POST", &["bridges", it, "removeChannel"]).with("channel", id)
+            }));
+            requests.extend(mute_request(resource, "DELETE"));
+            requests.push(self.fallback_request(id));
+        } else {
+            requests.push(Request::new("DELETE", &["channels", id]));
+        }
+        let steps = requests
+            .into_iter()
+            .map(|it| Step(self.for_asterisk(it), OnFailure::GoOn));
+        let steps = steps.collect();
+        self.lose(now, uri, TEMPORARY_FAILURE);
+        self.run("", steps, Then::Nothing);
+        Some(())
+    }
+
+    pub(super) fn release_unknown(&mut self, real_id: &str) {
+        let steps = vec![Step(self.fallback_request(real_id), OnFailure::GoOn)];
+        self.run("", steps, Then::Nothing);
+    }
+
+    fn fallback_request(&self, id: &str) -> Request {
+        Request::new("POST", &["channels", id, "continue"])
+            .with("context", self.settings.context)
+            .with("priority", self.settings.fallback_priority.to_string())
+    }
+}
+
+fn mute_request(channel: &Resource, method: &str) -> Option<Request> {
+    let direction = match (channel.mute.is_in, channel.mute.is_out) {
+        (true, true) => "both",
+        (true, false) => "in",
+        (false, true) => "out",
+        (false, false) => return None,
+    };
+    Some(
+        Request::new(method, &["channels", channel.text("id"), "mute"])
+            .with("direction", direction),
+    )
+}

@@ -1,0 +1,349 @@
+//! The hub against scripted events and responses: orders and moments that a real Asterisk does not produce on demand.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::RECOVERED_ARGUMENT;
+use crate::record::verdicts;
+
+/// A hub whose effects are collected.
+struct Fixture {
+    hub: Hub,
+    now: Now,
+    records: BTreeMap<Arc<str>, Arc<Record>>,
+    delivered: Vec<Value>,
+    /// The hub's own requests that have no response yet.
+    sent: VecDeque<(u64, Request)>,
+}
+
+fn channel(id: &str, name: &str) -> Value {
+    json!({"id": id, "name": name, "state": "Up", "dialplan": {"context": "in", "exten": "5", "priority": 2}})
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let settings = Settings {
+            applications: vec!["desk".into()],
+            reconnect_timeout: Duration::from_secs(30),
+            is_excluded: Box::new(|name| name == "PIN"),
+            context: "own",
+            fallback_priority: 85,
+        };
+        let (now, records, delivered, sent) = Default::default();
+        Self {
+            hub: Hub::new(settings),
+            now,
+            records,
+            delivered,
+            sent,
+        }
+    }
+
+    /// With a program, and the caller `a` in its application.
+    fn with_caller() -> Self {
+        let mut fixture = Self::new();
+        fixture.attach();
+        fixture.event(&json!({"type": "StasisStart", "channel": channel("a", "PJSIP/1-01")}));
+        fixture
+    }
+
+    /// The hub of the next Asterisk, which dials these phones.
+    fn successor(&self, dialled: &[&str]) -> Self {
+        let mut next = Self {
+            records: self.records.clone(),
+            now: self.now,
+            ..Self::new()
+        };
+        let records = serde_json::to_string(&Vec::from_iter(
+            self.records.iter().map(|(uri, it)| (&**uri, &**it)),
+        ))
+        .unwrap();
+        let records: Vec<(String, Record)> = serde_json::from_str(&records).unwrap();
+        let records = records
+            .into_iter()
+            .map(|(uri, it)| (uri.into(), Arc::new(it)))
+            .collect();
+        next.hub.take_over(
+            next.now,
+            records,
+            &dialled.iter().map(|it| (*it).into()).collect(),
+        );
+        next.advance(0);
+        next
+    }
+
+    fn advance(&mut self, seconds: u64) {
+        self.now.monotonic += Duration::from_secs(seconds);
+        self.now.unix += Duration::from_secs(seconds);
+        let mut effects = self.hub.advance(self.now);
+        while !effects.is_empty() {
+            for effect in effects {
+                match effect {
+                    Effect::Save(uri, Some(record)) => drop(self.records.insert(uri, record)),
+                    Effect::Save(uri, None) => drop(self.records.remove(&uri)),
+                    Effect::Connect(name) => drop(self.hub.on_opened(&name)),
+                    Effect::Disconnect(name) => drop(self.hub.on_closed(&name)),
+                    Effect::Deliver(_, text) => {
+                        self.delivered.push(serde_json::from_str(&text).unwrap())
+                    }
+                    Effect::Send(number, request) => self.sent.push_back((number, request)),
+                    _ => {}
+                }
+            }
+            effects = self.hub.advance(self.now);
+        }
+    }
+
+    fn attach(&mut self) {
+        self.hub.attach(self.now, "desk", 1, false);
+        self.advance(0);
+    }
+
+    fn event(&mut self, event: &Value) {
+        self.hub.on_event(self.now, "desk", event.to_string());
+        self.advance(0);
+    }
+
+    fn caller_returns(&mut self) {
+        self.event(&json!({"type": "StasisStart", "args": [RECOVERED_ARGUMENT], "channel": channel("a-pbxha", "PJSIP/1-00")}));
+    }
+
+    fn begin(&mut self, request: &str) -> Ticket {
+        let (method, target) = request.split_once(' ').unwrap();
+        self.hub
+            .begin(Request::parse(method, target, "", b""), None)
+    }
+
+    fn finish(&mut self, ticket: Ticket, status: u16, response: &Value) -> u16 {
+        let (status, _) =
+            self.hub
+                .finish(self.now, ticket, (status, response.to_string().as_bytes()));
+        self.advance(0);
+        status
+    }
+
+    fn request(&mut self, request: &str, response: &Value) {
+        let ticket = self.begin(request);
+        self.finish(ticket, 200, response);
+    }
+
+    fn enter_bridge(&mut self, members: &[&str]) {
+        let bridge = json!({"id": "b", "bridge_type": "mixing", "bridge_class": "stasis", "channels": members});
+        for id in members {
+            self.event(&json!({"type": "ChannelEnteredBridge", "bridge": bridge, "channel": channel(id, "")}));
+        }
+    }
+
+    /// Answers the hub's requests, with 500 where they have `refused`; returns them.
+    fn answer(&mut self, refused: &str) -> Vec<String> {
+        let mut all = Vec::new();
+        while let Some((number, request)) = self.sent.pop_front() {
+            let text = format!("{} {}", request.method, request.target());
+            self.hub.on_response(
+                self.now,
+                number,
+                (if text.contains(refused) { 500 } else { 200 }, b"{}"),
+            );
+            self.advance(0);
+            all.push(text);
+        }
+        all
+    }
+
+    fn kinds(&self) -> Vec<&str> {
+        self.delivered
+            .iter()
+            .map(|it| it["type"].as_str().unwrap())
+            .collect()
+    }
+}
+
+#[test]
+fn a_party_whose_mute_fails_enters_no_bridge() {
+    let mut old = Fixture::with_caller();
+    old.enter_bridge(&["a"]);
+    old.request(
+        "POST channels/a/mute?direction=in&api_key=desk:secret",
+        &Value::Null,
+    );
+    for (refused, has_entered) in [("nothing", true), ("POST channels/a-pbxha/mute", false)] {
+        let mut new = old.successor(&["a"]);
+        new.caller_returns();
+        let sent = new.answer(refused);
+        assert_eq!(sent[1], "POST channels/a-pbxha/mute?direction=in");
+        assert_eq!(
+            sent.iter().any(|it| it.contains("addChannel")),
+            has_entered,
+            "{sent:?}"
+        );
+    }
+}
+
+#[test]
+fn a_request_without_an_answer_and_a_refused_one_are_not_repeated() {
+    let mut old = Fixture::with_caller();
+    for status in [0, 403] {
+        let ticket = old.begin("POST channels?endpoint=PJSIP/2&app=desk&channelId=x");
+        old.finish(ticket, status, &channel("x", "PJSIP/2-02"));
+    }
+    let mut new = old.successor(&[]);
+    new.attach();
+    new.advance(2);
+    assert_eq!(new.answer("nothing"), [""; 0]);
+}
+
+#[test]
+fn a_playback_goes_on_in_its_list_unless_its_end_has_overtaken_the_response() {
+    let mut old = Fixture::with_caller();
+    let event = |kind, id| json!({"type": kind, "playback": {"id": id}});
+    let ticket = old.begin("POST channels/a/play?media=sound:beep");
+    old.event(&event("PlaybackStarted", "short"));
+    old.event(&event("PlaybackFinished", "short"));
+    old.finish(ticket, 201, &json!({"id": "short"}));
+    old.request(
+        "POST channels/a/play/long?media=sound:one,sound:two",
+        &json!({"id": "long"}),
+    );
+    for kind in ["PlaybackStarted", "PlaybackContinuing", "PlaybackStarted"] {
+        old.event(&event(kind, "long"));
+    }
+    old.advance(8);
+    let mut new = old.successor(&["a"]);
+    new.attach();
+    new.caller_returns();
+    new.hub
+        .on_response(new.now, new.sent.pop_front().unwrap().0, (200, b""));
+    new.advance(0);
+    let play = &new.sent[0].1;
+    assert_eq!(
+        [
+            play.get("playbackId"),
+            play.get("media"),
+            play.get("offsetms")
+        ]
+        .map(Option::unwrap),
+        ["long", "sound:two", "7000"]
+    );
+    assert_eq!(new.answer("nothing").len(), 1);
+    new.event(&event("PlaybackStarted", "long"));
+    new.event(&event("PlaybackFinished", "long"));
+    assert_eq!(new.kinds(), ["PlaybackFinished"]);
+}
+
+#[test]
+fn the_end_of_a_lost_call_outlasts_a_second_failover_and_comes_once() {
+    let mut second = Fixture::with_caller().successor(&["a"]);
+    second.hub.on_dialled(second.now, "a", false);
+    second.advance(0);
+    let mut third = second.successor(&[]);
+    third.attach();
+    assert_eq!(third.kinds(), ["StasisEnd"]);
+    let mut fourth = third.successor(&[]);
+    fourth.attach();
+    assert_eq!(fourth.kinds(), [""; 0]);
+}
+
+#[test]
+fn a_request_waits_for_its_channel_and_a_relative_continue_gets_the_old_step() {
+    let mut new = Fixture::with_caller().successor(&["a"]);
+    let request = Request::parse("POST", "channels/a/continue?label=next", "", b"");
+    assert!(
+        new.hub.must_wait(&request)
+            && !new
+                .hub
+                .must_wait(&Request::new("GET", &["channels", "other"]))
+    );
+    new.caller_returns();
+    new.answer("nothing");
+    assert!(!new.hub.must_wait(&request));
+    let sent = new.hub.begin(request, None).rewritten.unwrap();
+    assert_eq!(
+        sent.target(),
+        "channels/a-pbxha/continue?label=next&context=in&extension=5"
+    );
+}
+
+#[test]
+fn a_new_call_waits_briefly_for_an_absent_program_and_then_runs_its_step_again() {
+    let mut new = Fixture::with_caller().successor(&[]);
+    new.event(&json!({"type": "StasisStart", "channel": channel("new", "PJSIP/2-00")}));
+    new.advance(4);
+    assert_eq!(new.answer("nothing"), [""; 0]);
+    new.advance(1);
+    assert_eq!(
+        new.answer("nothing"),
+        ["POST channels/new/continue?priority=2"]
+    );
+    new.attach();
+    assert_eq!(new.kinds(), ["StasisEnd"]);
+}
+
+#[test]
+fn a_phone_that_rang_is_called_again_unless_its_program_hangs_it_up() {
+    let mut old = Fixture::with_caller();
+    let mut ringing = channel("x", "PJSIP/2-02");
+    ringing["state"] = "Down".into();
+    let body = br#"{"variables": {"PIN": "1234", "COLOUR": "red"}}"#;
+    let originate = Request::parse(
+        "POST",
+        "channels/x?endpoint=PJSIP/2&app=desk&api_key=desk:secret",
+        "application/json",
+        body,
+    );
+    let ticket = old.hub.begin(originate, None);
+    old.finish(ticket, 200, &ringing);
+    let saved = format!("{:?}", old.records);
+    assert!(
+        saved.contains("COLOUR") && !saved.contains("1234") && !saved.contains("secret"),
+        "{saved}"
+    );
+    for (hangs_up, calls) in [(false, 1), (true, 0)] {
+        let mut new = old.successor(&[]);
+        new.attach();
+        if hangs_up {
+            let ticket = new.begin("DELETE channels/x");
+            assert_eq!(new.finish(ticket, 404, &Value::Null), 204);
+        }
+        new.advance(1);
+        assert_eq!(new.answer("nothing").len(), calls);
+        assert_eq!(new.kinds().contains(&"ChannelDestroyed"), hangs_up);
+    }
+}
+
+#[test]
+fn a_local_channel_keeps_its_whole_conversation_from_being_restored() {
+    let mut old = Fixture::with_caller();
+    for (id, name) in [("local", "Local/2@in-01;1"), ("alone", "PJSIP/3-03")] {
+        old.event(&json!({"type": "StasisStart", "channel": channel(id, name)}));
+    }
+    old.enter_bridge(&["a", "local"]);
+    let found = verdicts(old.records.iter().map(|(uri, it)| (&**uri, &**it)));
+    assert_eq!(
+        found,
+        [
+            ("a", Err("a channel of the type Local".into())),
+            ("alone", Ok("desk"))
+        ]
+        .into()
+    );
+}
+
+#[test]
+fn a_filter_hides_events_from_the_program_and_not_from_the_hub() {
+    let mut fixture = Fixture::with_caller();
+    let body = br#"{"allowed": [{"type": "StasisStart"}]}"#;
+    let ticket = fixture.hub.begin(
+        Request::parse(
+            "PUT",
+            "applications/desk/eventFilter",
+            "application/json",
+            body,
+        ),
+        None,
+    );
+    assert!(ticket.rewritten.as_ref().unwrap().body.is_empty());
+    fixture.finish(ticket, 200, &Value::Null);
+    fixture.event(&json!({"type": "StasisEnd", "channel": channel("a", "PJSIP/1-01")}));
+    assert_eq!(fixture.kinds(), ["StasisStart"]);
+    assert!(!fixture.records.contains_key("channel:a"));
+}

@@ -1,0 +1,267 @@
+//! Between the IDs and names that the program knows and those of the present Asterisk.
+//!
+//! A recovered channel cannot have its old ID: Asterisk refuses one with which another channel's begins. A bridge and a playback keep theirs.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use serde_json::{Map, Value, json};
+
+use super::{Effect, Hub, id_of};
+use crate::CHANNEL_ID_SUFFIX;
+use crate::operations::Action;
+use crate::record::{ASTERISK, BRIDGE, CHANNEL, RECORDING, Record, Resource, text};
+use crate::request::Request;
+
+/// The parameters that name channels by ID or name, and those that do so by URI.
+const CHANNEL_PARAMETERS: [&str; 3] = ["channel", "originator", "caller"];
+const SOURCE_PARAMETERS: [&str; 2] = ["eventSource", "source"];
+const RTP_CHANNEL: &str = "UnicastRTP/";
+
+impl Hub {
+    /// The URI of the channel that the program calls so.
+    pub(super) fn uri_of_channel(&self, id_or_name: &str) -> String {
+        let mut resources = self.resources.iter();
+        let is_named = |it: &Resource| it.is_recovered && it.text("name") == id_or_name;
+        let named = id_or_name
+            .contains('/')
+            .then(|| resources.find(|(_, it)| is_named(it)));
+        named
+            .flatten()
+            .map_or_else(|| format!("{CHANNEL}{id_or_name}"), |(uri, _)| uri.clone())
+    }
+
+    pub(super) fn named_in_parameters(&self, request: &Request) -> Vec<String> {
+        let channels = CHANNEL_PARAMETERS.iter().flat_map(|it| request.list(it));
+        let sources = SOURCE_PARAMETERS.iter().flat_map(|it| request.list(it));
+        channels
+            .map(|it| self.uri_of_channel(&it))
+            .chain(sources)
+            .collect()
+    }
+
+    fn recovered(&self, uri: &str) -> Option<&Resource> {
+        self.resources.get(uri).filter(|it| it.is_recovered)
+    }
+
+    fn real_id(&self, id_or_name: &str) -> Option<String> {
+        let uri = self.uri_of_channel(id_or_name);
+        self.recovered(&uri)?;
+        Some(format!("{}{CHANNEL_ID_SUFFIX}", id_of(&uri)))
+    }
+
+    fn by_real_id(&self, id: &str) -> Option<&Resource> {
+        self.recovered(&format!("{CHANNEL}{}", id.strip_suffix(CHANNEL_ID_SUFFIX)?))
+    }
+
+    pub(super) fn for_asterisk(&self, mut request: Request) -> Request {
+        if request.is(Action::Continue) {
+            request = self.with_own_step(request);
+        }
+        let real = match request.segments()[..] {
+            ["channels", id, ..] => self.real_id(id).map(|it| (1, it)),
+            ["bridges", _, "videoSource", id] => self.real_id(id).map(|it| (3, it)),
+            ["recordings", "live", name, ..] => {
+                let uri = self.real_activity_uri(&format!("{RECORDING}{name}"));
+                uri.map(|it| (2, id_of(&it).to_owned()))
+            }
+            _ => None,
+        };
+        if let Some((at, segment)) = real {
+            request.path[at] = segment;
+        }
+        for name in CHANNEL_PARAMETERS.into_iter().chain(SOURCE_PARAMETERS) {
+            let scheme = if SOURCE_PARAMETERS.contains(&name) {
+                CHANNEL
+            } else {
+                ""
+            };
+            let known = request.list(name);
+            let real = known.iter().map(|entry| {
+                let id = entry.strip_prefix(scheme).and_then(|it| self.real_id(it));
+                id.map_or_else(|| entry.clone(), |id| format!("{scheme}{id}"))
+            });
+            let real: Vec<_> = real.collect();
+            if real != known {
+                request = request.with(name, real.join(","));
+            }
+        }
+        request
+    }
+
+    /// Asterisk takes the missing parts of a target from the channel's place, which is the sidecar's dialplan. That goes on to the next step by itself.
+    fn with_own_step(&self, request: Request) -> Request {
+        let has = |name| request.get(name).is_some();
+        let is_relative = !has("context")
+            && (has("extension")
+                || has("label")
+                || request.get("priority").is_some_and(|it| it != "0"));
+        let channel = self.recovered(&self.uri_of_channel(&request.path[1]));
+        let Some(step) = channel
+            .filter(|_| is_relative)
+            .map(|it| &it.snapshot["dialplan"])
+        else {
+            return request;
+        };
+        let extension = request
+            .get("extension")
+            .unwrap_or_else(|| text(step, "exten").into());
+        request
+            .with("context", text(step, "context"))
+            .with("extension", extension)
+    }
+
+    /// Makes an event or a response that of the Asterisk which the program knows. Returns whether it has changed.
+    pub(super) fn translate(&mut self, value: &mut Value) -> bool {
+        match value {
+            Value::String(text) => {
+                let (scheme, id) = text
+                    .strip_prefix(CHANNEL)
+                    .map_or(("", &**text), |id| (CHANNEL, id));
+                let known = self
+                    .by_real_id(id)
+                    .map(|it| format!("{scheme}{}", it.text("id")));
+                known.map(|it| *text = it).is_some()
+            }
+            Value::Array(entries) => entries
+                .iter_mut()
+                .fold(false, |any, it| self.translate(it) | any),
+            Value::Object(members) => {
+                let is_changed = self.translate_object(members);
+                members
+                    .values_mut()
+                    .fold(is_changed, |any, it| self.translate(it) | any)
+            }
+            _ => false,
+        }
+    }
+
+    fn translate_object(&mut self, members: &mut Map<String, Value>) -> bool {
+        let text_of = |name: &str| members.get(name).and_then(Value::as_str);
+        let mut changes: Vec<(&str, Value)> = Vec::new();
+        for name in ["asterisk_id", "entity_id"] {
+            changes.extend(text_of(name).map(|id| (name, self.first_asterisk_id(id).into())));
+        }
+        let (id, name) = (
+            text_of("id").unwrap_or_default(),
+            text_of("name").unwrap_or_default(),
+        );
+        if members.contains_key("dialplan") {
+            changes.extend(self.relayed_channel(name, members.get("channelvars")));
+            if let Some(known) = self.by_real_id(id) {
+                let is_own_step = text(&members["dialplan"], "context") == self.settings.context;
+                let names = ["name", "creationtime", "protocol_id"]
+                    .into_iter()
+                    .chain(is_own_step.then_some("dialplan"));
+                changes.extend(names.filter_map(|it| Some((it, known.snapshot.get(it)?.clone()))));
+            }
+        } else if members.contains_key("bridge_type") {
+            let known = self
+                .recovered(&format!("{BRIDGE}{id}"))
+                .and_then(|it| it.snapshot.get("creationtime"));
+            changes.extend(known.map(|it| ("creationtime", it.clone())));
+        } else if members.contains_key("format") && members.contains_key("target_uri") {
+            let recording = self.activity(&format!("{RECORDING}{name}"));
+            if let Some(recording) = recording.filter(|it| it.recoveries > 0) {
+                changes.push(("name", id_of(&recording.uri).into()));
+                let seconds = members.get("duration").and_then(Value::as_u64);
+                changes.extend(
+                    seconds.map(|it| ("duration", (it + recording.earlier_ms / 1000).into())),
+                );
+            }
+        } else if text_of("variable") == Some("BRIDGEPEER") {
+            changes.extend(text_of("value").map(|it| ("value", self.known_names(it).into())));
+        }
+        let mut is_changed = false;
+        for (name, value) in changes {
+            is_changed |= members.insert(name.into(), value.clone()) != Some(value);
+        }
+        is_changed
+    }
+
+    fn first_asterisk_id(&mut self, id: &str) -> String {
+        if self.asterisk_id.is_none() {
+            let record = Arc::new(Record::Asterisk { id: id.into() });
+            self.effects
+                .push(Effect::Save(ASTERISK.into(), Some(record)));
+        }
+        self.asterisk_id.get_or_insert_with(|| id.into()).clone()
+    }
+
+    fn known_names(&self, names: &str) -> String {
+        let known = names.split(',').map(|name| {
+            let mut channels = self.resources.values().filter(|it| it.is_recovered);
+            let channel = channels.find(|it| !name.is_empty() && it.real_name == name);
+            channel.map_or(name, |it| it.text("name"))
+        });
+        Vec::from_iter(known).join(",")
+    }
+
+    /// The name and the variables of a channel whose RTP passes a relay. The bot is to send there.
+    fn relayed_channel(&self, name: &str, variables: Option<&Value>) -> Vec<(&'static str, Value)> {
+        let parts = name
+            .strip_prefix(RTP_CHANNEL)
+            .and_then(|it| it.rsplit_once('-'));
+        let relay = parts.and_then(|(address, rest)| {
+            Some((
+                self.relayed_hosts.get_key_value(&address.parse().ok()?)?,
+                rest,
+            ))
+        });
+        let Some(((local, host), rest)) = relay else {
+            return Vec::new();
+        };
+        let mut changes = vec![("name", format!("{RTP_CHANNEL}{host}-{rest}").into())];
+        if let Some(Value::Object(mut variables)) = variables.cloned() {
+            for (name, value) in &mut variables {
+                *value = relay_variable(name, *local).unwrap_or(value.take());
+            }
+            changes.push(("channelvars", variables.into()));
+        }
+        changes
+    }
+
+    /// The response to a request for one variable.
+    pub(super) fn translate_variable(&self, request: &Request, response: &mut Value) -> bool {
+        let known = || {
+            matches!(request.segments()[..], ["channels", _, "variable"]).then_some(())?;
+            let (name, channel) = (
+                request.get("variable")?,
+                self.resources.get(&self.target_of(request)?)?,
+            );
+            let value = response.get("value")?.as_str()?;
+            match &*name {
+                "BRIDGEPEER" => Some(self.known_names(value).into()),
+                "CHANNEL" | "CHANNEL(name)" => Some(channel.text("name").into()),
+                _ => relay_variable(&name, channel.relay.as_ref()?.local),
+            }
+        };
+        known().map(|it| response["value"] = it).is_some()
+    }
+
+    /// Puts the filters that the hub applies into ARI's objects of applications.
+    pub(super) fn show_filters(&self, response: &mut Value) -> bool {
+        if let Value::Array(entries) = response {
+            return entries
+                .iter_mut()
+                .fold(false, |any, it| self.show_filters(it) | any);
+        }
+        let registration = self.applications.get(text(response, "name"));
+        let Some(registration) = registration.filter(|_| response.get("events_allowed").is_some())
+        else {
+            return false;
+        };
+        let list = |kinds: &[String]| kinds.iter().map(|it| json!({"type": it})).collect();
+        response["events_allowed"] = list(&registration.record.allowed_events);
+        response["events_disallowed"] = list(&registration.record.disallowed_events);
+        true
+    }
+}
+
+fn relay_variable(name: &str, local: SocketAddr) -> Option<Value> {
+    match name {
+        "UNICASTRTP_LOCAL_ADDRESS" => Some(local.ip().to_string().into()),
+        "UNICASTRTP_LOCAL_PORT" => Some(local.port().to_string().into()),
+        _ => None,
+    }
+}

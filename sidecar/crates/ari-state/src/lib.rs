@@ -1,0 +1,23 @@
+//! Follows what ARI applications do with their calls, and has a new Asterisk do the same after a failover. Pure: requests, events and time in,
+//! effects out.
+//!
+//! ```text
+//!  program ── requests ──► Hub ──► Asterisk          Hub ── records ──► the calls' stream ──► the next active's Hub
+//!  program ◄── events ──── Hub ◄── Asterisk
+//! ```
+//!
+//! Reading order: [`operations`] (the table of ARI's requests), [`request`] (one of them), [`mute`] (what the door notes for every application),
+//! [`record`] (what is replicated, and which calls can be restored), [`hub`] (the state machine).
+//!
+//! Not here: sockets (the sidecar's `listeners/ari/`), and dialling the phones (`pbx-call-state`).
+
+pub mod hub;
+pub mod mute;
+pub mod operations;
+pub mod record;
+pub mod request;
+
+/// Ends the ID of each channel that a recovery has made.
+pub const CHANNEL_ID_SUFFIX: &str = "-pbxha";
+/// The only argument of the Stasis that a recovered phone enters.
+pub const RECOVERED_ARGUMENT: &str = "pbxha-recovered";
