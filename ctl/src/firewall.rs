@@ -48,13 +48,13 @@ pub fn commands(file: &SidecarConfig, of_asterisk: &[FencedPorts]) -> String {
     let for_ami = ami
         .filter(|it| !it.ip().is_loopback())
         .map(|it| one(Protocol::Tcp, it.port()));
-    let ari = file
+    let ari_listeners = file
         .doors
         .ari
         .iter()
         .flat_map(|it| [it.listen, it.tls_listen])
         .flatten();
-    let for_ari = ari
+    let for_programs = ari_listeners
         .filter(|it| !it.ip().is_loopback())
         .map(|it| one(Protocol::Tcp, it.port()));
     let has_gui = file.services.iter().any(|it| it.name == "gui");
@@ -67,7 +67,7 @@ pub fn commands(file: &SidecarConfig, of_asterisk: &[FencedPorts]) -> String {
         ("for phones and trunks", for_phones),
         ("for the GUI", for_gui.collect()),
         ("if AMI has clients on other machines", for_ami.collect()),
-        ("for ARI's programs", for_ari.collect()),
+        ("for ARI's programs", for_programs.collect()),
     ];
     let lines = groups
         .iter()

@@ -91,7 +91,8 @@ fn check_ari(file: &SidecarConfig, problems: &mut Vec<String>) {
     {
         problems.push("doors.ari.listen: missing: give listen or tlsListen".into());
     }
-    if !calls.applications.is_empty() && !(calls.recover && doors.has_ari()) {
+    let can_keep_applications = calls.recover && doors.has_ari();
+    if !calls.applications.is_empty() && !can_keep_applications {
         problems.push("calls.applications: needs the recovery of calls, and programs that connect through the sidecar: set calls.recover and doors.ari.listen".into());
     }
     for name in calls

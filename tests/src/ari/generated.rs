@@ -24,12 +24,14 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 struct Step(String, Option<(&'static str, String)>);
 
 /// A channel or a bridge.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Debug, Default)]
 struct Thing {
     /// `channels/ID` or `bridges/ID`.
     path: String,
     id: String,
     is_phone: bool,
+    is_snoop: bool,
     has_dialplan: bool,
     is_holding: bool,
     bridge: Option<String>,
@@ -73,7 +75,7 @@ impl Generator {
 
     fn pick(&mut self, is_fit: impl Fn(&Thing) -> bool) -> Option<usize> {
         let fit = (0..self.things.len()).filter(|at| is_fit(&self.things[*at]));
-        self.random.choice(Vec::from_iter(fit))
+        self.random.choice(fit.collect::<Vec<_>>())
     }
 
     fn one_of(&mut self, texts: &[&'static str]) -> &'static str {
@@ -105,7 +107,7 @@ impl Generator {
                 "channels/externalMedia?channelId={id}&app={application}&external_host=BOT&format=ulaw"
             ),
             (1, Some(at)) => {
-                self.things[at].is_snooped = true;
+                (thing.is_snoop, self.things[at].is_snooped) = (true, true);
                 format!(
                     "{}/snoop/{id}?app={application}&spy=both",
                     self.things[at].path
@@ -173,10 +175,15 @@ impl Generator {
     }
 
     fn play_or_record(&mut self) -> Option<()> {
-        let at = self.pick(|it| (it.is_phone || it.is_bridge()) && it.recording.is_none())?;
+        let at = self
+            .pick(|it| (it.is_phone || it.is_snoop || it.is_bridge()) && it.recording.is_none())?;
         let thing = self.things[at].clone();
         (!thing.is_bridge() || self.members(&thing.id) > 0).then_some(())?;
-        if self.random.bool() && thing.is_free() && thing.bridge.is_none() && !thing.is_holding {
+        // The phone sends audio only in its latest call, and Asterisk ends a recording that gets none.
+        let can_record =
+            thing.is_free() && thing.bridge.is_none() && !thing.is_holding && !thing.is_phone;
+        if thing.is_snoop || (self.random.bool() && can_record) {
+            can_record.then_some(())?;
             let name = self.id("recording");
             let request = format!(
                 "POST {}/record?name={name}&format=wav&ifExists=overwrite",
@@ -240,7 +247,12 @@ impl Generator {
             ),
             _ => (
                 self.one_of(&["POST", "DELETE"]),
-                self.one_of(&["/mute?direction=in", "/mute", "/moh", "/silence"]),
+                self.one_of(&[
+                    "/mute?direction=in",
+                    "/mute?direction=both",
+                    "/moh",
+                    "/silence",
+                ]),
             ),
         };
         self.push(format!("{method} {}{detail}", self.things[at].path), None);
@@ -372,7 +384,11 @@ fn essence(value: &Value) -> Value {
         }
         ("channels", Value::Array(ids)) => (
             name.clone(),
-            json!(BTreeSet::from_iter(ids.iter().filter_map(Value::as_str))),
+            json!(
+                ids.iter()
+                    .filter_map(Value::as_str)
+                    .collect::<BTreeSet<_>>()
+            ),
         ),
         _ => (name.clone(), essence(value)),
     });
@@ -444,14 +460,13 @@ fn run(
     let half = |at: usize| {
         thread::scope(|scope| {
             let both = running.iter().zip(programs);
-            let threads = Vec::from_iter(both.map(|(program, (_, steps))| {
-                scope.spawn(move || perform(program, &steps[at], bot))
-            }));
-            Vec::from_iter(
-                threads
-                    .into_iter()
-                    .map(|it| it.join().map_err(|_| anyhow!("a program panicked"))?),
-            )
+            let threads = both
+                .map(|(program, (_, steps))| scope.spawn(move || perform(program, &steps[at], bot)))
+                .collect::<Vec<_>>();
+            threads
+                .into_iter()
+                .map(|it| it.join().map_err(|_| anyhow!("a program panicked"))?)
+                .collect::<Vec<_>>()
         })
     };
     let before = half(0);
@@ -477,8 +492,9 @@ pub fn compare(
     let mut failures = Vec::new();
     for seeds in seeds.chunks(BATCH_SIZE) {
         let programs = applications().into_iter().zip(seeds);
-        let programs =
-            Vec::from_iter(programs.map(|(name, seed)| (name.clone(), generate(*seed, &name))));
+        let programs = programs
+            .map(|(name, seed)| (name.clone(), generate(*seed, &name)))
+            .collect::<Vec<_>>();
         wait_idle()?;
         let control = run(client, bot, &programs, None)?;
         wait_idle()?;
@@ -491,7 +507,7 @@ pub fn compare(
             if let Err(error) = agree(control.context("in the control"), killed) {
                 let [before, after] = steps
                     .each_ref()
-                    .map(|it| Vec::from_iter(it.iter().map(|step| &step.0)));
+                    .map(|it| it.iter().map(|step| &step.0).collect::<Vec<_>>());
                 failures.push(format!(
                     "seed {seed}: {error:#}\n  {before:?}, kill, {after:?}"
                 ));

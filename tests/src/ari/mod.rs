@@ -207,7 +207,7 @@ impl Program {
                 .map(|it| format!("{} {}", it["type"], subject(&it)));
             format!(
                 "no {kind} number {count} on {id:?}, but {:?}",
-                Vec::from_iter(seen)
+                seen.collect::<Vec<_>>()
             )
         })
     }

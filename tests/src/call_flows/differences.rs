@@ -168,7 +168,7 @@ fn queue_calls(records: &Records) -> Vec<Vec<String>> {
         .for_each(exemptions::drop_second_enterqueue);
     // Also without a kill, Asterisk may log an attended transfer under the ID of the channel that has taken the caller's place.
     let is_lone = |call: &mut Vec<String>| matches!(&call[..], [only] if only.starts_with("ATTENDEDTRANSFER "));
-    for lone in Vec::from_iter(calls.extract_if(.., is_lone)) {
+    for lone in calls.extract_if(.., is_lone).collect::<Vec<_>>() {
         let connect = lone[0].replacen("ATTENDEDTRANSFER", "CONNECT", 1);
         match calls.iter_mut().find(|it| it.last() == Some(&connect)) {
             Some(call) => call.extend(lone),

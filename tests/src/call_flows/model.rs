@@ -102,7 +102,9 @@ impl Call {
 impl Model {
     pub(super) fn after(steps: &[Step]) -> Self {
         let mut model = Self::default();
-        steps.iter().for_each(|step| model.apply(*step));
+        for step in steps {
+            model.apply(*step);
+        }
         model
     }
 

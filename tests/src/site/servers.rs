@@ -193,7 +193,7 @@ impl Servers {
             "grep -q voteOnly {FILE} || sed -i -e '/^doors:/a\\  ari: {{listen: \"0.0.0.0:8088\"}}' -e '/^  recover: true/a\\  applications: [office]' {FILE}"
         );
         if let Some(limit) = settings.suspend_limit {
-            edit += &format!("; echo 'failover: {{suspendLimit: {limit}}}' >> {FILE}");
+            edit = format!("{edit}; echo 'failover: {{suspendLimit: {limit}}}' >> {FILE}");
         }
         for server in self.all.iter().rev() {
             server.run(&format!("{edit}; systemctl restart pbx-ha-sidecar"))?;

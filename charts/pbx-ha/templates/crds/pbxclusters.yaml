@@ -3156,6 +3156,16 @@ spec:
               calls:
                 description: The handling of answered calls whose Asterisk has died.
                 properties:
+                  applications:
+                    description: |-
+                      The ARI applications that keep their calls through a failover. Their programs have to use `doors.ari`, and to connect again when their
+                      websocket closes. Default: none.
+                    items:
+                      maxLength: 72
+                      pattern: ^[A-Za-z0-9_.-]+$
+                      type: string
+                    maxItems: 64
+                    type: array
                   excludeVariables:
                     description: |-
                       Channel variables that are not sent to the other nodes, such as PINs and card numbers: names without leading underscores, where a
@@ -3178,8 +3188,13 @@ spec:
                     nullable: true
                     pattern: ^[A-Za-z0-9_.-]{1,79}$
                     type: string
+                  reconnectBots:
+                    description: |-
+                      A caller whom the dialplan has connected with a bot, by `AudioSocket()`, `Dial(AudioSocket/…)` or `Dial(WebSocket/…)`, is connected
+                      with it again. The bot gets a new connection. With false that caller goes to the fallback context. Default: false.
+                    type: boolean
                   reconnectTimeout:
-                    description: 'How long a call waits for a phone over TCP, TLS or websocket to connect again (1s to 5m). Default: 30s.'
+                    description: 'How long a call waits for a phone over TCP, TLS or websocket, or for the program of an ARI application, to connect again (1s to 5m). Default: 30s.'
                     maxLength: 20
                     nullable: true
                     pattern: ^([0-9]{1,6}(ms|s|m|h))+$
@@ -3207,6 +3222,8 @@ spec:
                 x-kubernetes-validations:
                 - message: 'reconnectTimeout is not between 1s and 5m: correct it, or leave it out'
                   rule: '!has(self.reconnectTimeout) || (duration(self.reconnectTimeout) >= duration(''1s'') && duration(self.reconnectTimeout) <= duration(''5m''))'
+                - message: 'applications needs the recovery of calls: set recover to true, or leave it out'
+                  rule: self.recover || !has(self.applications) || size(self.applications) == 0
               doors:
                 default:
                   ami:
@@ -3226,7 +3243,7 @@ spec:
                   webrtc:
                     enabled: false
                     port: 8088
-                description: 'Interfaces for other programs: status, events and actions, AMI, WebRTC phones.'
+                description: 'Interfaces for other programs: status, events and actions, AMI, ARI, WebRTC phones.'
                 properties:
                   ami:
                     default:
@@ -3262,6 +3279,31 @@ spec:
                     x-kubernetes-validations:
                     - message: 'the AMI hub needs users: set usersSecret to a Secret whose entry users.yaml lists them, or set enabled to false'
                       rule: '!self.enabled || has(self.usersSecret)'
+                  ari:
+                    description: 'ARI: the REST interface of the active''s Asterisk, for the users of ari.conf.'
+                    properties:
+                      enabled:
+                        default: false
+                        description: 'Whether programs can connect. Default: false.'
+                        type: boolean
+                      port:
+                        default: 8088
+                        description: 'TCP port for http:// and ws://. Default: 8088.'
+                        format: uint16
+                        maximum: 65535.0
+                        minimum: 1024.0
+                        type: integer
+                      tlsPort:
+                        description: 'A port for https:// and wss://. Default: none.'
+                        format: uint16
+                        maximum: 65535.0
+                        minimum: 1024.0
+                        nullable: true
+                        type: integer
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'ari.port and ari.tlsPort are the same: choose another port for one of them'
+                      rule: '!has(self.tlsPort) || self.tlsPort != self.port'
                   droonga:
                     default:
                       enabled: false
@@ -3402,6 +3444,10 @@ spec:
                   rule: '!has(self.ami) || !has(self.ami.tlsPort) || has(self.tlsSecret)'
                 - message: 'webrtc.tlsPort needs a certificate: set tlsSecret, or remove webrtc.tlsPort'
                   rule: '!has(self.webrtc) || !has(self.webrtc.tlsPort) || has(self.tlsSecret)'
+                - message: 'ari.tlsPort needs a certificate: set tlsSecret, or remove ari.tlsPort'
+                  rule: '!has(self.ari) || !has(self.ari.tlsPort) || has(self.tlsSecret)'
+                - message: 'ari and webrtc have the same port: choose another for one of them, such as ari.port 8090'
+                  rule: '!has(self.ari) || !has(self.webrtc) || !self.ari.enabled || !self.webrtc.enabled || (self.ari.port != self.webrtc.port && (!has(self.ari.tlsPort) || !has(self.webrtc.tlsPort) || self.ari.tlsPort != self.webrtc.tlsPort))'
               drills:
                 default: {}
                 description: Switchovers by schedule, which prove that the standby can take over.
@@ -4694,6 +4740,21 @@ spec:
                           format: uint32
                           minimum: 0.0
                           type: integer
+                        unrestored:
+                          description: Calls of `calls.applications` that were recovered without their applications, since they had used what cannot be restored.
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
+                        unrestoredRequests:
+                          description: Up to three of those requests, or kinds of channels.
+                          items:
+                            type: string
+                          type: array
+                        withoutProgram:
+                          description: Parties in those applications whose program did not connect again in time.
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
                       type: object
                     callsBefore:
                       description: Answered calls that were up when the previous active stopped. Omitted if none is known.
@@ -5321,6 +5382,8 @@ spec:
           rule: self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)
         - message: 'rollout.strategy Move takes calls along by calls.recover: set that to true, or choose another strategy'
           rule: '!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != ''Move'' || (has(self.spec.calls) && self.spec.calls.recover)'
+        - message: 'calls.applications needs programs that connect through the sidecar: set doors.ari.enabled'
+          rule: '!has(self.spec.calls) || !has(self.spec.calls.applications) || size(self.spec.calls.applications) == 0 || (has(self.spec.doors) && ((has(self.spec.doors.ari) && self.spec.doors.ari.enabled) || (has(self.spec.doors.webrtc) && self.spec.doors.webrtc.enabled && has(self.spec.doors.webrtc.paths))))'
     served: true
     storage: true
     subresources:

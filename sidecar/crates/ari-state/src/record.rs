@@ -61,6 +61,7 @@ impl Application {
 }
 
 /// A channel or a bridge.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Resource {
@@ -83,6 +84,9 @@ pub struct Resource {
     pub(crate) is_in_stasis: bool,
     /// The program gets the channel's events outside Stasis too.
     pub(crate) is_subscribed: bool,
+    /// The program has made it straight in its application, so it has no dialplan.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_originated: bool,
     /// Asterisk has it under another ID, or at least another time of creation.
     pub(crate) is_recovered: bool,
     /// Asterisk's name for a recovered channel.
@@ -192,6 +196,23 @@ impl Resource {
 /// A member that is text; empty for any other.
 pub(crate) fn text<'a>(object: &'a Value, member: &str) -> &'a str {
     object[member].as_str().unwrap_or_default()
+}
+
+/// Whether the phone with this ID is in a mixing bridge with one other phone, and nobody else.
+pub fn has_partner<'a>(id: &str, record_of: impl Fn(&str) -> Option<&'a Record>) -> bool {
+    let resource = |uri: &str| match record_of(uri)? {
+        Record::Resource(resource) => Some(&**resource),
+        _ => None,
+    };
+    let bridge = resource(&format!("{CHANNEL}{id}")).and_then(|it| it.bridge.as_ref());
+    let bridge = bridge.and_then(|id| resource(&format!("{BRIDGE}{id}")));
+    let members = bridge
+        .filter(|it| it.is_mixing())
+        .into_iter()
+        .flat_map(Resource::members);
+    members
+        .map(|uri| resource(&uri).is_some_and(Resource::is_phone))
+        .eq([true; 2])
 }
 
 /// For each phone in Stasis, by its ID: the application into which it is restored, or else the request or the kind of channel that prevents it.

@@ -157,7 +157,10 @@ impl Request {
         }
         let word = |at: usize| {
             let letters = self.path.get(at).into_iter().flat_map(|it| it.chars());
-            String::from_iter(letters.filter(char::is_ascii_alphabetic).take(32))
+            letters
+                .filter(char::is_ascii_alphabetic)
+                .take(32)
+                .collect::<String>()
         };
         format!("{} /{}/{{id}}/{}", self.method, word(0), word(2))
     }
@@ -170,7 +173,7 @@ pub(crate) fn is_true(value: &str) -> bool {
 fn text_of(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(entries) => Vec::from_iter(entries.iter().map(text_of)).join(","),
+        Value::Array(entries) => entries.iter().map(text_of).collect::<Vec<_>>().join(","),
         Value::Null => String::new(),
         other => other.to_string(),
     }

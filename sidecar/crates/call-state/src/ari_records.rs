@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pbx_ari_state::hub::Records;
-use pbx_ari_state::record::{MAX_RECORDS, Record, verdicts};
+use pbx_ari_state::record::{MAX_RECORDS, Record, has_partner, verdicts};
 
 /// A record by its URI; `None` if it has ended.
 pub type RecordChange = (Arc<str>, Option<Arc<Record>>);
@@ -67,6 +67,11 @@ impl AriRecords {
 
     pub(crate) fn end_list(&mut self) {
         self.0.retain(|_, it| it.is_listed);
+    }
+
+    /// As [`has_partner`].
+    pub(crate) fn has_partner(&self, id: &str) -> bool {
+        has_partner(id, |uri| Some(&*self.0.get(uri)?.record))
     }
 
     /// As [`verdicts`].

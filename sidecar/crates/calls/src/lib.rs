@@ -670,10 +670,10 @@ impl CallTask {
                 self.metrics.on_one_way(self.tracker.promotion(), &party);
             }
             AsteriskEvent::ApplicationFound(call_id) => {
-                self.tracker.on_application(now(), &call_id)
+                self.tracker.on_application(now(), &call_id);
             }
             AsteriskEvent::MutesNoted(reply) => {
-                self.awaited_acks.push((self.tracker.request_ack(), reply))
+                self.awaited_acks.push((self.tracker.request_ack(), reply));
             }
             AsteriskEvent::Flushed => self.on_flushed(),
         }

@@ -270,11 +270,11 @@ impl Session {
     fn on_notice(&mut self, notice: HubNotice) {
         match notice {
             HubNotice::Takeover(records, dialled) => {
-                self.hub.take_over(self.now(), records, &dialled)
+                self.hub.take_over(self.now(), records, &dialled);
             }
             HubNotice::Restart(records) => self.hub.resume(self.now(), records),
             HubNotice::Dialled(id, has_answered) => {
-                self.hub.on_dialled(self.now(), &id, has_answered)
+                self.hub.on_dialled(self.now(), &id, has_answered);
             }
         }
     }
@@ -336,7 +336,7 @@ impl Session {
                 let _ = reply.send(());
             }
             Command::Attach(names, has_all_events, reply) => {
-                drop(reply.send(self.attach(&names, has_all_events)))
+                drop(reply.send(self.attach(&names, has_all_events)));
             }
         }
         None

@@ -90,7 +90,7 @@ impl Office {
         Call::begin_with_audio(&caller.path(), caller.address, PBX, extension).unwrap()
     }
 
-    /// A caller whom the program has bridged with the phone, and the ID of the caller's channel.
+    /// A caller whom the program has bridged with the phone, and the ID of the caller's channel. Its keys do not reach the phone, which would take them for audio.
     fn conversation(&self, program: &Program) -> (Call, String) {
         let call = self.call("600");
         let id = subject(&program.wait("StasisStart", "", 1).unwrap()).to_owned();
@@ -102,7 +102,9 @@ impl Office {
         program.wait("StasisStart", "callee", 1).unwrap();
         program
             .client
-            .ask(&format!("POST bridges/room/addChannel?channel={id},callee"))
+            .ask(&format!(
+                "POST bridges/room/addChannel?channel={id},callee&absorbDTMF=true"
+            ))
             .unwrap();
         wait_audio(|| self.phone.take_audio_gap());
         (call, id)
@@ -271,7 +273,7 @@ mod extended {
             .hosts
             .http_get(active, "/v1/switchover?strategy=Drain")
             .unwrap();
-        assert!(forecast.contains(r#""lostToPrograms":1"#), "{forecast}");
+        assert!(forecast.contains(r#""lostToPrograms": 1"#), "{forecast}");
         program
             .client
             .ask(&format!(
@@ -320,7 +322,7 @@ mod extended {
         let program = office.program("desk");
         let mut call = office.call("600");
         let id = subject(&program.wait("StasisStart", "", 1).unwrap()).to_owned();
-        for step in ["mute", "play?media=tone:440"] {
+        for step in ["mute?direction=both", "play?media=tone:440"] {
             program
                 .client
                 .ask(&format!("POST channels/{id}/{step}"))

@@ -141,7 +141,7 @@ impl Hub {
     pub fn detach(&mut self, now: Now, client: u64) {
         let own = self.applications.iter();
         let own = own.filter(|(_, it)| it.client == Some(client));
-        for name in Vec::from_iter(own.map(|(name, _)| name.clone())) {
+        for name in own.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             let has_calls = self.channels_of(&name).any(|(_, it)| it.is_in_stasis);
             let wait = SHORT_WAIT.min(self.settings.reconnect_timeout);
             let registration = self.applications.entry(name).or_default();
@@ -191,7 +191,11 @@ impl Hub {
         let registration = self.applications.get_mut(application)?;
         (registration.client, registration.held_until) = (None, None);
         registration.fallback_at = None;
-        for uri in Vec::from_iter(self.channels_of(application).map(|(uri, _)| uri.clone())) {
+        for uri in self
+            .channels_of(application)
+            .map(|(uri, _)| uri.clone())
+            .collect::<Vec<_>>()
+        {
             self.remove(&uri);
         }
         Some(())
@@ -294,7 +298,7 @@ impl Hub {
     /// Its Stasis runs once more, and now fails. An originated channel has no dialplan, and ends.
     fn refuse_new_call(&mut self, uri: &str) -> Option<()> {
         let priority = self.resources.get(uri)?.snapshot["dialplan"]["priority"].to_string();
-        let request = if self.resources.get(uri)?.is_subscribed {
+        let request = if self.resources.get(uri)?.is_originated {
             Request::new("DELETE", &["channels", id_of(uri)])
         } else {
             Request::new("POST", &["channels", id_of(uri), "continue"]).with("priority", priority)
@@ -304,6 +308,11 @@ impl Hub {
         self.run("", vec![Step(request, OnFailure::GoOn)], Then::Nothing);
         Some(())
     }
+}
+
+/// Names the subscription of an application among the settings of another's channel, or of a bridge.
+pub(super) fn subscription_key(application: &str) -> String {
+    format!("subscription {application}")
 }
 
 pub(super) fn subscription(application: &str, source: &str) -> Request {

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::applications::subscription_key;
 use super::restoration::Phase;
 use super::{Hub, Now, id_of};
 use crate::RECOVERED_ARGUMENT;
@@ -50,7 +51,7 @@ impl Hub {
         if kind == "StasisStart" && self.on_return(&event, real_name) {
             return;
         }
-        if self.is_internal(&event) || (kind == "ChannelDialplan" && is_own_dialplan) {
+        if self.is_internal(&event) || (is_own_dialplan && self.is_from_own_dialplan(&event)) {
             return;
         }
         if !self.is_repeated(&event) {
@@ -100,16 +101,44 @@ impl Hub {
         if self.phases.get(event.channel).is_some_and(Phase::is_absent) {
             return true;
         }
+        let channels = ["channel", "caller", "peer"].map(|it| &event.json[it]);
+        if channels.iter().any(|it| is_own_channel(text(it, "name"))) {
+            return true;
+        }
         // The hub subscribes to each recovered channel, to see its end.
         let registration = self.applications.get(event.application);
-        let has_all = registration.is_some_and(|it| it.record.has_all_events);
+        if registration.is_some_and(|it| it.record.has_all_events)
+            || ["StasisStart", "StasisEnd", "ChannelDestroyed"].contains(&event.kind)
+        {
+            return false;
+        }
         let is_unwanted = |it: &Resource| {
             let is_in_application = it.is_in_stasis && it.application == event.application;
-            it.is_recovered && !it.is_subscribed && !is_in_application
+            let is_subscribed = it.is_subscribed
+                || it
+                    .settings
+                    .contains_key(&subscription_key(event.application));
+            it.is_recovered && !is_subscribed && !is_in_application
         };
-        !has_all
-            && !["StasisStart", "StasisEnd", "ChannelDestroyed"].contains(&event.kind)
-            && self.resources.get(event.channel).is_some_and(is_unwanted)
+        let uris = channels.map(|it| format!("{CHANNEL}{}", text(it, "id")));
+        let targets = ["playback", "recording"].map(|it| text(&event.json[it], "target_uri"));
+        let targets = targets.into_iter().filter(|it| it.starts_with(CHANNEL));
+        let named = uris.iter().map(String::as_str).chain(targets);
+        let mut known = named.filter_map(|uri| self.resources.get(uri)).peekable();
+        known.peek().is_some() && known.all(is_unwanted)
+    }
+
+    /// A recovered channel runs the sidecar's dialplan, also if it was originated straight into its application. Asterisk ends each dialplan with a hangup request.
+    fn is_from_own_dialplan(&self, event: &Event) -> bool {
+        let had_no_dialplan = |it: &Resource| it.is_originated && !it.is_in_stasis;
+        match event.kind {
+            "ChannelDialplan" => true,
+            "ChannelHangupRequest" => self
+                .resources
+                .get(event.channel)
+                .is_some_and(had_no_dialplan),
+            _ => false,
+        }
     }
 
     fn is_repeated(&self, event: &Event) -> bool {
@@ -279,6 +308,11 @@ impl Hub {
         }
         self.deliver(application, kind, uri, event.to_string());
     }
+}
+
+/// The sidecar writes the record of a takeover with a Local channel.
+fn is_own_channel(name: &str) -> bool {
+    name.starts_with("Local/") && name.contains("@pbxha-records-")
 }
 
 fn uri_in(event: &Value, member: &str, scheme: &str, id: &str) -> Option<String> {

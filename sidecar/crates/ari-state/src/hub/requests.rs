@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use super::applications::subscription;
+use super::applications::{subscription, subscription_key};
 use super::events::without_variables;
 use super::restoration::Phase;
 use super::{Effect, Hub, Now, id_of};
@@ -206,7 +206,7 @@ impl Hub {
         if !resource.is_in_stasis {
             (resource.snapshot, resource.application) = (without_variables(response), application);
         }
-        resource.is_subscribed = action != Action::Snoop;
+        (resource.is_originated, resource.is_subscribed) = (true, action != Action::Snoop);
         if request.get("connection_type").as_deref() == Some("server") {
             resource.obstacle = Some(format!("{} with connection_type=server", request.name()));
         }
@@ -221,6 +221,17 @@ impl Hub {
         resource.relay = ticket.relay.take();
         let relay = resource.relay.clone();
         self.effects.extend(relay.map(Effect::Relay));
+        // `ast_ari_channels_create` subscribes the application to the originator too.
+        if let Some(originator) = request
+            .get("originator")
+            .filter(|_| action == Action::CreateChannel)
+        {
+            self.set_subscribed(
+                &request.get("app")?,
+                &self.uri_of_channel(&originator),
+                true,
+            );
+        }
         self.on_variables(&uri, &request)
     }
 
@@ -261,17 +272,7 @@ impl Hub {
                 .iter()
                 .any(|it| source.starts_with(it) && source != *it);
             if is_single {
-                let (key, again) = (
-                    format!("subscription {application}"),
-                    subscription(application, &source),
-                );
-                self.update(&source, |it: &mut Resource| match () {
-                    () if source.starts_with(CHANNEL) && it.application == *application => {
-                        it.is_subscribed = is_on;
-                    }
-                    () if is_on => drop(it.settings.insert(key, again)),
-                    () => drop(it.settings.remove(&key)),
-                });
+                self.set_subscribed(application, &source, is_on);
                 continue;
             }
             let sources = &mut self.applications.get_mut(application)?.record.event_sources;
@@ -282,6 +283,17 @@ impl Hub {
             }
         }
         self.save_application(application)
+    }
+
+    fn set_subscribed(&mut self, application: &str, uri: &str, is_on: bool) -> Option<()> {
+        let key = subscription_key(application);
+        self.update(uri, |it: &mut Resource| match () {
+            () if uri.starts_with(CHANNEL) && it.application == application => {
+                it.is_subscribed = is_on
+            }
+            () if is_on => drop(it.settings.insert(key, subscription(application, uri))),
+            () => drop(it.settings.remove(&key)),
+        })
     }
 
     /// An empty body clears both lists (`app_event_filter_set`).

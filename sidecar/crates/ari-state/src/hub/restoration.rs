@@ -98,7 +98,7 @@ impl Hub {
     /// The records of the running Asterisk, for a sidecar that has restarted.
     pub fn resume(&mut self, now: Now, records: Records) {
         self.adopt(now, records, false);
-        for name in Vec::from_iter(self.applications.keys().cloned()) {
+        for name in self.applications.keys().cloned().collect::<Vec<_>>() {
             if self.is_registered(&name) {
                 self.verify(&name);
             } else {
@@ -169,7 +169,10 @@ impl Hub {
     pub(super) fn verify(&mut self, application: &str) {
         let channels = self.channels_of(application);
         let present = channels.filter(|(uri, _)| !self.phases.contains_key(*uri));
-        for (uri, resource) in Vec::from_iter(present.map(|(uri, it)| (uri.clone(), it.clone()))) {
+        for (uri, resource) in present
+            .map(|(uri, it)| (uri.clone(), it.clone()))
+            .collect::<Vec<_>>()
+        {
             let channel = Step(
                 Request::new("GET", &["channels", id_of(&uri)]),
                 OnFailure::Gone,
@@ -192,7 +195,10 @@ impl Hub {
             let waiting = waiting.filter(|(_, it)| {
                 !matches!(it, Phase::Away(None) | Phase::Making | Phase::Restoring)
             });
-            for (uri, phase) in Vec::from_iter(waiting.map(|(uri, it)| (uri.clone(), *it))) {
+            for (uri, phase) in waiting
+                .map(|(uri, it)| (uri.clone(), *it))
+                .collect::<Vec<_>>()
+            {
                 is_changed |= self.advance_resource(now, &uri, phase).is_some();
             }
         }
@@ -322,7 +328,7 @@ impl Hub {
         let (resource, id) = (self.resources.get(uri)?, id_of(uri));
         let mut steps =
             Vec::from_iter(mute_request(resource, "POST").map(|it| Step(it, OnFailure::Release)));
-        let mut rest = Vec::from_iter(resource.settings.values().cloned());
+        let mut rest = resource.settings.values().cloned().collect::<Vec<_>>();
         if resource.is_phone() || resource.snooped().is_some() {
             rest.push(subscription(&resource.application, uri));
         }

@@ -54,9 +54,13 @@ impl Fixture {
             now: self.now,
             ..Self::new()
         };
-        let records = serde_json::to_string(&Vec::from_iter(
-            self.records.iter().map(|(uri, it)| (&**uri, &**it)),
-        ))
+        let records = serde_json::to_string(
+            &self
+                .records
+                .iter()
+                .map(|(uri, it)| (&**uri, &**it))
+                .collect::<Vec<_>>(),
+        )
         .unwrap();
         let records: Vec<(String, Record)> = serde_json::from_str(&records).unwrap();
         let records = records
@@ -84,7 +88,7 @@ impl Fixture {
                     Effect::Connect(name) => drop(self.hub.on_opened(&name)),
                     Effect::Disconnect(name) => drop(self.hub.on_closed(&name)),
                     Effect::Deliver(_, text) => {
-                        self.delivered.push(serde_json::from_str(&text).unwrap())
+                        self.delivered.push(serde_json::from_str(&text).unwrap());
                     }
                     Effect::Send(number, request) => self.sent.push_back((number, request)),
                     _ => {}

@@ -194,7 +194,7 @@ impl Hub {
             let channel = channels.find(|it| !name.is_empty() && it.real_name == name);
             channel.map_or(name, |it| it.text("name"))
         });
-        Vec::from_iter(known).join(",")
+        known.collect::<Vec<_>>().join(",")
     }
 
     /// The name and the variables of a channel whose RTP passes a relay. The bot is to send there.

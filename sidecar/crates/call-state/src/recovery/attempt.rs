@@ -341,10 +341,17 @@ impl Recovery {
         }
     }
 
-    /// Whether the leg is being dialled for a conversation.
-    pub fn is_dialled_for_partner(&self, name: &str) -> bool {
-        self.find(|known, _| known == name)
-            .is_some_and(|(at, _)| matches!(self.attempts[at].call.kind, Kind::Conversation { .. }))
+    /// Whether the leg is being dialled for a conversation, in the dialplan or in an ARI application.
+    pub fn is_dialled_for_partner(&self, store: &LegStore, leg: &Leg) -> bool {
+        let name = leg.name();
+        let found = self.find(|known, _| known == name);
+        match found.map(|(at, _)| self.attempts[at].call.kind) {
+            Some(Kind::Conversation { .. }) => true,
+            Some(Kind::Stasis { .. }) => leg
+                .stasis_id()
+                .is_some_and(|id| store.ari_records.has_partner(id)),
+            _ => false,
+        }
     }
 
     /// Gives up the call of this leg at the next step.

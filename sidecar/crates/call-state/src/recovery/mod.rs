@@ -306,7 +306,7 @@ impl Recovery {
             };
             match leg.stasis_id().and_then(|id| verdicts.get(id)) {
                 Some(Ok(application)) if self.settings.has_applications => {
-                    in_stasis.push((name, leg, *application))
+                    in_stasis.push((name, leg, *application));
                 }
                 _ => legs.push((name, leg)),
             }

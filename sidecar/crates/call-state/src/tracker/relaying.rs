@@ -355,7 +355,9 @@ impl Tracker {
         let is_early_hold = is_answer
             && sdp::is_any_hold(body) == Some(true)
             && sdp::is_valid_offer(body)
-            && self.recovery.is_dialled_for_partner(&relayed.leg.name());
+            && self
+                .recovery
+                .is_dialled_for_partner(&self.store, &relayed.leg);
         let update = (is_early_hold || (is_answer && relayed.relay_dialog.is_renumbered))
             .then(|| (relayed.build_update(&outgoing), relayed.leg.clone()));
         if is_early_hold {
