@@ -525,6 +525,8 @@ fn agree(control: Result<Vec<String>>, killed: Result<Vec<String>>) -> Result<()
         let at = killed.iter().position(|other| other == line);
         at.map(|at| killed.remove(at)).is_none()
     });
+    // As docs/reference/ari.md states. One that is missing counts.
+    killed.retain(|line| !line.starts_with("\"BridgeDestroyed\""));
     ensure!(
         control.is_empty() && killed.is_empty(),
         "only without the kill {control:#?}, only with it {killed:#?}"

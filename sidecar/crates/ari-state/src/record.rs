@@ -101,7 +101,7 @@ pub struct Resource {
     pub(crate) mute: Mute,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) relay: Option<Relay>,
-    /// Its `ChannelDestroyed` has overtaken the `StasisEnd` of another application.
+    /// Its `StasisEnd` is its last event: `ChannelDestroyed` has overtaken that, or will not come.
     #[serde(skip)]
     pub(crate) is_destroyed: bool,
     /// Its `StasisStart` waits for the program. It is not replicated until then.

@@ -102,7 +102,8 @@ impl Hub {
             return true;
         }
         let channels = ["channel", "caller", "peer"].map(|it| &event.json[it]);
-        if channels.iter().any(|it| is_own_channel(text(it, "name"))) {
+        let mut subjects = channels.into_iter().chain([&event.json["device_state"]]);
+        if subjects.any(|it| is_own_channel(text(it, "name"))) {
             return true;
         }
         // The hub subscribes to each recovered channel, to see its end.
@@ -170,10 +171,8 @@ impl Hub {
             _ if is_of_activity => self.on_activity_event(now, event.kind, event.subject),
             "StasisStart" => self.on_stasis_start(now, event),
             "StasisEnd" => self.on_stasis_end(event),
-            "ChannelDestroyed" if self.resources.get(uri)?.is_in_stasis => {
-                self.update(uri, |it| it.is_destroyed = true)
-            }
-            "ChannelDestroyed" | "BridgeDestroyed" => self.remove(event.subject).map(drop),
+            "ChannelDestroyed" => self.forget_after_stasis(uri),
+            "BridgeDestroyed" => self.remove(event.subject).map(drop),
             "ChannelEnteredBridge" | "ChannelLeftBridge" => self.on_bridge_event(event),
             "ChannelStateChange" | "ChannelCallerId" => self.update(uri, |it| {
                 it.snapshot = without_variables(snapshot);
@@ -185,7 +184,20 @@ impl Hub {
         }
     }
 
+    /// No `ChannelDestroyed` will come for the channel any more.
+    fn forget_after_stasis(&mut self, uri: &str) -> Option<()> {
+        if self.resources.get(uri)?.is_in_stasis {
+            self.update(uri, |it| it.is_destroyed = true)
+        } else {
+            self.remove(uri).map(drop)
+        }
+    }
+
     fn on_stasis_start(&mut self, now: Now, event: &Event) -> Option<()> {
+        // At a transfer, Asterisk ends the subscription to the channel that is replaced.
+        if let Some(replaced) = uri_in(event.json, "replace_channel", CHANNEL, "id") {
+            self.forget_after_stasis(&replaced);
+        }
         let registration = self.applications.get_mut(event.application)?;
         registration.on_new_call(now);
         let is_unannounced = !registration.has_client();
@@ -231,6 +243,10 @@ impl Hub {
             it.snapshot = without_variables(snapshot);
             event.application.clone_into(&mut it.application);
         });
+        // Asterisk keeps the application subscribed if the channel leaves Stasis with the bridge, which no event tells from a `removeChannel`.
+        if !has_entered {
+            self.set_subscribed(event.application, &uri, true);
+        }
         let ends_music = !has_entered && text(snapshot, "bridge_type") == "holding";
         self.update(event.channel, |it| {
             if has_entered {
@@ -312,7 +328,7 @@ impl Hub {
 
 /// The sidecar writes the record of a takeover with a Local channel.
 fn is_own_channel(name: &str) -> bool {
-    name.starts_with("Local/") && name.contains("@pbxha-records-")
+    name.starts_with("Local/") && name.contains("@pbxha-records")
 }
 
 fn uri_in(event: &Value, member: &str, scheme: &str, id: &str) -> Option<String> {

@@ -22,6 +22,8 @@ const PROPERTIES: [&str; 16] = [
 /// Limit on an application's event sources and filters.
 const MAX_LIST_LENGTH: usize = 128;
 const NORMAL_CLEARING: (u16, &str) = (16, "Normal Clearing");
+/// Asterisk reports this flag as the cause of a hangup by ARI.
+const SOFTHANGUP_EXPLICIT: u16 = 32;
 
 /// A request that is on its way to Asterisk.
 #[derive(Debug)]
@@ -92,7 +94,7 @@ impl Hub {
             .unmade_channel_to_end(&ticket.request)
             .filter(|_| status == 404)
         {
-            self.lose(now, &uri, NORMAL_CLEARING);
+            self.hang_up_unmade(now, &uri);
             return (204, Some(String::new()));
         }
         if let Some(relay) = &mut ticket.relay {
@@ -118,6 +120,23 @@ impl Hub {
             request.method == "DELETE" && matches!(request.segments()[..], ["channels", _]);
         let uri = self.target_of(request).filter(|_| is_hangup)?;
         matches!(self.phases.get(&uri)?, Phase::Unmade(_)).then_some(uri)
+    }
+
+    fn hang_up_unmade(&mut self, now: Now, uri: &str) -> Option<()> {
+        let resource = self.resources.get(uri)?.clone();
+        let members = [
+            ("channel", resource.snapshot),
+            ("cause", SOFTHANGUP_EXPLICIT.into()),
+            ("soft", true.into()),
+        ];
+        self.announce(
+            now,
+            &resource.application,
+            "ChannelHangupRequest",
+            uri,
+            members,
+        );
+        self.lose(now, uri, NORMAL_CLEARING)
     }
 
     fn note(&mut self, now: Now, ticket: &mut Ticket, response: &Value) -> Option<()> {
@@ -285,7 +304,12 @@ impl Hub {
         self.save_application(application)
     }
 
-    fn set_subscribed(&mut self, application: &str, uri: &str, is_on: bool) -> Option<()> {
+    pub(super) fn set_subscribed(
+        &mut self,
+        application: &str,
+        uri: &str,
+        is_on: bool,
+    ) -> Option<()> {
         let key = subscription_key(application);
         self.update(uri, |it: &mut Resource| match () {
             () if uri.starts_with(CHANNEL) && it.application == application => {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::RECOVERED_ARGUMENT;
-use crate::record::verdicts;
+use crate::record::{has_partner, verdicts};
 
 /// A hub whose effects are collected.
 struct Fixture {
@@ -350,4 +350,60 @@ fn a_filter_hides_events_from_the_program_and_not_from_the_hub() {
     fixture.event(&json!({"type": "StasisEnd", "channel": channel("a", "PJSIP/1-01")}));
     assert_eq!(fixture.kinds(), ["StasisStart"]);
     assert!(!fixture.records.contains_key("channel:a"));
+}
+
+#[test]
+fn after_its_stasis_end_a_recovered_caller_is_reported_only_if_it_was_an_originator() {
+    let after_continue = |old: Fixture| {
+        let mut new = old.successor(&["a"]);
+        new.attach();
+        new.caller_returns();
+        new.answer("nothing");
+        new.delivered.clear();
+        let caller = channel("a-pbxha", "PJSIP/1-00");
+        new.event(&json!({"type": "StasisEnd", "channel": caller}));
+        new.event(&json!({"type": "PlaybackStarted", "playback": {"id": "p", "target_uri": "channel:a-pbxha"}}));
+        new.event(&json!({"type": "Dial", "caller": caller, "peer": channel("c", "PJSIP/3-01")}));
+        new.event(&json!({"type": "ChannelCreated", "channel": channel("r", "Local/5@pbxha-records-01;1")}));
+        new.event(&json!({"type": "ChannelDestroyed", "channel": caller}));
+        new.kinds().join(" ")
+    };
+    assert_eq!(after_continue(Fixture::with_caller()), "StasisEnd");
+    let mut old = Fixture::with_caller();
+    old.request(
+        "POST channels/create?endpoint=PJSIP/2&app=desk&originator=a",
+        &channel("x", "PJSIP/2-02"),
+    );
+    assert_eq!(
+        after_continue(old),
+        "StasisEnd PlaybackStarted Dial ChannelDestroyed"
+    );
+}
+
+#[test]
+fn only_one_of_two_phones_in_a_bridge_has_a_partner() {
+    let mut old = Fixture::with_caller();
+    let mut members = vec!["a"];
+    for (id, expected) in [("b", true), ("c", false)] {
+        old.event(&json!({"type": "StasisStart", "channel": channel(id, "PJSIP/2-02")}));
+        members.push(id);
+        old.enter_bridge(&members);
+        assert_eq!(
+            has_partner("a", |uri| Some(&**old.records.get(uri)?)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_channel_that_a_transfer_has_replaced_is_not_reported_lost_later() {
+    let mut old = Fixture::with_caller();
+    old.request(
+        "POST applications/desk/subscription?eventSource=channel:a",
+        &Value::Null,
+    );
+    let replaced = channel("a", "PJSIP/1-01");
+    old.event(&json!({"type": "StasisStart", "channel": channel("l", "Local/x;1"), "replace_channel": replaced}));
+    old.event(&json!({"type": "StasisEnd", "channel": replaced}));
+    assert!(!old.records.contains_key("channel:a"));
 }
