@@ -102,13 +102,13 @@ mod tests {
     #[tokio::test]
     async fn a_later_moment_replaces_an_earlier_one() {
         let mut timer = BootTimer::new().unwrap();
-        let early = timer.until(in_ms(20));
+        let early = timer.until(in_ms(400));
         tokio::time::timeout(Duration::from_millis(5), early)
             .await
             .unwrap_err();
         let begin = Instant::now();
-        timer.until(in_ms(80)).await;
-        assert!(begin.elapsed() >= Duration::from_millis(79));
+        timer.until(in_ms(500)).await;
+        assert!(begin.elapsed() >= Duration::from_millis(499));
     }
 
     #[tokio::test]
