@@ -313,7 +313,7 @@ impl Hub {
         let key = subscription_key(application);
         self.update(uri, |it: &mut Resource| match () {
             () if uri.starts_with(CHANNEL) && it.application == application => {
-                it.is_subscribed = is_on
+                it.is_subscribed = is_on;
             }
             () if is_on => drop(it.settings.insert(key, subscription(application, uri))),
             () => drop(it.settings.remove(&key)),

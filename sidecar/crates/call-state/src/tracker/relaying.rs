@@ -357,7 +357,7 @@ impl Tracker {
             && sdp::is_valid_offer(body)
             && self
                 .recovery
-                .is_dialled_for_partner(&self.store, &relayed.leg);
+                .is_dialled_for_partner(&self.store, relayed.leg);
         let update = (is_early_hold || (is_answer && relayed.relay_dialog.is_renumbered))
             .then(|| (relayed.build_update(&outgoing), relayed.leg.clone()));
         if is_early_hold {
