@@ -28,13 +28,13 @@ mod extended {
         cluster
             .apply_text(&["--namespace", NAMESPACE], &example)
             .unwrap();
-        let wait_active = || {
+        let wait_active = |former: &str| {
             let view = watcher.wait_until("a healthy cluster", TIMEOUT, |view| {
-                is_healthy(&view.status)
+                is_healthy(&view.status) && view.status.active.as_deref() != Some(former)
             });
             view.unwrap().status.active.unwrap()
         };
-        wait_active();
+        wait_active("");
         let kubectl = |words: &[&str]| {
             cluster
                 .kubectl(&[&["--namespace", NAMESPACE], words].concat())
@@ -62,8 +62,9 @@ mod extended {
         let mut call = Call::begin_with_audio(&netns, own, pbx, "100").unwrap();
         let id = subject(&program.wait("StasisStart", "", 1).unwrap()).to_owned();
         let playback = subject(&program.wait("PlaybackStarted", "", 1).unwrap()).to_owned();
+        let mut active = String::new();
         for turn in 1..=2 {
-            let active = wait_active();
+            active = wait_active(&active);
             std::thread::sleep(Duration::from_secs(1));
             if turn == 1 {
                 let pod = cluster.running_pod(NAMESPACE, &active).unwrap();
