@@ -119,6 +119,13 @@ impl Servers {
             "noload = app_voicemail_imap.so\n",
         );
         files.insert("manager.conf".into(), setup::manager_conf());
+        // It has no door for the office's ARI program.
+        if setup == Setup::Plain {
+            files.insert(
+                "http.conf".into(),
+                "[general]\nenabled=yes\nbindaddr=0.0.0.0\n".into(),
+            );
+        }
         if has_gui {
             first.install_gui()?;
             let lines = modules

@@ -181,8 +181,18 @@ fn invalid_pjsip_endpoint_never_reaches_the_active() {
     assert_eq!(hosts.report(active).unwrap().config_hash, before);
     // A restarted sidecar must not assume that the files it finds have passed a trial.
     hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    assert_eq!(hosts.report(active).unwrap().config_hash, before);
+    let mut after = None;
+    wait_until(
+        "the restarted sidecar's configuration",
+        WAIT_TIMEOUT,
+        || {
+            let active = hosts.wait_healthy(WAIT_TIMEOUT)?;
+            after = hosts.report(active).ok().and_then(|it| it.config_hash);
+            Ok(after.is_some())
+        },
+    )
+    .unwrap();
+    assert_eq!(after, before);
 }
 
 /// Realistic configurations (`tests/assets/sets`), as: set, outcome, a CLI command, and output that only this set produces. A

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::{BareHosts, TOKEN};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, TOKEN};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::manual::commands_of;
@@ -19,7 +19,13 @@ fn the_curl_commands_of_the_manual_work() {
         echo '{"action": "Ping"}' > call.json
     "#;
     packages::ensure(&[packages::MANUAL]).unwrap();
-    let hosts = BareHosts::start("curl", 3).unwrap();
+    let users = pbx_tests::ari::CONFIGURATION.replace("sample", "choose-one");
+    let hosts = BareHosts::start_with(BareSettings {
+        has_ari: true,
+        files: vec![("ari.conf".into(), users)],
+        ..BareSettings::plain("curl", 3)
+    })
+    .unwrap();
     let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let mut transaction = 0;
