@@ -100,12 +100,8 @@ impl Servers {
         (0..site.nodes()).try_for_each(|node| site.prepare(node))?;
         let first = &site.all[0];
         let mut files = setup::files(site.address(), setup::PROVIDER_NAME)?;
-        let is_of_ari = |line: &str| line.contains("res_ari") || line.contains("_stasis");
-        let modules: String = include_str!("../../../docker/asterisk-modules.conf")
-            .split_inclusive('\n')
-            .filter(|line| !is_of_ari(line))
-            .collect();
-        files.insert("modules.conf".into(), modules.clone());
+        let modules = include_str!("../../../docker/asterisk-modules.conf");
+        files.insert("modules.conf".into(), modules.into());
         if let Some(database) = &site.database {
             setup::move_into(database, &mut files)?;
             // Only the cluster gets the probe's OPTIONS, so they must cost no queries.
@@ -145,6 +141,11 @@ impl Servers {
             }
             append(&mut files, "manager.conf", &first.run(WITH_GUI)?);
         }
+        // A plain Asterisk has no sidecar that would turn on ARI's modules.
+        let is_of_ari = |line: &&str| line.contains("res_ari") || line.contains("_stasis");
+        let lines = files["modules.conf"].split_inclusive('\n');
+        let modules = lines.filter(|line| !is_of_ari(line)).collect();
+        files.insert("modules.conf".into(), modules);
         for (name, text) in files {
             fs::write(first.path("/etc/asterisk")?.join(name), text)?;
         }
