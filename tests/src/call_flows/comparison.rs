@@ -24,6 +24,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// So many polls in a row must find no difference, lest a passing state counts.
 const STEADY_POLLS: u32 = 3;
+/// `OFFICE_CALLERID` of the dialplan.
+const OFFICE_NUMBER: &str = "5550199";
 
 #[derive(Debug)]
 pub(super) struct Comparison {
@@ -32,6 +34,8 @@ pub(super) struct Comparison {
     model: Model,
     /// The dialogs that each phone has had beyond those in the control.
     further_dialogs: BTreeMap<Phone, usize>,
+    /// A phone may be shown a caller's own number where the control shows the office's.
+    may_show_own_caller_id: bool,
 }
 
 impl Comparison {
@@ -47,12 +51,14 @@ impl Comparison {
             killed: killed?,
             model: Model::default(),
             further_dialogs: BTreeMap::new(),
+            may_show_own_caller_id: false,
         })
     }
 
     /// After an error the offices may still have calls.
     pub(super) fn run(&mut self, flow: &Flow, has_kill: bool) -> Result<()> {
         let began = Timestamp::now();
+        self.may_show_own_caller_id = false;
         for office in [&mut self.control, &mut self.killed] {
             office.begin(Period::BeforeKill)?;
             Records::clear_logs(&office.roots())?;
@@ -86,6 +92,7 @@ impl Comparison {
             self.phone_differences()
         })
         .context("after the kill")?;
+        self.may_show_own_caller_id = exemptions::later_transfer_shows_own_caller_id(flow);
         flow.after[taken..]
             .iter()
             .try_for_each(|step| self.perform(*step))?;
@@ -212,7 +219,10 @@ impl Comparison {
                 control.0 + self.further_dialogs.get(&phone).unwrap_or(&0),
                 control.1,
             );
-            if killed != expected {
+            let is_exempt = self.may_show_own_caller_id
+                && (killed.0, killed.1.len()) == (expected.0, expected.1.len())
+                && expected.1.iter().any(|it| it.names(OFFICE_NUMBER));
+            if killed != expected && !is_exempt {
                 found.push(format!("phone {phone}, dialogs so far and open ones: {killed:?}, instead of {expected:?}"));
             }
         }

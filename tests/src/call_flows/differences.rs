@@ -27,6 +27,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     let mut queue_calls = unmatched(queue_calls, |control, killed| {
         exemptions::is_queue_call_with_other_end(flow, control, killed)
             || exemptions::is_queue_call_of_transferee(control, killed)
+            || exemptions::is_queue_call_ended_by_transfer(flow, control, killed)
     });
     exemptions::drop_old_entries_of_unanswered_callers(flow, &mut queue_calls[1]);
     let recordings = unmatched(both.map(recordings), PartialEq::eq);
@@ -37,6 +38,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     for side in &mut recordings {
         side.retain(|(name, _)| {
             !exemptions::is_recording_of_left_queue(flow, name)
+                && !exemptions::is_recording_of_transferred_phone(flow, name)
                 && !exemptions::is_voice_of_member_behind_local_channel(flow, name)
         });
     }
@@ -47,9 +49,9 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     });
     let mut hangups = unmatched(hangups, |control, killed| {
         exemptions::is_h_of_phone_for_local_channel(control, killed)
-            || exemptions::is_handler_with_variable_of_phone(flow, control, killed)
     });
     hangups[0].retain(|line| !exemptions::is_h_of_local_channel(line));
+    exemptions::drop_h_of_fetcher(flow, &mut hangups[0]);
     if exemptions::transfers_phone_for_local_channel(flow) {
         hangups[1].retain(|line| !line.starts_with("h-PJSIP "));
     }
@@ -108,29 +110,29 @@ fn unmatched_calls<'a>(
     let written = parties(killed, |record| {
         record.end >= kill.at && !exemptions::is_record_of_dead_part(record)
     });
+    let is_renumbered = |due: &Parties, written: &Parties| {
+        exemptions::has_dst_of_later_transfer(flow, due, written)
+            || exemptions::has_number_of_local_channel(flow, due, written)
+    };
     let known = parties(control, |_| true);
     let mut unknown = &parties(killed, |record| {
         !exemptions::is_dead_part_of_waiting_caller(flow, record)
+            && !exemptions::is_dead_part_of_transferee(flow, record)
     }) - &known;
     unknown.retain(|written| {
-        !due.iter()
-            .any(|due| exemptions::has_dst_of_later_transfer(flow, due, written))
-    });
-    unknown.retain(|written| {
-        !exemptions::has_dst_of_called_phone(flow, written)
+        let replaces_local =
+            |it| exemptions::is_record_of_phone_for_local_channel(flow, it, written);
+        !due.iter().any(|due| is_renumbered(due, written))
+            && !control.calls.iter().any(replaces_local)
+            && !exemptions::has_dst_of_called_phone(flow, written)
+            && !exemptions::has_dst_of_pickup(flow, written)
             && !exemptions::is_record_of_transferred_phone(flow, written)
-    });
-    unknown.retain(|written| {
-        !control
-            .calls
-            .iter()
-            .any(|local| exemptions::is_record_of_phone_for_local_channel(flow, local, written))
+            && !exemptions::is_record_of_transferee_in_queue(flow, written)
     });
     let mut missing = &due - &written;
     missing.retain(|due| {
-        !written
-            .iter()
-            .any(|written| exemptions::has_dst_of_later_transfer(flow, due, written))
+        !written.iter().any(|written| is_renumbered(due, written))
+            && !exemptions::is_record_of_caller_behind_local_queue(flow, due)
     });
     [missing, unknown].map(Vec::from_iter)
 }

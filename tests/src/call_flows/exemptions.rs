@@ -6,6 +6,8 @@ use super::records::{CallRecord, Parties};
 use super::step::{AGENTS, Entry, PHONES, Phone, Route, Step, Target, Transport};
 
 const AGENT_BEHIND_LOCAL: Phone = AGENTS[1];
+/// The dialplan sets the office's caller ID before it dials this phone.
+const TRUNK: Phone = 4;
 
 /// A phone that is picked up in the gap is released and rung again, unless its caller's own channel has dialled it.
 pub(super) fn answer_in_gap_is_released(at_kill: &Model, phone: Phone) -> bool {
@@ -148,6 +150,23 @@ pub(super) fn is_dead_part_of_waiting_caller(flow: &Flow, record: &CallRecord) -
             .any(|agent| record.parties.dst == format!("40{agent}"))
 }
 
+/// So it does for a phone that a blind transfer has sent to a Dial which still rings.
+pub(super) fn is_dead_part_of_transferee(flow: &Flow, record: &CallRecord) -> bool {
+    let model = flow.model_at_kill();
+    let mut rung = PHONES.into_iter().filter_map(|it| model.caller_of(it));
+    is_record_of_dead_part(record)
+        && has_transfer(flow.before.iter())
+        && rung.any(|(_, target)| target.number().to_string() == record.parties.dst)
+}
+
+/// A caller who waited behind Local channels is in the queue itself afterwards, so that `NO ANSWER` is its own record.
+pub(super) fn is_record_of_caller_behind_local_queue(flow: &Flow, due: &Parties) -> bool {
+    let model = flow.model_at_kill();
+    let mut agents = model.queues_with_callers();
+    agents.any(|agent| due.dst == Target::Queue(agent, Entry::Local).number().to_string())
+        && gives_up_in_queue(flow)
+}
+
 /// An INVITE over a connection ends with that connection. The generator puts no kill at such a moment.
 pub(super) fn ringing_call_needs_udp(at_kill: &Model, transport: Transport) -> bool {
     let connected = PHONES
@@ -173,6 +192,32 @@ pub(super) fn has_dst_of_later_transfer(flow: &Flow, due: &Parties, written: &Pa
 fn is_target_of_later_transfer(flow: &Flow, written: &Parties) -> bool {
     let is_target = |step: &Step| matches!(step, Step::BlindTransfer(_, to) if to.number().to_string() == written.dst);
     flow.after.iter().any(is_target)
+}
+
+/// After a transfer in a call with Local channels, a record may have the `src` or the `dst` of another of its channels. Its account code stays.
+pub(super) fn has_number_of_local_channel(flow: &Flow, due: &Parties, written: &Parties) -> bool {
+    is_transferred_with_local_channels(flow)
+        && due.account == written.account
+        && (due.src == written.src || due.dst == written.dst)
+}
+
+/// A recovered phone that an attended transfer sends into a queue may get a record for its time there.
+pub(super) fn is_record_of_transferee_in_queue(flow: &Flow, written: &Parties) -> bool {
+    let is_consulted = |step: &Step| matches!(step, Step::Consult(_, to @ Target::Queue(..)) if to.number().to_string() == written.dst);
+    flow.after.iter().any(is_attended_transfer) && flow.steps().any(is_consulted)
+}
+
+/// A transfer ends a recovered queue call with `COMPLETEAGENT` or `COMPLETECALLER`, whichever party has made it.
+pub(super) fn is_queue_call_ended_by_transfer(
+    flow: &Flow,
+    control: &[String],
+    killed: &[String],
+) -> bool {
+    let either = |call: &[String]| {
+        let events = call.iter();
+        Vec::from_iter(events.map(|it| it.replace("COMPLETEAGENT", "COMPLETECALLER")))
+    };
+    has_transfer(flow.after.iter()) && either(control) == either(killed)
 }
 
 /// A caller who reached a queue behind Local channels and transfers the agent away ends the queue call, which lasts longer without the kill.
@@ -207,13 +252,7 @@ pub(super) fn is_recording_of_left_queue(flow: &Flow, name: &str) -> bool {
 pub(super) fn may_lack_voices(flow: &Flow, name: &str) -> bool {
     let is_of_local_channel = name.starts_with("followme-")
         || (name.starts_with("queue-") && has_local_channels(&flow.before));
-    let is_attended = |it: &Step| {
-        matches!(
-            it,
-            Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
-        )
-    };
-    (is_of_local_channel && has_transfer(flow.steps())) || flow.steps().any(is_attended)
+    (is_of_local_channel && has_transfer(flow.steps())) || flow.steps().any(is_attended_transfer)
 }
 
 /// A transfer after the kill sends the phone's channel where it would have sent a Local channel. That one has its own variables, `h` and records.
@@ -221,11 +260,24 @@ pub(super) fn transfers_phone_for_local_channel(flow: &Flow) -> bool {
     has_local_channels(&flow.before) && has_transfer(flow.after.iter())
 }
 
+/// A dialplan that records by those variables may then decide otherwise.
+pub(super) fn is_recording_of_transferred_phone(flow: &Flow, name: &str) -> bool {
+    let is_target = |step: &Step| matches!(step, Step::BlindTransfer(_, to) if name.split('-').nth(1) == Some(&to.number().to_string()));
+    transfers_phone_for_local_channel(flow) && flow.after.iter().any(is_target)
+}
+
 /// The record of that phone, for the target of the transfer or for the number behind that.
 pub(super) fn is_record_of_transferred_phone(flow: &Flow, written: &Parties) -> bool {
+    let extension = |phone| Target::Extension(phone, Route::Plain).number();
     let numbers = flow.after.iter().flat_map(|step| match *step {
         Step::BlindTransfer(_, to @ (Target::Queue(_, entry) | Target::Conference(_, entry))) => {
             vec![to.number(), to.number() - entry as u16]
+        }
+        Step::BlindTransfer(_, to @ Target::Extension(phone, _)) => {
+            vec![to.number(), extension(phone)]
+        }
+        Step::BlindTransfer(_, to @ Target::RingGroup(one, other)) => {
+            vec![to.number(), extension(one), extension(other)]
         }
         Step::BlindTransfer(_, to) => vec![to.number()],
         _ => Vec::new(),
@@ -248,19 +300,21 @@ pub(super) fn has_dst_of_called_phone(flow: &Flow, written: &Parties) -> bool {
         && (written.dst == "s" || written.dst.get(3..6) == Some("-0x"))
 }
 
-/// The hangup handler of that queue's Local channel then runs on a phone of another call, and reads that phone's `FIRST_NUMBER`.
-pub(super) fn is_handler_with_variable_of_phone(flow: &Flow, control: &str, killed: &str) -> bool {
-    const FIRST_NUMBER: usize = 2;
-    let [one, other] = [control, killed].map(|line| {
-        line.split(' ')
-            .enumerate()
-            .filter(|(at, _)| *at != FIRST_NUMBER)
-    });
-    let queues = queues_left_by_transfer(flow.before.iter());
-    queues
-        .iter()
-        .any(|queue| control.starts_with(&format!("handler-{queue} ")))
-        && one.eq(other)
+/// If a phone that has picked up a call is left with a called phone, the record has the number of the pickup.
+pub(super) fn has_dst_of_pickup(flow: &Flow, written: &Parties) -> bool {
+    let is_pickup = |step: &Step| matches!(step, Step::Dial(_, to @ Target::Pickup(_)) if to.number().to_string() == written.dst);
+    flow.before.iter().any(is_pickup) && has_transfer(flow.before.iter())
+}
+
+/// The `h` of a phone that has fetched a parked call does not run if an attended transfer sends that phone into an application.
+pub(super) fn drop_h_of_fetcher(flow: &Flow, control: &mut Vec<String>) {
+    let has_unpark = |it: &Step| matches!(it, Step::Dial(_, Target::Unpark));
+    if flow.before.iter().any(has_unpark)
+        && flow.after.iter().any(is_attended_transfer)
+        && let Some(at) = control.iter().position(|it| it.starts_with("h-PJSIP "))
+    {
+        control.remove(at);
+    }
 }
 
 /// An attended transfer into a conference gives the transferee the variables and the record of the transferer's channel. Without the kill a Local
@@ -272,15 +326,31 @@ pub(super) fn is_handed_to_conference(flow: &Flow) -> bool {
         .any(|it| matches!(it, Step::Consult(_, Target::Conference(..))))
 }
 
-/// There, and after a parked agent is fetched, handlers and `h` may read the variables of a Local channel, or lack them. Only their names are compared.
+/// There, and after any transfer in a call with Local channels, handlers and `h` may read the variables of another channel of the call. Only their names are compared.
 pub(super) fn has_mixed_variables(flow: &Flow) -> bool {
-    let has_unpark = flow
-        .before
-        .iter()
-        .any(|it| matches!(it, Step::Dial(_, Target::Unpark)));
-    is_handed_to_conference(flow)
-        || transfers_phone_for_local_channel(flow)
-        || (has_unpark && !queues_left_by_transfer(flow.before.iter()).is_empty())
+    is_handed_to_conference(flow) || is_transferred_with_local_channels(flow)
+}
+
+/// The caller ID that the dialplan has set on a Local channel is gone with that channel. A later transfer shows the caller's own.
+pub(super) fn later_transfer_shows_own_caller_id(flow: &Flow) -> bool {
+    let rings_trunk = |it: &Step| {
+        let (Step::Dial(_, to) | Step::Consult(_, to) | Step::BlindTransfer(_, to)) = it else {
+            return false;
+        };
+        matches!(
+            to,
+            Target::RingGroup(_, TRUNK) | Target::Extension(TRUNK, Route::FollowMe)
+        )
+    };
+    let is_by_trunk = |it: &Step| {
+        matches!(
+            it,
+            Step::AttendedTransfer(TRUNK)
+                | Step::TransferInConsultation(TRUNK)
+                | Step::BlindTransfer(TRUNK, _)
+        )
+    };
+    flow.before.iter().any(rings_trunk) && flow.after.iter().any(is_by_trunk)
 }
 
 /// Asterisk does not record the voice of a member who is muted or alone. Without the kill that member is a Local channel, and the phone is recorded.
@@ -296,12 +366,10 @@ pub(super) fn is_voice_of_member_behind_local_channel(flow: &Flow, recording: &s
 
 /// If the consulted conference or queue was behind Local channels, the transferee's phone goes on showing the transferer. The generator puts no kill at such a moment.
 pub(super) fn transferee_keeps_its_display(steps: &[Step]) -> bool {
-    let mut since_transfer = steps.iter().rev().take_while(|it| {
-        !matches!(
-            it,
-            Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
-        )
-    });
+    let mut since_transfer = steps
+        .iter()
+        .rev()
+        .take_while(|it| !is_attended_transfer(it));
     since_transfer.any(|it| {
         matches!(
             it,
@@ -313,13 +381,19 @@ pub(super) fn transferee_keeps_its_display(steps: &[Step]) -> bool {
     })
 }
 
+fn is_attended_transfer(step: &Step) -> bool {
+    matches!(
+        step,
+        Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
+    )
+}
+
 fn has_transfer<'a>(mut steps: impl Iterator<Item = &'a Step>) -> bool {
-    steps.any(|it| {
-        matches!(
-            it,
-            Step::BlindTransfer(..) | Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
-        )
-    })
+    steps.any(|it| matches!(it, Step::BlindTransfer(..)) || is_attended_transfer(it))
+}
+
+fn is_transferred_with_local_channels(flow: &Flow) -> bool {
+    has_local_channels(&flow.before) && has_transfer(flow.steps())
 }
 
 /// Whether these steps make Local channels that stay.
@@ -338,6 +412,16 @@ fn has_local_channels(steps: &[Step]) -> bool {
                 | Target::Queue(AGENT_BEHIND_LOCAL, _)
                 | Target::FreeQueue(AGENT_BEHIND_LOCAL)
         )
+    })
+}
+
+/// Whether a caller hangs up after the kill while it waits in a queue.
+fn gives_up_in_queue(flow: &Flow) -> bool {
+    let mut model = flow.model_at_kill();
+    flow.after.iter().any(|step| {
+        let waiting = model.queues_with_callers().count();
+        model.apply(*step);
+        matches!(step, Step::HangUp(_)) && model.queues_with_callers().count() < waiting
     })
 }
 

@@ -45,6 +45,14 @@ pub(super) struct Identity {
     asserted: Option<(String, Option<String>)>,
 }
 
+impl Identity {
+    /// Whether the asserted identity has this number.
+    pub(super) fn names(&self, number: &str) -> bool {
+        let asserted = self.asserted.as_ref();
+        asserted.is_some_and(|(address, _)| address.ends_with(&format!(":{number}")))
+    }
+}
+
 impl Reception {
     pub(super) fn open(host: &Host) -> Result<Self> {
         let protocol = Some(Protocol::from(i32::from(INCOMING_IP)));

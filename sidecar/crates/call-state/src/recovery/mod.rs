@@ -501,6 +501,18 @@ impl Recovery {
         self.ready.is_empty().then(|| self.agents_busy_at())
     }
 
+    /// The highest priority among the answered callers of this queue whose phones are about to come back. `queue` is in lower case.
+    pub(crate) fn pending_priority(&self, store: &LegStore, queue: &str) -> Option<i32> {
+        let dialled = self.attempts.iter().filter(|it| !it.rings());
+        let calls = self.deferred.iter().chain(dialled.map(|it| &it.call));
+        let applications =
+            calls.filter_map(|call| store.get(call.legs.first()?)?.application.as_ref());
+        applications
+            .filter(|it| it.queue().is_some_and(|it| it.to_lowercase() == queue))
+            .map(|it| it.queue_priority)
+            .max()
+    }
+
     fn agents_busy_at(&self) -> BootTime {
         // From then on an agent is in use while it waits, or else is not registered.
         let is_awaited = |call: &&Call| call.kind == Kind::Conversation { is_awaited: true };

@@ -32,6 +32,8 @@ const MAX_UNCONFIRMED: Duration = Duration::from_mins(1);
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// Between two callers of a queue, so that a free agent gets the first.
 const QUEUE_INTERVAL: Duration = Duration::from_millis(20);
+/// For an answered caller to enter its queue after its phone has come back. The sidecar's dialplan waits 200 ms first.
+const ENTRY_TIME: Duration = Duration::from_millis(300);
 /// For the new PBX to register at the provider.
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
 /// For an ARI application's program to connect again, and between two questions whether it has.
@@ -75,11 +77,18 @@ struct Caller {
     phase: Phase,
     /// Of every phase but the first.
     deadline: Option<BootTime>,
+    /// Until then an answered caller who is ahead of it may not be in the queue again.
+    not_before: BootTime,
 }
 
 impl Caller {
     fn queue(&self) -> Option<String> {
         self.leg.ringing_channel()?.queue().map(str::to_lowercase)
+    }
+
+    fn queue_priority(&self) -> Option<i32> {
+        let application = self.leg.ringing_channel()?.application.as_ref()?;
+        Some(application.queue_priority)
     }
 
     /// `None` unless the INVITE was accepted, and names a line.
@@ -191,16 +200,13 @@ impl Tracker {
                 },
                 phase: Phase::Waiting,
                 deadline: None,
+                not_before: now,
             });
             false
         });
-        self.callers.pending.sort_by_key(|it| {
-            let application = it
-                .leg
-                .ringing_channel()
-                .and_then(|it| it.application.as_ref());
-            std::cmp::Reverse(application.map(|it| it.queue_priority))
-        });
+        self.callers
+            .pending
+            .sort_by_key(|it| std::cmp::Reverse(it.queue_priority()));
         self.callers.review_at(now);
     }
 
@@ -236,10 +242,19 @@ impl Tracker {
         let (mut kept, mut behind) = (Vec::new(), BTreeSet::new());
         for mut caller in std::mem::take(&mut self.callers.pending) {
             let is_late = caller.deadline.is_some_and(|at| at <= now);
-            let (queue, channel) = (caller.queue(), caller.leg.ringing_channel());
+            let queue = caller.queue();
+            let ahead = queue
+                .as_ref()
+                .and_then(|it| self.recovery.pending_priority(&self.store, it));
+            if ahead > caller.queue_priority() {
+                caller.not_before = now.after(ENTRY_TIME);
+            }
+            let channel = caller.leg.ringing_channel();
             let is_held = channel.is_some_and(|it| self.callees.holds_back(&it.linkedid));
             let is_behind = queue.as_ref().is_some_and(|it| {
-                behind.contains(it) || now < self.callers.queued_at.after(QUEUE_INTERVAL)
+                behind.contains(it)
+                    || now < caller.not_before
+                    || now < self.callers.queued_at.after(QUEUE_INTERVAL)
             });
             let has_line = self.renew_line(&mut caller).is_some();
             match &mut caller.phase {
@@ -271,7 +286,10 @@ impl Tracker {
         let next_in_queue = self.callers.queued_at.after(QUEUE_INTERVAL);
         let next_in_queue = Some(next_in_queue).filter(|at| *at > now && !behind.is_empty());
         let deadlines = kept.iter().filter_map(|it| it.deadline);
-        self.callers.review_at = deadlines.chain(next_in_queue).min();
+        // No event tells when the caller who is ahead has come back.
+        let is_waiting = kept.iter().any(|it| it.not_before > now);
+        let poll = is_waiting.then(|| now.after(QUEUE_INTERVAL));
+        self.callers.review_at = deadlines.chain(next_in_queue).chain(poll).min();
         self.callers.pending = kept;
     }
 

@@ -171,6 +171,10 @@ impl Channels {
             // A Dial that still rings starts again, whatever it calls.
             application.take_if(|it| it.is_bot() && *it.name != *DIAL);
         }
+        // The record is the phone's, with the number that it has dialled. A Dial that starts again is paid by whoever has made it.
+        if application.as_ref().is_none_or(|it| *it.name != *DIAL) {
+            keep_account_code(&mut snapshot, phone.1);
+        }
         Some(ChannelUpdate {
             application: application.map(Box::new),
             ..self.update(phone, snapshot)
@@ -355,6 +359,15 @@ fn merge(snapshot: &mut ChannelSnapshot, channel: &Channel, has_variables: bool)
             &mut snapshot.variables,
             variables.filter(|(name, _)| !name.ends_with(')')).cloned(),
         );
+    }
+}
+
+/// Puts the phone's account code, if it has one, in the place of that of the Local channel which runs its application.
+fn keep_account_code(snapshot: &mut ChannelSnapshot, phone: &Channel) {
+    let mut settings = phone.status().into_iter().flat_map(|it| &it.own);
+    if let Some(own) = settings.find(|(name, _)| &**name == "CHANNEL(accountcode)") {
+        snapshot.settings.retain(|(name, _)| *name != own.0);
+        snapshot.settings.push(own.clone());
     }
 }
 

@@ -282,6 +282,17 @@ impl Channel {
         steps::property_writes(&self.last_step)
     }
 
+    /// Whether a dialled channel inherits a variable that it has already. After a pickup its parent has two of one name, and Asterisk passes both on
+    /// (`ast_channel_inherit_variables`), but reads only the first.
+    pub fn inherits_again(&self, name: &str) -> bool {
+        let is_new = self.history == History::Known
+            && self.announced.application.is_empty()
+            && self.last_step.application.is_empty()
+            && !self.may_be_in_stasis;
+        let inherited = name.strip_prefix("__").filter(|_| is_new);
+        inherited.is_some_and(|it| self.variables.get(it).is_some())
+    }
+
     pub fn on_variable(&mut self, name: &str, value: Option<&str>) {
         self.may_be_in_stasis |= name == "STASISSTATUS";
         let step = &self.last_step;

@@ -206,6 +206,11 @@ impl Channels {
             channel.answer = Answer::Outdated;
         }
         self.mark_changed(name);
+        if kind == "NewConnectedLine" {
+            // The connected line of one half of a Local channel becomes the other's caller ID, without an event (`unreal_colp_redirect_indicate`).
+            let other: Box<str> = self.other_half(name)?.0.into();
+            self.by_name.get_mut(&other)?.answer = Answer::Outdated;
+        }
         Some(())
     }
 
@@ -599,6 +604,8 @@ impl Channels {
                 channel.answer = Answer::Outdated;
             }
             _ if channel.history == History::Restoring || variable.contains("PBXHA_") => {}
+            _ if event.get("Linkedid") != event.get("Uniqueid")
+                && channel.inherits_again(variable) => {}
             _ => channel.on_variable(variable, is_kept.then_some(value)),
         }
         Some(())

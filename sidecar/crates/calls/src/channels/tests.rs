@@ -39,7 +39,7 @@ impl Pbx {
         let (number, priority) = (&self.number, self.steps.get(name).map_or(1, |step| step.0));
         format!(
             "Channel: {name}\r\nChannelState: 6\r\nChannelStateDesc: Up\r\nCallerIDNum: {number}\r\nCallerIDName: <unknown>\r\n\
-             ConnectedLineNum: <unknown>\r\nConnectedLineName: <unknown>\r\nLanguage: en\r\nAccountCode: \r\nContext: in\r\n\
+             ConnectedLineNum: <unknown>\r\nConnectedLineName: <unknown>\r\nLanguage: en\r\nAccountCode: {name}\r\nContext: in\r\n\
              Exten: 10\r\nPriority: {priority}\r\nUniqueid: {name}\r\nLinkedid: of-{name}\r\n"
         )
     }
@@ -136,6 +136,31 @@ fn phones_are_paired_through_local_channels_whose_handlers_they_get() {
         (&*alice.hangup_handlers[0], pairs(&alice.variables)),
         ("ended,s,1", vec![("OWN", "1")])
     );
+}
+
+#[test]
+fn a_caller_behind_a_local_channel_has_its_present_number_and_its_own_account() {
+    let local = ["Local/1@in-00000001;1", "Local/1@in-00000001;2"];
+    let mut pbx = Pbx::new(&[ALICE, local[0], local[1]]);
+    pbx.step(ALICE, "Dial", "Local/1@in/n");
+    pbx.step(local[1], "Queue", "help");
+    pbx.bridge("BridgeEnter", "a", &[local[0], ALICE]);
+    pbx.updates();
+    pbx.number = "7".into();
+    pbx.event("NewConnectedLine", local[0], "");
+    let snapshot = pbx.updates()[ALICE].snapshot.clone().unwrap();
+    assert_eq!(snapshot.setting("CALLERID(num)"), Some("7"));
+    assert_eq!(snapshot.setting("CHANNEL(accountcode)"), Some(ALICE));
+}
+
+#[test]
+fn of_two_inherited_variables_with_one_name_the_first_counts() {
+    let snapshot = snapshot_after(|pbx| {
+        pbx.set(ALICE, &[("__A", "1"), ("__B", "1"), ("__A", "2")]);
+        pbx.step(ALICE, "Set", "__B=2");
+        pbx.set(ALICE, &[("__B", "2")]);
+    });
+    assert_eq!(pairs(&snapshot.variables), [("__A", "1"), ("__B", "2")]);
 }
 
 #[test]

@@ -192,6 +192,24 @@ fn a_waiting_caller_follows_the_conversations() {
 }
 
 #[test]
+fn a_waiting_caller_follows_only_the_answered_callers_who_are_ahead() {
+    for (since, is_behind) in [(1, false), (3, true)] {
+        let mut tracker = pbx();
+        call(&mut tracker, "1");
+        tracker.on_channel_update(at(0), "1", &channel("x.1", queued(2)));
+        waits(&mut tracker, "w", "", queued(since));
+        let early = [
+            restart_pbx(&mut tracker, at(15)),
+            run(&mut tracker, at(400)),
+        ]
+        .concat();
+        assert_eq!(replays(&early).is_empty(), is_behind);
+        let later = run(&mut tracker, at(9000));
+        assert!(!replays(&[early, later].concat()).is_empty());
+    }
+}
+
+#[test]
 fn only_an_accepted_invite_gets_credentials_for_the_new_pbx() {
     let mut tracker = pbx();
     waits(&mut tracker, "r", CREDENTIALS, None);
