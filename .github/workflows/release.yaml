@@ -1,4 +1,4 @@
-# A tag vVERSION makes a draft release. Images and chart are pushed if the repository has the variable REGISTRY: docs/releasing.md.
+# A tag vVERSION makes a draft release. Images and chart are pushed if the repository has the variable REGISTRY: contributing/releasing.md.
 name: release
 
 on:

@@ -9,7 +9,7 @@ use crate::test_cluster::repository;
 /// The manual's commands of one program, in the order of their pages' names.
 pub fn commands_of(program: &str) -> Result<Vec<String>> {
     let mut pages = vec![repository().join("README.md")];
-    for folder in ["docs", "docs/reference"] {
+    for folder in ["docs", "docs/kubernetes", "docs/reference", "docs/servers"] {
         for entry in fs::read_dir(repository().join(folder)).context("list docs")? {
             pages.push(entry.context("list docs")?.path());
         }

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/tutorial.md as they are printed, for the demo and for the tutorial's test. Leaves out the installation of
+//! Runs the commands of docs/kubernetes/tutorial.md as they are printed, for the demo and for the tutorial's test. Leaves out the installation of
 //! chart and plugin, which the local cluster has already.
 
 use std::fs;
@@ -15,7 +15,7 @@ use crate::progress::output_of;
 use crate::test_cluster::repository;
 use crate::tools::kubectl;
 
-const PAGE: &str = include_str!("../../docs/tutorial.md");
+const PAGE: &str = include_str!("../../docs/kubernetes/tutorial.md");
 /// Stands for the reader's registry: the nodes have the images under this name.
 const REGISTRY: &str = "localhost/pbx-ha";
 /// The time after which the reader presses Ctrl-C.

@@ -1,4 +1,4 @@
-//! `cargo xtask chaos`: the arguments of [`pbx_tests::chaos`], which docs/chaos.md describes.
+//! `cargo xtask chaos`: the arguments of [`pbx_tests::chaos`], which contributing/chaos.md describes.
 
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ pub(super) struct Exemption {
     pub(super) name: &'static str,
     /// In how many of 100 rounds it may be used.
     pub(super) limit: usize,
-    /// Of docs/chaos.md, which links to the details.
+    /// Of contributing/chaos.md, which links to the details.
     pub(super) sentence: &'static str,
 }
 

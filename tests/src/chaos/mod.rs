@@ -1,4 +1,4 @@
-//! Lets troubles befall an office at work, beside the same office on a plain Asterisk, and judges what happened (docs/chaos.md).
+//! Lets troubles befall an office at work, beside the same office on a plain Asterisk, and judges what happened (contributing/chaos.md).
 //!
 //! Reading order: [`schedule`] draws rounds of troubles; [`round`] runs one and writes its [`history`]; [`checks`] judges that, with the
 //! [`exemptions`], which rest on [`causes`]; [`report`] and [`timeline`] show the result. [`status`] reads the status, [`usage`] is for the soak test.

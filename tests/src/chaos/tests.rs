@@ -187,7 +187,7 @@ fn exemption_that_is_used_too_often_fails_the_run() {
 
 #[test]
 fn the_manual_states_each_exemption() {
-    let page = include_str!("../../../docs/chaos.md");
+    let page = include_str!("../../../contributing/chaos.md");
     for one in exemptions::ALL {
         assert!(
             page.contains(&format!("| {} | {}", one.name, one.sentence)),

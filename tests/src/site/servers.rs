@@ -213,7 +213,7 @@ impl Servers {
         broadcast_neighbour(&self.lan, SocketAddrV4::new(VIP, SIP_PORT))
     }
 
-    /// By the steps of docs/backup.md.
+    /// By the steps of docs/servers/backup.md.
     fn set_backups(&mut self) -> Result<()> {
         let mut backups = self.network.start_store()?;
         backups["s3"]["credentialsFile"] = "/etc/pbx-ha/s3".into();
@@ -263,7 +263,7 @@ impl Servers {
         }
     }
 
-    /// Puts a new server with an empty disk in a node's place, by the steps of docs/standalone.md.
+    /// Puts a new server with an empty disk in a node's place, by the steps of docs/servers/maintenance.md.
     pub fn replace(&self, node: usize) -> Result<()> {
         let (server, other) = (&self.all[node], &self.all[usize::from(node == 0)]);
         other.run("tar -cf /run/pbx-ha.tar -C /etc pbx-ha")?;
@@ -313,7 +313,7 @@ impl Servers {
             .map(drop)
     }
 
-    /// Upgrades a node by the steps of docs/standalone.md. To dpkg the same version is an upgrade like any other.
+    /// Upgrades a node by the steps of docs/servers/upgrade.md. To dpkg the same version is an upgrade like any other.
     pub fn upgrade(&self, node: usize) -> Result<()> {
         let script =
             format!("{INSTALL}; timeout 60 pbxctl status --wait; systemctl restart pbx-ha-sidecar");

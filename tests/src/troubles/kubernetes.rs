@@ -18,7 +18,7 @@ use crate::cluster::{Cluster, Process};
 use crate::site::{Heal, Pods, Site, kubectl, on_kubernetes, only};
 use crate::test_cluster::{NAME, NAMESPACE, OPERATOR_NAMESPACE};
 
-/// What docs/backup.md asks for before etcd is restored.
+/// What docs/reference/backup.md asks for before etcd is restored.
 const LONGEST_HOLD: Duration = Duration::from_millis(15_200);
 
 #[rustfmt::skip]

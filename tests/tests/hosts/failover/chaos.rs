@@ -1,4 +1,4 @@
-//! Fixed schedules of chaos (docs/chaos.md). Its limits are in seconds, so they run alone.
+//! Fixed schedules of chaos (contributing/chaos.md). Its limits are in seconds, so they run alone.
 
 use std::path::PathBuf;
 

@@ -61,7 +61,7 @@ fn three_hosts_fail_over_on_asterisk_crash_and_on_partition() {
 fn two_hosts_and_a_voter_survive_loss_of_the_active() {
     const VOTER: usize = 2;
     let hosts = BareHosts::start("voter", 3).unwrap();
-    // No guard, so no Asterisk: docs/standalone.md has such a host.
+    // No guard, so no Asterisk: docs/reference/standalone.md has such a host.
     hosts.kill_guard(VOTER).unwrap();
     let mut active = None;
     wait_until("an active with a standby", WAIT_TIMEOUT, || {

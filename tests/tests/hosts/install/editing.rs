@@ -1,4 +1,4 @@
-//! `asterisk.managedDir`: Asterisk's files are edited once, on the active (docs/editing.md).
+//! `asterisk.managedDir`: Asterisk's files are edited once, on the active (docs/servers/configuration.md).
 
 use std::net::SocketAddrV4;
 

@@ -1,4 +1,4 @@
-//! The life of the Debian package on fresh servers, by the commands of docs/standalone.md: an office's Asterisk becomes a cluster, fails over, is
+//! The life of the Debian package on fresh servers, by the commands of docs/servers: an office's Asterisk becomes a cluster, fails over, is
 //! upgraded, and runs alone again.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -9,7 +9,10 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::netns::{Host, Lan};
 use pbx_tests::systemd_server::{self, Server, TIMEOUT, wait_healthy};
 
-const PAGE: &str = include_str!("../../../../docs/standalone.md");
+const PAGE: &str = concat!(
+    include_str!("../../../../docs/servers/install.md"),
+    include_str!("../../../../docs/servers/upgrade.md"),
+);
 const VIP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 18, 167, 50), 5060);
 const INSTALL: &str = "apt-get install -y ./pbx-ha_*.deb";
 const REMOVE_ASTERISK: &str = "dpkg --purge asterisk; ! id asterisk";

@@ -27,7 +27,7 @@ fn release_is_complete_and_its_pushed_chart_names_its_images() {
     let unlisted = "diff <(find . -type f ! -name SHA256SUMS -printf '%P\\n' | sort) <(cut -c67- SHA256SUMS | sort)";
     release.run(unlisted).unwrap();
     release
-        .run("ls docs/install.md examples/phones.yaml")
+        .run("ls docs/kubernetes/install.md examples/phones.yaml")
         .unwrap();
     let deb = format!("dpkg-deb --field pbx-ha_{VERSION}_amd64.deb Package");
     assert_eq!(release.run(&deb).unwrap(), "pbx-ha\n");

@@ -1,4 +1,4 @@
-//! Follows docs/tutorial.md.
+//! Follows docs/kubernetes/tutorial.md.
 
 use pbx_tests::images::Profile;
 use pbx_tests::programs;
