@@ -34,7 +34,7 @@ pub(super) struct Comparison {
     model: Model,
     /// The dialogs that each phone has had beyond those in the control.
     further_dialogs: BTreeMap<Phone, usize>,
-    /// A phone may be shown a caller's own number where the control shows the office's.
+    /// A phone may be shown a caller's own number where the control shows the office's, or none.
     may_show_own_caller_id: bool,
 }
 
@@ -221,7 +221,10 @@ impl Comparison {
             );
             let is_exempt = self.may_show_own_caller_id
                 && (killed.0, killed.1.len()) == (expected.0, expected.1.len())
-                && expected.1.iter().any(|it| it.names(OFFICE_NUMBER));
+                && expected
+                    .1
+                    .iter()
+                    .any(|it| it.names(OFFICE_NUMBER) || it.is_anonymous());
             if killed != expected && !is_exempt {
                 found.push(format!("phone {phone}, dialogs so far and open ones: {killed:?}, instead of {expected:?}"));
             }

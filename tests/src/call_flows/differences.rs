@@ -29,6 +29,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
             || exemptions::is_queue_call_of_transferee(control, killed)
             || exemptions::is_queue_call_ended_by_transfer(flow, control, killed)
     });
+    exemptions::drop_calls_of_two_queues(flow, &mut queue_calls);
     exemptions::drop_old_entries_of_unanswered_callers(flow, &mut queue_calls[1]);
     let recordings = unmatched(both.map(recordings), PartialEq::eq);
     let mut recordings = unmatched(recordings, |(name, control), (other, killed)| {
@@ -125,7 +126,7 @@ fn unmatched_calls<'a>(
         !due.iter().any(|due| is_renumbered(due, written))
             && !control.calls.iter().any(replaces_local)
             && !exemptions::has_dst_of_called_phone(flow, written)
-            && !exemptions::has_dst_of_pickup(flow, written)
+            && !exemptions::has_dst_of_pickup_or_consultation(flow, written)
             && !exemptions::is_record_of_transferred_phone(flow, written)
             && !exemptions::is_record_of_transferee_in_queue(flow, written)
     });
@@ -133,6 +134,8 @@ fn unmatched_calls<'a>(
     missing.retain(|due| {
         !written.iter().any(|written| is_renumbered(due, written))
             && !exemptions::is_record_of_caller_behind_local_queue(flow, due)
+            && !exemptions::is_record_of_transferred_agent(flow, due)
+            && !exemptions::is_record_of_fetcher(flow, due)
     });
     [missing, unknown].map(Vec::from_iter)
 }

@@ -204,7 +204,42 @@ pub(super) fn has_number_of_local_channel(flow: &Flow, due: &Parties, written: &
 /// A recovered phone that an attended transfer sends into a queue may get a record for its time there.
 pub(super) fn is_record_of_transferee_in_queue(flow: &Flow, written: &Parties) -> bool {
     let is_consulted = |step: &Step| matches!(step, Step::Consult(_, to @ Target::Queue(..)) if to.number().to_string() == written.dst);
-    flow.after.iter().any(is_attended_transfer) && flow.steps().any(is_consulted)
+    flow.after.iter().copied().any(is_attended_transfer) && flow.steps().any(is_consulted)
+}
+
+/// Asterisk logs the second queue of a transferred caller under the ID of the first. A recovered caller has another ID, so each queue gets a call of its own.
+pub(super) fn drop_calls_of_two_queues(flow: &Flow, [control, killed]: &mut [Vec<Vec<String>>; 2]) {
+    if !flow.after.iter().copied().any(is_attended_transfer) {
+        return;
+    }
+    control.retain(|call| {
+        let mut pairs = (1..call.len()).map(|at| call.split_at(at));
+        let found = pairs.find_map(|(first, second)| {
+            let first = killed
+                .iter()
+                .position(|it| it.split_last().is_some_and(|(_, rest)| rest == first))?;
+            Some((first, killed.iter().position(|it| it == second)?))
+        });
+        let Some((first, second)) = found else {
+            return true;
+        };
+        killed.remove(first.max(second));
+        killed.remove(first.min(second));
+        false
+    });
+}
+
+/// An agent who is parked or transferred may lack a record of its own.
+pub(super) fn is_record_of_transferred_agent(flow: &Flow, due: &Parties) -> bool {
+    let is_of = |agent: Phone| {
+        let queues = [
+            Target::Queue(agent, Entry::Direct),
+            Target::FreeQueue(agent),
+        ];
+        due.src == format!("10{agent}")
+            && queues.iter().any(|it| it.number().to_string() == due.dst)
+    };
+    has_transfer(flow.steps()) && AGENTS.into_iter().any(is_of)
 }
 
 /// A transfer ends a recovered queue call with `COMPLETEAGENT` or `COMPLETECALLER`, whichever party has made it.
@@ -215,7 +250,8 @@ pub(super) fn is_queue_call_ended_by_transfer(
 ) -> bool {
     let either = |call: &[String]| {
         let events = call.iter();
-        Vec::from_iter(events.map(|it| it.replace("COMPLETEAGENT", "COMPLETECALLER")))
+        let events = events.map(|it| it.replace("COMPLETEAGENT", "COMPLETECALLER"));
+        events.collect::<Vec<_>>()
     };
     has_transfer(flow.after.iter()) && either(control) == either(killed)
 }
@@ -252,7 +288,8 @@ pub(super) fn is_recording_of_left_queue(flow: &Flow, name: &str) -> bool {
 pub(super) fn may_lack_voices(flow: &Flow, name: &str) -> bool {
     let is_of_local_channel = name.starts_with("followme-")
         || (name.starts_with("queue-") && has_local_channels(&flow.before));
-    (is_of_local_channel && has_transfer(flow.steps())) || flow.steps().any(is_attended_transfer)
+    (is_of_local_channel && has_transfer(flow.steps()))
+        || flow.steps().copied().any(is_attended_transfer)
 }
 
 /// A transfer after the kill sends the phone's channel where it would have sent a Local channel. That one has its own variables, `h` and records.
@@ -300,17 +337,23 @@ pub(super) fn has_dst_of_called_phone(flow: &Flow, written: &Parties) -> bool {
         && (written.dst == "s" || written.dst.get(3..6) == Some("-0x"))
 }
 
-/// If a phone that has picked up a call is left with a called phone, the record has the number of the pickup.
-pub(super) fn has_dst_of_pickup(flow: &Flow, written: &Parties) -> bool {
-    let is_pickup = |step: &Step| matches!(step, Step::Dial(_, to @ Target::Pickup(_)) if to.number().to_string() == written.dst);
-    flow.before.iter().any(is_pickup) && has_transfer(flow.before.iter())
+/// If a transfer leaves two phones with each other of which neither is the caller, the record may have the number of a pickup or of the consultation.
+pub(super) fn has_dst_of_pickup_or_consultation(flow: &Flow, written: &Parties) -> bool {
+    let is_dialled = |step: &Step| matches!(step, Step::Dial(_, to @ Target::Pickup(_)) | Step::Consult(_, to @ Target::Extension(..)) if to.number().to_string() == written.dst);
+    flow.before.iter().any(is_dialled) && has_transfer(flow.before.iter())
+}
+
+/// A phone that has fetched a parked call is the called party afterwards, so it lacks the record for that number.
+pub(super) fn is_record_of_fetcher(flow: &Flow, due: &Parties) -> bool {
+    let has_unpark = |it: &Step| matches!(it, Step::Dial(_, Target::Unpark));
+    flow.before.iter().any(has_unpark) && due.dst == Target::Unpark.number().to_string()
 }
 
 /// The `h` of a phone that has fetched a parked call does not run if an attended transfer sends that phone into an application.
 pub(super) fn drop_h_of_fetcher(flow: &Flow, control: &mut Vec<String>) {
     let has_unpark = |it: &Step| matches!(it, Step::Dial(_, Target::Unpark));
     if flow.before.iter().any(has_unpark)
-        && flow.after.iter().any(is_attended_transfer)
+        && flow.after.iter().copied().any(is_attended_transfer)
         && let Some(at) = control.iter().position(|it| it.starts_with("h-PJSIP "))
     {
         control.remove(at);
@@ -331,7 +374,7 @@ pub(super) fn has_mixed_variables(flow: &Flow) -> bool {
     is_handed_to_conference(flow) || is_transferred_with_local_channels(flow)
 }
 
-/// The caller ID that the dialplan has set on a Local channel is gone with that channel. A later transfer shows the caller's own.
+/// The caller ID that the dialplan has set or withheld on a Local channel is gone with that channel. A later transfer shows the caller's own.
 pub(super) fn later_transfer_shows_own_caller_id(flow: &Flow) -> bool {
     let rings_trunk = |it: &Step| {
         let (Step::Dial(_, to) | Step::Consult(_, to) | Step::BlindTransfer(_, to)) = it else {
@@ -369,7 +412,7 @@ pub(super) fn transferee_keeps_its_display(steps: &[Step]) -> bool {
     let mut since_transfer = steps
         .iter()
         .rev()
-        .take_while(|it| !is_attended_transfer(it));
+        .take_while(|it| !is_attended_transfer(**it));
     since_transfer.any(|it| {
         matches!(
             it,
@@ -381,7 +424,7 @@ pub(super) fn transferee_keeps_its_display(steps: &[Step]) -> bool {
     })
 }
 
-fn is_attended_transfer(step: &Step) -> bool {
+fn is_attended_transfer(step: Step) -> bool {
     matches!(
         step,
         Step::AttendedTransfer(_) | Step::TransferInConsultation(_)
@@ -389,7 +432,7 @@ fn is_attended_transfer(step: &Step) -> bool {
 }
 
 fn has_transfer<'a>(mut steps: impl Iterator<Item = &'a Step>) -> bool {
-    steps.any(|it| matches!(it, Step::BlindTransfer(..)) || is_attended_transfer(it))
+    steps.any(|it| matches!(it, Step::BlindTransfer(..)) || is_attended_transfer(*it))
 }
 
 fn is_transferred_with_local_channels(flow: &Flow) -> bool {

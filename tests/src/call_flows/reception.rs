@@ -46,6 +46,10 @@ pub(super) struct Identity {
 }
 
 impl Identity {
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.remote.ends_with(":anonymous")
+    }
+
     /// Whether the asserted identity has this number.
     pub(super) fn names(&self, number: &str) -> bool {
         let asserted = self.asserted.as_ref();

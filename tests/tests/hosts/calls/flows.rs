@@ -147,6 +147,16 @@ mod extended {
         compare("flows", &generate(0..10).unwrap()).unwrap();
     }
 
+    /// The order of a queue, an account code after an answer in the gap and after a transfer, variables after a pickup, and busy agents whose calls are back late.
+    #[test]
+    fn seeds_2007_2030_2064_3021_4060_and_4182_are_the_same_after_a_kill() {
+        compare(
+            "seeds",
+            &[2007, 2030, 2064, 3021, 4060, 4182].map(Flow::generate),
+        )
+        .unwrap();
+    }
+
     #[test]
     fn thirty_more_generated_flows_are_the_same_after_a_kill() {
         compare("flows30", &generate(10..41).unwrap()).unwrap();

@@ -346,7 +346,7 @@ impl Recovery {
         let name = leg.name();
         let found = self.find(|known, _| known == name);
         match found.map(|(at, _)| self.attempts[at].call.kind) {
-            Some(Kind::Conversation { .. }) => true,
+            Some(Kind::Conversation) => true,
             Some(Kind::Stasis { .. }) => leg
                 .stasis_id()
                 .is_some_and(|id| store.ari_records.has_partner(id)),

@@ -11,8 +11,6 @@ use crate::application::Application;
 use crate::leg::Leg;
 use crate::leg_store::LegStore;
 
-const CONVERSATION: Kind = Kind::Conversation { is_awaited: false };
-
 impl Recovery {
     /// These callers are not dialled for now, and all others are.
     pub(crate) fn hold_back(&mut self, now: BootTime, callers: BTreeSet<Arc<str>>) {
@@ -25,7 +23,7 @@ impl Recovery {
     pub(crate) fn can_connect(&self, leg: &Leg) -> bool {
         self.may_recover(leg)
             && !self
-                .party(leg, CONVERSATION)
+                .party(leg, Kind::Conversation)
                 .is_some_and(|it| it.is_too_long())
     }
 
@@ -52,7 +50,7 @@ impl Recovery {
         })?;
         store.update(&call.legs[0], |leg| leg.application = None);
         call.legs.push(claim(store, callee, call.name.clone()));
-        (call.kind, call.is_first_bridge) = (CONVERSATION, true);
+        (call.kind, call.is_first_bridge) = (Kind::Conversation, true);
         self.review_at = now;
         Some(())
     }
@@ -74,7 +72,7 @@ impl Recovery {
             name,
             is_first_bridge: true,
             was_unanswered: true,
-            ..Call::new(CONVERSATION, legs.into())
+            ..Call::new(Kind::Conversation, legs.into())
         });
         self.review_at = now;
     }

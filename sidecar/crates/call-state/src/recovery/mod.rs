@@ -262,7 +262,7 @@ impl Recovery {
                 ) => continue,
                 _ if self.obstacle(store, &call).is_some() => continue,
                 (Kind::Stasis { .. }, _) => "in an ARI application",
-                (Kind::Conversation { .. }, _) => "between two parties",
+                (Kind::Conversation, _) => "between two parties",
                 (Kind::Queued, _) => "waiting in a queue",
                 (Kind::Held, _) => "on hold for a consultation",
                 (Kind::Fallback, _) => "for the fallback context",
@@ -321,7 +321,7 @@ impl Recovery {
         let leg = store.get(call.legs.first()?)?;
         let mut first = self.party(leg, call.kind)?;
         let destination = match call.kind {
-            Kind::Conversation { .. } => {
+            Kind::Conversation => {
                 let other = store.get(call.legs.get(1)?)?;
                 first.is_withheld = other.is_partner_withheld();
                 Destination::Partner(Box::new(Party {
@@ -514,9 +514,8 @@ impl Recovery {
     }
 
     fn agents_busy_at(&self) -> BootTime {
-        // From then on an agent is in use while it waits, or else is not registered.
-        let is_awaited = |call: &&Call| call.kind == Kind::Conversation { is_awaited: true };
-        let search = self.searching.iter().find(is_awaited);
+        // Any phone that is not dialled yet may be an agent's. From then on an agent is in use while it waits, or else is not registered.
+        let search = self.searching.iter().find(|it| !it.kind.is_deferred());
         self.deferred_at
             .max(search.map(|_| self.wait_at()).unwrap_or_default())
     }

@@ -63,8 +63,8 @@ impl Call {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Two phones. `is_awaited`: one is a queue's agent, or further parties follow.
-    Conversation { is_awaited: bool },
+    /// Two phones.
+    Conversation,
     /// A further party of a conversation.
     ThirdParty,
     /// A caller who waits in a queue.
@@ -133,7 +133,6 @@ pub(super) fn group(legs: &[(Arc<str>, &Leg)], has_fallback: bool) -> (Vec<Call>
             unpaired.extend(legs);
             continue;
         }
-        let is_awaited = legs.len() > 2 || snapshots().any(|it| it.queue_call.is_some());
         legs.sort_by_key(|(_, leg)| {
             (
                 leg.snapshot.as_ref().is_some_and(|it| !it.is_first),
@@ -141,7 +140,7 @@ pub(super) fn group(legs: &[(Arc<str>, &Leg)], has_fallback: bool) -> (Vec<Call>
             )
         });
         indices.insert(name, calls.len());
-        calls.push(call(Kind::Conversation { is_awaited }, &legs[..2]));
+        calls.push(call(Kind::Conversation, &legs[..2]));
         calls.extend(legs[2..].iter().map(|leg| call(Kind::ThirdParty, &[leg])));
     }
     single.sort_by_key(|(application, (name, _))| {

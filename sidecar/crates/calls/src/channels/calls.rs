@@ -171,8 +171,9 @@ impl Channels {
             // A Dial that still rings starts again, whatever it calls.
             application.take_if(|it| it.is_bot() && *it.name != *DIAL);
         }
-        // The record is the phone's, with the number that it has dialled. A Dial that starts again is paid by whoever has made it.
-        if application.as_ref().is_none_or(|it| *it.name != *DIAL) {
+        // A record with the number that the phone has dialled is the phone's. A Dial that starts again is paid by whoever has made it.
+        let is_dial = application.as_ref().is_some_and(|it| *it.name == *DIAL);
+        if !phone.1.state.extension.is_empty() && !is_dial {
             keep_account_code(&mut snapshot, phone.1);
         }
         Some(ChannelUpdate {
@@ -286,12 +287,14 @@ impl Channels {
 pub(super) fn ringing_snapshot(
     (name, channel): Named,
     (linkedid, unique_id): (&str, &str),
+    settings: Vec<Assignment>,
 ) -> Arc<ChannelSnapshot> {
     let mut snapshot = ChannelSnapshot {
         linkedid: linkedid.into(),
         channel: name.into(),
         unique_id: unique_id.into(),
         variables: channel.variables.plain().to_vec(),
+        settings,
         omitted: channel.variables.omitted.clone(),
         is_complete: channel.variables.omitted.is_none(),
         ..ChannelSnapshot::default()

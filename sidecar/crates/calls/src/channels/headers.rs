@@ -135,6 +135,16 @@ impl Status {
     }
 }
 
+/// What the dialled channel of a `DialBegin` has inherited beside its variables.
+pub fn inherited_settings(event: &Message) -> Vec<Assignment> {
+    let header = |name| event.only(name).filter(|it| !it.is_empty());
+    let settings = [
+        ("CHANNEL(language)", header("DestLanguage")),
+        ("CHANNEL(accountcode)", header("DestAccountCode")),
+    ];
+    assignments(&mut None, settings)
+}
+
 /// Whether the channel's headers and `others` are Asterisk's own, and all but the last of each are complete.
 pub fn is_intact(message: &Message, prefix: &str, others: &[&str]) -> bool {
     message.has_run(prefix, &CHANNEL) && (others.is_empty() || message.has_run("", others))

@@ -509,7 +509,9 @@ impl Channels {
         let linkedid = original_channel_id(event.only("Linkedid")?);
         let ids = (linkedid, event.only("DestUniqueid")?);
         let update = ChannelUpdate {
-            snapshot: is_direct.then(|| calls::ringing_snapshot((name, dialled), ids)),
+            snapshot: is_direct.then(|| {
+                calls::ringing_snapshot((name, dialled), ids, headers::inherited_settings(event))
+            }),
             linkedid: linkedid.into(),
             endpoint: Some(calls::endpoint(name)?.into()),
             dialled_by: Some(event.only("Uniqueid")?.into()),

@@ -154,6 +154,17 @@ fn a_caller_behind_a_local_channel_has_its_present_number_and_its_own_account() 
 }
 
 #[test]
+fn a_ringing_phone_has_its_account_code_for_an_answer_in_the_gap() {
+    let mut pbx = Pbx::new(&[ALICE, BOB]);
+    pbx.step(ALICE, "Dial", "PJSIP/bob");
+    let dialled = format!("DestChannel: {BOB}\r\nDestUniqueid: 2\r\nDestAccountCode: sales\r\n");
+    pbx.event("DialBegin", ALICE, &dialled);
+    pbx.channels.on_answer(BOB, None, Some(BOB.into()));
+    let snapshot = pbx.updates()[BOB].snapshot.clone().unwrap();
+    assert_eq!(snapshot.setting("CHANNEL(accountcode)"), Some("sales"));
+}
+
+#[test]
 fn of_two_inherited_variables_with_one_name_the_first_counts() {
     let snapshot = snapshot_after(|pbx| {
         pbx.set(ALICE, &[("__A", "1"), ("__B", "1"), ("__A", "2")]);
