@@ -17,6 +17,7 @@ use rustix::process::Signal;
 
 use super::asterisk_lifecycle::AsteriskLifecycle;
 use super::context::Context;
+use super::peer_message::PeerMessage;
 use crate::state_store::history::History;
 
 /// The findings, and what is known of the run that is ending.
@@ -141,7 +142,7 @@ pub(super) fn forget_pending_exit(context: &Context, history: &mut History) {
 /// Completes the history once it has the change that this node's exit caused.
 pub(super) fn tick_exit(context: &Context, history: &mut History) {
     if let Some(part) = history.attach_exit() {
-        context.send_to_peers_repeatedly(part);
+        context.send_to_peers_repeatedly(&PeerMessage::LedgerPart(part));
     }
 }
 

@@ -13,6 +13,7 @@ use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, spawn_local};
 
+use super::peer_message::PeerMessage;
 use super::quorum_diagnosis::{node_count, peer_seats};
 use super::{Channels, TaskEvent, now};
 use crate::config::ValidatedConfig;
@@ -135,8 +136,19 @@ impl Context {
         }
     }
 
-    /// Sends a notice, or a part of the ledger, that nobody would ask for again.
-    pub(super) fn send_to_peers_repeatedly(&self, json: Vec<u8>) {
+    pub(super) fn send_to_peer(&self, seat: Seat, message: &PeerMessage) {
+        self.send(ToCore::SendLedger(seat, vec![message.encode()]));
+    }
+
+    pub(super) fn send_to_peers(&self, message: &PeerMessage) {
+        for seat in self.other_seats() {
+            self.send_to_peer(seat, message);
+        }
+    }
+
+    /// Sends a message that nobody would ask for again.
+    pub(super) fn send_to_peers_repeatedly(&self, message: &PeerMessage) {
+        let json = message.encode();
         let (seats, to_core) = (self.other_seats(), self.channels.to_core.clone());
         spawn_local(async move {
             let started_at = now();

@@ -12,24 +12,16 @@ use pbx_asterisk::supervisor::Supervisor;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial, unresolved_hosts};
 use pbx_core::BootTime;
 use pbx_crds::report::{CONFIG_IGNORED, Problem};
-use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 
 use super::config_state::ConfigState;
 use super::context::Context;
+use super::peer_message::PeerMessage;
 use super::{TaskEvent, last_good, now};
-use crate::daemon::ToCore;
 
 /// Peers offer nothing while their Asterisk boots or is faulty, so they are asked again: soon at first, then ever more rarely.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_mins(5);
-
-/// The active waits for a standby to try this configuration. Sidecars of release 0.1.0 read it as an empty part of a ledger.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct ConfigAwaited {
-    awaited_config: String,
-}
 
 /// The reports on the current configuration, and on the one before it.
 #[derive(Default)]
@@ -41,7 +33,7 @@ pub(super) struct LoadChecks {
     /// Asterisk is booted, and its report is on the way.
     is_pending: bool,
     trust: Trust,
-    /// When this active last sent [`ConfigAwaited`].
+    /// When this active last sent [`PeerMessage::ConfigAwaited`].
     awaited_at: Option<BootTime>,
     /// Asks the peers.
     fetch_task: Option<AbortHandle>,
@@ -303,32 +295,24 @@ impl LoadChecks {
             return;
         }
         self.awaited_at = Some(now());
-        let message = ConfigAwaited {
+        context.send_to_peers(&PeerMessage::ConfigAwaited {
             awaited_config: hash.to_owned(),
-        };
-        let json = serde_json::to_vec(&message).expect("a string serializes to JSON");
-        for seat in context.other_seats() {
-            context.send(ToCore::SendLedger(seat, vec![json.clone()]));
-        }
+        });
     }
 
-    /// Handles the active's [`ConfigAwaited`]; returns false if `json` is something else.
-    pub(super) fn on_awaited_message(
+    /// The active waits for a standby to try the configuration with this hash.
+    pub(super) fn on_awaited(
         &mut self,
         context: &Context,
         configs: &ConfigState,
         supervisor: &Supervisor,
-        json: &[u8],
-    ) -> bool {
-        let Ok(message) = serde_json::from_slice::<ConfigAwaited>(json) else {
-            return false;
-        };
+        hash: &str,
+    ) {
         let own = configs.settled();
-        let is_own = own.is_some_and(|own| own.snapshot.hash == message.awaited_config);
+        let is_own = own.is_some_and(|own| own.snapshot.hash == hash);
         if is_own && supervisor.is_cold() && self.trust == Trust::Untried {
             self.ask_peers(context, Duration::ZERO);
         }
-        true
     }
 
     pub(super) fn ask_peers(&mut self, context: &Context, pause: Duration) {
@@ -352,14 +336,5 @@ impl LoadChecks {
         let baseline = self.of(before).filter(|load| load.is_baseline);
         let loads = baseline.zip(self.of(config));
         loads.map(|(baseline, load)| load.report.new_errors(&baseline.report))
-    }
-}
-
-#[cfg(test)]
-mod sample_tests {
-    #[test]
-    fn datagram() {
-        let sample = include_str!("samples/0.2.0/configuration-awaited.json");
-        pbx_testkit::samples::assert_exact_round_trip::<super::ConfigAwaited>(sample);
     }
 }

@@ -10,6 +10,7 @@
 //! - a cloud's address: [`address_calls`] and [`address_reconciler`] (the commands `check` and `take`);
 //! - the API server: [`api_server`], [`api_watch`], [`settings`], [`detour`];
 //! - requests: [`jobs`] and [`job_completion`] (from clients), [`manual_requests`], [`forecast`], [`switchover_tasks`];
+//! - the other nodes' controllers: [`peer_message`];
 //! - reporting: [`publish`], [`report`], [`quorum_diagnosis`], [`redundancy`], [`hooks`].
 //!
 //! One owner of all state: events come in through one bounded queue, what takes time is a task that ends in an event.
@@ -44,6 +45,7 @@ mod load_checks;
 mod managed_version;
 mod manual_requests;
 mod notices;
+mod peer_message;
 mod planning;
 mod publish;
 mod quorum_diagnosis;
@@ -100,6 +102,7 @@ pub use self::jobs::Jobs;
 use self::last_good::FallbackConfig;
 use self::last_good_writer::LastGoodWriter;
 use self::managed_version::ManagedVersion;
+use self::peer_message::PeerMessage;
 use self::publish::Published;
 pub use self::publish::initial_report;
 use self::serving::ServingState;
@@ -493,23 +496,41 @@ impl Controller {
                 &mut self.health,
             ),
             FromCore::ReadWitness => self.api.read_witness(&self.context),
-            FromCore::Ledger(payload) => {
-                let is_handled = self.on_config_message(&payload)
-                    || self.traffic.vips.on_fence_message(&self.context, &payload)
-                    || self.serving.on_fault_message(&self.context, &payload)
-                    || self.probes.on_message(
-                        &self.context,
-                        &self.health,
-                        self.asterisk.supervisor.is_cold(),
-                        &payload,
-                    );
-                if !is_handled && self.history.on_part(&payload) {
-                    self.context.update_ledger_metrics(&self.history);
-                }
-            }
+            FromCore::Ledger(json) => self.on_peer_message(PeerMessage::parse(json)),
             FromCore::LedgerDiffers(seat) => {
                 if let Some(parts) = self.history.parts_for(seat, now()) {
                     self.context.send(ToCore::SendLedger(seat, parts));
+                }
+            }
+        }
+    }
+
+    fn on_peer_message(&mut self, message: PeerMessage) {
+        let (context, asterisk) = (&self.context, &mut self.asterisk);
+        match message {
+            PeerMessage::ConfigVerified { node, config_hash } => {
+                if context.config.names.contains(&node) {
+                    asterisk.config.on_peer_verified(now(), &node, &config_hash);
+                }
+            }
+            PeerMessage::ConfigAwaited { awaited_config } => asterisk.load_checks.on_awaited(
+                context,
+                &asterisk.config,
+                &asterisk.supervisor,
+                &awaited_config,
+            ),
+            PeerMessage::FenceReloaded { .. } => self.traffic.vips.on_peer_fence_reloaded(context),
+            PeerMessage::Fault { fault_of, fault } => {
+                self.serving.on_peer_fault(context, &fault_of, fault);
+            }
+            PeerMessage::Probe(message) => {
+                let is_cold = asterisk.supervisor.is_cold();
+                self.probes
+                    .on_message(context, &self.health, is_cold, message);
+            }
+            PeerMessage::LedgerPart(json) => {
+                if self.history.on_part(&json) {
+                    context.update_ledger_metrics(&self.history);
                 }
             }
         }

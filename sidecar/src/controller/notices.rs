@@ -20,6 +20,7 @@ use pbx_vip::network::VipEvent;
 use rustix::process::Signal;
 
 use super::address_reconciler::AddressEvent;
+use super::peer_message::PeerMessage;
 use super::traffic_wait::TrunkStep;
 use super::vip_events::VipStep;
 use super::{Controller, asterisk_diagnosis, now, switchover_steps};
@@ -143,7 +144,8 @@ impl Controller {
         (epoch, outcomes): (u64, pbx_crds::calls::CallOutcomes),
     ) {
         if let Some(part) = self.history.on_call_outcomes(epoch.cast_signed(), outcomes) {
-            self.context.send_to_peers_repeatedly(part);
+            self.context
+                .send_to_peers_repeatedly(&PeerMessage::LedgerPart(part));
         }
     }
 

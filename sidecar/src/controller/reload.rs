@@ -14,21 +14,13 @@ use pbx_crds::switchover::SwitchoverStrategy;
 use pbx_planner::Wish;
 use pbx_planner::objection::Objection;
 use pbx_planner::rule::Trigger;
-use serde::{Deserialize, Serialize};
 
 use super::config_state::ConfigAction;
 use super::database::DatabaseEvent;
 use super::load_checks::{Load, LoadEvent};
+use super::peer_message::PeerMessage;
 use super::{Controller, TaskEvent, now, serving};
 use crate::daemon::ToCore;
-
-/// A standby's announcement of the configuration that its Asterisk runs successfully.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct ConfigVerified {
-    node: String,
-    config_hash: String,
-}
 
 impl Controller {
     /// The files have changed.
@@ -43,25 +35,6 @@ impl Controller {
                 self.asterisk.config.on_build_failed(&error);
             }
         }
-    }
-
-    /// Handles a peer's message on a configuration; returns false if `json` is something else.
-    pub(super) fn on_config_message(&mut self, json: &[u8]) -> bool {
-        let message = serde_json::from_slice::<ConfigVerified>(json);
-        let Ok(message) = message else {
-            return self.asterisk.load_checks.on_awaited_message(
-                &self.context,
-                &self.asterisk.config,
-                &self.asterisk.supervisor,
-                json,
-            );
-        };
-        if self.context.config.names.contains(&message.node) {
-            self.asterisk
-                .config
-                .on_peer_verified(now(), &message.node, &message.config_hash);
-        }
-        true
     }
 
     /// Runs the rollout step that is due.
@@ -276,15 +249,9 @@ impl Controller {
         else {
             return;
         };
-        let message = ConfigVerified {
-            node: self.context.config.node.clone(),
-            config_hash,
-        };
-        let json = serde_json::to_vec(&message).expect("two strings serialize to JSON");
-        for seat in self.context.other_seats() {
-            self.context
-                .send(ToCore::SendLedger(seat, vec![json.clone()]));
-        }
+        let node = self.context.config.node.clone();
+        self.context
+            .send_to_peers(&PeerMessage::ConfigVerified { node, config_hash });
     }
 
     /// Builds the first configuration. Called once the guard is connected: in a pod, the image's defaults are copied before the guard's container starts.
@@ -431,7 +398,3 @@ impl Controller {
         ));
     }
 }
-
-#[cfg(test)]
-#[path = "reload_sample_tests.rs"]
-mod sample_tests;

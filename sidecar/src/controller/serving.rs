@@ -12,13 +12,13 @@ use pbx_asterisk::{BootedAsterisk, BuiltConfig, read_inventory, trial};
 use pbx_core::{BootTime, Cause};
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::{GUARD_MISSING, Problem};
-use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use super::asterisk_lifecycle::AsteriskLifecycle;
 use super::config_state::ConfigState;
 use super::context::Context;
 use super::graceful_stop::GracefulStop;
+use super::peer_message::PeerMessage;
 use super::shutdown::Shutdown;
 use super::{TaskEvent, now, restart_in_place};
 use crate::config::ValidatedConfig;
@@ -26,14 +26,6 @@ use crate::switchover::state_machine::Switchover;
 
 /// A guard may start a little later than its sidecar without being reported missing.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Notifies the peers that this node's Asterisk failed while active.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct FaultMessage {
-    fault_of: String,
-    fault: Fault,
-}
 
 /// Tracks whether this node's Asterisk can serve.
 pub(super) struct ServingState {
@@ -326,12 +318,8 @@ impl ServingState {
     pub(super) fn record_fault(&mut self, context: &Context, fault: Fault) {
         tracing::warn!(?fault, "the active's Asterisk failed");
         self.faults.on_fault(now(), &context.config.node, fault);
-        let message = FaultMessage {
-            fault_of: context.config.node.clone(),
-            fault,
-        };
-        let json = serde_json::to_vec(&message).expect("two strings serialize to JSON");
-        context.send_to_peers_repeatedly(json);
+        let fault_of = context.config.node.clone();
+        context.send_to_peers_repeatedly(&PeerMessage::Fault { fault_of, fault });
     }
 
     /// Records the blamed fault once the move or in-place restart has happened. Recorded earlier, the fault could block that same move.
@@ -341,15 +329,11 @@ impl ServingState {
         }
     }
 
-    /// Handles a peer's `FaultMessage` message; returns false if `json` is something else.
-    pub(super) fn on_fault_message(&mut self, context: &Context, json: &[u8]) -> bool {
-        let message = serde_json::from_slice::<FaultMessage>(json);
-        let Ok(message) = message else { return false };
-        if context.config.names.contains(&message.fault_of) {
-            self.faults
-                .on_fault(now(), &message.fault_of, message.fault);
+    /// Another node's Asterisk has failed while active.
+    pub(super) fn on_peer_fault(&mut self, context: &Context, node: &String, fault: Fault) {
+        if context.config.names.contains(node) {
+            self.faults.on_fault(now(), node, fault);
         }
-        true
     }
 
     /// Whether a fault follows the role, so that another move would not help.
@@ -389,29 +373,4 @@ pub(super) fn recheck_readiness(context: &Context, asterisk: &AsteriskLifecycle)
         let inventory = read_inventory(&booted.ami).await;
         TaskEvent::InventoryRead(inventory)
     });
-}
-
-#[cfg(test)]
-#[path = "serving_sample_tests.rs"]
-mod sample_tests;
-
-#[cfg(test)]
-mod tests {
-    use pbx_crds::ledger::Ledger;
-
-    use super::*;
-
-    /// Older sidecars parse every unknown message as a part of a ledger.
-    #[test]
-    fn older_sidecar_parses_fault_message_as_empty_ledger() {
-        let message = FaultMessage {
-            fault_of: "pbx-a".into(),
-            fault: Fault::Ended,
-        };
-        let json = serde_json::to_vec(&message).unwrap();
-        let part: Ledger = serde_json::from_slice(&json).unwrap();
-        assert!(!Ledger::default().merge(&part));
-        let ledger = serde_json::to_vec(&Ledger::default()).unwrap();
-        assert!(serde_json::from_slice::<FaultMessage>(&ledger).is_err());
-    }
 }

@@ -6,37 +6,16 @@ use pbx_core::{BootTime, Seat};
 use pbx_crds::health::ASTERISK_STALLED;
 use pbx_crds::report::Problem;
 use pbx_health::{Answer, Scope, Standby, StandbyCheck, StandbyVerdict, probe_dependencies};
-use serde::{Deserialize, Serialize};
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::context::Context;
 use super::health_monitor::HealthState;
+use super::peer_message::{PeerMessage, ProbeMessage};
 use super::quorum_diagnosis::peer_seats;
 use super::{TaskEvent, now};
-use crate::daemon::ToCore;
 
 /// A question that is repeated sooner gets the last answer.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Sidecars of earlier releases read these as an empty part of a ledger.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(
-    rename_all = "camelCase",
-    rename_all_fields = "camelCase",
-    deny_unknown_fields
-)]
-enum Message {
-    ProbeRequest {
-        seat: u8,
-        id: u64,
-        is_sip_stalled: bool,
-    },
-    ProbeAnswer {
-        seat: u8,
-        id: u64,
-        answer: Answer,
-    },
-}
 
 /// Both sides of the exchange.
 #[derive(Default)]
@@ -129,37 +108,37 @@ impl StandbyProbes {
             return;
         }
         let own = context.config.settings.seat;
-        let request = Message::ProbeRequest {
+        let request = PeerMessage::Probe(ProbeMessage::ProbeRequest {
             seat: own.0,
             id,
             is_sip_stalled: assessment.is_sip_stalled,
-        };
+        });
         for standby in standbys {
-            send(context, Seat(standby.seat as u8), &request);
+            context.send_to_peer(Seat(standby.seat as u8), &request);
         }
         if has_database {
             self.begin_probe(context, health, (own, id), Scope::Databases);
         }
     }
 
-    /// Handles a peer's question or answer; returns false if `json` is something else.
+    /// Handles a peer's question or answer.
     pub(super) fn on_message(
         &mut self,
         context: &Context,
         health: &HealthState,
         is_cold: bool,
-        json: &[u8],
-    ) -> bool {
+        message: ProbeMessage,
+    ) {
         let is_peer = |seat| context.other_seats().contains(&Seat(seat));
-        match serde_json::from_slice(json) {
-            Ok(Message::ProbeRequest { seat, id, .. }) if is_peer(seat) && is_cold => {
+        match message {
+            ProbeMessage::ProbeRequest { seat, id, .. } if is_peer(seat) && is_cold => {
                 self.deliver(context, (Seat(seat), id), Answer::Unknown);
             }
-            Ok(Message::ProbeRequest {
+            ProbeMessage::ProbeRequest {
                 seat,
                 id,
                 is_sip_stalled,
-            }) if is_peer(seat) && !context.is_active() => {
+            } if is_peer(seat) && !context.is_active() => {
                 let scope = if is_sip_stalled {
                     Scope::Sip
                 } else {
@@ -167,15 +146,13 @@ impl StandbyProbes {
                 };
                 self.begin_probe(context, health, (Seat(seat), id), scope);
             }
-            Ok(Message::ProbeAnswer { seat, id, answer }) => {
+            ProbeMessage::ProbeAnswer { seat, id, answer } => {
                 if let Some(check) = self.check.as_mut().filter(|check| check.id() == id) {
                     check.on_answer(now(), seat.into(), answer);
                 }
             }
-            Ok(Message::ProbeRequest { .. }) => {}
-            Err(_) => return false,
+            ProbeMessage::ProbeRequest { .. } => {}
         }
-        true
     }
 
     /// This node's probe has found something.
@@ -232,15 +209,9 @@ impl StandbyProbes {
     fn deliver(&mut self, context: &Context, (asker, id): (Seat, u64), answer: Answer) {
         let own = context.config.settings.seat;
         if asker != own {
-            send(
-                context,
-                asker,
-                &Message::ProbeAnswer {
-                    seat: own.0,
-                    id,
-                    answer,
-                },
-            );
+            let seat = own.0;
+            let answer = ProbeMessage::ProbeAnswer { seat, id, answer };
+            context.send_to_peer(asker, &PeerMessage::Probe(answer));
         } else if let Some(check) = self
             .check
             .as_mut()
@@ -269,24 +240,4 @@ fn standbys(context: &Context, own_rank: Option<u8>) -> Vec<Standby> {
             && own_rank.is_some_and(|rank| view.peer_ranks[seat] < rank),
     };
     seats.into_iter().map(standby).collect()
-}
-
-fn send(context: &Context, to: Seat, message: &Message) {
-    let json = serde_json::to_vec(message).expect("numbers and a text serialize to JSON");
-    context.send(ToCore::SendLedger(to, vec![json]));
-}
-
-#[cfg(test)]
-mod tests {
-    use pbx_crds::ledger::Ledger;
-
-    use super::*;
-
-    #[test]
-    fn older_sidecar_parses_them_as_an_empty_ledger() {
-        for sample in include_str!("samples/0.3.0/probes.jsonl").lines() {
-            pbx_testkit::samples::assert_exact_round_trip::<Message>(sample);
-            assert!(!Ledger::default().merge(&serde_json::from_str(sample).unwrap()));
-        }
-    }
 }

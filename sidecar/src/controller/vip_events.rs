@@ -12,13 +12,13 @@ use pbx_vip::claimants::{Claimants, format_mac};
 use pbx_vip::conflict::Claim;
 use pbx_vip::defence::ReannounceReason;
 use pbx_vip::network::{VipEvent, VipNetwork};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 
 use super::context::Context;
 use super::link_down::LinkDown;
 use super::now;
+use super::peer_message::PeerMessage;
 use crate::daemon::ToCore;
 
 /// When a restored fence is announced. It is repeated because a datagram may be lost, and many neighbours ignore a second change within a second
@@ -33,13 +33,6 @@ const SEND_DELAYS: [Duration; 3] = [
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(1);
 /// A network manager that restarts removes the machine's address for a moment. Calls outlast that better than a move.
 const READDRESSING_TIME: Duration = Duration::from_millis(500);
-
-/// Notifies the peers that this node's fence was reloaded, or its addresses removed. While the fence was missing, the node may have answered for a floating address.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct FenceReloaded {
-    fence_back: String,
-}
 
 /// The floating addresses, where there are any.
 pub struct VipState {
@@ -288,23 +281,19 @@ impl Vips {
         may_help && vip.hand_over_at.is_some_and(|at| at <= now())
     }
 
-    /// Handles a peer's `FenceReloaded` message; returns false if `json` is something else.
-    pub(super) fn on_fence_message(&mut self, context: &Context, json: &[u8]) -> bool {
-        let message = serde_json::from_slice::<FenceReloaded>(json);
-        if let (Ok(_), Some(vip)) = (&message, &mut self.state) {
+    /// Another node's fence was missing, so that it may have answered for a floating address.
+    pub(super) fn on_peer_fence_reloaded(&mut self, context: &Context) {
+        if let Some(vip) = &mut self.state {
             vip.claimants.on_fence_reloaded(now());
             context.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
         }
-        message.is_ok()
     }
 }
 
 /// Makes the active, whether this node or a peer, announce the addresses to the neighbours again.
 fn broadcast_fence_reloaded(context: &Context) {
-    let message = FenceReloaded {
-        fence_back: context.config.node.clone(),
-    };
-    let json = serde_json::to_vec(&message).expect("a text is JSON");
+    let fence_back = context.config.node.clone();
+    let json = PeerMessage::FenceReloaded { fence_back }.encode();
     let (seats, to_core) = (context.other_seats(), context.channels.to_core.clone());
     spawn_local(async move {
         let started_at = now();
@@ -317,28 +306,4 @@ fn broadcast_fence_reloaded(context: &Context) {
             }
         }
     });
-}
-
-#[cfg(test)]
-#[path = "vip_events_sample_tests.rs"]
-mod sample_tests;
-
-#[cfg(test)]
-mod tests {
-    use pbx_crds::ledger::Ledger;
-
-    use super::*;
-
-    /// Older sidecars parse every unknown message as a part of a ledger.
-    #[test]
-    fn older_sidecar_parses_fence_message_as_empty_ledger() {
-        let message = FenceReloaded {
-            fence_back: "pbx-a".into(),
-        };
-        let json = serde_json::to_vec(&message).unwrap();
-        let part: Ledger = serde_json::from_slice(&json).unwrap();
-        assert!(!Ledger::default().merge(&part));
-        let ledger = serde_json::to_vec(&Ledger::default()).unwrap();
-        assert!(serde_json::from_slice::<FenceReloaded>(&ledger).is_err());
-    }
 }
