@@ -3,7 +3,7 @@
 //! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`requirements`] lists what is needed of it, [`last_log_lines`] tells of its end, [`process`] of upgrades below it, [`local_files`] of what
-//! its node lacks. The core decides which node serves; the guard owns the process.
+//! its node lacks. A [`disk_thread`] reaches its files as its user. The core decides which node serves; the guard owns the process.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -15,6 +15,7 @@ mod chan_sip;
 pub mod config;
 pub mod config_watch;
 pub mod database;
+pub mod disk_thread;
 pub mod drain;
 pub mod faults;
 pub mod flush;

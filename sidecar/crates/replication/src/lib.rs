@@ -26,7 +26,6 @@ mod rules;
 mod service_copies;
 pub mod status;
 pub mod sync;
-mod task_queue;
 pub mod trash;
 mod versioned;
 mod voicemail;
@@ -42,19 +41,18 @@ use pbx_crds::role_services::RoleService;
 use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_peer::stream::{Dialer, Routes, Service};
 use pbx_support::role::RoleState;
+use pbx_support::task_queue::TaskQueue;
 use tokio::sync::{mpsc, watch};
 
 use crate::backup::{Backups, Revisions};
 use crate::call_files::CallFiles;
 use crate::call_records::CallRecords;
-pub use crate::disk::DiskThread;
 use crate::link::PeerLinks;
 use crate::managed_dir::ManagedDir;
 use crate::metrics::ReplicationMetrics;
 use crate::registrations::Handover;
 use crate::status::{DataKind, ProgressReporter, ReplicationStatus};
 pub use crate::sync::SyncRequest;
-use crate::task_queue::TaskQueue;
 use crate::trash::Trash;
 
 /// This node, its peers, and where Asterisk keeps its data.

@@ -1,6 +1,6 @@
 //! What several of the sidecar's libraries need: clocks and timers ([`clock`]), the node's [`role`], timeouts that wait out a [`suspension`], helpers for [`metrics`], the log format ([`mod@log`]),
 //! running users' commands ([`command`]), reloading a [`certificate`], files that Asterisk can change ([`fs`]), inotify ([`folder_watch`]), the [`priority`] of
-//! threads, the [`tcp_table`], and reading [`watch`] channels.
+//! threads, a [`task_queue`], the [`tcp_table`], and reading [`watch`] channels.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -14,5 +14,6 @@ pub mod metrics;
 pub mod priority;
 pub mod role;
 pub mod suspension;
+pub mod task_queue;
 pub mod tcp_table;
 pub mod watch;

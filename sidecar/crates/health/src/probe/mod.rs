@@ -11,9 +11,9 @@ mod writable;
 
 use std::time::Duration;
 
+use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::reloads;
 use pbx_crds::health::SensorKind;
-use pbx_replication::DiskThread;
 use pbx_support::clock::sliced_timeout::SlicedTimeout;
 
 use self::ami_sensors::ProbeState;

@@ -40,8 +40,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pbx_asterisk::AsteriskProcess;
+use pbx_asterisk::disk_thread::DiskThread;
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::role::RoleState;
+use pbx_support::task_queue::TaskQueue;
 use pbx_support::watch::Latest as _;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
@@ -54,8 +56,6 @@ pub use self::report::RestoreReport;
 pub use self::restore::RestoreError;
 pub use self::revisions::Revisions;
 pub use self::save::{Archive, BackupError, Unattended};
-use crate::disk::DiskThread;
-use crate::task_queue::TaskQueue;
 use crate::trash::Trash;
 use crate::{Settings, astdb, registrations};
 

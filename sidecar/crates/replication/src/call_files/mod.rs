@@ -14,6 +14,7 @@ mod folders;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::{AsteriskProcess, call_files};
 use pbx_core::BootTime;
 use pbx_crds::copied_folders::CALL_FILES;
@@ -22,6 +23,7 @@ use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
+use pbx_support::task_queue::TaskQueue;
 use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -29,14 +31,13 @@ use tokio::time::{sleep, timeout};
 use self::decision::{MOVE_TIMEOUT, Phase, Reason, Step};
 use self::folders::{Folders, Listing, MAX_FILES};
 use crate::Settings;
-use crate::disk::{DiskError, DiskThread};
+use crate::disk::DiskError;
 use crate::engine::Node;
 use crate::folders::FolderStore;
 use crate::folders::item::FileItem;
 use crate::folders::layout::Leaf;
 use crate::rules::Entry;
 use crate::status::ReplicationStatus;
-use crate::task_queue::TaskQueue;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// While a due file waits for the standbys, and after a step.

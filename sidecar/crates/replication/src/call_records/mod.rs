@@ -25,6 +25,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use futures::Stream;
 use jiff::Timestamp;
+use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::queue_log::QueueLog;
 use pbx_crds::copied_folders::{CALL_RECORD_RETENTION_DAYS, CALL_RECORDS};
 use pbx_crds::error_chain::chain;
@@ -38,7 +39,6 @@ pub(crate) use self::log_files::is_followed;
 use self::log_files::{LOG_DIR, is_kind};
 use self::reader::Reader;
 use crate::Settings;
-use crate::disk::DiskThread;
 use crate::status::ReplicationStatus;
 
 /// Polling takes a few system calls; inotify would report each line of Asterisk's other logs too.

@@ -1,9 +1,8 @@
-//! What all users of the disk share: [`thread`] (blocking I/O), [`raw_path`] (paths in any encoding), and operations on folders in this file.
+//! What all users of the disk share: [`raw_path`] (paths in any encoding), and operations on folders in this file.
 
 mod raw_path;
 #[cfg(test)]
 mod sample_tests;
-mod thread;
 
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
@@ -16,7 +15,6 @@ use pbx_support::fs::{self, OpenConfined as _, lchown};
 use thiserror::Error;
 
 pub use self::raw_path::RawPath;
-pub use self::thread::{DiskThread, spawn_runtime};
 
 /// Names with this prefix in a replicated folder belong to the sidecar, and are never replicated.
 const RESERVED_PREFIX: &str = "pbx-ha-";

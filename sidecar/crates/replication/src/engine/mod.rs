@@ -20,6 +20,7 @@ use pbx_core::BootTime;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
+use pbx_support::task_queue::Job;
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -31,12 +32,10 @@ use self::report::{Lag, MISSING_DELAY, Scans};
 pub use self::store::{Scan, Store};
 use self::streams::{StreamEvent, Streams};
 use crate::SyncRequest;
-use crate::disk;
 use crate::metrics::KindMetrics;
 use crate::random;
 use crate::rules::{Key, Obstacle, Position, Replica, Value};
 use crate::status::ProgressReporter;
-use crate::task_queue::Job;
 
 /// Senders wait when the queue is full.
 const EVENT_QUEUE_CAPACITY: usize = 16;
@@ -90,7 +89,7 @@ pub struct Node<S: Store> {
 /// Starts the thread, which makes the store and runs as long as the sidecar.
 pub fn spawn<S: Store>(mut inputs: Inputs<S>, store: impl FnOnce() -> S + Send + 'static) {
     let name = inputs.name;
-    let started = disk::spawn_runtime(name, move || async move {
+    let started = pbx_asterisk::disk_thread::spawn_runtime(name, move || async move {
         let was_downgraded = inputs.was_downgraded.take();
         let mut engine = Engine::new(inputs, store());
         if let Some(was_downgraded) = was_downgraded

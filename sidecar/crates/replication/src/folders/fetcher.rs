@@ -12,7 +12,6 @@ use tokio::time::sleep;
 use super::parts::session;
 use super::queue::{Priority, Queue};
 use super::transfer::{self, Fetch, Outcome, RateLimiter, Server};
-use crate::disk;
 use crate::engine::streams::{PurposeDialer, Streams, read};
 use crate::rules::Key;
 
@@ -42,7 +41,7 @@ impl Fetcher {
     pub fn start(Streams { dialer, incoming }: Streams, server: Server) -> Self {
         let (new_sources, mut source_rx) = mpsc::unbounded_channel::<(Source, _)>();
         let ((result_tx, results), limiter) = (mpsc::unbounded_channel(), server.limiter);
-        let started = disk::spawn_runtime("contents", move || async move {
+        let started = pbx_asterisk::disk_thread::spawn_runtime("contents", move || async move {
             transfer::serve(server, incoming);
             while let Some((source, stop)) = source_rx.recv().await {
                 tokio::spawn(source.run(dialer.clone(), stop));

@@ -16,6 +16,7 @@ mod voicemail;
 use std::io;
 
 use pbx_peer::stream::{Dialer, PeerStream, PeerStreamError, Routes, Service};
+use pbx_support::task_queue::TaskQueue;
 use prometheus_client::metrics::counter::Counter;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,7 +27,6 @@ use crate::Settings;
 use crate::engine::streams::{read, write};
 use crate::engine::{Node, Store};
 use crate::link::PeerLink;
-use crate::task_queue::TaskQueue;
 use crate::versioned::Engines;
 
 type Result<T> = std::result::Result<T, PeerStreamError>;

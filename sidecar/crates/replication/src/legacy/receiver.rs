@@ -2,6 +2,7 @@
 
 use pbx_peer::stream::message::read_message;
 use pbx_peer::stream::{Incoming, PeerStream};
+use pbx_support::task_queue::TaskQueue;
 use tokio::sync::{mpsc, watch};
 
 use super::{Protocol, Result, aborted};
@@ -9,7 +10,6 @@ use crate::engine::old_peers::Outline;
 use crate::engine::streams::write;
 use crate::engine::{Node, Store};
 use crate::status::Progress;
-use crate::task_queue::TaskQueue;
 
 /// A mailbox of ten thousand files has 3 MB as JSON.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pbx_peer::stream::{Backoff, PeerStream, PeerStreamError, Service};
 use pbx_support::role::REPLICATION_DELAY;
+use pbx_support::task_queue::TaskQueue;
 use pbx_support::watch::Latest as _;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
@@ -17,7 +18,6 @@ use crate::engine::{Node, Store};
 use crate::folders::transfer::RateLimiter;
 use crate::link::PeerLink;
 use crate::rules::{Index, Key, Value};
-use crate::task_queue::TaskQueue;
 
 /// A new change waits for at most one batch.
 const BATCH_KEYS: usize = 256;

@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use self::follower::{Follower, Queues};
 use self::store::Store;
 use crate::status::{ProgressReporter, ReplicationStatus};
-use crate::{Settings, SyncRequest, disk, sync};
+use crate::{Settings, SyncRequest, sync};
 
 /// The name of this copy in the status.
 const NAME: &str = "configuration";
@@ -63,7 +63,8 @@ impl ManagedDir {
         let run = move || {
             Follower::new(Store::open(folder, versions, node), view, progress, dialer).run(queues)
         };
-        disk::spawn_runtime("managed-dir", run).expect("a thread can be started");
+        pbx_asterisk::disk_thread::spawn_runtime("managed-dir", run)
+            .expect("a thread can be started");
         syncs.push(sync_tx);
         Some(Self(apply_tx))
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use pbx_peer::stream::{Dialer, Service};
 use pbx_support::clock::unix_time;
 use pbx_support::role::RoleState;
+use pbx_support::task_queue::TaskQueue;
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -20,7 +21,6 @@ use super::registration::{BATCH_SIZE, Registration};
 use crate::astdb::{AstDbReplica, FileStamp};
 use crate::link::{PeerLink, write_batch};
 use crate::sync;
-use crate::task_queue::TaskQueue;
 
 /// A later demotion is not that of the move. After a crash the file may be older than what the successor has.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -30,6 +30,7 @@ use pbx_core::MAX_NODES;
 use pbx_peer::stream::{Backoff, Dialer, PeerStreamError, Service};
 use pbx_support::clock::now;
 use pbx_support::role::RoleState;
+use pbx_support::task_queue::Job;
 use pbx_support::watch::LatestAndUpdate as _;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
@@ -47,7 +48,6 @@ use crate::link::{LinkEvent, PeerLink, PeerLinks, Replicator, write_batch};
 use crate::metrics::KindMetrics;
 use crate::status::{ApplyState, DataProblem, Findings, Progress, ProgressReporter, SyncProgress};
 use crate::sync::{self, SyncRequest};
-use crate::task_queue::Job;
 
 /// Capacity of the loop's event queue; senders wait when it is full.
 const EVENT_QUEUE_CAPACITY: usize = 64;

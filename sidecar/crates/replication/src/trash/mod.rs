@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use pbx_asterisk::disk_thread::DiskThread;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 
 pub(crate) use self::listing::{Item, TrashedFile};
@@ -22,7 +23,7 @@ pub use self::listing::{Listing, Selection};
 pub(crate) use self::metrics::TrashMetrics;
 use self::store::{DiskSpace, Store};
 use crate::Settings;
-use crate::disk::{DiskError, DiskThread};
+use crate::disk::DiskError;
 
 /// As Asterisk sees it.
 pub(crate) const FOLDER: &str = "/var/spool/asterisk/pbx-ha-trash";

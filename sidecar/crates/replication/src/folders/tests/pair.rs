@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pbx_peer::stream::{Dialer, Listeners, PeerAddresses, Routes, Service, StreamKey};
 use pbx_support::role::RoleState;
+use pbx_support::task_queue::TaskQueue;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tempfile::TempDir;
@@ -22,7 +23,6 @@ use crate::folders::layout::Root;
 use crate::folders::{FolderInputs, FolderStore, Layout};
 use crate::metrics::{KindMetrics, ReplicationMetrics};
 use crate::status::{DataKind, DataProblem, ProgressReporter};
-use crate::task_queue::TaskQueue;
 use crate::trash::Trash;
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);

@@ -1,11 +1,10 @@
-//! Threads that may block on the disk.
+//! Threads that may block on the disk, and have Asterisk's user.
 
 use pbx_crds::names::ASTERISK_UID_VARIABLE;
 use pbx_support::priority;
+use pbx_support::task_queue::TaskQueue;
 use rustix::process::Uid;
 use rustix::thread::set_thread_uid;
-
-use crate::task_queue::TaskQueue;
 
 /// Switches only this thread to Asterisk's user: the others need root's privileges.
 fn switch_to_asterisk_user() {

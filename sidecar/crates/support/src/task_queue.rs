@@ -5,6 +5,7 @@ use tokio::sync::{mpsc, oneshot};
 /// Queue capacity; senders wait when it is full.
 const QUEUE_CAPACITY: usize = 4;
 
+/// What runs on the owner's state.
 pub type Job<D> = Box<dyn FnOnce(&mut D) + Send>;
 
 /// The sending end of the queue of jobs.
