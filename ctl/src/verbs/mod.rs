@@ -19,6 +19,7 @@ mod report;
 mod restore;
 mod restore_database;
 mod rotate_key;
+mod set_aside;
 mod status;
 mod switchover;
 mod trash;
@@ -80,6 +81,8 @@ pub enum Verb {
     Restore(restore::Arguments),
     /// List or restore what was deleted on the active
     Trash(trash::Arguments),
+    /// List where the nodes keep data that conflicted with the active's, or did not count
+    SetAside,
     /// On the first server: make a cluster of servers from its Asterisk
     #[cfg(target_os = "linux")]
     Init(init::Arguments),
@@ -115,6 +118,7 @@ impl Verb {
             Self::RotateKey => rotate_key::run(options),
             Self::Backup(arguments) => backup::run(&arguments, options),
             Self::Restore(arguments) => restore::run(&arguments, options),
+            Self::SetAside => set_aside::run(options),
             Self::Trash(arguments) => trash::run(&arguments, options),
             #[cfg(target_os = "linux")]
             Self::Init(arguments) => init::run(&arguments, options),

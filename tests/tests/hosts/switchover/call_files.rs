@@ -141,6 +141,8 @@ mod extended {
         hosts.wait_healthy(TIMEOUT).unwrap();
         let status = || pbxctl(&hosts, successor, &["status"]).unwrap();
         status().assert(3, &["DataKeptAside", "call-files/of-standby"]);
+        let listed = || pbxctl(&hosts, successor, &["set-aside"]).unwrap();
+        listed().assert(0, &["call files", "call-files/of-standby"]);
         sleep(Duration::from_secs(5));
         assert_eq!(sleeper.calls("stray"), 0);
         assert!(sleeper.calls("doubt") <= usize::from(successor == cut_off));
@@ -151,5 +153,6 @@ mod extended {
         wait_for("the warning to end", || {
             !status().output.contains("DataKeptAside")
         });
+        listed().assert(0, &["Nothing is set aside."]);
     }
 }
