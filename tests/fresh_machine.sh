@@ -18,10 +18,10 @@ if [ "${1-}" = inside ]; then
     export HOME=/root
     export PATH=/usr/local/go/bin:/root/.cargo/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
     cd /root/pbx-ha
-    trap 'cargo xtask cluster down' EXIT
-    time cargo xtask demo --json /demo_fresh.json
-    cargo xtask cluster down
-    cargo xtask demo --json /demo_cached.json
+    trap './demo cluster down' EXIT
+    time ./demo --json /demo_fresh.json
+    ./demo cluster down
+    ./demo --json /demo_cached.json
     exit
 fi
 

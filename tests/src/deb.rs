@@ -40,8 +40,15 @@ const FILES: [(&str, &str); 17] = [
     ("packaging/sidecar.yaml", "usr/share/doc/pbx-ha/examples/sidecar.yaml"),
 ];
 
-/// Writes `pbx-ha_VERSION_ARCHITECTURE.deb` into the folder `out`. `licences` has the licence texts of all that is in the programs.
-pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -> Result<PathBuf> {
+/// Writes `pbx-ha_VERSION_ARCHITECTURE.deb` into the folder `out`. `licences` has the licence texts of all that is in the programs,
+/// and `html` the manual as a site.
+pub fn build(
+    programs: &Path,
+    architecture: &str,
+    licences: &Path,
+    html: Option<&Path>,
+    out: &Path,
+) -> Result<PathBuf> {
     let scratch = tempfile::tempdir().context("create a scratch folder")?;
     let root = scratch.path();
     // A pre-release sorts before its release.
@@ -67,10 +74,21 @@ pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -
     output_of(
         Command::new("cp")
             .args(["--recursive", "--dereference", "--parents"])
-            .args(["bench/results", "decisions", "docs", "examples"])
+            .args([
+                "bench/results",
+                "contributing",
+                "decisions",
+                "docs",
+                "examples",
+            ])
             .arg(root.join(DOC))
             .current_dir(repository()),
     )?;
+    if let Some(html) = html {
+        let mut copy = Command::new("cp");
+        copy.arg("--recursive").arg(html);
+        output_of(copy.arg(root.join(DOC).join("html")))?;
+    }
     for (source, target) in FILES {
         copy(&repository().join(source), &root.join(target), 0o644)?;
     }

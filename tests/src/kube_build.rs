@@ -65,10 +65,14 @@ pub fn coredns() -> Result<PathBuf> {
 /// The process that holds a pod's namespaces, linked statically.
 pub fn pause() -> Result<PathBuf> {
     cached(&format!("pause-{PAUSE_REVISION}"), |scratch| {
+        let binary = scratch.join("pause");
+        if let Some(release) = pbx_testkit::release_folder() {
+            fs::copy(release.join("bin/demo/pause"), &binary).context("copy bin/demo/pause")?;
+            return Ok(binary);
+        }
         packages::ensure(&[COMPILER])?;
         let source = scratch.join("pause.c");
         write(&source, include_str!("../assets/pause/pause.c"))?;
-        let binary = scratch.join("pause");
         output_of(
             Command::new("gcc")
                 .args(["-static", "-Os", "-s", "-o"])

@@ -1,9 +1,22 @@
 //! Installs the third-party software that the end-to-end tests need, before the first of them runs: no test then waits for a download, or shares
 //! the processors with an installation.
 
-use anyhow::Result;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
 
 use crate::{ami, asterisk_chroot, clients, linux_ha, packages};
+
+/// The error names all that the machine lacks and that cannot be installed. `purpose` is one of those of `tests/requirements`.
+pub fn check_machine(purpose: &str) -> Result<()> {
+    let mut script = Command::new("sh");
+    script.args(["-c", include_str!("../requirements"), "requirements"]);
+    script.arg(purpose).current_dir(pbx_testkit::repository());
+    let output = script.output().context("check the machine")?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}", said.trim_end());
+    Ok(())
+}
 
 /// Debian's packages, Asterisk and the clients. Quick when all are there.
 pub fn install() -> Result<()> {

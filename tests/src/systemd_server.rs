@@ -71,6 +71,7 @@ pub fn package(folder: &Path) -> Result<PathBuf> {
         &programs::folder(Profile::Local)?,
         architecture.trim(),
         &repository().join("NOTICE"),
+        None,
         folder,
     )
 }

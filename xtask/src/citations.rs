@@ -55,10 +55,13 @@ fn documents(root: &Path) -> Result<Vec<String>> {
     let mut names: Vec<String> = DOCUMENTS.map(str::to_owned).to_vec();
     for folder in [
         "bench/results",
+        "contributing",
         "decisions",
         "docs",
+        "docs/kubernetes",
         "docs/networks",
         "docs/reference",
+        "docs/servers",
     ] {
         for entry in fs::read_dir(root.join(folder)).context("list docs")? {
             let path = Path::new(folder).join(entry.context("list docs")?.file_name());
@@ -75,17 +78,21 @@ fn read(root: &Path, name: &str) -> Result<String> {
     fs::read_to_string(root.join(name)).with_context(|| format!("read {name}"))
 }
 
+/// The targets of a document's links to this project's files.
+pub(crate) fn links(text: &str) -> impl Iterator<Item = &str> {
+    let all = text.split("](").skip(1);
+    all.filter_map(|it| it.split(')').next()).filter(|link| {
+        // Asterisk's template and append sections, and regular expressions, look like Markdown links.
+        let is_template = text.contains(&format!("[{link}](!)"));
+        !is_template && !link.contains("://") && !link.starts_with(['!', '+', '['])
+    })
+}
+
 /// Links of the document to files and headings that are not there.
 fn dead_links(root: &Path, name: &str, text: &str) -> Result<std::vec::IntoIter<String>> {
     let folder = Path::new(name).parent().unwrap_or(Path::new(""));
     let mut dead = Vec::new();
-    for link in text.split("](").skip(1) {
-        let link = link.split(')').next().unwrap_or_default();
-        // Asterisk's template and append sections, and regular expressions, look like Markdown links.
-        let is_template = text.contains(&format!("[{link}](!)"));
-        if is_template || link.contains("://") || link.starts_with(['!', '+', '[']) {
-            continue;
-        }
+    for link in links(text) {
         let (path, heading) = link.split_once('#').unwrap_or((link, ""));
         let target = if path.is_empty() {
             Path::new(name).to_owned()

@@ -1,33 +1,36 @@
-//! `cargo xtask demo`: follows docs/tutorial.md on a real Kubernetes, then powers off the active's node under the same call. Leaves
+//! `cargo xtask demo`: follows docs/kubernetes/tutorial.md on a real Kubernetes, then powers off the active's node under the same call. Leaves
 //! everything running for the user.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::thread;
 
 use anyhow::{Context, Result};
 use clap::Args;
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::{Cluster, own_start};
-use pbx_tests::images::{Profile, build_programs, build_project_images};
+use pbx_tests::images::demo_images;
 use pbx_tests::measure::{Figure, Goal};
+use pbx_tests::prerequisites::check_machine;
 use pbx_tests::scenario::nodes::{keep_operator_off, power_off_of_active, power_on};
 use pbx_tests::scenario::role_change::{MovedAgain, RoleChange, Steps, observe};
 use pbx_tests::test_cluster::{NAMESPACE, NODES, TestCluster, install, load, remove};
 use pbx_tests::tools::{cache_dir, kubectl};
 use pbx_tests::tutorial::{Tutorial, commands};
+use pbx_tests::{kube_build, packages};
 
 use pbx_tests::results::write_json;
 
 /// Troubleshooting hints printed when the demo fails.
 const TROUBLESHOOTING_HINTS: &str = "\
 what to look at:
-  cargo xtask cluster status                      what runs
+  ./demo cluster status                           what runs
   the logs named there                            of every part of Kubernetes
   kubectl -n pbx get pbx,pods; kubectl -n pbx describe pbx office
   kubectl -n pbx logs office-0 -c sidecar         and -c asterisk
   kubectl -n pbx-ha-system logs deployment/pbx-ha-operator
-begin anew: cargo xtask cluster down; cargo xtask demo";
-const FRESH_GOAL_S: f64 = 1200.0;
+begin anew: ./demo cluster down; ./demo";
+const FRESH_GOAL_S: f64 = 360.0;
 const CACHED_GOAL_S: f64 = 60.0;
 
 /// Command-line options of the demo.
@@ -40,6 +43,10 @@ pub(crate) struct Arguments {
 
 /// Runs the demo.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    check_machine(match pbx_testkit::release_folder() {
+        Some(_) => "release-demo",
+        None => "demo",
+    })?;
     show(arguments).context(TROUBLESHOOTING_HINTS)
 }
 
@@ -47,25 +54,30 @@ fn show(arguments: &Arguments) -> Result<()> {
     // Include cargo's compile time, which the user also waits for.
     let begun_at = own_start()?;
     let is_fresh = !has_caches()?;
-    println!(
-        "A telephone system on a real Kubernetes of three nodes, without Docker. Needed: root, Debian, and micromamba or Go."
-    );
+    println!("A telephone system on a real Kubernetes of three nodes, without Docker.");
     if is_fresh {
-        println!(
-            "The first time, pbx-ha is compiled, and Kubernetes and Asterisk are installed: 10 to 30 minutes. All of it is kept in {}.",
-            cache_dir()?.display()
-        );
+        println!("What is installed is kept in {}.", cache_dir()?.display());
     }
+    let (images, programs) = thread::scope(|scope| {
+        // Downloads wait for the network, while the compiler uses the processors.
+        let tools = scope.spawn(|| kubectl().and_then(|_| kube_build::kubernetes()));
+        let packages = scope.spawn(|| packages::ensure(&[packages::CLUSTER]));
+        let images = demo_images();
+        tools.join().expect("it does not panic")?;
+        packages.join().expect("it does not panic")?;
+        images
+    })?;
     let cluster = Cluster::up(NODES)?;
-    let images = build_project_images(Profile::Local)?;
     cluster.repair()?;
     load(&cluster, &images)?;
     install(&cluster, &images)?;
     remove(&cluster)?;
-    let programs = build_programs(Profile::Local)?;
     let off = show_failovers(&TestCluster::watch(cluster)?, &programs)?;
     let seconds = Moment::now().ms_since(begun_at) / 1000.0;
     println!("All of it took {seconds:.0} s.");
+    if pbx_testkit::release_folder().is_none() {
+        println!("These programs were compiled without optimisation; a release's are quicker.");
+    }
     print_next_steps(&programs)?;
     write_json(
         arguments.json.as_deref(),
@@ -81,7 +93,7 @@ fn show_failovers(office: &TestCluster, programs: &Path) -> Result<Option<RoleCh
         println!("{}", tutorial.run(line)?);
         Ok(())
     };
-    println!("\n## A call survives kill -9 of the active Asterisk (docs/tutorial.md)\n");
+    println!("\n## A call survives kill -9 of the active Asterisk (docs/kubernetes/tutorial.md)\n");
     let mut commands = commands();
     commands.pop();
     commands.iter().try_for_each(|line| print(line))?;
@@ -168,21 +180,20 @@ fn print_next_steps(programs: &Path) -> Result<()> {
     println!("  pbxctl -n {NAMESPACE} status --watch    # the same program as kubectl pbx");
     println!("  kubectl -n {NAMESPACE} logs caller --follow");
     println!(
-        "  cargo xtask cluster crash node-1    # power a node off; start, cut, heal, stop-api, ..."
+        "  ./demo cluster crash node-1    # power a node off; start, cut, heal, stop-api, ..."
     );
     println!("To remove it:");
-    println!("  cargo xtask cluster down");
+    println!("  ./demo cluster down");
     Ok(())
 }
 
-/// Whether Kubernetes and Asterisk, the slow parts to install, are cached.
+/// Whether Kubernetes has been installed by an earlier run.
 fn has_caches() -> Result<bool> {
     let entries = fs::read_dir(cache_dir()?).context("list the cache")?;
     let names: Vec<String> = entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .collect();
-    let has = |prefix: &str| names.iter().any(|name| name.starts_with(prefix));
-    Ok(has("kube-") && has("asterisk-"))
+    Ok(names.iter().any(|name| name.starts_with("kube-")))
 }
 
 fn figures(is_fresh: bool, seconds: f64, off: Option<&RoleChange>) -> Vec<Figure> {

@@ -15,6 +15,7 @@ mod cluster;
 mod demo;
 mod dist;
 mod generate;
+mod manual;
 mod reference;
 mod samples;
 mod suite;
@@ -37,6 +38,12 @@ enum Command {
     Demo(demo::Arguments),
     /// Write a release into one folder: images, chart, packages, plugin, manual; and push it (needs root)
     Dist(dist::Arguments),
+    /// Build the manual into a site with search
+    Manual {
+        /// The site's folder, which is replaced
+        #[arg(long, value_name = "DIR", default_value = "target/manual")]
+        out: std::path::PathBuf,
+    },
     /// Print the licence texts of all that is compiled into the programs
     Licences,
     /// Run lints, unit tests, and end-to-end tests on hosts and on a local Kubernetes (needs root)
@@ -81,6 +88,10 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Cluster(command) => cluster::run(command)?,
         Command::Demo(arguments) => demo::run(&arguments)?,
         Command::Dist(arguments) => dist::run(&arguments)?,
+        Command::Manual { out } => {
+            manual::build(&out)?;
+            println!("{}", out.join("index.html").display());
+        }
         Command::Licences => print!(
             "{}",
             Contents::of_programs(Architecture::NATIVE)?.licences()?

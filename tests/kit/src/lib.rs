@@ -15,7 +15,12 @@ pub mod progress;
 pub mod samples;
 pub mod tools;
 
-/// The repository's folder.
+/// The repository's folder, or the [`release_folder`], which has the same chart and examples.
 pub fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    release_folder().unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+}
+
+/// The release folder whose `./demo` has started this process.
+pub fn release_folder() -> Option<PathBuf> {
+    std::env::var_os("PBXHA_RELEASE_FOLDER").map(PathBuf::from)
 }

@@ -99,6 +99,11 @@ pub fn plugin_licences(target: &str) -> Result<String> {
     licences_of(&linked_crates(target, &[CTL_PACKAGE])?)
 }
 
+/// The licences of `cargo xtask`, which a release carries for its demo.
+pub fn demo_licences() -> Result<String> {
+    licences_of(&linked_crates(Architecture::Amd64.target(), &["xtask"])?)
+}
+
 fn licences_of(crates: &[Crate]) -> Result<String> {
     let mut text = read(&repository().join("NOTICE"))?;
     append(&mut text, "pbx-ha", &read(&repository().join("LICENSE"))?);

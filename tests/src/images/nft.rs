@@ -23,17 +23,32 @@ pub fn files(architecture: Architecture) -> Result<Vec<ImageFile>> {
     let mut paths: Vec<String> = libraries()?.into_iter().map(in_folder).collect();
     paths.push(PROGRAM.into());
     let mut files = debian::notices(&root, &Package::owning(&root, &paths)?)?;
-    let executable = |path: &str, source| ImageFile {
-        content: FileContent::Host(source),
-        path: path.trim_start_matches('/').into(),
-        mode: 0o755,
-    };
     files.extend(paths.iter().map(|path| executable(path, root.join(path))));
     files.push(executable(
         architecture.loader(),
         loader(&root, architecture),
     ));
     Ok(files)
+}
+
+/// What a dynamically linked Rust program needs, of the same glibc as nft's.
+pub(super) fn c_libraries() -> Result<Vec<ImageFile>> {
+    let native = Architecture::NATIVE;
+    let root = unpacked(native)?;
+    let libraries = ["libc.so.6", "libgcc_s.so.1", "libm.so.6"].map(|name| {
+        let path = format!("usr/lib/{}/{name}", native.triplet());
+        executable(&path, root.join(&path))
+    });
+    let loader = executable(native.loader(), loader(&root, native));
+    Ok(libraries.into_iter().chain([loader]).collect())
+}
+
+fn executable(path: &str, source: PathBuf) -> ImageFile {
+    ImageFile {
+        content: FileContent::Host(source),
+        path: path.trim_start_matches('/').into(),
+        mode: 0o755,
+    }
 }
 
 /// Copies the image's files of nft below `root`, for `chroot`.

@@ -15,7 +15,6 @@ use crate::asterisk_chroot;
 use crate::progress::{Step, output_of};
 use crate::tools::cargo;
 
-const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Always compiled together: another selection has other features, and compiles the dependencies again.
 pub(super) const PACKAGES: [&str; 4] = ["pbx-operator", "pbx-sidecar", "pbx-guard", "pbx-ami"];
 /// Earlier releases lack it.
@@ -92,7 +91,7 @@ pub fn sources() -> Result<PathBuf> {
     if uses_first_release() {
         return Release::First.sources();
     }
-    Ok(REPOSITORY.into())
+    Ok(pbx_testkit::repository())
 }
 
 /// Compiles operator, sidecar and guard and makes their images and that of Asterisk, the archives
@@ -137,16 +136,46 @@ pub fn build_programs_for(architecture: Architecture, profile: Profile) -> Resul
 
 /// Like `build_programs`, unoptimised and linked dynamically, so that a library can be preloaded.
 pub fn build_dynamic_programs() -> Result<PathBuf> {
-    let step = Step::begin("Sidecar and guard: compiling (dev)", "a minute");
-    // With the examples, Cargo reuses the dependencies that it compiled for the tests.
-    let build = ["build", "--workspace", "--bins", "--examples"];
-    let features = ["--features", "pbx-tests/e2e"];
-    step.run(
-        cargo().args(build).args(features),
-        &crate::tools::log_path("dynamic")?,
-    )?;
+    build_dynamic(&crate::programs::NAMES)
+}
+
+fn build_dynamic(programs: &[&str]) -> Result<PathBuf> {
+    let step = Step::begin(
+        "The programs: compiling (dev)",
+        "3 minutes, seconds when little changed",
+    );
+    // With an example, Cargo reuses the dependencies that it compiled for `cargo xtask` and the tests.
+    let mut build = cargo();
+    build.args(["build", "--workspace", "--example=xtask"]);
+    build.arg("--features=pbx-tests/e2e");
+    build.args(programs.iter().map(|name| format!("--bin={name}")));
+    step.run(&mut build, &crate::tools::log_path("dynamic")?)?;
     step.done();
     Ok(target_folder()?.join("debug"))
+}
+
+/// The images for the demo, and the folder with `pbxctl`. They are a release folder's, or else unoptimised: then no dependency is compiled twice.
+pub fn demo_images() -> Result<(ProjectImages, PathBuf)> {
+    if let Some(release) = pbx_testkit::release_folder() {
+        let open = |name: &str| Image::open(&release.join(format!("images/{name}.tar")));
+        let images = ProjectImages {
+            operator: open("operator")?,
+            sidecar: open("sidecar")?,
+            asterisk: open("asterisk")?,
+        };
+        return Ok((images, release.join("bin/amd64")));
+    }
+    let (libraries, programs) = thread::scope(|scope| {
+        let installed = scope.spawn(|| {
+            asterisk_chroot::image()?;
+            nft::c_libraries()
+        });
+        let programs = build_dynamic(&["pbx-guard", "pbx-operator", "pbx-sidecar", "pbxctl"]);
+        (installed.join().expect("it does not panic"), programs)
+    });
+    let (archives, programs) = (target_folder()?.join("images/demo"), programs?);
+    let images = images_with(Architecture::Amd64, &programs, &libraries?, &archives)?;
+    Ok((images, programs))
 }
 
 /// Like `build_project_images`, from programs that are already compiled.
@@ -163,12 +192,24 @@ pub fn images_for(
     licences: &str,
     archives: &Path,
 ) -> Result<ProjectImages> {
+    let licences = [ImageFile::readable(LICENCES, licences)];
+    images_with(architecture, programs, &licences, archives)
+}
+
+/// `common` goes into the images of both operator and sidecar.
+fn images_with(
+    architecture: Architecture,
+    programs: &Path,
+    common: &[ImageFile],
+    archives: &Path,
+) -> Result<ProjectImages> {
     std::fs::create_dir_all(archives).with_context(|| format!("create {}", archives.display()))?;
     let image = |name: &str, own: &[&str], mut files: Vec<ImageFile>| {
         let mut spec = small_image(name, programs, own);
         spec.architecture = architecture;
-        files.push(ImageFile::readable(LICENCES, licences));
+        files.retain(|file| common.iter().all(|it| it.path != file.path));
         spec.files.extend(files);
+        spec.files.extend_from_slice(common);
         build_image(&spec, &archives.join(format!("{name}.tar")))
     };
     let nft = nft::files(architecture)?;

@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: writes a release into one folder, which is all that a user needs. `docs/releasing.md` lists its files.
+//! `cargo xtask dist`: writes a release into one folder, which is all that a user needs. `contributing/releasing.md` lists its files.
 //!
 //! The images are made by `pbx_tests::images`, like those that the tests run. Pushing is left to the folder's own script, `push.sh` here.
 
@@ -10,9 +10,10 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use pbx_tests::images::{
-    Architecture, Contents, Image, ProjectImages, append_licence, build_index, debian, images_for,
-    target_folder,
+    Architecture, Contents, Image, ProjectImages, append_licence, build_index, debian,
+    demo_licences, images_for, target_folder,
 };
+use pbx_tests::kube_build;
 use pbx_tests::packages::{self, PUSH};
 use pbx_tests::progress::{Step, output_of};
 use pbx_tests::test_cluster::{chart, repository};
@@ -26,7 +27,7 @@ mod sbom;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The manual, and what it links to or names in commands.
-const COPIED: [&str; 13] = [
+const COPIED: [&str; 14] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
@@ -36,11 +37,14 @@ const COPIED: [&str; 13] = [
     "SECURITY.md",
     "bench/results",
     "charts",
+    "contributing",
     "decisions",
     "docker",
     "docs",
     "examples",
 ];
+/// The manual as a site.
+const SITE: &str = "manual";
 /// The names of the images, in the order of [`ProjectImages::all`].
 const IMAGES: [&str; 3] = ["asterisk", "operator", "sidecar"];
 
@@ -105,6 +109,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         None => Vec::new(),
     };
     let programs = programs::provide(arguments)?;
+    crate::manual::build(&folder.join(SITE))?;
+    write_demo(&folder)?;
     let mut builds = Vec::new();
     for (architecture, programs) in &programs.folders {
         let built = build(*architecture, programs, scratch.path(), &folder)?;
@@ -190,13 +196,27 @@ fn build(
         let path = format!("licences/{image_name}-image-{name}.txt");
         write(&folder.join(path), licences_in(image)?)?;
     }
-    pbx_tests::deb::build(&bin, name, &licences, folder)?;
+    pbx_tests::deb::build(&bin, name, &licences, Some(&folder.join(SITE)), folder)?;
     step.done();
     Ok(Build {
         architecture,
         contents,
         images,
     })
+}
+
+/// Writes `./demo` and what it runs in the place of a compiler: this very program, and the pause container.
+fn write_demo(folder: &Path) -> Result<()> {
+    // Not by its path: Cargo may have replaced the file since this process began.
+    let own = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
+    for (source, name) in [(own, "xtask"), (kube_build::pause()?, "pause")] {
+        let mut install = Command::new("install");
+        install.args(["-D", "--strip"]).arg(source);
+        output_of(install.arg(folder.join("bin/demo").join(name)))?;
+    }
+    write(&folder.join("demo"), include_str!("../../../demo"))?;
+    make_executable(&folder.join("demo"))?;
+    write(&folder.join("licences/demo.txt"), demo_licences()?)
 }
 
 /// The licence texts that an image carries, as one text.

@@ -37,7 +37,7 @@ const EXTENDED: &str = "test(/(^|::)extended::/)";
 /// Unit tests that a plain `cargo test` ignores: they need root, or also a real Asterisk.
 const AS_ROOT: &str = "test(as_root)";
 const WITH_ASTERISK: &str = "test(/(^|::)with_asterisk::/)";
-/// Unit tests that run clients from Debian's packages. Those of Heartbeat also need a mount namespace.
+/// It also ignores those that run clients from Debian's packages. Those of Heartbeat also need a mount namespace.
 const HAAST_CLIENTS: &str = "binary(=haast_clients)";
 const HEARTBEAT_CLIENTS: &str = "binary(=heartbeat_clients)";
 const TUTORIAL: &str = "binary(=kubernetes) & test(/^manual::tutorial::/)";
@@ -131,8 +131,12 @@ struct Run<'a> {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
+    if !arguments.is_narrowed() && (arguments.has(Stage::Hosts) || arguments.has(Stage::Kubernetes))
+    {
+        prerequisites::check_machine("test")
+            .context("end-to-end tests cannot run here; `cargo xtask ci` runs all others")?;
+    }
     let (began, logs, mut tally) = (Instant::now(), log_folder()?, Tally::default());
-    warn_of_little_space();
     if arguments.has(Stage::Lints) {
         lints::run(&logs, &mut tally);
     }
@@ -169,18 +173,20 @@ impl Run<'_> {
         if !self.arguments.has(Stage::Unit) {
             return Ok(());
         }
-        let mut unit = format!("not {END_TO_END}");
+        let unit = self.unit_tests("unit", &format!("not {END_TO_END}"), false);
+        self.nextest.run(&unit, &[], self.tally)?;
+        let mut clients = format!("{HAAST_CLIENTS} + {HEARTBEAT_CLIENTS}");
         if !rustix::process::geteuid().is_root() {
             let mut skipped = vec![(HEARTBEAT_CLIENTS, "they need root".to_owned())];
             let missing = pbx_tests::linux_ha::ensure().err();
             skipped.extend(missing.map(|error| (HAAST_CLIENTS, format!("{error:#}"))));
             for (tests, reason) in skipped {
-                self.skip(&self.unit_tests("unit", tests, false), &reason)?;
-                unit = format!("({unit}) - {tests}");
+                self.skip(&self.unit_tests("clients", tests, true), &reason)?;
+                clients = format!("({clients}) - {tests}");
             }
         }
-        let unit = self.unit_tests("unit", &unit, false);
-        self.nextest.run(&unit, &[], self.tally)?;
+        let clients = self.unit_tests("clients", &clients, true);
+        self.nextest.run(&clients, &[], self.tally)?;
         let as_root = self.unit_tests("as-root", &format!("{AS_ROOT} - {WITH_ASTERISK}"), true);
         if rustix::process::geteuid().is_root() {
             self.nextest.run(&as_root, &[], self.tally)?;

@@ -13,7 +13,9 @@ use pbx_tests::tools::{from_conda_forge, is_installed};
 use super::tally::Tally;
 
 const LINTERS: [&str; 2] = ["actionlint", "shellcheck"];
-const SCRIPTS: [&str; 13] = [
+const SCRIPTS: [&str; 16] = [
+    ".ci/run",
+    "demo",
     "docker/asterisk-extras.sh",
     "docker/sendmail",
     "packaging/completions/pbxctl.bash",
@@ -26,6 +28,7 @@ const SCRIPTS: [&str; 13] = [
     "tests/assets/gui/fwconsole",
     "tests/assets/gui/install.sh",
     "tests/assets/gui/pm2",
+    "tests/requirements",
     "xtask/src/dist/push.sh",
 ];
 const PHP_SCRIPTS: [&str; 3] = [

@@ -134,6 +134,7 @@ impl Node {
 }
 
 #[test]
+#[ignore = "installs Debian's packages: cargo xtask test runs it"]
 fn a_client_written_from_the_description_reads_51_keys() {
     let node = start();
     let answer = node.ask(&[]);
@@ -156,6 +157,7 @@ fn a_client_written_from_the_description_reads_51_keys() {
 }
 
 #[test]
+#[ignore = "installs Debian's packages: cargo xtask test runs it"]
 fn actions_are_begun_or_refused_with_a_reason() {
     let node = start();
     let answer = node.ask(&["promote"]);
@@ -170,6 +172,7 @@ fn actions_are_begun_or_refused_with_a_reason() {
 }
 
 #[test]
+#[ignore = "installs Debian's packages: cargo xtask test runs it"]
 fn socat_gets_the_banner_and_the_valid_commands() {
     let node = start();
     let output = node.socat("YYYY\n\n");
@@ -185,6 +188,7 @@ fn socat_gets_the_banner_and_the_valid_commands() {
 }
 
 #[test]
+#[ignore = "installs Debian's packages: cargo xtask test runs it"]
 fn a_flood_is_refused_and_closed() {
     let node = start();
     let mut stream = UnixStream::connect(node.socket()).unwrap();
@@ -202,6 +206,7 @@ fn a_flood_is_refused_and_closed() {
 }
 
 #[test]
+#[ignore = "installs Debian's packages: cargo xtask test runs it"]
 fn over_tls_each_command_needs_the_token() {
     let node = start();
     let token = format!("token={TOKEN}");
@@ -228,6 +233,7 @@ fn over_tls_each_command_needs_the_token() {
 }
 
 #[test]
+#[ignore = "installs Debian's packages: cargo xtask test runs it"]
 fn over_tcp_without_tls_nobody_is_answered() {
     let node = start();
     let mut plain = TcpStream::connect(node.address).unwrap();

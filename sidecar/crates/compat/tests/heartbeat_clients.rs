@@ -24,6 +24,7 @@ fn regain_office_1(view: &mut View) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cl_status_gets_an_answer_to_every_question() {
     let nodes = Nodes::start();
     nodes.change_on(0, |view| {
@@ -90,6 +91,7 @@ fn cl_status_gets_an_answer_to_every_question() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn api_test_runs_through() {
     let nodes = Nodes::start();
     let mut command = nodes.command(0, &[API_TEST]);
@@ -119,6 +121,7 @@ fn api_test_runs_through() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_sees_nodes_links_and_their_changes_at_once() {
     let nodes = Nodes::start();
     let mut client = nodes.client(0, "-");
@@ -152,6 +155,7 @@ fn a_program_sees_nodes_links_and_their_changes_at_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_is_notified_of_a_role_change() {
     let nodes = Nodes::start();
     let mut client = nodes.client(1, "-");
@@ -165,6 +169,7 @@ fn a_program_is_notified_of_a_role_change() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn messages_cross_nodes_in_order_and_reach_their_sender() {
     let nodes = Nodes::start();
     let mut here = nodes.client(0, "phones");
@@ -212,6 +217,7 @@ fn messages_cross_nodes_in_order_and_reach_their_sender() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_program_learns_whether_another_is_there() {
     let nodes = Nodes::start();
     let mut asking = nodes.client(0, "asking");
@@ -242,6 +248,7 @@ fn a_program_learns_whether_another_is_there() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn casual_clients_cannot_send_and_names_are_held_once() {
     let nodes = Nodes::start();
     let mut casual = nodes.client(0, "-");
@@ -257,6 +264,7 @@ fn casual_clients_cannot_send_and_names_are_held_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_rules_other_users_are_only_casual_clients() {
     let nodes = Nodes::start();
     let other = (65534, 65534);
@@ -266,6 +274,7 @@ fn without_rules_other_users_are_only_casual_clients() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_say_who_has_which_name() {
     let rule = |client: &str, uids: &[u32], gids: &[u32]| Rule {
         client: client.into(),
@@ -302,6 +311,7 @@ fn is_logged_in(nodes: &Nodes, name: &str, (uid, gid): (u32, u32)) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn filters_and_signals_do_what_they_say() {
     let nodes = Nodes::start();
     let mut client = nodes.client(0, "-");
@@ -338,6 +348,7 @@ fn filters_and_signals_do_what_they_say() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hundreds_of_clients_are_notified_and_stalled_ones_block_nobody() {
     use std::io::{Read, Write};
     use std::os::unix::net::UnixStream;
@@ -391,6 +402,7 @@ fn hundreds_of_clients_are_notified_and_stalled_ones_block_nobody() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipfail_gives_the_role_away_when_another_node_sees_more() {
     let nodes = Nodes::start();
     // Its log is on its standard error until it waits.
@@ -415,6 +427,7 @@ fn ipfail_gives_the_role_away_when_another_node_sees_more() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hb_standby_and_hb_takeover_ask_for_a_move() {
     let nodes = Nodes::start();
     for (node, script, action) in [
