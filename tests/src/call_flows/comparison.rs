@@ -24,8 +24,6 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// So many polls in a row must find no difference, lest a passing state counts.
 const STEADY_POLLS: u32 = 3;
-/// `OFFICE_CALLERID` of the dialplan.
-const OFFICE_NUMBER: &str = "5550199";
 
 #[derive(Debug)]
 pub(super) struct Comparison {
@@ -78,9 +76,7 @@ impl Comparison {
         let mut taken = 0;
         if has_kill {
             kill.answered_calls = self.model.answered_calls();
-            taken = self
-                .kill(active, flow.step_in_gap())
-                .context("at the kill")?;
+            taken = self.kill(active, flow).context("at the kill")?;
         }
         self.control.begin(Period::AfterKill)?;
         self.killed.begin(Period::AfterKill)?;
@@ -132,8 +128,9 @@ impl Comparison {
     }
 
     /// Returns when the successor has counted every call, with the number of steps that are done.
-    fn kill(&mut self, active: usize, in_gap: Option<Step>) -> Result<usize> {
-        let is_released = matches!(in_gap, Some(Step::Answer(phone)) if exemptions::answer_in_gap_is_released(&self.model, phone));
+    fn kill(&mut self, active: usize, flow: &Flow) -> Result<usize> {
+        let in_gap = flow.step_in_gap();
+        let is_released = matches!(in_gap, Some(Step::Answer(phone)) if exemptions::answer_in_gap_is_released(flow, phone));
         let mut calls = [
             self.model.answered_calls(),
             0,
@@ -224,7 +221,7 @@ impl Comparison {
                 && expected
                     .1
                     .iter()
-                    .any(|it| it.names(OFFICE_NUMBER) || it.is_anonymous());
+                    .any(|it| it.names(exemptions::OFFICE_NUMBER) || it.is_anonymous());
             if killed != expected && !is_exempt {
                 found.push(format!("phone {phone}, dialogs so far and open ones: {killed:?}, instead of {expected:?}"));
             }

@@ -28,6 +28,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
         exemptions::is_queue_call_with_other_end(flow, control, killed)
             || exemptions::is_queue_call_of_transferee(control, killed)
             || exemptions::is_queue_call_ended_by_transfer(flow, control, killed)
+            || exemptions::is_queue_call_with_own_caller_id(flow, control, killed)
     });
     exemptions::drop_calls_of_two_queues(flow, &mut queue_calls);
     exemptions::drop_old_entries_of_unanswered_callers(flow, &mut queue_calls[1]);

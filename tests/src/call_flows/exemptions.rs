@@ -8,16 +8,29 @@ use super::step::{AGENTS, Entry, PHONES, Phone, Route, Step, Target, Transport};
 const AGENT_BEHIND_LOCAL: Phone = AGENTS[1];
 /// The dialplan sets the office's caller ID before it dials this phone.
 const TRUNK: Phone = 4;
+/// `OFFICE_CALLERID` of the dialplan.
+pub(super) const OFFICE_NUMBER: &str = "5550199";
 
 /// A phone that is picked up in the gap is released and rung again, unless its caller's own channel has dialled it.
-pub(super) fn answer_in_gap_is_released(at_kill: &Model, phone: Phone) -> bool {
-    !matches!(
-        at_kill.caller_of(phone),
-        Some((
-            _,
-            Target::Extension(_, Route::Plain | Route::Recorded | Route::AnsweredFirst)
-        ))
-    )
+pub(super) fn answer_in_gap_is_released(flow: &Flow, phone: Phone) -> bool {
+    let Some((
+        _,
+        target @ Target::Extension(_, Route::Plain | Route::Recorded | Route::AnsweredFirst),
+    )) = flow.model_at_kill().caller_of(phone)
+    else {
+        return true;
+    };
+    // A blind transfer sends the channel that the transferer is bridged with, which may be a Local channel.
+    let mut steps = flow.before.iter().enumerate().rev();
+    let sends_local = steps.find_map(|(at, step)| match *step {
+        Step::BlindTransfer(by, to) if to == target => {
+            let earlier = Model::after(&flow.before[..at]).target_of(by);
+            Some(earlier.is_some_and(makes_local_channels))
+        }
+        Step::Dial(_, to) | Step::Consult(_, to) if to == target => Some(false),
+        _ => None,
+    });
+    sends_local == Some(true)
 }
 
 /// A queue may offer a caller to an agent who has been released, before that agent's own caller has started again. The generator puts no such step in the gap.
@@ -396,6 +409,22 @@ pub(super) fn later_transfer_shows_own_caller_id(flow: &Flow) -> bool {
     flow.before.iter().any(rings_trunk) && flow.after.iter().any(is_by_trunk)
 }
 
+/// So does `ENTERQUEUE`, if the transfer's target is a queue.
+pub(super) fn is_queue_call_with_own_caller_id(
+    flow: &Flow,
+    control: &[String],
+    killed: &[String],
+) -> bool {
+    let (Some((office, rest)), Some((own, others))) = (control.split_first(), killed.split_first())
+    else {
+        return false;
+    };
+    let start = office.strip_suffix(OFFICE_NUMBER);
+    later_transfer_shows_own_caller_id(flow)
+        && start.is_some_and(|it| own.starts_with(it))
+        && rest == others
+}
+
 /// Asterisk does not record the voice of a member who is muted or alone. Without the kill that member is a Local channel, and the phone is recorded.
 pub(super) fn is_voice_of_member_behind_local_channel(flow: &Flow, recording: &str) -> bool {
     let is_sent_there = |step: &Step| {
@@ -445,17 +474,19 @@ fn has_local_channels(steps: &[Step]) -> bool {
         Step::Dial(_, to) | Step::Consult(_, to) | Step::BlindTransfer(_, to) => Some(to),
         _ => None,
     });
-    targets.any(|it| {
-        matches!(
-            it,
-            Target::Extension(_, Route::FollowMe)
-                | Target::RingGroup(..)
-                | Target::Queue(_, Entry::Local)
-                | Target::Conference(_, Entry::Local)
-                | Target::Queue(AGENT_BEHIND_LOCAL, _)
-                | Target::FreeQueue(AGENT_BEHIND_LOCAL)
-        )
-    })
+    targets.any(makes_local_channels)
+}
+
+fn makes_local_channels(target: Target) -> bool {
+    matches!(
+        target,
+        Target::Extension(_, Route::FollowMe)
+            | Target::RingGroup(..)
+            | Target::Queue(_, Entry::Local)
+            | Target::Conference(_, Entry::Local)
+            | Target::Queue(AGENT_BEHIND_LOCAL, _)
+            | Target::FreeQueue(AGENT_BEHIND_LOCAL)
+    )
 }
 
 /// Whether a caller hangs up after the kill while it waits in a queue.
