@@ -32,8 +32,8 @@ pub(super) struct Comparison {
     model: Model,
     /// The dialogs that each phone has had beyond those in the control.
     further_dialogs: BTreeMap<Phone, usize>,
-    /// A phone may be shown a caller's own number where the control shows the office's, or none.
-    may_show_own_caller_id: bool,
+    /// The running flow, once its kill is over.
+    past_kill: Option<Flow>,
 }
 
 impl Comparison {
@@ -49,14 +49,14 @@ impl Comparison {
             killed: killed?,
             model: Model::default(),
             further_dialogs: BTreeMap::new(),
-            may_show_own_caller_id: false,
+            past_kill: None,
         })
     }
 
     /// After an error the offices may still have calls.
     pub(super) fn run(&mut self, flow: &Flow, has_kill: bool) -> Result<()> {
         let began = Timestamp::now();
-        self.may_show_own_caller_id = false;
+        self.past_kill = None;
         for office in [&mut self.control, &mut self.killed] {
             office.begin(Period::BeforeKill)?;
             Records::clear_logs(&office.roots())?;
@@ -88,7 +88,7 @@ impl Comparison {
             self.phone_differences()
         })
         .context("after the kill")?;
-        self.may_show_own_caller_id = exemptions::later_transfer_shows_own_caller_id(flow);
+        self.past_kill = Some(flow.clone());
         flow.after[taken..]
             .iter()
             .try_for_each(|step| self.perform(*step))?;
@@ -216,12 +216,14 @@ impl Comparison {
                 control.0 + self.further_dialogs.get(&phone).unwrap_or(&0),
                 control.1,
             );
-            let is_exempt = self.may_show_own_caller_id
-                && (killed.0, killed.1.len()) == (expected.0, expected.1.len())
-                && expected
-                    .1
-                    .iter()
-                    .any(|it| it.names(exemptions::OFFICE_NUMBER) || it.is_anonymous());
+            let is_exempt = self.past_kill.as_ref().is_some_and(|flow| {
+                let mut pairs = expected.1.iter().zip(&killed.1);
+                (killed.0, killed.1.len()) == (expected.0, expected.1.len())
+                    && pairs.all(|(control, killed)| {
+                        control == killed
+                            || exemptions::is_own_caller_id(flow, phone, control, killed)
+                    })
+            });
             if killed != expected && !is_exempt {
                 found.push(format!("phone {phone}, dialogs so far and open ones: {killed:?}, instead of {expected:?}"));
             }

@@ -46,8 +46,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     }
     let hangups = unmatched(both.map(|records| records.hangups.clone()), PartialEq::eq);
     let hangups = unmatched(hangups, |control, killed| {
-        exemptions::has_mixed_variables(flow)
-            && control.split(' ').next() == killed.split(' ').next()
+        exemptions::has_mixed_variables(flow, control, killed)
     });
     let mut hangups = unmatched(hangups, |control, killed| {
         exemptions::is_h_of_phone_for_local_channel(control, killed)

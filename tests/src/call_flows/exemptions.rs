@@ -1,7 +1,9 @@
 //! Every way in which a flow with a kill may differ from the same flow without. docs/reference/calls.md states each; nothing else is tolerated.
 
+use super::call_steps::CallSteps;
 use super::flow::Flow;
 use super::model::{Model, PhoneState};
+use super::reception::Identity;
 use super::records::{CallRecord, Parties};
 use super::step::{AGENTS, Entry, PHONES, Phone, Route, Step, Target, Transport};
 
@@ -9,7 +11,7 @@ const AGENT_BEHIND_LOCAL: Phone = AGENTS[1];
 /// The dialplan sets the office's caller ID before it dials this phone.
 const TRUNK: Phone = 4;
 /// `OFFICE_CALLERID` of the dialplan.
-pub(super) const OFFICE_NUMBER: &str = "5550199";
+const OFFICE_NUMBER: &str = "5550199";
 
 /// A phone that is picked up in the gap is released and rung again, unless its caller's own channel has dialled it.
 pub(super) fn answer_in_gap_is_released(flow: &Flow, phone: Phone) -> bool {
@@ -209,8 +211,11 @@ fn is_target_of_later_transfer(flow: &Flow, written: &Parties) -> bool {
 
 /// After a transfer in a call with Local channels, a record may have the `src` or the `dst` of another of its channels. Its account code stays.
 pub(super) fn has_number_of_local_channel(flow: &Flow, due: &Parties, written: &Parties) -> bool {
-    is_transferred_with_local_channels(flow)
-        && due.account == written.account
+    is_of_call(
+        flow,
+        &[&due.dst, &written.dst],
+        is_transferred_with_local_channels,
+    ) && due.account == written.account
         && (due.src == written.src || due.dst == written.dst)
 }
 
@@ -307,7 +312,8 @@ pub(super) fn may_lack_voices(flow: &Flow, name: &str) -> bool {
 
 /// A transfer after the kill sends the phone's channel where it would have sent a Local channel. That one has its own variables, `h` and records.
 pub(super) fn transfers_phone_for_local_channel(flow: &Flow) -> bool {
-    has_local_channels(&flow.before) && has_transfer(flow.after.iter())
+    let mut calls = CallSteps::of(flow).into_iter();
+    calls.any(|call| has_local_channels(&call.before) && has_transfer(call.after.iter()))
 }
 
 /// A dialplan that records by those variables may then decide otherwise.
@@ -358,17 +364,24 @@ pub(super) fn has_dst_of_pickup_or_consultation(flow: &Flow, written: &Parties) 
 
 /// A phone that has fetched a parked call is the called party afterwards, so it lacks the record for that number.
 pub(super) fn is_record_of_fetcher(flow: &Flow, due: &Parties) -> bool {
-    let has_unpark = |it: &Step| matches!(it, Step::Dial(_, Target::Unpark));
-    flow.before.iter().any(has_unpark) && due.dst == Target::Unpark.number().to_string()
+    fetchers(&flow.before).next().is_some() && due.dst == Target::Unpark.number().to_string()
 }
 
 /// The `h` of a phone that has fetched a parked call does not run if an attended transfer sends that phone into an application.
 pub(super) fn drop_h_of_fetcher(flow: &Flow, control: &mut Vec<String>) {
-    let has_unpark = |it: &Step| matches!(it, Step::Dial(_, Target::Unpark));
-    if flow.before.iter().any(has_unpark)
-        && flow.after.iter().copied().any(is_attended_transfer)
-        && let Some(at) = control.iter().position(|it| it.starts_with("h-PJSIP "))
-    {
+    let sends_fetcher = |call: &CallSteps| {
+        let consults_application = |by| {
+            let mut steps = call.steps();
+            steps.any(|it| matches!(*it, Step::Consult(phone, to) if phone == by && !matches!(to, Target::Extension(..) | Target::RingGroup(..))))
+        };
+        let transfers = call.after.iter().filter(|it| is_attended_transfer(**it));
+        let mut transferers = transfers.map(|it| it.phone());
+        transferers.any(|by| consults_application(by) && fetchers(&call.before).any(|it| it != by))
+    };
+    let is_lost = |line: &String| {
+        line.starts_with("h-PJSIP ") && is_of_call(flow, &[first_number(line)], sends_fetcher)
+    };
+    if let Some(at) = control.iter().position(is_lost) {
         control.remove(at);
     }
 }
@@ -376,37 +389,45 @@ pub(super) fn drop_h_of_fetcher(flow: &Flow, control: &mut Vec<String>) {
 /// An attended transfer into a conference gives the transferee the variables and the record of the transferer's channel. Without the kill a Local
 /// channel may get them, and the order of the members decides who has a record. So the parties of the records are not compared.
 pub(super) fn is_handed_to_conference(flow: &Flow) -> bool {
-    flow.before
-        .iter()
-        .chain(&flow.after)
-        .any(|it| matches!(it, Step::Consult(_, Target::Conference(..))))
+    flow.steps().any(consults_conference)
 }
 
 /// There, and after any transfer in a call with Local channels, handlers and `h` may read the variables of another channel of the call. Only their names are compared.
-pub(super) fn has_mixed_variables(flow: &Flow) -> bool {
-    is_handed_to_conference(flow) || is_transferred_with_local_channels(flow)
+pub(super) fn has_mixed_variables(flow: &Flow, control: &str, killed: &str) -> bool {
+    let mixes = |call: &CallSteps| {
+        call.steps().any(consults_conference) || is_transferred_with_local_channels(call)
+    };
+    control.split(' ').next() == killed.split(' ').next()
+        && is_of_call(flow, &[control, killed].map(first_number), mixes)
 }
 
-/// The caller ID that the dialplan has set or withheld on a Local channel is gone with that channel. A later transfer shows the caller's own.
-pub(super) fn later_transfer_shows_own_caller_id(flow: &Flow) -> bool {
+/// The caller ID that the dialplan has set or withheld on a Local channel is gone with that channel. A later transfer shows the caller's own, except
+/// to the trunk, whose route sets or withholds it again.
+pub(super) fn is_own_caller_id(
+    flow: &Flow,
+    shown_to: Phone,
+    control: &Identity,
+    killed: &Identity,
+) -> bool {
+    shown_to != TRUNK
+        && (control.names(OFFICE_NUMBER) || control.is_anonymous())
+        && own_numbers_after_transfer(flow).any(|it| killed.names(&it))
+}
+
+/// The numbers of the callers in calls that the trunk transfers after the kill, and has got through Local channels.
+fn own_numbers_after_transfer(flow: &Flow) -> impl Iterator<Item = String> {
     let rings_trunk = |it: &Step| {
-        let (Step::Dial(_, to) | Step::Consult(_, to) | Step::BlindTransfer(_, to)) = it else {
-            return false;
-        };
         matches!(
-            to,
-            Target::RingGroup(_, TRUNK) | Target::Extension(TRUNK, Route::FollowMe)
+            it.target(),
+            Some(Target::RingGroup(_, TRUNK) | Target::Extension(TRUNK, Route::FollowMe))
         )
     };
-    let is_by_trunk = |it: &Step| {
-        matches!(
-            it,
-            Step::AttendedTransfer(TRUNK)
-                | Step::TransferInConsultation(TRUNK)
-                | Step::BlindTransfer(TRUNK, _)
-        )
-    };
-    flow.before.iter().any(rings_trunk) && flow.after.iter().any(is_by_trunk)
+    let calls = CallSteps::of(flow).into_iter().filter(move |call| {
+        call.before.iter().any(rings_trunk)
+            && has_transfer(call.after.iter().filter(|it| it.phone() == TRUNK))
+    });
+    let phones = calls.flat_map(|call| call.before).map(Step::phone);
+    phones.filter(|it| *it != TRUNK).map(|it| format!("10{it}"))
 }
 
 /// So does `ENTERQUEUE`, if the transfer's target is a queue.
@@ -420,9 +441,8 @@ pub(super) fn is_queue_call_with_own_caller_id(
         return false;
     };
     let start = office.strip_suffix(OFFICE_NUMBER);
-    later_transfer_shows_own_caller_id(flow)
-        && start.is_some_and(|it| own.starts_with(it))
-        && rest == others
+    let number = start.and_then(|it| own.strip_prefix(it));
+    own_numbers_after_transfer(flow).any(|it| Some(it.as_str()) == number) && rest == others
 }
 
 /// Asterisk does not record the voice of a member who is muted or alone. Without the kill that member is a Local channel, and the phone is recorded.
@@ -464,16 +484,40 @@ fn has_transfer<'a>(mut steps: impl Iterator<Item = &'a Step>) -> bool {
     steps.any(|it| matches!(it, Step::BlindTransfer(..)) || is_attended_transfer(*it))
 }
 
-fn is_transferred_with_local_channels(flow: &Flow) -> bool {
-    has_local_channels(&flow.before) && has_transfer(flow.steps())
+fn consults_conference(step: &Step) -> bool {
+    matches!(step, Step::Consult(_, Target::Conference(..)))
+}
+
+/// The phones that fetch a parked call.
+fn fetchers(steps: &[Step]) -> impl Iterator<Item = Phone> {
+    let fetches = steps
+        .iter()
+        .filter(|it| it.target() == Some(Target::Unpark));
+    fetches.map(|it| it.phone())
+}
+
+/// Whether these dialled numbers fit one call for which `holds` is true. A number that no step has dialled, such as that behind a Local channel, fits any.
+fn is_of_call(flow: &Flow, numbers: &[&str], holds: impl Fn(&CallSteps) -> bool) -> bool {
+    let calls = CallSteps::of(flow);
+    let fits = |call: &CallSteps, number| {
+        call.has_dialled(number) || !calls.iter().any(|it| it.has_dialled(number))
+    };
+    let mut candidates = calls.iter().filter(|call| holds(call));
+    candidates.any(|call| numbers.iter().all(|it| fits(call, it)))
+}
+
+/// `FIRST_NUMBER` in a line that the dialplan writes at a hangup.
+fn first_number(hangup: &str) -> &str {
+    hangup.split(' ').nth(2).unwrap_or_default()
+}
+
+fn is_transferred_with_local_channels(call: &CallSteps) -> bool {
+    has_local_channels(&call.before) && has_transfer(call.steps())
 }
 
 /// Whether these steps make Local channels that stay.
 fn has_local_channels(steps: &[Step]) -> bool {
-    let mut targets = steps.iter().filter_map(|step| match *step {
-        Step::Dial(_, to) | Step::Consult(_, to) | Step::BlindTransfer(_, to) => Some(to),
-        _ => None,
-    });
+    let mut targets = steps.iter().filter_map(|step| step.target());
     targets.any(makes_local_channels)
 }
 

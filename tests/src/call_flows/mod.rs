@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
+mod call_steps;
 mod comparison;
 mod differences;
 mod exemptions;

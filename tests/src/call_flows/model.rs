@@ -169,6 +169,11 @@ impl Model {
         })
     }
 
+    pub(super) fn parked_phone(&self) -> Option<Phone> {
+        let parked = self.calls.iter().find(|call| call.state == State::Parked);
+        parked.map(|call| call.caller)
+    }
+
     pub(super) fn unanswered_calls(&self) -> usize {
         self.calls.len() - self.answered_calls()
     }

@@ -58,6 +58,31 @@ pub enum Step {
     HangUp(Phone),
 }
 
+impl Step {
+    pub(super) fn phone(self) -> Phone {
+        match self {
+            Self::Dial(phone, _)
+            | Self::Answer(phone)
+            | Self::Hold(phone)
+            | Self::Resume(phone)
+            | Self::Consult(phone, _)
+            | Self::AttendedTransfer(phone)
+            | Self::TransferInConsultation(phone)
+            | Self::BlindTransfer(phone, _)
+            | Self::ToggleMute(phone)
+            | Self::HangUp(phone) => phone,
+        }
+    }
+
+    /// What the step dials.
+    pub(super) fn target(self) -> Option<Target> {
+        match self {
+            Self::Dial(_, to) | Self::Consult(_, to) | Self::BlindTransfer(_, to) => Some(to),
+            _ => None,
+        }
+    }
+}
+
 /// What a number leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {

@@ -240,12 +240,15 @@ impl Tracker {
 
     fn review_callers(&mut self, now: BootTime, may_begin: bool) {
         let (mut kept, mut behind) = (Vec::new(), BTreeSet::new());
+        let mut priorities = BTreeMap::new();
         for mut caller in std::mem::take(&mut self.callers.pending) {
             let is_late = caller.deadline.is_some_and(|at| at <= now);
             let queue = caller.queue();
-            let ahead = queue
-                .as_ref()
-                .and_then(|it| self.recovery.pending_priority(&self.store, it));
+            let ahead = queue.clone().and_then(|queue| {
+                *priorities
+                    .entry(queue)
+                    .or_insert_with_key(|it| self.recovery.pending_priority(&self.store, it))
+            });
             if ahead > caller.queue_priority() {
                 caller.not_before = now.after(ENTRY_TIME);
             }
