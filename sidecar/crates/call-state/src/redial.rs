@@ -11,7 +11,7 @@ use crate::application::Application;
 use crate::leg::Leg;
 use crate::recovery::{RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
 use crate::relay::{is_dial_safe, placeholder_target, relay_dial_string};
-use crate::snapshot::ChannelSnapshot;
+use crate::snapshot::{ChannelSnapshot, QueueCall};
 use crate::transfer::percent_encode;
 
 /// Originate silently cuts a longer `Channel`. The route to the relay and `Replaces` stand at the end, and without them the INVITE is a new call.
@@ -47,6 +47,8 @@ pub struct Redial {
     pub held_channel_id: Option<Box<str>>,
     /// The partner has answered in the gap, so the options of the caller's Dial have not taken effect yet.
     pub is_first_bridge: bool,
+    /// The first phone is the agent of this call, and waits for its caller. It has to stay in use meanwhile.
+    pub waiting_agent: Option<QueueCall>,
 }
 
 /// A phone to dial.
@@ -111,10 +113,11 @@ pub enum Destination {
 impl Redial {
     /// For [`Destination::Wait`] and [`Destination::Hangup`], whose channels get none of the call's state.
     pub(crate) fn without_state(leg: &Leg, party: Party, destination: Destination) -> Self {
-        let snapshot = party
-            .snapshot
-            .as_ref()
-            .map(|it| Arc::new(it.for_playback()));
+        let snapshot = party.snapshot.as_ref();
+        let waiting_agent = snapshot
+            .and_then(|it| it.queue_call.clone())
+            .filter(|it| it.is_with_agent && destination == Destination::Wait);
+        let snapshot = snapshot.map(|it| Arc::new(it.for_playback()));
         Self {
             leg: leg.name().into(),
             first: Party {
@@ -126,6 +129,7 @@ impl Redial {
             channel_id: None,
             held_channel_id: None,
             is_first_bridge: false,
+            waiting_agent,
         }
     }
 

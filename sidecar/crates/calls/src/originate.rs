@@ -96,6 +96,7 @@ impl Originator {
             let queue_call = party.snapshot.as_ref().and_then(|it| it.queue_call.clone());
             agents.extend(queue_call.map(|call| (call, *seed)));
         }
+        agents.extend(redial.waiting_agent.clone().map(|call| (call, seeds[0])));
         let circumstances = Circumstances {
             now: unix_time(),
             dialplan: &dialplan.hash,

@@ -157,6 +157,11 @@ impl Builder<'_> {
     fn add_steps(&mut self) -> Option<u32> {
         if let destination @ (Destination::Wait | Destination::Hangup) = &self.redial.destination {
             self.variables.set("CDR_PROP(disable)", 1);
+            if self.redial.waiting_agent.is_some() {
+                let seed = self.circumstances.seeds[0];
+                self.variables
+                    .set(&format!("GROUP({AGENT_CATEGORY})"), seed);
+            }
             // In case nobody ends the wait.
             let limit =
                 self.circumstances.reconnect_timeout + (RECALL_TIMEOUT + RECOVERY_TIMEOUT) * 2;

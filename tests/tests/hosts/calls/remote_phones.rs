@@ -270,3 +270,31 @@ fn a_tls_trunk_gets_its_reinvite_and_its_bye_only_if_its_certificate_is_trusted(
             .contains(r#"pbxha_calls_refused_total{reason="Tls"}"#)
     );
 }
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn an_agent_behind_a_local_channel_stays_in_use_while_it_waits_for_its_caller() {
+        let mut settings = settings("inuse", "{}");
+        let queue = "[desks]\nringinuse=no\nmember => Local/2001@default/n\n";
+        settings.files.push(("queues.conf".into(), queue.into()));
+        let dialplan = "[default](+)\nexten => 400,1,Answer()\n same => n,Queue(desks)\n";
+        let office = TlsOffice::start(settings, 3, ["", dialplan]).unwrap();
+        let (remote, desk) = (pjsip(&office, "2000", 12), desk(&office));
+        remote.ask("dial 400").unwrap();
+        desk.wait_audio(true).unwrap();
+        let active = kill(&office);
+        let console = |command| office.hosts.console(active, command).unwrap();
+        wait_until("the idle channel", TIMEOUT, || {
+            Ok(console("queue show desks").contains("In use"))
+        })
+        .unwrap();
+        // Longer than an idle channel stays by itself.
+        std::thread::sleep(std::time::Duration::from_secs(7));
+        assert!(console("queue show desks").contains("In use"));
+        let channels = console("core show channels concise");
+        assert!(!channels.contains("PJSIP/2000"), "{channels}");
+        remote.wait_audio().unwrap();
+    }
+}

@@ -352,6 +352,7 @@ impl Recovery {
             channel_id: name.and_then(|name| self.channel_id(name, call.kind, store.clock())),
             held_channel_id: call.holds.as_deref().map(unique_channel_id),
             is_first_bridge: call.is_first_bridge,
+            waiting_agent: None,
         })
     }
 
@@ -515,7 +516,10 @@ impl Recovery {
 
     fn agents_busy_at(&self) -> BootTime {
         // Any phone that is not dialled yet may be an agent's. From then on an agent is in use while it waits, or else is not registered.
-        let search = self.searching.iter().find(|it| !it.kind.is_deferred());
+        // So may that of a waiting caller who is held back for a moment.
+        let mut searching = self.searching.iter();
+        let search =
+            searching.find(|it| !it.kind.is_deferred() || self.held_back.contains(&it.legs[0]));
         self.deferred_at
             .max(search.map(|_| self.wait_at()).unwrap_or_default())
     }
