@@ -119,11 +119,18 @@ fn unmatched_calls<'a>(
     let mut unknown = &parties(killed, |record| {
         !exemptions::is_dead_part_of_waiting_caller(flow, record)
             && !exemptions::is_dead_part_of_transferee(flow, record)
+            && !exemptions::is_dead_part_before_transfer(flow, control, record)
     }) - &known;
     unknown.retain(|written| {
         let replaces_local =
             |it| exemptions::is_record_of_phone_for_local_channel(flow, it, written);
+        let of_local = |it: &CallRecord| {
+            exemptions::is_record_of_local_channel(it)
+                && it.end >= kill.at
+                && exemptions::has_number_of_local_channel(flow, &it.parties, written)
+        };
         !due.iter().any(|due| is_renumbered(due, written))
+            && !control.calls.iter().any(of_local)
             && !control.calls.iter().any(replaces_local)
             && !exemptions::has_dst_of_called_phone(flow, written)
             && !exemptions::has_dst_of_pickup_or_consultation(flow, written)

@@ -4,7 +4,7 @@ use super::call_steps::CallSteps;
 use super::flow::Flow;
 use super::model::{Model, PhoneState};
 use super::reception::Identity;
-use super::records::{CallRecord, Parties};
+use super::records::{CallRecord, Parties, Records};
 use super::step::{AGENTS, Entry, PHONES, Phone, Route, Step, Target, Transport};
 
 const AGENT_BEHIND_LOCAL: Phone = AGENTS[1];
@@ -22,17 +22,15 @@ pub(super) fn answer_in_gap_is_released(flow: &Flow, phone: Phone) -> bool {
     else {
         return true;
     };
-    // A blind transfer sends the channel that the transferer is bridged with, which may be a Local channel.
-    let mut steps = flow.before.iter().enumerate().rev();
-    let sends_local = steps.find_map(|(at, step)| match *step {
-        Step::BlindTransfer(by, to) if to == target => {
-            let earlier = Model::after(&flow.before[..at]).target_of(by);
-            Some(earlier.is_some_and(makes_local_channels))
-        }
-        Step::Dial(_, to) | Step::Consult(_, to) if to == target => Some(false),
-        _ => None,
-    });
-    sends_local == Some(true)
+    // A blind transfer sends the channel that the transferer is bridged with, which is a Local channel if the call has any.
+    CallSteps::of(flow).iter().any(|call| {
+        let last_dialled = call.before.iter().rposition(|it| it.target().is_some());
+        call.after.first() == Some(&Step::Answer(phone))
+            && last_dialled.is_some_and(|at| {
+                matches!(call.before[at], Step::BlindTransfer(_, to) if to == target)
+                    && has_local_channels(&call.before[..at])
+            })
+    })
 }
 
 /// A queue may offer a caller to an agent who has been released, before that agent's own caller has started again. The generator puts no such step in the gap.
@@ -99,7 +97,9 @@ pub(super) fn is_record_of_other_part(one: &CallRecord, other: &CallRecord) -> b
     // After an attended transfer, chance decides whether Asterisk adds one without a partner, also without a kill.
     let is_of_transfer =
         one.channel == other.channel && one.dstchannel.is_empty() != other.dstchannel.is_empty();
-    !is_copy && (!overlaps || is_other_pair || is_of_transfer)
+    // Each pair of Local channels in a row has a record, in its own context.
+    let is_of_next_local = is_record_of_local_channel(one) && one.dcontext != other.dcontext;
+    !is_copy && (!overlaps || is_other_pair || is_of_transfer || is_of_next_local)
 }
 
 /// Local channels are not recreated, so they get no further records.
@@ -204,6 +204,23 @@ pub(super) fn has_dst_of_later_transfer(flow: &Flow, due: &Parties, written: &Pa
         && is_target_of_later_transfer(flow, written)
 }
 
+/// Asterisk does that without the kill too, while the takeover's record has the number that was dialled.
+pub(super) fn is_dead_part_before_transfer(
+    flow: &Flow,
+    control: &Records,
+    record: &CallRecord,
+) -> bool {
+    let Parties { dst, .. } = &record.parties;
+    let was_dialled = |it: &Step| {
+        it.target()
+            .is_some_and(|to| to.number().to_string() == *dst)
+    };
+    let mut renumbered = control.calls.iter();
+    is_record_of_dead_part(record)
+        && flow.before.iter().any(was_dialled)
+        && renumbered.any(|it| has_dst_of_later_transfer(flow, &record.parties, &it.parties))
+}
+
 fn is_target_of_later_transfer(flow: &Flow, written: &Parties) -> bool {
     let is_target = |step: &Step| matches!(step, Step::BlindTransfer(_, to) if to.number().to_string() == written.dst);
     flow.after.iter().any(is_target)
@@ -233,6 +250,11 @@ pub(super) fn drop_calls_of_two_queues(flow: &Flow, [control, killed]: &mut [Vec
     control.retain(|call| {
         let mut pairs = (1..call.len()).map(|at| call.split_at(at));
         let found = pairs.find_map(|(first, second)| {
+            // The first queue's last line is the transfer, or the hangup of the phone that has made it.
+            let first = match first {
+                [rest @ .., last] if last.starts_with("ATTENDEDTRANSFER ") => rest,
+                whole => whole,
+            };
             let first = killed
                 .iter()
                 .position(|it| it.split_last().is_some_and(|(_, rest)| rest == first))?;
@@ -304,7 +326,14 @@ pub(super) fn is_recording_of_left_queue(flow: &Flow, name: &str) -> bool {
 /// A recording that ran on a Local channel goes on with a phone's channel, and ends or pauses with that one after a transfer. So may one whose party hands its
 /// partner on by an attended transfer. It then lacks voices, and never has further ones.
 pub(super) fn may_lack_voices(flow: &Flow, name: &str) -> bool {
+    let number = dialled_number(name);
+    let is_of_sent_local = |call: &CallSteps| {
+        let sends = |it: &Step| matches!(it, Step::BlindTransfer(_, to) if to.number().to_string() == number);
+        let at = call.before.iter().position(sends);
+        at.is_some_and(|at| has_local_channels(&call.before[..at]))
+    };
     let is_of_local_channel = name.starts_with("followme-")
+        || CallSteps::of(flow).iter().any(is_of_sent_local)
         || (name.starts_with("queue-") && has_local_channels(&flow.before));
     (is_of_local_channel && has_transfer(flow.steps()))
         || flow.steps().copied().any(is_attended_transfer)
@@ -318,7 +347,7 @@ pub(super) fn transfers_phone_for_local_channel(flow: &Flow) -> bool {
 
 /// A dialplan that records by those variables may then decide otherwise.
 pub(super) fn is_recording_of_transferred_phone(flow: &Flow, name: &str) -> bool {
-    let is_target = |step: &Step| matches!(step, Step::BlindTransfer(_, to) if name.split('-').nth(1) == Some(&to.number().to_string()));
+    let is_target = |step: &Step| matches!(step, Step::BlindTransfer(_, to) if dialled_number(name) == to.number().to_string());
     transfers_phone_for_local_channel(flow) && flow.after.iter().any(is_target)
 }
 
@@ -359,7 +388,11 @@ pub(super) fn has_dst_of_called_phone(flow: &Flow, written: &Parties) -> bool {
 /// If a transfer leaves two phones with each other of which neither is the caller, the record may have the number of a pickup or of the consultation.
 pub(super) fn has_dst_of_pickup_or_consultation(flow: &Flow, written: &Parties) -> bool {
     let is_dialled = |step: &Step| matches!(step, Step::Dial(_, to @ Target::Pickup(_)) | Step::Consult(_, to @ Target::Extension(..)) if to.number().to_string() == written.dst);
-    flow.before.iter().any(is_dialled) && has_transfer(flow.before.iter())
+    let is_forwarded_to = |step: &Step| matches!(step, Step::Consult(_, Target::Extension(phone, Route::Forwarded)) if format!("10{phone}") == written.dst);
+    flow.before
+        .iter()
+        .any(|it| is_dialled(it) || is_forwarded_to(it))
+        && has_transfer(flow.before.iter())
 }
 
 /// A phone that has fetched a parked call is the called party afterwards, so it lacks the record for that number.
@@ -427,10 +460,30 @@ fn own_numbers_after_transfer(flow: &Flow) -> impl Iterator<Item = String> {
             && has_transfer(call.after.iter().filter(|it| it.phone() == TRUNK))
     });
     let phones = calls.flat_map(|call| call.before).map(Step::phone);
-    phones.filter(|it| *it != TRUNK).map(|it| format!("10{it}"))
+    phones.filter(|it| *it != TRUNK).map(own_number)
 }
 
-/// So does `ENTERQUEUE`, if the transfer's target is a queue.
+/// Through Local channels Asterisk may fail to tell the consulted phone of an attended transfer. With the kill that phone shows the transferee.
+pub(super) fn shows_transferee(flow: &Flow, control: &Identity, killed: &Identity) -> bool {
+    CallSteps::of(flow).iter().any(|call| {
+        let transfers = call.after.iter().filter(|it| is_attended_transfer(**it));
+        let mut transferers = transfers.map(|it| it.phone());
+        let mut parties = call.before.iter().map(|it| it.phone());
+        has_local_channels(&call.before)
+            && transferers.any(|it| control.names(&own_number(it)))
+            && parties.any(|it| killed.names(&own_number(it)))
+    })
+}
+
+/// The caller ID of a phone's endpoint.
+fn own_number(phone: Phone) -> String {
+    match phone {
+        TRUNK => "5550100".into(),
+        _ => format!("10{phone}"),
+    }
+}
+
+/// The caller's own ID is also in `ENTERQUEUE`, if the transfer's target is a queue.
 pub(super) fn is_queue_call_with_own_caller_id(
     flow: &Flow,
     control: &[String],
@@ -447,13 +500,13 @@ pub(super) fn is_queue_call_with_own_caller_id(
 
 /// Asterisk does not record the voice of a member who is muted or alone. Without the kill that member is a Local channel, and the phone is recorded.
 pub(super) fn is_voice_of_member_behind_local_channel(flow: &Flow, recording: &str) -> bool {
-    let is_sent_there = |step: &Step| {
-        matches!(
-            step,
-            Step::BlindTransfer(_, Target::Conference(_, Entry::Local))
-        )
+    let is_sent_there = |call: &CallSteps| {
+        let mut steps = call.before.iter();
+        has_local_channels(&call.before)
+            && steps.any(|it| matches!(it, Step::BlindTransfer(_, Target::Conference(..))))
     };
-    flow.before.iter().any(is_sent_there) && !recording.ends_with("without its first part")
+    is_of_call(flow, &[dialled_number(recording)], is_sent_there)
+        && !recording.ends_with("without its first part")
 }
 
 /// If the consulted conference or queue was behind Local channels, the transferee's phone goes on showing the transferer. The generator puts no kill at such a moment.
@@ -504,6 +557,11 @@ fn is_of_call(flow: &Flow, numbers: &[&str], holds: impl Fn(&CallSteps) -> bool)
     };
     let mut candidates = calls.iter().filter(|call| holds(call));
     candidates.any(|call| numbers.iter().all(|it| fits(call, it)))
+}
+
+/// The second part of a recording's name.
+fn dialled_number(recording: &str) -> &str {
+    recording.split('-').nth(1).unwrap_or_default()
 }
 
 /// `FIRST_NUMBER` in a line that the dialplan writes at a hangup.

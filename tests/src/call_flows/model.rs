@@ -156,11 +156,6 @@ impl Model {
         Some((call.caller, call.target?))
     }
 
-    /// What was dialled for the call that `phone` is in.
-    pub(super) fn target_of(&self, phone: Phone) -> Option<Target> {
-        self.calls_of(phone).next()?.target
-    }
-
     /// The agents for whom callers wait unanswered.
     pub(super) fn free_queues_with_callers(&self) -> impl Iterator<Item = Phone> {
         self.calls.iter().filter_map(|call| match call.state {

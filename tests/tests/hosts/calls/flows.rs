@@ -149,10 +149,10 @@ mod extended {
 
     /// The order of a queue, an account code after an answer in the gap and after a transfer, variables after a pickup, and busy agents whose calls are back late.
     #[test]
-    fn seeds_2007_2030_2064_3021_4060_and_4182_are_the_same_after_a_kill() {
+    fn seeds_that_have_found_faults_are_the_same_after_a_kill() {
         compare(
             "seeds",
-            &[2007, 2030, 2064, 3021, 4060, 4182].map(Flow::generate),
+            &[2007, 2030, 2064, 3021, 4060, 4182, 5096].map(Flow::generate),
         )
         .unwrap();
     }

@@ -27,7 +27,11 @@ const CAPTURE_SERVER: &str = "[general]\nenabled=yes\ncapture_address=localhost:
 const PASSWORD: &str = "auth=101\n[101]\ntype=auth\nusername=101\npassword=none";
 
 fn hosts(name: &str, recover: bool) -> BareHosts {
-    BareHosts::start_with(BareSettings {
+    BareHosts::start_with(settings(name, recover)).unwrap()
+}
+
+fn settings(name: &str, recover: bool) -> BareSettings {
+    BareSettings {
         calls: CallsSpec {
             recover,
             ..CallsSpec::default()
@@ -43,8 +47,7 @@ fn hosts(name: &str, recover: bool) -> BareHosts {
             ("hep.conf".into(), CAPTURE_SERVER.into()),
         ],
         ..BareSettings::plain(name, 3)
-    })
-    .unwrap()
+    }
 }
 
 /// Waits until every host tracks the given number of calls.
@@ -92,8 +95,11 @@ fn crash_while_ringing(hosts: &BareHosts) -> [Softphone; 2] {
 
 #[test]
 fn ringing_call_rings_again_after_failover_and_is_answered() {
-    let hosts = hosts("ringOn", true);
-    let [alice, bob] = crash_while_ringing(&hosts);
+    ring_again_and_answer(&hosts("ringOn", true));
+}
+
+fn ring_again_and_answer(hosts: &BareHosts) {
+    let [alice, bob] = crash_while_ringing(hosts);
     wait_until("the second ringing", WAIT_TIMEOUT, || {
         Ok(bob.times_logged("SIP/2.0 180", 0)? >= 2)
     })
@@ -101,7 +107,7 @@ fn ringing_call_rings_again_after_failover_and_is_answered() {
     bob.ask("accept").unwrap();
     alice.wait_audio(true).unwrap();
     bob.wait_audio(true).unwrap();
-    wait_calls(&hosts, 1);
+    wait_calls(hosts, 1);
     alice.ask("hangup").unwrap();
     bob.wait_calls(0).unwrap();
 }
@@ -207,6 +213,28 @@ mod timing {
 
 mod extended {
     use super::*;
+
+    #[test]
+    fn ringing_call_moves_from_release_0_3_and_to_it() {
+        for (name, upgraded) in [("ringOld", vec![1, 2]), ("ringNew", vec![0])] {
+            let hosts = BareHosts::start_with(BareSettings {
+                release: pbx_tests::bare_hosts::Release::V0_3,
+                upgraded,
+                ..settings(name, true)
+            })
+            .unwrap();
+            if hosts.wait_healthy(WAIT_TIMEOUT).unwrap() != 0 {
+                hosts
+                    .post_action(0, "switchover", r#"{"to":"pbx-0"}"#)
+                    .unwrap();
+                wait_until("the role to move", WAIT_TIMEOUT, || {
+                    Ok(hosts.actives() == [0])
+                })
+                .unwrap();
+            }
+            ring_again_and_answer(&hosts);
+        }
+    }
 
     #[test]
     fn ringing_call_ends_for_both_phones_when_recovery_is_off() {
