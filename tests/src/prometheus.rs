@@ -30,13 +30,22 @@ pub struct Prometheus {
 impl Prometheus {
     /// Scrapes each address twice a second, and gives its series these labels. Returns when all have answered.
     pub fn start(namespace: &Path, targets: &[(SocketAddrV4, Value)]) -> Result<Self> {
+        Self::start_with(namespace, targets, &chart_file("alerts.yaml"))
+    }
+
+    /// With another file of rules.
+    pub fn start_with(
+        namespace: &Path,
+        targets: &[(SocketAddrV4, Value)],
+        rules: &Path,
+    ) -> Result<Self> {
         let folder = TempDir::with_prefix("pbxha-prometheus-").context("make a folder")?;
         let group =
             |(address, labels): &(_, Value)| json!({"targets": [address], "labels": labels});
         let config = json!({
             "global": {"scrape_interval": "500ms", "evaluation_interval": "500ms"},
-            "rule_files": [chart_file("alerts.yaml")],
-            "scrape_configs": [{"job_name": "pbx-ha", "static_configs": targets.iter().map(group).collect::<Value>()}],
+            "rule_files": [rules],
+            "scrape_configs": [{"job_name": "pbx-ha-nodes", "static_configs": targets.iter().map(group).collect::<Value>()}],
         });
         let written = fs::write(folder.path().join("prometheus.yml"), config.to_string());
         written.context("write prometheus.yml")?;

@@ -12,7 +12,10 @@ use crate::samples::Samples;
 /// The document that lists every rule, in protocol order.
 const RULES: &str = "sidecar/crates/core/RULES.md";
 /// The alerts, each of which names a heading of the manual.
-const ALERTS: &str = "charts/pbx-ha/files/alerts.yaml";
+const ALERTS: [&str; 2] = [
+    "charts/pbx-ha/files/alerts.yaml",
+    "examples/systemd/alerts.yaml",
+];
 /// The documents checked in addition to the manual, the benchmark results and the decisions.
 const DOCUMENTS: [&str; 7] = [
     "ARCHITECTURE.md",
@@ -35,7 +38,9 @@ pub(crate) fn violations(root: &Path, code: &[(String, String)]) -> Result<Vec<S
         let wrong = samples.violations_in(&text).into_iter();
         violations.extend(wrong.map(|offence| format!("{name}: {offence}")));
     }
-    violations.extend(dead_runbooks(root, &read(root, ALERTS)?)?);
+    for name in ALERTS {
+        violations.extend(dead_runbooks(root, name, &read(root, name)?)?);
+    }
     let rules = read(root, RULES)?;
     violations.extend(unknown_tests(&rules, code).map(|test| format!("{RULES}: no test {test}")));
     for (name, text) in code {
@@ -113,16 +118,16 @@ fn dead_links(root: &Path, name: &str, text: &str) -> Result<std::vec::IntoIter<
 }
 
 /// One line for each alert whose annotation `runbook` is missing or leads nowhere.
-fn dead_runbooks(root: &Path, alerts: &str) -> Result<Vec<String>> {
+fn dead_runbooks(root: &Path, file: &str, alerts: &str) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     for rule in alerts.split("- alert: ").skip(1) {
         let name = rule.lines().next().unwrap_or_default();
         let mut lines = rule.lines();
         match lines.find_map(|line| line.trim().strip_prefix("runbook: ")) {
-            None => violations.push(format!("{ALERTS}: {name} has no runbook")),
+            None => violations.push(format!("{file}: {name} has no runbook")),
             Some(link) => violations.extend(
                 dead_links(root, "README.md", &format!("]({link})"))?
-                    .map(|link| format!("{ALERTS}: {name}: nothing is at {link}")),
+                    .map(|link| format!("{file}: {name}: nothing is at {link}")),
             ),
         }
     }
@@ -195,7 +200,12 @@ mod tests {
     fn alert_without_a_heading_of_the_manual_is_reported() {
         let alerts = "- alert: Good\n  runbook: docs/troubleshooting.md#reasons\n\
                       - alert: Moved\n  runbook: docs/troubleshooting.md#gone\n- alert: Bare\n";
-        let found = dead_runbooks(&pbx_tests::test_cluster::repository(), alerts).unwrap();
+        let found = dead_runbooks(
+            &pbx_tests::test_cluster::repository(),
+            "alerts.yaml",
+            alerts,
+        )
+        .unwrap();
         let names: Vec<_> = found.iter().map(|line| line.split(' ').nth(1)).collect();
         assert_eq!(names, [Some("Moved:"), Some("Bare")]);
     }

@@ -1,23 +1,15 @@
 //! The dashboard's queries, in a real Prometheus that scrapes servers: no operator, and no label `namespace`.
 
-use std::net::SocketAddrV4;
-
-use pbx_crds::names::HTTP_PORT;
 use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::prometheus::{Dashboard, Prometheus};
 use serde_json::json;
 
-use super::{TIMEOUT, call, start};
+use super::{TIMEOUT, call, start, targets};
 
 #[test]
 fn every_query_has_series_and_the_panels_show_a_failover() {
     let hosts = start("grafana");
-    let target = |index| {
-        let labels = json!({"cluster": "office", "node": format!("pbx-{index}")});
-        let address = SocketAddrV4::new(hosts.host(index).address, HTTP_PORT);
-        (address, labels)
-    };
-    let prometheus = Prometheus::start(&hosts.host(3).path(), &[0, 1, 2].map(target)).unwrap();
+    let prometheus = Prometheus::start(&hosts.host(3).path(), &targets(&hosts)).unwrap();
     let dashboard = Dashboard::read(".*", "office").unwrap();
     let wait_panel = |title: &str, condition: &str| {
         let query = dashboard.query(title).unwrap();

@@ -1,11 +1,14 @@
 //! What the status, the web page and the dashboard show.
 
+mod alerts;
 mod dashboard;
 mod endings;
 mod page;
 
+use std::net::SocketAddrV4;
 use std::time::Duration;
 
+use pbx_crds::names::HTTP_PORT;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::call::Call;
 
@@ -32,4 +35,15 @@ fn start(name: &str) -> BareHosts {
 fn call(hosts: &BareHosts, active: usize) -> Call {
     let caller = hosts.host(hosts.count() + 1);
     Call::begin(&caller.path(), caller.address, hosts.sip(active), "600").unwrap()
+}
+
+/// The three hosts as the manual gives them to Prometheus.
+fn targets(hosts: &BareHosts) -> [(SocketAddrV4, serde_json::Value); 3] {
+    [0, 1, 2].map(|index| {
+        let labels = serde_json::json!({"cluster": "office", "node": format!("pbx-{index}")});
+        (
+            SocketAddrV4::new(hosts.host(index).address, HTTP_PORT),
+            labels,
+        )
+    })
 }

@@ -1,0 +1,29 @@
+# Rules for a Prometheus that scrapes servers, in a job named pbx-ha-nodes. On Kubernetes the chart's rules have these from the operator.
+groups:
+- name: pbx-ha-servers
+  rules:
+  - alert: PbxNobodyServes
+    # By `up`, which has series also while no server answers.
+    expr: count by (cluster) (up{job="pbx-ha-nodes"}) unless on (cluster) pbxha_active == 1
+    for: 30s
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.cluster }}: no Asterisk is known to be active."
+      description: "No phone may be answered. Run: pbxctl status"
+      runbook: docs/troubleshooting.md#reasons
+  - alert: PbxNotRedundant
+    expr: max by (cluster) (pbxha_redundant{job="pbx-ha-nodes"}) == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.cluster }}: no standby could take over."
+      description: "The next fault stops the service. Run: pbxctl status"
+      runbook: docs/troubleshooting.md#a-standby-is-not-ready
+  - alert: PbxServerAway
+    expr: up{job="pbx-ha-nodes"} == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.node }} does not answer."
+      description: "The cluster has one vote less. On another server, run: pbxctl status"
+      runbook: docs/troubleshooting.md#reasons
