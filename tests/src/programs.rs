@@ -40,7 +40,7 @@ pub(crate) fn is_benchmark() -> bool {
 
 /// The folder with the static programs. Only benchmarks can choose the profile.
 pub fn folder(profile: Profile) -> Result<PathBuf> {
-    if is_benchmark() {
+    if is_benchmark() && std::env::var_os(VARIABLE).is_none() {
         return build_programs(profile);
     }
     prebuilt("")
