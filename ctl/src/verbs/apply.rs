@@ -1,5 +1,5 @@
 //! `apply`: saves `asterisk.managedDir` as a version now, and waits until the active's Asterisk runs it or refuses it.
-//! On Kubernetes it accepts the configuration that waits for a standby, without a trial.
+//! On Kubernetes it writes an earlier version back, or accepts the configuration that waits for a standby, without a trial.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use pbx_crds::report::{Problem, Report, ReportedRole};
 use serde_json::{Value, json};
 
 use super::history::reached;
+use super::versions::rollback;
 use crate::Outcome;
 use crate::action::Done;
 use crate::cluster::Cluster;
@@ -29,9 +30,9 @@ pub struct Arguments {
     /// The active reloads at once, as a plain Asterisk would: errors are told, and refuse nothing. For a GUI, or while no standby runs
     #[arg(long)]
     no_trial: bool,
-    /// First put the files of this version back into the folder
-    #[arg(long = "version", value_name = "NUMBER", id = "earlier")]
-    version: Option<u64>,
+    /// First put back the files of this version, as the verb versions lists it
+    #[arg(long = "version", value_name = "VERSION", id = "earlier")]
+    version: Option<String>,
     /// How long to wait
     #[arg(long, default_value = "2m")]
     timeout: ShortDuration,
@@ -54,9 +55,12 @@ pub fn managed_server(cluster: &Cluster) -> Result<&Server> {
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let result = match Cluster::one(options, None) {
         Ok(ref cluster @ Cluster::Kubernetes(ref resource))
-            if arguments.no_trial && arguments.version.is_none() =>
+            if arguments.no_trial || arguments.version.is_some() =>
         {
-            return skip_trial(cluster, resource, arguments, options);
+            return match &arguments.version {
+                Some(version) => roll_back(cluster, resource, version, arguments, options),
+                None => skip_trial(cluster, resource, arguments, options),
+            };
         }
         cluster => cluster.and_then(|cluster| apply(&cluster, arguments, options)),
     };
@@ -71,11 +75,18 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
 }
 
 fn apply(cluster: &Cluster, arguments: &Arguments, options: &Options) -> Result<Outcome> {
-    let node = &managed_server(cluster)?.node;
+    let server = match &arguments.version {
+        Some(version) => managed_server(cluster).with_context(|| {
+            format!("get the files by pbxctl versions {version} --to FOLDER, and copy them to every server")
+        }),
+        None => managed_server(cluster),
+    };
+    let node = &server?.node;
     let sidecar = cluster.sidecar(node)?;
+    let number = arguments.version.as_deref().map(str::parse).transpose();
     let mut request = ApplyRequest {
         no_trial: arguments.no_trial,
-        version: arguments.version,
+        version: number.context("--version takes a number that pbxctl versions lists")?,
     };
     let own = sidecar.status()?.report;
     if own.detail == pbx_crds::report::SUSPENDED {
@@ -164,6 +175,66 @@ fn verdict(reports: &[Report], version: &VersionName, no_trial: bool) -> Option<
     })
 }
 
+/// Writes the files of `version` back, and waits until the active runs them.
+fn roll_back(
+    cluster: &Cluster,
+    resource: &Resource,
+    version: &str,
+    arguments: &Arguments,
+    options: &Options,
+) -> Result<Outcome> {
+    let running = || Some(cluster.active().ok()?.report);
+    let first = running().and_then(|it| it.config_hash);
+    let written = rollback::write_back(cluster, resource, version, options)?;
+    for sentence in &written.skipped {
+        terminal::warn(sentence);
+    }
+    for pod in cluster.nodes() {
+        hasten(resource, &pod);
+    }
+    let is_running = first.as_deref() == Some(version);
+    if arguments.no_trial && !is_running {
+        return skip_trial(cluster, resource, arguments, options);
+    }
+    let (began, spinner) = (Instant::now(), terminal::spinner("waiting for the active"));
+    loop {
+        let report = running();
+        // With files that have stayed, the hash is not that of the version.
+        let is_done = |report: &&Report| {
+            report.config_hash.as_deref() == Some(version)
+                || !written.skipped.is_empty()
+                    && (report.config_hash != first || !written.has_changed)
+        };
+        if let Some(Report { node, .. }) = report.as_ref().filter(is_done) {
+            spinner.finish_and_clear();
+            let (rest, outcome) = if written.skipped.is_empty() {
+                ("", Outcome::Done)
+            } else {
+                (", except for the files that have stayed", Outcome::Problem)
+            };
+            Done::print(
+                options,
+                format!("Version {version} is in effect on {node}{rest}."),
+            )?;
+            return Ok(outcome);
+        }
+        if began.elapsed() > arguments.timeout.get() {
+            let why = report.and_then(|it| it.problem).map(|it| it.message);
+            let why = why.as_deref().unwrap_or("see kubectl pbx status");
+            bail!("the files of version {version} are written, and not in effect yet: {why}");
+        }
+        sleep(POD_POLL_INTERVAL);
+    }
+}
+
+/// Kubelet brings a changed pod its files at once, and otherwise within a minute. So a missing right only costs time.
+fn hasten(resource: &Resource, pod: &str) {
+    let annotation = format!("pbxha.dev/files-changed={}", jiff::Timestamp::now());
+    let _ = resource
+        .kubectl
+        .run(&["annotate", "pod", pod, "--overwrite", &annotation]);
+}
+
 /// Waits until the active names the configuration that waits, accepts that one, and waits for its reload.
 fn skip_trial(
     cluster: &Cluster,
@@ -175,14 +246,7 @@ fn skip_trial(
         "spec.asterisk.config has neither configMap nor secrets: add the file pbx-ha-accept yourself, as the problem ConfigWaiting says",
     )?;
     let first = cluster.active()?.report;
-    // Kubelet brings a changed pod its files at once, and otherwise within a minute. So a missing right only costs time.
-    let hasten = |pod: &str| {
-        let annotation = format!("pbxha.dev/files-changed={}", jiff::Timestamp::now());
-        let _ = resource
-            .kubectl
-            .run(&["annotate", "pod", pod, "--overwrite", &annotation]);
-    };
-    hasten(&first.node);
+    hasten(resource, &first.node);
     let (began, spinner) = (Instant::now(), terminal::spinner("waiting for the active"));
     let mut accepted = None;
     while began.elapsed() <= arguments.timeout.get() {
@@ -200,7 +264,7 @@ fn skip_trial(
                 resource.kubectl.patch(kind, name, &json!({field: {ACCEPT_FILE: text}})).with_context(|| {
                     format!("cannot change the {kind} {name}: add a file {ACCEPT_FILE} with the text `{text}` to your files in another way")
                 })?;
-                hasten(node);
+                hasten(resource, node);
                 accepted = Some(hash.to_owned());
             }
             Step::Done(hash) => {

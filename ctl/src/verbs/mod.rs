@@ -24,7 +24,6 @@ mod status;
 mod switchover;
 mod trash;
 mod ui;
-#[cfg(target_os = "linux")]
 mod versions;
 mod why;
 
@@ -56,10 +55,9 @@ pub enum Verb {
     Ui(ui::Arguments),
     /// Open Asterisk's console on the active, or run one command there
     Console(console::Arguments),
-    /// On the active server: put the changed files of Asterisk into effect now, and wait for that. On Kubernetes, with --no-trial: apply a change that waits for a standby
+    /// On the active server: put the changed files of Asterisk into effect now, and wait for that. On Kubernetes: go back to earlier files (--version), or apply a change that waits for a standby (--no-trial)
     Apply(apply::Arguments),
-    /// On a server: list the last versions of Asterisk's files, or show what one has changed
-    #[cfg(target_os = "linux")]
+    /// List the last versions of Asterisk's files, or show what one has changed
     Versions(versions::Arguments),
     /// Hand the role to a standby, and wait for that
     Switchover(switchover::Arguments),
@@ -107,7 +105,6 @@ impl Verb {
             Self::Ui(arguments) => ui::run(&arguments, options),
             Self::Console(arguments) => console::run(&arguments, options),
             Self::Apply(arguments) => apply::run(&arguments, options),
-            #[cfg(target_os = "linux")]
             Self::Versions(arguments) => versions::run(&arguments, options),
             Self::Switchover(arguments) => switchover::run(&arguments, options),
             Self::Drill(arguments) => drill::run(&arguments, options),

@@ -3,6 +3,8 @@
 mod redact;
 mod secrets;
 
+pub(super) use self::redact::has_secret;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 

@@ -179,6 +179,16 @@ impl Redactor {
     }
 }
 
+/// Whether this file of Asterisk may hold a password, a PIN or a key.
+pub fn has_secret(file: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(file) else {
+        return true;
+    };
+    let mut redactor = Redactor::new();
+    redactor.learn_file(file);
+    text.contains("PRIVATE KEY") || redactor.text(text) != text
+}
+
 fn without(text: &str, secret: &str) -> String {
     let (mut masked, mut taken) = (String::new(), 0);
     for (start, _) in text.match_indices(secret) {

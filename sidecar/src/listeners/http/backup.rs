@@ -164,17 +164,20 @@ pub async fn configuration(
     headers: HeaderMap,
     Path(hash): Path<String>,
 ) -> Response {
-    let found = authorize_encrypted(&shared, &headers, from, over_tls).and_then(|()| {
-        let mut revisions = shared.backups.revisions.list().into_iter();
+    let found = async {
+        authorize_encrypted(&shared, &headers, from, over_tls)?;
         let message = "this node keeps no such configuration: see /v1/configurations here and on the other nodes";
-        revisions.find(|revision| revision.hash == hash).ok_or_else(|| refused(StatusCode::NOT_FOUND, "NoSuchConfiguration", message))
-    });
-    match found {
-        Ok(revision) => {
+        let missing = || refused(StatusCode::NOT_FOUND, "NoSuchConfiguration", message);
+        let mut revisions = shared.backups.revisions.list().into_iter();
+        let revision = revisions.find(|it| it.hash == hash).ok_or_else(missing)?;
+        revision.archive().await.ok_or_else(missing)
+    };
+    match found.await {
+        Ok(archive) => {
             tracing::info!(%from, hash, "audit: a configuration by HTTP");
             (
                 [(header::CONTENT_TYPE, "application/gzip")],
-                Bytes::from_owner(revision.sources),
+                Bytes::from_owner(archive),
             )
                 .into_response()
         }

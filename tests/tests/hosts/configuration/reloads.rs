@@ -7,6 +7,7 @@ use pbx_crds::report::Problem;
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::certificate;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::pbxctl;
 use pbx_tests::maintenance::config_sets::{boot_with, files_of};
 use pbx_tests::maintenance::{
     DIALPLAN, begin_calls, end_calls, reload, settings, wait_files, wait_for_other, write_dialplan,
@@ -44,6 +45,21 @@ fn new_dialplan_is_tried_on_a_standby_and_reloaded_without_dropping_calls() {
         output_of(hosts.host(active).command("sh").args(["-c", &fetch])).unwrap(),
         DIALPLAN
     );
+
+    let run = |words: &[&str]| pbxctl(&hosts, active, words).unwrap();
+    let [new, old] = [0, 1].map(|at| listed[at]["hash"].as_str().unwrap());
+    run(&["versions"]).assert(0, &[old, new, "extensions.conf"]);
+    run(&["versions", new]).assert(0, &[&format!("--- {old}/extensions.conf"), "first"]);
+    run(&["apply", "--version", old]).assert(1, &[&format!("versions {old} --to FOLDER")]);
+    let scratch = tempfile::tempdir().unwrap();
+    let folder = scratch.path().join("old");
+    let fetch = ["versions", old, "--to", folder.to_str().unwrap()];
+    run(&fetch).assert(0, &[]);
+    assert_eq!(
+        std::fs::read_to_string(folder.join("extensions.conf")).unwrap(),
+        DIALPLAN
+    );
+    run(&fetch).assert(1, &["name a new folder"]);
 }
 
 /// A dialplan that is slow to load.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, TOKEN};
-use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::manual::commands_of;
 use pbx_tests::packages;
@@ -31,13 +30,10 @@ fn the_curl_commands_of_the_manual_work() {
     let mut transaction = 0;
     for line in commands_of("curl").unwrap() {
         let standby = (active + 1) % 3;
-        let mut line = line
+        let line = line
             .replace("office-2026-12-01T08-00-00Z", "*")
             .replace("actions/7", &format!("actions/{transaction}"))
             .replace("office-1", &format!("pbx-{standby}"));
-        if line.contains("HASH") {
-            line = line.replace("HASH", &configuration_hash(&hosts, active));
-        }
         let mut shell = hosts.host(active).command("bash");
         let answer = output_of(
             shell
@@ -55,16 +51,4 @@ fn the_curl_commands_of_the_manual_work() {
             assert_eq!(active, standby);
         }
     }
-}
-
-fn configuration_hash(hosts: &BareHosts, index: usize) -> String {
-    let mut hash = None;
-    wait_until("a configuration to be listed", WAIT_TIMEOUT, || {
-        let listed = hosts.http_get(index, "/v1/configurations")?;
-        let mut words = listed.split('"').skip_while(|word| *word != "hash");
-        hash = words.nth(2).map(str::to_owned);
-        Ok(hash.is_some())
-    })
-    .unwrap();
-    hash.unwrap()
 }

@@ -52,7 +52,55 @@ fn the_plugin_finds_token_and_active_by_itself() {
 }
 
 mod extended {
+    use pbx_tests::maintenance::kubernetes::write_files;
+    use pbx_tests::test_cluster::CONFIG_MAP;
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn an_earlier_version_is_listed_compared_and_put_back() {
+        let office = TestCluster::attach().unwrap();
+        let run = |words: &[&str]| {
+            let words = [&["--pbx", NAME], words].concat();
+            kubectl_pbx(&office.cluster, NAMESPACE, &words).unwrap()
+        };
+        let files = || {
+            let get = [
+                "get",
+                "configmap",
+                CONFIG_MAP,
+                "-n",
+                NAMESPACE,
+                "-o=jsonpath={.data}",
+            ];
+            office.cluster.kubectl(&get).unwrap()
+        };
+        let (old, before) = (
+            office.wait_healthy().unwrap().status.config_hash.unwrap(),
+            files(),
+        );
+        let changed = json!({"extensions.conf": "[default]\nexten => 1,1,NoOp(second)\n", "further.conf": "[a]\n"});
+        write_files(&office, &changed).unwrap();
+        let mut new = String::new();
+        wait_until("the second version", 4 * TIMEOUT, || {
+            let listed = run(&["versions", "-o", "json"]).json()?;
+            let newest = listed["items"]
+                .as_array()
+                .and_then(|it| it.last()?["hash"].as_str());
+            newest.unwrap_or(&old).clone_into(&mut new);
+            Ok(new != old && office.watcher.view().status.config_hash.as_ref() == Some(&new))
+        })
+        .unwrap();
+        run(&["versions"]).assert(0, &[&old, "extensions.conf; further.conf"]);
+        run(&["versions", &new]).assert(0, &["+exten => 1,1,NoOp(second)"]);
+
+        write_files(&office, &json!({"pjsip.conf": "[udp\n"})).unwrap();
+        run(&["apply", "--version", &old]).assert(1, &["content of pjsip.conf, so it is lost"]);
+        run(&["apply", "--version", &old, "--yes"]).assert(0, &[&format!("{old} is in effect")]);
+        assert_eq!(files(), before);
+        office.wait_healthy().unwrap();
+    }
 
     #[test]
     fn the_key_is_rotated_without_a_move() {

@@ -118,7 +118,7 @@ pub use shared_tables::SharedTables;
 pub(crate) use shared_tables::{reading_options_file, serving_file};
 pub use snapshot::{Snapshot, activate, summarize};
 pub(crate) use snapshot::{config_dir_of, is_linked_to_standby};
-pub use source_archive::build_with_sources;
+pub use source_archive::{KeptFiles, build_with_sources};
 pub use sources::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};
 pub use takeover::{Takeover, take_over};
 use template::Template;

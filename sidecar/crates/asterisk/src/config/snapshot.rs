@@ -41,6 +41,7 @@ use super::invalid_files::InvalidFile;
 use super::log_channel::LogChannel;
 use super::overwritten::Checksums;
 use super::ports::rtp_ports;
+use super::source_archive::KeptFiles;
 use super::sources::Files;
 use super::template::{self, Template};
 use super::transports::Transport;
@@ -97,8 +98,8 @@ pub struct Snapshot {
     pub is_accepted: bool,
     /// The owner wants each node to reload it at once.
     pub skips_trial: bool,
-    /// The user's files as a tar.gz; none for a snapshot received from a peer.
-    pub sources: Option<Arc<[u8]>>,
+    /// The user's files; none for a snapshot received from a peer.
+    pub sources: Option<KeptFiles>,
     /// The mailboxes' PINs, if Asterisk saves changed ones in the spool.
     pub configured_pins: Option<Arc<ConfiguredPins>>,
     /// Where voicemail messages are kept.

@@ -2,6 +2,8 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -13,8 +15,38 @@ use super::{BuildInputs, ConfigError, Snapshot, build, user_files};
 /// The packed files stay in memory.
 const MAX_BYTES: usize = 1 << 20;
 
+/// Where a node keeps the files that a snapshot was built from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeptFiles {
+    /// In this version of `asterisk.managedDir`.
+    Version(PathBuf),
+    /// In memory, since they come from Secrets or from folders that their owner changes.
+    Packed(Arc<[u8]>),
+}
+
+impl KeptFiles {
+    /// The files as a tar.gz; `None` once the server has removed their version. Blocks.
+    pub fn archive(&self) -> Option<Arc<[u8]>> {
+        match self {
+            Self::Packed(packed) => Some(Arc::clone(packed)),
+            Self::Version(folder) => {
+                let files = user_files(std::slice::from_ref(folder)).ok()?;
+                archive(&files).ok().map(Into::into)
+            }
+        }
+    }
+}
+
 /// Builds a snapshot that carries the files it was built from, unless they changed meanwhile or are too large.
 pub fn build_with_sources(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
+    if let (Some(_), [folder]) = (&inputs.managed, &inputs.user_dirs[..])
+        && folder.join(pbx_crds::managed_dir::MANIFEST).exists()
+    {
+        return Ok(Snapshot {
+            sources: Some(KeptFiles::Version(folder.clone())),
+            ..build(inputs)?
+        });
+    }
     let (hasher, read) = (RandomState::new(), || user_files(&inputs.user_dirs).ok());
     let before = hasher.hash_one(read());
     let mut snapshot = build(inputs)?;
@@ -23,7 +55,7 @@ pub fn build_with_sources(inputs: &BuildInputs) -> Result<Snapshot, ConfigError>
         let packed = files.and_then(|files| archive(&files).ok());
         snapshot.sources = packed
             .filter(|packed| packed.len() <= MAX_BYTES)
-            .map(Into::into);
+            .map(|packed| KeptFiles::Packed(packed.into()));
     }
     Ok(snapshot)
 }

@@ -1,9 +1,9 @@
-//! The last configurations with which this node's Asterisk ran well. They hold passwords, so they stay in memory.
+//! The last configurations with which this node's Asterisk ran well.
 
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use pbx_asterisk::config::Snapshot;
+use pbx_asterisk::config::{KeptFiles, Snapshot};
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use serde::Serialize;
 use tokio::sync::watch;
@@ -16,9 +16,15 @@ pub struct Revision {
     pub hash: String,
     /// When this node began to run with it.
     since: Timestamp,
-    /// The user's files as a tar.gz.
     #[serde(skip)]
-    pub sources: Arc<[u8]>,
+    sources: KeptFiles,
+}
+
+impl Revision {
+    /// The user's files as a tar.gz, unless they are gone.
+    pub async fn archive(self) -> Option<Arc<[u8]>> {
+        super::on_disk_thread("revision", move || self.sources.archive()).await?
+    }
 }
 
 /// The revisions, the newest first. Cheap to clone.
@@ -48,7 +54,7 @@ impl Revisions {
                         Revision {
                             hash: hash.clone(),
                             since: Timestamp::now(),
-                            sources: Arc::clone(sources),
+                            sources: sources.clone(),
                         },
                     );
                     list.truncate(MAX_REVISIONS);

@@ -1,0 +1,203 @@
+//! `versions [VERSION]`: the earlier versions of Asterisk's files, and the changes or the files of one. A server with `asterisk.managedDir` has them
+//! on its disk ([`on_disk`]); other nodes are asked ([`of_nodes`]). [`rollback`] writes one back on Kubernetes.
+
+mod of_nodes;
+mod on_disk;
+pub mod rollback;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::action::Done;
+use crate::cluster::Cluster;
+use crate::options::{Options, Program};
+use crate::{Outcome, terminal};
+
+const MAX_NAMES_SHOWN: usize = 3;
+
+/// Contents by their paths below /etc/asterisk.
+type Files = BTreeMap<String, Vec<u8>>;
+
+#[derive(Args)]
+#[command(after_help = "To go back to one: apply --version VERSION")]
+pub struct Arguments {
+    /// Show how this version differs from the one before. That may print passwords
+    version: Option<String>,
+    /// Write the version's files into this new folder instead
+    #[arg(long, value_name = "FOLDER", requires = "version")]
+    to: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Version {
+    #[serde(flatten)]
+    name: Name,
+    node: String,
+    saved_at: Timestamp,
+    /// The files that differ from the version before.
+    changed: Vec<String>,
+    #[serde(skip)]
+    content: Content,
+}
+
+/// The servers count the versions of `asterisk.managedDir`. Other nodes share only the hash that the status shows.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+enum Name {
+    Number(u64),
+    Hash(String),
+}
+
+enum Content {
+    /// A folder, and the paths of the files in it.
+    Folder(PathBuf, Vec<String>),
+    Fetched(Files),
+}
+
+impl Name {
+    /// A number stays one in JSON.
+    fn value(&self) -> serde_json::Value {
+        match self {
+            Self::Number(number) => (*number).into(),
+            Self::Hash(hash) => hash.as_str().into(),
+        }
+    }
+
+    fn text(&self) -> String {
+        self.value().to_string().replace('"', "")
+    }
+}
+
+impl Version {
+    fn files(&self) -> Result<Files> {
+        match &self.content {
+            Content::Folder(folder, names) => on_disk::read(folder, names),
+            Content::Fetched(files) => Ok(files.clone()),
+        }
+    }
+
+    fn row(&self) -> Vec<String> {
+        let shown = self.changed.iter().take(MAX_NAMES_SHOWN).cloned();
+        let more = self.changed.len().saturating_sub(MAX_NAMES_SHOWN);
+        let names: Vec<_> = shown
+            .chain((more > 0).then(|| format!("and {more} more")))
+            .collect();
+        vec![
+            self.name.text(),
+            terminal::local_time(self.saved_at),
+            self.node.clone(),
+            terminal::plain(&names.join("; ")),
+        ]
+    }
+
+    /// Writes the files into a new folder that only this user can read.
+    fn write_to(&self, folder: &Path) -> Result<()> {
+        let files = self.files()?;
+        let mut builder = fs::DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder.create(folder).with_context(|| {
+            format!(
+                "cannot create {}: name a new folder in one that exists",
+                folder.display()
+            )
+        })?;
+        for (name, bytes) in files {
+            let mut parts = Path::new(&name).components();
+            let is_inside = parts.all(|part| matches!(part, Component::Normal(_)));
+            ensure!(
+                is_inside,
+                "the version names {name:?}, which is outside its folder"
+            );
+            let path = folder.join(name);
+            fs::create_dir_all(path.parent().unwrap_or(folder))
+                .and_then(|()| fs::write(&path, bytes))
+                .with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        Ok(())
+    }
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let versions = list(&Cluster::one(options, None)?)?;
+    let Some(name) = &arguments.version else {
+        let rows: Vec<_> = versions.iter().map(Version::row).collect();
+        options.print(&serde_json::json!({"items": versions}), || {
+            terminal::table(&["VERSION", "SAVED", "ON", "CHANGED"], &rows)
+        })?;
+        return Ok(Outcome::Done);
+    };
+    let at = position(&versions, name)?;
+    if let Some(folder) = &arguments.to {
+        versions[at].write_to(folder)?;
+        let message = format!(
+            "The files of version {name} are in {}, with their passwords.",
+            folder.display()
+        );
+        Done::print(options, message)?;
+        return Ok(Outcome::Done);
+    }
+    let before = versions[..at].last().with_context(|| {
+        format!("version {name} is the oldest that is kept: add --to FOLDER to get its files")
+    })?;
+    let diff = diff(before, &versions[at])?;
+    options.print(
+        &serde_json::json!({"from": before.name.value(), "to": versions[at].name.value(), "diff": diff}),
+        || terminal::plain(&diff),
+    )?;
+    Ok(Outcome::Done)
+}
+
+/// The oldest first.
+fn list(cluster: &Cluster) -> Result<Vec<Version>> {
+    match cluster {
+        Cluster::Servers(server) if server.config.asterisk.managed_dir.is_some() => {
+            on_disk::list(&server.config.asterisk.versions_folder())
+        }
+        _ => of_nodes::list(cluster),
+    }
+}
+
+fn position(versions: &[Version], name: &str) -> Result<usize> {
+    let at = versions.iter().position(|it| it.name.text() == name);
+    at.with_context(|| {
+        let program = Program::running().name();
+        format!("version {name} is not kept: see {program} versions")
+    })
+}
+
+fn diff(old: &Version, new: &Version) -> Result<String> {
+    let scratch = tempfile::tempdir().context("cannot create a temporary folder: set TMPDIR")?;
+    let names = [old, new].map(|it| it.name.text());
+    old.write_to(&scratch.path().join(&names[0]))?;
+    new.write_to(&scratch.path().join(&names[1]))?;
+    let output = Command::new("diff")
+        .args(["--unified", "--recursive", "--new-file", "--"])
+        .args(names)
+        .current_dir(&scratch)
+        .output()
+        .context("cannot run diff: install diffutils")?;
+    ensure!(
+        matches!(output.status.code(), Some(0 | 1)),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The paths at which the two differ.
+fn changes(old: &Files, new: &Files) -> Vec<String> {
+    let removed = old.keys().filter(|it| !new.contains_key(*it));
+    let written = new.keys().filter(|it| old.get(*it) != new.get(*it));
+    let mut names: Vec<_> = removed.chain(written).cloned().collect();
+    names.sort();
+    names
+}
