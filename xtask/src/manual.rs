@@ -7,9 +7,9 @@ use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use pbx_tests::progress::{Step, output_of};
+use pbx_tests::progress::output_of;
 use pbx_tests::test_cluster::repository;
-use pbx_tests::tools::{cached, cargo, from_conda_forge, is_installed, log_path};
+use pbx_tests::tools::rust_program;
 
 use crate::citations::links;
 
@@ -61,7 +61,7 @@ pub(crate) fn build(site: &Path) -> Result<()> {
     }
     fs::write(sources.join("SUMMARY.md"), summary(&pages)).context("write SUMMARY.md")?;
     fs::write(book.path().join("book.toml"), SETTINGS).context("write book.toml")?;
-    let mut mdbook = Command::new(program()?);
+    let mut mdbook = Command::new(rust_program("mdbook", VERSION)?);
     mdbook.arg("build").arg(book.path()).arg("--dest-dir");
     output_of(mdbook.arg(std::path::absolute(site)?)).map(drop)
 }
@@ -110,24 +110,6 @@ fn summary(pages: &BTreeMap<PathBuf, String>) -> String {
         }
     }
     text
-}
-
-/// conda-forge's build where there is `micromamba`, otherwise compiled.
-fn program() -> Result<PathBuf> {
-    let name = format!("mdbook-{VERSION}");
-    if is_installed("micromamba") {
-        return Ok(from_conda_forge(&name, &[&format!("mdbook={VERSION}")])?.join("mdbook"));
-    }
-    let prefix = cached(&name, |scratch| {
-        let step = Step::begin("mdBook: compiling, once", "3 minutes");
-        let (mut install, prefix) = (cargo(), scratch.join("prefix"));
-        install.args(["install", "--locked", "--debug"]);
-        install.args([&format!("mdbook@{VERSION}"), "--root"]);
-        step.run(install.arg(&prefix), &log_path("mdbook")?)?;
-        step.done();
-        Ok(prefix)
-    })?;
-    Ok(prefix.join("bin/mdbook"))
 }
 
 #[cfg(test)]

@@ -64,6 +64,24 @@ pub fn from_conda_forge(name: &str, packages: &[&str]) -> Result<PathBuf> {
     Ok(prefix.join("bin"))
 }
 
+/// The program of a crate that has its name: conda-forge's build where there is `micromamba`, and otherwise compiled once.
+pub fn rust_program(name: &str, version: &str) -> Result<PathBuf> {
+    let entry = format!("{name}-{version}");
+    if is_installed("micromamba") {
+        return Ok(from_conda_forge(&entry, &[&format!("{name}={version}")])?.join(name));
+    }
+    let prefix = cached(&entry, |scratch| {
+        let step = Step::begin(format!("{name}: compiling, once"), "3 to 10 minutes");
+        let (mut install, prefix) = (cargo(), scratch.join("prefix"));
+        install.args(["install", "--locked", "--debug"]);
+        install.args([&format!("{name}@{version}"), "--root"]);
+        step.run(install.arg(&prefix), &log_path(name)?)?;
+        step.done();
+        Ok(prefix)
+    })?;
+    Ok(prefix.join("bin").join(name))
+}
+
 /// Installs the packages of conda-forge that are added as arguments into the new folder `prefix`.
 pub fn conda_create(prefix: &Path) -> Command {
     let mut create = Command::new("micromamba");

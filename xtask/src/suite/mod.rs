@@ -27,8 +27,6 @@ mod topics;
 
 /// Every call of cargo selects these: any other selection has other features, and compiles everything again.
 pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--features", "pbx-tests/e2e"];
-/// The approximate disk space needed for test binaries, images, Kubernetes and its containers. With less, whichever step runs last fails.
-const WANTED_FREE_BYTES: u64 = 12 << 30;
 /// Tests on hosts mostly wait. More at a time would delay heartbeats while their Asterisks start.
 const HOST_TESTS_PER_PROCESSOR: usize = 2;
 
@@ -162,7 +160,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     if tally == Tally::default() {
         tally.require::<()>("Selecting", Err(anyhow::anyhow!("no test matches")));
     }
-    warn_of_little_space();
     let minutes = began.elapsed().as_secs_f64() / 60.0;
     println!("{minutes:.1} minutes; the logs are in {}", logs.display());
     Ok(tally.close())
@@ -384,20 +381,4 @@ fn log_folder() -> Result<PathBuf> {
     let folder = repository().join(format!("target/test-logs/{now}"));
     fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
     folder.canonicalize().context("find the folder of the logs")
-}
-
-fn warn_of_little_space() {
-    let folder = repository();
-    let Ok(found) = rustix::fs::statvfs(&folder) else {
-        return;
-    };
-    let free = found.f_bavail.saturating_mul(found.f_frsize);
-    if free < WANTED_FREE_BYTES {
-        eprintln!(
-            "Only {} GiB are free in {}, and all tests need about {}: make room, or expect what comes last to fail.",
-            free >> 30,
-            folder.display(),
-            WANTED_FREE_BYTES >> 30
-        );
-    }
 }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use pbx_tests::progress::{Step, output_of};
-use pbx_tests::tools::{cached, cargo, conda_create, is_installed, log_path};
+use pbx_tests::tools::{cargo, rust_program};
 
 use super::WORKSPACE;
 use super::tally::Tally;
@@ -40,7 +40,7 @@ pub(super) struct Selection {
 impl Nextest {
     /// Compiles all tests. Later edits do not reach them: cargo is not called again.
     pub(super) fn compile(logs: &Path) -> Result<Self> {
-        let program = install()?.join("bin/cargo-nextest");
+        let program = rust_program("cargo-nextest", VERSION)?;
         let step = Step::begin("Tests: compiling", "seconds to 8 minutes");
         let build = ["test", "--no-run"];
         step.run(cargo().args(build).args(WORKSPACE), &logs.join("build.log"))?;
@@ -128,27 +128,6 @@ fn like_cargo(program: &Path) -> Command {
     command.current_dir(pbx_tests::test_cluster::repository());
     command.arg("nextest");
     command
-}
-
-/// The prefix that cargo-nextest is installed in: conda-forge's build where there is `micromamba`, otherwise compiled.
-fn install() -> Result<PathBuf> {
-    cached(&format!("cargo-nextest-{VERSION}"), |scratch| {
-        let step = Step::begin("cargo-nextest: installing, once", "10 s, or 10 minutes");
-        let prefix = scratch.join("prefix");
-        let mut install;
-        if is_installed("micromamba") {
-            install = conda_create(&prefix);
-            install.arg(format!("cargo-nextest={VERSION}"));
-        } else {
-            install = cargo();
-            install.args(["install", "--locked", "--debug"]);
-            install.args([&format!("cargo-nextest@{VERSION}"), "--root"]);
-            install.arg(&prefix);
-        }
-        step.run(&mut install, &log_path("cargo-nextest")?)?;
-        step.done();
-        Ok(prefix)
-    })
 }
 
 /// How many tests passed, and the names of the others, which follow the summary.
