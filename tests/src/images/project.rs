@@ -142,7 +142,7 @@ pub fn build_dynamic_programs() -> Result<PathBuf> {
 fn build_dynamic(programs: &[&str]) -> Result<PathBuf> {
     let step = Step::begin(
         "The programs: compiling (dev)",
-        "3 minutes, seconds when little changed",
+        "3 to 7 minutes, seconds when little changed",
     );
     // With an example, Cargo reuses the dependencies that it compiled for `cargo xtask` and the tests.
     let mut build = cargo();
