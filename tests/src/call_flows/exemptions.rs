@@ -422,13 +422,13 @@ pub(super) fn drop_h_of_fetcher(flow: &Flow, control: &mut Vec<String>) {
 /// An attended transfer into a conference gives the transferee the variables and the record of the transferer's channel. Without the kill a Local
 /// channel may get them, and the order of the members decides who has a record. So the parties of the records are not compared.
 pub(super) fn is_handed_to_conference(flow: &Flow) -> bool {
-    flow.steps().any(consults_conference)
+    flow.steps().copied().any(consults_conference)
 }
 
 /// There, and after any transfer in a call with Local channels, handlers and `h` may read the variables of another channel of the call. Only their names are compared.
 pub(super) fn has_mixed_variables(flow: &Flow, control: &str, killed: &str) -> bool {
     let mixes = |call: &CallSteps| {
-        call.steps().any(consults_conference) || is_transferred_with_local_channels(call)
+        call.steps().copied().any(consults_conference) || is_transferred_with_local_channels(call)
     };
     control.split(' ').next() == killed.split(' ').next()
         && is_of_call(flow, &[control, killed].map(first_number), mixes)
@@ -537,7 +537,7 @@ fn has_transfer<'a>(mut steps: impl Iterator<Item = &'a Step>) -> bool {
     steps.any(|it| matches!(it, Step::BlindTransfer(..)) || is_attended_transfer(*it))
 }
 
-fn consults_conference(step: &Step) -> bool {
+fn consults_conference(step: Step) -> bool {
     matches!(step, Step::Consult(_, Target::Conference(..)))
 }
 
