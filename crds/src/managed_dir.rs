@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 pub const CONFIG_PENDING: &str = "ConfigPending";
 /// Where a server keeps the last versions of the folder.
 pub const VERSIONS: &str = "/var/lib/asterisk/pbx-ha-versions";
+/// The link beside them to the last version with which the node was ready.
+pub const LAST_GOOD_VERSION: &str = "last-good";
 /// The file in each version's folder that describes it.
 pub const MANIFEST: &str = "..version.json";
 

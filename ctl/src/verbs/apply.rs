@@ -1,5 +1,5 @@
 //! `apply`: saves `asterisk.managedDir` as a version now, and waits until the active's Asterisk runs it or refuses it.
-//! On Kubernetes it writes an earlier version back, or accepts the configuration that waits for a standby, without a trial.
+//! On Kubernetes it has the pods fetch their files, writes an earlier version back, or accepts the configuration that waits for a standby, without a trial.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -23,6 +23,8 @@ use crate::terminal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POD_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a move that a change needs is waited for. It may wait for calls to end.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
 const ACCEPT_FILE: &str = "pbx-ha-accept";
 
 #[derive(Args)]
@@ -46,20 +48,17 @@ pub fn managed_server(cluster: &Cluster) -> Result<&Server> {
             "{} has no asterisk.managedDir: run this on the active server, or see editing.md of the manual",
             server.path.display()
         ),
-        Cluster::Kubernetes(_) => bail!(
-            "this is for servers without Kubernetes: a changed ConfigMap is applied by itself"
-        ),
+        Cluster::Kubernetes(_) => bail!("this is for servers without Kubernetes"),
     }
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let result = match Cluster::one(options, None) {
-        Ok(ref cluster @ Cluster::Kubernetes(ref resource))
-            if arguments.no_trial || arguments.version.is_some() =>
-        {
+        Ok(ref cluster @ Cluster::Kubernetes(ref resource)) => {
             return match &arguments.version {
                 Some(version) => roll_back(cluster, resource, version, arguments, options),
-                None => skip_trial(cluster, resource, arguments, options),
+                None if arguments.no_trial => skip_trial(cluster, resource, arguments, options),
+                None => fetch_files(cluster, resource, options),
             };
         }
         cluster => cluster.and_then(|cluster| apply(&cluster, arguments, options)),
@@ -125,7 +124,12 @@ fn apply(cluster: &Cluster, arguments: &Arguments, options: &Options) -> Result<
                 .map(|it| it.report.clone())
                 .collect()
         };
-        if let Some((outcome, message)) = verdict(&reports, &version, request.no_trial) {
+        let found = verdict(&reports, &version, request.no_trial);
+        let is_moving = !request.no_trial && reports.iter().any(needs_restart);
+        let may_wait = began.elapsed() < MOVE_TIMEOUT.min(arguments.timeout.get());
+        let is_final =
+            |(outcome, _): &(Outcome, _)| *outcome != Outcome::Done || !is_moving || !may_wait;
+        if let Some((outcome, message)) = found.filter(is_final) {
             spinner.finish_and_clear();
             let lines = [
                 vec![format!("Version {} {message}", version.number)],
@@ -147,6 +151,11 @@ fn apply(cluster: &Cluster, arguments: &Arguments, options: &Options) -> Result<
         }
         sleep(POLL_INTERVAL);
     }
+}
+
+fn needs_restart(report: &Report) -> bool {
+    let state = report.managed_dir.as_ref().map(|it| it.state);
+    report.role == ReportedRole::Active && state == Some(VersionState::NeedsRestart)
 }
 
 /// The end of a sentence on `version`, once there is something to tell. A later version includes it.
@@ -175,6 +184,18 @@ fn verdict(reports: &[Report], version: &VersionName, no_trial: bool) -> Option<
     })
 }
 
+/// The operator does this for a changed ConfigMap, and does not see a Secret change.
+fn fetch_files(cluster: &Cluster, resource: &Resource, options: &Options) -> Result<Outcome> {
+    for pod in cluster.nodes() {
+        hasten(resource, &pod).with_context(|| {
+            format!("cannot annotate {pod}: its files arrive by themselves within two minutes")
+        })?;
+    }
+    let message = "The pods fetch their files now. The event ConfigApplied tells when a change is in effect, and kubectl pbx status why it is not.";
+    Done::print(options, message.to_owned())?;
+    Ok(Outcome::Done)
+}
+
 /// Writes the files of `version` back, and waits until the active runs them.
 fn roll_back(
     cluster: &Cluster,
@@ -190,7 +211,7 @@ fn roll_back(
         terminal::warn(sentence);
     }
     for pod in cluster.nodes() {
-        hasten(resource, &pod);
+        let _ = hasten(resource, &pod);
     }
     let is_running = first.as_deref() == Some(version);
     if arguments.no_trial && !is_running {
@@ -228,11 +249,11 @@ fn roll_back(
 }
 
 /// Kubelet brings a changed pod its files at once, and otherwise within a minute. So a missing right only costs time.
-fn hasten(resource: &Resource, pod: &str) {
+fn hasten(resource: &Resource, pod: &str) -> Result<String> {
     let annotation = format!("pbxha.dev/files-changed={}", jiff::Timestamp::now());
-    let _ = resource
+    resource
         .kubectl
-        .run(&["annotate", "pod", pod, "--overwrite", &annotation]);
+        .run(&["annotate", "pod", pod, "--overwrite", &annotation])
 }
 
 /// Waits until the active names the configuration that waits, accepts that one, and waits for its reload.
@@ -246,7 +267,7 @@ fn skip_trial(
         "spec.asterisk.config has neither configMap nor secrets: add the file pbx-ha-accept yourself, as the problem ConfigWaiting says",
     )?;
     let first = cluster.active()?.report;
-    hasten(resource, &first.node);
+    let _ = hasten(resource, &first.node);
     let (began, spinner) = (Instant::now(), terminal::spinner("waiting for the active"));
     let mut accepted = None;
     while began.elapsed() <= arguments.timeout.get() {
@@ -264,7 +285,7 @@ fn skip_trial(
                 resource.kubectl.patch(kind, name, &json!({field: {ACCEPT_FILE: text}})).with_context(|| {
                     format!("cannot change the {kind} {name}: add a file {ACCEPT_FILE} with the text `{text}` to your files in another way")
                 })?;
-                hasten(resource, node);
+                let _ = hasten(resource, node);
                 accepted = Some(hash.to_owned());
             }
             Step::Done(hash) => {

@@ -13,6 +13,9 @@ use crate::{Outcome, terminal};
 /// Where the sidecar of a pod builds the configuration.
 const POD_CONFIG_DIR: &str = "/run/pbx-ha/config";
 
+/// The exit code of ssh's own errors.
+const SSH_FAILED: i32 = 255;
+
 #[derive(Args)]
 pub struct Arguments {
     /// This node's console [default: the active's]
@@ -66,6 +69,11 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let status = asterisk
         .status()
         .with_context(|| format!("cannot start {}", asterisk.get_program().display()))?;
+    if asterisk.get_program() == "ssh" && status.code() == Some(SSH_FAILED) {
+        terminal::warn(&format!(
+            "ssh to {node} has failed: let root log in there by a key, or run this command on {node}"
+        ));
+    }
     Ok(Outcome::ExitCode(
         status
             .code()

@@ -101,7 +101,7 @@ impl BackupState {
 #[derive(Debug, Error)]
 pub enum Failure {
     #[error(
-        "no destination is set on the node that was asked, usually the active: add the section backups on each server, as backup.md of the manual shows"
+        "no destination is set on the node that was asked, usually the active: add the section backups to the PbxCluster or on each server, as backup.md of the manual shows"
     )]
     NotSet,
     #[error("this node is not active: ask the one that is")]

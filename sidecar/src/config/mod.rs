@@ -230,12 +230,27 @@ fn read(path: &Path) -> Result<(String, SidecarConfig), ConfigError> {
         source,
     })?;
     let (path, parsed) = (path.into(), serde_yaml::from_str(&text));
-    let problems: Vec<_> = false_spaces(&text).collect();
+    let problems: Vec<_> = false_spaces(&text)
+        .chain(repeated_sections(&text))
+        .collect();
     match parsed {
         Err(_) if !problems.is_empty() => Err(ConfigError::Invalid { path, problems }),
         Err(source) => Err(ConfigError::Parse { path, source }),
         Ok(file) => Ok((text, file)),
     }
+}
+
+/// For these the parser names only the first line of the file.
+fn repeated_sections(text: &str) -> impl Iterator<Item = String> {
+    let mut first_lines = std::collections::BTreeMap::new();
+    text.lines().zip(1..).filter_map(move |(line, number)| {
+        let (name, _) = line.split_once(':')?;
+        let is_section = name.starts_with(char::is_alphabetic) && name.chars().all(char::is_alphanumeric);
+        let first = *first_lines.entry(name).or_insert(number);
+        (is_section && first != number).then(|| {
+            format!("line {number}: {name} is on line {first} already: put the fields of both into one section")
+        })
+    })
 }
 
 /// The lines with a character that looks like a space, and is none to YAML.
@@ -713,5 +728,12 @@ failover: {keepalive: 100ms, warntime: 150ms, deadtime: 10ms, preferredNode: z}
         let error =
             serde_yaml::from_str::<SidecarConfig>(&format!("{POD}colour: blue")).unwrap_err();
         assert!(error.to_string().contains("colour"), "{error}");
+    }
+
+    #[test]
+    fn a_section_that_stands_twice_is_named_with_both_lines() {
+        let text = "node: a\nfailover:\n  mode: a\nhealth:\n  mode: a\nfailover: {deadtime: 3s}\n";
+        let found: Vec<_> = repeated_sections(text).collect();
+        assert!(matches!(&found[..], [only] if only.starts_with("line 6: failover is on line 2")));
     }
 }

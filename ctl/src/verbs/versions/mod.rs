@@ -44,6 +44,8 @@ struct Version {
     saved_at: Timestamp,
     /// The files that differ from the version before.
     changed: Vec<String>,
+    /// It is the last with which Asterisk ran well.
+    is_last_good: bool,
     #[serde(skip)]
     content: Content,
 }
@@ -133,6 +135,14 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         options.print(&serde_json::json!({"items": versions}), || {
             terminal::table(&["VERSION", "SAVED", "ON", "CHANGED"], &rows)
         })?;
+        match versions.iter().find(|it| it.is_last_good) {
+            _ if options.is_structured() => {}
+            Some(good) => terminal::note(&format!(
+                "{} is the last version with which Asterisk ran well.",
+                good.name.text()
+            )),
+            None => terminal::note("No Asterisk has run well here yet. A voter keeps no versions."),
+        }
         return Ok(Outcome::Done);
     };
     let at = position(&versions, name)?;

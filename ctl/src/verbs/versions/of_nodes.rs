@@ -56,8 +56,12 @@ pub(super) fn list(cluster: &Cluster) -> Result<Vec<Version>> {
             node: sidecar.node,
             saved_at: since,
             changed: changed.unwrap_or_default(),
+            is_last_good: false,
             content: Content::Fetched(files),
         });
+    }
+    if let Some(newest) = versions.last_mut() {
+        newest.is_last_good = true;
     }
     Ok(versions)
 }

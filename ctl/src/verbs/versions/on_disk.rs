@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use pbx_crds::managed_dir::MANIFEST;
+use pbx_crds::managed_dir::{LAST_GOOD_VERSION, MANIFEST};
 use serde::Deserialize;
 
 use super::{Content, Files, Name, Version};
@@ -45,6 +45,7 @@ pub(super) fn list(root: &Path) -> Result<Vec<Version>> {
     };
     let mut found: Vec<_> = folders.filter_map(|it| read(it.path())).collect();
     found.sort_by_key(|(manifest, _)| manifest.number);
+    let last_good = fs::read_link(root.join(LAST_GOOD_VERSION)).ok();
     let versions = found.into_iter().map(|(mut manifest, folder)| {
         manifest.entries.retain(|_, it| it.digest.is_some());
         Version {
@@ -52,6 +53,7 @@ pub(super) fn list(root: &Path) -> Result<Vec<Version>> {
             node: manifest.node,
             saved_at: manifest.saved_at,
             changed: manifest.changed,
+            is_last_good: folder.file_name() == last_good.as_deref().map(Path::as_os_str),
             content: Content::Folder(folder, manifest.entries.into_keys().collect()),
         }
     });

@@ -142,7 +142,7 @@ pub fn write_back(
         let names = lost.join(", ");
         terminal::confirm(
             options,
-            &format!("No version has the present content of {names}, so it is lost"),
+            &format!("This would overwrite your last edit of {names}, which no version has"),
         )?;
     }
 

@@ -7,6 +7,7 @@ pub mod flights;
 mod story;
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
@@ -29,10 +30,14 @@ use super::logs::source::{Part, Source, Window};
 use super::status::overview::is_without_traffic;
 use crate::cluster::{Cluster, active_of};
 use crate::options::{Options, Program};
+use crate::sidecar::Status;
 use crate::{Outcome, terminal};
 
 /// What a node or Kubernetes noted this close to a move belongs to it.
 const NEAR: SignedDuration = SignedDuration::from_secs(30);
+
+/// A record's time is in whole seconds.
+const SETTLE_TIME: Duration = Duration::from_secs(4);
 
 /// The newest ones; `history` has all.
 const SUSPENSIONS_TOLD: usize = 3;
@@ -55,11 +60,26 @@ pub struct Answer {
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, None)?;
     let spinner = terminal::spinner("asking the nodes");
-    let answer = answer(&cluster, &cluster.statuses(), arguments.epoch);
+    let answer = answer(&cluster, &statuses_after_move(&cluster), arguments.epoch);
     spinner.finish_and_clear();
     let answer = answer?;
     options.print(&answer, || answer.text())?;
     Ok(Outcome::Done)
+}
+
+/// Right after a move its calls are not counted yet, and the former active has not told how its Asterisk ended.
+fn statuses_after_move(cluster: &Cluster) -> Vec<(String, Result<Status>)> {
+    let statuses = cluster.statuses();
+    let ledger = history::ledger(cluster, &statuses).ok();
+    let last = ledger.and_then(|mut it| it.entries.pop_last());
+    let age = last.map(|(_, record)| Timestamp::now().duration_since(record.time.0));
+    match age.and_then(|it| SETTLE_TIME.checked_sub(it.unsigned_abs())) {
+        Some(rest) => {
+            std::thread::sleep(rest);
+            cluster.statuses()
+        }
+        None => statuses,
+    }
 }
 
 pub fn answer(cluster: &Cluster, statuses: &Statuses, epoch: Option<i64>) -> Result<Answer> {

@@ -116,8 +116,6 @@ pub struct BootedAsterisk {
 
 /// The link to a node's newest version of `asterisk.managedDir`, beside the versions.
 pub const NEWEST_VERSION: &str = "newest";
-/// The link to the last version with which the node was ready.
-pub const LAST_GOOD_VERSION: &str = "last-good";
 
 /// The folders with the user's files. The managed one comes first: its newest version, or the folder itself until there is one.
 pub fn user_dirs(asterisk: &AsteriskConfig) -> Vec<PathBuf> {
@@ -178,7 +176,8 @@ pub fn configure_last_good(settings: &Settings) -> Option<BuiltConfig> {
     let mut inputs = build_inputs(settings);
     inputs.managed.as_ref()?;
     let versions = settings.asterisk.versions_folder();
-    inputs.user_dirs[0] = versions.join(fs::read_link(versions.join(LAST_GOOD_VERSION)).ok()?);
+    inputs.user_dirs[0] =
+        versions.join(fs::read_link(versions.join(pbx_crds::managed_dir::LAST_GOOD_VERSION)).ok()?);
     Some(BuiltConfig {
         snapshot: config::build(&inputs).ok()?,
         secret: config::ami_secret(&inputs.out_dir).ok()?,

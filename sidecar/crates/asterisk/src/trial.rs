@@ -66,20 +66,17 @@ pub async fn fault(
         }
     }
     for context in &expected.contexts {
-        let query = format!(
-            "DIALPLAN_EXISTS({})",
-            pbx_syntax::arguments::escape(context)
-        );
-        // Without func_dialplan the value is empty.
-        if ami
-            .action("Getvar", &[("Variable", &query)])
-            .await?
-            .message
-            .get("Value")
-            == Some("0")
-        {
+        if lacks_context(ami, context).await? {
             return Ok(Some(format!(
                 "Asterisk lacks the context {context} of extensions.conf: see that modules.conf loads pbx_config.so"
+            )));
+        }
+    }
+    // Asterisk is asked, since the context may have moved to extensions.ael or extensions.lua.
+    for (context, endpoint) in &expected.removed_contexts {
+        if lacks_context(ami, context).await? {
+            return Ok(Some(format!(
+                "the context {context} is gone from extensions.conf, and the endpoint {endpoint} still names it: put it back, or change the endpoint"
             )));
         }
     }
@@ -94,6 +91,16 @@ pub async fn fault(
             join_names(&missing)
         )
     }))
+}
+
+/// Without `func_dialplan` the value is empty, and nothing counts as lacking.
+async fn lacks_context(ami: &Ami, context: &str) -> Result<bool, AmiError> {
+    let query = format!(
+        "DIALPLAN_EXISTS({})",
+        pbx_syntax::arguments::escape(context)
+    );
+    let answer = ami.action("Getvar", &[("Variable", &query)]).await?;
+    Ok(answer.message.get("Value") == Some("0"))
 }
 
 async fn endpoints(ami: &Ami) -> Result<BTreeSet<String>, QueryError> {

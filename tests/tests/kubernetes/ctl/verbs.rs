@@ -82,6 +82,7 @@ mod extended {
         );
         let changed = json!({"extensions.conf": "[default]\nexten => 1,1,NoOp(second)\n", "further.conf": "[a]\n"});
         write_files(&office, &changed).unwrap();
+        run(&["apply"]).assert(0, &["fetch their files now"]);
         let mut new = String::new();
         wait_until("the second version", 4 * TIMEOUT, || {
             let listed = run(&["versions", "-o", "json"]).json()?;
@@ -96,7 +97,7 @@ mod extended {
         run(&["versions", &new]).assert(0, &["+exten => 1,1,NoOp(second)"]);
 
         write_files(&office, &json!({"pjsip.conf": "[udp\n"})).unwrap();
-        run(&["apply", "--version", &old]).assert(1, &["content of pjsip.conf, so it is lost"]);
+        run(&["apply", "--version", &old]).assert(1, &["your last edit of pjsip.conf"]);
         run(&["apply", "--version", &old, "--yes"]).assert(0, &[&format!("{old} is in effect")]);
         assert_eq!(files(), before);
         office.wait_healthy().unwrap();

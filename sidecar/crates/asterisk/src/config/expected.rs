@@ -21,6 +21,8 @@ pub struct ExpectedObjects {
     pub endpoints: BTreeSet<String>,
     /// New or changed contexts of extensions.conf.
     pub contexts: BTreeSet<String>,
+    /// Contexts that extensions.conf no longer has, each with an endpoint that still names it.
+    pub removed_contexts: BTreeMap<String, String>,
     /// The modules that have the name of a new or changed file, as `cdr_pgsql.so` has that of `cdr_pgsql.conf`. They may not exist.
     pub modules: BTreeSet<String>,
     /// Whether every module that ran before must still run: true if no module's own file was removed and modules.conf is unchanged.
@@ -39,18 +41,32 @@ fn expected_from_files(old: &Files, new: &Files) -> Result<ExpectedObjects, Conf
     const MODULES: &str = "modules.conf";
     // The old files may be unparsable: this change may be their fix.
     let before = endpoints(old).unwrap_or_default();
-    let now = endpoints(new)?.into_iter();
+    let now = endpoints(new)?;
+    let (old_contexts, new_contexts) = (contexts(old).unwrap_or_default(), contexts(new)?);
+    let [had, has] = [&old_contexts, &new_contexts]
+        .map(|all| all.iter().map(|(name, _)| name).collect::<BTreeSet<_>>());
+    let removed_contexts = now.iter().filter_map(|(endpoint, content)| {
+        let is_context = |name: &str| ["context", "endpoint/context"].contains(&name);
+        let (_, context) = content.iter().rfind(|(name, _)| is_context(name))?;
+        let context = context.to_string();
+        (had.contains(&context) && !has.contains(&context)).then(|| (context, endpoint.clone()))
+    });
     let is_changed = |(name, content): &(String, Content)| before.get(name) != Some(content);
     let changed = new.keys().filter(|name| old.get(*name) != new.get(*name));
     Ok(ExpectedObjects {
-        endpoints: now.filter(is_changed).map(|(name, _)| name).collect(),
+        removed_contexts: removed_contexts.collect(),
+        endpoints: now
+            .into_iter()
+            .filter(is_changed)
+            .map(|(name, _)| name)
+            .collect(),
         has_new_connections: connections_differ(old, new),
         keeps_modules: old.get(MODULES) == new.get(MODULES)
             && old
                 .keys()
                 .all(|name| new.contains_key(name) || !is_module_config(name)),
-        contexts: contexts(new)?
-            .difference(&contexts(old).unwrap_or_default())
+        contexts: new_contexts
+            .difference(&old_contexts)
             .map(|(name, _)| name.clone())
             .collect(),
         modules: changed
@@ -128,6 +144,24 @@ mod tests {
 
     fn set(names: &[&str]) -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn a_context_is_missed_only_if_the_change_removes_it_from_under_an_endpoint() {
+        let pjsip = (
+            "pjsip.conf",
+            "[t](!)\ntype=endpoint\ncontext=a\n[100](t)\n[101](t)\ncontext=never\n",
+        );
+        let old = [pjsip, ("extensions.conf", "[a]\n[unused]\n")];
+        assert!(
+            between(&old, &[pjsip, ("extensions.conf", "[a]\n")])
+                .removed_contexts
+                .is_empty()
+        );
+        assert_eq!(
+            between(&old, &[pjsip]).removed_contexts,
+            [("a".into(), "100".into())].into()
+        );
     }
 
     #[test]

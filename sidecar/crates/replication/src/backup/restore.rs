@@ -278,7 +278,7 @@ impl Backups {
             let reason = if result.is_some() {
                 "their phones have registered since"
             } else {
-                "this node does not copy registrations: phones register again by themselves"
+                "this node has not read Asterisk's registrations yet, or copies none: restore again in a moment, or let the phones register again"
             };
             report.add_skipped(format!("registrations ({})", fresh - restored), reason);
         }

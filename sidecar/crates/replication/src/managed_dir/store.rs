@@ -14,9 +14,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use pbx_asterisk::NEWEST_VERSION;
 use pbx_asterisk::config::NO_TRIAL_FILE;
-use pbx_asterisk::{LAST_GOOD_VERSION, NEWEST_VERSION};
-use pbx_crds::managed_dir::{MANIFEST, VersionName};
+use pbx_crds::managed_dir::{LAST_GOOD_VERSION, MANIFEST, VersionName};
 use pbx_support::fs;
 
 use super::folder::{self, Contents, Scan};
