@@ -74,11 +74,12 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
 }
 
 fn apply(cluster: &Cluster, arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let is_voter = matches!(cluster, Cluster::Servers(server) if server.config.vote_only);
     let server = match &arguments.version {
-        Some(version) => managed_server(cluster).with_context(|| {
+        Some(version) if !is_voter => managed_server(cluster).with_context(|| {
             format!("get the files by pbxctl versions {version} --to FOLDER, and copy them to every server")
         }),
-        None => managed_server(cluster),
+        _ => managed_server(cluster),
     };
     let node = &server?.node;
     let sidecar = cluster.sidecar(node)?;

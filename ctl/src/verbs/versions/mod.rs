@@ -44,7 +44,7 @@ struct Version {
     saved_at: Timestamp,
     /// The files that differ from the version before.
     changed: Vec<String>,
-    /// It is the last with which Asterisk ran well.
+    /// It is the last that Asterisk has taken.
     is_last_good: bool,
     #[serde(skip)]
     content: Content,
@@ -138,10 +138,10 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         match versions.iter().find(|it| it.is_last_good) {
             _ if options.is_structured() => {}
             Some(good) => terminal::note(&format!(
-                "{} is the last version with which Asterisk ran well.",
+                "{} is the last version that Asterisk has taken.",
                 good.name.text()
             )),
-            None => terminal::note("No Asterisk has run well here yet. A voter keeps no versions."),
+            None => terminal::note("Asterisk has taken no version here yet. A voter keeps none."),
         }
         return Ok(Outcome::Done);
     };
@@ -180,7 +180,7 @@ fn position(versions: &[Version], name: &str) -> Result<usize> {
     let at = versions.iter().position(|it| it.name.text() == name);
     at.with_context(|| {
         let program = Program::running().name();
-        format!("version {name} is not kept: see {program} versions")
+        format!("version {name} is not kept here: see {program} versions")
     })
 }
 
