@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use pbx_crds::managed_dir::{LAST_GOOD_VERSION, MANIFEST};
 use serde::Deserialize;
@@ -60,11 +60,41 @@ pub(super) fn list(root: &Path) -> Result<Vec<Version>> {
     Ok(versions.collect())
 }
 
+/// A version has no links. Asterisk's user may write to its folder, and must not have root read another file by one.
 pub(super) fn read(folder: &Path, names: &[String]) -> Result<Files> {
     let read = |name: &String| {
         let path = folder.join(name);
+        let mut below = path.ancestors().take_while(|it| *it != folder);
+        ensure!(
+            !below.any(Path::is_symlink),
+            "{} is behind a link, which no version has: find out who has changed that folder",
+            path.display()
+        );
         let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         Ok((name.clone(), bytes))
     };
     names.iter().map(read).collect()
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn no_file_is_read_through_a_link() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (outside, folder) = (scratch.path(), scratch.path().join("1-a"));
+        fs::create_dir_all(folder.join("d")).unwrap();
+        fs::write(folder.join("d/own"), "own").unwrap();
+        fs::write(outside.join("key"), "key").unwrap();
+        symlink(outside.join("key"), folder.join("file")).unwrap();
+        symlink(outside, folder.join("folder")).unwrap();
+        assert_eq!(read(&folder, &["d/own".into()]).unwrap()["d/own"], b"own");
+        for name in ["file", "folder/key"] {
+            let error = read(&folder, &[name.into()]).unwrap_err();
+            assert!(error.to_string().contains("behind a link"), "{error}");
+        }
+    }
 }
