@@ -12,6 +12,8 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
 const RETRY: Duration = Duration::from_millis(20);
+/// A node that only votes has no guard, unless one is left from the time when it served.
+const VOTER_RETRY: Duration = Duration::from_secs(5);
 
 /// The socket's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,7 @@ pub struct GuardLink {
     path: PathBuf,
     stream: Option<AsyncFd<UnixStream>>,
     received: Vec<u8>,
+    retry_interval: Duration,
     retry_at: Instant,
     /// A lost connection has not been reported yet.
     is_loss_unreported: bool,
@@ -34,11 +37,12 @@ pub struct GuardLink {
 
 impl GuardLink {
     /// Connects if the guard is there; [`GuardLink::next`] goes on trying.
-    pub fn new(path: PathBuf) -> Self {
+    pub fn new(path: PathBuf, is_vote_only: bool) -> Self {
         let mut link = Self {
             path,
             stream: None,
             received: Vec::with_capacity(256),
+            retry_interval: if is_vote_only { VOTER_RETRY } else { RETRY },
             retry_at: Instant::now(),
             is_loss_unreported: false,
         };
@@ -86,7 +90,7 @@ impl GuardLink {
     }
 
     fn connect(&mut self) {
-        self.retry_at = Instant::now() + RETRY;
+        self.retry_at = Instant::now() + self.retry_interval;
         self.received.clear();
         let opened = Pinned::target(&self.path)
             .and_then(|socket| UnixStream::connect(socket.path()))

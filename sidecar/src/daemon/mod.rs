@@ -207,7 +207,10 @@ impl Daemon {
             started_us,
             channels.keys.clone(),
         )?;
-        let mut link = GuardLink::new(config.file.asterisk.guard_socket.clone());
+        let mut link = GuardLink::new(
+            config.file.asterisk.guard_socket.clone(),
+            config.file.vote_only,
+        );
         let initial_state =
             read_initial_state(&mut link, settings.timing.deadtime + GUARD_TIMEOUT).await;
         let mut work = PendingWork::default();

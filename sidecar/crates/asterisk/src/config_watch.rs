@@ -12,7 +12,9 @@ use pbx_crds::managed_dir::VersionName;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::fs;
+use pbx_support::poll_gate::{PollGate, watch_contents};
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
+use rustix::fs::FileType;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
@@ -82,14 +84,20 @@ pub async fn watch_snapshot<E>(
     sender: mpsc::Sender<E>,
     event: fn(Option<Problem>) -> E,
 ) {
-    let mut known = Vec::new();
+    let (mut known, mut gate, mut watched) = (Vec::new(), PollGate::default(), None);
     loop {
         let current = snapshot.latest_and_update();
         if let Some(current) = current {
-            let log = current.log_channel();
-            let _ = spawn_blocking(move || log.trim()).await;
-            let found = scan(&current.copies()).await;
-            if found != known {
+            let (log, copies) = (current.log_channel(), current.copies());
+            let may_differ = gate.take_change() || watched.as_ref() != Some(&copies);
+            let looked = spawn_blocking(move || {
+                log.trim();
+                may_differ.then(|| watched_stamps(&copies))
+            });
+            let looked = looked.await.expect("looking at files does not panic");
+            let is_watched = looked.as_ref().is_none_or(|(_, is_watched)| *is_watched);
+            watched = is_watched.then(|| current.copies());
+            if let Some((found, _)) = looked.filter(|(found, _)| *found != known) {
                 known.clone_from(&found);
                 let node = node.clone();
                 let problem = spawn_blocking(move || {
@@ -104,6 +112,18 @@ pub async fn watch_snapshot<E>(
             () = sleep_coalesced(POLL_INTERVAL) => {}
         }
     }
+}
+
+/// The [`stamps`], and whether each change of them opens a [`PollGate`].
+fn watched_stamps(dirs: &[PathBuf]) -> (Vec<FileStamp>, bool) {
+    let found = stamps(dirs);
+    let is_folder = |mode| FileType::from_raw_mode(mode) == FileType::Directory;
+    let below = found
+        .iter()
+        .filter(|(.., [mode, ..], link)| is_folder(*mode) || link.is_some());
+    let mut paths = dirs.iter().chain(below.map(|(path, ..)| path));
+    let is_watched = paths.all(|path| watch_contents(path));
+    (found, is_watched)
 }
 
 /// A path, with size, mtime, rights and link target.
@@ -132,7 +152,8 @@ fn collect_stamps(dir: &Path, depth: usize, stamps: &mut Vec<FileStamp>) {
         let path = entry.path();
         let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
         let link = is_link.then(|| fs::read_link(&path).ok()).flatten();
-        let Ok(metadata) = fs::metadata(&path).or_else(|_| entry.metadata()) else {
+        let target = is_link.then(|| fs::metadata(&path).ok()).flatten();
+        let Some(metadata) = target.or_else(|| entry.metadata().ok()) else {
             continue;
         };
         if metadata.is_dir() && depth > 0 && link.is_none() {

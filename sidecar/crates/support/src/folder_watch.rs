@@ -28,7 +28,12 @@ const LOCAL_FILE_SYSTEMS: [u64; 6] = [
 ];
 
 /// Holds many inotify events with file names; the next read gets the rest.
-const BUFFER_BYTES: usize = 4096;
+pub(crate) const BUFFER_BYTES: usize = 4096;
+
+/// Whether inotify reports every change of `path`.
+pub(crate) fn is_local(path: &Path) -> bool {
+    statfs(path).is_ok_and(|found| LOCAL_FILE_SYSTEMS.contains(&found.f_type.cast_unsigned()))
+}
 
 /// A best-effort inotify watch on a folder.
 #[derive(Debug)]
@@ -60,9 +65,7 @@ impl FolderWatch {
 
     /// How long the caller may rely on inotify before it rescans.
     pub fn rescan_interval(&self) -> Duration {
-        let is_local = statfs(&self.folder)
-            .is_ok_and(|found| LOCAL_FILE_SYSTEMS.contains(&found.f_type.cast_unsigned()));
-        if is_local {
+        if is_local(&self.folder) {
             RESCAN_INTERVAL
         } else {
             SHARED_RESCAN_INTERVAL

@@ -79,7 +79,7 @@ fn check(path: &Path, devices: &mut BTreeSet<u64>) -> io::Result<()> {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => return Ok(()),
         pinned => pinned?,
     };
-    let found = fs::metadata(path)?;
+    let found = pinned.metadata()?;
     let path = pinned.path();
     rustix::fs::access(path, Access::WRITE_OK)?;
     if !found.is_dir() || !devices.insert(found.dev()) {

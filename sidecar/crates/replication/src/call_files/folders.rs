@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use pbx_support::fs::{self, OpenConfined as _};
+use pbx_support::poll_gate::watch_contents;
 use sha2::{Digest as _, Sha256};
 
 use super::decision::{CallFile, Copy, Original, Reason, Step, attempts, whole_second};
@@ -97,6 +98,12 @@ impl Folders {
 
     pub fn claimant(&self) -> Option<String> {
         fs::read_to_string(self.spool.join(NODE)).ok()
+    }
+
+    /// Whether inotify reports each file that others put here. The remaining folders change only by this node's steps.
+    pub fn watch(&self) -> bool {
+        let mut folders = [OUTGOING, COPIES].into_iter();
+        folders.all(|folder| watch_contents(&self.spool.join(folder)))
     }
 
     /// With `reads_all`, also the files that are due are opened.

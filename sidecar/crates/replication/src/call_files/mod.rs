@@ -20,8 +20,8 @@ use pbx_core::BootTime;
 use pbx_crds::copied_folders::CALL_FILES;
 use pbx_crds::copies::{DATA_KEPT_ASIDE, DATA_SKIPPED, DataProblemStatus};
 use pbx_crds::error_chain::chain;
-use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
+use pbx_support::poll_gate::PollGate;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
 use pbx_support::task_queue::TaskQueue;
 use pbx_support::watch::Latest as _;
@@ -79,6 +79,7 @@ impl CallFiles {
                 flushed_at: None,
                 role: (RoleState::default(), now()),
                 failures: [None, None],
+                is_idle: false,
             };
             tokio::spawn(task.run(requests));
         }
@@ -107,6 +108,8 @@ struct Task {
     role: (RoleState, BootTime),
     /// Of loading the module, and of the last round on the disk.
     failures: [Option<String>; 2],
+    /// The last round has found no file, and inotify will report the next.
+    is_idle: bool,
 }
 
 impl Task {
@@ -115,7 +118,10 @@ impl Task {
             let _ = disk.run(|folders| folders.create_copies()).await;
         }
         let mut flush: Option<oneshot::Sender<()>> = None;
+        let mut gate = PollGate::default();
+        let (mut role, mut asterisk) = (self.inputs.role.clone(), self.inputs.asterisk.clone());
         loop {
+            self.is_idle = false;
             let pause = match self.phase().await {
                 Some(phase) => self.round(phase).await,
                 None => None,
@@ -123,11 +129,14 @@ impl Task {
             if let Some(done) = flush.take() {
                 let _ = done.send(());
             }
-            self.report().await;
+            let has_problems = self.report().await;
+            let is_idle = self.is_idle && !has_problems;
             tokio::select! {
                 Some(done) = flushes.recv() => (flush, self.flushed_at) = (Some(done), Some(now())),
                 () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
-                () = sleep_coalesced(POLL_INTERVAL) => {}
+                () = gate.wait(POLL_INTERVAL, is_idle) => {}
+                Ok(()) = role.changed(), if is_idle => {}
+                Ok(()) = asterisk.changed(), if is_idle => {}
             }
         }
     }
@@ -179,16 +188,18 @@ impl Task {
                 // On a full disk the files that wait must still be looked after.
                 let _ = folders.claim(&node);
             } else if folders.claimant().is_some_and(|other| other != node) {
-                return Ok(Listing::new());
+                return Ok((Listing::new(), false));
             }
-            folders.list(SystemTime::now(), phase != Phase::Serving)
+            let listing = folders.list(SystemTime::now(), phase != Phase::Serving)?;
+            Ok::<_, DiskError>((listing, folders.watch()))
         });
         let mut listing = match listed.await {
-            Ok(listing) if listing.is_empty() => {
+            Ok((listing, is_watched)) if listing.is_empty() => {
                 self.failures[1] = None;
+                self.is_idle = is_watched && phase != Phase::Starting;
                 return None;
             }
-            Ok(listing) => listing,
+            Ok((listing, _)) => listing,
             Err(error) => {
                 self.failures[1] = Some(chain(&error));
                 return None;
@@ -218,7 +229,8 @@ impl Task {
         pause
     }
 
-    async fn report(&self) {
+    /// Returns whether there are problems.
+    async fn report(&self) -> bool {
         let problem = |reason: &str, message| DataProblemStatus {
             name: "call files".into(),
             reason: reason.into(),
@@ -237,9 +249,11 @@ impl Task {
             let kept = kept.filter_map(|(reason, folder)| Some(kept_message(reason, &folder?)));
             problems.extend(kept.map(|message| problem(DATA_KEPT_ASIDE, message)));
         }
+        let has_problems = !problems.is_empty();
         self.inputs.status.send_if_modified(|status| {
             std::mem::replace(&mut status.call_file_problems, problems) != status.call_file_problems
         });
+        has_problems
     }
 }
 

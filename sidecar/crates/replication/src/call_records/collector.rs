@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use pbx_support::fs::{self, OpenConfined as _};
+use pbx_support::poll_gate::{watch_contents, watch_names};
 use serde::{Deserialize, Serialize};
 
 use super::log_files::{self, FOLDERS, LogFile, QUEUE_LOG};
@@ -126,6 +127,19 @@ impl Collector {
             }
         }
         error.map_or(Ok(false), Err)
+    }
+
+    /// Whether inotify reports each new record. Of the folders only the names are watched, since Asterisk's other logs are there too.
+    pub fn watch(&self) -> bool {
+        let Some(queue_log) = &self.checkpoint.queue_log else {
+            return self.retention_days == 0;
+        };
+        let queue_log = self.log_dir.join(queue_log.trim_start_matches('/'));
+        let folders = FOLDERS.map(|folder| self.log_dir.join(folder));
+        let folders = folders.iter().map(PathBuf::as_path);
+        let mut files = self.followed.values().map(|it| &it.file);
+        folders.chain(queue_log.parent()).all(watch_names)
+            && files.all(|file| watch_contents(&file.path))
     }
 
     /// Ends the open segment, after which it may be removed.

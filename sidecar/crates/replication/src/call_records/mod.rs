@@ -29,7 +29,7 @@ use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::queue_log::QueueLog;
 use pbx_crds::copied_folders::{CALL_RECORD_RETENTION_DAYS, CALL_RECORDS};
 use pbx_crds::error_chain::chain;
-use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::poll_gate::PollGate;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
 use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
@@ -41,7 +41,6 @@ use self::reader::Reader;
 use crate::Settings;
 use crate::status::ReplicationStatus;
 
-/// Polling takes a few system calls; inotify would report each line of Asterisk's other logs too.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a node serves no records.
@@ -74,6 +73,7 @@ struct Worker {
     folder: PathBuf,
     queue_log: QueueLog,
     status: watch::Sender<ReplicationStatus>,
+    has_failed: bool,
 }
 
 impl Worker {
@@ -91,7 +91,13 @@ impl Worker {
             status.call_records_error = problem;
             has_changed
         });
+        self.has_failed = result.is_err();
         result.unwrap_or(false)
+    }
+
+    /// Whether nothing is to be done until inotify reports a change.
+    fn watch(&self) -> bool {
+        !self.has_failed && self.collector.watch()
     }
 }
 
@@ -112,6 +118,7 @@ impl CallRecords {
             folder,
             queue_log: QueueLog::new(&asterisk.config_dir),
             status,
+            has_failed: false,
         };
         let disk = has_spool.then(|| DiskThread::start("call-records", worker));
         let disk = disk.transpose().unwrap_or_else(|error| {
@@ -128,9 +135,9 @@ impl CallRecords {
         records
     }
 
-    async fn run(self, role: watch::Receiver<RoleState>) {
+    async fn run(self, mut role: watch::Receiver<RoleState>) {
         let Some(disk) = &self.disk else { return };
-        let mut was_active = false;
+        let (mut was_active, mut gate) = (false, PollGate::default());
         loop {
             let is_active = role.latest().is_active;
             if std::mem::replace(&mut was_active, is_active) != is_active {
@@ -142,10 +149,13 @@ impl CallRecords {
                 if is_active {
                     worker.collector.remove_expired(Timestamp::now());
                 }
-                worker.collect()
+                (worker.collect(), worker.watch())
             };
-            if !disk.run(poll).await {
-                sleep_coalesced(POLL_INTERVAL).await;
+            if let (false, is_watched) = disk.run(poll).await {
+                tokio::select! {
+                    () = gate.wait(POLL_INTERVAL, is_watched) => {}
+                    Ok(()) = role.changed(), if is_watched => {}
+                }
             }
         }
     }

@@ -114,7 +114,7 @@ pub fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
 
 /// See [`fs::metadata`].
 pub fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
-    fs::metadata(Pinned::target(path)?.path())
+    Pinned::target(path)?.metadata()
 }
 
 /// See [`fs::symlink_metadata`].

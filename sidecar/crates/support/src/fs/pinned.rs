@@ -3,6 +3,7 @@
 //! The kernel is asked to follow no link. Allowed links are resolved beforehand, so a link that appears meanwhile fails the operation. What was opened
 //! is then named through /proc/self/fd, which every call that takes a path understands.
 
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Component, Path, PathBuf, absolute};
@@ -16,13 +17,21 @@ use super::Confinement;
 #[derive(Debug)]
 pub struct Pinned {
     path: PathBuf,
-    _descriptor: Option<OwnedFd>,
+    descriptor: Option<File>,
 }
 
 impl Pinned {
     /// The path to give to a call. There is no `AsRef`: a function that takes this value may drop it before it uses the path, as tokio's `bind` does.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Of a [`Self::target`]. The descriptor is asked, since a walk through /proc takes as long as all the rest.
+    pub fn metadata(&self) -> io::Result<Metadata> {
+        let by_path = || std::fs::metadata(&self.path);
+        self.descriptor
+            .as_ref()
+            .map_or_else(by_path, File::metadata)
     }
 
     /// What `path` leads to. It must exist.
@@ -57,7 +66,7 @@ impl Pinned {
         let Some(confinement) = confinement else {
             return Ok(Self {
                 path: path.to_owned(),
-                _descriptor: None,
+                descriptor: None,
             });
         };
         let path = absolute(path)?;
@@ -72,7 +81,7 @@ impl Pinned {
         };
         Ok(Self {
             path: format!("/proc/self/fd/{}", descriptor.as_raw_fd()).into(),
-            _descriptor: Some(descriptor),
+            descriptor: Some(descriptor.into()),
         })
     }
 }
