@@ -101,7 +101,12 @@ pub fn plugin_licences(target: &str) -> Result<String> {
 
 /// The licences of `cargo xtask`, which a release carries for its demo.
 pub fn demo_licences() -> Result<String> {
-    licences_of(&linked_crates(Architecture::Amd64.target(), &["xtask"])?)
+    licences_of(&demo_crates()?)
+}
+
+/// The crates that are linked into it.
+pub fn demo_crates() -> Result<Vec<Crate>> {
+    linked_crates(Architecture::Amd64.target(), &["xtask"])
 }
 
 fn licences_of(crates: &[Crate]) -> Result<String> {

@@ -23,7 +23,9 @@ mod release;
 
 pub use architecture::Architecture;
 pub use archive::build_index;
-pub use contents::{Contents, Crate, append as append_licence, demo_licences, plugin_licences};
+pub use contents::{
+    Contents, Crate, append as append_licence, demo_crates, demo_licences, plugin_licences,
+};
 pub use project::{
     Profile, ProjectImages, build_dynamic_programs, build_programs, build_programs_for,
     build_project_images, demo_images, images_for, images_of, sources, target_folder,

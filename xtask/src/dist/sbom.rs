@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use pbx_tests::images::debian::{Package, STATUS};
-use pbx_tests::images::{Contents, Image};
+use pbx_tests::images::{Contents, Crate, Image, demo_crates};
 use serde_json::{Value, json};
 
 use super::{Build, IMAGES, VERSION};
@@ -56,11 +56,13 @@ impl Bill {
             self.add_package(&contents.glibc),
             self.add_library(sqlite, "sqlite", &contents.sqlite, "blessing"),
         ];
-        for one in &contents.crates {
-            let purl = format!("pkg:cargo/{}@{}", one.name, encoded(&one.version));
-            references.push(self.add_library(purl, &one.name, &one.version, &one.licence()));
-        }
+        references.extend(contents.crates.iter().map(|one| self.add_crate(one)));
         references
+    }
+
+    fn add_crate(&mut self, one: &Crate) -> String {
+        let purl = format!("pkg:cargo/{}@{}", one.name, encoded(&one.version));
+        self.add_library(purl, &one.name, &one.version, &one.licence())
     }
 }
 
@@ -85,6 +87,9 @@ pub(super) fn of(builds: &[Build]) -> Result<Value> {
         }
         parts.push(programs);
     }
+    let linked: Vec<_> = demo_crates()?.iter().map(|it| bill.add_crate(it)).collect();
+    let demo = json!({ "type": "application", "name": "demo", "version": VERSION });
+    parts.push(bill.add("demo".into(), demo, &linked));
     let release = json!({ "ref": RELEASE, "dependsOn": parts });
     bill.dependencies.push(release);
     Ok(json!({

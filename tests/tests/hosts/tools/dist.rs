@@ -110,6 +110,7 @@ fn assert_sbom_names_what_is_inside(release: &ReleaseFolder) {
     assert!(holds("programs-amd64", "pkg:cargo/tokio@1."));
     assert!(holds("programs-amd64", "pkg:deb/debian/libc6-dev@"));
     assert!(!holds("programs-amd64", "pkg:cargo/proptest@"));
+    assert!(holds("demo", "pkg:cargo/clap@"));
     assert!(holds("sidecar-image-amd64", "programs-amd64"));
     assert!(holds("sidecar-image-amd64", "pkg:deb/debian/libnftables1@"));
     assert!(holds(
