@@ -222,7 +222,7 @@ impl Comparison {
                     && pairs.all(|(control, killed)| {
                         control == killed
                             || exemptions::is_own_caller_id(flow, phone, control, killed)
-                            || exemptions::shows_transferee(flow, control, killed)
+                            || exemptions::shows_transferee(flow, phone, control, killed)
                     })
             });
             if killed != expected && !is_exempt {

@@ -464,14 +464,28 @@ fn own_numbers_after_transfer(flow: &Flow) -> impl Iterator<Item = String> {
 }
 
 /// Through Local channels Asterisk may fail to tell the consulted phone of an attended transfer. With the kill that phone shows the transferee.
-pub(super) fn shows_transferee(flow: &Flow, control: &Identity, killed: &Identity) -> bool {
+pub(super) fn shows_transferee(
+    flow: &Flow,
+    phone: Phone,
+    control: &Identity,
+    killed: &Identity,
+) -> bool {
+    // The trunk can be several parties of one call.
+    let is_other = |one: Phone, other: Phone| one != other || one == TRUNK;
     CallSteps::of(flow).iter().any(|call| {
         let transfers = call.after.iter().filter(|it| is_attended_transfer(**it));
         let mut transferers = transfers.map(|it| it.phone());
-        let mut parties = call.before.iter().map(|it| it.phone());
+        let is_transferee_shown = |transferer| {
+            let mut parties = call.before.iter().map(|it| it.phone());
+            parties.any(|it| {
+                is_other(it, transferer) && is_other(it, phone) && killed.names(&own_number(it))
+            })
+        };
         has_local_channels(&call.before)
-            && transferers.any(|it| control.names(&own_number(it)))
-            && parties.any(|it| killed.names(&own_number(it)))
+            && call.steps().any(|it| it.phone() == phone)
+            && transferers.any(|it| {
+                is_other(it, phone) && control.names(&own_number(it)) && is_transferee_shown(it)
+            })
     })
 }
 
