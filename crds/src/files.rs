@@ -27,6 +27,25 @@ pub struct ConfigSource {
     pub sources: Vec<FileSource>,
 }
 
+impl ConfigSource {
+    /// All ConfigMaps and Secrets, each with a name for its place in the spec. A later one's file wins.
+    pub fn layers(&self) -> Vec<(String, FileSource)> {
+        let source = |map: Option<&String>, secret: Option<&String>| FileSource {
+            config_map: map.cloned(),
+            secret: secret.cloned(),
+            ..FileSource::default()
+        };
+        let first = self.config_map.iter();
+        let first = first.map(|name| ("config".to_owned(), source(Some(name), None)));
+        let secrets = self.secrets.iter().enumerate();
+        let secrets =
+            secrets.map(|(index, name)| (format!("secret-{index}"), source(None, Some(name))));
+        let further = self.sources.iter().enumerate();
+        let further = further.map(|(index, source)| (format!("source-{index}"), source.clone()));
+        first.chain(secrets).chain(further).collect()
+    }
+}
+
 /// A ConfigMap or a Secret, and where its entries lie below /etc/asterisk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]

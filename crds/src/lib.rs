@@ -11,6 +11,7 @@
 //! - [`cause`]: the stable reasons of a change of roles.
 //! - [`duration`] and [`timing`]: durations as Kubernetes writes them, and the rules between them.
 //! - [`error_chain`]: an error with its causes, in one line.
+//! - [`yaml_mistakes`]: what the parser explains badly.
 //! - [`health`]: sensors, thresholds and levels.
 //! - [`switchover`]: planned moves, drills, hooks.
 //! - [`rollout`]: how pods are replaced.
@@ -72,6 +73,7 @@ pub mod storage;
 pub mod suspension;
 pub mod switchover;
 pub mod timing;
+pub mod yaml_mistakes;
 
 pub use cause::Cause;
 pub use cluster::{PbxCluster, PbxClusterSpec};

@@ -370,14 +370,7 @@ fn print_move(
         .split_once("; ")
         .filter(|(first, _)| first.contains(" is active under epoch "))
     {
-        // That the calls were taken over is told above, and is no fault.
-        let lacks = remarks
-            .split("; ")
-            .filter(|it| !it.contains("takes over all calls"));
-        let lacks = lacks.collect::<Vec<_>>().join("; ");
-        if !lacks.is_empty() {
-            terminal::warn(&plain(&lacks));
-        }
+        terminal::warn(&plain(remarks));
     }
     Ok(Outcome::Done)
 }

@@ -10,6 +10,7 @@ mod cluster;
 mod firewall;
 mod options;
 mod proof;
+mod relative_path;
 mod sidecar;
 mod terminal;
 mod verbs;

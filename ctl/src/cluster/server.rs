@@ -6,9 +6,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use pbx_api::token::{LOCAL_TOKEN_FILE, read_token};
 use pbx_crds::sidecar_config::SidecarConfig;
+use pbx_crds::yaml_mistakes;
 
 use crate::options::Options;
 use crate::sidecar::{Refusal, Sidecar};
@@ -43,7 +44,12 @@ impl Server {
             }
             text => text.with_context(|| format!("cannot read {shown}: run this as root"))?,
         };
-        let config: SidecarConfig = serde_yaml::from_str(text.trim_start_matches('\u{feff}'))
+        let text = text.trim_start_matches('\u{feff}');
+        let config: SidecarConfig = serde_yaml::from_str(text)
+            .map_err(|error| match yaml_mistakes::find(text) {
+                found if found.is_empty() => error.into(),
+                found => anyhow!(found.join("; ")),
+            })
             .with_context(|| format!("{shown} is wrong (pbx-sidecar check says what to change)"))?;
         let node = config
             .node

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,6 +15,7 @@ use tar::{Archive, Builder, Header};
 use super::apply::managed_server;
 use crate::cluster::Cluster;
 use crate::cluster::server::Server;
+use crate::relative_path::stays_inside;
 use crate::terminal;
 
 /// Where the present state is saved first.
@@ -63,9 +64,7 @@ fn below<'a>(path: &'a Path, folder: &str) -> Option<&'a Path> {
         .strip_prefix(folder)
         .ok()
         .or(inner.strip_prefix(folder).ok().filter(|_| is_wrapped))?;
-    rest.components()
-        .all(|it| matches!(it, Component::Normal(_)))
-        .then_some(rest)
+    stays_inside(rest).then_some(rest)
 }
 
 impl<'a> Restore<'a> {

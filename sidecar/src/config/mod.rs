@@ -21,6 +21,7 @@ use pbx_crds::node_values::ADDRESS;
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use pbx_crds::switchover::SwitchoverStrategy;
 use pbx_crds::timing::Timings;
+use pbx_crds::yaml_mistakes;
 use pbx_crds::{copied_folders, names, timing};
 use pbx_peer::heartbeat::key_files::{KeyFileError, KeyFiles};
 use pbx_peer::heartbeat::{ClusterKey, LinkPlan, key_files};
@@ -190,7 +191,7 @@ fn unknown_fields(text: &str) -> Option<String> {
     let _: Result<SidecarConfig, _> =
         serde_ignored::deserialize(serde_yaml::Deserializer::from_str(text), note);
     (!paths.is_empty()).then(|| {
-        let remedy = false_spaces(text)
+        let remedy = yaml_mistakes::false_spaces(text)
             .next()
             .unwrap_or_else(|| "correct the name, or remove it".into());
         format!(
@@ -230,45 +231,12 @@ fn read(path: &Path) -> Result<(String, SidecarConfig), ConfigError> {
         source,
     })?;
     let (path, parsed) = (path.into(), serde_yaml::from_str(&text));
-    let problems: Vec<_> = false_spaces(&text)
-        .chain(repeated_sections(&text))
-        .collect();
+    let problems = yaml_mistakes::find(&text);
     match parsed {
         Err(_) if !problems.is_empty() => Err(ConfigError::Invalid { path, problems }),
         Err(source) => Err(ConfigError::Parse { path, source }),
         Ok(file) => Ok((text, file)),
     }
-}
-
-/// For these the parser names only the first line of the file.
-fn repeated_sections(text: &str) -> impl Iterator<Item = String> {
-    let mut first_lines = std::collections::BTreeMap::new();
-    text.lines().zip(1..).filter_map(move |(line, number)| {
-        let (name, _) = line.split_once(':')?;
-        let is_section = name.starts_with(char::is_alphabetic) && name.chars().all(char::is_alphanumeric);
-        let first = *first_lines.entry(name).or_insert(number);
-        (is_section && first != number).then(|| {
-            format!("line {number}: {name} is on line {first} already: put the fields of both into one section")
-        })
-    })
-}
-
-/// The lines with a character that looks like a space, and is none to YAML.
-fn false_spaces(text: &str) -> impl Iterator<Item = String> {
-    text.lines().zip(1..).filter_map(|(line, number)| {
-        let code = line.split('#').next()?;
-        let indent = &code[..code.len() - code.trim_start().len()];
-        let what = if code.contains(['\u{a0}', '\u{2007}', '\u{202f}']) {
-            "a no-break space, as text from a web page may"
-        } else if indent.contains('\t') && !code.trim().is_empty() {
-            "a tab at its beginning"
-        } else {
-            return None;
-        };
-        Some(format!(
-            "line {number} has {what}: write ordinary spaces there"
-        ))
-    })
 }
 
 /// Reads only what the runner of `services` needs.
@@ -728,12 +696,5 @@ failover: {keepalive: 100ms, warntime: 150ms, deadtime: 10ms, preferredNode: z}
         let error =
             serde_yaml::from_str::<SidecarConfig>(&format!("{POD}colour: blue")).unwrap_err();
         assert!(error.to_string().contains("colour"), "{error}");
-    }
-
-    #[test]
-    fn a_section_that_stands_twice_is_named_with_both_lines() {
-        let text = "node: a\nfailover:\n  mode: a\nhealth:\n  mode: a\nfailover: {deadtime: 3s}\n";
-        let found: Vec<_> = repeated_sections(text).collect();
-        assert!(matches!(&found[..], [only] if only.starts_with("line 6: failover is on line 2")));
     }
 }

@@ -490,7 +490,7 @@ impl Switchover {
     }
 }
 
-/// The final message of a move; there is a forecast if it took calls along.
+/// The final message of a move; there is a forecast if it took calls along. What follows a semicolon is a warning to `pbxctl`.
 fn completion_message(forecast: Option<HandoverForecast>) -> String {
     match forecast {
         None | Some(HandoverForecast { calls: 0, .. }) => "the role has moved".to_owned(),
@@ -498,7 +498,7 @@ fn completion_message(forecast: Option<HandoverForecast>) -> String {
             calls,
             unrecoverable: 0,
         }) => {
-            format!("the role has moved; the new active takes over all calls: {calls}")
+            format!("the role has moved, and the new active takes over all calls: {calls}")
         }
         Some(HandoverForecast {
             calls,

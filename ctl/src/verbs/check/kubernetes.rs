@@ -10,6 +10,7 @@ use pbx_crds::report::SIDECAR_UNREACHABLE;
 use serde_json::Value;
 
 use super::Finding;
+use crate::cluster::Cluster;
 use crate::cluster::kubectl::{is_forbidden, is_not_found, last_message};
 use crate::cluster::operator::{self, Liveness};
 use crate::cluster::resource::{KIND, Resource};
@@ -103,6 +104,14 @@ fn operator_release(resource: &Resource) -> Result<Finding> {
         Finding::warning("versions", format!("{message}, and this program is {own}"))
             .fix("use both in the same release")
     })
+}
+
+pub fn is_reported_not_ready(cluster: &Cluster) -> bool {
+    let Cluster::Kubernetes(resource) = cluster else {
+        return false;
+    };
+    let mut conditions = resource.status.conditions.iter();
+    conditions.any(|it| it.type_ == "Ready" && it.status != "True")
 }
 
 /// What the operator has written.

@@ -194,7 +194,14 @@ pub fn of_cluster(cluster: &Cluster, statuses: &Statuses) -> Vec<Finding> {
             Vec::new(),
         ),
     };
-    findings.extend(nodes::check(statuses, &probes));
+    let mut of_nodes = nodes::check(statuses, &probes);
+    if probes.is_empty() && kubernetes::is_reported_not_ready(cluster) {
+        // The operator may make no pod on purpose, as after a restore.
+        for finding in of_nodes.iter_mut().filter(|it| it.area == "nodes") {
+            finding.fix = Some("first see to what the operator reports".into());
+        }
+    }
+    findings.extend(of_nodes);
     findings.extend(blocked_ports(cluster));
     findings.extend(refused_tokens(cluster));
     findings.extend(nodes::timings(statuses, failover.as_ref(), is_fenced));

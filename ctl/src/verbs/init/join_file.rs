@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use flate2::Compression;
@@ -15,6 +15,7 @@ use tar::{Archive, Builder, Entry, EntryType, Header};
 
 use super::outside_files::Copied;
 use super::plan::{Node, Plan};
+use crate::relative_path::stays_inside;
 
 pub const FORMAT: u32 = 2;
 const MANIFEST: &str = "cluster.json";
@@ -188,10 +189,7 @@ pub fn for_each_outside_file(
 
 fn name_of(entry: &Entry<'_, impl Read>) -> Result<PathBuf> {
     let name = entry.path()?;
-    if name
-        .components()
-        .all(|part| matches!(part, Component::Normal(_)))
-    {
+    if stays_inside(&name) {
         return Ok(name.into_owned());
     }
     bail!("{} leads out of its folder", name.display())

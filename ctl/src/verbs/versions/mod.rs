@@ -7,17 +7,21 @@ pub mod rollback;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use jiff::Timestamp;
+use pbx_crds::managed_dir::VersionState;
 use serde::Serialize;
 
+use super::apply::managed_server;
 use crate::action::Done;
 use crate::cluster::Cluster;
 use crate::options::{Options, Program};
+use crate::relative_path::stays_inside;
+use crate::sidecar::Status;
 use crate::{Outcome, terminal};
 
 const MAX_NAMES_SHOWN: usize = 3;
@@ -113,10 +117,8 @@ impl Version {
             )
         })?;
         for (name, bytes) in files {
-            let mut parts = Path::new(&name).components();
-            let is_inside = parts.all(|part| matches!(part, Component::Normal(_)));
             ensure!(
-                is_inside,
+                stays_inside(name.as_ref()),
                 "the version names {name:?}, which is outside its folder"
             );
             let path = folder.join(name);
@@ -129,7 +131,8 @@ impl Version {
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
-    let versions = list(&Cluster::one(options, None)?)?;
+    let cluster = Cluster::one(options, None)?;
+    let versions = list(&cluster)?;
     let Some(name) = &arguments.version else {
         let rows: Vec<_> = versions.iter().map(Version::row).collect();
         options.print(&serde_json::json!({"items": versions}), || {
@@ -142,6 +145,11 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
                 good.name.text()
             )),
             None => terminal::note("Asterisk has taken no version here yet. A voter keeps none."),
+        }
+        if !options.is_structured() {
+            for sentence in refusals(&cluster) {
+                terminal::note(&sentence);
+            }
         }
         return Ok(Outcome::Done);
     };
@@ -164,6 +172,20 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         || terminal::plain(&diff),
     )?;
     Ok(Outcome::Done)
+}
+
+/// A sentence for each server that refuses its present version. Other nodes do not keep what they refuse.
+fn refusals(cluster: &Cluster) -> Vec<String> {
+    if managed_server(cluster).is_err() {
+        return Vec::new();
+    }
+    let refusal = |(node, status): (String, Result<Status>)| {
+        let managed = status.ok()?.report.managed_dir?;
+        let number = managed.version?.number;
+        (managed.state == VersionState::Refused)
+            .then(|| format!("{number} is refused on {node}: pbxctl status says why."))
+    };
+    cluster.statuses().into_iter().filter_map(refusal).collect()
 }
 
 /// The oldest first.

@@ -22,16 +22,17 @@ struct Listed {
     since: Timestamp,
 }
 
-/// The oldest first. A node that was replaced knows less than the others, so all are asked.
+/// The oldest first. A node that was replaced knows less than the others, so all pods are asked.
 pub(super) fn list(cluster: &Cluster) -> Result<Vec<Version>> {
-    let mut answers = cluster.on_each_node(|node| -> Result<_> {
+    let ask = |node: &str| -> Result<_> {
         let sidecar = cluster.authorized(node)?;
         Ok((sidecar.json::<Vec<Listed>>(ROUTE)?, sidecar))
-    });
-    if let Cluster::Servers(server) = cluster {
+    };
+    let answers = match cluster {
         // No sidecar forwards archives.
-        answers.retain(|(node, _)| *node == server.node);
-    }
+        Cluster::Servers(server) => vec![(server.node.clone(), ask(&server.node))],
+        Cluster::Kubernetes(_) => cluster.on_each_node(ask),
+    };
     let is_any_reached = answers.iter().any(|(_, answer)| answer.is_ok());
     let mut all = Vec::new();
     for (node, answer) in answers {
@@ -60,8 +61,13 @@ pub(super) fn list(cluster: &Cluster) -> Result<Vec<Version>> {
             content: Content::Fetched(files),
         });
     }
-    if let Some(newest) = versions.last_mut() {
-        newest.is_last_good = true;
+    // A standby may run a newer one, and after a rollback the active runs an older one.
+    let running = cluster.active().ok().and_then(|it| it.report.config_hash);
+    let at = versions
+        .iter()
+        .position(|it| Some(it.name.text()) == running);
+    if let Some(at) = at.or(versions.len().checked_sub(1)) {
+        versions[at].is_last_good = true;
     }
     Ok(versions)
 }

@@ -123,7 +123,7 @@ pub fn write_back(
     let wanted = versions[position(&versions, name)?].files()?;
     let config = &resource.object["spec"]["asterisk"]["config"];
     let config = Option::<ConfigSource>::deserialize(config)?.unwrap_or_default();
-    let sources = sources_of(config).map(|it| it.read(resource));
+    let sources = sources_of(&config).map(|it| it.read(resource));
     let sources = sources.collect::<Result<Vec<_>>>()?;
     let present: Files = sources.iter().flat_map(Source::files).collect();
     let (edits, skipped) = plan(&sources, &present, &wanted).with_context(|| {
@@ -167,23 +167,14 @@ pub fn write_back(
 }
 
 /// In the order in which a sidecar lays them over one another.
-fn sources_of(config: ConfigSource) -> impl Iterator<Item = Source> {
-    let source = |is_secret, name| Source {
-        is_secret,
-        name,
-        ..Source::default()
-    };
-    let first = config.config_map.map(|name| source(false, name));
-    let secrets = config.secrets.into_iter().map(move |it| source(true, it));
-    let further = config.sources.into_iter().map(move |it| Source {
+fn sources_of(config: &ConfigSource) -> impl Iterator<Item = Source> + use<> {
+    config.layers().into_iter().map(|(_, it)| Source {
+        is_secret: it.secret.is_some(),
+        name: it.secret.or(it.config_map).unwrap_or_default(),
         prefix: it.folder.map(|it| it + "/").unwrap_or_default(),
         items: it.items,
-        ..source(
-            it.secret.is_some(),
-            it.secret.or(it.config_map).unwrap_or_default(),
-        )
-    });
-    first.into_iter().chain(secrets).chain(further)
+        ..Source::default()
+    })
 }
 
 /// The edits that turn `present` into `wanted`, and the sentences of [`Written::skipped`].
@@ -251,7 +242,7 @@ mod tests {
             {"configMap": "phones", "folder": "pjsip.d"},
             {"secret": "tls", "items": [{"key": "tls.crt", "path": "keys/pbx.pem"}]},
         ]});
-        let mut sources: Vec<_> = sources_of(ConfigSource::deserialize(config).unwrap()).collect();
+        let mut sources: Vec<_> = sources_of(&ConfigSource::deserialize(config).unwrap()).collect();
         sources[0].entries = files(&[("a.conf", "hidden"), ("b.conf", "b")]);
         sources[1].entries = files(&[("a.conf", "a")]);
         sources[2].entries = files(&[("1.conf", "one")]);

@@ -60,7 +60,11 @@ pub struct Answer {
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, None)?;
     let spinner = terminal::spinner("asking the nodes");
-    let answer = answer(&cluster, &statuses_after_move(&cluster), arguments.epoch);
+    let answer = answer(
+        &cluster,
+        &statuses_after_move(&cluster, arguments.epoch),
+        arguments.epoch,
+    );
     spinner.finish_and_clear();
     let answer = answer?;
     options.print(&answer, || answer.text())?;
@@ -68,10 +72,11 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
 }
 
 /// Right after a move its calls are not counted yet, and the former active has not told how its Asterisk ended.
-fn statuses_after_move(cluster: &Cluster) -> Vec<(String, Result<Status>)> {
+fn statuses_after_move(cluster: &Cluster, epoch: Option<i64>) -> Vec<(String, Result<Status>)> {
     let statuses = cluster.statuses();
     let ledger = history::ledger(cluster, &statuses).ok();
     let last = ledger.and_then(|mut it| it.entries.pop_last());
+    let last = last.filter(|(_, record)| epoch.is_none_or(|epoch| epoch == record.epoch));
     let age = last.map(|(_, record)| Timestamp::now().duration_since(record.time.0));
     match age.and_then(|it| SETTLE_TIME.checked_sub(it.unsigned_abs())) {
         Some(rest) => {

@@ -22,21 +22,9 @@ pub struct UserFiles {
 
 /// All of `files`; a later one wins.
 pub fn all(files: &ConfigSource) -> Vec<UserFiles> {
-    let source = |map: Option<&String>, secret: Option<&String>| FileSource {
-        config_map: map.cloned(),
-        secret: secret.cloned(),
-        ..FileSource::default()
-    };
-    let first = files.config_map.iter();
-    let first = first.map(|name| ("config".to_owned(), source(Some(name), None)));
-    let secrets = files.secrets.iter().enumerate();
-    let secrets =
-        secrets.map(|(index, name)| (format!("secret-{index}"), source(None, Some(name))));
-    let further = files.sources.iter().enumerate();
-    let further = further.map(|(index, source)| (format!("source-{index}"), source.clone()));
-    first
-        .chain(secrets)
-        .chain(further)
+    files
+        .layers()
+        .into_iter()
         .map(|(name, source)| mounted(&name, &source))
         .collect()
 }
