@@ -10,7 +10,8 @@ use pbx_model::checker::{
     SCENARIOS, Scenario, TIMING, explore,
 };
 
-const LIMIT: Duration = Duration::from_mins(1);
+/// The number of states ends each exploration. A time that a busy machine can reach would fail a test by chance.
+const LIMIT: Duration = Duration::from_hours(1);
 
 #[test]
 fn the_checked_timing_is_legal_to_the_core() {
@@ -48,23 +49,6 @@ fn scenario(name: &str) -> Scenario {
 #[test]
 fn r1_without_drift_margin_two_serve() {
     check_without(Rule::DriftMargin, "two-drift", NO_FAULTS);
-}
-
-#[test]
-fn r2_without_send_time_two_serve() {
-    check_without(Rule::SendTime, "two-guard", NO_FAULTS);
-}
-
-#[test]
-fn r3_without_the_refusal_of_late_deadlines_two_serve() {
-    let broken = Scenario {
-        guard_accepts_late_deadlines: true,
-        limits: NO_FAULTS,
-        ..scenario("two-guard")
-    };
-    let violation = explore(broken, 3_000_000, 2, LIMIT).violation;
-    let violation = violation.expect("R3 can be dropped unnoticed");
-    println!("without R3: {violation}");
 }
 
 #[test]
@@ -110,11 +94,6 @@ fn r15_without_the_rule_an_outranked_active_keeps_serving() {
 }
 
 #[test]
-fn r14_with_renewals_that_the_api_server_does_not_store_two_serve() {
-    check_without(Rule::CountStored, "two-cut", NO_FAULTS);
-}
-
-#[test]
 fn r16_with_each_node_on_its_own_timings_two_serve() {
     let limits = FaultCounts {
         timing_changes: 1,
@@ -136,5 +115,32 @@ fn r18_without_attestations_a_superseded_asterisk_is_resumed() {
         let violation = explore(broken, 3_000_000, 2, LIMIT).violation;
         let violation = violation.unwrap_or_else(|| panic!("{rule:?} can be dropped unnoticed"));
         assert!(violation.contains(NONE_RESUMES_LATE));
+    }
+}
+
+/// Each takes half a minute.
+mod extended {
+    use super::*;
+
+    #[test]
+    fn r2_without_send_time_two_serve() {
+        check_without(Rule::SendTime, "two-guard", NO_FAULTS);
+    }
+
+    #[test]
+    fn r3_without_the_refusal_of_late_deadlines_two_serve() {
+        let broken = Scenario {
+            guard_accepts_late_deadlines: true,
+            limits: NO_FAULTS,
+            ..scenario("two-guard")
+        };
+        let violation = explore(broken, 3_000_000, 2, LIMIT).violation;
+        let violation = violation.expect("R3 can be dropped unnoticed");
+        println!("without R3: {violation}");
+    }
+
+    #[test]
+    fn r14_with_renewals_that_the_api_server_does_not_store_two_serve() {
+        check_without(Rule::CountStored, "two-cut", NO_FAULTS);
     }
 }
