@@ -185,7 +185,14 @@ fn gather(
         Some(format!("Asterisk on {}: {lack}", report.node))
     });
     let is_near = |time: Timestamp| time.duration_since(record.time.0).abs() < NEAR;
-    let switchover = old.and_then(|report| report.switchover.as_ref());
+    // A rollout replaces the pod that knew.
+    let of_resource = match cluster {
+        Cluster::Kubernetes(resource) => resource.status.switchover.as_ref(),
+        Cluster::Servers(_) => None,
+    };
+    let switchover = old
+        .and_then(|report| report.switchover.as_ref())
+        .or(of_resource);
     let is_alike = |other: &&FailoverRecord| {
         other.cause == record.cause
             && other.epoch <= record.epoch

@@ -105,6 +105,9 @@ fn edit_on_the_active_reaches_all_and_one_on_a_standby_is_set_aside() {
         said.contains("is refused on b") && said.contains("pjsip.conf:5"),
         "{said}"
     );
+    active
+        .run("pbxctl versions 2>&1 | grep '^3 is refused on b'")
+        .unwrap();
     assert!(
         active
             .run("pbxctl versions 3")

@@ -84,6 +84,11 @@ fn mail_waits_for_its_server_music_plays_and_logs_are_bounded() {
     )
     .unwrap();
 
+    shell(
+        &active,
+        "cd /var/spool/asterisk; test -w tmp -a -w outgoing",
+    )
+    .unwrap();
     shell(&active, "grep -q 'BEGIN CERTIFICATE' /etc/ssl/certs/ca-certificates.crt; cli 'moh show files' | grep -q File").unwrap();
     shell(
         &active,

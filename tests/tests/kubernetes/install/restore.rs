@@ -5,6 +5,7 @@ use std::time::Duration;
 use pbx_crds::names;
 use pbx_tests::call::Call;
 use pbx_tests::cluster::{Cluster, wait_until};
+use pbx_tests::ctl::kubectl_pbx;
 use pbx_tests::scenario::pods::pod_uids;
 use pbx_tests::test_cluster::{NAME, NAMESPACE, SIP_PORT, apply, create_namespace, is_healthy};
 use pbx_tests::watcher::Watcher;
@@ -119,6 +120,18 @@ fn restored_floating_address_waits_for_a_confirmation() {
             .is_ok())
     };
     assert!(!has_lease().unwrap());
+    let checked = kubectl_pbx(cluster, target.1, &["check"]).unwrap();
+    checked.assert(
+        4,
+        &[
+            "RestoreUnconfirmed",
+            "first see to what the operator reports",
+        ],
+    );
+    assert!(
+        !checked.output.contains("does not exist, so"),
+        "{checked:?}"
+    );
     let message = message.unwrap();
     let command: Vec<&str> = message
         .split_once("kubectl ")

@@ -31,6 +31,8 @@ pub const MAX_FILES: usize = 10_000;
 /// A call file has some hundred bytes.
 const MAX_BYTES: u64 = 1 << 20;
 const OUTGOING: &str = "outgoing";
+/// Where programs write a call file before they move it.
+const DRAFTS: &str = "tmp";
 const HELD: &str = "outgoing/.pbx-ha/held";
 const OWN: &str = "outgoing/.pbx-ha/own";
 const NODE: &str = "outgoing/.pbx-ha/node";
@@ -81,9 +83,10 @@ impl Folders {
         }
     }
 
-    /// The peers find a shared volume by a token in this folder.
-    pub fn create_copies(&self) -> Result<(), DiskError> {
-        create_dirs(&self.spool.join(COPIES), Path::new(""))
+    /// The peers find a shared volume by a token in the folder of the copies. The others come with Asterisk's package, but a pod's spool begins empty.
+    pub fn create_all(&self) -> Result<(), DiskError> {
+        let mut folders = [COPIES, OUTGOING, DRAFTS].into_iter();
+        folders.try_for_each(|folder| self.create(folder))
     }
 
     /// Marks `outgoing` as the active's.

@@ -115,7 +115,7 @@ struct Task {
 impl Task {
     async fn run(mut self, mut flushes: mpsc::Receiver<oneshot::Sender<()>>) {
         if let Some(disk) = &self.disk {
-            let _ = disk.run(|folders| folders.create_copies()).await;
+            let _ = disk.run(|folders| folders.create_all()).await;
         }
         let mut flush: Option<oneshot::Sender<()>> = None;
         let mut gate = PollGate::default();
