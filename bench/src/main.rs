@@ -25,8 +25,13 @@ enum Command {
     /// Give the protocol parsers random and mutated bytes
     Fuzz(fuzz::Arguments),
     /// Run a benchmark
-    #[command(subcommand)]
-    Bench(benchmarks::Command),
+    Bench {
+        /// Measure the release build, which takes minutes longer to compile
+        #[arg(long, global = true)]
+        release: bool,
+        #[command(subcommand)]
+        command: benchmarks::Command,
+    },
     /// Answer SIP OPTIONS at an address: the small service of the failover benchmark
     #[command(hide = true)]
     Responder {
@@ -46,7 +51,12 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Simulate(arguments) => simulate::run(&arguments)?,
         Command::Soak(arguments) => soak::run(&arguments)?,
         Command::Fuzz(arguments) => fuzz::run(&arguments)?,
-        Command::Bench(command) => benchmarks::run(command)?,
+        Command::Bench { release, command } => {
+            if release {
+                pbx_tests::images::use_release_profile();
+            }
+            benchmarks::run(command)?;
+        }
         Command::Responder { address } => pbx_tests::failover::responder::serve(address)?,
     }
     Ok(ExitCode::SUCCESS)

@@ -15,7 +15,6 @@ use pbx_crds::status::ClusterCounts;
 use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::failover::HaSystem;
 use pbx_tests::failover::pbx_ha::PbxHa;
-use pbx_tests::images::Profile;
 use pbx_tests::measure::{Figure, Goal, markdown_table};
 
 use pbx_tests::results::write_json;
@@ -36,7 +35,7 @@ pub(crate) struct Arguments {
 
 /// Monitors the hosts, prints the figures, and fails if the role moved.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let mut ours = PbxHa::start("soak", FailoverSpec::default(), Profile::Local)?;
+    let mut ours = PbxHa::start("soak", FailoverSpec::default())?;
     ours.wait_healthy()?;
     let before = seen(ours.hosts())?;
     let load = Load::begin();

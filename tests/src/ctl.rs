@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use crate::bare_hosts::BareHosts;
 use crate::cluster::Cluster;
-use crate::images::Profile;
 use crate::programs;
 
 /// How a run of the program has ended.
@@ -58,7 +57,7 @@ impl Ran {
 
 /// `pbxctl` on host `index`, with that host's folder as its current one.
 pub fn pbxctl_command(hosts: &BareHosts, index: usize) -> Result<Command> {
-    let program = programs::folder(Profile::Local)?.join("pbxctl");
+    let program = programs::folder()?.join("pbxctl");
     let mut command = hosts.host(index).command(&program.to_string_lossy());
     command
         .env("PBXHA_CONFIG", hosts.folder(index).join("sidecar.yaml"))
@@ -74,10 +73,7 @@ pub fn pbxctl(hosts: &BareHosts, index: usize, words: &[&str]) -> Result<Ran> {
 /// `kubectl pbx`: the real kubectl finds the plugin in `PATH`.
 pub fn plugin_command(cluster: &Cluster) -> Result<Command> {
     let kubectl = crate::tools::kubectl()?;
-    let folders = [
-        programs::folder(Profile::Local)?,
-        kubectl.with_file_name(""),
-    ];
+    let folders = [programs::folder()?, kubectl.with_file_name("")];
     let inherited = std::env::var_os("PATH").unwrap_or_default();
     let path = std::env::join_paths(folders.into_iter().chain(std::env::split_paths(&inherited)))?;
     let mut command = Command::new(kubectl);

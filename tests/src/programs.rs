@@ -38,10 +38,10 @@ pub(crate) fn is_benchmark() -> bool {
     BUILDS_ON_DEMAND.load(Ordering::Relaxed)
 }
 
-/// The folder with the static programs. Only benchmarks can choose the profile.
-pub fn folder(profile: Profile) -> Result<PathBuf> {
+/// The folder with the static programs.
+pub fn folder() -> Result<PathBuf> {
     if is_benchmark() && std::env::var_os(VARIABLE).is_none() {
-        return build_programs(profile);
+        return build_programs(Profile::of_fixtures());
     }
     prebuilt("")
 }

@@ -18,7 +18,6 @@ use crate::call_capture::CallCapture;
 use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::failover::cost::processor_time;
-use crate::images::Profile;
 use crate::linphone::Linphone;
 use crate::maintenance::wait_for_other;
 use crate::netns::udp_counter;
@@ -124,18 +123,17 @@ pub struct Leftovers {
 
 impl Recovery {
     /// Starts the hosts and the phone; `name` has at most 8 bytes.
-    pub fn start(name: &str, profile: Profile) -> Result<Self> {
-        Self::start_with(name, profile, false)
+    pub fn start(name: &str) -> Result<Self> {
+        Self::start_with(name, false)
     }
 
     /// `has_application`: the extension 600 enters an ARI application that keeps its calls.
-    pub fn start_with(name: &str, profile: Profile, has_application: bool) -> Result<Self> {
+    pub fn start_with(name: &str, has_application: bool) -> Result<Self> {
         let hosts = BareHosts::start_with(BareSettings {
             has_ari: has_application,
             clients: 2,
             has_vip: true,
             has_ami_hub: false,
-            profile,
             calls: CallsSpec {
                 recover: true,
                 applications: Vec::from_iter(has_application.then(|| "desk".into())),

@@ -11,7 +11,6 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::cluster::wait_until;
-use crate::images::Profile;
 use crate::progress::output_of;
 use crate::{clients, programs, tools};
 
@@ -38,7 +37,7 @@ pub struct Registry {
 
 /// `cargo xtask dist` on the programs under test.
 pub fn dist() -> Result<Command> {
-    let programs = programs::folder(Profile::Local)?;
+    let programs = programs::folder()?;
     let mut dist = Command::new(programs.join(programs::XTASK));
     dist.args(["dist", "--programs"]).arg(programs);
     Ok(dist)

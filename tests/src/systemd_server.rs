@@ -14,7 +14,6 @@ use tempfile::TempDir;
 
 use crate::call::Call;
 use crate::cluster::wait_until;
-use crate::images::Profile;
 use crate::netns::Host;
 use crate::progress::{Step, output_of};
 use crate::test_cluster::repository;
@@ -68,7 +67,7 @@ pub fn layer() -> Result<PathBuf> {
 pub fn package(folder: &Path) -> Result<PathBuf> {
     let architecture = output_of(Command::new("dpkg").arg("--print-architecture"))?;
     deb::build(
-        &programs::folder(Profile::Local)?,
+        &programs::folder()?,
         architecture.trim(),
         &repository().join("NOTICE"),
         None,

@@ -50,13 +50,8 @@ pub struct TestCluster {
 
 /// Sets up a three-node local cluster, the working tree's images, the chart and a healthy PBX. Reuses any parts that exist.
 pub fn ready() -> Result<TestCluster> {
-    ready_from(Profile::Local)
-}
-
-/// Like `ready`, with the programs built in `profile`.
-pub fn ready_from(profile: Profile) -> Result<TestCluster> {
     let cluster = Cluster::up(NODES)?;
-    ready_with(cluster, &build_project_images(profile)?)
+    ready_with(cluster, &build_project_images(Profile::of_fixtures())?)
 }
 
 /// Like `ready`, on this cluster and with the programs in this folder.

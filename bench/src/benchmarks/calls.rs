@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use pbx_tests::bare_hosts::BareSettings;
-use pbx_tests::images::Profile;
 use pbx_tests::measure::Goal;
 use pbx_tests::recovery::{FailoverTrigger, Recovery, SingleCallOutcome, SoftphoneKind};
 use pbx_tests::tls_phones::TlsOffice;
@@ -260,9 +259,6 @@ pub(crate) struct Arguments {
     /// Runs with a thousand calls, with 24 kills in a row, of the cost, over TLS, and (three times as many) with a power loss and with two kills
     #[arg(long, default_value_t = 1)]
     long: usize,
-    /// Measure the release build, which takes minutes longer to compile
-    #[arg(long)]
-    release: bool,
 }
 
 /// A name, the number of runs, and one run.
@@ -302,18 +298,16 @@ const GROUPS: [Group; 15] = [
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let groups = chosen(&GROUPS, &arguments.only, |group| group.0)?;
     let mut measured = Measured::default();
-    let profile = Profile::measured(arguments.release);
     for (name, runs, run) in groups {
         let (prefix, runs) = (format!("calls.{name}."), runs(arguments));
         match *run {
             Run::Udp(measure) => {
                 // New hosts, since a sidecar waits up to 30 s before it restarts an Asterisk that has crashed repeatedly soon after starting.
-                let mut recovery = Recovery::start_with(HOSTS, profile, *name == "ari")?;
+                let mut recovery = Recovery::start_with(HOSTS, *name == "ari")?;
                 measured.repeat(&FIGURES, &prefix, runs, || measure(&mut recovery));
             }
             Run::Tls(phones, measure) => measured.repeat(&FIGURES, &prefix, runs, || {
                 let settings = BareSettings {
-                    profile,
                     has_ami_hub: false,
                     ..BareSettings::plain(HOSTS, 3)
                 };

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Args;
-use pbx_tests::images::Profile;
-use pbx_tests::test_cluster::{TestCluster, ready_from};
+use pbx_tests::test_cluster::{TestCluster, ready};
 
 use super::Subject;
 use super::figures::FIGURES;
@@ -36,9 +35,6 @@ pub(crate) struct Arguments {
     /// Take the figures not measured now from this file, written by an earlier run of the same code; may be repeated
     #[arg(long)]
     with: Vec<PathBuf>,
-    /// Measure the release build, which takes minutes longer to compile
-    #[arg(long)]
-    release: bool,
 }
 
 /// Measures, prints the table, and fails when a goal is missed.
@@ -46,8 +42,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     arguments.subject.select();
     let groups = groups(&arguments.only)?;
     let earlier = earlier(&arguments.with)?;
-    let profile = Profile::measured(arguments.release);
-    let office = ready_from(profile)?;
+    let office = ready()?;
     let end = Instant::now() + Duration::from_secs(arguments.limit * 60);
     let mut measured = Measured::default();
     for group in groups {

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::Args;
 use pbx_tests::fleet::{self, Fleet};
-use pbx_tests::images::Profile;
 use pbx_tests::measure::Goal;
 use pbx_tests::programs;
 use pbx_tests::scenario::steady::cpu_seconds;
@@ -46,20 +45,12 @@ pub(crate) struct Arguments {
     /// How many clusters
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(5..=10_000))]
     clusters: u32,
-    /// Measure a release build instead of the quicker local one
-    #[arg(long)]
-    release: bool,
 }
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let profile = if arguments.release {
-        Profile::Release
-    } else {
-        Profile::Local
-    };
     let mut measured = Measured::default();
-    fleet::run(&programs::folder(profile)?, arguments.clusters, |fleet| {
+    fleet::run(&programs::folder()?, arguments.clusters, |fleet| {
         for step in [create, idle, fail_over, restart] {
             let values = step(fleet, arguments.clusters)?;
             eprintln!("    {values:.2?}");

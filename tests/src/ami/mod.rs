@@ -11,7 +11,6 @@ use rustix::process::Signal;
 
 use crate::certificate::self_signed;
 use crate::cluster::{Process, wait_until};
-use crate::images::Profile;
 use crate::netns::{Lan, processes_in, run_in};
 use crate::plain_asterisk::PlainAsterisk;
 
@@ -85,7 +84,7 @@ pub struct AmiHubFixture {
 impl AmiHubFixture {
     /// Starts Asterisk and the hub and waits until both are ready. `name` (at most 8 bytes) must be unique to the caller.
     pub fn start(name: &str) -> Result<Self> {
-        let program = crate::programs::folder(Profile::Local)?.join("pbx-ami");
+        let program = crate::programs::folder()?.join("pbx-ami");
         let lan = Lan::create(name, NETWORK, 1)?;
         let folder = std::env::temp_dir().join(format!("pbxha-{name}"));
         let asterisk = start_asterisk(&lan, &folder)?;

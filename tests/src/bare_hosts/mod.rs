@@ -22,7 +22,7 @@ use crate::asterisk_chroot;
 use crate::certificate;
 use crate::cluster::{Process, wait_until};
 use crate::http;
-use crate::images::{Profile, build_release, uses_first_release};
+use crate::images::{build_release, uses_first_release};
 use crate::netns::{Cable, HOST_LINK, Host, Lan, processes_in};
 use crate::progress::{output_of, tail};
 use crate::troubles::slow_path::SlowPath;
@@ -98,8 +98,6 @@ pub struct BareSettings {
     pub copy_megabits_per_second: Option<u32>,
     /// For each host, the seconds by which its wall clock is ahead. Empty: all hosts read the machine's clock.
     pub clocks_ahead: Vec<i32>,
-    /// How sidecar and guard are compiled.
-    pub profile: Profile,
     /// The release that the hosts start with.
     pub release: Release,
     /// The hosts that start with the working tree instead, as in the middle of an upgrade.
@@ -132,7 +130,6 @@ impl BareSettings {
             has_small_disks: false,
             copy_megabits_per_second: None,
             clocks_ahead: Vec::new(),
-            profile: Profile::Local,
             upgraded: Vec::new(),
             rootfs: None,
             release: if uses_first_release() {
@@ -204,12 +201,12 @@ impl BareHosts {
                 packages::ensure(&[packages::FAKETIME])?;
                 programs::dynamic_folder()?
             }
-            Release::Present => programs::folder(settings.profile)?,
-            release => build_release(release, settings.profile)?,
+            Release::Present => programs::folder()?,
+            release => build_release(release)?,
         };
         let mut programs = vec![programs; usize::from(settings.hosts)];
         for index in &settings.upgraded {
-            programs[*index] = programs::folder(settings.profile)?;
+            programs[*index] = programs::folder()?;
         }
         let rootfs = settings
             .rootfs
@@ -375,12 +372,12 @@ impl BareHosts {
 
     /// Upgrades a host to the working tree: stops both services, Asterisk's last, and restarts them.
     pub fn upgrade(&self, index: usize) -> Result<()> {
-        self.restart_with(index, programs::folder(self.settings.profile)?)
+        self.restart_with(index, programs::folder()?)
     }
 
     /// The same, back to the release that the hosts started with.
     pub fn downgrade(&self, index: usize) -> Result<()> {
-        let programs = build_release(self.settings.release, self.settings.profile)?;
+        let programs = build_release(self.settings.release)?;
         self.restart_with(index, programs)
     }
 
@@ -638,7 +635,7 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
 
 /// Runs `pbx-sidecar replay` on a flight recording and returns the exit code and output.
 pub fn replay(flight: &Path, arguments: &[&str]) -> Result<(i32, String)> {
-    let programs = programs::folder(Profile::Local)?;
+    let programs = programs::folder()?;
     let output = Command::new(programs.join("pbx-sidecar"))
         .arg("replay")
         .arg(flight)
@@ -655,7 +652,7 @@ pub fn replay(flight: &Path, arguments: &[&str]) -> Result<(i32, String)> {
 
 /// Runs `pbx-sidecar check` on a configuration and returns the exit code and stderr.
 pub fn check_file(text: &str) -> Result<(i32, String)> {
-    let programs = programs::folder(Profile::Local)?;
+    let programs = programs::folder()?;
     let path = std::env::temp_dir().join(format!("pbxha-check-{}.yaml", std::process::id()));
     write(&path, text.as_bytes())?;
     let output = Command::new(programs.join("pbx-sidecar"))

@@ -9,7 +9,6 @@ use pbx_crds::cluster::FailoverSpec;
 use super::{HaSystem, broadcast_neighbour};
 use crate::bare_hosts::{BareHosts, BareSettings, PBX};
 use crate::cluster::Process;
-use crate::images::Profile;
 use crate::netns::Lan;
 
 const NODES: u8 = 3;
@@ -24,12 +23,11 @@ pub struct PbxHa {
 
 impl PbxHa {
     /// Starts the cluster with the timings in `failover`.
-    pub fn start(name: &str, failover: FailoverSpec, profile: Profile) -> Result<Self> {
+    pub fn start(name: &str, failover: FailoverSpec) -> Result<Self> {
         let hosts = BareHosts::start_with(BareSettings {
             clients: 2,
             has_vip: true,
             failover,
-            profile,
             ..BareSettings::plain(name, NODES)
         })?;
         let this = Self {

@@ -20,7 +20,6 @@ use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::failover::{broadcast_neighbour, probe_settings, wait_warm};
 use crate::http;
-use crate::images::Profile;
 use crate::probe::{ProbeLog, VipProbe, VipProbeSettings};
 use crate::test_cluster::SIP_PORT;
 
@@ -39,15 +38,10 @@ pub type FaultContext<'a> = super::FaultContext<'a, BareHosts>;
 pub type Steps = super::Steps<BareHosts, fn(&mut BareSettings)>;
 
 /// Starts hosts with the settings that a fault needs. `name` (at most 8 bytes) must be unique to the caller.
-pub fn start(
-    name: &str,
-    prepare: Option<fn(&mut BareSettings)>,
-    profile: Profile,
-) -> Result<BareHosts> {
+pub fn start(name: &str, prepare: Option<fn(&mut BareSettings)>) -> Result<BareHosts> {
     let mut settings = BareSettings {
         clients: CLIENTS,
         has_vip: true,
-        profile,
         ..BareSettings::plain(name, HOSTS)
     };
     if let Some(prepare) = prepare {

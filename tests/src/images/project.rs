@@ -8,9 +8,8 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow};
 
-use super::{
-    Architecture, Contents, Image, ImageFile, ImageSpec, Release, build_image, build_release, nft,
-};
+use super::release::build_in;
+use super::{Architecture, Contents, Image, ImageFile, ImageSpec, Release, build_image, nft};
 use crate::asterisk_chroot;
 use crate::progress::{Step, output_of};
 use crate::tools::cargo;
@@ -28,6 +27,7 @@ const PASSWD: &[u8] =
 
 const LICENCES: &str = "usr/share/doc/pbx-ha/copyright";
 
+static USES_RELEASE_PROFILE: AtomicBool = AtomicBool::new(false);
 static USES_FIRST_RELEASE: AtomicBool = AtomicBool::new(false);
 
 /// How the programs are compiled.
@@ -51,9 +51,9 @@ pub struct ProjectImages {
 }
 
 impl Profile {
-    /// The profile for a benchmark: `Release` if requested, otherwise `Local`.
-    pub fn measured(is_release: bool) -> Self {
-        if is_release {
+    /// Of the programs that this process builds for its fixtures: `Local`, unless [`use_release_profile`] was called.
+    pub fn of_fixtures() -> Self {
+        if USES_RELEASE_PROFILE.load(Ordering::Relaxed) {
             Self::Release
         } else {
             Self::Local
@@ -74,6 +74,11 @@ impl ProjectImages {
     pub fn all(&self) -> [&Image; 3] {
         [&self.asterisk, &self.operator, &self.sidecar]
     }
+}
+
+/// Makes every fixture of this process run the release build.
+pub fn use_release_profile() {
+    USES_RELEASE_PROFILE.store(true, Ordering::Relaxed);
 }
 
 /// Makes every fixture of this process run the programs and the chart of [`Release::First`].
@@ -112,7 +117,7 @@ pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
 /// Programs that the environment names replace those of [`Profile::Local`].
 pub fn build_programs(profile: Profile) -> Result<PathBuf> {
     if uses_first_release() {
-        return build_release(Release::First, profile);
+        return build_in(Release::First, profile);
     }
     match std::env::var_os(crate::programs::VARIABLE) {
         Some(folder) if profile == Profile::Local => Ok(folder.into()),

@@ -75,7 +75,15 @@ impl Release {
 }
 
 /// Returns the folder with the static programs of `release`. Call it after [`build_programs`], whose compiled dependencies it reuses.
-pub fn build_release(release: Release, profile: Profile) -> Result<PathBuf> {
+pub fn build_release(release: Release) -> Result<PathBuf> {
+    match release {
+        Release::Present => crate::programs::folder(),
+        // It only stands beside the programs that are measured.
+        earlier => build_in(earlier, Profile::Local),
+    }
+}
+
+pub(super) fn build_in(release: Release, profile: Profile) -> Result<PathBuf> {
     let Some(commit) = release.commit() else {
         return build_programs(profile);
     };

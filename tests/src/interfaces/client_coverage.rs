@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result};
 
-use crate::images::Profile;
 use crate::programs;
 use crate::tools::cargo;
 
@@ -56,7 +55,7 @@ pub fn measure() -> Result<Coverage> {
         "--",
         "--test-threads=1",
     ]);
-    command.env(programs::VARIABLE, programs::folder(Profile::Local)?);
+    command.env(programs::VARIABLE, programs::folder()?);
     let names = TESTS.iter().map(|through| through.test);
     let output = command
         .args(names)

@@ -9,7 +9,6 @@ use tempfile::TempDir;
 use super::cloud::{API, Cloud, TAKE};
 use super::moto::Moto;
 use super::{Fault, Outcome, PUBLIC_SIP, Phones, Sites, SitesSettings};
-use crate::images::Profile;
 use crate::packages;
 
 const PAGE_ALLOCATION: &str = "eipalloc-0123456789abcdef0";
@@ -46,10 +45,9 @@ pub struct Move {
 
 impl ElasticIp {
     /// `name` (at most 7 bytes) must be unique to the test. Unlike the recipe, a dead Asterisk moves the role.
-    pub fn start(name: &str, cli: Cli, profile: Profile) -> Result<Self> {
-        let mut settings = SitesSettings::of_recipe(name, "aws.md")?;
+    pub fn start(name: &str, cli: Cli) -> Result<Self> {
+        let settings = SitesSettings::of_recipe(name, "aws.md")?;
         let recipe: Value = serde_yaml::from_str(&settings.sections)?;
-        settings.profile = profile;
         let home = TempDir::new().context("create a folder")?;
         let mut cloud = None;
         let sites = Sites::start_after(&settings, |router| {

@@ -12,7 +12,6 @@ use serde_yaml::Value;
 use super::observers::Observers;
 use super::{CallOutcome, DIALPLAN, Internet, Phones, SIP_PORT, endpoints};
 use crate::bare_hosts::{BareHosts, BareSettings};
-use crate::images::Profile;
 use crate::netns::{Cable, Host, Lan};
 use crate::split_brain::interleaved_answers;
 use crate::troubles;
@@ -53,8 +52,6 @@ pub struct SitesSettings {
     pub files: Vec<(String, String)>,
     /// Whether the third node only votes.
     pub has_voter: bool,
-    /// How sidecar and guard are compiled.
-    pub profile: Profile,
 }
 
 impl SitesSettings {
@@ -66,7 +63,6 @@ impl SitesSettings {
             pjsip: pjsip.into(),
             files: Vec::new(),
             has_voter: false,
-            profile: Profile::Local,
         }
     }
 
@@ -110,7 +106,6 @@ impl SitesSettings {
             has_ami_hub: false,
             files,
             sections,
-            profile: self.profile,
             ..BareSettings::plain(&self.name, NODES.len() as u8)
         }
     }

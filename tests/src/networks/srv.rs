@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 
 use super::{Daemon, Fault, NODES, Outcome, Phones, SIP_PORT, Sites, SitesSettings};
 use crate::cluster::wait_until;
-use crate::images::Profile;
 use crate::maintenance::wait_for_other;
 use crate::packages;
 
@@ -38,11 +37,10 @@ pub struct Registration {
 
 impl TwoSites {
     /// Returns when one site serves.
-    pub fn start(name: &str, profile: Profile) -> Result<Self> {
+    pub fn start(name: &str) -> Result<Self> {
         packages::ensure(&[packages::NAME_SERVER])?;
         let sites = Sites::start(&SitesSettings {
             has_voter: true,
-            profile,
             ..SitesSettings::of_recipe(name, "two_sites.md")?
         })?;
         let router = sites.router();

@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use pbx_tests::cluster::{Cluster, Layout};
-use pbx_tests::images::{Profile, ProjectImages, Release, build_release, dockerfiles, images_of};
+use pbx_tests::images::{ProjectImages, Release, build_release, dockerfiles, images_of};
 use pbx_tests::progress::{Step, output_of};
 use pbx_tests::test_cluster::{self, repository};
 use pbx_tests::tools::cargo;
@@ -269,7 +269,7 @@ impl Run<'_> {
                 .count(&self.end_to_end_tests("mixed versions", tests))?
                 > 0
             {
-                build_release(release, Profile::Local)?;
+                build_release(release)?;
             }
         }
         let metallb = self.end_to_end_tests("MetalLB", "test(/::metallb::/)");

@@ -10,7 +10,7 @@ use clap::Args;
 use pbx_core::Timing;
 use pbx_tests::failover::cost::{baseline_cost, baseline_heartbeat_cost, cost};
 use pbx_tests::failover::measure;
-use pbx_tests::images::{Profile, build_programs};
+use pbx_tests::programs;
 use pbx_tests::scenario::steady::SETTLED;
 
 pub(super) use self::plan::responder;
@@ -44,23 +44,19 @@ pub(crate) struct Arguments {
     /// Begin no run after this many minutes
     #[arg(long, default_value_t = 27)]
     limit: u64,
-    /// Measure the release build, which takes minutes longer to compile
-    #[arg(long)]
-    release: bool,
 }
 
 /// Measures, prints the table, and fails when a goal is missed or could not be judged.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let systems = chosen(&SYSTEMS, &arguments.system, |system| system.name)?;
     let figures = chosen(&FIGURES, &arguments.only, |figure| figure.name)?;
-    let profile = Profile::measured(arguments.release);
     // Build time does not count against the limit.
-    build_programs(profile)?;
+    programs::folder()?;
     let end = Instant::now() + Duration::from_secs(arguments.limit * 60);
     let mut measured = Measured::default();
     for turn in 0..arguments.runs {
         for system in &systems {
-            if let Err(error) = take_turn(system, &figures, profile, turn, end, &mut measured) {
+            if let Err(error) = take_turn(system, &figures, turn, end, &mut measured) {
                 eprintln!("{}: {error:#}", system.name);
                 for figure in &figures {
                     measured.record_failure(system.name, figure.name, &format!("{error:#}"));
@@ -80,12 +76,11 @@ fn report(arguments: &Arguments, rows: &[Row]) -> Result<()> {
 fn take_turn(
     system: &System,
     figures: &[&'static Figure],
-    profile: Profile,
     turn: usize,
     end: Instant,
     measured: &mut Measured,
 ) -> Result<()> {
-    let mut contender = (system.start)(profile)?;
+    let mut contender = (system.start)()?;
     let mut failures = 0;
     if turn == 0 {
         if system.name == DEFAULTS {

@@ -10,7 +10,6 @@ use pbx_tests::failover::no_ha::NoHa;
 use pbx_tests::failover::pacemaker::Pacemaker;
 use pbx_tests::failover::pbx_ha::PbxHa;
 use pbx_tests::failover::{Fault, HaSystem};
-use pbx_tests::images::Profile;
 use pbx_tests::troubles::freeze::Freezer;
 use pbx_tests::troubles::impairment::Impairment;
 
@@ -37,7 +36,7 @@ const HEARTBEAT_TIMING: Timing = Timing {
 pub(super) struct System {
     pub(super) name: &'static str,
     /// Starts the system; pbx-ha is built with the given profile.
-    pub(super) start: fn(Profile) -> Result<Box<dyn HaSystem>>,
+    pub(super) start: fn() -> Result<Box<dyn HaSystem>>,
     /// Whether this is pbx-ha. Goals apply only to pbx-ha.
     pub(super) is_ours: bool,
 }
@@ -65,27 +64,27 @@ pub(super) enum Goal {
 pub(super) const SYSTEMS: [System; 9] = [
     System {
         name: CONTROL,
-        start: |_| Ok(Box::new(NoHa::start("foCtl", &responder()?)?)),
+        start: || Ok(Box::new(NoHa::start("foCtl", &responder()?)?)),
         is_ours: false,
     },
     System {
         name: BEATS,
-        start: |_| Ok(Box::new(NoHa::start("foBts", &responder()?)?)),
+        start: || Ok(Box::new(NoHa::start("foBts", &responder()?)?)),
         is_ours: false,
     },
     System {
         name: PEER,
-        start: |_| keepalived(Duration::from_millis(10)),
+        start: || keepalived(Duration::from_millis(10)),
         is_ours: false,
     },
     System {
         name: COST_PEER,
-        start: |_| keepalived(Duration::from_millis(100)),
+        start: || keepalived(Duration::from_millis(100)),
         is_ours: false,
     },
     System {
         name: HEARTBEAT,
-        start: |_| {
+        start: || {
             Ok(Box::new(Heartbeat::start(
                 "foHb",
                 &responder()?,
@@ -96,38 +95,30 @@ pub(super) const SYSTEMS: [System; 9] = [
     },
     System {
         name: "pacemaker-300ms",
-        start: |_| Ok(Box::new(Pacemaker::start("foPm", &responder()?)?)),
+        start: || Ok(Box::new(Pacemaker::start("foPm", &responder()?)?)),
         is_ours: false,
     },
     System {
         name: DEFAULTS,
-        start: |profile| {
-            Ok(Box::new(PbxHa::start(
-                "foUs",
-                FailoverSpec::default(),
-                profile,
-            )?))
-        },
+        start: || Ok(Box::new(PbxHa::start("foUs", FailoverSpec::default())?)),
         is_ours: true,
     },
     System {
         name: "pbx-ha-300ms",
-        start: |profile| {
+        start: || {
             Ok(Box::new(PbxHa::start(
                 "foUs",
                 timing("50ms", "150ms", "300ms")?,
-                profile,
             )?))
         },
         is_ours: true,
     },
     System {
         name: SHORTEST,
-        start: |profile| {
+        start: || {
             Ok(Box::new(PbxHa::start(
                 "foUs",
                 timing("5ms", "10ms", "30ms")?,
-                profile,
             )?))
         },
         is_ours: true,

@@ -15,8 +15,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::faults::{FaultOutcome, on_cluster, on_hosts};
-use pbx_tests::images::{Profile, build_programs};
-use pbx_tests::test_cluster::{TestCluster, ready_from};
+use pbx_tests::programs;
+use pbx_tests::test_cluster::{TestCluster, ready};
 
 use self::plan::{Fault, Steps};
 use self::table::{Row, markdown};
@@ -47,9 +47,6 @@ pub(crate) struct Arguments {
     /// Keep from this file, written by an earlier run of the same code, the rows that are not measured now; may be repeated
     #[arg(long)]
     with: Vec<PathBuf>,
-    /// Measure what is released: it takes minutes more to compile
-    #[arg(long)]
-    release: bool,
 }
 
 /// Where faults are injected.
@@ -64,7 +61,6 @@ enum Environment {
 /// The state of one benchmark invocation.
 struct BenchmarkRun {
     rows: Vec<Row>,
-    profile: Profile,
     end: Instant,
 }
 
@@ -77,12 +73,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             .is_none_or(|place| place == environment_of(fault))
     });
     let earlier = earlier(&arguments.with)?;
-    let profile = Profile::measured(arguments.release);
     // Build time does not count against the limit.
-    build_programs(profile)?;
+    programs::folder()?;
     let mut course = BenchmarkRun {
         rows: Vec::new(),
-        profile,
         end: Instant::now() + Duration::from_secs(arguments.limit * 60),
     };
     for _ in 0..arguments.runs {
@@ -163,7 +157,7 @@ impl BenchmarkRun {
         if on_cluster.is_empty() || self.is_over() {
             return;
         }
-        match ready_from(self.profile) {
+        match ready() {
             Ok(office) => self.take_turn_on_cluster(&office, &on_cluster),
             Err(error) => {
                 for (fault, _) in on_cluster {
@@ -217,7 +211,7 @@ impl BenchmarkRun {
     ) -> Result<FaultOutcome> {
         let hosts = match shared {
             Some(hosts) => hosts,
-            None => shared.insert(on_hosts::start(HOSTS_NAME, steps.prepare, self.profile)?),
+            None => shared.insert(on_hosts::start(HOSTS_NAME, steps.prepare)?),
         };
         on_hosts::run_fault(hosts, steps)
     }

@@ -43,11 +43,7 @@ const FIGURES: [Definition; 5] = [
 ];
 
 fn measure(arguments: &Arguments, measured: &mut Measured) -> Result<()> {
-    let start = |restarts_in_place| {
-        let mut settings = settings("balBen", restarts_in_place)?;
-        settings.profile = arguments.profile();
-        Balanced::start(&settings)
-    };
+    let start = |restarts_in_place| Balanced::start(&settings("balBen", restarts_in_place)?);
     let mut network = start(false)?;
     for (row, fault) in [(KILL, Fault::Kill), (OFF, Fault::MachineOff)] {
         measured.repeat(&FIGURES, row, arguments.runs, || {

@@ -45,8 +45,7 @@ const FIGURES: [Definition; 6] = [
 ];
 
 fn measure(arguments: &Arguments, measured: &mut Measured) -> Result<()> {
-    let mut settings = settings("bgpBen");
-    settings.profile = arguments.profile();
+    let settings = settings("bgpBen");
     for (row, fault) in [
         (KILL, Fault::Kill),
         (POD, Fault::PodKilled),

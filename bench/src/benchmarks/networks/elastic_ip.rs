@@ -43,7 +43,7 @@ const FIGURES: [Definition; 6] = [
 
 fn measure(arguments: &Arguments, measured: &mut Measured) -> Result<()> {
     for (row, seconds) in [(AT_ONCE, 0), (AFTER_5, 5), (AFTER_20, 20)] {
-        let mut network = ElasticIp::start("eipBen", Cli::Aws, arguments.profile())?;
+        let mut network = ElasticIp::start("eipBen", Cli::Aws)?;
         measured.repeat(&FIGURES, row, arguments.runs, || {
             let moved = network.call_through(Fault::Kill, Duration::from_secs(seconds))?;
             let mut values = call_values([row, LOST, DUAL], &moved.outcome);

@@ -50,7 +50,7 @@ const FIGURES: [Definition; 6] = [
 ];
 
 fn measure(arguments: &Arguments, measured: &mut Measured) -> Result<()> {
-    let start = || ElasticIp::start("lateBen", Cli::Aws, arguments.profile());
+    let start = || ElasticIp::start("lateBen", Cli::Aws);
     measured.repeat(&FIGURES, REPAIR, arguments.runs, || {
         let late = start()?.late_call()?;
         let lost = count(usize::from(late.call.lost.is_some()));

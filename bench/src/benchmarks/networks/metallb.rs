@@ -37,7 +37,7 @@ const FIGURES: [Definition; 3] = [
 
 fn measure(arguments: &Arguments, measured: &mut Measured) -> Result<()> {
     metallb::build()?;
-    let cluster = test_cluster::ready_from(arguments.profile())?.cluster;
+    let cluster = test_cluster::ready()?.cluster;
     let pbx = Announced::start(&cluster)?;
     for (row, fault) in [(KILL, Fault::Kill), (OFF, Fault::MachineOff)] {
         measured.repeat(&FIGURES, row, arguments.runs, || {

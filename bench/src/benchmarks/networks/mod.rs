@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use pbx_tests::images::Profile;
 use pbx_tests::networks::Outcome;
 
 use super::measured::{Definition, Measured, Values, chosen, count};
@@ -38,9 +37,6 @@ pub(crate) struct Arguments {
     /// Runs of each fault
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// Measure the release build, which takes minutes longer to compile
-    #[arg(long)]
-    release: bool,
 }
 
 /// One kind of network.
@@ -50,12 +46,6 @@ struct Group {
     figures: &'static [Definition],
     /// Makes the runs, usually by [`Measured::repeat`]. An error counts against all its figures.
     measure: fn(&Arguments, &mut Measured) -> Result<()>,
-}
-
-impl Arguments {
-    fn profile(&self) -> Profile {
-        Profile::measured(self.release)
-    }
 }
 
 /// Measures, prints the table, and fails when a goal is missed.

@@ -33,7 +33,7 @@ const FIGURES: [Definition; 11] = [
 
 #[allow(clippy::unnecessary_wraps, reason = "the signature of all groups")]
 fn measure(arguments: &Arguments, measured: &mut Measured) -> Result<()> {
-    let start = || TwoSites::start("srvBen", arguments.profile());
+    let start = || TwoSites::start("srvBen");
     let cases = ["udp", "tcp"].map(|it| [(it, Fault::Kill), (it, Fault::MachineOff)]);
     let (phone, trunk) = FIGURES.split_at(8);
     let (pairs, _) = phone.as_chunks::<2>();

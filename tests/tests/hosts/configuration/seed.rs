@@ -8,7 +8,6 @@ use std::process::Command;
 use pbx_crds::report::ASTERISK_INCOMPLETE;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::images::Profile;
 use pbx_tests::progress::output_of;
 use pbx_tests::{asterisk_chroot, programs};
 use rustix::process::Signal;
@@ -33,7 +32,7 @@ fn files_of_the_image_that_the_pods_user_may_not_read_are_a_problem() {
         fs::set_permissions(path(folder), Permissions::from_mode(mode)).unwrap();
     }
     // Another user may not reach the build's folder.
-    let guard = programs::folder(Profile::Local).unwrap().join("pbx-guard");
+    let guard = programs::folder().unwrap().join("pbx-guard");
     output_of(Command::new(guard).arg("install").arg(pod.path())).unwrap();
     let mut seed = Command::new(path("pbx-guard"));
     seed.uid(65534)

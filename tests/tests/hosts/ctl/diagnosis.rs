@@ -10,7 +10,6 @@ use std::time::Duration;
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::{Ran, healthy, pbxctl, pbxctl_command};
-use pbx_tests::images::Profile;
 use pbx_tests::maintenance::{DIALPLAN, begin_calls, settings, wait_for_other};
 use pbx_tests::programs;
 use pbx_tests::progress::output_of;
@@ -92,7 +91,7 @@ impl Journal {
         let mut command = Command::new("nsenter");
         command
             .args(["--mount", "--net", "--target", &self.0.id().to_string()])
-            .arg(programs::folder(Profile::Local).unwrap().join("pbxctl"));
+            .arg(programs::folder().unwrap().join("pbxctl"));
         command.env("PBXHA_CONFIG", hosts.folder(index).join("sidecar.yaml"));
         command
     }
@@ -295,14 +294,10 @@ fn files_are_checked_without_a_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let check = || {
         Ran::of(
-            Command::new(
-                programs::folder(Profile::Local)
-                    .unwrap()
-                    .join("kubectl-pbx"),
-            )
-            .env("PATH", "")
-            .args(["check", "-f"])
-            .arg(folder.path()),
+            Command::new(programs::folder().unwrap().join("kubectl-pbx"))
+                .env("PATH", "")
+                .args(["check", "-f"])
+                .arg(folder.path()),
         )
         .unwrap()
     };

@@ -8,7 +8,6 @@ use pbx_tests::bare_hosts::{VIP, VIP6, check_file};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::failover::pbx_ha::PbxHa;
 use pbx_tests::failover::{Fault, HaSystem, Run, clients, measure};
-use pbx_tests::images::Profile;
 use pbx_tests::neighbours::{claim, wait_answered, who_has};
 use pbx_tests::netns::{HOST_LINK, Host};
 use pbx_tests::packages;
@@ -26,7 +25,7 @@ const LONG_FREEZE: Duration = Duration::from_secs(3);
 const MAX_DETECTION_GAP_MS: f64 = 1200.0;
 
 fn start(name: &str) -> PbxHa {
-    PbxHa::start(name, FailoverSpec::default(), Profile::Local).unwrap()
+    PbxHa::start(name, FailoverSpec::default()).unwrap()
 }
 
 fn inject_fault(system: &mut PbxHa, fault: Fault) -> Run {

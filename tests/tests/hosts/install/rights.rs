@@ -4,7 +4,7 @@ mod extended {
     use std::fs;
     use std::path::Path;
 
-    use pbx_tests::images::{Profile, Release, build_release};
+    use pbx_tests::images::{Release, build_release};
     use pbx_tests::networks::Daemon;
 
     use super::super::office::{INIT, Office, PLAIN};
@@ -96,7 +96,7 @@ mod extended {
     fn sidecar_of_release_0_3_is_known_by_its_unit() {
         let office = start("ownUnit");
         let [server, standby, _] = &office.servers;
-        let programs = build_release(Release::V0_3, Profile::Local).unwrap();
+        let programs = build_release(Release::V0_3).unwrap();
         // An active waits for a standby that builds the same configuration, which one of another release does not.
         for one in [standby, server] {
             one.receive(&programs.join("pbx-sidecar")).unwrap();

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pbx_tests::images::Profile;
 use pbx_tests::networks::Fault;
 use pbx_tests::networks::cloud::Trouble;
 use pbx_tests::networks::elastic_ip::{Cli, ElasticIp};
@@ -23,7 +22,7 @@ fn assert_shown_and_survived(network: &mut ElasticIp, trouble: Trouble, said: &s
 
 #[test]
 fn call_goes_on_through_a_throttled_take_and_an_old_actives_late_one() {
-    let mut network = ElasticIp::start("cloud", Cli::Curl, Profile::Local).unwrap();
+    let mut network = ElasticIp::start("cloud", Cli::Curl).unwrap();
     let said = "take failed: curl ended with code 22: curl: (22)";
     assert_shown_and_survived(&mut network, Trouble::Throttled, said);
     assert_late_call_is_repaired(&network);
@@ -34,7 +33,7 @@ mod extended {
 
     #[test]
     fn call_goes_on_when_the_elastic_ip_has_arrived() {
-        let mut network = ElasticIp::start("eip", Cli::Aws, Profile::Local).unwrap();
+        let mut network = ElasticIp::start("eip", Cli::Aws).unwrap();
         for (fault, seconds) in [(Fault::Kill, 0), (Fault::Kill, 5), (Fault::MachineOff, 20)] {
             let delay = Duration::from_secs(seconds);
             let moved = network.call_through(fault, delay).unwrap();
@@ -46,13 +45,13 @@ mod extended {
 
     #[test]
     fn restarted_sidecar_goes_on_waiting_for_the_address() {
-        let mut network = ElasticIp::start("eipWait", Cli::Curl, Profile::Local).unwrap();
+        let mut network = ElasticIp::start("eipWait", Cli::Curl).unwrap();
         assert_moved(&network.call_through_restart_of_sidecar().unwrap().outcome);
     }
 
     #[test]
     fn late_refused_throttled_and_ignored_calls_of_the_aws_cli_are_shown_and_repaired() {
-        let mut network = ElasticIp::start("eipLate", Cli::Aws, Profile::Local).unwrap();
+        let mut network = ElasticIp::start("eipLate", Cli::Aws).unwrap();
         assert_late_call_is_repaired(&network);
         for (trouble, said) in [
             (Trouble::Throttled, "(RequestLimitExceeded)"),

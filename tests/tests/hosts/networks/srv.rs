@@ -1,14 +1,13 @@
 //! Two sites with two addresses and SRV records.
 
 mod extended {
-    use pbx_tests::images::Profile;
     use pbx_tests::networks::Fault;
     use pbx_tests::networks::srv::TwoSites;
 
     use crate::networks::assert_moved;
 
     fn registers_again(name: &str, fault: Fault, transport: &str) {
-        let sites = TwoSites::start(name, Profile::Local).unwrap();
+        let sites = TwoSites::start(name).unwrap();
         let found = sites.register_through(fault, transport, 60).unwrap();
         eprintln!("{transport}, {fault:?}: {found:?}");
     }
@@ -25,7 +24,7 @@ mod extended {
 
     #[test]
     fn call_goes_on_if_both_parties_accept_both_addresses() {
-        let sites = TwoSites::start("srvCall", Profile::Local).unwrap();
+        let sites = TwoSites::start("srvCall").unwrap();
         assert_moved(&sites.trunk_call_through(Fault::Kill).unwrap());
     }
 }

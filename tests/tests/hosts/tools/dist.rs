@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use pbx_tests::images::{Image, Profile, images_of};
+use pbx_tests::images::{Image, images_of};
 use pbx_tests::programs;
 use pbx_tests::progress::output_of;
 use pbx_tests::release_folder::{Registry, ReleaseFolder, dist};
@@ -63,7 +63,7 @@ fn release_is_complete_and_its_pushed_chart_names_its_images() {
 
 fn assert_images_are_the_tested_ones_with_licences(release: &ReleaseFolder) {
     let open = |name: &str| Image::open(&release.path.join(format!("images/{name}.tar"))).unwrap();
-    let tested = images_of(&programs::folder(Profile::Local).unwrap()).unwrap();
+    let tested = images_of(&programs::folder().unwrap()).unwrap();
     for (name, tested) in ["asterisk", "operator", "sidecar"]
         .into_iter()
         .zip(tested.all())

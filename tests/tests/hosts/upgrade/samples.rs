@@ -9,7 +9,6 @@ use pbx_testkit::samples::assert_serializes;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, INBOX, MAILBOX, ONE_VOICEMAIL, TOKEN};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
-use pbx_tests::images::Profile;
 use pbx_tests::programs;
 use pbx_tests::progress::output_of;
 use pbx_tests::spool::spool;
@@ -165,7 +164,7 @@ fn all_commands_flags_and_variables_are_still_there() {
 }
 
 fn assert_has_commands(samples: &Samples) {
-    let folder = programs::folder(Profile::Local).unwrap();
+    let folder = programs::folder().unwrap();
     let released = fs::read_to_string(samples.path("help.txt")).unwrap();
     let is_name = |word: &&str| word.starts_with('-') || word.ends_with("=]");
     let commands: Vec<&str> = released.split("\n$ ").skip(1).collect();

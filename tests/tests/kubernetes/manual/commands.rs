@@ -4,7 +4,6 @@
 
 use std::process::Command;
 
-use pbx_tests::images::Profile;
 use pbx_tests::manual::commands_of;
 use pbx_tests::progress::output_of;
 use pbx_tests::test_cluster::{NAMESPACE, repository};
@@ -105,10 +104,7 @@ fn the_kubectl_commands_of_the_manual_work() {
         let mut shell = Command::new("bash");
         shell.args(["-c", &script]).current_dir(&folder);
         shell
-            .env(
-                "PBXCTL",
-                programs::folder(Profile::Local).unwrap().join("pbxctl"),
-            )
+            .env("PBXCTL", programs::folder().unwrap().join("pbxctl"))
             .env("KUBECTL", kubectl().unwrap())
             .env("KUBECONFIG", office.cluster.kubeconfig())
             .env("OWN_NAMESPACE", NAMESPACE);

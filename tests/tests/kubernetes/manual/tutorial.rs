@@ -1,6 +1,5 @@
 //! Follows docs/kubernetes/tutorial.md.
 
-use pbx_tests::images::Profile;
 use pbx_tests::programs;
 use pbx_tests::test_cluster::{create_namespace, remove_namespace};
 use pbx_tests::tutorial::{Tutorial, commands};
@@ -13,7 +12,7 @@ fn the_call_of_the_tutorial_survives_the_kill() {
     let cluster = &test_cluster().cluster;
     remove_namespace(cluster, NAMESPACE).unwrap();
     create_namespace(cluster, NAMESPACE).unwrap();
-    let programs = programs::folder(Profile::Local).unwrap();
+    let programs = programs::folder().unwrap();
     let tutorial = Tutorial::new(cluster, NAMESPACE, &programs).unwrap();
     let mut commands = commands();
     let removal = commands.pop().unwrap();

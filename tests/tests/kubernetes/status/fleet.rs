@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::Result;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::fleet::{self, Fleet};
-use pbx_tests::images::Profile;
 use pbx_tests::programs;
 
 const CLUSTERS: u32 = 20;
@@ -13,7 +12,7 @@ const NOTHING: [&str; 0] = [];
 
 #[test]
 fn idle_or_restarted_operator_writes_nothing_and_still_notices_changes() {
-    let programs = programs::folder(Profile::Local).unwrap();
+    let programs = programs::folder().unwrap();
     fleet::run(&programs, CLUSTERS, |fleet| {
         fleet.apply()?;
         fleet.start_pods()?;

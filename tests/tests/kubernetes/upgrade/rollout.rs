@@ -108,7 +108,7 @@ fn roll_during_a_call<T>(office: &TestCluster, begin: impl FnOnce() -> T) {
 }
 
 mod extended {
-    use pbx_tests::images::{Architecture, Profile, Release, build_release, images_for, images_of};
+    use pbx_tests::images::{Architecture, Release, build_release, images_for, images_of};
     use pbx_tests::programs;
     use pbx_tests::scenario::storage::console;
     use pbx_tests::test_cluster::NAMESPACE;
@@ -119,7 +119,7 @@ mod extended {
     fn upgrade_from_release_0_2_and_the_way_back_cut_no_call_and_keep_the_data() {
         let (office, archives) = (test_cluster(), tempfile::tempdir().unwrap());
         let cluster = &office.cluster;
-        let programs = build_release(Release::V0_2, Profile::Local).unwrap();
+        let programs = build_release(Release::V0_2).unwrap();
         let old = images_for(Architecture::NATIVE, &programs, "", archives.path()).unwrap();
         for (image, name) in [(&old.operator, "operator"), (&old.sidecar, "sidecar")] {
             cluster.load_images([image]).unwrap();
@@ -128,7 +128,7 @@ mod extended {
                 .unwrap();
         }
         // Those were loaded under the present names.
-        let present = images_of(&programs::folder(Profile::Local).unwrap()).unwrap();
+        let present = images_of(&programs::folder().unwrap()).unwrap();
         cluster.load_images(present.all()).unwrap();
         let sources = Release::V0_2.sources().unwrap();
         let install_old = || {
