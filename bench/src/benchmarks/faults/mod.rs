@@ -195,7 +195,7 @@ impl BenchmarkRun {
             if steps.prepare.is_some() {
                 shared = None;
             }
-            let result = self.on_some_hosts(&mut shared, steps);
+            let result = Self::on_some_hosts(&mut shared, steps);
             // Hosts are not reused after a failed run or a custom setup.
             if result.is_err() || steps.prepare.is_some() {
                 shared = None;
@@ -205,7 +205,6 @@ impl BenchmarkRun {
     }
 
     fn on_some_hosts(
-        &self,
         shared: &mut Option<BareHosts>,
         steps: &on_hosts::Steps,
     ) -> Result<FaultOutcome> {
