@@ -201,7 +201,6 @@ impl BareHosts {
                 packages::ensure(&[packages::FAKETIME])?;
                 programs::dynamic_folder()?
             }
-            Release::Present => programs::folder()?,
             release => build_release(release)?,
         };
         let mut programs = vec![programs; usize::from(settings.hosts)];

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::project::{CTL_PACKAGE, PACKAGES, static_build, target_folder};
-use super::{Architecture, Profile, build_programs};
+use super::{Architecture, Profile};
 use crate::progress::{Step, output_of};
 use crate::test_cluster::repository;
 use crate::tools::{cached, log_path};
@@ -74,7 +74,7 @@ impl Release {
     }
 }
 
-/// Returns the folder with the static programs of `release`. Call it after [`build_programs`], whose compiled dependencies it reuses.
+/// Returns the folder with the static programs of `release`. Call it after [`super::build_programs`], whose compiled dependencies it reuses.
 pub fn build_release(release: Release) -> Result<PathBuf> {
     match release {
         Release::Present => crate::programs::folder(),
@@ -84,9 +84,9 @@ pub fn build_release(release: Release) -> Result<PathBuf> {
 }
 
 pub(super) fn build_in(release: Release, profile: Profile) -> Result<PathBuf> {
-    let Some(commit) = release.commit() else {
-        return build_programs(profile);
-    };
+    let commit = release
+        .commit()
+        .context("only an earlier release is built here")?;
     let name = format!(
         "programs-{commit}-{}-{}",
         release.programs().len(),

@@ -18,7 +18,7 @@ use crate::cluster::resource::{KIND, Resource};
 /// As the chart's `kubeVersion`.
 const OLDEST_MINOR: u32 = 31;
 
-pub fn check(resource: &Resource, waits_for_operator: bool) -> Vec<Finding> {
+pub fn check(resource: &Resource) -> Vec<Finding> {
     let mut findings = vec![version(resource).unwrap_or_else(|error| {
         Finding::warning(
             "versions",
@@ -46,20 +46,22 @@ pub fn check(resource: &Resource, waits_for_operator: bool) -> Vec<Finding> {
         resource.object["spec"]["doors"]["http"]["requireToken"] == true,
     ));
     findings.extend(super::platforms::check(resource));
-    findings.extend(missing_secrets(resource, waits_for_operator));
+    findings.extend(missing_secrets(resource));
     findings.extend(rights(resource));
     findings
 }
 
 /// Running pods keep their copy of a deleted Secret, so nothing else shows this before a pod is replaced.
-fn missing_secrets(resource: &Resource, waits_for_operator: bool) -> Vec<Finding> {
+fn missing_secrets(resource: &Resource) -> Vec<Finding> {
     let mut secrets = vec![
         names::heartbeat_secret(&resource.name),
         resource.token_secret(),
     ];
     secrets.dedup();
-    // It makes this one with the first pod.
-    secrets.retain(|name| !waits_for_operator || *name != names::heartbeat_secret(&resource.name));
+    if resource.status.replicas == Some(0) {
+        // The operator makes this one before it makes a pod.
+        secrets.retain(|name| *name != names::heartbeat_secret(&resource.name));
+    }
     secrets.retain(|name| {
         let found = resource
             .kubectl

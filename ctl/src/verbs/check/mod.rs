@@ -176,15 +176,13 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
 pub fn of_cluster(cluster: &Cluster, statuses: &Statuses) -> Vec<Finding> {
     let probes = cluster.on_each_node(|node| probe(cluster, statuses, node));
     let probes: Vec<Probe> = probes.into_iter().filter_map(|(_, probe)| probe).collect();
-    // The operator may make no pod on purpose, as after a restore.
-    let waits_for_operator = probes.is_empty() && kubernetes::is_reported_not_ready(cluster);
     let (failover, is_fenced, mut findings) = match cluster {
         Cluster::Kubernetes(resource) => {
             let spec = &resource.object["spec"];
             (
                 serde_json::from_value(spec["failover"].clone()).ok(),
                 spec["network"]["mode"] == "Host",
-                kubernetes::check(resource, waits_for_operator),
+                kubernetes::check(resource),
             )
         }
         Cluster::Servers(server) => (
@@ -197,7 +195,8 @@ pub fn of_cluster(cluster: &Cluster, statuses: &Statuses) -> Vec<Finding> {
         ),
     };
     let mut of_nodes = nodes::check(statuses, &probes);
-    if waits_for_operator {
+    if probes.is_empty() && kubernetes::is_reported_not_ready(cluster) {
+        // The operator may make no pod on purpose, as after a restore.
         for finding in of_nodes.iter_mut().filter(|it| it.area == "nodes") {
             finding.fix = Some("first see to what the operator reports".into());
         }

@@ -132,8 +132,11 @@ impl Version {
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, None)?;
-    let versions = list(&cluster)?;
+    let mut versions = list(&cluster)?;
     let Some(name) = &arguments.version else {
+        if managed_server(&cluster).is_err() {
+            of_nodes::mark_last_good(&cluster, &mut versions);
+        }
         let rows: Vec<_> = versions.iter().map(Version::row).collect();
         options.print(&serde_json::json!({"items": versions}), || {
             terminal::table(&["VERSION", "SAVED", "ON", "CHANGED"], &rows)

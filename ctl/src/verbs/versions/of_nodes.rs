@@ -61,7 +61,11 @@ pub(super) fn list(cluster: &Cluster) -> Result<Vec<Version>> {
             content: Content::Fetched(files),
         });
     }
-    // A standby may run a newer one, and after a rollback the active runs an older one.
+    Ok(versions)
+}
+
+/// Marks the version that the active runs. A standby may run a newer one, and after a rollback the active runs an older one.
+pub(super) fn mark_last_good(cluster: &Cluster, versions: &mut [Version]) {
     let running = cluster.active().ok().and_then(|it| it.report.config_hash);
     let at = versions
         .iter()
@@ -69,7 +73,6 @@ pub(super) fn list(cluster: &Cluster) -> Result<Vec<Version>> {
     if let Some(at) = at.or(versions.len().checked_sub(1)) {
         versions[at].is_last_good = true;
     }
-    Ok(versions)
 }
 
 fn fetch(sidecar: &Sidecar, hash: &str) -> Result<Files> {
