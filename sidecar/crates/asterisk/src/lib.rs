@@ -1,6 +1,6 @@
 //! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), its last writes ([`flush`]) and trunk registrations around a planned move
-//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
+//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] and a [`backlog`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`requirements`] lists what is needed of it, [`last_log_lines`] tells of its end, [`process`] of upgrades below it, [`local_files`] of what
 //! its node lacks. A [`disk_thread`] reaches its files as its user. The core decides which node serves; the guard owns the process.
@@ -9,6 +9,7 @@
 
 pub mod ami_client;
 pub mod ari;
+pub mod backlog;
 pub mod bind_addresses;
 pub mod call_files;
 mod chan_sip;

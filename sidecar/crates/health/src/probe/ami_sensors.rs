@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_asterisk::ami_client::{AmiError, Response, SequentialAmi};
+use pbx_asterisk::backlog::BacklogWatch;
 use pbx_asterisk::responses::{QueryError, RegistrationState, TaskProcessor, UnknownFormat};
 use pbx_asterisk::{reloads, responses};
 use pbx_core::BootTime;
@@ -20,8 +21,8 @@ pub struct ProbeState {
     pub(super) sip: Option<(u64, Option<std::net::SocketAddr>)>,
     /// The target and socket of the last answered SIP probe.
     pub(super) sip_socket: Option<(std::net::SocketAddr, super::sip::SipSocket)>,
-    /// Since when Asterisk has been deferring new SIP requests.
-    pub(super) overloaded_since: Option<BootTime>,
+    /// Present while Asterisk defers new SIP requests, with the number of its run.
+    pub(super) backlog: Option<(u64, BacklogWatch)>,
     /// The run of Asterisk that serves, and since when.
     pub(super) serving: Option<(u64, BootTime)>,
 }

@@ -4,6 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use pbx_asterisk::backlog::BacklogWatch;
 use pbx_asterisk::config::{SELF_DOMAIN, SELF_ENDPOINT};
 use pbx_asterisk::responses::{QueryError, UnknownFormat};
 use pbx_asterisk::{reloads, responses};
@@ -18,9 +19,8 @@ pub(super) type SipSocket = tokio::net::UdpSocket;
 
 /// The retransmission interval: even loopback loses a datagram when a buffer is full.
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(250);
-/// How long overload is tolerated. While a queue is above its high-water mark, Asterisk ignores new UDP requests and relies on their
-/// retransmission (`pjsip_distributor.c`). It catches up within seconds, and a failover would end its calls. Beyond this time it counts as
-/// unresponsive, unless a reload of the sidecar's makes progress.
+/// How long overload is tolerated without progress. While a queue is above its high-water mark, Asterisk ignores new UDP requests and relies on their
+/// retransmission (`pjsip_distributor.c`). It usually catches up, and a failover would end its calls.
 const OVERLOAD_GRACE: Duration = Duration::from_secs(5);
 /// Overload is also tolerated for this long after an Asterisk begins to serve. Taking over 1,000 calls overloads it for ten seconds on two
 /// processors, and a further failover would bring the same load to the next node.
@@ -99,23 +99,31 @@ async fn probe(
         }
     };
     state.sip_socket = Some((target, socket));
-    state.overloaded_since = None;
+    state.backlog = None;
     Ok(ProbeResult::Status(status))
 }
 
 /// Returns the overloaded subsystems while the overload is tolerated; otherwise never returns.
 async fn tolerated_overload(state: &mut ProbeState, context: &SensorContext) -> String {
     let subsystems = state.overloaded(context).await;
-    if !subsystems.is_empty() {
+    if let Some(process) = context.asterisk.as_ref().filter(|_| !subsystems.is_empty()) {
         // The sidecar has asked for that work, and the next node would get the same. The time counts from its end.
         if reloads::is_under_way() {
-            state.overloaded_since = None;
+            state.backlog = None;
+            return subsystems.join(", ");
         }
-        let since = *state.overloaded_since.get_or_insert_with(now);
+        state.backlog.take_if(|(run, _)| *run != process.number);
+        let start = || {
+            (
+                process.number,
+                BacklogWatch::start(process.built_config.clone()),
+            )
+        };
+        let stalled_for = state.backlog.get_or_insert_with(start).1.stalled_for();
         let is_taking_over = state
             .serving
             .is_some_and(|(_, began)| now().since(began) < TAKEOVER_GRACE);
-        if is_taking_over || now().since(since) < OVERLOAD_GRACE {
+        if is_taking_over || stalled_for < OVERLOAD_GRACE {
             return subsystems.join(", ");
         }
     }

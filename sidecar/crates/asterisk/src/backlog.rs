@@ -1,0 +1,99 @@
+//! Tells an Asterisk that works off a backlog from one whose queues are stuck. Both ignore new SIP requests, but only for the second does a failover help.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pbx_core::BootTime;
+use pbx_support::clock::now;
+use pbx_support::watch::Latest as _;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::responses::{self, TaskProcessor};
+use crate::{BuiltConfig, RELOAD_ACTION_TIMEOUT};
+
+/// The longest time for which progress counts: new work may arrive as fast as old work is done.
+const MAX_BACKLOG_TIME: Duration = Duration::from_mins(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Follows the queues of one overload until it is dropped. It has a task and a connection of its own, since the list may take longer than a probe.
+pub struct BacklogWatch(watch::Receiver<BootTime>);
+
+impl BacklogWatch {
+    /// Begins to follow the queues.
+    pub fn start(config: Arc<BuiltConfig>) -> Self {
+        let (sender, receiver) = watch::channel(now());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = follow(&config, &sender) => {}
+                () = sender.closed() => {}
+                () = sleep(MAX_BACKLOG_TIME) => {}
+            }
+        });
+        Self(receiver)
+    }
+
+    /// The time since the queues last made progress, or since the start.
+    pub fn stalled_for(&self) -> Duration {
+        now().since(self.0.latest())
+    }
+}
+
+/// Ends at the first error, so that an unknown state never counts as progress.
+async fn follow(config: &BuiltConfig, progressed_at: &watch::Sender<BootTime>) -> Option<()> {
+    let connection = config.connect_without_events(RELOAD_ACTION_TIMEOUT);
+    let ami = connection.await.ok()?;
+    let (mut before, mut listed_at) = (Vec::new(), now());
+    loop {
+        let lines = ami.command("core show taskprocessors").await.ok()?;
+        let queues = responses::task_processors(lines.iter().map(String::as_str)).ok()?;
+        if is_progress(&before, &queues, now().since(listed_at)) {
+            progressed_at.send_replace(now());
+        }
+        (before, listed_at) = (queues, now());
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether each long queue has worked fast enough in `elapsed` to be empty within [`MAX_BACKLOG_TIME`]. One whose tasks each wait for a timeout has not.
+fn is_progress(before: &[TaskProcessor], queues: &[TaskProcessor], elapsed: Duration) -> bool {
+    // An alert lasts down to the low-water mark, which is 90 % of the high one unless a module sets it.
+    let is_long = |it: &&TaskProcessor| it.high_water > 0 && it.queued >= it.high_water / 2;
+    let is_fast = |queue: &TaskProcessor| {
+        let old = before.iter().find(|it| it.name == queue.name);
+        let done = old.map_or(0, |old| queue.processed.saturating_sub(old.processed));
+        u128::from(done) * MAX_BACKLOG_TIME.as_nanos()
+            > u128::from(queue.queued) * elapsed.as_nanos()
+    };
+    let mut long = queues.iter().filter(is_long).peekable();
+    long.peek().is_some() && long.all(is_fast)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of queues that had finished 100 tasks a second ago, and now have these finished and waiting tasks.
+    fn progresses(counts: &[(u64, u64)]) -> bool {
+        let queue = |(index, &(processed, queued)): (usize, &(u64, u64))| TaskProcessor {
+            name: index.to_string(),
+            processed,
+            queued,
+            high_water: 5000,
+        };
+        let before: Vec<_> = [(100, 0); 2].iter().enumerate().map(queue).collect();
+        let queues: Vec<_> = counts.iter().enumerate().map(queue).collect();
+        is_progress(&before, &queues, Duration::from_secs(1))
+    }
+
+    #[test]
+    fn only_long_queues_that_would_soon_be_empty_are_progress() {
+        assert!(progresses(&[(200, 6000), (100, 3)]));
+        assert!(progresses(&[(200, 4600)]), "above the low-water mark");
+        assert!(!progresses(&[(100, 6000)]), "it is stuck");
+        assert!(!progresses(&[(101, 6000)]), "each task takes a second");
+        assert!(!progresses(&[(200, 6000), (100, 6000)]), "one is stuck");
+        assert!(!progresses(&[(200, 3)]), "the cause is not known");
+        assert!(!progresses(&[(100, 0), (100, 0), (200, 6000)]), "it is new");
+    }
+}

@@ -1,0 +1,78 @@
+//! An Asterisk that ignores new requests because one of its queues is long.
+
+mod extended {
+    use std::thread::sleep;
+    use std::time::{Duration, Instant};
+
+    use pbx_crds::Cause;
+    use pbx_tests::bare_hosts::BareHosts;
+    use pbx_tests::cluster::wait_until;
+    use pbx_tests::maintenance::{begin_calls, end_calls, last_cause, settings, wait_for_other};
+
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+    /// For so long after a promotion any overload is tolerated.
+    const TAKEOVER_GRACE: Duration = Duration::from_secs(31);
+    /// Well above the time for which an overload without progress is tolerated.
+    const LONG_OVERLOAD: Duration = Duration::from_secs(12);
+
+    /// The extension is the time, in seconds, that each call record takes.
+    const BURST: &str = "
+[burst]
+exten => _X.,1,Set(GLOBAL(DELAY)=${EXTEN})
+ same => n,Set(i=0)
+ same => n,While($[${INC(i)} < 700])
+ same => n,Originate(Local/s@short/n,app,NoOp,,,,a)
+ same => n,EndWhile()
+[short]
+exten => s,1,Answer()
+";
+    const SLOW_RECORDS: &str = "[mappings]\nMaster.csv => ${SHELL(sleep 0${DELAY})}\n";
+
+    /// Returns the hosts and the active, whose queue of call records has passed its high-water mark.
+    fn overload(name: &str, delay: &str) -> (BareHosts, usize) {
+        let mut settings = settings(name);
+        settings.files[0].1.push_str(BURST);
+        let records = ("cdr_custom.conf".into(), SLOW_RECORDS.into());
+        settings.files.push(records);
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        sleep(TAKEOVER_GRACE);
+        let burst = format!("channel originate Local/{delay}@burst/n application Wait 1");
+        hosts.console(active, &burst).unwrap();
+        wait_until("the overload", WAIT_TIMEOUT, || {
+            Ok(is_overloaded(&hosts, active))
+        })
+        .unwrap();
+        (hosts, active)
+    }
+
+    fn is_overloaded(hosts: &BareHosts, index: usize) -> bool {
+        let alerts = hosts.console(index, "core show taskprocessor alerted subsystems");
+        alerts.is_ok_and(|it| it.contains("stasis"))
+    }
+
+    #[test]
+    fn active_that_works_off_its_backlog_keeps_the_role() {
+        let (hosts, active) = overload("backlog", "0.03");
+        let (began, pid) = (Instant::now(), hosts.asterisk(active).unwrap().pid);
+        wait_until("the end of the overload", WAIT_TIMEOUT, || {
+            sleep(Duration::from_secs(1));
+            Ok(!is_overloaded(&hosts, active))
+        })
+        .unwrap();
+        assert_eq!(hosts.actives(), [active]);
+        assert_eq!(hosts.asterisk(active).unwrap().pid, pid);
+        assert!(began.elapsed() > LONG_OVERLOAD, "{:?}", began.elapsed());
+        assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
+    }
+
+    #[test]
+    fn active_whose_backlog_hardly_moves_is_replaced() {
+        let (hosts, active) = overload("backStuck", "2.0");
+        let successor = wait_for_other(&hosts, active, 2 * LONG_OVERLOAD).unwrap();
+        wait_until("the cause", WAIT_TIMEOUT, || {
+            Ok(last_cause(&hosts.report(successor)?) == Some(Cause::AsteriskHung))
+        })
+        .unwrap();
+    }
+}
