@@ -281,7 +281,8 @@ fn lose_guard(scene: &FaultContext, node: usize) -> Result<()> {
 
 fn flush_rules(scene: &FaultContext) -> Result<()> {
     learn_anew(scene, || {
-        scene.troubles.begin("restart-firewall", scene.standbys[0])
+        let standby = scene.site.host(scene.standbys[0]);
+        standby.nft("flush ruleset").map(drop)
     })
 }
 
