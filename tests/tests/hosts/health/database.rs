@@ -29,7 +29,11 @@ fn talk(pbx: &RealtimePbx, extension: &str) -> (Call, usize) {
 }
 
 fn assert_goes_on(call: Call) {
-    call.take_audio_gap();
+    // The first packet after a recovery counts the whole outage as a gap.
+    wait_until("audio", Duration::from_secs(1), || {
+        Ok(call.take_audio_gap().unwrap() < Duration::from_millis(900))
+    })
+    .unwrap();
     sleep(Duration::from_secs(1));
     assert!(call.take_audio_gap().unwrap() < Duration::from_millis(900));
     call.hang_up().unwrap();
