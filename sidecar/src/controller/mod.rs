@@ -130,8 +130,8 @@ use crate::state_store::history::History;
 use crate::switchover::state_machine::Switchover;
 use crate::switchover::{ForecastRequest, request_file};
 
-/// Nothing is due: the loop waits for events.
-const IDLE: Duration = Duration::from_hours(1);
+/// The longest wait of the loop. Limits of many seconds, such as those of a rollout, have no deadline of their own and are noticed this late.
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// The result of a background task.
 pub enum TaskEvent {
@@ -624,7 +624,7 @@ impl Controller {
     /// Time until the next deadline.
     fn next_wait(&self) -> Duration {
         if self.context.view().is_suspended {
-            return IDLE;
+            return MAX_WAIT;
         }
         let deadlines = [
             self.asterisk.supervisor.next_deadline(),
@@ -659,8 +659,7 @@ impl Controller {
         waits
             .chain(self.switchover_wait())
             .min()
-            .unwrap_or(IDLE)
-            .min(IDLE)
+            .map_or(MAX_WAIT, |wait| wait.min(MAX_WAIT))
     }
 
     /// Whether this node could take over, or serves as it should.
