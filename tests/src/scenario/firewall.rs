@@ -13,6 +13,7 @@ use super::kills::signal_asterisk;
 use crate::call::Call;
 use crate::cluster::pods::RunningPod;
 use crate::cluster::wait_until;
+use crate::http;
 use crate::netns::run_in;
 use crate::site::seat;
 use crate::test_cluster::{NAME, NAMESPACE, SIP_PORT, TestCluster};
@@ -143,7 +144,11 @@ fn block_heartbeats(
         "AsteriskRestarted",
         &format!("{} ended: signal SIGKILL", active.name),
     )?;
-    hooked.wait_for("AsteriskRestart")
+    hooked.wait_for("AsteriskRestart")?;
+    // A standby that is heard again takes over from a restart that has lasted a second.
+    wait_until("the restarted Asterisk to be ready", REPORT_TIMEOUT, || {
+        Ok(http::get(&active.network_namespace(), http::LOCAL, "/readyz").is_ok())
+    })
 }
 
 fn is_redundant_soon(office: &TestCluster, before: &View, hooked: &WebhookReceiver) -> Result<()> {
