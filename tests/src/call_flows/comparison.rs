@@ -229,6 +229,17 @@ impl Comparison {
                 found.push(format!("phone {phone}, dialogs so far and open ones: {killed:?}, instead of {expected:?}"));
             }
         }
+        // The console is slow, so it is asked last.
+        let size = self.model.conference_size_if_unheard();
+        if let Some(expected) = size.filter(|_| found.is_empty()) {
+            let sizes = [
+                self.control.conference_size()?,
+                self.killed.conference_size()?,
+            ];
+            found.extend((sizes != [expected; 2]).then(|| {
+                format!("members of the conference, in the control and in the other office: {sizes:?}, instead of {expected}")
+            }));
+        }
         Ok(found)
     }
 }

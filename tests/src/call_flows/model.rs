@@ -173,6 +173,14 @@ impl Model {
         self.calls.len() - self.answered_calls()
     }
 
+    /// The number of the conference's members, if one of them is alone or waits, so that no audio shows it to be there.
+    pub(super) fn conference_size_if_unheard(&self) -> Option<usize> {
+        let is_member = |call: &&Call| matches!(call.state, State::Conference { .. });
+        let members = self.calls.iter().filter(is_member);
+        let is_unheard = members.clone().any(|call| !self.confers(call.caller));
+        is_unheard.then(|| members.count())
+    }
+
     pub(super) fn phone_state(&self, phone: Phone) -> PhoneState {
         let mut state = PhoneState::default();
         for call in self.calls_of(phone) {
@@ -186,14 +194,13 @@ impl Model {
                 State::Ringing { .. } => {}
                 State::Talking { holder: None, .. } => state.voices = [call.other(phone)].into(),
                 State::Talking { holder, .. } => state.has_music = holder != Some(phone),
-                State::Conference { .. } if self.confers(phone) => {
+                // Also one who waits for a marked user.
+                State::Conference { .. } => {
                     let members = self.conferring().into_iter();
                     let heard = members.filter(|(other, is_muted)| *other != phone && !is_muted);
                     state.voices = heard.map(|(other, _)| other).collect();
                 }
-                State::Conference { .. } | State::Queued { .. } | State::Parked => {
-                    state.has_music = call.is_answered();
-                }
+                State::Queued { .. } | State::Parked => state.has_music = call.is_answered(),
             }
         }
         state

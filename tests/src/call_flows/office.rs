@@ -206,6 +206,14 @@ impl Office {
         Ok(())
     }
 
+    /// The members of the conference, with those who wait.
+    pub(super) fn conference_size(&self) -> Result<usize> {
+        let active = *self.hosts.actives().first().context("no host is active")?;
+        let list = self.hosts.console(active, "confbridge list room")?;
+        let is_member = |line: &&str| line.starts_with("PJSIP/") || line.starts_with("Local/");
+        Ok(list.lines().filter(is_member).count())
+    }
+
     /// The channels of the active's Asterisk, and the legs that any sidecar tracks.
     pub(super) fn leftovers(&self) -> Result<Vec<String>> {
         let active = *self.hosts.actives().first().context("no host is active")?;
