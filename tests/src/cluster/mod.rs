@@ -375,6 +375,17 @@ impl Cluster {
         Ok(folders)
     }
 
+    /// Puts the logs of every pod into `folder`: as hard links where the file system allows, since the files go on growing.
+    pub fn save_pod_logs(&self, folder: &Path) -> Result<()> {
+        fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
+        for pod in self.pod_log_folders()? {
+            let copy = |options| output_of(Command::new("cp").arg(options).arg(&pod).arg(folder));
+            // kubelet may remove a pod's folder meanwhile.
+            copy("-rlf").or_else(|_| copy("-rf")).ok();
+        }
+        Ok(())
+    }
+
     fn known(&self, node: NodeId) -> Result<NodeId> {
         let last = self
             .nodes

@@ -4,7 +4,6 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::json;
@@ -307,14 +306,6 @@ impl OfficeSite for Pods {
     }
 
     fn save_logs(&self, folder: &Path) -> Result<()> {
-        // Links, since the files go on growing. kubelet may remove a folder meanwhile.
-        output_of(
-            Command::new("cp")
-                .arg("-rlf")
-                .args(self.pbx.cluster.pod_log_folders()?)
-                .arg(folder),
-        )
-        .ok();
-        Ok(())
+        self.pbx.cluster.save_pod_logs(folder)
     }
 }

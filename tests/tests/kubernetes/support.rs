@@ -8,7 +8,11 @@ use pbx_tests::test_cluster::TestCluster;
 /// whose first call undoes what the test before has left.
 pub fn test_cluster() -> &'static TestCluster {
     static TEST_CLUSTER: OnceLock<TestCluster> = OnceLock::new();
-    let test_cluster = TEST_CLUSTER.get_or_init(|| TestCluster::attach().unwrap());
+    let test_cluster = TEST_CLUSTER.get_or_init(|| {
+        let attached = TestCluster::attach().unwrap();
+        pbx_tests::logs::keep_pods_on_panic(attached.cluster.clone());
+        attached
+    });
     test_cluster.wait_healthy().unwrap();
     test_cluster
 }

@@ -299,14 +299,12 @@ impl Run<'_> {
 
     fn keep_cluster_logs(&self, name: &str) {
         let copied = Layout::from_environment().and_then(|layout| {
-            let pods = Cluster::attach().and_then(|cluster| cluster.pod_log_folders());
+            let folder = self.logs.join(name);
+            fs::create_dir_all(&folder)?;
             let mut copy = Command::new("cp");
-            copy.arg("-r").arg(layout.log().join("."));
-            fs::create_dir_all(self.logs.join(name))?;
-            output_of(
-                copy.args(pods.unwrap_or_default())
-                    .arg(self.logs.join(name)),
-            )
+            output_of(copy.arg("-r").arg(layout.log().join(".")).arg(&folder))?;
+            // A cluster that did not start has no pods.
+            Cluster::attach().map_or(Ok(()), |cluster| cluster.save_pod_logs(&folder))
         });
         if let Err(error) = copied {
             eprintln!("cannot keep the cluster's logs: {error:#}");
