@@ -123,8 +123,13 @@ impl Office {
 
     /// Returns once the phone has had no audio for a while.
     fn wait_silence(&self) {
-        sleep(SILENCE / 2);
-        self.phone.take_audio_gap();
+        wait_until("silence", SHORT_TIMEOUT, || {
+            self.phone.take_audio_gap();
+            sleep(SILENCE / 2);
+            let gap = self.phone.take_audio_gap();
+            Ok(gap.is_none_or(|it| it >= SILENCE / 2))
+        })
+        .unwrap();
     }
 
     /// Whether the phone has had no audio since `wait_silence`, which was `since` ago.
@@ -133,7 +138,7 @@ impl Office {
         let (waited, gap) = (since.elapsed(), self.phone.take_audio_gap());
         assert!(
             gap.is_none_or(|it| it >= waited),
-            "a muted caller was heard: no gap was longer than {gap:?}"
+            "a muted caller was heard: no gap was longer than {gap:?} in {waited:?}"
         );
     }
 
