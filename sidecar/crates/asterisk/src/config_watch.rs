@@ -34,14 +34,25 @@ pub type BuildResult = Box<Result<BuiltConfig, config::ConfigError>>;
 
 /// Polls, and sends an `event` for each change, until the receiver is dropped. A new `version` of the managed folder is built at once; each event names
 /// the version of its build. The same version once more has the files built again after a while, although they have not changed.
-pub async fn watch<E>(
+///
+/// Changes count from this call, which must precede the first build. The future's first poll can come after that build.
+pub fn watch<E>(
+    settings: Arc<Settings>,
+    version: watch::Receiver<Option<VersionName>>,
+    sender: mpsc::Sender<E>,
+    event: fn(BuildResult, Option<VersionName>) -> E,
+) -> impl Future<Output = ()> {
+    let known = stamps(&user_dirs(&settings.asterisk));
+    watch_since(known, settings, version, sender, event)
+}
+
+async fn watch_since<E>(
+    mut known: Vec<FileStamp>,
     settings: Arc<Settings>,
     mut version: watch::Receiver<Option<VersionName>>,
     sender: mpsc::Sender<E>,
     event: fn(BuildResult, Option<VersionName>) -> E,
 ) {
-    let scan_files = async || scan(&user_dirs(&settings.asterisk)).await;
-    let mut known = scan_files().await;
     let mut seen = known.clone();
     let mut pause = POLL_INTERVAL;
     let (mut last_version, mut retry_at) = (None, None);
@@ -56,7 +67,7 @@ pub async fn watch<E>(
         if is_asked && !is_new_version {
             retry_at = Some(Instant::now() + RETRY_DELAY);
         }
-        let now = scan_files().await;
+        let now = scan(&user_dirs(&settings.asterisk)).await;
         let is_settled = now == seen;
         seen = now;
         pause = if is_settled {
@@ -169,4 +180,36 @@ async fn build(settings: Arc<Settings>) -> Result<BuiltConfig, config::ConfigErr
     built
         .await
         .expect("building a configuration does not panic")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn file_that_is_saved_before_the_first_poll_is_built() {
+        let (files, run) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let section = format!(
+            "{{userDirs: [{}], configDir: {1}/config, defaultsDir: {1}/defaults, guardSocket: {1}/guard}}",
+            files.path().display(),
+            run.path().display()
+        );
+        let settings = Arc::new(Settings {
+            asterisk: serde_yaml::from_str(&section).unwrap(),
+            replacements: crate::Replacements::default(),
+            has_webrtc: false,
+            has_ari: false,
+            vips: Vec::new(),
+            recovers_calls: false,
+            values: crate::Values::default(),
+            own_address: None,
+        });
+        let (sender, mut builds) = mpsc::channel(1);
+        let watching = watch(settings, watch::channel(None).1, sender, |_, _| ());
+        fs::write(files.path().join("rtp.conf"), "[general]\n").unwrap();
+        tokio::select! {
+            Some(()) = builds.recv() => {}
+            _ = tokio::time::timeout(4 * POLL_INTERVAL, watching) => panic!("no build followed"),
+        }
+    }
 }
