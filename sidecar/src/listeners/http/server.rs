@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
+use axum::http::{Extensions, Request};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use pbx_api::OnDropped;
@@ -40,6 +43,8 @@ pub struct OverTls(pub bool);
 /// The sidecar's end of a plain connection.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnAddress(pub Option<SocketAddr>);
+
+const ENCRYPTED: (OverTls, OwnAddress) = (OverTls(true), OwnAddress(None));
 
 /// The socket of a connection at a door to Asterisk.
 #[derive(Clone, Debug)]
@@ -110,20 +115,22 @@ async fn accept(
         tokio::spawn(async move {
             // A client that has already gone is not worth a log line.
             let _ = set_socket_options(&socket);
-            let router = match has_sockets.then(|| socket.as_fd().try_clone_to_owned()) {
-                Some(Ok(copy)) => router.layer(axum::Extension(ClientSocket(Arc::new(copy)))),
-                _ => router,
-            };
+            let mut extensions = Extensions::new();
+            if has_sockets && let Ok(copy) = socket.as_fd().try_clone_to_owned() {
+                extensions.insert(ClientSocket(Arc::new(copy)));
+            }
             match transport {
                 Transport::PlainAndOperator(operator) if begins_tls(&socket).await => {
                     Box::pin(operator.serve(socket, from, permit, &on_dropped)).await;
                 }
                 Transport::Plain | Transport::PlainAndOperator(_) => {
                     let own = OwnAddress(socket.local_addr().ok());
-                    serve_connection(socket, from, router, (OverTls(false), own)).await;
+                    serve_connection(socket, from, router, (OverTls(false), own), extensions).await;
                 }
                 Transport::Tls(tls) => match tls.accept(socket).await {
-                    Ok(socket) => serve_encrypted(socket, from, router).await,
+                    Ok(socket) => {
+                        serve_connection(socket, from, router, ENCRYPTED, extensions).await;
+                    }
                     Err(error) => on_dropped.report(error.reason()),
                 },
             }
@@ -153,7 +160,7 @@ pub(super) fn serve_encrypted(
     from: SocketAddr,
     router: Router,
 ) -> impl Future<Output = ()> {
-    serve_connection(socket, from, router, (OverTls(true), OwnAddress(None)))
+    serve_connection(socket, from, router, ENCRYPTED, Extensions::new())
 }
 
 async fn serve_connection(
@@ -161,17 +168,22 @@ async fn serve_connection(
     from: SocketAddr,
     router: Router,
     (over_tls, own): (OverTls, OwnAddress),
+    mut extensions: Extensions,
 ) {
-    let router = router.layer((
-        axum::Extension(ConnectInfo(from)),
-        axum::Extension(over_tls),
-        axum::Extension(own),
-    ));
+    extensions.insert(ConnectInfo(from));
+    extensions.insert(over_tls);
+    extensions.insert(own);
+    // `Router::layer` would copy every route for each connection.
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().extend(extensions.clone());
+        router.call(request)
+    });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(MAX_HEAD_BYTES)
-        .serve_connection(TokioIo::new(socket), TowerToHyperService::new(router))
+        .serve_connection(TokioIo::new(socket), service)
         .with_upgrades()
         .await;
     if let Err(error) = served {
