@@ -92,9 +92,14 @@ impl Office {
 
     /// A caller whom the program has bridged with the phone, and the ID of the caller's channel. Its keys do not reach the phone, which would take them for audio.
     fn conversation(&self, program: &Program) -> (Call, String) {
+        self.conversation_in(program, "mixing")
+    }
+
+    fn conversation_in(&self, program: &Program, bridge_type: &str) -> (Call, String) {
         let call = self.call("600");
         let id = subject(&program.wait("StasisStart", "", 1).unwrap()).to_owned();
-        program.client.ask("POST bridges/room?type=mixing").unwrap();
+        let create = format!("POST bridges/room?type={bridge_type}");
+        program.client.ask(&create).unwrap();
         program
             .client
             .ask("POST channels/callee?endpoint=PJSIP/100&app=desk")
@@ -272,7 +277,8 @@ mod extended {
     fn a_party_muted_by_an_unlisted_application_stays_muted_and_drain_warns() {
         let office = Office::start("ariMute", "");
         let program = office.program("desk");
-        let (mut call, id) = office.conversation(&program);
+        // Asterisk's native bridge forwards RTP in spite of addChannel's mute.
+        let (mut call, id) = office.conversation_in(&program, "mixing,proxy_media");
         let active = office.replicated();
         let forecast = office
             .hosts
