@@ -270,8 +270,10 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = self.run("journalctl --no-pager --lines 40 --unit pbx-ha-sidecar");
-            eprintln!("{}: {}", self.host.namespace, log.unwrap_or_default());
+            for unit in ["pbx-ha-sidecar", "pbx-ha-services"] {
+                let log = self.run(&format!("journalctl --no-pager --lines 40 --unit {unit}"));
+                eprintln!("{}: {}", self.host.namespace, log.unwrap_or_default());
+            }
         }
         self.power_off().ok();
         // Waiting closes its input, which ends it.

@@ -96,7 +96,9 @@ mod extended {
             let change = format!(
                 "stop slave; set global slave_net_timeout = 600; change master to master_heartbeat_period = {seconds}; start slave"
             );
-            office.servers[1].sql(&change).unwrap();
+            // Otherwise `follow` may find replication stopped, and start it with its own heartbeat.
+            let locked = format!("flock /run/pbx-ha-mariadb.lock mariadb --execute '{change}'");
+            office.servers[1].run(&locked).unwrap();
         };
         set_heartbeat(0);
         office.wait_status("is connected, and sends nothing");
