@@ -62,7 +62,7 @@ impl Run {
             }
             let mut experiment = kept.take().map_or_else(|| Experiment::start(self), Ok)?;
             let history = experiment.run(round);
-            experiment.site().save_logs(&self.folder)?;
+            experiment.save_logs(&self.folder)?;
             let history = history?;
             print!("{}", report.add(round, &history));
             if self.soak.is_some() {

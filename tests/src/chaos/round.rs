@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, sleep};
@@ -119,6 +120,13 @@ impl Experiment {
 
     pub(super) fn site(&self) -> &dyn OfficeSite {
         &*self.cluster.site
+    }
+
+    pub(super) fn save_logs(&self, folder: &Path) -> Result<()> {
+        self.cluster.site.save_logs(folder)?;
+        let control = folder.join("control");
+        std::fs::create_dir_all(&control).context("create a folder for the control's log")?;
+        self.control.site.save_logs(&control)
     }
 
     pub(super) fn run(&mut self, steps: &[Step]) -> Result<History> {
