@@ -251,12 +251,12 @@ pub fn original_channel_id(id: &str) -> &str {
     id.strip_suffix(CHANNEL_ID_SUFFIX).unwrap_or(id)
 }
 
-/// Whether an ID such as `pbx-1800.2` is of a second before the Unix time `now`, so that the new PBX makes none that begins with it.
-pub(crate) fn is_past_channel_id(id: &str, now: u64) -> bool {
+/// Whether an ID such as `pbx-1800.2` is of a second before the Unix time `takeover`, so that the new PBX makes none that begins with it.
+pub(crate) fn is_past_channel_id(id: &str, takeover: u64) -> bool {
     let second = id.rsplit('-').next().and_then(|id| id.split('.').next());
     second
         .and_then(|it| it.parse::<u64>().ok())
-        .is_some_and(|second| second < now)
+        .is_some_and(|second| second < takeover)
 }
 
 #[cfg(test)]

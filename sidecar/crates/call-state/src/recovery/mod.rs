@@ -105,6 +105,8 @@ pub struct Recovery {
     /// Calls with a phone that is not found yet.
     searching: Vec<Call>,
     began_at: BootTime,
+    /// The Unix time of the takeover. The PBX has been making channel IDs since then.
+    takeover_second: u64,
     /// When those calls are looked at again.
     review_at: BootTime,
     /// Their legs that are dialled for [`Destination::Wait`], and whether each has answered.
@@ -237,6 +239,7 @@ impl Recovery {
         let (calls, others) = self.group(store, lost);
         if !calls.is_empty() {
             (self.began_at, self.review_at, self.is_unsettled) = (now, now, true);
+            self.takeover_second = store.clock();
         }
         for name in calls.iter().flat_map(|call| &call.legs) {
             store.claim(name);
@@ -349,7 +352,7 @@ impl Recovery {
             leg: call.legs.first()?.clone(),
             first,
             destination,
-            channel_id: name.and_then(|name| self.channel_id(name, call.kind, store.clock())),
+            channel_id: name.and_then(|name| self.channel_id(name, call.kind)),
             held_channel_id: call.holds.as_deref().map(unique_channel_id),
             is_first_bridge: call.is_first_bridge,
             waiting_agent: None,
@@ -357,12 +360,13 @@ impl Recovery {
     }
 
     /// A waiting caller keeps its ID if the PBX will take it, since `queue_log` knows the call by it.
-    fn channel_id(&mut self, name: &str, kind: Kind, now: u64) -> Option<Box<str>> {
+    fn channel_id(&mut self, name: &str, kind: Kind) -> Option<Box<str>> {
         let mut later = self
             .used_channel_ids
             .range::<str, _>((Bound::Included(name), Bound::Unbounded));
         let is_free = !later.next().is_some_and(|used| used.starts_with(name));
-        let id = if kind == Kind::Queued && is_free && is_past_channel_id(name, now) {
+        let is_past = is_past_channel_id(name, self.takeover_second);
+        let id = if kind == Kind::Queued && is_free && is_past {
             name.into()
         } else {
             unique_channel_id(name)

@@ -525,6 +525,10 @@ fn legs_of_call() -> Vec<Leg> {
 
 /// A standby that has received these legs, and its steps after its promotion.
 fn promoted_with(legs: Vec<Leg>) -> (Tracker, Vec<Step>) {
+    promoted_at(0, legs)
+}
+
+fn promoted_at(unix_time: u64, legs: Vec<Leg>) -> (Tracker, Vec<Step>) {
     let local_ip = PBX.parse::<SocketAddr>().unwrap().ip();
     let mut successor = Tracker::new(vec![local_ip]);
     successor.set_local_ips([local_ip].into());
@@ -535,6 +539,7 @@ fn promoted_with(legs: Vec<Leg>) -> (Tracker, Vec<Step>) {
             ..Batch::default()
         },
     );
+    successor.set_clock(unix_time);
     successor.on_role_change(at(15), active(2));
     let steps = [at(15), at(16)].map(|now| steps(&mut successor, now));
     (successor, steps.concat())
