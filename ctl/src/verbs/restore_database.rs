@@ -166,11 +166,11 @@ impl<'a> Restore<'a> {
 
     /// An archive does not have the modes of Asterisk's files.
     fn mode_of(&self, name: &Path) -> u32 {
-        #[cfg(unix)]
-        if let Ok(present) = fs::metadata(self.managed_dir.join(name)) {
-            return std::os::unix::fs::PermissionsExt::mode(&present.permissions()) & 0o777;
+        match fs::metadata(self.managed_dir.join(name)) {
+            #[cfg(unix)]
+            Ok(present) => std::os::unix::fs::PermissionsExt::mode(&present.permissions()) & 0o777,
+            _ => 0o660,
         }
-        0o660
     }
 
     /// Saves all that is going to be replaced, and then restores the database.

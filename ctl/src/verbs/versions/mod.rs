@@ -107,9 +107,9 @@ impl Version {
     /// Writes the files into a new folder that only this user can read.
     fn write_to(&self, folder: &Path) -> Result<()> {
         let files = self.files()?;
-        let mut builder = fs::DirBuilder::new();
+        let builder = &mut fs::DirBuilder::new();
         #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
         builder.create(folder).with_context(|| {
             format!(
                 "cannot create {}: name a new folder in one that exists",

@@ -1,80 +1,25 @@
-//! The token that authenticates clients. It is reloaded when its file changes, and compared in constant time, so that timing reveals nothing about it.
-//! Two weaker ones go with it: the [`read_token`], and on servers a local one, with which Asterisk's user may read and apply `asterisk.managedDir`.
+//! Verifies clients' tokens. The token is reloaded when its file changes, and compared in constant time, so that timing reveals nothing about it.
 
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pbx_support::watch::Latest as _;
-use ring::digest::{SHA256, digest};
-use ring::hmac;
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
+use super::{Digest, LOCAL_TOKEN_FILE, bearer, digest_of, hex, proof_by_digest, read_token};
+
 /// A changed file is noticed within this: kubelet takes up to a minute to write one.
-pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Shorter tokens could be guessed.
 const MIN_BYTES: usize = 16;
 const MAX_BYTES: u64 = 4096;
-
-/// The file in `recordDir` with the local token.
-pub const LOCAL_TOKEN_FILE: &str = "local-token";
-/// The route at which a sidecar gives its [`proof`].
-pub const PROOF_PATH: &str = "/v1/proof";
-/// The request's header with the client's random text.
-pub const CHALLENGE_HEADER: &str = "pbx-ha-challenge";
-/// The answer's header.
-pub const PROOF_HEADER: &str = "pbx-ha-proof";
-
-/// Tokens are compared by their digests, which have a fixed length.
-type Digest = [u8; 32];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Digests {
     token: Digest,
     read_token: Digest,
-}
-
-/// The token that can only read: the HMAC-SHA-256 of `read` under `token`. So it needs no file of its own, and changes with that token.
-pub fn read_token(token: &[u8]) -> String {
-    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), b"read").as_ref())
-}
-
-/// What a sidecar answers to `challenge`, to show that it knows `token`. It covers the client's and the server's end of the connection, so a program
-/// that has taken the port cannot pass the challenge on to a real sidecar.
-pub fn proof(token: &[u8], challenge: &str, ends: [SocketAddr; 2]) -> String {
-    proof_by_digest(&digest_of(token), challenge, ends)
-}
-
-fn proof_by_digest(token: &Digest, challenge: &str, ends: [SocketAddr; 2]) -> String {
-    // A listener at `[::]` sees IPv4 addresses as mapped ones.
-    let [client, server] = ends.map(|end| SocketAddr::new(end.ip().to_canonical(), end.port()));
-    let text = format!("proof {client} {server} {challenge}");
-    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), text.as_bytes()).as_ref())
-}
-
-/// The token in the value of an `Authorization` header.
-pub fn bearer(header: &[u8]) -> Option<&[u8]> {
-    let (scheme, token) = header.split_at_checked(7)?;
-    scheme
-        .eq_ignore_ascii_case(b"bearer ")
-        .then(|| token.trim_ascii())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
-}
-
-fn digest_of(token: &[u8]) -> Digest {
-    digest(&SHA256, token)
-        .as_ref()
-        .try_into()
-        .expect("SHA-256 has 32 bytes")
 }
 
 fn is_same(known: Option<Digest>, presented: &[u8]) -> bool {
@@ -131,9 +76,9 @@ impl Token {
         is_same(self.known.latest().map(|it| it.read_token), presented)
     }
 
-    /// The [`proof`], if there is a token.
+    /// The [`proof`](super::proof), if there is a token.
     pub fn proof(&self, challenge: &str, ends: [SocketAddr; 2]) -> Option<String> {
-        let known = (self.known.latest())?;
+        let known = self.known.latest()?;
         Some(proof_by_digest(&known.token, challenge, ends))
     }
 
@@ -148,7 +93,6 @@ impl Token {
     }
 
     /// Takes the local token from `record_dir`, or makes one there, which the sidecar's group may read. It lasts until the machine reboots.
-    #[cfg(target_os = "linux")]
     pub fn load_local(&mut self, record_dir: &Path) -> std::io::Result<()> {
         use std::os::unix::fs::PermissionsExt as _;
 
