@@ -128,6 +128,7 @@ pub fn move_into(database: &Database, files: &mut Files) -> Result<()> {
         }
     }
     share_tables(files);
+    equalise_timeouts(files)?;
     for text in files.values_mut() {
         while let Some((before, rest)) = text.split_once(IN_FILE[0]) {
             let (_, after) = rest.split_once(IN_FILE[1]).context("a marker has no end")?;
@@ -135,6 +136,17 @@ pub fn move_into(database: &Database, files: &mut Files) -> Result<()> {
         }
     }
     append(files, "extensions.conf", "switch => Realtime\n");
+    Ok(())
+}
+
+/// When the database goes silent, chance decides whether a thread of PJSIP waits on a pooled connection or for a new one. With the example's
+/// two timeouts, that alone changes the pause by seconds, on the cluster and on the control alike.
+fn equalise_timeouts(files: &mut Files) -> Result<()> {
+    let odbc = files.get_mut("odbc.ini").context("there is no odbc.ini")?;
+    let (before, after) = odbc
+        .split_once("tcp_user_timeout=5000")
+        .context("the example's tcp_user_timeout has changed: set it to connect_timeout here")?;
+    *odbc = format!("{before}tcp_user_timeout=2000{after}");
     Ok(())
 }
 
