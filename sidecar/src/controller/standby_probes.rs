@@ -22,6 +22,7 @@ const MIN_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct StandbyProbes {
     /// While this active has a fault.
     check: Option<StandbyCheck>,
+    shared_fault_ended_at: Option<BootTime>,
     verdict: StandbyVerdict,
     next_deadline: Option<BootTime>,
     /// This node's present or last probe.
@@ -89,6 +90,9 @@ impl StandbyProbes {
         let has_fault =
             assessment.is_hung || assessment.is_failing || assessment.database_fault.is_some();
         if !has_fault || !context.is_active() || health.sensor_context().asterisk.is_none() {
+            if !has_fault && self.check.as_ref().is_some_and(StandbyCheck::was_shared) {
+                self.shared_fault_ended_at = Some(at);
+            }
             (self.check, self.verdict, self.next_deadline) = (None, StandbyVerdict::Pending, None);
             return;
         }
@@ -97,6 +101,12 @@ impl StandbyProbes {
         let check = self
             .check
             .get_or_insert_with(|| StandbyCheck::new(at, has_database));
+        if let Some(ended_at) = self.shared_fault_ended_at.take() {
+            check.on_previous_shared_fault(ended_at);
+        }
+        if let Some(answered_at) = assessment.answered_late_at {
+            check.on_late_answer(answered_at);
+        }
         let (id, is_due) = (check.id(), check.take_due_question(at, &standbys));
         self.verdict = check.verdict(
             at,

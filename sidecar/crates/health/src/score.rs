@@ -57,6 +57,8 @@ pub struct Reading {
     pub text: String,
     /// The measured value, if there is one.
     pub value: Option<f64>,
+    /// This probe has had no answer in time, but an earlier one was answered meanwhile.
+    pub has_late_answer: bool,
 }
 
 impl Reading {
@@ -66,6 +68,7 @@ impl Reading {
             verdict,
             text: text.into(),
             value: None,
+            has_late_answer: false,
         }
     }
 }
@@ -78,6 +81,7 @@ pub struct Scoreboard {
     sensors: BTreeMap<String, SensorState>,
     level: HealthLevel,
     below_since: Option<BootTime>,
+    answered_late_at: Option<BootTime>,
 }
 
 #[derive(Debug)]
@@ -98,6 +102,8 @@ pub struct Assessment {
     pub is_hung: bool,
     /// It answers no SIP, while AMI still does.
     pub is_sip_stalled: bool,
+    /// When it last answered a probe after that probe's timeout.
+    pub answered_late_at: Option<BootTime>,
     /// The score is at level Failure now. The level itself outlasts its cause by `health.recovery`.
     pub is_failing: bool,
     /// Why Asterisk cannot write.
@@ -138,11 +144,15 @@ impl Scoreboard {
             sensors: sensors.iter().map(entry).collect(),
             level: HealthLevel::Good,
             below_since: None,
+            answered_late_at: None,
         }
     }
 
     /// A sensor was read.
     pub fn on_reading(&mut self, now: BootTime, name: &str, reading: Reading) -> Assessment {
+        if reading.has_late_answer {
+            self.answered_late_at = Some(now);
+        }
         if let Some(entry) = self.sensors.get_mut(name) {
             entry.record(reading);
         }
@@ -199,6 +209,7 @@ impl Scoreboard {
             },
             is_hung,
             is_sip_stalled: is_hung && !is_ami_silent,
+            answered_late_at: self.answered_late_at,
             is_failing: self.level_of(score) == HealthLevel::Failure,
             write_fault,
             database_fault,

@@ -17,9 +17,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// A lock that ends just then frees the standby's query and the active's together. The active's next SIP probe comes within this time.
 const LOCK_MARGIN: Duration = Duration::from_millis(400);
-/// After a shared outage the active gets as long again as that has lasted, within these limits: TCP doubles its pauses up to two minutes.
-const MIN_RECOVERY_TIME: Duration = Duration::from_secs(2);
+/// After a shared outage the active gets as long again as that has lasted, up to this: TCP doubles its pauses up to two minutes.
 const MAX_RECOVERY_TIME: Duration = Duration::from_mins(2);
+/// The requests of that outage wait in Asterisk's queues, and new probes wait behind them. So the active gets at least this long
+/// from the outage's end, and from each late answer.
+const BACKLOG_GRACE: Duration = Duration::from_secs(5);
 
 /// What a node has found. Its names are in datagrams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +74,8 @@ pub struct StandbyCheck {
     answers: BTreeMap<usize, (Answer, BootTime)>,
     own: Answer,
     was_shared: bool,
+    /// When the active's Asterisk last answered a probe.
+    progress_at: Option<BootTime>,
 }
 
 impl StandbyCheck {
@@ -88,6 +92,19 @@ impl StandbyCheck {
                 Answer::Fit
             },
             was_shared: false,
+            progress_at: None,
+        }
+    }
+
+    /// Whether the standbys have had this fault too.
+    pub fn was_shared(&self) -> bool {
+        self.was_shared
+    }
+
+    /// The previous fault was shared, and ended at `at`. If that was just now, this is the same one: an Asterisk with a backlog answers some probes in time.
+    pub fn on_previous_shared_fault(&mut self, at: BootTime) {
+        if self.began_at < at.after(BACKLOG_GRACE) {
+            (self.was_shared, self.progress_at) = (true, Some(at));
         }
     }
 
@@ -116,6 +133,13 @@ impl StandbyCheck {
     /// What the active has found of its own databases.
     pub fn on_own_answer(&mut self, answer: Answer) {
         self.own = answer;
+    }
+
+    /// The active's Asterisk has answered a probe after its timeout.
+    pub fn on_late_answer(&mut self, at: BootTime) {
+        if at >= self.began_at {
+            self.progress_at = Some(at);
+        }
     }
 
     /// Why the active's Asterisk, which answers AMI, gets nothing from its database.
@@ -180,13 +204,7 @@ impl StandbyCheck {
     fn fit_at(&self, seat: usize) -> Option<BootTime> {
         match self.answers.get(&seat) {
             Some((Answer::Probing, _)) => Some(BootTime::FAR_FUTURE),
-            Some((Answer::Fit, since)) if self.was_shared => Some(
-                since.after(
-                    since
-                        .since(self.began_at)
-                        .clamp(MIN_RECOVERY_TIME, MAX_RECOVERY_TIME),
-                ),
-            ),
+            Some((Answer::Fit, since)) if self.was_shared => Some(self.recovery_deadline(*since)),
             Some((Answer::Fit, since)) if self.has_database => Some(since.after(LOCK_MARGIN)),
             // One that cannot tell takes over as it would after a crash, unless the database is known to be at fault.
             Some((Answer::Unknown, _)) | None if self.own_fault().is_some() => None,
@@ -194,6 +212,17 @@ impl StandbyCheck {
             None => Some(self.began_at.after(REPLY_TIMEOUT)),
             Some(_) => None,
         }
+    }
+
+    /// Until when the active may recover from a shared outage. Late answers are no progress while its own database is still at fault.
+    fn recovery_deadline(&self, ended_at: BootTime) -> BootTime {
+        let as_long_again = ended_at.after(ended_at.since(self.began_at).max(BACKLOG_GRACE));
+        let progress = self.progress_at.filter(|_| self.own_fault().is_none());
+        progress
+            .map_or(as_long_again, |at| {
+                at.after(BACKLOG_GRACE).max(as_long_again)
+            })
+            .min(ended_at.after(MAX_RECOVERY_TIME))
     }
 
     fn next_question_at(&self, now: BootTime, standbys: &[Standby]) -> BootTime {
@@ -271,6 +300,40 @@ mod tests {
         check.on_answer(at(32_000), 1, Answer::Probing);
         assert_eq!(check.verdict(at(59_999), ONE, true), Pending);
         assert_eq!(check.verdict(at(60_000), ONE, true), Successor(1));
+    }
+
+    #[test]
+    fn after_a_shared_stall_late_answers_give_the_active_up_to_two_minutes() {
+        let mut check = StandbyCheck::new(at(0), false);
+        check.on_answer(at(650), 1, stalled());
+        assert_eq!(check.verdict(at(650), ONE, true), Shared);
+        check.on_answer(at(5_000), 1, Answer::Fit);
+        check.on_late_answer(at(9_000));
+        assert_eq!(check.verdict(at(13_999), ONE, true), Pending);
+        assert_eq!(check.verdict(at(14_000), ONE, true), Successor(1));
+        check.on_late_answer(at(124_000));
+        assert_eq!(check.verdict(at(124_999), ONE, true), Pending);
+        assert_eq!(check.verdict(at(125_000), ONE, true), Successor(1));
+        check.on_own_answer(stalled());
+        assert_eq!(check.verdict(at(124_999), ONE, true), Successor(1));
+    }
+
+    #[test]
+    fn hang_just_after_a_shared_stall_is_part_of_it() {
+        for (began, verdict) in [(4_999, Pending), (5_000, Successor(1))] {
+            let mut check = StandbyCheck::new(at(began), false);
+            check.on_previous_shared_fault(at(0));
+            check.on_answer(at(5_100), 1, Answer::Fit);
+            assert_eq!(check.verdict(at(5_100), ONE, true), verdict);
+        }
+    }
+
+    #[test]
+    fn late_answers_do_not_delay_the_replacement_of_an_active_that_alone_is_slow() {
+        let mut check = StandbyCheck::new(at(0), false);
+        check.on_late_answer(at(100));
+        check.on_answer(at(200), 1, Answer::Fit);
+        assert_eq!(check.verdict(at(200), ONE, true), Successor(1));
     }
 
     #[test]

@@ -217,6 +217,39 @@ mod extended {
     }
 
     #[test]
+    fn asterisk_that_has_a_backlog_after_a_lock_is_not_hung() {
+        const SLOW_ENDPOINTS: &str = "alter table ps_endpoints rename to endpoint_rows;
+            create view ps_endpoints as select * from endpoint_rows where (select pg_sleep(0.04)::text) is not null";
+        let pbx = RealtimePbx::start_with(
+            "dbQueue",
+            Engine::PostgreSql,
+            Tables::OfExample,
+            |database, files, _| {
+                append(
+                    files,
+                    "pjsip.conf",
+                    "[system]\ntype = system\nthreadpool_max_size = 4\n",
+                );
+                database.sql(SLOW_ENDPOINTS).map(drop)
+            },
+        )
+        .unwrap();
+        let (call, active) = talk(&pbx, "101");
+        let asterisk = pbx.hosts.asterisk(active).unwrap().pid;
+        let mut unlock = pbx.database.lock("endpoint_rows").unwrap();
+        pbx.wait_problem(active, DATABASE_UNREACHABLE, "does no better")
+            .unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| pbx.keep_requests_waiting(100, 6 * STALL).unwrap());
+            sleep(Duration::from_secs(2));
+            unlock().unwrap();
+        });
+        assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+        assert_eq!(pbx.hosts.asterisk(active).unwrap().pid, asterisk);
+        assert_goes_on(call);
+    }
+
+    #[test]
     fn active_that_alone_is_refused_hands_over_with_its_call() {
         let pbx = RealtimePbx::start("dbOne", Engine::PostgreSql, Tables::All).unwrap();
         let (mut call, active) = talk(&pbx, "101");

@@ -16,11 +16,12 @@ use super::super::score::{Reading, Verdict};
 #[derive(Default)]
 pub struct ProbeState {
     ami: Option<(u64, SequentialAmi)>,
+    /// Of the task processors that had queued tasks at the last reading.
     processed: BTreeMap<String, u64>,
     /// The SIP address, cached for one run of Asterisk.
     pub(super) sip: Option<(u64, Option<std::net::SocketAddr>)>,
-    /// The target and socket of the last answered SIP probe.
-    pub(super) sip_socket: Option<(std::net::SocketAddr, super::sip::SipSocket)>,
+    /// The socket of the last SIP probe.
+    pub(super) sip_socket: Option<std::sync::Arc<super::sip::SipSocket>>,
     /// Present while Asterisk defers new SIP requests, with the number of its run.
     pub(super) backlog: Option<(u64, BacklogWatch)>,
     /// The run of Asterisk that serves, and since when.
@@ -71,8 +72,7 @@ impl ProbeState {
         evaluate_response(response, |response| {
             let rows = responses::task_processors(response.message.all("Output"))?;
             let reading = evaluate_processors(&rows, &self.processed, reloads::is_under_way());
-            let processed = rows.into_iter().map(|row| (row.name, row.processed));
-            self.processed = processed.collect();
+            self.processed = processed_if_queued(rows);
             Ok(reading)
         })
     }
@@ -215,9 +215,8 @@ fn failure_reading(why: &QueryError) -> Reading {
 
 fn count_reading(verdict: Verdict, count: usize, what: &str) -> Reading {
     Reading {
-        verdict,
-        text: format!("{count} {what}"),
         value: u32::try_from(count).ok().map(f64::from),
+        ..Reading::new(verdict, format!("{count} {what}"))
     }
 }
 
@@ -259,7 +258,13 @@ fn lost_reading(all: usize, names: &[&str], what: &str) -> Reading {
     }
 }
 
-/// Critical if a task processor has reached its high-water mark, or is blocked: it has queued tasks and has processed none since the last reading.
+/// The count of processed tasks of each task processor with queued tasks. The count of an idle one stands still too.
+fn processed_if_queued(rows: Vec<TaskProcessor>) -> BTreeMap<String, u64> {
+    let queued = rows.into_iter().filter(|row| row.queued > 0);
+    queued.map(|row| (row.name, row.processed)).collect()
+}
+
+/// Critical if a task processor has reached its high-water mark, or is blocked: it had queued tasks at the last reading and has processed none since.
 /// A reload of thousands of phones does both, so that is only a warning.
 fn evaluate_processors(
     rows: &[TaskProcessor],
@@ -287,9 +292,11 @@ fn evaluate_processors(
         Some(_) => Verdict::Critical,
     };
     Reading {
-        verdict,
-        text: worst.unwrap_or_else(|| format!("{deepest} tasks in the deepest queue")),
         value: u32::try_from(deepest).ok().map(f64::from),
+        ..Reading::new(
+            verdict,
+            worst.unwrap_or_else(|| format!("{deepest} tasks in the deepest queue")),
+        )
     }
 }
 
@@ -342,8 +349,15 @@ mod tests {
     }
 
     #[test]
+    fn idle_task_processor_that_has_just_got_a_task_is_good() {
+        let before = processed_if_queued(vec![row(7, 0)]);
+        let reading = evaluate_processors(&[row(7, 1)], &before, false);
+        assert_eq!(reading.verdict, Verdict::Good);
+    }
+
+    #[test]
     fn full_or_blocked_task_processor_is_critical() {
-        let before = BTreeMap::from([("a".to_owned(), 7)]);
+        let before = processed_if_queued(vec![row(7, 1)]);
         let evaluate = |row| evaluate_processors(&[row], &before, false);
         assert_eq!(evaluate(row(8, 3)).verdict, Verdict::Good);
         assert_eq!(evaluate(row(7, 0)).verdict, Verdict::Good);

@@ -34,9 +34,8 @@ fn evaluate(code: Option<i32>, stdout: &str) -> Reading {
     let text: String = text.chars().take(MAX_TEXT_CHARS).collect();
     let code = code.map_or("a signal".to_owned(), |code| format!("exit code {code}"));
     Reading {
-        verdict,
-        text: format!("{code}: {text}"),
         value: value(line),
+        ..Reading::new(verdict, format!("{code}: {text}"))
     }
 }
 

@@ -27,9 +27,11 @@ fn evaluate(path: &str, free: f64) -> Reading {
         _ => Verdict::Good,
     };
     Reading {
-        verdict,
-        text: format!("{free:.1} % of the disk of {path} are free"),
         value: Some(free),
+        ..Reading::new(
+            verdict,
+            format!("{free:.1} % of the disk of {path} are free"),
+        )
     }
 }
 

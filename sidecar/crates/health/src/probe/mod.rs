@@ -95,10 +95,15 @@ impl Probe {
             }
         };
         let in_time = SlicedTimeout::wait(limit, read).await;
+        let socket = state.sip_socket.as_ref();
+        let has_late_answer = socket.is_some_and(|it| it.take_late_answer());
         in_time.unwrap_or_else(|| {
             state.disconnect();
             let text = format!("no answer within {limit:?}");
-            Reading::new(Verdict::Silent, text)
+            Reading {
+                has_late_answer,
+                ..Reading::new(Verdict::Silent, text)
+            }
         })
     }
 }

@@ -2,6 +2,8 @@
 //! processors that phones' requests pass through, so it finds what a Ping does not.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pbx_asterisk::backlog::BacklogWatch;
@@ -14,8 +16,19 @@ use super::super::node_state::SensorContext;
 use super::super::score::{Reading, Verdict};
 use super::ami_sensors::ProbeState;
 
-/// A socket to this machine's own SIP.
-pub(super) type SipSocket = tokio::net::UdpSocket;
+/// A socket to this machine's own SIP. It outlasts a probe's timeout, so that a late answer is seen.
+pub(super) struct SipSocket {
+    udp: tokio::net::UdpSocket,
+    target: SocketAddr,
+    has_late_answer: AtomicBool,
+}
+
+impl SipSocket {
+    /// Whether an earlier probe has been answered since the last call.
+    pub(super) fn take_late_answer(&self) -> bool {
+        self.has_late_answer.swap(false, Ordering::Relaxed)
+    }
+}
 
 /// The retransmission interval: even loopback loses a datagram when a buffer is full.
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,16 +68,18 @@ pub(super) async fn read(
     }
     match probe(state, context, target, limit).await {
         Ok(ProbeResult::Status(status)) => Reading {
-            verdict: Verdict::Good,
-            text: format!("answered with {status}"),
             value: Some(f64::from(status)),
+            ..Reading::new(Verdict::Good, format!("answered with {status}"))
         },
         Ok(ProbeResult::Overloaded(subsystems)) => {
             let text = format!("Asterisk puts new requests off: {subsystems} has too much to do");
             Reading::new(Verdict::Warning, text)
         }
         // Nothing listens on the port: Asterisk is running, but SIP is not.
-        Err(error) => Reading::new(Verdict::Critical, format!("{target}: {error}")),
+        Err(error) => {
+            state.sip_socket = None;
+            Reading::new(Verdict::Critical, format!("{target}: {error}"))
+        }
     }
 }
 
@@ -74,20 +89,20 @@ enum ProbeResult {
     Overloaded(String),
 }
 
-/// Probes through the socket of the last answer. The socket is taken out of `state` meanwhile, so after a timeout the next probe opens a new one.
 async fn probe(
     state: &mut ProbeState,
     context: &SensorContext,
     target: SocketAddr,
     limit: Duration,
 ) -> std::io::Result<ProbeResult> {
-    let cached = state.sip_socket.take().filter(|(of, _)| *of == target);
+    let cached = state.sip_socket.take().filter(|it| it.target == target);
     let socket = match cached {
-        Some((_, socket)) => socket,
-        None => connect(target)?,
+        Some(socket) => socket,
+        None => Arc::new(connect(target)?),
     };
+    state.sip_socket = Some(socket.clone());
     let status = {
-        let request = send_options(target, &socket, limit);
+        let request = send_options(&socket, limit);
         tokio::pin!(request);
         if let Some(status) = coalescing_timer::timeout(limit / 2, &mut request).await {
             status?
@@ -98,7 +113,6 @@ async fn probe(
             }
         }
     };
-    state.sip_socket = Some((target, socket));
     state.backlog = None;
     Ok(ProbeResult::Status(status))
 }
@@ -134,7 +148,11 @@ fn connect(target: SocketAddr) -> std::io::Result<SipSocket> {
     let socket = UdpSocket::bind((target.ip(), 0))?;
     socket.connect(target)?;
     socket.set_nonblocking(true)?;
-    SipSocket::from_std(socket)
+    Ok(SipSocket {
+        udp: tokio::net::UdpSocket::from_std(socket)?,
+        target,
+        has_late_answer: AtomicBool::new(false),
+    })
 }
 
 /// Where this machine reaches the first UDP transport of `pjsip show transports`.
@@ -155,19 +173,15 @@ pub(super) fn udp_address<'a>(
     Ok(Some(SocketAddr::new(ip, bind.port())))
 }
 
-async fn send_options(
-    target: SocketAddr,
-    socket: &SipSocket,
-    limit: Duration,
-) -> std::io::Result<u16> {
-    let local = socket.local_addr()?;
+async fn send_options(socket: &SipSocket, limit: Duration) -> std::io::Result<u16> {
+    let local = socket.udp.local_addr()?;
     let id = format!("pbxha-{}-{}", local.port(), pbx_guard::boot_now_ns());
-    let request = build_options(target, local, &id);
+    let request = build_options(socket.target, local, &id);
     let mut buffer = vec![0; MAX_RESPONSE_BYTES];
     let interval = RETRANSMIT_INTERVAL.min(limit / 2);
     let attempts = limit.as_millis() / interval.as_millis() + 1;
     for _ in 0..attempts {
-        socket.send(request.as_bytes()).await?;
+        socket.udp.send(request.as_bytes()).await?;
         let answered =
             coalescing_timer::timeout(interval, receive_response(socket, &id, &mut buffer)).await;
         if let Some(status) = answered {
@@ -180,10 +194,11 @@ async fn send_options(
 
 async fn receive_response(socket: &SipSocket, id: &str, buffer: &mut [u8]) -> std::io::Result<u16> {
     loop {
-        let length = socket.recv(buffer).await?;
+        let length = socket.udp.recv(buffer).await?;
         if let Some(status) = final_status(&buffer[..length], id) {
             return Ok(status);
         }
+        socket.has_late_answer.store(true, Ordering::Relaxed);
     }
 }
 
@@ -265,8 +280,7 @@ mod tests {
             server.send_to(response.as_bytes(), from).await.unwrap();
         };
         let socket = connect(target).unwrap();
-        let (status, ()) =
-            tokio::join!(send_options(target, &socket, Duration::from_secs(1)), serve);
+        let (status, ()) = tokio::join!(send_options(&socket, Duration::from_secs(1)), serve);
         assert_eq!(status.unwrap(), 200);
     }
 }
