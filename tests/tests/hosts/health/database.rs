@@ -346,7 +346,7 @@ mod extended {
         .unwrap();
         let (call, active) = talk(&pbx, "101");
         let asterisks = pbx.asterisks().unwrap();
-        let _silent_server = pbx.desk().udp_socket(53).unwrap();
+        let silent_server = pbx.desk().udp_socket(53).unwrap();
         let use_server = |line: &str| {
             for node in 0..3 {
                 let file = pbx.hosts.folder(node).join("root/etc/resolv.conf");
@@ -360,6 +360,9 @@ mod extended {
         pbx.wait_problem(active, ASTERISK_STALLED, "DNS").unwrap();
         sleep(2 * STALL);
         use_server("");
+        // A thread that has already asked the server waits for glibc's timeout of 5 s, while other threads answer probes. Its next attempt is refused.
+        drop(silent_server);
+        sleep(STALL);
         wait_until("the active to answer again", WAIT_TIMEOUT, || {
             Ok(pbx.hosts.report(active)?.problem.is_none())
         })
