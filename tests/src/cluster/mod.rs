@@ -380,8 +380,12 @@ impl Cluster {
         fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
         for pod in self.pod_log_folders()? {
             let copy = |options| output_of(Command::new("cp").arg(options).arg(&pod).arg(folder));
-            // kubelet may remove a pod's folder meanwhile.
-            copy("-rlf").or_else(|_| copy("-rf")).ok();
+            // kubelet may remove a pod's folder meanwhile. The other pods' logs are still of use.
+            if let Err(error) = copy("-rlf").or_else(|_| copy("-rf"))
+                && pod.exists()
+            {
+                eprintln!("cannot keep the logs in {}: {error:#}", pod.display());
+            }
         }
         Ok(())
     }
