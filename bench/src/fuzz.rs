@@ -130,6 +130,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             inputs += arguments.inputs;
             seconds += outcome.seconds;
             grown_kib += outcome.grown_kib;
+            if grown_kib > MAX_GROWTH_KIB {
+                bail!("{} failed with {grown_kib} KiB of growth", target.name);
+            }
             if seconds >= f64::from(arguments.seconds) {
                 break;
             }

@@ -154,7 +154,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         run.tally.require("End-to-end tests", end_to_end);
     }
     if arguments.has(Stage::Fuzz) {
-        let fuzz = ["xtask", "fuzz", "--seconds=60"];
+        // The time is checked after each batch, and SIP's codec takes several minutes for the default million.
+        let fuzz = ["xtask", "fuzz", "--seconds=60", "--inputs=100000"];
         run_cargo("Fuzzers", "a minute each", &fuzz, &logs, &mut tally);
     }
     if tally == Tally::default() {
