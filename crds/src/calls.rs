@@ -132,6 +132,9 @@ pub struct CallOutcomes {
     /// Parties in those applications whose program did not connect again in time.
     #[serde(skip_serializing_if = "is_zero")]
     pub without_program: u32,
+    /// Up to three reasons for which answered calls were lost, such as `NoAnswer`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub loss_reasons: Vec<String>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks in this way")]
@@ -152,6 +155,11 @@ impl CallOutcomes {
         add_name(&mut self.unrestored_requests, Some(request));
     }
 
+    /// Notes why a call was lost.
+    pub fn add_loss_reason(&mut self, reason: &str) {
+        add_name(&mut self.loss_reasons, Some(reason));
+    }
+
     /// Takes over a later state of the same change. The counts only grow.
     pub fn merge(&mut self, other: &Self) {
         self.unanswered_recovered = self.unanswered_recovered.max(other.unanswered_recovered);
@@ -159,6 +167,9 @@ impl CallOutcomes {
         self.one_way = self.one_way.max(other.one_way);
         self.unrestored = self.unrestored.max(other.unrestored);
         self.without_program = self.without_program.max(other.without_program);
+        for reason in &other.loss_reasons {
+            self.add_loss_reason(reason);
+        }
         for model in &other.one_way_models {
             add_name(&mut self.one_way_models, Some(model));
         }

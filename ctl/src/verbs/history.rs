@@ -312,6 +312,7 @@ pub fn duration_in_words(duration: Duration) -> String {
 pub fn call_outcomes(record: &FailoverRecord) -> String {
     let outcomes = record.call_outcomes.clone().unwrap_or_default();
     let mut sentences = vec![String::new()];
+    sentences.extend(outcomes.loss_reasons.iter().map(|it| loss_in_words(it)));
     let (recovered, lost) = (outcomes.unanswered_recovered, outcomes.unanswered_lost);
     let all = counted((recovered + lost).into(), "unanswered call");
     sentences.extend(match (recovered, lost) {
@@ -342,6 +343,17 @@ pub fn call_outcomes(record: &FailoverRecord) -> String {
         ));
     }
     sentences.join(" ")
+}
+
+fn loss_in_words(reason: &str) -> String {
+    let words = match reason {
+        "NotDialled" => "The new Asterisk did not dial a party",
+        "NoAnswer" => "A party did not answer the new Asterisk",
+        "Refused" => "A party refused the new Asterisk's INVITE",
+        "Unreachable" => "A party's connection was lost, and it could not be called again",
+        _ => "A call could not be recovered safely",
+    };
+    format!("{words} ({reason}).")
 }
 
 #[cfg(test)]

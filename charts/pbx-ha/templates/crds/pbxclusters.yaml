@@ -4717,6 +4717,11 @@ spec:
                       description: Unanswered calls, and recovered ones with one-way audio. Omitted if there were none.
                       nullable: true
                       properties:
+                        lossReasons:
+                          description: Up to three reasons for which answered calls were lost, such as `NoAnswer`.
+                          items:
+                            type: string
+                          type: array
                         oneWay:
                           default: 0
                           description: Parties of recovered calls who send audio that Asterisk does not accept. Their calls were not ended.

@@ -9,7 +9,7 @@ use pbx_ari_state::CHANNEL_ID_SUFFIX;
 use crate::address::{uri, user};
 use crate::application::Application;
 use crate::leg::Leg;
-use crate::recovery::{RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
+use crate::recovery::{BUSY_PBX_TIMEOUT, RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
 use crate::relay::{is_dial_safe, placeholder_target, relay_dial_string};
 use crate::snapshot::{ChannelSnapshot, QueueCall};
 use crate::transfer::percent_encode;
@@ -19,7 +19,7 @@ const MAX_DIAL_STRING: usize = 255;
 /// Takes the place of `Replaces` in the INVITE that rings a phone again.
 pub(crate) const RING_AGAIN_HEADER: &str = "x-pbxha-continues";
 
-/// Why a call is ended although its phones can be reached: its recovery would do harm.
+/// Why a call is ended: its recovery would do harm, or has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unrecoverable {
     /// The PBX would send the INVITE to an endpoint's `outbound_proxy` instead of the relay.
@@ -30,6 +30,14 @@ pub enum Unrecoverable {
     MuteUnknown,
     /// A fax cannot go on, and its sender would wait for a timeout before it tries again.
     Fax,
+    /// The PBX has sent no INVITE to a party.
+    NotDialled,
+    /// A party has not answered that INVITE.
+    NoAnswer,
+    /// A party has answered it with an error.
+    Refused,
+    /// A party has lost its connection, and there is no way to call it.
+    Unreachable,
 }
 
 /// A call for the new PBX to place.
@@ -211,8 +219,17 @@ impl Party {
         self.ring_timeout().is_some()
     }
 
-    /// How long the PBX waits for the answer.
-    pub fn answer_timeout(&self) -> Duration {
+    /// How long the PBX waits for the answer. The relay itself ends the wait for a silent phone.
+    pub fn dial_timeout(&self) -> Duration {
+        if self.replacement.is_some() {
+            self.answer_timeout()
+        } else {
+            BUSY_PBX_TIMEOUT
+        }
+    }
+
+    /// How long the phone may take.
+    pub(crate) fn answer_timeout(&self) -> Duration {
         self.ring_timeout().unwrap_or(RECOVERY_TIMEOUT)
     }
 

@@ -256,6 +256,13 @@ impl RelayedLeg<'_> {
         Some(self.to_pbx(self.pbx_for_requests(), message))
     }
 
+    /// Tells the PBX that the phone has not answered its `invite`.
+    pub fn build_no_answer(&self, invite: &Message) -> OutgoingMessage {
+        let mut response = invite.response(480, "Temporarily Unavailable");
+        response.set("to", self.phone_in_relay_dialog());
+        self.to_pbx(self.relay_dialog.pbx, response)
+    }
+
     fn address_own_request(&self, message: &mut Message, method: &str, cseq: i32) {
         let (dialog, protocol) = (self.relay_dialog, self.leg.protocol());
         let branch = format!(

@@ -57,6 +57,8 @@ pub enum AsteriskEvent {
     Ambiguous(u64),
     /// The [`AsteriskRequest::Dial`] of this leg was not placed.
     Unrecoverable(Arc<str>, Unrecoverable),
+    /// Asterisk has refused that request, or has not reached the leg.
+    DialFailed(Arc<str>),
     /// The answer to [`AsteriskRequest::FindRegistrations`], with its Call-ID.
     Registrations(Box<str>, Vec<Box<str>>),
     /// The answer to [`AsteriskRequest::Digest`], with its Call-ID.
@@ -129,6 +131,7 @@ pub async fn listen(
         let Err(error) = client.session().await;
         tracing::debug!(reason = error.reason(), "AMI connection for calls closed");
         client.channels.on_gap();
+        client.originator = Originator::default();
         sleep(RECONNECT_DELAY).await;
     }
 }
@@ -335,7 +338,14 @@ impl AsteriskClient<'_> {
         if let Some(reason) = placed.await?.filter(|_| is_recovery) {
             self.emit(AsteriskEvent::Unrecoverable(leg, reason)).await;
         }
+        self.report_failed_dials().await;
         Ok(())
+    }
+
+    async fn report_failed_dials(&mut self) {
+        for leg in self.originator.take_failed() {
+            self.emit(AsteriskEvent::DialFailed(leg)).await;
+        }
     }
 
     /// The AMI hubs make an event of each.
@@ -381,10 +391,14 @@ impl AsteriskClient<'_> {
         for event in std::iter::from_fn(|| events.try_recv().ok()).take(EVENT_BATCH_SIZE) {
             self.on_event(&event);
         }
+        self.report_failed_dials().await;
         self.report(ami).await
     }
 
     fn on_event(&mut self, event: &Message) {
+        if event.event() == Some("OriginateResponse") {
+            return self.originator.on_result(event);
+        }
         self.conferences.on_event(event);
         self.channels.on_event(unix_time(), event);
     }

@@ -43,7 +43,7 @@ pub const HANGUP: u32 = 111;
 pub const CONVERSATION: u32 = 120;
 /// Where it goes after that conversation.
 const AFTER_CONVERSATION: u32 = 125;
-/// Joins the bridge of the channel `PBXHA_DATA`.
+/// Joins the bridge of the channel `PBXHA_DATA`, which has until `PBXHA_UNTIL` to get one.
 pub const THIRD_PARTY: u32 = 130;
 /// Takes the caller `PBXHA_HELD` from its music.
 pub const END_CONSULTATION: u32 = 140;
@@ -242,6 +242,25 @@ fn sections_for_applications(settings: &CallsSpec) -> [(u32, Steps); 2] {
     [(ENTER_STASIS, enter), (LEAVE_STASIS, leave)]
 }
 
+fn third_party_steps() -> Steps {
+    let add = step("BridgeAdd", "${PBXHA_DATA}");
+    let if_added = (
+        "GotoIf",
+        format!(r#"$["${{BRIDGERESULT}}"="SUCCESS"]?{HANGUP}"#),
+    );
+    let is_dialling = "$[0${CHANNEL_EXISTS(${PBXHA_DATA})}>0 & ${EPOCH}<0${PBXHA_UNTIL}]";
+    vec![
+        step("Wait", SETTLE_TIME),
+        add.clone(),
+        if_added.clone(),
+        step("Wait", "1"),
+        add,
+        if_added,
+        ("GotoIf", format!("{is_dialling}?{}", THIRD_PARTY + 3)),
+        step("Hangup", ""),
+    ]
+}
+
 fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
     let (hangup, next) = (step("Hangup", ""), step("Goto", "${PBXHA_NEXT}"));
     let mut restore = vec![
@@ -271,7 +290,6 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
             hangup.clone(),
         ]
     };
-    let add = step("BridgeAdd", "${PBXHA_DATA}");
     let mut sections = vec![
         (PUSH_FRAME, restore),
         (RETURN, vec![step("Return", ""), hangup.clone()]),
@@ -284,20 +302,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
                 hangup.clone(),
             ],
         ),
-        (
-            THIRD_PARTY,
-            vec![
-                step("Wait", SETTLE_TIME),
-                add.clone(),
-                (
-                    "GotoIf",
-                    format!(r#"$["${{BRIDGERESULT}}"="SUCCESS"]?{HANGUP}"#),
-                ),
-                step("Wait", "1"),
-                add,
-                hangup.clone(),
-            ],
-        ),
+        (THIRD_PARTY, third_party_steps()),
         (
             END_CONSULTATION,
             vec![step("Bridge", "${PBXHA_HELD},x"), hangup.clone()],

@@ -656,6 +656,7 @@ impl CallTask {
                 }
             }
             AsteriskEvent::Ambiguous(count) => self.metrics.on_ambiguous(count),
+            AsteriskEvent::DialFailed(leg) => self.tracker.on_dial_failed(now(), &leg),
             AsteriskEvent::Unrecoverable(leg, reason) => {
                 self.tracker.on_unrecoverable(now(), &leg, reason);
             }
@@ -798,7 +799,9 @@ impl CallTask {
                 self.send_request(AsteriskRequest::FindModel(party));
             }
             Step::Unanswered(calls) => self.metrics.on_unanswered(self.tracker.promotion(), calls),
-            Step::Unrecoverable(reason) => self.metrics.on_unrecoverable(reason),
+            Step::Unrecoverable(reason) => self
+                .metrics
+                .on_unrecoverable(self.tracker.promotion(), reason),
             Step::Ended(outcome) => self.metrics.on_ended(outcome),
         }
     }

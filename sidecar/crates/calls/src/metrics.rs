@@ -144,7 +144,7 @@ impl CallMetrics {
             unrecoverable: register(
                 metrics_registry,
                 "calls_unrecoverable",
-                "Lost calls that were ended because they could not be recovered safely",
+                "Calls that were ended because their recovery was unsafe or has failed",
             ),
             left_applications: register(
                 metrics_registry,

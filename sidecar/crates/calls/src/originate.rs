@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pbx_ari_state::mute::Mute;
-use pbx_asterisk::ami_client::{Ami, AmiError};
+use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::redial::{Destination, Party, Redial, Unrecoverable};
@@ -36,10 +36,25 @@ pub struct Originator {
     cached_at: Option<Instant>,
     endpoints: BTreeMap<Box<str>, Endpoint>,
     has_transfer_context: bool,
+    /// The first leg of each Originate that has no result yet, by its `ActionID`.
+    pending: BTreeMap<Box<str>, Arc<str>>,
+    failed: Vec<Arc<str>>,
 }
 
 impl Originator {
-    /// Returns why the call was not placed. A refusal by Asterisk is none: the tracker notices that the phone does not come back.
+    /// Takes the event `OriginateResponse`.
+    pub fn on_result(&mut self, event: &Message) {
+        let leg = event.get("ActionID").and_then(|id| self.pending.remove(id));
+        self.failed
+            .extend(leg.filter(|_| event.get("Response") != Some("Success")));
+    }
+
+    /// The first legs of the calls that Asterisk has refused, or has failed to place.
+    pub fn take_failed(&mut self) -> Vec<Arc<str>> {
+        std::mem::take(&mut self.failed)
+    }
+
+    /// Returns why Asterisk was not asked to place the call.
     pub async fn originate(
         &mut self,
         ami: &Ami,
@@ -111,9 +126,20 @@ impl Originator {
             .iter()
             .map(|(name, value)| (*name, &**value))
             .collect();
-        if !is_accepted(ami.action("Originate", &headers).await)? && settings.recover {
+        let mut response = ami.action("Originate", &headers).await;
+        if matches!(response, Err(AmiError::Refused { .. })) && settings.recover {
             dialplan::install(ami, settings).await?;
-            is_accepted(ami.action("Originate", &headers).await)?;
+            response = ami.action("Originate", &headers).await;
+        }
+        if let Some(id) = response
+            .as_ref()
+            .ok()
+            .and_then(|it| it.message.get("ActionID"))
+            && settings.recover
+        {
+            self.pending.insert(id.into(), redial.leg);
+        } else if !is_accepted(response)? {
+            self.failed.push(redial.leg);
         }
         for (call, seed) in agents.into_iter().filter(|_| !dialplan.has_new_matcher) {
             keep_agent_in_use(ami, &call, seed).await?;

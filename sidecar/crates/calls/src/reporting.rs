@@ -189,18 +189,23 @@ impl MetricsReporter {
         }
     }
 
-    pub fn on_unrecoverable(&self, reason: Unrecoverable) {
+    pub fn on_unrecoverable(&self, promotion: Option<u64>, reason: Unrecoverable) {
         let reason = match reason {
             Unrecoverable::OutboundProxy => "OutboundProxy",
             Unrecoverable::LongUri => "LongUri",
             Unrecoverable::MuteUnknown => "MuteUnknown",
             Unrecoverable::Fax => "Fax",
+            Unrecoverable::NotDialled => "NotDialled",
+            Unrecoverable::NoAnswer => "NoAnswer",
+            Unrecoverable::Refused => "Refused",
+            Unrecoverable::Unreachable => "Unreachable",
         };
         tracing::warn!(
             reason,
-            "a call is ended because it cannot be recovered safely: see docs/calls.md"
+            "a call is ended because it cannot be recovered: see docs/reference/calls.md#lost-calls"
         );
         count_reason(&self.metrics.unrecoverable, reason);
+        self.add_outcome(promotion, |it| it.add_loss_reason(reason));
     }
 
     pub fn on_ended(&self, outcome: TeardownOutcome) {

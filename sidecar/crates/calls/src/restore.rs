@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pbx_ari_state::RECOVERED_ARGUMENT;
 use pbx_call_state::application::{Application, DIAL, GOTO, PRESENTATION, QUEUE};
-use pbx_call_state::recovery::{RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
+use pbx_call_state::recovery::{BUSY_PBX_TIMEOUT, RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
 use pbx_call_state::redial::{Destination, Party, Redial};
 use pbx_call_state::snapshot::{ChannelSnapshot, DialplanStep, Frame};
 use pbx_syntax::arguments::{
@@ -118,7 +118,7 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
         ("Channel", redial.first.dial_string.clone()),
         (
             "Timeout",
-            redial.first.answer_timeout().as_millis().to_string(),
+            redial.first.dial_timeout().as_millis().to_string(),
         ),
         ("Async", "true".to_owned()),
     ];
@@ -301,6 +301,8 @@ impl Builder<'_> {
             }
             Destination::Bridge(channel_id) => {
                 self.variables.set("PBXHA_DATA", channel_id);
+                let until = self.circumstances.now + BUSY_PBX_TIMEOUT * 2;
+                self.variables.set("PBXHA_UNTIL", until.as_secs());
                 dialplan::THIRD_PARTY
             }
             Destination::Stasis(application) => self.add_stasis(application),
@@ -418,7 +420,7 @@ impl Builder<'_> {
         };
         self.variables.set(
             "PBXHA_DATA",
-            arguments(&partner.dial_string, partner.answer_timeout()),
+            arguments(&partner.dial_string, partner.dial_timeout()),
         );
         if let Some(dial_string) = partner
             .replacement

@@ -161,6 +161,18 @@ mod extended {
     use super::*;
 
     #[test]
+    fn three_parties_go_on_although_asterisk_is_late_with_the_second() {
+        const SLOW: &str = "[slow]\nexten => s,1,ExecIf($[\"${PBXHA_RUN}\"=\"120\"]?Wait(7))\n same => n,Return()\n";
+        let calls = CallsSpec {
+            gosub_context: Some("slow".into()),
+            ..CallsSpec::default()
+        };
+        let (dialplan, mut files) = ([DIALPLAN, SLOW].concat(), FILES);
+        files[0].1 = &dialplan;
+        three_parties_are_one_call_and_go_on_together(&Office::start("latedial", calls, &files));
+    }
+
+    #[test]
     fn an_invited_member_goes_on_during_its_entry_prompt() {
         let profile = "[default_user]\ntype=user\nannouncement=demo-instruct\n";
         let office = Office::start(

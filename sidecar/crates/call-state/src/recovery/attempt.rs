@@ -7,14 +7,16 @@ use std::time::Duration;
 use pbx_core::BootTime;
 
 use super::plan::{Call, Kind};
-use super::{BRIDGE_DELAY, DEFERRAL_TIMEOUT, Due, RECOVERY_TIMEOUT, RING_TIMEOUT, Recovery};
+use super::{
+    BRIDGE_DELAY, BUSY_PBX_TIMEOUT, DEFERRAL_TIMEOUT, Due, RECOVERY_TIMEOUT, RING_TIMEOUT, Recovery,
+};
 use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
 use crate::leg_store::{ChannelUpdate, LegStore};
 use crate::message::{Message, StartLine};
-use crate::redial::{Party, RING_AGAIN_HEADER, Redial};
-use crate::relay::{RelayDialog, route_token};
+use crate::redial::{Party, RING_AGAIN_HEADER, Redial, Unrecoverable};
+use crate::relay::{OutgoingMessage, RelayDialog, route_token};
 
 /// The responses by which a phone declines `Replaces`: Asterisk takes them for no answer, or for the causes 17 and 21. After a 481 its call is over.
 const DECLINED: [u16; 5] = [403, 480, 486, 600, 603];
@@ -26,10 +28,26 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) call: Call,
-    pub(super) deadline: BootTime,
+    stage: Stage,
+    deadline: BootTime,
+    /// The PBX has been late once. Other calls do not wait for this one: a single queue of the PBX may be blocked.
+    is_late: bool,
     /// One for each leg of the call.
     invites: Vec<Invite>,
     channel_id: Option<Box<str>>,
+}
+
+/// Whom an attempt waits for. A phone's time does not run while the PBX is busy.
+#[derive(Debug)]
+enum Stage {
+    /// The PBX is to send an INVITE, and is late from this time on.
+    Dialling(BootTime),
+    /// A phone is to answer. For a relayed INVITE, this response ends the PBX's own wait.
+    Invited(Option<Box<OutgoingMessage>>),
+    /// A phone has sent an error.
+    Refused,
+    /// The PBX was not asked to dial, for a reason that is reported already.
+    Abandoned,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +83,18 @@ impl Attempt {
         self.invites.iter().any(|it| it.rings && !it.is_answered)
     }
 
+    /// Whether it waits for a person, or for a PBX that is late.
+    pub(super) fn is_long(&self) -> bool {
+        self.is_late || self.rings()
+    }
+
+    pub(super) fn next_deadline(&self) -> BootTime {
+        match self.stage {
+            Stage::Dialling(late_at) if !self.is_late => late_at.min(self.deadline),
+            _ => self.deadline,
+        }
+    }
+
     pub(super) fn unanswered(&self) -> impl Iterator<Item = &Arc<str>> {
         self.legs()
             .filter(|(_, it)| !it.is_answered)
@@ -80,11 +110,32 @@ impl Attempt {
             .any(|(name, it)| it.replaced.is_none() && store.get(name).is_none())
     }
 
-    /// The PBX dials the next phone.
-    fn restart_timer(&mut self, now: BootTime) {
-        let next = self.invites.iter().find(|it| !it.is_answered);
-        let timeout = next.map_or(RECOVERY_TIMEOUT, |it| it.timeout);
-        self.deadline = self.deadline.max(now.after(timeout));
+    fn await_pbx(&mut self, now: BootTime) {
+        self.stage = Stage::Dialling(now.after(RECOVERY_TIMEOUT));
+        self.deadline = now.after(BUSY_PBX_TIMEOUT);
+    }
+
+    /// The PBX has sent an INVITE. A retransmission changes nothing.
+    fn await_phone(&mut self, now: BootTime, place: usize, on_timeout: Option<OutgoingMessage>) {
+        if matches!(self.stage, Stage::Dialling(_)) && !self.invites[place].is_answered {
+            self.stage = Stage::Invited(on_timeout.map(Box::new));
+            self.deadline = now.after(self.invites[place].timeout);
+        }
+    }
+
+    fn end_in(&mut self, now: BootTime, stage: Stage) {
+        (self.stage, self.deadline) = (stage, now);
+    }
+
+    /// Why it has failed, unless somebody has hung up.
+    fn failure(&self, store: &LegStore) -> Option<Unrecoverable> {
+        match self.stage {
+            Stage::Refused => Some(Unrecoverable::Refused),
+            _ if self.has_hangup(store) => None,
+            Stage::Dialling(_) => Some(Unrecoverable::NotDialled),
+            Stage::Invited(_) => Some(Unrecoverable::NoAnswer),
+            Stage::Abandoned => None,
+        }
     }
 }
 
@@ -96,11 +147,13 @@ impl Recovery {
         let parties = [&redial.first].into_iter().chain(redial.partner());
         let mut attempt = Attempt {
             call,
+            stage: Stage::Dialling(now),
             deadline: now,
+            is_late: false,
             invites: parties.map(Invite::to).collect(),
             channel_id: redial.channel_id.clone(),
         };
-        attempt.restart_timer(now);
+        attempt.await_pbx(now);
         let rung = attempt.legs().filter(|(_, it)| it.rings);
         self.due
             .extend(rung.map(|(name, _)| Due::EndOldDialog(name.clone())));
@@ -109,18 +162,25 @@ impl Recovery {
     }
 
     pub(super) fn end_failed_attempts(&mut self, now: BootTime, store: &mut LegStore) {
+        for attempt in &mut self.attempts {
+            attempt.is_late |= matches!(attempt.stage, Stage::Dialling(late_at) if late_at <= now);
+        }
         while let Some(at) = self
             .attempts
             .iter()
             .position(|it| it.deadline <= now || it.has_hangup(store))
         {
             let attempt = self.end_attempt(now, store, at);
+            if let Stage::Invited(Some(response)) = &attempt.stage {
+                self.due.push_back(Due::Send(response.clone()));
+            }
+            let reason = attempt.failure(store);
             let (first, invite) = (attempt.call.legs[0].clone(), &attempt.invites[0]);
             if invite.replaced.is_some() && !invite.is_answered && !attempt.has_hangup(store) {
-                self.on_phone_lost(store, attempt.call, Some(&first));
+                self.on_phone_lost(store, attempt.call, Some(&first), reason);
             } else {
                 // The PBX itself sees to a leg that has answered.
-                self.give_up(store, attempt.unanswered().cloned().collect(), None);
+                self.give_up(store, attempt.unanswered().cloned().collect(), reason);
             }
         }
     }
@@ -194,6 +254,20 @@ impl Recovery {
         Some(leg)
     }
 
+    /// The relay has got an INVITE for this leg from the PBX.
+    pub(crate) fn on_relayed_invite(
+        &mut self,
+        now: BootTime,
+        leg: &Leg,
+        invite: &Message,
+    ) -> Option<()> {
+        let call_id = invite.get("call-id")?;
+        let (at, place) = self.find(|_, it| it.call_id.as_deref() == Some(call_id))?;
+        let on_timeout = self.relayed(leg)?.build_no_answer(invite);
+        self.attempts[at].await_phone(now, place, Some(on_timeout));
+        Some(())
+    }
+
     /// Follows the INVITEs that the PBX sends to phones itself. `store` has the leg that the message begins.
     pub fn on_captured(
         &mut self,
@@ -221,6 +295,7 @@ impl Recovery {
                 let Attempt { call, invites, .. } = &mut self.attempts[at];
                 invites[place].replaced = Some(Box::new(store.get(&call.legs[place])?.clone()));
                 invites[place].call_id = Some(call_id.into());
+                self.attempts[at].await_phone(now, place, None);
             }
             (&StartLine::Response(status @ 200..), "INVITE", false) => {
                 let (at, place) = self.find(is_open)?;
@@ -289,7 +364,7 @@ impl Recovery {
                 timeout: RING_TIMEOUT + CANCEL_MARGIN,
                 ..Invite::default()
             };
-            attempt.restart_timer(now);
+            attempt.await_pbx(now);
             self.due.push_back(Due::EndOldDialog(name));
             return Some(());
         }
@@ -327,11 +402,11 @@ impl Recovery {
         match status {
             200..300 => attempt.invites[place].is_answered = true,
             // The PBX retries with credentials.
-            401 | 407 => return,
-            _ => return attempt.deadline = now,
+            401 | 407 => return attempt.await_pbx(now),
+            _ => return attempt.end_in(now, Stage::Refused),
         }
         if attempt.unanswered().next().is_some() {
-            return attempt.restart_timer(now);
+            return attempt.await_pbx(now);
         }
         let call = self.end_attempt(now, store, at).call;
         self.recovered += u32::from(call.is_counted());
@@ -354,10 +429,22 @@ impl Recovery {
         }
     }
 
+    /// The PBX reports that it has not reached this leg, so it is not just busy. The copies of its SIP messages may still be on their way.
+    pub fn on_dial_failed(&mut self, now: BootTime, name: &str) {
+        if let Some((at, _)) = self.find(|known, _| known == name)
+            && let attempt @ Attempt {
+                stage: Stage::Dialling(_),
+                ..
+            } = &mut self.attempts[at]
+        {
+            attempt.deadline = attempt.deadline.min(now.after(RECOVERY_TIMEOUT));
+        }
+    }
+
     /// Gives up the call of this leg at the next step.
     pub fn abandon(&mut self, now: BootTime, name: &str) {
         if let Some((at, _)) = self.find(|known, _| known == name) {
-            self.attempts[at].deadline = now;
+            self.attempts[at].end_in(now, Stage::Abandoned);
         }
     }
 }

@@ -37,8 +37,10 @@ const MAX_CONCURRENT: usize = 16;
 pub const RING_TIMEOUT: Duration = Duration::from_secs(20);
 /// The same for a call on hold: the user may be in a consultation.
 pub const RECALL_TIMEOUT: Duration = Duration::from_mins(2);
-/// Time limit for a phone to answer by itself.
+/// Time limit for a phone to answer by itself, from the PBX's INVITE.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a busy PBX to send that INVITE, and again to take the answer. After 32 s without an ACK a phone hangs up (RFC 3261, 13.3.1.4).
+pub const BUSY_PBX_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
 pub const BRIDGE_DELAY: Duration = Duration::from_millis(500);
 /// Queues and third parties wait no longer than this for another call, whose phone does not answer.
@@ -424,7 +426,7 @@ impl Recovery {
         self.is_settled() && self.searching.is_empty() && self.attempts.is_empty()
     }
 
-    /// Whether all calls that are left wait for a phone to connect or to be answered.
+    /// Whether all calls that are left wait for a phone to connect or to be answered, or for a PBX that is late.
     fn is_settled(&self) -> bool {
         self.ready.is_empty()
             && self.deferred.is_empty()
@@ -433,7 +435,7 @@ impl Recovery {
     }
 
     fn concurrent(&self) -> usize {
-        self.attempts.iter().filter(|it| !it.rings()).count()
+        self.attempts.iter().filter(|it| !it.is_long()).count()
     }
 
     /// From when on all recovered calls are in their bridges; `None` while calls are being dialled.
@@ -508,7 +510,7 @@ impl Recovery {
 
     /// The highest priority among the answered callers of this queue whose phones are about to come back. `queue` is in lower case.
     pub(crate) fn pending_priority(&self, store: &LegStore, queue: &str) -> Option<i32> {
-        let dialled = self.attempts.iter().filter(|it| !it.rings());
+        let dialled = self.attempts.iter().filter(|it| !it.is_long());
         let calls = self.deferred.iter().chain(dialled.map(|it| &it.call));
         let applications =
             calls.filter_map(|call| store.get(call.legs.first()?)?.application.as_ref());
@@ -530,8 +532,8 @@ impl Recovery {
 
     /// When the next action is due.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let has_review = !self.searching.is_empty() || self.attempts.iter().any(Attempt::rings);
-        let attempts = self.attempts.iter().map(|attempt| attempt.deadline);
+        let has_review = !self.searching.is_empty() || self.attempts.iter().any(Attempt::is_long);
+        let attempts = self.attempts.iter().map(Attempt::next_deadline);
         attempts
             .chain(has_review.then_some(self.review_at))
             .chain(self.deferred_due())

@@ -23,7 +23,7 @@ use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
 use crate::leg_store::LegStore;
 use crate::message::StartLine;
-use crate::redial::Party;
+use crate::redial::{Party, Unrecoverable};
 use crate::tracker::Probe;
 
 /// Many phones are back sooner, and their partners are spared the tone.
@@ -215,7 +215,7 @@ impl Recovery {
         let is_pending = has(Reachability::Pending);
         let is_late = is_pending && now.since(self.began_at) >= self.settings.reconnect_timeout;
         if is_late || has(Reachability::Unreachable) {
-            self.on_phone_lost(store, call, None);
+            self.on_phone_lost(store, call, None, Some(Unrecoverable::Unreachable));
             return None;
         }
         let must_wait = is_pending || is_blocked;
@@ -284,6 +284,7 @@ impl Recovery {
         store: &LegStore,
         call: Call,
         refused: Option<&Arc<str>>,
+        reason: Option<Unrecoverable>,
     ) {
         let (kept, lost): (Vec<_>, _) = call.legs.into_iter().partition(|name| {
             let party = store
@@ -291,11 +292,13 @@ impl Recovery {
                 .and_then(|leg| self.party(leg, Kind::PartnerLost));
             self.settings.has_fallback && Some(name) != refused && party.is_some()
         });
+        // A call that goes on in that context does not count as lost.
+        let reason = reason.filter(|_| kept.is_empty());
         self.ready.extend(
             kept.into_iter()
                 .map(|leg| Call::new(Kind::PartnerLost, vec![leg])),
         );
-        self.give_up(store, lost, None);
+        self.give_up(store, lost, reason);
     }
 }
 

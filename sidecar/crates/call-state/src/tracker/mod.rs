@@ -330,6 +330,11 @@ impl Tracker {
         self.steps.push_back(Step::Unrecoverable(reason));
     }
 
+    /// The PBX has failed to place the [`Step::Dial`] of this leg.
+    pub fn on_dial_failed(&mut self, now: BootTime, leg: &str) {
+        self.recovery.on_dial_failed(now, leg);
+    }
+
     /// The role or the epoch may have changed.
     pub fn on_role_change(&mut self, now: BootTime, role: RoleState) {
         self.note_succession(now, role);

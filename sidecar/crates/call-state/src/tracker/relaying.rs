@@ -315,6 +315,9 @@ impl Tracker {
             return Some(());
         }
         let mut leg = self.recovery.leg_of(&mut self.store, pbx, message)?;
+        if matches!(&message.start, StartLine::Request(method) if **method == *"INVITE") {
+            self.recovery.on_relayed_invite(now, &leg, message);
+        }
         let relayed = self.recovery.relayed(&leg)?;
         let outgoing = relayed.from_pbx(message.clone())?;
         let is_changed = |dialog: &mut Box<RelayDialog>| dialog.on_pbx_message(message);

@@ -41,11 +41,11 @@ const MAX_RECHECKS: u8 = 20;
 /// The events to listen to. To count and end calls, bridges are enough.
 pub fn events(recovers: bool) -> &'static [&'static str] {
     #[rustfmt::skip]
-    const ALL: [&str; 31] = [
+    const ALL: [&str; 32] = [
         "BridgeEnter", "BridgeLeave", "Hangup", "AgentComplete", "AgentConnect", "ConfbridgeJoin", "ConfbridgeLeave", "ConfbridgeMute",
         "ConfbridgeRecord", "ConfbridgeStopRecord", "ConfbridgeUnmute", "HangupHandlerPop", "HangupHandlerPush", "HangupRequest", "MixMonitorMute",
         "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
-        "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer", "DialBegin",
+        "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer", "DialBegin", "OriginateResponse",
     ];
     if recovers { &ALL } else { &ALL[..3] }
 }

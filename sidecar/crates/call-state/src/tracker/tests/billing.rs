@@ -9,6 +9,7 @@ fn records_and_counts_outlive_a_boot_that_ends_during_the_recovery() {
         leg.answered_at = 100;
     }
     let (mut successor, mut all) = promoted_with(legs);
+    successor.on_dial_failed(at(15), &redial(&all).leg);
     successor.on_pbx_started(at(2000));
     for second in 2..30 {
         all.extend(steps(&mut successor, at(second * 1000)));

@@ -18,6 +18,7 @@ mod plan;
 mod predecessor;
 mod privacy;
 mod route;
+mod timeouts;
 mod traffic_wait;
 mod unanswered;
 
@@ -594,13 +595,8 @@ fn accept_reinvite(successor: &mut Tracker, phone: &str, dial_string: &str, id: 
     respond_to_reinvite(successor, phone, dial_string, id, "200 OK")
 }
 
-fn respond_to_reinvite(
-    successor: &mut Tracker,
-    phone: &str,
-    dial_string: &str,
-    id: &str,
-    status: &str,
-) -> String {
+/// The PBX calls by way of the relay; returns the re-INVITE that the phone received.
+fn relay_invite(successor: &mut Tracker, now: BootTime, dial_string: &str, id: &str) -> String {
     let token = dial_string
         .split("sip:")
         .nth(2)
@@ -611,9 +607,20 @@ fn respond_to_reinvite(
          From: <sip:pbx>;tag=n{id}\r\nTo: <sip:x>\r\nCall-ID: new{id}\r\nCSeq: 5 INVITE\r\nContact: <sip:pbx@{PBX}>\r\n\
          P-Asserted-Identity: <sip:desk@h>\r\nRemote-Party-ID: <sip:desk@h>\r\n\r\n{SDP}"
     );
-    successor.on_datagram(at(20), PBX.parse().unwrap(), invite.as_bytes());
-    let (from, _, asked) = sent(&steps(successor, at(20)));
+    successor.on_datagram(now, PBX.parse().unwrap(), invite.as_bytes());
+    let (from, _, asked) = sent(&steps(successor, now));
     assert_eq!(from, PBX, "a NAT lets nothing else in");
+    asked
+}
+
+fn respond_to_reinvite(
+    successor: &mut Tracker,
+    phone: &str,
+    dial_string: &str,
+    id: &str,
+    status: &str,
+) -> String {
+    let asked = relay_invite(successor, at(20), dial_string, id);
     let kept = asked.lines().filter(|line| {
         ["Via", "From", "To", "Call-ID", "CSeq"].contains(&line.split(':').next().unwrap())
     });
@@ -846,7 +853,7 @@ fn recovery_timeout_sends_byes() {
     let mut successor = successor();
     successor.on_role_change(at(15), active(2));
     assert_eq!(byes(&steps(&mut successor, at(15))), [""; 0]);
-    let late = successor.next_deadline().unwrap();
+    let late = at(15).after(recovery::BUSY_PBX_TIMEOUT);
     let mut actions = steps(&mut successor, late);
     actions.extend(steps(&mut successor, late.after(Duration::from_millis(1))));
     assert_eq!(byes(&actions).len(), 2);
