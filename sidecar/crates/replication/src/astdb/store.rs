@@ -587,11 +587,16 @@ impl Store for AstDbStore {
         let session = self.session.as_ref()?;
         let write_error = session.write_error.as_ref().filter(|_| !index.is_applied());
         // An Asterisk that stops or drains closes AMI before the sidecar learns of that.
-        let errors = [session.read_error.as_ref(), write_error]
+        let mut errors = [session.read_error.as_ref(), write_error]
             .into_iter()
             .flatten();
-        let mut errors = errors.filter(|error| !matches!(error, ClientError::Ami(_)));
-        errors.next().map(|_| UNWRITABLE_MESSAGE.into())
+        errors.find_map(|error| match error {
+            ClientError::Ami(_) => None,
+            ClientError::TimedOut => {
+                Some(format!("{error}: see whether it hangs, or its disk does"))
+            }
+            ClientError::CommandFailed => Some(UNWRITABLE_MESSAGE.into()),
+        })
     }
 
     fn problems(&self) -> Vec<(DataProblem, String)> {
