@@ -68,6 +68,8 @@ impl Controller {
 
     /// Why this node's Asterisk gets nothing from a database that calls need.
     pub(super) fn database_fault(&self) -> Option<String> {
+        // The last reading of an Asterisk that was killed as hung says nothing of the database.
+        self.health.sensor_context().asterisk?;
         let of_sensor = self.health.assessment().database_fault.as_ref();
         let of_sensor = of_sensor.map(|fault| format!("the database {}", fault.text));
         of_sensor.or_else(|| self.probes.own_fault().map(str::to_owned))

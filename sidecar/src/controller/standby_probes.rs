@@ -71,16 +71,23 @@ impl StandbyProbes {
 
     /// The problem of a hung active that is left alone.
     pub(super) fn problem(&self, context: &Context, health: &HealthState) -> Option<Problem> {
-        self.check
-            .as_ref()
-            .filter(|_| health.assessment().is_hung)?;
+        let assessment = health.assessment();
+        let check = self.check.as_ref().filter(|_| assessment.is_hung)?;
+        let obstacle = self.obstacle(context);
+        let state = if !assessment.is_sip_stalled {
+            format!(
+                "does not answer AMI, and its calls may be silent; the role stays: {obstacle}; a switchover with Immediate moves it now"
+            )
+        } else if check.busy_until(now()).is_some() {
+            "works off a backlog of SIP requests: its calls go on, but new ones wait; a standby would get the same requests, so look for their source if this lasts".to_owned()
+        } else {
+            format!(
+                "does not answer its probes, and is left to carry its calls: {obstacle}; look at what it waits for, or ask for a switchover"
+            )
+        };
         Some(Problem {
             reason: ASTERISK_STALLED.into(),
-            message: format!(
-                "Asterisk on {} does not answer its probes, and is left to carry its calls: {}; look at what it waits for, or ask for a switchover",
-                context.config.node,
-                self.obstacle(context)
-            ),
+            message: format!("Asterisk on {} {state}", context.config.node),
         })
     }
 
@@ -126,9 +133,12 @@ impl StandbyProbes {
         for standby in standbys {
             context.send_to_peer(Seat(standby.seat as u8), &request);
         }
-        if has_database {
-            self.begin_probe(context, health, (own, id), Scope::Databases);
-        }
+        let scope = if assessment.is_hung {
+            Scope::Backlog
+        } else {
+            Scope::Databases
+        };
+        self.begin_probe(context, health, (own, id), scope);
     }
 
     /// Handles a peer's question or answer.
@@ -227,7 +237,7 @@ impl StandbyProbes {
             .as_mut()
             .filter(|check| check.id() == id && answer != Answer::Probing)
         {
-            check.on_own_answer(answer);
+            check.on_own_answer(now(), answer);
         }
     }
 }

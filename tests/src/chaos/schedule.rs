@@ -97,7 +97,7 @@ impl Layout {
         if trouble.is(Trait::WithGui) {
             return self.has_gui();
         }
-        if trouble.is(Trait::StopsDatabase) {
+        if trouble.is(Trait::StopsDatabase) || trouble.is(Trait::WithDatabase) {
             return self.has_database();
         }
         if trouble.is(Trait::WithService) {

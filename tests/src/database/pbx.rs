@@ -1,7 +1,7 @@
 //! The office of `examples/database.yaml` on three bare hosts, with its database, a provider and the agent's phone.
 
 use std::net::SocketAddrV4;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use pbx_crds::report::Problem;
@@ -12,8 +12,8 @@ use crate::call::{Call, Caller};
 use crate::cluster::wait_until;
 use crate::netns::{Host, Lan};
 use crate::phone::Phone;
-use crate::probe::sip::options;
 use crate::provider::Provider;
+use crate::troubles::flood::flood;
 
 /// Enough for Asterisk's start on a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
@@ -130,19 +130,9 @@ impl RealtimePbx {
         })
     }
 
-    /// Keeps `count` SIP requests waiting in the active's Asterisk for this long: each answer is followed by a new request.
+    /// [Floods](flood) the active's Asterisk.
     pub fn keep_requests_waiting(&self, count: usize, time: Duration) -> Result<()> {
-        let (socket, began) = (self.desk().udp_socket(0)?, Instant::now());
-        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
-        socket.connect(PBX)?;
-        let (own, mut sent) = (socket.local_addr()?, 0);
-        while began.elapsed() < time {
-            if sent < count || socket.recv(&mut [0]).is_ok() {
-                socket.send(options(0, sent, own, PBX.into()).as_bytes())?;
-                sent += 1;
-            }
-        }
-        Ok(())
+        flood(self.desk(), PBX, count, time)
     }
 
     /// Waits for a node's problem of this reason, with `text` in its message.

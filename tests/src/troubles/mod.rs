@@ -18,6 +18,7 @@ mod processes;
 mod slow_disk;
 
 pub mod deadlock;
+pub mod flood;
 pub mod freeze;
 pub mod impairment;
 pub mod slow_path;
@@ -47,6 +48,8 @@ pub enum Trait {
     OnKubernetes,
     /// Only on servers with a GUI.
     WithGui,
+    /// Only in an office with a database.
+    WithDatabase,
     /// Only behind a Service.
     WithService,
     /// It can befall a plain Asterisk too.

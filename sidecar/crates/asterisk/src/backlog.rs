@@ -1,4 +1,4 @@
-//! Tells an Asterisk that works off a backlog from one whose queues are stuck. Both ignore new SIP requests, but only for the second does a failover help.
+//! Tells an Asterisk that works off a backlog from one whose queues are stuck. Both leave new SIP requests unanswered, but only for the second does a failover help.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,15 @@ use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::ami_client::SequentialAmi;
 use crate::responses::{self, TaskProcessor};
 use crate::{BuiltConfig, RELOAD_ACTION_TIMEOUT};
 
 /// The longest time for which progress counts: new work may arrive as fast as old work is done.
-const MAX_BACKLOG_TIME: Duration = Duration::from_mins(2);
+pub const MAX_BACKLOG_TIME: Duration = Duration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// SIP messages per second. If each message waits for a timeout of 5 s, as that of DNS, Asterisk's 31 queues reach 6.
+const MIN_SIP_RATE: u32 = 7;
 
 /// Follows the queues of one overload until it is dropped. It has a task and a connection of its own, since the list may take longer than a probe.
 pub struct BacklogWatch(watch::Receiver<BootTime>);
@@ -39,6 +42,38 @@ impl BacklogWatch {
     }
 }
 
+/// Whether Asterisk works off waiting SIP messages during `window`. Thousands can wait before any of their queues reaches its high-water mark.
+/// `None` if it does not tell.
+pub async fn works_off_sip(ami: &mut SequentialAmi, window: Duration) -> Option<bool> {
+    let mut list = async || {
+        let command = [("Command", "core show taskprocessors like pjsip/distributor")];
+        let response = ami.action("Command", &command).await.ok()?;
+        responses::task_processors(response.message.all("Output")).ok()
+    };
+    let (before, listed_at) = (list().await?, now());
+    sleep(window).await;
+    Some(is_sip_progress(
+        &before,
+        &list().await?,
+        now().since(listed_at),
+    ))
+}
+
+/// Only queues in which messages have waited count: the others may work beside a deadlock.
+fn is_sip_progress(before: &[TaskProcessor], queues: &[TaskProcessor], elapsed: Duration) -> bool {
+    let waiting = || before.iter().filter(|it| it.queued > 0);
+    let done = queues.iter().map(|it| done_since(waiting(), it)).sum();
+    Duration::from_secs(done) > elapsed * MIN_SIP_RATE
+}
+
+fn done_since<'a>(
+    mut before: impl Iterator<Item = &'a TaskProcessor>,
+    queue: &TaskProcessor,
+) -> u64 {
+    let old = before.find(|it| it.name == queue.name);
+    old.map_or(0, |old| queue.processed.saturating_sub(old.processed))
+}
+
 /// Ends at the first error, so that an unknown state never counts as progress.
 async fn follow(config: &BuiltConfig, progressed_at: &watch::Sender<BootTime>) -> Option<()> {
     let connection = config.connect_without_events(RELOAD_ACTION_TIMEOUT);
@@ -60,9 +95,7 @@ fn is_progress(before: &[TaskProcessor], queues: &[TaskProcessor], elapsed: Dura
     // An alert lasts down to the low-water mark, which is 90 % of the high one unless a module sets it.
     let is_long = |it: &&TaskProcessor| it.high_water > 0 && it.queued >= it.high_water / 2;
     let is_fast = |queue: &TaskProcessor| {
-        let old = before.iter().find(|it| it.name == queue.name);
-        let done = old.map_or(0, |old| queue.processed.saturating_sub(old.processed));
-        u128::from(done) * MAX_BACKLOG_TIME.as_nanos()
+        u128::from(done_since(before.iter(), queue)) * MAX_BACKLOG_TIME.as_nanos()
             > u128::from(queue.queued) * elapsed.as_nanos()
     };
     let mut long = queues.iter().filter(is_long).peekable();
@@ -73,17 +106,40 @@ fn is_progress(before: &[TaskProcessor], queues: &[TaskProcessor], elapsed: Dura
 mod tests {
     use super::*;
 
-    /// Of queues that had finished 100 tasks a second ago, and now have these finished and waiting tasks.
-    fn progresses(counts: &[(u64, u64)]) -> bool {
+    /// With these numbers of finished and of waiting tasks.
+    fn queues(counts: &[(u64, u64)]) -> Vec<TaskProcessor> {
         let queue = |(index, &(processed, queued)): (usize, &(u64, u64))| TaskProcessor {
             name: index.to_string(),
             processed,
             queued,
             high_water: 5000,
         };
-        let before: Vec<_> = [(100, 0); 2].iter().enumerate().map(queue).collect();
-        let queues: Vec<_> = counts.iter().enumerate().map(queue).collect();
-        is_progress(&before, &queues, Duration::from_secs(1))
+        counts.iter().enumerate().map(queue).collect()
+    }
+
+    /// Of queues that had finished 100 tasks a second ago.
+    fn progresses(counts: &[(u64, u64)]) -> bool {
+        is_progress(
+            &queues(&[(100, 0); 2]),
+            &queues(counts),
+            Duration::from_secs(1),
+        )
+    }
+
+    #[test]
+    fn only_sip_messages_that_have_waited_are_progress() {
+        let before = queues(&[(0, 50), (0, 50), (0, 0)]);
+        let progresses = |done: [u64; 3]| {
+            is_sip_progress(
+                &before,
+                &queues(&done.map(|it| (it, 50))),
+                Duration::from_secs(1),
+            )
+        };
+        assert!(progresses([4, 4, 0]));
+        assert!(progresses([30, 0, 0]), "one waits for a thread");
+        assert!(!progresses([3, 3, 0]), "they wait for timeouts");
+        assert!(!progresses([0, 0, 99]), "two are deadlocked");
     }
 
     #[test]

@@ -82,6 +82,8 @@ pub struct HealthPolicy {
     suppressed: Option<&'static str>,
     /// Since when this hung active has had this verdict.
     hangs_since: Option<(BootTime, StandbyVerdict)>,
+    /// When it last waited for its database.
+    awaited_database_at: BootTime,
     /// When the grace period of that verdict ends.
     grace_ends_at: Option<BootTime>,
     /// Since when this standby has waited for its database.
@@ -100,10 +102,19 @@ impl HealthPolicy {
         let hangs = input.assessment.is_hung && input.is_booted;
         self.hangs_since
             .take_if(|(_, verdict)| !hangs || verdict != input.standbys);
+        if input.awaits_database {
+            self.awaited_database_at = now;
+        }
         self.grace_ends_at = hangs.then(|| {
             let (since, _) = self
                 .hangs_since
                 .get_or_insert((now, input.standbys.clone()));
+            // The wait for a database does not use up the shorter period that follows it.
+            let since = if input.awaits_database {
+                *since
+            } else {
+                self.awaited_database_at.max(*since)
+            };
             since.after(grace_period(input))
         });
         let may_recover = self.grace_ends_at.is_some_and(|at| now < at);
@@ -458,6 +469,22 @@ mod tests {
                 Some(Decision::HandOver(Cause::AsteriskHung))
             );
         }
+    }
+
+    #[test]
+    fn active_without_a_successor_gets_ten_seconds_after_its_database_is_back() {
+        let hung = assessment(HealthLevel::Failure, true);
+        let alone = |awaits_database| PolicyInput {
+            standbys: &StandbyVerdict::Alone,
+            awaits_database,
+            ..input(&hung)
+        };
+        let mut policy = HealthPolicy::default();
+        policy.decide(NOW, &alone(true));
+        assert_eq!(policy.decide(at(60), &alone(true)), None);
+        assert_eq!(policy.decide(at(69), &alone(false)), None);
+        let restart = Some(Decision::HandOver(Cause::AsteriskHung));
+        assert_eq!(policy.decide(at(70), &alone(false)), restart);
     }
 
     #[test]

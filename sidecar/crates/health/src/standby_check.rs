@@ -2,10 +2,12 @@
 //!
 //! A database, DNS or a network disk can stall every Asterisk at once. The active still carries its calls then, and a standby would hang with
 //! its first request. So the active asks the standbys to [probe](crate::probe_dependencies) those things, for as long as its fault lasts.
+//! Nor does a failover help against a flood of requests, which would follow the role. So the active probes its own queues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pbx_asterisk::backlog::MAX_BACKLOG_TIME;
 use pbx_core::BootTime;
 use serde::{Deserialize, Serialize};
 
@@ -16,11 +18,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// A sidecar of an earlier release never replies.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// A lock that ends just then frees the standby's query and the active's together. The active's next SIP probe comes within this time.
-const LOCK_MARGIN: Duration = Duration::from_millis(400);
+pub(super) const LOCK_MARGIN: Duration = Duration::from_millis(400);
 /// After a shared outage the active gets as long again as that has lasted, up to this: TCP doubles its pauses up to two minutes.
 const MAX_RECOVERY_TIME: Duration = Duration::from_mins(2);
 /// The requests of that outage wait in Asterisk's queues, and new probes wait behind them. So the active gets at least this long
-/// from the outage's end, and from each late answer.
+/// from the outage's end, and from each late answer. It also gets this long from each [`Answer::Busy`].
 const BACKLOG_GRACE: Duration = Duration::from_secs(5);
 
 /// What a node has found. Its names are in datagrams.
@@ -38,6 +40,8 @@ pub enum Answer {
     Down,
     /// It is a cold standby.
     Unknown,
+    /// Asterisk works off a backlog of SIP messages. Only the active asks that, of itself.
+    Busy,
 }
 
 /// What the answers mean for the active.
@@ -74,8 +78,10 @@ pub struct StandbyCheck {
     answers: BTreeMap<usize, (Answer, BootTime)>,
     own: Answer,
     was_shared: bool,
-    /// When the active's Asterisk last answered a probe.
+    /// When the active's Asterisk last answered a probe. That is the only sign of progress with `chan_sip`, or with a slow database.
     progress_at: Option<BootTime>,
+    /// When it was first and last found busy.
+    busy: Option<(BootTime, BootTime)>,
 }
 
 impl StandbyCheck {
@@ -86,13 +92,10 @@ impl StandbyCheck {
             asked_at: None,
             has_database,
             answers: BTreeMap::new(),
-            own: if has_database {
-                Answer::Probing
-            } else {
-                Answer::Fit
-            },
+            own: Answer::Probing,
             was_shared: false,
             progress_at: None,
+            busy: None,
         }
     }
 
@@ -130,9 +133,18 @@ impl StandbyCheck {
         }
     }
 
-    /// What the active has found of its own databases.
-    pub fn on_own_answer(&mut self, answer: Answer) {
+    /// What the active has found of its own databases and queues.
+    pub fn on_own_answer(&mut self, now: BootTime, answer: Answer) {
+        if answer == Answer::Busy {
+            self.busy.get_or_insert((now, now)).1 = now;
+        }
         self.own = answer;
+    }
+
+    /// Until when the active is left to work off its backlog, if that is after `now`.
+    pub fn busy_until(&self, now: BootTime) -> Option<BootTime> {
+        let (first, last) = self.busy?;
+        Some(last.after(BACKLOG_GRACE).min(first.after(MAX_BACKLOG_TIME))).filter(|at| now < *at)
     }
 
     /// The active's Asterisk has answered a probe after its timeout.
@@ -154,7 +166,7 @@ impl StandbyCheck {
             .find_map(|(seat, (answer, _))| Some((*seat, answer.fault()?)))
     }
 
-    /// `standbys` are in the order of preference. `awaits_own`: the fault may be that of the database alone.
+    /// `standbys` are in the order of preference. `awaits_own`: the fault may be a backlog, or that of the database alone.
     pub fn verdict(
         &mut self,
         now: BootTime,
@@ -166,7 +178,7 @@ impl StandbyCheck {
             |it: &Standby| matches!(self.answers.get(&it.seat), Some((Answer::Stalled(_), _)));
         let fit_at = |it: &Standby| self.fit_at(it.seat);
         let is_fit = |it: &&Standby| fit_at(it).is_some_and(|at| at <= now);
-        if awaits_own && self.own == Answer::Probing {
+        if awaits_own && self.own == Answer::Probing || self.busy_until(now).is_some() {
             StandbyVerdict::Pending
         } else if let Some(successor) = standbys.iter().filter(is_fit).find(|it| it.is_eligible) {
             StandbyVerdict::Successor(successor.seat)
@@ -191,6 +203,7 @@ impl StandbyCheck {
     pub fn next_deadline(&self, now: BootTime, standbys: &[Standby]) -> BootTime {
         let fit = standbys.iter().filter_map(|it| self.fit_at(it.seat));
         fit.filter(|at| *at > now)
+            .chain(self.busy_until(now))
             .fold(self.next_question_at(now, standbys), BootTime::min)
     }
 
@@ -266,9 +279,34 @@ mod tests {
         Answer::Stalled("a table".into())
     }
 
+    /// The active has found no backlog.
+    fn without_database(now: BootTime) -> StandbyCheck {
+        let mut check = StandbyCheck::new(now, false);
+        check.on_own_answer(now, Answer::Fit);
+        check
+    }
+
+    #[test]
+    fn busy_active_keeps_the_role_while_it_makes_progress_for_up_to_two_minutes() {
+        for (standbys, then) in [(ONE, Successor(1)), (&[], Alone)] {
+            let mut check = StandbyCheck::new(at(0), false);
+            check.on_answer(at(10), 1, Answer::Fit);
+            assert_eq!(check.verdict(at(10), standbys, true), Pending);
+            check.on_own_answer(at(100), Answer::Busy);
+            check.on_own_answer(at(2_700), Answer::Down);
+            check.take_due_question(at(4_000), standbys);
+            assert_eq!(check.next_deadline(at(4_000), standbys), at(5_100));
+            assert_eq!(check.verdict(at(5_099), standbys, false), Pending);
+            assert_eq!(check.verdict(at(5_100), standbys, false), then);
+            check.on_own_answer(at(120_000), Answer::Busy);
+            assert_eq!(check.verdict(at(120_099), standbys, true), Pending);
+            assert_eq!(check.verdict(at(120_100), standbys, true), then);
+        }
+    }
+
     #[test]
     fn active_is_replaced_as_soon_as_a_standby_has_answered() {
-        let mut check = StandbyCheck::new(at(0), false);
+        let mut check = without_database(at(0));
         assert!(check.take_due_question(at(0), ONE) && !check.take_due_question(at(99), ONE));
         check.on_answer(at(1), 1, Answer::Probing);
         assert_eq!(check.verdict(at(600), ONE, true), Pending);
@@ -278,20 +316,20 @@ mod tests {
 
     #[test]
     fn cold_or_older_standby_takes_over_unless_the_database_is_at_fault() {
-        let mut old = StandbyCheck::new(at(0), false);
+        let mut old = without_database(at(0));
         assert_eq!(old.verdict(at(499), ONE, true), Pending);
         assert_eq!(old.verdict(at(500), ONE, true), Successor(1));
         let mut cold = StandbyCheck::new(at(0), true);
         cold.on_answer(at(1), 1, Answer::Unknown);
         assert_eq!(cold.verdict(at(2), ONE, true), Pending);
         assert_eq!(cold.verdict(at(2), ONE, false), Successor(1));
-        cold.on_own_answer(stalled());
+        cold.on_own_answer(at(0), stalled());
         assert_eq!(cold.verdict(at(700), ONE, true), Alone);
     }
 
     #[test]
     fn after_a_shared_stall_the_active_gets_as_long_again() {
-        let mut check = StandbyCheck::new(at(0), false);
+        let mut check = without_database(at(0));
         check.on_answer(at(650), 1, stalled());
         assert_eq!(check.verdict(at(650), ONE, true), Shared);
         check.on_answer(at(20_000), 1, Answer::Down);
@@ -304,7 +342,7 @@ mod tests {
 
     #[test]
     fn after_a_shared_stall_late_answers_give_the_active_up_to_two_minutes() {
-        let mut check = StandbyCheck::new(at(0), false);
+        let mut check = without_database(at(0));
         check.on_answer(at(650), 1, stalled());
         assert_eq!(check.verdict(at(650), ONE, true), Shared);
         check.on_answer(at(5_000), 1, Answer::Fit);
@@ -314,14 +352,14 @@ mod tests {
         check.on_late_answer(at(124_000));
         assert_eq!(check.verdict(at(124_999), ONE, true), Pending);
         assert_eq!(check.verdict(at(125_000), ONE, true), Successor(1));
-        check.on_own_answer(stalled());
+        check.on_own_answer(at(0), stalled());
         assert_eq!(check.verdict(at(124_999), ONE, true), Successor(1));
     }
 
     #[test]
     fn hang_just_after_a_shared_stall_is_part_of_it() {
         for (began, verdict) in [(4_999, Pending), (5_000, Successor(1))] {
-            let mut check = StandbyCheck::new(at(began), false);
+            let mut check = without_database(at(began));
             check.on_previous_shared_fault(at(0));
             check.on_answer(at(5_100), 1, Answer::Fit);
             assert_eq!(check.verdict(at(5_100), ONE, true), verdict);
@@ -330,7 +368,7 @@ mod tests {
 
     #[test]
     fn late_answers_do_not_delay_the_replacement_of_an_active_that_alone_is_slow() {
-        let mut check = StandbyCheck::new(at(0), false);
+        let mut check = without_database(at(0));
         check.on_late_answer(at(100));
         check.on_answer(at(200), 1, Answer::Fit);
         assert_eq!(check.verdict(at(200), ONE, true), Successor(1));
@@ -340,9 +378,9 @@ mod tests {
     fn refused_standby_shares_the_fault_only_if_the_active_has_it_too() {
         let mut check = StandbyCheck::new(at(0), true);
         check.on_answer(at(1), 1, Answer::Refused("no".into()));
-        check.on_own_answer(Answer::Down);
+        check.on_own_answer(at(0), Answer::Down);
         assert_eq!(check.verdict(at(700), ONE, true), Alone);
-        check.on_own_answer(Answer::Refused("no".into()));
+        check.on_own_answer(at(0), Answer::Refused("no".into()));
         assert_eq!(check.verdict(at(700), ONE, true), Shared);
         assert_eq!(check.verdict(at(700), &[], true), Alone);
     }
@@ -350,7 +388,7 @@ mod tests {
     #[test]
     fn lock_that_ends_during_the_probe_leaves_the_active_a_moment() {
         let mut check = StandbyCheck::new(at(0), true);
-        check.on_own_answer(Answer::Fit);
+        check.on_own_answer(at(0), Answer::Fit);
         check.on_answer(at(300), 1, Answer::Fit);
         assert_eq!(check.verdict(at(699), ONE, true), Pending);
         assert_eq!(check.verdict(at(700), ONE, true), Successor(1));

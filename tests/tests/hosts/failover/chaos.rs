@@ -42,7 +42,7 @@ mod extended {
             super::super::assert_passes(
                 "chaosdb",
                 "database-locked:0-7000,database-silent:0-7000+kill-asterisk@standby:1000,database-stopped:0-5000+power-off:1000-8000,\
-                 database-fails-over:0-5000,database-refuses:0-14000",
+                 database-fails-over:0-5000,database-refuses:0-14000,database-locked:0-7000+freeze-asterisk@active:6000-26000,database-flood",
             );
         }
 

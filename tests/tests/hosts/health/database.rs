@@ -185,6 +185,7 @@ mod extended {
     use pbx_tests::bare_hosts::phone_section;
     use pbx_tests::database::{QUOTING, append};
     use pbx_tests::troubles::deadlock::BlockedThreads;
+    use pbx_tests::troubles::freeze;
 
     use super::*;
 
@@ -216,12 +217,12 @@ mod extended {
         assert_goes_on(call);
     }
 
-    #[test]
-    fn asterisk_that_has_a_backlog_after_a_lock_is_not_hung() {
+    /// Each query of an endpoint takes 40 ms, and Asterisk has four threads for SIP: it answers about 20 requests a second.
+    fn start_slow(name: &str) -> RealtimePbx {
         const SLOW_ENDPOINTS: &str = "alter table ps_endpoints rename to endpoint_rows;
             create view ps_endpoints as select * from endpoint_rows where (select pg_sleep(0.04)::text) is not null";
-        let pbx = RealtimePbx::start_with(
-            "dbQueue",
+        RealtimePbx::start_with(
+            name,
             Engine::PostgreSql,
             Tables::OfExample,
             |database, files, _| {
@@ -233,7 +234,75 @@ mod extended {
                 database.sql(SLOW_ENDPOINTS).map(drop)
             },
         )
-        .unwrap();
+        .unwrap()
+    }
+
+    #[test]
+    fn flood_of_requests_moves_no_role_and_a_call_survives_a_crash_during_it() {
+        let pbx = start_slow("dbFlood");
+        let (mut call, active) = talk(&pbx, "101");
+        let successor = std::thread::scope(|scope| {
+            scope.spawn(|| pbx.keep_requests_waiting(100, 2 * STALL).unwrap());
+            pbx.wait_problem(active, ASTERISK_STALLED, "works off a backlog")
+                .unwrap();
+            sleep(2 * STALL);
+            assert_eq!(pbx.hosts.actives(), [active]);
+            pbx.hosts.kill_asterisk(active).unwrap();
+            let successor = wait_for_other(&pbx.hosts, active, AT_ONCE).unwrap();
+            scope.spawn(|| pbx.keep_requests_waiting(200, STALL).unwrap());
+            // The caller's answer waits behind those requests.
+            sleep(Duration::from_secs(2));
+            call.wait_reinvite(WAIT_TIMEOUT).unwrap();
+            successor
+        });
+        assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
+        pbx.hosts.wait_recovered(active, 1).unwrap();
+        assert_goes_on(call);
+    }
+
+    #[test]
+    fn calls_that_cannot_come_back_end_soon_and_why_names_the_reasons() {
+        let pbx = RealtimePbx::start("dbLost", Engine::PostgreSql, Tables::OfExample).unwrap();
+        for reason in ["(NoAnswer)", "(NotDialled)"] {
+            let (_silent, active) = talk(&pbx, "101");
+            if reason == "(NotDialled)" {
+                pbx.database.sql("delete from ps_endpoints").unwrap();
+            }
+            pbx.hosts.kill_asterisk(active).unwrap();
+            let successor = wait_for_other(&pbx.hosts, active, AT_ONCE).unwrap();
+            wait_until(reason, 2 * STALL, || {
+                let why = Site::ctl(&pbx.hosts, successor, "why")?;
+                let channels = pbx.hosts.console(successor, "core show channels concise")?;
+                Ok(format!("{why:?}").contains(reason) && !channels.contains("PJSIP"))
+            })
+            .unwrap();
+            pbx.hosts
+                .wait_metrics(&["pbxha_call_legs 0"], WAIT_TIMEOUT)
+                .unwrap();
+        }
+    }
+
+    #[test]
+    fn database_is_not_blamed_for_an_asterisk_that_hangs_during_a_query() {
+        let pbx = RealtimePbx::start("dbFrozen", Engine::PostgreSql, Tables::OfExample).unwrap();
+        let (mut call, active) = talk(&pbx, "101");
+        let mut unlock = pbx.database.lock("ps_endpoints").unwrap();
+        pbx.wait_problem(active, DATABASE_UNREACHABLE, "does no better")
+            .unwrap();
+        let _stopped = freeze::stop(&[pbx.hosts.asterisk(active).unwrap()]).unwrap();
+        unlock().unwrap();
+        pbx.wait_problem(active, ASTERISK_STALLED, "does not answer AMI")
+            .unwrap();
+        call.wait_reinvite(WAIT_TIMEOUT).unwrap();
+        let successor = pbx.hosts.wait_recovered(active, 1).unwrap();
+        let report = pbx.hosts.report(successor).unwrap();
+        assert_eq!(last_cause(&report), Some(Cause::AsteriskHung));
+        assert_goes_on(call);
+    }
+
+    #[test]
+    fn asterisk_that_has_a_backlog_after_a_lock_is_not_hung() {
+        let pbx = start_slow("dbQueue");
         let (call, active) = talk(&pbx, "101");
         let asterisk = pbx.hosts.asterisk(active).unwrap().pid;
         let mut unlock = pbx.database.lock("endpoint_rows").unwrap();
