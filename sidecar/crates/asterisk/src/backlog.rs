@@ -16,8 +16,6 @@ use crate::{BuiltConfig, RELOAD_ACTION_TIMEOUT};
 /// The longest time for which progress counts: new work may arrive as fast as old work is done.
 pub const MAX_BACKLOG_TIME: Duration = Duration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// SIP messages per second. If each message waits for a timeout of 5 s, as that of DNS, Asterisk's 31 queues reach 6.
-const MIN_SIP_RATE: u32 = 7;
 
 /// Follows the queues of one overload until it is dropped. It has a task and a connection of its own, since the list may take longer than a probe.
 pub struct BacklogWatch(watch::Receiver<BootTime>);
@@ -42,28 +40,29 @@ impl BacklogWatch {
     }
 }
 
-/// Whether Asterisk works off waiting SIP messages during `window`. Thousands can wait before any of their queues reaches its high-water mark.
-/// `None` if it does not tell.
-pub async fn works_off_sip(ami: &mut SequentialAmi, window: Duration) -> Option<bool> {
-    let mut list = async || {
-        let command = [("Command", "core show taskprocessors like pjsip/distributor")];
-        let response = ami.action("Command", &command).await.ok()?;
-        responses::task_processors(response.message.all("Output")).ok()
-    };
-    let (before, listed_at) = (list().await?, now());
-    sleep(window).await;
-    Some(is_sip_progress(
-        &before,
-        &list().await?,
-        now().since(listed_at),
-    ))
-}
+/// The queues of incoming SIP messages at one moment. Thousands of messages can wait before any queue reaches its high-water mark.
+pub struct SipQueues(Vec<TaskProcessor>);
 
-/// Only queues in which messages have waited count: the others may work beside a deadlock.
-fn is_sip_progress(before: &[TaskProcessor], queues: &[TaskProcessor], elapsed: Duration) -> bool {
-    let waiting = || before.iter().filter(|it| it.queued > 0);
-    let done = queues.iter().map(|it| done_since(waiting(), it)).sum();
-    Duration::from_secs(done) > elapsed * MIN_SIP_RATE
+impl SipQueues {
+    /// There are none if Asterisk does not list them.
+    pub async fn read(ami: &mut SequentialAmi) -> Self {
+        let command = [("Command", "core show taskprocessors like pjsip/distributor")];
+        let response = ami.action("Command", &command).await.ok();
+        let queues =
+            response.and_then(|it| responses::task_processors(it.message.all("Output")).ok());
+        Self(queues.unwrap_or_default())
+    }
+
+    /// Whether any message waits.
+    pub fn has_backlog(&self) -> bool {
+        self.0.iter().any(|it| it.queued > 0)
+    }
+
+    /// Only queues in which messages have waited count: the others may work beside a deadlock.
+    pub fn has_progressed_since(&self, before: &Self) -> bool {
+        let waiting = || before.0.iter().filter(|it| it.queued > 0);
+        self.0.iter().any(|it| done_since(waiting(), it) > 0)
+    }
 }
 
 fn done_since<'a>(
@@ -128,17 +127,11 @@ mod tests {
 
     #[test]
     fn only_sip_messages_that_have_waited_are_progress() {
-        let before = queues(&[(0, 50), (0, 50), (0, 0)]);
+        let before = SipQueues(queues(&[(0, 50), (0, 50), (0, 0)]));
         let progresses = |done: [u64; 3]| {
-            is_sip_progress(
-                &before,
-                &queues(&done.map(|it| (it, 50))),
-                Duration::from_secs(1),
-            )
+            SipQueues(queues(&done.map(|it| (it, 50)))).has_progressed_since(&before)
         };
-        assert!(progresses([4, 4, 0]));
-        assert!(progresses([30, 0, 0]), "one waits for a thread");
-        assert!(!progresses([3, 3, 0]), "they wait for timeouts");
+        assert!(progresses([1, 0, 0]), "one waits for a thread");
         assert!(!progresses([0, 0, 99]), "two are deadlocked");
     }
 

@@ -22,7 +22,7 @@ pub(super) const LOCK_MARGIN: Duration = Duration::from_millis(400);
 /// After a shared outage the active gets as long again as that has lasted, up to this: TCP doubles its pauses up to two minutes.
 const MAX_RECOVERY_TIME: Duration = Duration::from_mins(2);
 /// The requests of that outage wait in Asterisk's queues, and new probes wait behind them. So the active gets at least this long
-/// from the outage's end, and from each late answer. It also gets this long from each [`Answer::Busy`].
+/// from the outage's end, and from each late answer. It also gets this long once it is no longer found [busy](Answer::Busy).
 const BACKLOG_GRACE: Duration = Duration::from_secs(5);
 
 /// What a node has found. Its names are in datagrams.
@@ -135,7 +135,8 @@ impl StandbyCheck {
 
     /// What the active has found of its own databases and queues.
     pub fn on_own_answer(&mut self, now: BootTime, answer: Answer) {
-        if answer == Answer::Busy {
+        // A probe may take longer than the grace, and a single one may miss the progress.
+        if answer == Answer::Busy || self.own == Answer::Busy && answer != Answer::Down {
             self.busy.get_or_insert((now, now)).1 = now;
         }
         self.own = answer;
@@ -144,6 +145,7 @@ impl StandbyCheck {
     /// Until when the active is left to work off its backlog, if that is after `now`.
     pub fn busy_until(&self, now: BootTime) -> Option<BootTime> {
         let (first, last) = self.busy?;
+        let last = if self.own == Answer::Busy { now } else { last };
         Some(last.after(BACKLOG_GRACE).min(first.after(MAX_BACKLOG_TIME))).filter(|at| now < *at)
     }
 
@@ -298,6 +300,12 @@ mod tests {
             assert_eq!(check.next_deadline(at(4_000), standbys), at(5_100));
             assert_eq!(check.verdict(at(5_099), standbys, false), Pending);
             assert_eq!(check.verdict(at(5_100), standbys, false), then);
+            check.on_own_answer(at(6_000), Answer::Busy);
+            assert_eq!(check.verdict(at(12_000), standbys, true), Pending);
+            check.on_own_answer(at(12_000), Answer::Fit);
+            check.on_own_answer(at(14_000), Answer::Fit);
+            assert_eq!(check.verdict(at(16_999), standbys, true), Pending);
+            assert_eq!(check.verdict(at(17_000), standbys, true), then);
             check.on_own_answer(at(120_000), Answer::Busy);
             assert_eq!(check.verdict(at(120_099), standbys, true), Pending);
             assert_eq!(check.verdict(at(120_100), standbys, true), then);

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::SequentialAmi;
-use pbx_asterisk::backlog::works_off_sip;
+use pbx_asterisk::backlog::SipQueues;
 use pbx_asterisk::database::{DatabaseError, QUERY_TIMEOUT};
+use pbx_support::clock::now;
 use pbx_support::clock::sliced_timeout::SlicedTimeout;
 use tokio::task::spawn_blocking;
 
@@ -19,8 +20,12 @@ use super::{sip, writable};
 
 /// As long as the active's SIP probe waits.
 const STEP_TIMEOUT: Duration = Duration::from_millis(650);
-/// How long the queues of SIP are watched. It delays the failover after a deadlock. With a database, that waits for [`LOCK_MARGIN`] anyway.
-const BACKLOG_WINDOW: Duration = Duration::from_millis(100);
+/// How often the queues of SIP are read. The failover after a deadlock waits for a second reading.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(100);
+/// About as many as a REGISTER makes. So the queues are watched for this many times the duration of a query.
+const QUERIES_PER_REQUEST: u32 = 10;
+/// Shorter than the 5 s of a DNS timeout, whose end would look like progress.
+const MAX_BACKLOG_WATCH: Duration = Duration::from_secs(4);
 
 /// What is probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +41,10 @@ pub enum Scope {
 }
 
 impl Scope {
+    fn includes(self, is_needed_by_calls: bool) -> bool {
+        is_needed_by_calls || self == Self::Sip
+    }
+
     fn is_of_active(self) -> bool {
         matches!(self, Self::Databases | Self::Backlog)
     }
@@ -72,19 +81,13 @@ impl<R: Fn(Answer)> Steps<'_, R> {
             ami.action(action, &[]).await.ok().map(|_| ami)
         };
         let mut ami = self.step(Answer::Down, connect).await.ok_or(Answer::Down)?;
+        let began_at = now();
         self.query_databases(&process.built_config, &mut ami)
             .await?;
-        if self.scope == Scope::Backlog {
-            let window = if self.context.databases.is_needed() {
-                LOCK_MARGIN
-            } else {
-                BACKLOG_WINDOW
-            };
-            let watch = SlicedTimeout::wait(window + STEP_TIMEOUT, works_off_sip(&mut ami, window));
-            if watch.await.ok_or(Answer::Down)? == Some(true) {
-                return Err(Answer::Busy);
-            }
+        if self.scope == Scope::Backlog && self.is_busy(&mut ami, now().since(began_at)).await {
+            return Err(Answer::Busy);
         }
+        self.query_tables(&process.built_config, &mut ami).await;
         if self.scope.is_of_active() {
             return Ok(());
         }
@@ -134,11 +137,10 @@ impl<R: Fn(Answer)> Steps<'_, R> {
         ami: &mut SequentialAmi,
     ) -> Result<(), Answer> {
         let databases = &self.context.databases;
-        let is_wanted = |is_needed| is_needed || self.scope == Scope::Sip;
         for connection in databases
             .connections
             .iter()
-            .filter(|it| is_wanted(it.is_needed))
+            .filter(|it| self.scope.includes(it.is_needed))
         {
             let what = format!("the database {}", connection.name);
             if let Err(DatabaseError::Failed(why)) = self
@@ -152,8 +154,13 @@ impl<R: Fn(Answer)> Steps<'_, R> {
                 )));
             }
         }
-        // An error does not count: extconfig.conf may name a table that nobody has made.
-        for table in databases.tables.iter().filter(|it| is_wanted(it.is_needed)) {
+        Ok(())
+    }
+
+    /// An error does not count: extconfig.conf may name a table that nobody has made.
+    async fn query_tables(&self, config: &BuiltConfig, ami: &mut SequentialAmi) {
+        let tables = self.context.databases.tables.iter();
+        for table in tables.filter(|it| self.scope.includes(it.is_needed)) {
             let command = [("Command", &*table.command)];
             let _ = self
                 .query(
@@ -163,7 +170,27 @@ impl<R: Fn(Answer)> Steps<'_, R> {
                 )
                 .await;
         }
-        Ok(())
+    }
+
+    /// Whether Asterisk finishes a SIP message that has waited.
+    async fn is_busy(&self, ami: &mut SequentialAmi, query_time: Duration) -> bool {
+        let before = self.step(Answer::Down, SipQueues::read(ami)).await;
+        // With a database, a failover waits for that margin anyway.
+        let until = now().after(
+            if self.context.databases.is_needed() && before.has_backlog() {
+                (query_time * QUERIES_PER_REQUEST).clamp(LOCK_MARGIN, MAX_BACKLOG_WATCH)
+            } else {
+                Duration::ZERO
+            },
+        );
+        loop {
+            tokio::time::sleep(BACKLOG_INTERVAL).await;
+            let queues = self.step(Answer::Down, SipQueues::read(ami)).await;
+            let is_busy = queues.has_progressed_since(&before);
+            if is_busy || now() >= until {
+                return is_busy;
+            }
+        }
     }
 
     /// A [step](Self::step) that waits for the database `what`.
