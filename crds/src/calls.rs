@@ -135,6 +135,9 @@ pub struct CallOutcomes {
     /// Up to three reasons for which answered calls were lost, such as `NoAnswer`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub loss_reasons: Vec<String>,
+    /// From the promotion until the last party of a recovered call had answered. Omitted below two seconds.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub recovery_seconds: u32,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks in this way")]
@@ -167,6 +170,7 @@ impl CallOutcomes {
         self.one_way = self.one_way.max(other.one_way);
         self.unrestored = self.unrestored.max(other.unrestored);
         self.without_program = self.without_program.max(other.without_program);
+        self.recovery_seconds = self.recovery_seconds.max(other.recovery_seconds);
         for reason in &other.loss_reasons {
             self.add_loss_reason(reason);
         }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use pbx_api::forecast::{Fate, Forecast};
 use pbx_api::{Action, Job, JobState};
 use pbx_crds::copies::{CopyLevel, CopyStatus};
-use pbx_crds::health::HealthLevel;
+use pbx_crds::health::{ASTERISK_STALLED, HealthLevel};
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -148,7 +148,10 @@ impl Move<'_> {
         })?;
         options.print(&forecast, || plain(&describe(&forecast)))?;
         let risks = risks(cluster, &forecast).into_iter();
-        for risk in risks.chain(poor_health(cluster, &forecast)) {
+        for risk in risks
+            .chain(poor_health(cluster, &forecast))
+            .chain(stalled_active(cluster, &forecast))
+        {
             terminal::warn(&risk);
         }
         Ok(if forecast.objection.is_some() {
@@ -186,6 +189,7 @@ impl Move<'_> {
         for warning in missing_data(forecast)
             .into_iter()
             .chain(poor_health(cluster, forecast))
+            .chain(stalled_active(cluster, forecast))
             .chain(lost_to_programs(forecast))
         {
             terminal::warn_or_ask(options, &warning)?;
@@ -269,11 +273,21 @@ fn poor_health(cluster: &Cluster, forecast: &Forecast) -> Option<String> {
     let to = forecast.to.as_ref()?;
     let report = cluster.sidecar(to).ok()?.status().ok()?.report;
     let health = report.known_health()?;
-    (health.level == HealthLevel::Critical).then(|| {
+    // The level outlasts its cause.
+    (health.level == HealthLevel::Critical && !health.sensors.is_empty()).then(|| {
         let sensors = health.sensors.join(", ");
         format!(
             "The health of {to} is Critical (failing: {sensors}), so the role may move on by itself"
         )
+    })
+}
+
+/// The warning of an active whose trouble may follow the role.
+fn stalled_active(cluster: &Cluster, forecast: &Forecast) -> Option<String> {
+    let from = &forecast.from;
+    let problem = cluster.sidecar(from).ok()?.status().ok()?.report.problem?;
+    (problem.reason == ASTERISK_STALLED).then(|| {
+        format!("Asterisk on {from} does not answer in time. If it only has too many requests, they will delay its successor too, and calls may be silent for long or end")
     })
 }
 
@@ -338,7 +352,10 @@ fn print_move(
         // A move without calls may never get their numbers.
         if record.as_ref().is_some_and(|record| {
             record.calls_before > Some(0)
-                || record.call_outcomes.is_some()
+                || record
+                    .call_outcomes
+                    .iter()
+                    .any(|it| it.unanswered_recovered + it.unanswered_lost > 0)
                 || poll >= 5 && !is_recovering(cluster, &record.to)
         }) {
             break;

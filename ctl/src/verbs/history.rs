@@ -312,6 +312,11 @@ pub fn duration_in_words(duration: Duration) -> String {
 pub fn call_outcomes(record: &FailoverRecord) -> String {
     let outcomes = record.call_outcomes.clone().unwrap_or_default();
     let mut sentences = vec![String::new()];
+    if let seconds @ 1.. = outcomes.recovery_seconds {
+        sentences.push(format!(
+            "The last call was back no sooner than {seconds} s after the move."
+        ));
+    }
     sentences.extend(outcomes.loss_reasons.iter().map(|it| loss_in_words(it)));
     let (recovered, lost) = (outcomes.unanswered_recovered, outcomes.unanswered_lost);
     let all = counted((recovered + lost).into(), "unanswered call");

@@ -167,7 +167,7 @@ impl DatabaseState {
                 "Asterisk on {node} has loaded modules while their database was away: they are reloaded when it answers"
             ),
             None if self.slow_read_at.is_some_and(|at| at <= now()) => format!(
-                "Asterisk on {node} is still reading the phones from the database; they register and call, but lamps and queues may take them for unavailable until it ends: if that takes minutes, see whether the contacts' table lacks an index for LIKE on its id"
+                "Asterisk on {node} is still reading the phones from the database; until that ends, their requests may wait, and lamps and queues may take them for unavailable: if it takes minutes, see whether the database is slow, or has a table of contacts without an index for LIKE on its id"
             ),
             None => return None,
         };

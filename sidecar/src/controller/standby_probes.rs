@@ -76,13 +76,13 @@ impl StandbyProbes {
         let obstacle = self.obstacle(context);
         let state = if !assessment.is_sip_stalled {
             format!(
-                "does not answer AMI, and its calls may be silent; the role stays: {obstacle}; a switchover with Immediate moves it now"
+                "does not answer AMI, and its calls may be silent; the role stays: {obstacle}; a switchover with Immediate moves it within about 10 s"
             )
         } else if check.busy_until(now()).is_some() {
             "works off a backlog of SIP requests: its calls go on, but new ones wait; a standby would get the same requests, so look for their source if this lasts".to_owned()
         } else {
             format!(
-                "does not answer its probes, and is left to carry its calls: {obstacle}; look at what it waits for, or ask for a switchover"
+                "does not answer its probes, and is left to carry its calls: {obstacle}; look at what it waits for"
             )
         };
         Some(Problem {

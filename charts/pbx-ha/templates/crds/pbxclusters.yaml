@@ -4733,6 +4733,11 @@ spec:
                           items:
                             type: string
                           type: array
+                        recoverySeconds:
+                          description: From the promotion until the last party of a recovered call had answered. Omitted below two seconds.
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
                         unansweredLost:
                           default: 0
                           description: Calls that were not answered yet, and ended.

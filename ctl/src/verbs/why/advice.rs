@@ -21,7 +21,13 @@ pub fn advice(evidence: &Evidence) -> Vec<String> {
             evidence.count_that_day
         ));
     }
-    if record.calls_lost > Some(0) && record.calls_recovered == Some(0) {
+    if record
+        .call_outcomes
+        .iter()
+        .any(|it| !it.loss_reasons.is_empty())
+    {
+        lines.push("reference/calls.md of the manual says under \"Lost calls\" what to look at for each reason.".into());
+    } else if record.calls_lost > Some(0) && record.calls_recovered == Some(0) {
         lines.push(if record.planned {
             "To keep calls in a planned move, choose the strategy Drain, WhenIdle or Move.".into()
         } else {

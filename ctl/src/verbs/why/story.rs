@@ -428,11 +428,11 @@ fn no_counted_calls(evidence: &Evidence) -> String {
         (Some(why), _) => format!("Calls were not tracked, so some may have been cut off. {why}."),
         (None, Some(_)) => "No answered call is known to have been cut off.".into(),
         (None, None) if evidence.old_name() == evidence.record.to => format!(
-            "Calls were not counted, so some may have been cut off: {} knew of no calls, or their recovery has not ended.",
+            "Calls were not counted, so some may have been cut off: their recovery has not ended, or {} knew of no calls.",
             evidence.record.to
         ),
         (None, None) => format!(
-            "Calls were not counted, so some may have been cut off: {} had not told {} that it tracked them, or their recovery has not ended.",
+            "Calls were not counted, so some may have been cut off: their recovery has not ended, or {} had not told {} that it tracked them.",
             evidence.old_name(),
             evidence.record.to
         ),

@@ -761,7 +761,7 @@ impl CallTask {
             }
             Step::Lost(loss) => {
                 if loss.calls > 0 {
-                    self.metrics.on_lost(loss);
+                    self.metrics.on_lost(loss, self.tracker.recovery_time());
                     self.send_request(AsteriskRequest::RestoreConferences);
                 }
                 if loss.is_promotion {

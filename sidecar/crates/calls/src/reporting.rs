@@ -19,6 +19,8 @@ use crate::metrics::CallMetrics;
 /// A few refusals are normal, such as a retransmission after a call's end. This many within [`REFUSALS_WINDOW`] are logged.
 const REFUSALS_LOG_THRESHOLD: u64 = 100;
 const REFUSALS_WINDOW: Duration = Duration::from_mins(1);
+/// The history tells of a recovery that has taken this long.
+const SLOW_RECOVERY: Duration = Duration::from_secs(2);
 
 pub struct MetricsReporter {
     metrics: CallMetrics,
@@ -97,7 +99,12 @@ impl MetricsReporter {
         self.metrics.refused.get_or_create(&reason).inc_by(count);
     }
 
-    pub fn on_lost(&self, loss: CallLoss) {
+    pub fn on_lost(&self, loss: CallLoss, recovery_time: Duration) {
+        if loss.is_promotion && recovery_time >= SLOW_RECOVERY {
+            self.add_outcome(Some(loss.epoch), |it| {
+                it.recovery_seconds = recovery_time.as_secs() as u32
+            });
+        }
         let ended = loss.calls.saturating_sub(loss.recovered);
         tracing::warn!(
             calls = loss.calls,

@@ -245,6 +245,11 @@ mod extended {
             scope.spawn(|| pbx.keep_requests_waiting(100, 2 * STALL).unwrap());
             pbx.wait_problem(active, ASTERISK_STALLED, "works off a backlog")
                 .unwrap();
+            let plan = Site::ctl(&pbx.hosts, active, "switchover --dry-run").unwrap();
+            assert!(
+                format!("{plan:?}").contains("too many requests"),
+                "{plan:?}"
+            );
             sleep(2 * STALL);
             assert_eq!(pbx.hosts.actives(), [active]);
             pbx.hosts.kill_asterisk(active).unwrap();
@@ -257,6 +262,26 @@ mod extended {
         });
         assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
         pbx.hosts.wait_recovered(active, 1).unwrap();
+        assert_goes_on(call);
+        let why = Site::ctl(&pbx.hosts, successor, "why").unwrap();
+        assert!(format!("{why:?}").contains("was back no sooner"), "{why:?}");
+    }
+
+    #[test]
+    fn backlog_behind_a_slow_database_gets_no_asterisk_killed() {
+        const SLOWER: &str = "create or replace view ps_endpoints as select * from endpoint_rows where (select pg_sleep(0.3)::text) is not null";
+        let pbx = start_slow("dbCrawl");
+        let (call, active) = talk(&pbx, "101");
+        let asterisk = pbx.hosts.asterisk(active).unwrap().pid;
+        pbx.keep_requests_waiting(100, Duration::from_millis(200))
+            .unwrap();
+        pbx.database.sql(SLOWER).unwrap();
+        pbx.wait_problem(active, ASTERISK_STALLED, "works off a backlog")
+            .unwrap();
+        sleep(3 * STALL);
+        pbx.database.sql(&SLOWER.replace("0.3", "0")).unwrap();
+        assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+        assert_eq!(pbx.hosts.asterisk(active).unwrap().pid, asterisk);
         assert_goes_on(call);
     }
 

@@ -409,7 +409,9 @@ impl Recovery {
             return attempt.await_pbx(now);
         }
         let call = self.end_attempt(now, store, at).call;
-        self.recovered += u32::from(call.is_counted());
+        if call.is_counted() {
+            (self.recovered, self.recovered_at) = (self.recovered + 1, now);
+        }
         self.connected += u32::from(call.was_unanswered);
         if self.attempts.iter().all(|it| it.call.kind.is_deferred()) {
             self.deferred_at = self.deferred_at.min(now);

@@ -126,6 +126,8 @@ pub struct Recovery {
     used_channel_ids: BTreeSet<Box<str>>,
     attempts: Vec<Attempt>,
     recovered: u32,
+    /// When the last party of such a call has answered.
+    pub(crate) recovered_at: BootTime,
     /// Unanswered calls whose callee has answered in the gap, and that are connected.
     connected: u32,
     /// Callers who are not dialled yet, since a phone that rang for them may have answered.

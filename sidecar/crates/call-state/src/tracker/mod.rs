@@ -267,6 +267,7 @@ pub struct Tracker {
     replicate_at: Option<BootTime>,
     /// Until this time, peers may still return calls that belong to this node.
     learning_until: Option<BootTime>,
+    promoted_at: BootTime,
     /// When the fence last began to hold back the PBX's 481 responses.
     held_481_at: Option<BootTime>,
     restoration: Restoration,
@@ -348,6 +349,7 @@ impl Tracker {
         }
         if role.is_active && !before.is_active {
             self.store.forget_new_connections();
+            self.promoted_at = now;
             self.learning_until = Some(now.after(recovery::RECOVERY_TIMEOUT));
             // The fence begins by itself when it opens.
             self.held_481_at = self.recovery.is_fenced().then_some(now);
@@ -796,6 +798,11 @@ impl Tracker {
     /// The epoch of the promotion to which [`Step::Unanswered`] and [`Step::OneWay`] belong; `None` after a restart in place.
     pub fn promotion(&self) -> Option<u64> {
         self.promotion
+    }
+
+    /// From the promotion until the last call was recovered.
+    pub fn recovery_time(&self) -> Duration {
+        self.recovery.recovered_at.since(self.promoted_at)
     }
 
     /// When the next timer expires.

@@ -158,7 +158,9 @@ impl Task {
         let process = process.filter(|_| !role.is_suspended && lasted >= REPLICATION_DELAY)?;
         if self.started != Some(process.number) {
             let started = timeout(AMI_TIMEOUT, self.start_module(&process)).await;
-            let started = started.unwrap_or_else(|_| Err("it does not answer".into()));
+            let started = started.unwrap_or_else(|_| {
+                Err("it has not answered the request in time, and is asked again".into())
+            });
             let failure = |why| {
                 format!("no call file is placed, since Asterisk has not loaded pbx_spool.so: {why}")
             };
