@@ -377,6 +377,8 @@ fn print_move(
                 " Of {}, {recovered} went on and {lost} ended.",
                 counted(before.into(), "call")
             );
+        } else if record.calls_before.is_none() && is_recovering(cluster, &record.to) {
+            text += " Calls may still be coming back: `why` has the result.";
         }
         text += &crate::verbs::history::call_outcomes(&record);
         text.extend(forecast.and_then(|forecast| drain_remark(cluster, forecast)));

@@ -280,8 +280,12 @@ pub fn pause(record: &FailoverRecord) -> Option<Duration> {
 
 fn calls_in_words(record: &FailoverRecord) -> Option<String> {
     let outcomes = record.call_outcomes.clone().unwrap_or_default();
+    let recovered = match outcomes.recovery_seconds {
+        0 => "recovered".to_owned(),
+        seconds => format!("recovered in {seconds} s"),
+    };
     let counts = [
-        (record.calls_recovered.unwrap_or(0), "recovered"),
+        (record.calls_recovered.unwrap_or(0), &*recovered),
         (record.calls_lost.unwrap_or(0), "lost"),
         (outcomes.one_way, "one-way"),
         (outcomes.unanswered_recovered, "unanswered recovered"),
@@ -374,6 +378,15 @@ pub mod tests {
         let more: serde_json::Map<_, _> = serde_yaml::from_str(&format!("{{{more}}}")).unwrap();
         record.as_object_mut().unwrap().extend(more);
         serde_json::from_value(record).unwrap()
+    }
+
+    #[test]
+    fn a_slow_recovery_shows_among_the_calls() {
+        let slow = record("callsRecovered: 2, callsLost: 1, callOutcomes: {recoverySeconds: 23}");
+        assert_eq!(
+            calls_in_words(&slow).unwrap(),
+            "2 recovered in 23 s, 1 lost"
+        );
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl StandbyProbes {
                 "does not answer AMI, and its calls may be silent; the role stays: {obstacle}; a switchover with Immediate moves it within about 10 s"
             )
         } else if check.busy_until(now()).is_some() {
-            "works off a backlog of SIP requests: its calls go on, but new ones wait; a standby would get the same requests, so look for their source if this lasts".to_owned()
+            "works off a backlog of SIP requests: its calls go on, but new ones wait; a standby would get the same requests, so this counts as a hang only after two minutes: look for their source, or for a slow database".to_owned()
         } else {
             format!(
                 "does not answer its probes, and is left to carry its calls: {obstacle}; look at what it waits for"
