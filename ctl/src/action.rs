@@ -377,7 +377,11 @@ fn print_move(
                 " Of {}, {recovered} went on and {lost} ended.",
                 counted(before.into(), "call")
             );
-        } else if record.calls_before.is_none() && is_recovering(cluster, &record.to) {
+        } else if record.calls_before.is_none()
+            && forecast
+                .is_some_and(|it| !it.calls.is_empty() && it.strategy != SwitchoverStrategy::Drain)
+            && is_recovering(cluster, &record.to)
+        {
             text += " Calls may still be coming back: `why` has the result.";
         }
         text += &crate::verbs::history::call_outcomes(&record);

@@ -102,7 +102,7 @@ impl MetricsReporter {
     pub fn on_lost(&self, loss: CallLoss, recovery_time: Duration) {
         if loss.is_promotion && recovery_time >= SLOW_RECOVERY {
             self.add_outcome(Some(loss.epoch), |it| {
-                it.recovery_seconds = recovery_time.as_secs() as u32
+                it.recovery_seconds = recovery_time.as_secs() as u32;
             });
         }
         let ended = loss.calls.saturating_sub(loss.recovered);
