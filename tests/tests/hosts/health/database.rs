@@ -18,12 +18,16 @@ const AT_ONCE: Duration = Duration::from_secs(4);
 /// Several times what a hang takes to be noticed and answered by a failover.
 const STALL: Duration = Duration::from_secs(6);
 
-/// Registers the agent and calls it. Returns the call and the active.
-fn talk(pbx: &RealtimePbx, extension: &str) -> (Call, usize) {
+fn register_agent(pbx: &RealtimePbx) {
     wait_until("the agent to register", WAIT_TIMEOUT, || {
         Ok(pbx.agent.register(PBX, 3600).is_ok())
     })
     .unwrap();
+}
+
+/// Registers the agent and calls it. Returns the call and the active.
+fn talk(pbx: &RealtimePbx, extension: &str) -> (Call, usize) {
+    register_agent(pbx);
     let call = pbx.dial(extension).unwrap();
     (call, pbx.hosts.wait_calls_replicated(WAIT_TIMEOUT).unwrap())
 }
@@ -564,7 +568,8 @@ mod extended {
     /// Cuts the active's power. Its successor takes over 45 s to read the phones, and has 5,000 contacts after 25 s. Returns that successor.
     fn promote_with_slow_contacts(pbx: &RealtimePbx) -> usize {
         pbx.wait_answered("500", WAIT_TIMEOUT).unwrap();
-        pbx.agent.register(PBX, 3600).unwrap();
+        // The first active reads the phones too, and may ignore requests meanwhile.
+        register_agent(pbx);
         pbx.wait_answered("400", WAIT_TIMEOUT).unwrap();
         let active = pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         pbx.database.sql("update delay set seconds = 0.05").unwrap();
@@ -575,16 +580,17 @@ mod extended {
     /// Calls `meanwhile` until the agent's phone has its state, and asserts that this Asterisk keeps the role.
     fn wait_phones_read(pbx: &RealtimePbx, active: usize, meanwhile: impl Fn()) {
         let pid = pbx.hosts.asterisk(active).unwrap().pid;
-        wait_until("the phones to be read", 4 * WAIT_TIMEOUT, || {
+        let (mut problem, mut agent) = (None, String::new());
+        let waited = wait_until("the phones to be read", 4 * WAIT_TIMEOUT, || {
             meanwhile();
             sleep(Duration::from_secs(1));
             assert_eq!(pbx.hosts.actives(), [active]);
             assert_eq!(pbx.hosts.asterisk(active).unwrap().pid, pid);
-            let problem = pbx.hosts.report(active)?.problem;
-            let agent = pbx.hosts.console(active, "pjsip show endpoint 101")?;
+            problem = pbx.hosts.report(active)?.problem;
+            agent = pbx.hosts.console(active, "pjsip show endpoint 101")?;
             Ok(problem.is_none() && agent.contains("Not in use"))
-        })
-        .unwrap();
+        });
+        assert!(waited.is_ok(), "{waited:?}\n{problem:?}\n{agent}");
         pbx.wait_answered("400", WAIT_TIMEOUT).unwrap();
     }
 

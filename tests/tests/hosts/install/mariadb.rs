@@ -92,6 +92,8 @@ mod extended {
     #[test]
     fn a_standby_that_is_connected_and_gets_nothing_is_behind() {
         let office = start("sqlSilent");
+        // The GUI's job writes to the database each minute, and the status tells only of 36 s of silence.
+        office.servers[0].run("systemctl stop cron").unwrap();
         let set_heartbeat = |seconds: u8| {
             let change = format!(
                 "stop slave; set global slave_net_timeout = 600; change master to master_heartbeat_period = {seconds}; start slave"
