@@ -571,6 +571,8 @@ mod extended {
         // The first active reads the phones too, and may ignore requests meanwhile.
         register_agent(pbx);
         pbx.wait_answered("400", WAIT_TIMEOUT).unwrap();
+        // A crash before that call's record is replicated leaves `DataMayBeOld` until the node returns.
+        sleep(STALL);
         let active = pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         pbx.database.sql("update delay set seconds = 0.05").unwrap();
         pbx.hosts.crash(active).unwrap();
