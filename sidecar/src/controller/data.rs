@@ -21,6 +21,8 @@ use super::quorum_diagnosis::{node_count, peer_seats};
 
 /// How long a planned move waits for the successor to be up to date, and a node that ends for the active.
 pub(super) const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+/// If the pending CDRs take longer, a first sync runs meanwhile: a move for a failed health check may not wait for them.
+const CDR_WAIT: Duration = Duration::from_millis(100);
 
 /// Holds this node's bid back while another node may have newer data.
 #[derive(Default)]
@@ -79,12 +81,18 @@ pub(super) fn sync(
     let to = to.map(|seat| usize::from(seat.0));
     let asterisk = asterisk.serving(context);
     async move {
-        let (done, answer) = oneshot::channel();
+        let request = || async {
+            let (done, answer) = oneshot::channel();
+            requests.send(SyncRequest { to, done }).await.is_ok() && answer.await.is_ok()
+        };
         let synced = async {
             if let Some((built_config, _)) = &asterisk {
-                flush::write_cdr_batch(built_config).await;
+                let mut cdrs = std::pin::pin!(flush::write_cdr_batch(built_config));
+                if tokio::time::timeout(CDR_WAIT, &mut cdrs).await.is_err() {
+                    tokio::join!(cdrs, request());
+                }
             }
-            requests.send(SyncRequest { to, done }).await.is_ok() && answer.await.is_ok()
+            request().await
         };
         let is_synced = tokio::time::timeout(SYNC_TIMEOUT, synced).await == Ok(true);
         if !is_synced {

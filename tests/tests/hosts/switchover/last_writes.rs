@@ -1,6 +1,7 @@
 //! A planned move loses nothing that the old Asterisk had acknowledged.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -16,6 +17,14 @@ use pbx_tests::spool::spool;
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const STRATEGIES: [&str; 4] = ["any Immediate", "any Move", "any WhenIdle", "any Drain"];
 
+/// The section of a sensor that fails while `file` exists.
+fn sensor(file: &Path) -> String {
+    let script = format!("test ! -e {} || exit 2", file.display());
+    format!(
+        "health: {{recovery: 1s, sensors: [{{name: sick, kind: Command, points: 100, interval: 500ms, command: [sh, -c, '{script}']}}]}}"
+    )
+}
+
 /// Makes each move under load: `stop` ends the active's services, `sensor` fails its health, and all others are requests.
 fn move_under_load(name: &str, keys_per_second: u32, moves: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
@@ -26,13 +35,7 @@ fn move_under_load(name: &str, keys_per_second: u32, moves: &[&str]) {
         ("extensions.conf".into(), format!("{DIALPLAN}{EXTENSIONS}")),
         ("phones.conf".into(), phones()),
     ];
-    let sensor = |index| {
-        let script = format!("test ! -e {} || exit 2", sick(index).display());
-        format!(
-            "health: {{recovery: 1s, sensors: [{{name: sick, kind: Command, points: 100, interval: 500ms, command: [sh, -c, '{script}']}}]}}"
-        )
-    };
-    settings.sections = (0..3).map(sensor).collect();
+    settings.sections = (0..3).map(|index| sensor(&sick(index))).collect();
     let hosts = BareHosts::start_with(settings).unwrap();
     let client = hosts.host(3);
     let mut load = WriteLoad::new(&client.path(), client.address, PBX, keys_per_second).unwrap();
@@ -118,7 +121,50 @@ fn batched_cdr_is_written_and_a_draining_asterisk_passes_its_writes_on() {
 }
 
 mod extended {
+    use pbx_tests::progress::output_of;
+
     use super::*;
+
+    /// Batched CDRs take all the time that such a move has for its sync.
+    #[test]
+    fn registration_that_the_stream_has_missed_follows_a_move_for_a_failed_sensor() {
+        let folder = tempfile::tempdir().unwrap();
+        let sick = |index: usize| folder.path().join(index.to_string());
+        let mut settings = settings("missed");
+        settings.files = vec![
+            ("phones.conf".into(), phone_section("100", "")),
+            (
+                "cdr.conf".into(),
+                "[general]\nbatch=yes\n[csv]\nusegmtime=yes\n".into(),
+            ),
+        ];
+        settings.sections = (0..3).map(|index| sensor(&sick(index))).collect();
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let old = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let nft = |rules| output_of(hosts.host(old).command("nft").arg(rules)).unwrap();
+        nft(
+            "add table inet cut; add chain inet cut out { type filter hook output priority 0; }; \
+             add rule inet cut out tcp dport 6940 reject with tcp reset",
+        );
+        hosts
+            .phone()
+            .unwrap()
+            .register(hosts.sip(old), 600)
+            .unwrap();
+        wait_until("the commit of the contact", WAIT_TIMEOUT, || {
+            Ok(String::from_utf8_lossy(&fs::read(hosts.astdb(old))?).contains("sip:100@"))
+        })
+        .unwrap();
+        fs::write(sick(old), "").unwrap();
+        let new = wait_for_other(&hosts, old, WAIT_TIMEOUT).unwrap();
+        nft("delete table inet cut");
+        wait_until("the contact at the new active", WAIT_TIMEOUT, || {
+            Ok(hosts
+                .console(new, "database show registrar")?
+                .contains("sip:100@"))
+        })
+        .unwrap();
+    }
 
     fn hundred_moves(name: &str, how: &str) {
         move_under_load(name, 10, &[how; 100]);

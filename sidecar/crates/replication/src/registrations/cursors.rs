@@ -23,6 +23,9 @@ pub struct Batch {
     pub begins_list: bool,
     /// New or changed registrations.
     pub registrations: Vec<Registration>,
+    /// From a former active: its other registrations, in case its stream has not delivered them all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unchanged: Vec<Registration>,
     /// Names of ended registrations.
     pub ended: Vec<Box<str>>,
     /// This batch ends the full list: registrations missing from the list have ended.

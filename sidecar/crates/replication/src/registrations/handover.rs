@@ -1,7 +1,8 @@
 //! Registrations that a former active's Asterisk accepted after its stream had ended: in its last milliseconds, or while it drained.
 //!
 //! That Asterisk is dead or refuses AMI, so they are read from AstDB's file. What has changed there since the sync of the planned move goes to the new
-//! active as a late batch of the old epoch, which yields to whatever a phone has registered there since.
+//! active as a late batch of the old epoch, which yields to whatever a phone has registered there since. The other contacts follow once, because
+//! the move does not wait for a slow or broken stream.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +28,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A draining Asterisk commits this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Less than a node that ends waits for its sync.
-const SEND_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// When each contact expires, in seconds since 1970. Every REGISTER changes that.
@@ -62,7 +63,7 @@ impl Handover {
     }
 }
 
-/// The contacts of the file that the successor has too.
+/// The contacts of the file before the sync, or when they were last sent.
 struct Baseline {
     expiries: Expiries,
     epoch: u64,
@@ -120,7 +121,10 @@ impl Task {
             let Some((rows, stamp)) = self.read(sent_stamp.filter(|_| !has_exited)).await else {
                 continue;
             };
-            let (expiries, batches) = compare(&baseline.expiries, &rows, unix_time().as_secs());
+            let (expiries, mut batches) = compare(&baseline.expiries, &rows, unix_time().as_secs());
+            if sent_stamp.is_some() {
+                batches.retain(|batch| batch.unchanged.is_empty());
+            }
             let send = async {
                 while !batches.is_empty() && self.send(&batches, baseline.epoch).await.is_none() {
                     sleep(RETRY_DELAY).await;
@@ -169,16 +173,18 @@ impl Task {
     }
 }
 
-/// The expiries of `rows`, and what phones have changed since `before`. A contact that has merely expired here may have been refreshed elsewhere.
+/// The expiries of `rows`, and batches: first what phones have changed since `before`, then the rest. A contact that has merely expired here may have been refreshed elsewhere.
 fn compare(before: &Expiries, rows: &[(String, String)], unix_now: u64) -> (Expiries, Vec<Batch>) {
-    let (mut expiries, mut changed) = (Expiries::new(), Vec::new());
+    let (mut expiries, mut changed, mut unchanged) = (Expiries::new(), Vec::new(), Vec::new());
     let contacts = rows.iter();
     let contacts =
         contacts.filter_map(|(id, json)| Registration::from_database(id, json, unix_now));
     for contact in contacts.filter(|contact| contact.seconds_left > 0) {
         let expires_at = unix_now + u64::from(contact.seconds_left);
         expiries.insert(contact.id.clone(), expires_at);
-        if before.get(&contact.id) != Some(&expires_at) {
+        if before.get(&contact.id) == Some(&expires_at) {
+            unchanged.push(contact);
+        } else {
             changed.push(contact);
         }
     }
@@ -194,7 +200,11 @@ fn compare(before: &Expiries, rows: &[(String, String)], unix_now: u64) -> (Expi
         registrations: contacts.to_vec(),
         ..Batch::default()
     });
-    (expiries, ended.chain(changed).collect())
+    let unchanged = unchanged.chunks(BATCH_SIZE).map(|contacts| Batch {
+        unchanged: contacts.to_vec(),
+        ..Batch::default()
+    });
+    (expiries, ended.chain(changed).chain(unchanged).collect())
 }
 
 #[cfg(test)]
@@ -207,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_phones_have_changed_is_sent_and_only_once() {
+    fn what_phones_have_changed_comes_first_and_is_a_change_only_once() {
         let before = [
             ("same", 900),
             ("refreshed", 510),
@@ -221,6 +231,10 @@ mod tests {
         let changed = batches[1].registrations.iter();
         let changed: Vec<_> = changed.map(|one| (&*one.id, one.seconds_left)).collect();
         assert_eq!(changed, [("refreshed", 300), ("new", 60)]);
-        assert_eq!(compare(&sent, &after, 600).1, []);
+        assert_eq!(&*batches[2].unchanged[0].id, "same");
+        let [again] = &compare(&sent, &after, 600).1[..] else {
+            panic!("more than the unchanged contacts");
+        };
+        assert_eq!(again.unchanged.len(), 2);
     }
 }

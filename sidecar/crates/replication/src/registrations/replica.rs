@@ -13,6 +13,7 @@ use super::change_log::{
     ChangeLog, ContactState, MAX_REGISTRATIONS, ROUNDING_SECONDS, UpsertOutcome,
 };
 use super::cursors::{Batch, Cursors};
+use super::handover::SEND_TIMEOUT;
 use super::merge::{Changes, Merger, Offer, OfferPart};
 use super::registration::{Registration, aor_of, is_connection_bound};
 use super::service_clock::ServiceClock;
@@ -248,6 +249,9 @@ impl RegistrationReplica {
         if self.role.is_active {
             // The handover is a datagram, and may overtake the previous active's last changes.
             if self.source_epoch.is_some() && !batch.begins_list && !batch.ends_list {
+                let unchanged = batch.unchanged.into_iter();
+                let missed = unchanged.filter(|one| self.has_missed(now, one));
+                changes.registrations.extend(missed);
                 changes.registrations.retain(|one| {
                     !self.merger.has_changed(&one.id) && !is_connection_bound(&one.fields)
                 });
@@ -274,6 +278,15 @@ impl RegistrationReplica {
             }
             self.enqueue_all(now);
         }
+    }
+
+    /// Whether a contact in a former active's file is news. The file can be older than the stream, which may have refreshed or ended the contact.
+    fn has_missed(&self, now: BootTime, contact: &Registration) -> bool {
+        let tolerance = SEND_TIMEOUT.as_secs() + u64::from(ROUNDING_SECONDS);
+        self.change_log.get(&contact.id).is_none_or(|known| {
+            let known_left = known.expires_at.saturating_sub(self.clock.seconds(now));
+            u64::from(contact.seconds_left) > u64::from(known_left) + tolerance
+        })
     }
 
     /// Takes a part of a standby's offer, on the active.

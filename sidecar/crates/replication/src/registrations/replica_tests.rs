@@ -530,6 +530,38 @@ fn what_phones_register_before_the_first_list_of_an_active_is_kept() {
 
 /// Asterisk is read and written in turns, so a list or an event can be older than the last request.
 #[test]
+fn of_a_former_actives_unchanged_contacts_only_those_count_that_the_stream_has_missed() {
+    let (mut active, mut standby) = pair(&["100", "101", "102", "103"]);
+    for name in ["100", "101", "102"] {
+        active.register(at(1), &phone(name, ""));
+    }
+    deliver(at(1), &mut active, &mut standby);
+    active.replica.on_registration(at(1), "102;@1", None);
+    active.run(at(1));
+    deliver(at(1), &mut active, &mut standby);
+    standby.replica.on_role_change(at(1), ACTIVE);
+    let file = [("100", 20), ("101", 900), ("102", 300), ("103", 60)];
+    let file = file.map(|(name, seconds_left)| Registration {
+        seconds_left,
+        ..phone(name, "")
+    });
+    let batch = Batch {
+        epoch: ACTIVE.epoch,
+        unchanged: file.into(),
+        ..Batch::default()
+    };
+    standby.replica.on_batch(at(1), batch);
+    standby.run(at(1));
+    assert_eq!(ids(&standby), ["100;@1", "101;@1", "103;@1"]);
+    let left: Vec<_> = standby
+        .asterisk
+        .values()
+        .map(|one| one.seconds_left)
+        .collect();
+    assert_eq!(left, [300, 900, 60]);
+}
+
+#[test]
 fn contact_that_is_being_removed_does_not_displace_the_late_one_of_the_old_active() {
     for is_event in [false, true] {
         let (mut active, mut standby) = pair(&["100"]);
