@@ -335,7 +335,12 @@ impl AsteriskClient<'_> {
         let placed =
             self.originator
                 .originate(ami, (&self.settings, &dialplan), &mut self.channels, redial);
-        if let Some(reason) = placed.await?.filter(|_| is_recovery) {
+        let placed = placed.await;
+        if placed.is_err() {
+            // No `OriginateResponse` follows on a connection that has ended.
+            self.emit(AsteriskEvent::DialFailed(leg.clone())).await;
+        }
+        if let Some(reason) = placed?.filter(|_| is_recovery) {
             self.emit(AsteriskEvent::Unrecoverable(leg, reason)).await;
         }
         self.report_failed_dials().await;
