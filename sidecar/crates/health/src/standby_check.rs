@@ -78,7 +78,7 @@ pub struct StandbyCheck {
     answers: BTreeMap<usize, (Answer, BootTime)>,
     own: Answer,
     was_shared: bool,
-    /// When the active's Asterisk last answered a probe. That is the only sign of progress with `chan_sip`, or with a slow database.
+    /// When the active's Asterisk last answered a probe. That is the only sign of progress with `chan_sip`.
     progress_at: Option<BootTime>,
     /// When it was first and last found busy.
     busy: Option<(BootTime, BootTime)>,
