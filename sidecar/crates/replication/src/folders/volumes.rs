@@ -229,7 +229,11 @@ impl FolderStore {
         if !state.keeps_old_marker && volumes.exists() {
             for disk in &mut volumes.disks {
                 // Without a marker, changes are still replicated.
-                if let Ok(written) = marker.write(&disk.path, self.seat) {
+                if let Ok(written) = marker.replace(disk.marker, &disk.path, self.seat) {
+                    let Some(written) = written else {
+                        // The check of the volumes finds that marker now, and resets the root.
+                        return self.flush_root(index, root);
+                    };
                     state.unflushed.add(path, &written);
                     let found = Disk::read(disk.path.clone(), self.seat);
                     (disk.marker, disk.marked_at) = (Some(marker), found.marked_at);
