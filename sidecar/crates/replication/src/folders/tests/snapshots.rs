@@ -56,7 +56,12 @@ impl Pair {
     async fn expect_repair(&self, seat: usize) {
         self.write(0, NEWER[0].0, NEWER[0].1);
         self.expect(&NEWER).await;
-        assert!(self.problem(seat, DataProblem::Reset).await.is_some());
+        let reset = self.problem(seat, DataProblem::Reset).await;
+        assert!(
+            reset.is_some(),
+            "no reset of {}",
+            self.roots[seat].display()
+        );
     }
 
     async fn end_of_reset(&self, seat: usize) {
@@ -81,8 +86,11 @@ async fn snapshot_under_a_running_node_is_repaired_however_it_is_put_back() {
     let cases = ways.iter().flat_map(|way| [(0, way), (1, way)]);
     join_all(cases.map(async |(seat, way)| {
         let pair = Pair::changed_since(seat, "", "cp -a . ../snapshot").await;
-        // A copy may fail at a file that the sidecar is repairing.
-        pair.run(seat, &format!("set +e; {way}; true")).await;
+        // A copy may fail at a file that the sidecar is repairing. That may be the marker, so the copy is repeated.
+        let repeat = r#"cp() { for _ in 1 2 3 4 5; do command cp "$@" && return; done; }"#;
+        pair.run(seat, &format!("set +e; {repeat}; {way}; true"))
+            .await;
+        println!("{}: {way}", pair.roots[seat].display());
         pair.expect_repair(seat).await;
         pair.end_of_reset(seat).await;
         fs::remove_file(pair.path(0, NEWER[0].0)).unwrap();
