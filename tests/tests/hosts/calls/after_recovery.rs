@@ -217,9 +217,25 @@ fn asterisk_without_hep_modules_serves_and_warns_once() {
     assert_eq!(history[0].calls_before, None);
 }
 
+fn send_dtmf_both_ways([alice, bob]: [&Softphone; 2], digit: char) -> anyhow::Result<()> {
+    for (from, to) in [(alice, bob), (bob, alice)] {
+        let mark = to.mark()?;
+        from.ask(&format!("sndcode {digit}"))?;
+        to.wait_logged(&format!("received event: '{digit}'"), mark)?;
+    }
+    Ok(())
+}
+
 fn rfc4733_dtmf_passes_after_recovery(fixture: &Fixture) {
     let [alice, bob, _] = &fixture.phones;
-    establish_call(alice, bob, "101");
+    // An ordinary call changes its SSRC when the native bridge begins. If baresip 1.0's jitter buffer is still filling then, it may drop all
+    // audio from there on, also that of another Asterisk (`jbuf_started` in its stream.c). So the call must work before the failover.
+    let works = (0..3).any(|_| {
+        establish_call(alice, bob, "101");
+        let sent = send_dtmf_both_ways([alice, bob], '5');
+        sent.inspect_err(|_| fixture.end_call(alice, bob)).is_ok()
+    });
+    assert!(works, "no DTMF in three ordinary calls");
     let active = fixture.fail_over(1);
     // In a `native_rtp` bridge about one recovered call in twenty stays silent for baresip.
     let bridges = || fixture.hosts.console(active, "bridge show all");
@@ -230,11 +246,7 @@ fn rfc4733_dtmf_passes_after_recovery(fixture: &Fixture) {
     wait_two_way_audio([alice, bob]);
     let bridges = bridges().unwrap();
     assert!(bridges.contains("simple_bridge"), "{bridges}");
-    for (from, to) in [(alice, bob), (bob, alice)] {
-        let mark = to.mark().unwrap();
-        from.ask("sndcode 7").unwrap();
-        to.wait_logged("received event: '7'", mark).unwrap();
-    }
+    send_dtmf_both_ways([alice, bob], '7').unwrap();
     fixture.end_call(alice, bob);
 }
 
