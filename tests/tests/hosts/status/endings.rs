@@ -93,11 +93,20 @@ mod extended {
     fn problems_of_the_network_end_when_that_is_repaired() {
         let hosts = prepare("endnet", true, &[]);
         boot(&hosts);
-        hosts.wait_healthy(TIMEOUT).unwrap();
-        (1..hosts.count()).for_each(|index| hosts.crash(index).unwrap());
-        assert_ends(&hosts, "HearsNobody", || {
-            (1..hosts.count()).for_each(|index| hosts.boot(index).unwrap());
-        });
+        // An active that is left alone says `Suspended` until `failover.suspendLimit` has passed.
+        for (offset, reason) in [(0, "Suspended"), (1, "HearsNobody")] {
+            let active = hosts.wait_healthy(TIMEOUT).unwrap();
+            // The other standby goes before the active, so that nobody takes over.
+            let others = [1, 2].map(|step| (active + offset + step) % hosts.count());
+            for index in others {
+                hosts.crash(index).unwrap();
+            }
+            assert_ends(&hosts, reason, || {
+                for index in others {
+                    hosts.boot(index).unwrap();
+                }
+            });
+        }
 
         let standby = (hosts.wait_healthy(TIMEOUT).unwrap() + 1) % hosts.count();
         let (host, key) = (hosts.host(standby), hosts.folder(standby).join("key"));
