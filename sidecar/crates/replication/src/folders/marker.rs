@@ -59,7 +59,8 @@ impl Marker {
                 .create(true)
                 .truncate(false)
                 .open_confined(&path)?;
-            if Self::read_from(&file).is_some_and(|found| Some(found) != known) {
+            // A disk that is mounted twice has the new marker already.
+            if Self::read_from(&file).is_some_and(|found| Some(found) != known && found != self) {
                 return Ok(false);
             }
             file.write_all_at(text.as_bytes(), 0).map(|()| true)
@@ -94,5 +95,7 @@ mod tests {
         assert_eq!(Marker::read(folder, 0), Some(old));
         std::fs::remove_file(&path).unwrap();
         assert_eq!(next.replace(Some(known), folder, 0).unwrap(), Some(path));
+        let through_second_mount = next.replace(Some(known), folder, 0).unwrap();
+        assert!(through_second_mount.is_some());
     }
 }
