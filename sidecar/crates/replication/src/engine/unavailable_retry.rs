@@ -9,7 +9,7 @@ use pbx_core::BootTime;
 
 const FIRST_DELAY: Duration = Duration::from_millis(500);
 const MAX_DELAY: Duration = Duration::from_mins(2);
-/// A retry asks for all of them. With more than these it waits for the end of a pass, which would otherwise begin anew twice a second.
+/// A retry asks for all missing items. With more than these, only the end of a pass brings it forward: the pass would otherwise begin anew twice a second.
 const MAX_ITEMS_DURING_PASS: usize = 256;
 
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct UnavailableRetry {
     due_at: BootTime,
     /// The delay before `due_at`. The next is three times as long.
     delay: Duration,
-    /// How many items were unavailable when a retry was last planned.
+    /// How many items are known to be unavailable. Only a finished pass lowers it.
     count: usize,
 }
 
@@ -40,7 +40,9 @@ impl UnavailableRetry {
         }
         let is_due = now >= self.due_at;
         if is_due {
-            (self.count, self.delay) = (count, (self.delay * 3).min(MAX_DELAY));
+            // During a pass `count` is partial. If it were stored, the pass's end would look like further missing items.
+            self.count = self.count.max(count);
+            self.delay = (self.delay * 3).min(MAX_DELAY);
             self.due_at = now.after(self.delay);
         }
         is_due
@@ -79,5 +81,21 @@ mod tests {
     fn pass_over_many_missing_items_ends_before_they_are_asked_for_again() {
         let state_at = |tenths: usize| (tenths.min(300) * 500, tenths >= 300);
         assert_eq!(retries(state_at)[0], 305);
+    }
+
+    #[test]
+    fn delay_grows_although_a_retry_interrupts_a_pass() {
+        let mut retry = UnavailableRetry::new(BootTime(0));
+        retry.on_step(BootTime(0), 0, true);
+        let mut retries: Vec<usize> = Vec::new();
+        for tenths in 0..3000 {
+            // Each retry begins a pass of three seconds, which finds the same items missing.
+            let elapsed = retries.last().map_or(30, |last| tenths - last);
+            let now = BootTime(tenths as u64 * 100_000_000);
+            if retry.on_step(now, elapsed.min(30) * 500, elapsed >= 30) {
+                retries.push(tenths);
+            }
+        }
+        assert_eq!(retries, [5, 20, 65, 200, 605, 1805]);
     }
 }
