@@ -108,7 +108,7 @@ pub struct Driver {
     wanted: Option<BootTime>,
     /// The core wants Asterisk gone, and has no confirmation yet.
     is_stop_wanted: bool,
-    /// The standby's Asterisk that is being started is to be stopped, unless the core arms it first.
+    /// The standby's Asterisk is to be stopped once the guard has named its run, unless the core arms it first.
     is_unarmed_stop_deferred: bool,
     started_at: BootTime,
     /// When this run's deadline was confirmed last.
@@ -276,7 +276,7 @@ impl Driver {
     pub fn stop_unarmed(&mut self, orders: &mut Vec<Order>) {
         match (self.state, self.wanted) {
             (RunState::Running(run), None) => orders.push(Order::Send(Command::Stop { run })),
-            (RunState::Starting, None) => self.is_unarmed_stop_deferred = true,
+            (RunState::Starting | RunState::Unknown, None) => self.is_unarmed_stop_deferred = true,
             _ => {}
         }
     }

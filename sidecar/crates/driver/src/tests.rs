@@ -349,6 +349,18 @@ fn a_stop_during_a_standbys_start_is_sent_later_unless_that_start_is_armed_or_wi
 }
 
 #[test]
+fn a_standbys_stop_waits_for_the_guards_connection_and_spares_an_armed_run() {
+    for (deadline_ns, is_stopped) in [(0, true), (in_ms(700).0, false)] {
+        let mut driver = running();
+        driver.on_disconnected();
+        assert_eq!(orders(|out| driver.stop_unarmed(out)), []);
+        let got = orders(|out| driver.on_event(NOW, state(Some(RUN), deadline_ns), out));
+        let stop = Order::Send(Command::Stop { run: RUN });
+        assert_eq!(got.contains(&stop), is_stopped);
+    }
+}
+
+#[test]
 fn a_deadline_is_confirmed_once_a_second_and_extended_between() {
     let mut driver = running();
     let arm = |driver: &mut Driver, now: BootTime, until: BootTime| {
