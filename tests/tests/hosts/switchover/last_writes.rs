@@ -214,27 +214,31 @@ mod extended {
         wait_written(3).unwrap();
     }
 
-    fn hundred_moves(name: &str, how: &str) {
-        move_under_load(name, 10, &[how; 100]);
-    }
+    mod heavy {
+        use super::*;
 
-    #[test]
-    fn hundred_moves_by_immediate_lose_nothing() {
-        hundred_moves("keysImm", STRATEGIES[0]);
-    }
+        fn hundred_moves(name: &str, how: &str) {
+            move_under_load(name, 10, &[how; 100]);
+        }
 
-    #[test]
-    fn hundred_moves_by_move_lose_nothing() {
-        hundred_moves("keysMove", STRATEGIES[1]);
-    }
+        #[test]
+        fn hundred_moves_by_immediate_lose_nothing() {
+            hundred_moves("keysImm", STRATEGIES[0]);
+        }
 
-    #[test]
-    fn hundred_moves_when_idle_lose_nothing() {
-        hundred_moves("keysIdle", STRATEGIES[2]);
-    }
+        #[test]
+        fn hundred_moves_by_move_lose_nothing() {
+            hundred_moves("keysMove", STRATEGIES[1]);
+        }
 
-    #[test]
-    fn hundred_moves_by_drain_lose_nothing() {
-        hundred_moves("keysDrn", STRATEGIES[3]);
+        #[test]
+        fn hundred_moves_when_idle_lose_nothing() {
+            hundred_moves("keysIdle", STRATEGIES[2]);
+        }
+
+        #[test]
+        fn hundred_moves_by_drain_lose_nothing() {
+            hundred_moves("keysDrn", STRATEGIES[3]);
+        }
     }
 }
