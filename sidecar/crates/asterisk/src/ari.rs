@@ -82,7 +82,12 @@ impl Ari {
             .map(|(name, value)| serde_json::json!({"attribute": name, "value": value}))
             .collect();
         let body = serde_json::json!({ "fields": fields }).to_string();
-        let (status, answer) = self.send(Method::PUT, CONTACTS, id, body).await?;
+        let (mut status, mut answer) = self.send(Method::PUT, CONTACTS, id, body.clone()).await?;
+        // Asterisk looks the contact up before it updates it, and answers 403 if it was deleted in between, as an expired one is
+        // (`ast_ari_asterisk_update_object`). The second request creates it.
+        if status == StatusCode::FORBIDDEN {
+            (status, answer) = self.send(Method::PUT, CONTACTS, id, body).await?;
+        }
         match status {
             _ if status.is_success() => Ok(()),
             StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED => Err(AriError::Missing(status)),
@@ -218,10 +223,43 @@ fn truncated_text(answer: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::net::TcpListener;
+
     use super::*;
 
     #[test]
     fn a_name_is_one_segment_of_the_path() {
         assert_eq!(percent_encode("desk 1/a;@5d"), "desk%201%2Fa%3B%405d");
+    }
+
+    /// Puts a contact to a server that forbids the first `refusals` requests.
+    async fn put_contact_after(refusals: usize) -> Result<(), AriError> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut ari = Ari {
+            address: listener.local_addr().unwrap(),
+            prefix: String::new(),
+            key: String::new(),
+            connection: None,
+        };
+        let requests = Arc::new(AtomicUsize::new(0));
+        let router = axum::Router::new().fallback(move |_: Bytes| async move {
+            if requests.fetch_add(1, Ordering::Relaxed) < refusals {
+                StatusCode::FORBIDDEN
+            } else {
+                StatusCode::OK
+            }
+        });
+        tokio::spawn(axum::serve(listener, router).into_future());
+        ari.put_contact("100;@5d", &[]).await
+    }
+
+    #[tokio::test]
+    async fn a_forbidden_contact_is_put_once_more() {
+        put_contact_after(1).await.unwrap();
+        let refused = put_contact_after(2).await;
+        assert!(matches!(refused, Err(AriError::Refused(_))), "{refused:?}");
     }
 }
