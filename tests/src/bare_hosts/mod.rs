@@ -551,6 +551,22 @@ impl BareHosts {
         }
     }
 
+    /// After an unexpected failover, only the flight files show which nodes did not run, and for how long.
+    fn keep_flights(&self) {
+        for index in 0..self.count() {
+            let host = format!("{}-{}", self.settings.name, name_of(index));
+            match self.flights(index) {
+                Ok(flights) => {
+                    for flight in flights {
+                        let name = flight.file_name().unwrap_or_default().display();
+                        logs::keep(&flight, &format!("{host}-{name}"));
+                    }
+                }
+                Err(error) => eprintln!("cannot keep the flight files of {host}: {error:#}"),
+            }
+        }
+    }
+
     /// The tail of a host's sidecar log.
     pub fn log_tail(&self, index: usize) -> String {
         let log = self.home(index).join("sidecar.log");
@@ -591,6 +607,7 @@ impl Drop for BareHosts {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.show_logs();
+            self.keep_flights();
         }
         for index in 0..self.count() {
             for log in ["sidecar.log", "asterisk.log"] {
