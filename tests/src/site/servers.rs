@@ -150,8 +150,7 @@ impl Servers {
             fs::write(first.path("/etc/asterisk")?.join(name), text)?;
         }
         match setup {
-            // With real-time priority it would take the processors from the cluster that it is compared with.
-            Setup::Plain => drop(first.run("sed -i 's/ -p / /' /usr/lib/systemd/system/asterisk.service; systemctl enable --now asterisk")?),
+            Setup::Plain => drop(first.run("systemctl enable --now asterisk")?),
             Setup::WithVoter | Setup::Three => site.form_cluster(settings)?,
         }
         if settings.makes_backups && setup != Setup::Plain {
