@@ -31,7 +31,7 @@ if [ ! -e root/etc/pbxha-test-server ]; then
         ! -name asterisk.service ! -name nftables.service ! -name systemd-networkd.service \
         ! -name 'systemd-journald.s*' ! -name systemd-journald-dev-log.socket -exec rm -r {} +
     rm -r root/usr/lib/systemd/system-generators
-    # Debian gives Asterisk real-time priority. Its start would hold a processor for a second, and other clusters on this machine would fail over.
+    # Debian gives Asterisk real-time priority. Its start can hold a processor for longer than the deadtime of other clusters on this machine.
     sed -i '/^ExecStart=/s/ -p / /' root/usr/lib/systemd/system/asterisk.service
     for target in sysinit basic multi-user; do
         printf '[Unit]\nDefaultDependencies=no\nAllowIsolate=yes\n' > root/etc/systemd/system/$target.target
