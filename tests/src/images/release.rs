@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::project::{CTL_PACKAGE, PACKAGES, static_build, target_folder};
+use super::project::{CTL_PACKAGE, PACKAGES, SERVICE_PACKAGE, static_build, target_folder};
 use super::{Architecture, Profile};
 use crate::progress::{Step, output_of};
 use crate::test_cluster::repository;
@@ -19,6 +19,8 @@ const TARGET: &str = Architecture::Amd64.target();
 pub enum Release {
     /// The working tree.
     Present,
+    /// Version 0.4.0.
+    V0_4,
     /// Version 0.3.0.
     V0_3,
     /// Version 0.2.0.
@@ -33,6 +35,7 @@ impl Release {
     fn commit(self) -> Option<&'static str> {
         match self {
             Self::Present => None,
+            Self::V0_4 => Some("313c3846"),
             Self::V0_3 => Some("48516c36"),
             Self::V0_2 => Some("02ed2841"),
             Self::V0_1 => Some("2d0b66a"),
@@ -43,6 +46,14 @@ impl Release {
     /// The programs of this release that tests or benchmarks run.
     fn programs(self) -> &'static [&'static str] {
         match self {
+            Self::V0_4 => &[
+                "pbx-ami",
+                "pbx-guard",
+                "pbx-operator",
+                "pbx-service",
+                "pbx-sidecar",
+                "pbxctl",
+            ],
             Self::V0_3 => &[
                 "pbx-ami",
                 "pbx-guard",
@@ -107,6 +118,9 @@ pub(super) fn build_in(release: Release, profile: Profile) -> Result<PathBuf> {
             .arg(repository().join(".cargo/config.toml"));
         if release.programs().contains(&"pbxctl") {
             cargo.args(["--package", CTL_PACKAGE]);
+        }
+        if release.programs().contains(&"pbx-service") {
+            cargo.args(["--package", SERVICE_PACKAGE]);
         }
         for program in release.programs() {
             cargo.args(["--bin", program]);
