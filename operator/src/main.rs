@@ -63,6 +63,11 @@ enum ExitReason {
 }
 
 fn main() -> anyhow::Result<()> {
+    // As a release build does by itself. In the unoptimised program of demo and tests a panic would end only its task.
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("{panic}");
+        std::process::abort();
+    }));
     let settings = Arc::new(Settings::parse());
     log_as_json();
     rustls::crypto::ring::default_provider()

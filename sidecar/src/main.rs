@@ -86,6 +86,7 @@ enum CliCommand {
 }
 
 fn main() -> ExitCode {
+    pbx_support::panic::abort_on_panic();
     pbx_support::log::init_json();
     // Before any key is read: on a server Asterisk is the same user, and could have it dumped by a signal.
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {

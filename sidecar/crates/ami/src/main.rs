@@ -42,6 +42,7 @@ struct Asterisk {
 }
 
 fn main() -> ExitCode {
+    pbx_support::panic::abort_on_panic();
     pbx_support::log::init_json();
     match start(&Arguments::parse().file) {
         Ok(()) => ExitCode::SUCCESS,
