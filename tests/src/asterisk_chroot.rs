@@ -21,7 +21,7 @@ use crate::tools::{cached, cached_at_any_version, log_path};
 /// The name of the Asterisk image on the nodes.
 pub const IMAGE: &str = "localhost/pbx-ha/asterisk:22";
 /// Names a root file system with another Asterisk, for the tests on hosts.
-const VARIABLE: &str = "PBXHA_ASTERISK_ROOTFS";
+pub const VARIABLE: &str = "PBXHA_ASTERISK_ROOTFS";
 /// Debian's release that carries Asterisk 22.
 pub(crate) const SUITE: &str = "forky";
 /// Changed with the list of packages, so that a root file system in the cache is made again.

@@ -14,7 +14,7 @@ use crate::images::{Profile, build_dynamic_programs, build_programs};
 pub const VARIABLE: &str = "PBXHA_PROGRAMS";
 /// The name of `cargo xtask` itself in that folder, for the tests of its commands.
 pub const XTASK: &str = "xtask";
-/// The static programs.
+/// The programs.
 pub const NAMES: [&str; 6] = [
     "pbx-ami",
     "pbx-guard",
@@ -38,7 +38,7 @@ pub(crate) fn is_benchmark() -> bool {
     BUILDS_ON_DEMAND.load(Ordering::Relaxed)
 }
 
-/// The folder with the static programs.
+/// The folder with the programs under test.
 pub fn folder() -> Result<PathBuf> {
     if is_benchmark() && std::env::var_os(VARIABLE).is_none() {
         return build_programs(Profile::of_fixtures());
@@ -51,9 +51,14 @@ pub fn dynamic_folder() -> Result<PathBuf> {
     prebuilt(DYNAMIC)
 }
 
-/// Builds what [`folder`] returns once [`VARIABLE`] names `target`.
+/// Builds what [`folder`] returns once [`VARIABLE`] names `target`: optimised, static programs, or those that the variable names already.
 pub fn build_into(target: &Path) -> Result<()> {
     copy(&build_programs(Profile::Local)?, target)
+}
+
+/// Like [`build_into`], without optimisation: no dependency is compiled again for them.
+pub fn build_unoptimised_into(target: &Path) -> Result<()> {
+    copy(&build_dynamic_programs()?, target)
 }
 
 /// Like [`build_into`], for the fixtures of this very process, which cannot set [`VARIABLE`] for itself. Only the first `target` counts.
@@ -63,7 +68,7 @@ pub fn build_for_this_process(target: &Path) -> Result<()> {
 
 /// Like [`build_into`], for [`dynamic_folder`].
 pub fn build_dynamic_into(target: &Path) -> Result<()> {
-    copy(&build_dynamic_programs()?, &target.join(DYNAMIC))
+    build_unoptimised_into(&target.join(DYNAMIC))
 }
 
 fn prebuilt(part: &str) -> Result<PathBuf> {

@@ -39,6 +39,15 @@ impl Architecture {
         }
     }
 
+    /// Whether a program of this architecture names the dynamic loader, which linkers put right behind the program headers.
+    pub(super) fn is_linked_dynamically(self, program: &Path) -> Result<bool> {
+        let mut start = Vec::new();
+        File::open(program)
+            .and_then(|file| file.take(4096).read_to_end(&mut start))
+            .with_context(|| format!("read {}", program.display()))?;
+        Ok(memchr::memmem::find(&start, self.loader().as_bytes()).is_some())
+    }
+
     /// Its name in Debian, OCI and krew.
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,5 +1,5 @@
-//! The images of this project's own programs, built from the working tree. The programs are
-//! linked statically, so their images hold nothing but them and their licences; the sidecar's also has nft.
+//! The images of this project's own programs, built from the working tree. Optimised programs are linked statically, so their images
+//! hold nothing but them and their licences; the sidecar's also has nft. Unoptimised ones come with the C library.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -139,7 +139,7 @@ pub fn build_programs_for(architecture: Architecture, profile: Profile) -> Resul
     Ok(target.join(architecture.target()).join(profile.name()))
 }
 
-/// Like `build_programs`, unoptimised and linked dynamically, so that a library can be preloaded.
+/// Like `build_programs`, unoptimised and linked dynamically: they share their compiled dependencies with the tests, and a library can be preloaded.
 pub fn build_dynamic_programs() -> Result<PathBuf> {
     build_dynamic(&crate::programs::NAMES)
 }
@@ -170,16 +170,17 @@ pub fn demo_images() -> Result<(ProjectImages, PathBuf)> {
         };
         return Ok((images, release.join("bin/amd64")));
     }
-    let (libraries, programs) = thread::scope(|scope| {
+    let (installed, programs) = thread::scope(|scope| {
         let installed = scope.spawn(|| {
             asterisk_chroot::image()?;
-            nft::c_libraries()
+            nft::c_libraries().map(drop)
         });
         let programs = build_dynamic(&["pbx-guard", "pbx-operator", "pbx-sidecar", "pbxctl"]);
         (installed.join().expect("it does not panic"), programs)
     });
+    installed?;
     let (archives, programs) = (target_folder()?.join("images/demo"), programs?);
-    let images = images_with(Architecture::Amd64, &programs, &libraries?, &archives)?;
+    let images = images_with(Architecture::Amd64, &programs, Vec::new(), &archives)?;
     Ok((images, programs))
 }
 
@@ -197,24 +198,27 @@ pub fn images_for(
     licences: &str,
     archives: &Path,
 ) -> Result<ProjectImages> {
-    let licences = [ImageFile::readable(LICENCES, licences)];
-    images_with(architecture, programs, &licences, archives)
+    let licences = vec![ImageFile::readable(LICENCES, licences)];
+    images_with(architecture, programs, licences, archives)
 }
 
 /// `common` goes into the images of both operator and sidecar.
 fn images_with(
     architecture: Architecture,
     programs: &Path,
-    common: &[ImageFile],
+    mut common: Vec<ImageFile>,
     archives: &Path,
 ) -> Result<ProjectImages> {
+    if architecture.is_linked_dynamically(&programs.join("pbx-operator"))? {
+        common.extend(nft::c_libraries()?);
+    }
     std::fs::create_dir_all(archives).with_context(|| format!("create {}", archives.display()))?;
     let image = |name: &str, own: &[&str], mut files: Vec<ImageFile>| {
         let mut spec = small_image(name, programs, own);
         spec.architecture = architecture;
         files.retain(|file| common.iter().all(|it| it.path != file.path));
         spec.files.extend(files);
-        spec.files.extend_from_slice(common);
+        spec.files.extend_from_slice(&common);
         build_image(&spec, &archives.join(format!("{name}.tar")))
     };
     let nft = nft::files(architecture)?;

@@ -1,14 +1,14 @@
 //! `cargo xtask test` and `cargo xtask ci`: which tests run, in which order, and what is built for them first. Tests are selected by
-//! package and module path, never by name. The last line of output is the summary.
+//! package and module path, never by name. The output ends with the times, and its last line is the summary.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
-use pbx_tests::cluster::{Cluster, Layout};
+use pbx_tests::clock::Moment;
+use pbx_tests::cluster::{Cluster, Layout, own_start};
 use pbx_tests::images::{ProjectImages, Release, build_release, dockerfiles, images_of};
 use pbx_tests::progress::{Step, output_of};
 use pbx_tests::test_cluster::{self, repository};
@@ -17,18 +17,22 @@ use pbx_tests::{asterisk_chroot, config_reader, logs, prerequisites, programs};
 
 use nextest::{Nextest, Selection};
 use tally::Tally;
+use times::Times;
 use topics::Topic;
 
 mod lints;
 mod nextest;
 mod scripts;
 mod tally;
+mod times;
 mod topics;
 
 /// Every call of cargo selects these: any other selection has other features, and compiles everything again.
 pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--features", "pbx-tests/e2e"];
 /// Tests on hosts mostly wait. More at a time would delay heartbeats while their Asterisks start.
 const HOST_TESTS_PER_PROCESSOR: usize = 2;
+
+const KUBERNETES_UP_AND_DOWN: &str = "starting and stopping Kubernetes";
 
 const END_TO_END: &str = "(package(=pbx-tests) & kind(=test))";
 const EXTENDED: &str = "test(/(^|::)extended::/)";
@@ -42,10 +46,11 @@ const TUTORIAL: &str = "binary(=kubernetes) & test(/^manual::tutorial::/)";
 /// Tests of programs that no package source has: the module, and the variable that names the installed program.
 const INSTALLED: [(&str, &str); 1] = [("fluentd", "FLUENTD")];
 /// The earlier releases, and the tests that run their programs.
-const RELEASES: [(Release, &str); 3] = [
+const RELEASES: [(Release, &str); 4] = [
     (Release::V0_1, "test(release_0_1)"),
     (Release::V0_2, "test(release_0_2)"),
     (Release::V0_3, "test(release_0_3)"),
+    (Release::V0_4, "test(release_0_4)"),
 ];
 
 /// What to test.
@@ -126,27 +131,36 @@ struct Run<'a> {
     nextest: Nextest,
     logs: &'a Path,
     tally: &'a mut Tally,
+    times: &'a mut Times,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    if !arguments.is_narrowed() && (arguments.has(Stage::Hosts) || arguments.has(Stage::Kubernetes))
-    {
+    let is_complete = !arguments.is_narrowed()
+        && (arguments.has(Stage::Hosts) || arguments.has(Stage::Kubernetes));
+    if is_complete {
         prerequisites::check_machine("test")
             .context("end-to-end tests cannot run here; `cargo xtask ci` runs all others")?;
     }
-    let (began, logs, mut tally) = (Instant::now(), log_folder()?, Tally::default());
-    if arguments.has(Stage::Lints) {
-        lints::run(&logs, &mut tally);
-    }
-    if arguments.has(Stage::Plugin) {
-        lints::check_plugin(&mut tally);
-    }
-    if let Some(nextest) = tally.require("Compiling the tests", Nextest::compile(&logs)) {
+    let (logs, mut tally, mut times) = (log_folder()?, Tally::default(), Times::new(own_start()?));
+    times.end_stage("compiling xtask", Moment::now());
+    let nextest = std::thread::scope(|scope| {
+        // Downloads wait for the network, while the compiler uses the processors.
+        let installing = is_complete.then(|| scope.spawn(prerequisites::install));
+        let nextest = lint_and_compile(arguments, &logs, &mut tally, &mut times);
+        if let Some(installing) = installing {
+            let installed = installing.join().expect("installing does not panic");
+            tally.require("Installing", installed);
+            times.end_stage("installing", Moment::now());
+        }
+        nextest
+    });
+    if let Some(nextest) = nextest {
         let mut run = Run {
             arguments,
             nextest,
             logs: &logs,
             tally: &mut tally,
+            times: &mut times,
         };
         let unit = run.unit();
         run.tally.require("Unit tests", unit);
@@ -157,22 +171,49 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         // The time is checked after each batch, and SIP's codec takes several minutes for the default million.
         let fuzz = ["xtask", "fuzz", "--seconds=60", "--inputs=100000"];
         run_cargo("Fuzzers", "a minute each", &fuzz, &logs, &mut tally);
+        times.end_stage("fuzzers", Moment::now());
     }
     if tally == Tally::default() {
         tally.require::<()>("Selecting", Err(anyhow::anyhow!("no test matches")));
     }
-    let minutes = began.elapsed().as_secs_f64() / 60.0;
-    println!("{minutes:.1} minutes; the logs are in {}", logs.display());
+    let minutes = times.minutes();
+    println!(
+        "{times}{minutes:.1} minutes; the logs are in {}",
+        logs.display()
+    );
     Ok(tally.close())
 }
 
+fn lint_and_compile(
+    arguments: &Arguments,
+    logs: &Path,
+    tally: &mut Tally,
+    times: &mut Times,
+) -> Option<Nextest> {
+    if arguments.has(Stage::Lints) {
+        lints::run(logs, tally);
+        times.end_stage("lints", Moment::now());
+    }
+    if arguments.has(Stage::Plugin) {
+        lints::check_plugin(tally);
+        times.end_stage("the plugin for macOS and Windows", Moment::now());
+    }
+    let nextest = tally.require("Compiling the tests", Nextest::compile(logs));
+    times.end_stage("compiling the tests", Moment::now());
+    nextest
+}
+
 impl Run<'_> {
+    fn run_tests(&mut self, tests: &Selection, variables: &[(&str, &Path)]) -> Result<()> {
+        self.nextest.run(tests, variables, self.tally, self.times)
+    }
+
     fn unit(&mut self) -> Result<()> {
         if !self.arguments.has(Stage::Unit) {
             return Ok(());
         }
         let unit = self.unit_tests("unit", &format!("not {END_TO_END}"), false);
-        self.nextest.run(&unit, &[], self.tally)?;
+        self.run_tests(&unit, &[])?;
         let mut clients = format!("{HAAST_CLIENTS} + {HEARTBEAT_CLIENTS}");
         if !rustix::process::geteuid().is_root() {
             let mut skipped = vec![(HEARTBEAT_CLIENTS, "they need root".to_owned())];
@@ -184,16 +225,17 @@ impl Run<'_> {
             }
         }
         let clients = self.unit_tests("clients", &clients, true);
-        self.nextest.run(&clients, &[], self.tally)?;
+        self.run_tests(&clients, &[])?;
         let as_root = self.unit_tests("as-root", &format!("{AS_ROOT} - {WITH_ASTERISK}"), true);
         if rustix::process::geteuid().is_root() {
-            self.nextest.run(&as_root, &[], self.tally)?;
+            self.run_tests(&as_root, &[])?;
         } else {
             self.skip(&as_root, "they need root")?;
         }
         if !self.arguments.is_narrowed() {
             let doc = [&["test", "--doc"], &WORKSPACE[..]].concat();
             run_cargo("Doctests", "10 s", &doc, self.logs, self.tally);
+            self.times.end_stage("tests: documentation", Moment::now());
         }
         Ok(())
     }
@@ -223,6 +265,8 @@ impl Run<'_> {
             self.build_programs(folder.path())?;
             installed.join().expect("installing does not panic")
         })?;
+        self.times
+            .end_stage("compiling the programs", Moment::now());
         let rootfs = asterisk_chroot::rootfs()?;
         let variables = [
             (config_reader::ROOTFS_VARIABLE, rootfs.as_path()),
@@ -231,7 +275,7 @@ impl Run<'_> {
         ];
         // An idle cluster would take a third of a processor from the hosts.
         for tests in &on_hosts {
-            self.nextest.run(tests, &variables, self.tally)?;
+            self.run_tests(tests, &variables)?;
         }
         for tests in &on_kubernetes {
             self.run_on_kubernetes(tests, &images_of(folder.path())?, &variables)?;
@@ -250,18 +294,26 @@ impl Run<'_> {
         variables: &[(&str, &Path)],
     ) -> Result<()> {
         let was_running = Cluster::attach().is_ok();
-        let ran = self
-            .install_on_kubernetes(images)
-            .and_then(|()| self.nextest.run(tests, variables, self.tally));
+        let installed = self.install_on_kubernetes(images);
+        self.times.end_stage(KUBERNETES_UP_AND_DOWN, Moment::now());
+        let ran = installed.and_then(|()| self.run_tests(tests, variables));
         self.keep_cluster_logs("cluster");
         if !was_running {
             self.tally.require("Stopping Kubernetes", Cluster::down());
         }
+        self.times.end_stage(KUBERNETES_UP_AND_DOWN, Moment::now());
         ran
     }
 
     fn build_programs(&self, folder: &Path) -> Result<()> {
-        programs::build_into(folder)?;
+        // Another Asterisk's Debian may have an older C library than the unoptimised programs need.
+        let is_named = |variable| std::env::var_os(variable).is_some();
+        if self.arguments.all || is_named(programs::VARIABLE) || is_named(asterisk_chroot::VARIABLE)
+        {
+            programs::build_into(folder)?;
+        } else {
+            programs::build_unoptimised_into(folder)?;
+        }
         // Not by its path: Cargo may have replaced the file since this process began.
         fs::copy("/proc/self/exe", folder.join(programs::XTASK)).context("copy xtask")?;
         for (release, tests) in RELEASES {

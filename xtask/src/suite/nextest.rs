@@ -6,16 +6,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use pbx_tests::clock::Moment;
 use pbx_tests::progress::{Step, output_of};
 use pbx_tests::tools::{cargo, rust_program};
 
 use super::WORKSPACE;
 use super::tally::Tally;
+use super::times::Times;
 
 /// Fixed, since its output is read.
 const VERSION: &str = "0.9.132";
 const BINARIES: &str = "binaries.json";
 const METADATA: &str = "metadata.json";
+/// How the statuses of a test that has ended begin.
+const PASSES: [&str; 2] = ["PASS", "LEAK"];
+const FAILURES: [&str; 6] = ["FAIL", "TIMEOUT", "SIG", "ABORT", "LEAK-FAIL", "XFAIL"];
 
 /// The compiled tests.
 pub(super) struct Nextest {
@@ -63,12 +68,13 @@ impl Nextest {
         Ok(names.lines().count())
     }
 
-    /// Runs the tests with these variables set, and counts each. The log has the time of each test.
+    /// Runs the tests with these variables set, as a stage of their own, and counts each. The log has the time of each test.
     pub(super) fn run(
         &self,
         selection: &Selection,
         variables: &[(&str, &Path)],
         tally: &mut Tally,
+        times: &mut Times,
     ) -> Result<()> {
         eprintln!("==> Tests: {}", selection.name);
         let path = self.logs.join(format!("{}.log", selection.name));
@@ -95,6 +101,10 @@ impl Nextest {
             text.push_str(&line);
         }
         let status = child.wait().context("wait for cargo-nextest")?;
+        times.end_stage(&format!("tests: {}", selection.name), Moment::now());
+        for (name, seconds) in times_in(&text) {
+            times.add_test(name, seconds);
+        }
         let (passed, failed) = results_in(&text).context("cargo-nextest printed no summary")?;
         tally.passed += passed;
         let is_explained = status.success() || !failed.is_empty();
@@ -135,17 +145,36 @@ fn results_in(log: &str) -> Option<(usize, Vec<String>)> {
     let (_, end) = log.rsplit_once("\n     Summary [")?;
     let (_, counts) = end.lines().next()?.split_once(" run: ")?;
     let passed = counts.split(' ').next()?.parse().ok()?;
-    let failed = end.lines().skip(1).filter_map(|line| {
-        let (status, rest) = line.split_once(" [")?;
-        // Statuses are aligned to the right of twelve columns; the tests' own output is indented by four.
-        let is_status = status.len() == 12
-            && ["FAIL", "TIMEOUT", "SIG", "ABORT", "LEAK-FAIL", "XFAIL"]
-                .iter()
-                .any(|word| status.trim_start().starts_with(word));
-        let (_, name) = rest.split_once("] ").filter(|_| is_status)?;
-        Some(name.to_owned())
-    });
-    Some((passed, failed.collect()))
+    let failed = end
+        .lines()
+        .skip(1)
+        .filter_map(|line| result_of(line, &FAILURES));
+    Some((passed, failed.map(|(name, _)| name.to_owned()).collect()))
+}
+
+/// The name and the seconds of each test.
+fn times_in(log: &str) -> impl Iterator<Item = (&str, f64)> {
+    let lines = log
+        .lines()
+        .take_while(|line| !line.starts_with("     Summary ["));
+    lines.filter_map(|line| result_of(line, &PASSES).or_else(|| result_of(line, &FAILURES)))
+}
+
+/// The name and the seconds of a test, if the line gives it one of these statuses.
+fn result_of<'a>(line: &'a str, statuses: &[&str]) -> Option<(&'a str, f64)> {
+    let (status, rest) = line.split_once(" [")?;
+    // Statuses are aligned to the right of twelve columns; the tests' own output is indented by four.
+    let is_status = |word: &&str| status.trim_start().starts_with(word);
+    if status.len() != 12 || !statuses.iter().any(is_status) {
+        return None;
+    }
+    let (seconds, name) = rest.split_once("s] ")?;
+    // The test's number in the run may come first, as in `( 7/169)`.
+    let numbered = name
+        .strip_prefix('(')
+        .and_then(|name| name.split_once(") "));
+    let name = numbered.map_or(name, |(_, name)| name);
+    Some((name, seconds.trim().parse().ok()?))
 }
 
 #[cfg(test)]
@@ -165,5 +194,19 @@ mod tests {
         let failed = ["a x::one", "a x::two"].map(String::from).to_vec();
         assert_eq!(results_in(&log.join("\n")), Some((2, failed)));
         assert_eq!(results_in("error: no such binary"), None);
+    }
+
+    #[test]
+    fn each_test_has_one_time() {
+        let log = [
+            "        SLOW [>120.000s] (─────) a x::two",
+            "        FAIL [   0.500s] ( 1/12) a x::one",
+            "        PASS [ 130.250s] ( 2/12) a x::two",
+            "     Summary [ 360.100s] 2 tests run: 1 passed (1 slow), 1 failed",
+            "        FAIL [   0.500s] ( 1/12) a x::one",
+        ];
+        let log = log.join("\n");
+        let times: Vec<_> = times_in(&log).collect();
+        assert_eq!(times, [("a x::one", 0.5), ("a x::two", 130.25)]);
     }
 }
