@@ -1,6 +1,8 @@
 //! What sidecars and the operator of released versions exchange and store. The spec's names are held by the CRD in the chart.
 
-use pbx_testkit::samples::{assert_exact_round_trip, assert_has_lines, assert_round_trip};
+use pbx_testkit::samples::{
+    assert_exact_round_trip, assert_has_lines, assert_round_trip, assert_serializes,
+};
 use serde_json::Value;
 
 use crate::ledger::Ledger;
@@ -22,6 +24,9 @@ fn reports() {
         include_str!("samples/0.3.0/report.json"),
         include_str!("samples/0.3.0/report-standby.json"),
         include_str!("samples/0.3.0/report-with-services.json"),
+        include_str!("samples/0.4.0/report.json"),
+        include_str!("samples/0.4.0/report-standby.json"),
+        include_str!("samples/0.4.0/report-with-backups.json"),
     ] {
         let mut status: serde_json::Map<String, serde_json::Value> =
             serde_json::from_str(sample).unwrap();
@@ -45,6 +50,7 @@ fn witness_annotation() {
 fn resource_and_status() {
     assert_round_trip::<PbxCluster>(&as_json(include_str!("samples/0.1.0/pbxcluster.yaml")));
     assert_round_trip::<PbxClusterStatus>(include_str!("samples/0.1.0/status.json"));
+    assert_round_trip::<PbxCluster>(&as_json(include_str!("samples/0.4.0/pbxcluster.yaml")));
 }
 
 #[test]
@@ -56,13 +62,27 @@ fn sidecar_configuration() {
     for sample in [
         include_str!("samples/0.2.0/sidecar.yaml"),
         include_str!("samples/0.3.0/sidecar.yaml"),
+        include_str!("samples/0.4.0/sidecar.yaml"),
     ] {
         let of_server: SidecarConfig = serde_yaml::from_str(sample).unwrap();
         assert_eq!(of_server.nodes.len(), 3);
     }
-    assert_round_trip::<SidecarConfig>(&as_json(include_str!(
-        "samples/0.3.0/sidecar-with-services.yaml"
-    )));
+    for sample in [
+        include_str!("samples/0.3.0/sidecar-with-services.yaml"),
+        include_str!("samples/0.4.0/sidecar-by-operator.yaml"),
+    ] {
+        assert_round_trip::<SidecarConfig>(&as_json(sample));
+    }
+}
+
+#[test]
+fn sidecar_configuration_with_backups_and_an_ari_door() {
+    let sample = include_str!("samples/0.4.0/sidecar-with-backups.yaml");
+    let config: SidecarConfig = serde_yaml::from_str(sample).unwrap();
+    let written: Value = serde_yaml::from_str(sample).unwrap();
+    assert_serializes(&written["backups"].to_string(), &config.backups);
+    assert_serializes(&written["calls"].to_string(), &config.calls);
+    assert_serializes(&written["doors"].to_string(), &config.doors);
 }
 
 #[test]

@@ -45,8 +45,7 @@ fn metrics_and_their_labels() {
         ["office-0".into()].into_iter(),
         &PbxClusterStatus::default(),
     );
-    assert_has_lines(
-        include_str!("samples/0.1.0/metrics.txt"),
-        &metric_series(&metrics.text().unwrap()),
-    );
+    let series = metric_series(&metrics.text().unwrap());
+    assert_has_lines(include_str!("samples/0.1.0/metrics.txt"), &series);
+    assert_has_lines(include_str!("samples/0.4.0/metrics.txt"), &series);
 }

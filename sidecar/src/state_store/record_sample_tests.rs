@@ -22,6 +22,9 @@ fn fields() {
     assert_round_trip::<Stored<Record>>(include_str!("samples/0.3.0/record.json"));
     assert_round_trip::<Stored<Ledger>>(include_str!("samples/0.3.0/ledger.json"));
     assert_round_trip::<Stored<u64>>(include_str!("samples/0.3.0/session.json"));
+    assert_round_trip::<Stored<Record>>(include_str!("samples/0.4.0/record.json"));
+    assert_round_trip::<Stored<Ledger>>(include_str!("samples/0.4.0/ledger.json"));
+    assert_round_trip::<Stored<u64>>(include_str!("samples/0.4.0/session.json"));
 }
 
 #[test]

@@ -99,6 +99,20 @@ mod tests {
         assert_eq!(annotations(&plain, &by_hand), None);
     }
 
+    #[test]
+    fn a_claim_of_release_0_4_needs_no_change_and_loses_what_leaves_the_spec() {
+        let live = serde_yaml::from_str(include_str!("../../samples/0.4.0/claim.yaml")).unwrap();
+        let same = claim("{labels: {backup: daily}, annotations: {example.com/owner: telephony}}");
+        assert_eq!(patch(&same, &live), None);
+        assert_eq!(
+            patch(&claim("{}"), &live).unwrap()["metadata"],
+            json!({
+                "labels": {"backup": null},
+                "annotations": {"example.com/owner": null, CLAIM_METADATA_ANNOTATION: null},
+            })
+        );
+    }
+
     /// The record is stored on claims, which outlive every release.
     #[test]
     fn the_record_keeps_its_format() {

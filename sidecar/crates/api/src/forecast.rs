@@ -65,3 +65,12 @@ impl Fate {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn forecast_of_a_released_version() {
+        let sample = include_str!("samples/0.4.0/forecast.json");
+        pbx_testkit::samples::assert_round_trip::<super::Forecast>(sample);
+    }
+}

@@ -13,6 +13,8 @@ mod folder;
 pub mod name;
 pub mod plan;
 mod s3;
+#[cfg(test)]
+mod sample_tests;
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};

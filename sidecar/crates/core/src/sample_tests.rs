@@ -8,17 +8,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::asterisk::{AfterStop, Stopping};
+use crate::attestation::{Evidence, LastVote};
 use crate::bid::{Bid, Origin, Vacancy};
+use crate::former_active::Wait;
 use crate::grant::Grant;
 use crate::lease_calls::{CallPurpose, PendingCall, Witness};
 use crate::observation::Observation;
 use crate::peer::Peer;
 use crate::seats::Membership;
+use crate::suspension::{Stage, Suspended};
 use crate::{
     ApiAnswer, ApiCall, Body, BootTime, CallId, Cause, Command, Condition, Effect, Epoch,
     FoundAtStart, GuardEvent, Holder, Incarnation, Input, LeaseContent, LeaseView, LeaseWrite,
     MAX_NODES, Message, Node, Notice, Occupant, OnQuorumLoss, PeerCondition, Record, Refusal, Seat,
-    Seats, Settings, Start, Suppression, Timing,
+    Seats, Settings, Start, Suppression, SuspensionEnd, SuspensionState, Timing,
 };
 
 const SEAT: Seat = Seat(1);
@@ -295,6 +298,83 @@ fn checkpoints() {
     check(include_str!("samples/0.1.0/checkpoints.hex"), &nodes);
 }
 
+#[test]
+fn inputs_of_a_suspension() {
+    let bodies = [
+        Body::SuspendedHello,
+        Body::SuspendedBeat,
+        Body::Attestation {
+            beat_sent_at: AT,
+            since: Epoch(5),
+        },
+    ];
+    let mut inputs = vec![
+        Input::SuspendLimit(ms(1500)),
+        Input::Guard(GuardEvent::Suspended { deadline: AT }),
+    ];
+    inputs.extend(bodies.map(message).map(Input::Message));
+    check(include_str!("samples/0.4.0/inputs.hex"), &inputs);
+}
+
+#[test]
+fn effects_of_a_suspension() {
+    let ends = [
+        SuspensionEnd::Resumed,
+        SuspensionEnd::Limit,
+        SuspensionEnd::Doubt,
+        SuspensionEnd::OtherActive,
+        SuspensionEnd::Leaving,
+        SuspensionEnd::Exited,
+    ];
+    let mut effects = vec![
+        Effect::Resume { deadline: AT },
+        Effect::Notice(Notice::Suspended {
+            epoch: EPOCH,
+            cause: Cause::QuorumLost,
+        }),
+    ];
+    effects.extend(ends.map(|end| {
+        Effect::Notice(Notice::SuspensionEnded {
+            epoch: EPOCH,
+            end,
+            suspended_us: 5,
+        })
+    }));
+    check(include_str!("samples/0.4.0/effects.hex"), &effects);
+}
+
+#[test]
+fn checkpoints_of_a_suspension() {
+    let stopping = node(AfterStop::Suspend, CallPurpose::Read, 2_u8);
+    let (at, doubted_since) = (BootTime, Some(BootTime(1)));
+    let stages = [
+        (Stage::Waiting { doubted_since }, Wait::Possible),
+        (Stage::Resuming { deadline: at(2) }, Wait::CutOff),
+        (Stage::Killing(SuspensionEnd::Doubt), Wait::Until(at(3))),
+        (Stage::Killing(SuspensionEnd::Limit), Wait::Over),
+    ];
+    let votes = [None, Some((INCARNATION, Epoch(4))), None, None, None];
+    let evidence: Evidence = from_fields((true, votes, RECORD.struck, false, true));
+    let suspensions = stages.map(|(stage, wait)| SuspensionState {
+        limit: ms(5),
+        suspended: Some(Suspended {
+            epoch: EPOCH,
+            since: at(6),
+            deadline: at(7),
+            cause: Cause::GuardExpired,
+            stage,
+        }),
+        evidence,
+        last_vote: Some(from_fields::<LastVote>((
+            (SEAT, OCCUPANT, INCARNATION),
+            Epoch(8),
+            wait,
+        ))),
+    });
+    check(include_str!("samples/0.4.0/checkpoint.hex"), &[stopping]);
+    check(include_str!("samples/0.4.0/suspensions.hex"), &suspensions);
+}
+
 fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node {
     let (at, cause, from) = (BootTime, Cause::Drill, Some(SEAT));
     let stopping = Stopping {
@@ -337,7 +417,7 @@ fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node 
     };
     Node {
         longest: None,
-        suspension: crate::SuspensionState::default(),
+        suspension: SuspensionState::default(),
         settings: settings(OnQuorumLoss::Demote),
         incarnation: INCARNATION,
         former_incarnation: Some(Incarnation(14)),

@@ -1,6 +1,6 @@
 //! Flight recordings of released versions. The core's own types have their samples in `pbx-core`.
 
-use pbx_core::{BootTime, CallId, Epoch, Input, Seat};
+use pbx_core::{BootTime, CallId, Epoch, Input, Seat, SuspensionState};
 use pbx_testkit::samples::assert_encodes;
 
 use super::entry::{self, Entry, MAX_ENTRY_BYTES, Mark};
@@ -37,6 +37,20 @@ fn entries() {
     );
 }
 
+/// A number stands for the node.
+#[test]
+fn checkpoint_with_suspension() {
+    assert_encodes(
+        include_str!("samples/0.4.0/checkpoint.hex"),
+        &[Entry::CheckpointWithSuspension(
+            7_u8,
+            None,
+            SuspensionState::default(),
+        )],
+        |entry| postcard::to_slice(entry, &mut [0; 64]).unwrap().to_vec(),
+    );
+}
+
 #[test]
 fn recording_replays() {
     assert_replays(
@@ -53,6 +67,11 @@ fn recording_replays() {
         include_bytes!("samples/0.3.0/promoted.pbxflight"),
         "0.3.0",
         "pbx-b",
+    );
+    assert_replays(
+        include_bytes!("samples/0.4.0/promoted.pbxflight"),
+        "0.4.0",
+        "pbx-a",
     );
 }
 

@@ -3,12 +3,19 @@
 use pbx_testkit::samples::assert_round_trip;
 
 use super::contract::Check;
+use super::dumps::Answer;
 use super::protocol::{Order, States};
 
 #[test]
 fn socket() {
     assert_round_trip::<Order>(include_str!("samples/0.3.0/orders.jsonl"));
     assert_round_trip::<States>(include_str!("samples/0.3.0/states.json"));
+    assert_round_trip::<States>(include_str!("samples/0.4.0/states.json"));
+}
+
+#[test]
+fn answers_to_a_request_for_a_dump() {
+    assert_round_trip::<Answer>(include_str!("samples/0.4.0/dump-answers.jsonl"));
 }
 
 #[test]

@@ -17,6 +17,7 @@ fn file() {
         (include_str!("samples/0.1.0/proven.json"), "b7c98eb860fa"),
         (include_str!("samples/0.2.0/proven.json"), "08f29ea370aa"),
         (include_str!("samples/0.3.0/proven.json"), "08f29ea370aa"),
+        (include_str!("samples/0.4.0/proven.json"), "08f29ea370aa"),
     ] {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("proven.json"), sample).unwrap();

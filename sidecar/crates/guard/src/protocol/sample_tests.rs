@@ -3,6 +3,7 @@
 use pbx_testkit::samples::{assert_encodes, hex_lines};
 
 use super::{Command, Event, ExitKind, RunId, StartRefusal};
+use crate::deadline::SuspendPolicy;
 
 const RUN: RunId = RunId(0x0102);
 
@@ -20,13 +21,33 @@ fn commands() {
         Command::Exit,
         Command::Extend { run, deadline_ns },
     ];
-    assert_encodes(sample, &commands, |command| {
+    assert_commands(sample, &commands);
+}
+
+#[test]
+fn commands_of_a_suspension() {
+    let commands = [
+        Command::AskSuspension,
+        Command::SetSuspension(SuspendPolicy {
+            lead_ns: 1,
+            limit_ns: 2,
+        }),
+        Command::Resume {
+            run: RUN,
+            deadline_ns: 3,
+        },
+    ];
+    assert_commands(include_str!("samples/0.4.0/commands.hex"), &commands);
+}
+
+fn assert_commands(sample: &str, commands: &[Command]) {
+    assert_encodes(sample, commands, |command| {
         let mut frame = Vec::new();
         command.encode(&mut frame);
         frame
     });
     for (frame, command) in hex_lines(sample).iter().zip(commands) {
-        assert_eq!(Command::decode(frame), Ok(Some((command, frame.len()))));
+        assert_eq!(Command::decode(frame), Ok(Some((*command, frame.len()))));
     }
 }
 
@@ -72,12 +93,29 @@ fn events() {
         at_ns,
         requested: asked,
     }));
-    assert_encodes(sample, &events, |event| {
+    assert_events(sample, &events);
+}
+
+#[test]
+fn events_of_a_suspension() {
+    let suspended = |is_traced| Event::Suspended {
+        run: RUN,
+        deadline_ns: 3,
+        is_traced,
+    };
+    assert_events(
+        include_str!("samples/0.4.0/events.hex"),
+        &[Event::CanSuspend, suspended(true), suspended(false)],
+    );
+}
+
+fn assert_events(sample: &str, events: &[Event]) {
+    assert_encodes(sample, events, |event| {
         let mut frame = Vec::new();
         event.encode(&mut frame);
         frame
     });
     for (frame, event) in hex_lines(sample).iter().zip(events) {
-        assert_eq!(Event::decode(frame), Ok(Some((event, frame.len()))));
+        assert_eq!(Event::decode(frame), Ok(Some((*event, frame.len()))));
     }
 }

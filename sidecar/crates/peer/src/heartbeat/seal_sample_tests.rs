@@ -17,11 +17,6 @@ fn key() -> ClusterKey {
 
 #[test]
 fn payloads() {
-    let (sample, from, occupant) = (
-        include_str!("samples/0.1.0/payloads.hex"),
-        Seat(1),
-        Occupant(2),
-    );
     let causes = [
         Cause::Startup,
         Cause::AsteriskExited,
@@ -55,6 +50,24 @@ fn payloads() {
         cause,
         detected_after_us: 5,
     }));
+    assert_payloads(include_str!("samples/0.1.0/payloads.hex"), bodies);
+}
+
+#[test]
+fn payloads_of_a_suspension() {
+    let bodies = vec![
+        Body::SuspendedHello,
+        Body::SuspendedBeat,
+        Body::Attestation {
+            beat_sent_at: BootTime(3),
+            since: Epoch(4),
+        },
+    ];
+    assert_payloads(include_str!("samples/0.4.0/payloads.hex"), bodies);
+}
+
+fn assert_payloads(sample: &str, bodies: Vec<Body>) {
+    let (from, occupant) = (Seat(1), Occupant(2));
     let message = |body| Message {
         from,
         occupant,

@@ -1,12 +1,14 @@
 //! Backups of released versions, and the report of a restore.
 
-use pbx_testkit::samples::{assert_round_trip, assert_serializes};
+use pbx_testkit::samples::{assert_has_lines, assert_round_trip, assert_serializes};
 
-use super::archive_reader;
 use super::format::{EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind};
 use super::forward::{Answer, Request};
 use super::report::{Origin, RestoreCounts, RestoreReport, SkippedItem};
 use super::staged_archive::StagedArchive;
+use super::{archive_reader, identity, start};
+use crate::folders::uncopied::FIRST_BOOT;
+use crate::voicemail::audio_on_disk;
 
 #[test]
 fn fields() {
@@ -72,6 +74,11 @@ fn restore_report() {
         left_unnamed: 4,
     };
     assert_serializes(include_str!("samples/0.1.0/restore-report.json"), &report);
+    let report = RestoreReport {
+        deleted_keys: 5,
+        ..report
+    };
+    assert_serializes(include_str!("samples/0.4.0/restore-report.json"), &report);
 }
 
 #[test]
@@ -79,4 +86,24 @@ fn fields_of_0_2_0() {
     assert_round_trip::<LeftOutFile>(include_str!("samples/0.2.0/left-out.jsonl"));
     assert_round_trip::<Request>(include_str!("samples/0.2.0/request.json"));
     assert_round_trip::<Answer>(include_str!("samples/0.2.0/answers.jsonl"));
+}
+
+#[test]
+fn manifest_of_a_stored_archive_has_the_identity() {
+    let sample = include_str!("samples/0.4.0/manifest.json");
+    assert_round_trip::<Manifest>(sample);
+    let manifest: Manifest = serde_json::from_str(sample).unwrap();
+    assert_eq!(manifest.identity.as_deref(), Some("410d2f3f782f1252"));
+}
+
+/// The files are empty, so their names are all of their format.
+#[test]
+fn names_of_the_identity_and_of_markers() {
+    let constants = [
+        format!("key of the identity: {}", identity::KEY),
+        format!("unfinished start: {}", start::MARKER),
+        format!("audio on disk: {}", audio_on_disk::SIGN),
+        format!("first boot: {FIRST_BOOT}"),
+    ];
+    assert_has_lines(include_str!("samples/0.4.0/constants.txt"), &constants);
 }

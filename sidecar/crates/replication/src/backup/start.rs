@@ -15,7 +15,7 @@ use crate::disk::{self, RawPath};
 use crate::voicemail::export;
 
 /// In the spool, from before the first change until after the last. It is empty.
-const MARKER: &str = "pbx-ha-starting";
+pub(super) const MARKER: &str = "pbx-ha-starting";
 
 impl Backups {
     /// Whether this node's start from a backup was interrupted, so that its data is a part of an archive.

@@ -10,6 +10,8 @@ mod decision;
 #[cfg(test)]
 mod decision_tests;
 mod folders;
+#[cfg(test)]
+mod sample_tests;
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};

@@ -37,7 +37,7 @@ const NOT_SEARCHED: [&str; 9] = [
 /// Callers' names, for the time of a call.
 const TEMPORARY_PREFIXES: [&str; 2] = ["followme.", "meetme-username-"];
 /// Beside the sounds. Its time is that of Asterisk's first boot, which follows the seeding of a volume.
-const FIRST_BOOT: &str = "pbx-ha-first-boot";
+pub const FIRST_BOOT: &str = "pbx-ha-first-boot";
 /// A file whose time is so much before its creation was unpacked.
 const MAX_BACKDATING: Duration = Duration::from_secs(2);
 /// Limits of one search.

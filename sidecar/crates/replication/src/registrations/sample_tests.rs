@@ -13,3 +13,11 @@ fn gap_and_offer() {
         "samples/0.2.0/stream.jsonl"
     ));
 }
+
+#[test]
+fn last_batch_of_a_former_active() {
+    let sample = include_str!("samples/0.4.0/stream.json");
+    pbx_testkit::samples::assert_round_trip::<super::cursors::Batch>(sample);
+    let batch: super::cursors::Batch = serde_json::from_str(sample).unwrap();
+    assert_eq!(batch.unchanged.len(), 1);
+}
