@@ -2,16 +2,19 @@
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::{Context, Result, ensure};
 
-use super::client::{Running, Session, Target};
+use super::client::{Session, Target};
 use super::connection::{Connection, MAX_PACKET_BYTES, SOCKET, SYSTEM_DATABASES};
+use super::dump::{self, Content};
 use super::files::{self, DUMPS, Mark, Marks};
 use super::history::Data;
+use super::import::{self, Purpose};
 use super::trial::{self, Trial};
-use super::{dump, records};
+use super::{accounts, records};
 use crate::system::{self, say, with_progress};
 
 pub fn backup() -> Result<()> {
@@ -26,8 +29,8 @@ pub fn backup() -> Result<()> {
             .map(|it| (it.mtime(), it.mtime_nsec()))
     };
     let before = completed_at();
-    Running::start(dump::of_databases(Target::Socket(SOCKET)).arg("--add-drop-database"))?
-        .finish()?;
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    dump::write(Target::Socket(SOCKET), Content::Backup, &output, None)?;
     ensure!(
         completed_at() == before,
         "the database was replaced during the backup. Make it again"
@@ -61,9 +64,9 @@ pub fn restore() -> Result<()> {
     let mut given = scratch_file()?;
     io::copy(&mut io::stdin(), &mut given)
         .with_context(|| format!("cannot copy the dump to {DUMPS}"))?;
-    let _trial = Trial::of(&mut given).context("nothing was restored")?;
+    let _trial = Trial::of(Purpose::TryRestore, &given).context("nothing was restored")?;
     drop(given);
-    let mut saved = Connection::at(trial::SOCKET, None)?;
+    let mut saved = accounts::connect_locally(trial::SOCKET)?;
     saved.run("SET wait_timeout = 2147483")?;
     let tables: u64 = saved.row(&format!("SELECT COUNT(*) FROM information_schema.tables WHERE table_schema NOT IN ({SYSTEM_DATABASES})"))?;
     ensure!(
@@ -71,20 +74,18 @@ pub fn restore() -> Result<()> {
         "the dump has no table, and nothing was restored"
     );
 
-    let mut dumper = dump::of_databases(Target::Socket(trial::SOCKET));
-    let kept = records::tables(&mut own)?;
-    dumper.args(
-        kept.iter()
-            .map(|(database, table)| format!("--ignore-table={database}.{table}")),
-    );
-    let mut changes = scratch_file()?;
+    let (kept, changes) = (records::tables(&mut own)?, scratch_file()?);
     with_progress("restoring the database", || {
-        dump::append(&mut dumper, &changes, DUMPS, false).context("nothing was restored")?;
+        let (scratch, content) = (
+            Target::Socket(trial::SOCKET),
+            Content::Restore { kept: &kept },
+        );
+        dump::write(scratch, content, &changes, Some(DUMPS)).context("nothing was restored")?;
         require_leader(&mut own)?;
         own.run(&format!(
             "SET GLOBAL max_allowed_packet = {MAX_PACKET_BYTES}"
         ))?;
-        dump::import(SOCKET, "", &mut changes, None)
+        import::import(Purpose::Restore, &changes)
             .context("the database is restored in part: restore it again")?;
         records::hand_over(&mut saved, &mut Session::open(Target::Socket(SOCKET))?)
     })?;

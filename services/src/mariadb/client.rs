@@ -1,4 +1,5 @@
-//! MariaDB's own programs `mariadb` and `mariadb-dump`: for dumps, and for sessions at another server.
+//! MariaDB's own programs `mariadb` and `mariadb-dump`: for the rows of dumps, and for sessions that may be at another server.
+//! Neither ever logs in as root, and neither is given a dump.
 //!
 //! The library has no part in those sessions. The cluster's certificate is its own authority, which rustls refuses, and the library takes no verifier.
 
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 
+use super::accounts::{self, ACCOUNT};
 use super::connection::literal;
 use super::files::SETTINGS;
 use crate::system;
@@ -20,42 +22,39 @@ use crate::system;
 pub const SILENCE_LIMIT: Duration = Duration::from_mins(1);
 /// For a question that a working server answers at once.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
-/// No answer of ours has such a line: all are numbers, positions or hexadecimal.
+/// No answer of ours has such a line: all are numbers, positions or hexadecimal, or have several columns.
 const END: &str = "end of answer";
+const OTHER_FORM: &str = "its answer has another form than expected: see that all servers run Debian's MariaDB, in the same version";
 const MAX_ERROR_LENGTH: usize = 300;
 
-/// A server, as the programs reach it.
+/// A server, as the programs reach it with the account for replication.
 #[derive(Clone, Copy)]
 pub enum Target<'a> {
-    /// As root.
     Socket(&'a str),
-    /// As the account for replication, with TLS.
+    /// With TLS.
     Address(IpAddr),
 }
 
 impl Target<'_> {
-    pub fn command(self, program: &str) -> Command {
+    pub fn command(self, program: &str) -> Result<Command> {
         let mut command = system::command(program);
         match self {
             Self::Socket(path) => command
-                .args([
-                    "--no-defaults",
-                    "--protocol=socket",
-                    "--user=root",
-                    "--skip-ssl",
-                ])
+                .env("MYSQL_PWD", accounts::admit_locally(path)?)
+                .args(["--no-defaults", "--protocol=socket", "--skip-ssl"])
+                .arg(format!("--user={ACCOUNT}"))
                 .arg(format!("--socket={path}")),
             Self::Address(address) => command
                 .arg(format!("--defaults-file={SETTINGS}/client.cnf"))
                 .arg(format!("--host={address}")),
         };
         command.args(["--default-character-set=utf8mb4", "--max-allowed-packet=1G"]);
-        command
+        Ok(command)
     }
 
     /// `mariadb`, which reads statements from a pipe. `--binary-mode` switches its own commands off, such as that for a shell.
-    pub fn client(self) -> Command {
-        let mut command = self.command("mariadb");
+    fn client(self) -> Result<Command> {
+        let mut command = self.command("mariadb")?;
         command.args([
             "--batch",
             "--skip-column-names",
@@ -65,7 +64,7 @@ impl Target<'_> {
         command
             .args(["--connect-timeout=5", "--local-infile=0"])
             .stdin(Stdio::piped());
-        command
+        Ok(command)
     }
 }
 
@@ -113,6 +112,21 @@ impl Drop for Running {
     }
 }
 
+/// A value as `--batch` prints it.
+fn unescaped(printed: &[u8]) -> Vec<u8> {
+    let mut bytes = printed.iter().copied();
+    let next = || match bytes.next()? {
+        b'\\' => bytes.next().map(|it| match it {
+            b'0' => 0,
+            b't' => b'\t',
+            b'n' => b'\n',
+            other => other,
+        }),
+        other => Some(other),
+    };
+    std::iter::from_fn(next).collect()
+}
+
 /// One connection, which ends at the first error.
 pub struct Session {
     client: Running,
@@ -124,7 +138,7 @@ pub struct Session {
 
 impl Session {
     pub fn open(target: Target<'_>) -> Result<Self> {
-        let mut command = target.client();
+        let mut command = target.client()?;
         let mut client = Running::start(
             command
                 .args(["--quick", "--unbuffered"])
@@ -149,9 +163,26 @@ impl Session {
     pub fn each_row(
         &mut self,
         statement: &str,
-        take: impl FnMut(&str) -> Result<()>,
+        mut take: impl FnMut(&str) -> Result<()>,
     ) -> Result<()> {
-        self.exchange(statement, SILENCE_LIMIT, take)
+        self.exchange(statement, SILENCE_LIMIT, |row| {
+            take(&String::from_utf8_lossy(row))
+        })
+    }
+
+    /// The first columns of each row, byte for byte.
+    pub fn columns<const N: usize>(&mut self, query: &str) -> Result<Vec<[Vec<u8>; N]>> {
+        let mut rows = Vec::new();
+        self.exchange(query, SILENCE_LIMIT, |row| {
+            let columns: Vec<_> = row
+                .split(|it| *it == b'\t')
+                .take(N)
+                .map(unescaped)
+                .collect();
+            rows.push(columns.try_into().map_err(|_| anyhow!(OTHER_FORM))?);
+            Ok(())
+        })?;
+        Ok(rows)
     }
 
     pub fn run(&mut self, statement: &str) -> Result<()> {
@@ -162,7 +193,7 @@ impl Session {
     pub fn rows(&mut self, query: &str) -> Result<Vec<String>> {
         let mut rows = Vec::new();
         self.exchange(query, self.answer_limit, |row| {
-            rows.push(row.to_owned());
+            rows.push(String::from_utf8_lossy(row).into_owned());
             Ok(())
         })?;
         Ok(rows)
@@ -171,14 +202,14 @@ impl Session {
     /// The only value of a quick query.
     pub fn value<T: FromStr>(&mut self, query: &str) -> Result<T> {
         let value = self.rows(query)?.pop().and_then(|it| it.parse().ok());
-        value.context("its answer has another form than expected: see that all servers run Debian's MariaDB, in the same version")
+        value.context(OTHER_FORM)
     }
 
     fn exchange(
         &mut self,
         statement: &str,
         limit: Duration,
-        mut take: impl FnMut(&str) -> Result<()>,
+        mut take: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
         // The program splits its input by rules of its own, so it sees no name that a user has chosen. One that has ended says why below.
         let text = format!(
@@ -189,7 +220,7 @@ impl Session {
         loop {
             match self.lines.recv_timeout(limit) {
                 Ok(line) if line == END.as_bytes() => return Ok(()),
-                Ok(line) => take(&String::from_utf8_lossy(&line))?,
+                Ok(line) => take(&line)?,
                 Err(RecvTimeoutError::Timeout) => {
                     bail!("no answer for {:.1} s", limit.as_secs_f32())
                 }

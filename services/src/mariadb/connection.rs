@@ -1,11 +1,11 @@
-//! Root's connection to a MariaDB on this server, by its socket.
+//! A connection to a MariaDB on this server, by its socket. It is root's, unless it is made for an account.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use mysql::prelude::{FromRow, FromValue, Queryable as _};
-use mysql::{Conn, OptsBuilder, Row};
+use mysql::{Conn, MySqlError, OptsBuilder, Row};
 
 use super::history::Refusal;
 use super::status::{Receiver, Replication, Status};
@@ -37,10 +37,26 @@ pub fn literal(text: &str) -> String {
     format!("_utf8mb4 X'{}'", hex(text))
 }
 
+#[derive(Debug)]
+pub struct ServerError {
+    pub code: u16,
+    pub message: String,
+}
+
+impl fmt::Display for ServerError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "error {}: {}", self.code, self.message)
+    }
+}
+
+impl std::error::Error for ServerError {}
+
 /// Without the library's `Debug` form around it.
 fn plain(error: mysql::Error) -> anyhow::Error {
     match error {
-        mysql::Error::MySqlError(error) => anyhow!("error {}: {}", error.code, error.message),
+        mysql::Error::MySqlError(MySqlError { code, message, .. }) => {
+            ServerError { code, message }.into()
+        }
         mysql::Error::IoError(error) => error.into(),
         mysql::Error::DriverError(error) => anyhow!("{error}"),
         mysql::Error::CodecError(error) => anyhow!("{error}"),
@@ -63,12 +79,23 @@ impl Connection {
     }
 
     pub fn at(socket: &str, timeout: Option<Duration>) -> Result<Self> {
-        let options = OptsBuilder::new()
+        let options = OptsBuilder::new().user(Some("root")).read_timeout(timeout);
+        let mut root = Self::connect(socket, options)?;
+        root.run("SET sql_log_bin = 0").map(|()| root)
+    }
+
+    pub fn of_account(socket: &str, user: &str, password: &str) -> Result<Self> {
+        let options = OptsBuilder::new().user(Some(user)).pass(Some(password));
+        Self::connect(socket, options).with_context(|| format!("{user} cannot log in"))
+    }
+
+    fn connect(socket: &str, options: OptsBuilder) -> Result<Self> {
+        let options = options
             .socket(Some(socket))
-            .user(Some("root"))
             .max_allowed_packet(Some(MAX_PACKET_BYTES))
-            .read_timeout(timeout)
-            .init(vec!["SET NAMES utf8mb4, sql_log_bin = 0, sql_mode = '', autocommit = 1, max_statement_time = 0"]);
+            .init(vec![
+                "SET NAMES utf8mb4, sql_mode = '', autocommit = 1, max_statement_time = 0",
+            ]);
         Conn::new(options).map(Self).map_err(plain)
     }
 
@@ -79,6 +106,15 @@ impl Connection {
     /// One statement: the library does not report the failure of a later one.
     pub fn run(&mut self, statement: &str) -> Result<()> {
         self.0.query_drop(statement).map_err(plain)
+    }
+
+    /// Any bytes, of which MariaDB runs nothing unless they are a single statement.
+    pub fn run_single(&mut self, statement: &[u8]) -> Result<()> {
+        self.run(&format!("EXECUTE IMMEDIATE X'{}'", hex(statement)))
+    }
+
+    pub fn use_database(&mut self, name: &str) -> Result<()> {
+        self.0.select_db(name).map_err(plain)
     }
 
     pub fn run_all(&mut self, statements: &[&str]) -> Result<()> {

@@ -1,16 +1,18 @@
-//! Writes dumps and imports them.
+//! Writes dumps: the rows by `mariadb-dump`, and all else by [`schema`](super::schema).
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read, Seek as _, SeekFrom, Write as _};
-use std::process::{Command, Stdio};
+use std::io::{BufRead as _, BufReader, BufWriter, Read, Seek as _, SeekFrom, Write as _};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::accounts::{ACCOUNT_TABLES, COPIED_ACCOUNTS};
-use super::client::{Running, SILENCE_LIMIT, Target};
+use super::accounts::{self, ACCOUNT_TABLES, COPIED_ACCOUNTS};
+use super::client::{Running, SILENCE_LIMIT, Session, Target};
 use super::gtid::Gtids;
+use super::schema::Schema;
+use super::statements;
 
 /// What dumps and trials leave free, for Asterisk and MariaDB.
 pub const RESERVE_MB: u64 = 100;
@@ -21,7 +23,7 @@ pub fn free_mb(folder: impl AsRef<std::path::Path>) -> Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize) >> 20)
 }
 
-fn check_reserve(folder: &str) -> Result<()> {
+pub fn check_reserve(folder: &str) -> Result<()> {
     ensure!(
         free_mb(folder)? >= RESERVE_MB,
         "the disk of {folder} is nearly full: make room there"
@@ -29,52 +31,88 @@ fn check_reserve(folder: &str) -> Result<()> {
     Ok(())
 }
 
-pub fn dumper(target: Target<'_>) -> Command {
-    let mut command = target.command("mariadb-dump");
-    command.args(["--single-transaction", "--hex-blob"]);
-    command
+/// What a dump has beside all databases but the system's.
+#[derive(Clone, Copy)]
+pub enum Content<'a> {
+    /// The accounts, and another server's position.
+    Copy,
+    Backup,
+    /// It drops no database, and leaves these tables as they are.
+    Restore {
+        kept: &'a [(String, String)],
+    },
 }
 
-/// Dumps all databases but the system's.
-pub fn of_databases(target: Target<'_>) -> Command {
-    let mut command = dumper(target);
-    command.args(["--all-databases", "--routines", "--triggers", "--events"]);
-    command
-        .args(["mysql", "sys", "#mysql50#lost+found"].map(|it| format!("--ignore-database={it}")));
-    command
-}
-
-/// Writes the databases and the accounts that are copied into `file`, which is in `folder`.
-pub fn write(target: Target<'_>, file: &mut File, folder: &str) -> Result<()> {
+/// Appends a dump to `file`. With the `folder` of that file, it ends before that disk is full.
+pub fn write(
+    target: Target<'_>,
+    content: Content<'_>,
+    file: &File,
+    folder: Option<&str>,
+) -> Result<()> {
     let is_remote = matches!(target, Target::Address(_));
-    let mut databases = of_databases(target);
-    databases.arg("--add-drop-database");
+    let (kept, drops_databases) = match content {
+        Content::Restore { kept } => (kept, false),
+        Content::Copy | Content::Backup => (&[][..], true),
+    };
+    let read_schema = || Schema::read(&mut Session::open(target)?, kept);
+    let (before, boundary) = (read_schema()?, accounts::random()?);
+    let append_rows = |out: &mut BufWriter<&File>, dumper: &mut Command| -> Result<()> {
+        writeln!(out, "-- {boundary}").and_then(|()| out.flush())?;
+        append(dumper, file, folder, is_remote)?;
+        Ok(writeln!(out, "-- {boundary}")?)
+    };
+    let mut out = BufWriter::new(file);
+    out.write_all(statements::first_line(&boundary).as_bytes())?;
+    before.write_tables(&mut out, drops_databases)?;
+
+    let mut rows = rows_dumper(target)?;
+    rows.args(["--all-databases", "--no-create-db"])
+        .args(["mysql", "sys", "#mysql50#lost+found"].map(|it| format!("--ignore-database={it}")))
+        .args(
+            kept.iter()
+                .map(|(database, table)| format!("--ignore-table={database}.{table}")),
+        );
     if is_remote {
-        databases.args(["--master-data=2", "--gtid"]);
+        rows.args(["--master-data=2", "--gtid"]);
     }
-    append(&mut databases, file, folder, is_remote)?;
-    writeln!(file, "USE mysql;")?;
-    let mut accounts = dumper(target);
-    accounts.args([
-        "--no-create-info",
-        "--complete-insert",
-        "--replace",
-        "--skip-triggers",
-    ]);
-    accounts
-        .arg(format!("--where={COPIED_ACCOUNTS}"))
-        .arg("mysql")
-        .args(ACCOUNT_TABLES);
-    append(&mut accounts, file, folder, is_remote)
+    append_rows(&mut out, &mut rows)?;
+
+    // No snapshot covers definitions. Replication from the rows' position would miss a change, or repeat it.
+    let after = read_schema()?;
+    ensure!(
+        after.has_same_tables(&before) && (!is_remote || after.has_same_definitions(&before)),
+        "a table or another object was made, altered or dropped during the dump. Try again"
+    );
+    after.write_rest(&mut out)?;
+    if matches!(content, Content::Copy) {
+        writeln!(out, "USE `mysql`;")?;
+        let mut accounts = rows_dumper(target)?;
+        accounts
+            .args(["--complete-insert", "--replace"])
+            .arg(format!("--where={COPIED_ACCOUNTS}"))
+            .arg("mysql")
+            .args(ACCOUNT_TABLES);
+        append_rows(&mut out, &mut accounts)?;
+    }
+    Ok(out.flush()?)
 }
 
-/// Appends the output of `dumper`, and ends that before the disk is full, or if another server falls silent.
-pub fn append(dumper: &mut Command, file: &File, folder: &str, is_remote: bool) -> Result<()> {
+/// It prints nothing of an account's but names in backticks and escaped values.
+fn rows_dumper(target: Target<'_>) -> Result<Command> {
+    let mut command = target.command("mariadb-dump")?;
+    command.args(["--single-transaction", "--hex-blob", "--no-create-info"]);
+    command.args(["--skip-triggers", "--skip-comments"]);
+    Ok(command)
+}
+
+/// Ends `dumper` before the disk is full, or if another server falls silent.
+fn append(dumper: &mut Command, file: &File, folder: Option<&str>, is_remote: bool) -> Result<()> {
     let mut running = Running::start(dumper.stdout(file.try_clone()?))?;
     let (mut length, mut grown_at) = (0, Instant::now());
     while running.child.try_wait()?.is_none() {
         sleep(Duration::from_millis(20));
-        check_reserve(folder)?;
+        folder.map_or(Ok(()), check_reserve)?;
         if std::mem::replace(&mut length, file.metadata()?.len()) != length {
             grown_at = Instant::now();
         }
@@ -85,7 +123,7 @@ pub fn append(dumper: &mut Command, file: &File, folder: &str, is_remote: bool) 
     running.finish()
 }
 
-/// The source's position in a dump of [`write`]. A routine's text may have the same line, and comes earlier.
+/// The source's position in a dump of [`write`]. A name may have the same line, and comes earlier.
 pub fn find_position(dump: impl Read) -> Result<Gtids> {
     let mut position = None;
     for line in BufReader::new(dump).split(b'\n') {
@@ -114,27 +152,6 @@ pub fn fetched_position(file: &mut File) -> Result<Gtids> {
         .strip_prefix(b"-- ")
         .context("the fetched dump does not end with its position")?;
     String::from_utf8_lossy(text).parse()
-}
-
-/// Runs `first`, and then the statements of `dump`, at a server on this machine. With `folder`, it stops before that disk is full.
-pub fn import(socket: &str, first: &str, dump: &mut File, folder: Option<&str>) -> Result<()> {
-    let mut client = Target::Socket(socket).client();
-    let mut running = Running::start(client.arg("--comments").stdout(Stdio::null()))?;
-    let mut input = running.child.stdin.take().context("its input is piped")?;
-    dump.rewind()?;
-    // A table that was made without InnoDB's strict mode can only be made again without it.
-    let session = "SET innodb_strict_mode = 0, foreign_key_checks = 0, lock_wait_timeout = 60, max_statement_time = 0;";
-    let mut statements = session.as_bytes().chain(first.as_bytes()).chain(dump);
-    let mut buffer = vec![0; 1 << 20];
-    loop {
-        folder.map_or(Ok(()), check_reserve)?;
-        let length = statements.read(&mut buffer)?;
-        // A client that has ended says why below.
-        if length == 0 || input.write_all(&buffer[..length]).is_err() {
-            drop(input);
-            return running.finish();
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,30 +1,41 @@
 //! MariaDB as a service that follows the role (docs/reference/mariadb.md).
 //!
 //! Reading order: [`gtid`], [`history`] (what to do with two histories), [`procedure`] (the order of the steps) and [`status`] (what `check` prints),
-//! which do no IO; [`files`], [`connection`] and [`client`]; [`server`] (the steps), with [`dump`], [`trial`], [`records`], [`events`] and
-//! [`accounts`]; [`dump_threads`]; [`backup`]; [`setup`], with [`prerequisites`], [`secrets`] and [`settings`].
+//! which do no IO; [`files`], [`connection`], [`client`] and [`accounts`]; [`dump`], with [`schema`]; [`import`], with [`lexer`], [`statements`],
+//! [`ambiguity`], [`login`] and [`definitions`]; [`server`] (the steps), with [`trial`], [`records`] and [`events`]; [`dump_threads`]; [`backup`];
+//! [`setup`], with [`prerequisites`], [`secrets`] and [`settings`].
 //!
 //! Any account of the database chooses names and the text of errors. So a name enters a statement only in backticks or in hexadecimal.
+//!
+//! Root runs no statement of a dump, and opens no table or view of an account: MariaDB calls a view's functions with the rights of whoever opens it.
+//! `SHOW CREATE` opens it, and so does `information_schema` for a table's columns or size, though not for its name, type or engine.
 
 mod accounts;
+mod ambiguity;
 mod backup;
 mod client;
 pub mod connection;
+mod definitions;
 mod dump;
 mod dump_threads;
 mod events;
 mod files;
 mod gtid;
 mod history;
+mod import;
+mod lexer;
+mod login;
 mod prerequisites;
 mod procedure;
 mod records;
+mod schema;
 mod secrets;
 mod server;
 mod settings;
 mod setup;
 #[cfg(test)]
 mod simulation;
+mod statements;
 mod status;
 mod trial;
 

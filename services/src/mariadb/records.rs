@@ -7,7 +7,7 @@ use md5::{Digest as _, Md5};
 
 use super::client::Session;
 use super::connection::{Connection, SYSTEM_DATABASES, hex, quoted};
-use crate::system::say;
+use crate::system::{say, warn};
 
 const LOCK: &str = "'pbx-ha-records'";
 const BATCH_BYTES: usize = 1 << 18;
@@ -20,6 +20,8 @@ pub fn tables(server: &mut Connection) -> Result<Vec<(String, String)>> {
     ))
 }
 
+/// Neither session may be root's, since both open tables of other accounts.
+///
 /// The receiver's lock is held from the comparison to the commit, so neither another server nor the rest of a killed run doubles a record.
 pub fn hand_over(own: &mut Connection, receiver: &mut Session) -> Result<()> {
     // This server's own session outlives a power cut.
@@ -37,7 +39,9 @@ pub fn hand_over(own: &mut Connection, receiver: &mut Session) -> Result<()> {
         "call records cannot be handed over now, since another server is handing over its own"
     );
     for (database, table) in tables(own)? {
+        receiver.run("START TRANSACTION")?;
         let count = hand_over_table(own, receiver, &database, &table);
+        let count = count.and_then(|count| receiver.run("COMMIT").map(|()| count));
         let count = count.with_context(|| {
             format!("the call records of {database}.{table} cannot be handed over")
         })?;
@@ -54,11 +58,28 @@ fn hand_over_table(
     database: &str,
     table: &str,
 ) -> Result<u64> {
-    let from = format!(
-        "FROM information_schema.columns WHERE table_name IN ('cdr', 'cel') AND HEX(table_schema) = '{}' AND HEX(table_name) = '{}'
-            AND extra NOT LIKE '%auto_increment%' AND is_generated = 'NEVER' ORDER BY ordinal_position",
+    let is_table = format!(
+        "table_name IN ('cdr', 'cel') AND HEX(table_schema) = '{}' AND HEX(table_name) = '{}'",
         hex(database),
         hex(table)
+    );
+    let table = format!("{}.{}", quoted(database), quoted(table));
+    let type_query = format!("SELECT table_type FROM information_schema.tables WHERE {is_table}");
+    let mut types = receiver.rows(&type_query)?;
+    if types.iter().any(|it| it != "VIEW") {
+        // From here to the commit it stays what it is.
+        receiver.run(&format!("SELECT 1 FROM {table} LIMIT 0"))?;
+        types = receiver.rows(&type_query)?;
+    }
+    // A view could lead the rows into a table that its author may only read.
+    if types.iter().any(|it| it == "VIEW") {
+        warn(&format!(
+            "{table} is a view on the active, so no call records are added to it"
+        ));
+        return Ok(0);
+    }
+    let from = format!(
+        "FROM information_schema.columns WHERE {is_table} AND extra NOT LIKE '%auto_increment%' AND is_generated = 'NEVER' ORDER BY ordinal_position"
     );
     let shared = receiver.rows(&format!("SELECT HEX(column_name) {from}"))?;
     let mut columns: Vec<(String, String)> =
@@ -68,7 +89,6 @@ fn hand_over_table(
     if columns.is_empty() {
         return Ok(0);
     }
-    let table = format!("{}.{}", quoted(database), quoted(table));
     let names: Vec<_> = columns.iter().map(|(name, _)| quoted(name)).collect();
     let values: Vec<_> = columns
         .iter()
@@ -91,7 +111,6 @@ fn hand_over_table(
     // In the table's own order, which the new numbers then keep.
     let insert = format!("INSERT IGNORE INTO {table} ({}) VALUES ", names.join(", "));
     let (mut batch, mut count) = (String::new(), 0);
-    receiver.run("START TRANSACTION")?;
     own.each_row(&format!("SELECT {row} FROM {table}"), |values: String| {
         if !known.take(&values) {
             count += 1;
@@ -110,7 +129,7 @@ fn hand_over_table(
     if !batch.is_empty() {
         receiver.run(&batch)?;
     }
-    receiver.run("COMMIT").map(|()| count)
+    Ok(count)
 }
 
 /// SQL that gives a column's value as a literal without a quote or a line break in it. Text is marked as such, for columns of any character set.

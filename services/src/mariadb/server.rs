@@ -14,10 +14,11 @@ use super::client::{Session, Target};
 use super::connection::{
     Connection, IS_WRITABLE, MAX_PACKET_BYTES, SOCKET, SYSTEM_DATABASES, quoted,
 };
-use super::dump::{self, RESERVE_MB};
+use super::dump::{self, Content, RESERVE_MB};
 use super::files::{self, CNF, DUMPS, FETCHED, GOAL, Mark, Marks, SETTINGS, WORK};
 use super::gtid::Gtids;
 use super::history::{Data, Own, Refusal, Source};
+use super::import::{self, Purpose};
 use super::procedure::{Database, Follower};
 use super::status::{Receiver, Replication, Status};
 use super::trial::{self, Trial};
@@ -182,7 +183,7 @@ impl Server {
             .append(true)
             .create_new(true)
             .open(&part)?;
-        let written = dump::write(target, &mut file, WORK)
+        let written = dump::write(target, Content::Copy, &file, Some(WORK))
             .and_then(|()| complete(&mut file))
             .and_then(|()| system::settle(&file, &part, Path::new(path)));
         written.and(system::remove(WORK))
@@ -296,16 +297,15 @@ impl Database for Server {
     fn import(&mut self) -> Result<()> {
         let mut file = File::open(FETCHED).with_context(|| format!("cannot read {FETCHED}"))?;
         let position = dump::fetched_position(&mut file)?;
+        // An earlier release has fetched it, and was upgraded before it had imported it.
+        if import::is_format_1(&file)? {
+            Trial::of(Purpose::TryCopy, &file)?;
+        }
         self.marks
             .clear(&[Mark::Complete, Mark::Saved, Mark::Handed])?;
         with_progress("importing a fresh copy", || {
             self.renew_server_id().and_then(|()| self.drop_data())?;
-            dump::import(
-                SOCKET,
-                "SET sql_log_bin = 0; DO GET_LOCK('pbx-ha-import', 0);",
-                &mut file,
-                None,
-            )
+            import::import(Purpose::Copy, &file)
         })
         .with_context(|| format!("the copy in {FETCHED} could not be imported"))?;
         self.connection.run_all(&[
@@ -424,7 +424,8 @@ impl Follower for Server {
             .into_iter()
             .try_for_each(system::remove)?;
         let status = self.status()?;
-        let (own_rows, own_all) = sizes(&self.connection.row::<String>(&size_query())?)?;
+        let (own_rows, own_all) =
+            sizes(&accounts::connect_locally(SOCKET)?.row::<String>(&size_query())?)?;
         let (rows, all) =
             sizes(&self.at_source(|_, source| source.value::<String>(&size_query()))?)?;
         let is_saved = self
@@ -472,7 +473,8 @@ impl Follower for Server {
             return Ok(());
         }
         with_progress("handing call records over", || {
-            self.at_source(records::hand_over)
+            let mut own = accounts::connect_locally(SOCKET)?;
+            self.at_source(|_, source| records::hand_over(&mut own, source))
         })?;
         self.marks.set(Mark::Handed, &mark)
     }
@@ -491,7 +493,7 @@ impl Follower for Server {
     }
 
     fn try_import(&mut self) -> Result<()> {
-        Trial::of(&mut File::open(FETCHED)?).map(drop).or_else(|error| {
+        Trial::of(Purpose::TryCopy, &File::open(FETCHED)?).map(drop).or_else(|error| {
             remove_scratch_files()?;
             Err(anyhow!("the database here is outdated, and is not replaced, since {error:#}. Correct that on the active"))
         })

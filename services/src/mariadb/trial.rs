@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use super::connection::Connection;
-use super::dump;
+use super::import::{self, Purpose};
 use crate::system::{self, Account, with_progress};
 
 /// MariaDB's user may not enter the folder of the dumps.
@@ -20,14 +20,16 @@ pub const EMPTY_SIZE_MB: u64 = 100;
 const USER: &str = "mysql";
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 /// Each would otherwise be shared with the real server, if its files set it.
-const FOLDER_OPTIONS: [&str; 5] = [
+const FOLDER_OPTIONS: [&str; 6] = [
     "datadir",
+    // A server deletes the temporary tables there when it starts.
+    "tmpdir",
     "innodb-data-home-dir",
     "innodb-log-group-home-dir",
     "innodb-undo-directory",
     "aria-log-dir-path",
 ];
-const OPTIONS: [&str; 14] = [
+const OPTIONS: [&str; 15] = [
     "--skip-networking",
     "--skip-log-bin",
     "--skip-general-log",
@@ -35,6 +37,7 @@ const OPTIONS: [&str; 14] = [
     "--skip-innodb-doublewrite",
     "--skip-read-only",
     "--extra-port=0",
+    "--init-connect=",
     "--event-scheduler=OFF",
     "--innodb-data-file-path=ibdata1:12M:autoextend",
     "--innodb-temp-data-file-path=ibtmp1:12M:autoextend",
@@ -49,11 +52,11 @@ pub struct Trial(Child);
 
 impl Trial {
     /// A server that has imported `dump`.
-    pub fn of(dump: &mut File) -> Result<Self> {
+    pub fn of(purpose: Purpose, dump: &File) -> Result<Self> {
         with_progress("trying the dump in a scratch server", || {
             let trial = Self::start()
                 .with_context(|| format!("a scratch MariaDB does not start in {FOLDER}"))?;
-            dump::import(SOCKET, "", dump, Some(FOLDER)).context("the dump does not import")?;
+            import::import(purpose, dump).context("the dump does not import")?;
             Ok(trial)
         })
     }

@@ -1,4 +1,125 @@
-//! Fresh copies of MariaDB under the stand-in for a GUI, and the scripts of 0.3.0 beside today's program (docs/reference/mariadb.md).
+//! Fresh copies, backups and restores of MariaDB, and the scripts of 0.3.0 beside today's program (docs/reference/mariadb.md).
+
+use std::fs;
+use std::net::Ipv4Addr;
+
+use pbx_tests::cluster::wait_until;
+use pbx_tests::netns::Lan;
+use pbx_tests::systemd_server::{self, Server, TIMEOUT};
+use pbx_tests::test_cluster::repository;
+
+const SERVICE: &str = "/usr/lib/pbx-ha/mariadb";
+const AS_ROOT: &str = "mariadb --comments --binary-mode -BN";
+const AS_GUI: &str = "mariadb --comments -ufreepbxuser -p@DATABASE_PASSWORD@ asterisk";
+
+/// Two replicated databases with the GUI's tables and account, and without a cluster. Each server has the files of `tests/assets/mariadb`.
+struct Pair {
+    active: Server,
+    standby: Server,
+    _lan: Lan,
+}
+
+impl Pair {
+    fn start(name: &str) -> Self {
+        let lan = Lan::create(name, Ipv4Addr::new(198, 18, 169, 0), 2).unwrap();
+        let (folder, assets) = (
+            tempfile::tempdir().unwrap(),
+            repository().join("tests/assets"),
+        );
+        let mut files = vec![
+            systemd_server::package(folder.path()).unwrap(),
+            assets.join("gui/databases.sql"),
+        ];
+        files.extend(
+            fs::read_dir(assets.join("mariadb"))
+                .unwrap()
+                .map(|it| it.unwrap().path()),
+        );
+        let [active, standby] = [0, 1].map(|at| {
+            let server = Server::boot(&lan.hosts()[at]).unwrap();
+            files.iter().try_for_each(|it| server.receive(it)).unwrap();
+            server.run("printf '127.0.0.1 localhost\n198.18.169.1 a\n198.18.169.2 b\n' > /etc/hosts; dpkg --install pbx-ha_*.deb; systemctl start mariadb").unwrap();
+            server
+        });
+        active.run(&format!("mariadb < databases.sql; {SERVICE} init 198.18.169.1 198.18.169.2 > secrets; {SERVICE} lead")).unwrap();
+        standby.receive(&active.home("secrets").unwrap()).unwrap();
+        standby
+            .run(&format!(
+                "{SERVICE} join 198.18.169.2 < secrets; {SERVICE} follow 198.18.169.1"
+            ))
+            .unwrap();
+        Self {
+            active,
+            standby,
+            _lan: lan,
+        }
+    }
+
+    fn wait_replicated(&self) {
+        let position = |server: &Server| server.sql("select @@gtid_binlog_pos");
+        wait_until("the standby to have all", TIMEOUT, || {
+            Ok(position(&self.active)? == position(&self.standby)?)
+        })
+        .unwrap();
+    }
+
+    /// Runs a command of the service, and returns its messages. Neither server may get a mark of `marks.sql` or `forged.sql` by it.
+    fn run(&self, server: &Server, command: &str) -> String {
+        let said = server.run(&format!("exec 2>&1; {SERVICE} {command}"));
+        if said.is_ok() {
+            self.wait_replicated();
+        }
+        for server in [&self.active, &self.standby] {
+            let marks = server.sql(
+                "select 'function' from dual where @@max_connections = 77 union select 'comment' from information_schema.schemata where schema_name = 'marker'
+                union select 'forged procedure' from mysql.proc where name = 'marker'",
+            );
+            assert_eq!(marks.unwrap(), "", "after {command}: {said:?}");
+        }
+        said.unwrap()
+    }
+
+    /// With all five steps.
+    fn copy_afresh(&self) -> String {
+        self.wait_replicated();
+        self.standby
+            .sql("insert into asteriskcdrdb.cdr (dst) values ('7')")
+            .unwrap();
+        let said = self.run(&self.standby, "follow 198.18.169.1");
+        assert!(said.contains("replaced by a fresh copy"), "{said}");
+        said
+    }
+}
+
+#[test]
+fn copies_and_restores_keep_each_object_and_run_none_with_more_rights_than_its_author_has() {
+    let pair = Pair::start("sqlRights");
+    let Pair {
+        active, standby, ..
+    } = &pair;
+    let describe = |server: &Server| server.run(&format!("{AS_ROOT} < describe.sql")).unwrap();
+    active
+        .run(&format!("{AS_ROOT} < objects.sql; {AS_GUI} < marks.sql"))
+        .unwrap();
+    let objects = describe(active);
+    assert!(objects.contains("split") && objects.contains("z_outer_view"));
+
+    pair.copy_afresh();
+    assert_eq!(describe(standby), objects);
+
+    pair.run(active, "backup > backup.sql");
+    for backup in ["backup.sql", "backup-by-0.4.0.sql"] {
+        active
+            .sql("drop database other_db; drop database asterisk; drop database asteriskcdrdb")
+            .unwrap();
+        let said = pair.run(active, &format!("restore < {backup}"));
+        assert!(!said.contains("warning"), "{said}");
+        assert_eq!(describe(active), objects, "{backup}");
+        assert_eq!(describe(standby), objects, "{backup}");
+    }
+    let accounts = "select distinct user from mysql.global_priv where user like 'pbx%'";
+    assert_eq!(active.sql(accounts).unwrap(), "pbx_ha\n");
+}
 
 mod extended {
     use std::thread;
@@ -11,6 +132,7 @@ mod extended {
 
     use super::super::gui::{LEADS, start, wait_follows, wait_sql};
     use super::super::office::Office;
+    use super::{AS_GUI, Pair, SERVICE};
 
     const SET_ASIDE: &str = "ls /var/lib/pbx-ha-mariadb/set-aside-*";
     /// A dump makes the file `dumping`, and takes until the test makes `go`, as that of a large database would.
@@ -40,6 +162,75 @@ mod extended {
         );
         office.wait(0, &is_back);
         assert_eq!(second.report().unwrap().active.as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn a_trigger_that_looks_like_a_procedure_of_roots_is_not_restored_as_one() {
+        let pair = Pair::start("sqlForged");
+        let said = pair.run(&pair.active, "restore < forged-by-0.4.0.sql");
+        assert!(
+            said.contains("`marker`() DO 1\" of root@localhost"),
+            "{said}"
+        );
+
+        pair.active
+            .run(&format!(
+                "{AS_GUI} -e 'drop table forging'; {AS_GUI} < forged.sql"
+            ))
+            .unwrap();
+        pair.run(&pair.active, "backup > backup.sql");
+        let said = pair.run(&pair.active, "restore < backup.sql");
+        assert!(
+            said.contains("is left out, since it does not work"),
+            "{said}"
+        );
+    }
+
+    #[test]
+    fn a_view_that_replaces_the_call_records_during_a_restore_is_neither_read_nor_written() {
+        let pair = Pair::start("sqlSwapped");
+        let active = &pair.active;
+        active.sql("create database other; create table other.kept (dst varchar(80)); grant select on other.* to freepbxuser@localhost;
+            insert into asteriskcdrdb.cdr (dst) values ('7')").unwrap();
+        active.run(&format!("{AS_GUI} < marks.sql; {AS_GUI} -e 'drop view opened; drop procedure split'; {SERVICE} backup > backup.sql")).unwrap();
+        for columns in ["dst", "dst, round(1.5, asterisk.width()) as a"] {
+            let swap = format!(
+                "use asteriskcdrdb; set sql_log_bin = 0; rename table cdr to old; create definer = freepbxuser@localhost sql security invoker view cdr as select {columns} from other.kept;
+                set global max_connections = default"
+            );
+            // Root stands in for the GUI's account, whose view the standby would call the function for.
+            active.run(&format!("cd /usr/bin; mv mariadb-dump real-dump; cat > /root/swap.sql << 'END'\n{swap}\nEND
+                printf '#!/bin/sh\\nmariadb -uroot --socket=/run/mysqld/mysqld.sock --password= < /root/swap.sql; exec real-dump \"$@\"\\n' > mariadb-dump; chmod +x mariadb-dump")).unwrap();
+            let said = pair.run(active, "restore < backup.sql");
+            assert_eq!(active.sql("select * from other.kept").unwrap(), "");
+            assert!(said.contains("is a view on the active"), "{said}");
+            active
+                .run("mv /usr/bin/real-dump /usr/bin/mariadb-dump")
+                .unwrap();
+            active.sql("use asteriskcdrdb; set sql_log_bin = 0; drop view cdr; rename table old to cdr").unwrap();
+        }
+    }
+
+    #[test]
+    fn a_view_whose_table_is_gone_stops_nothing_and_a_restore_leaves_temporary_tables() {
+        let pair = Pair::start("sqlBroken");
+        let active = &pair.active;
+        active.sql("use asterisk; create table gone (a int); create view broken as select * from gone; drop table gone").unwrap();
+        let said = pair.copy_afresh();
+        assert!(
+            said.contains("`broken`") && said.contains("left out"),
+            "{said}"
+        );
+        pair.run(active, "backup > backup.sql");
+        let session = format!(
+            "create temporary table asterisk.t (a int) engine = Aria; insert into asterisk.t values (1);
+            system {SERVICE} restore < backup.sql 2> said
+            alter table asterisk.t add b int; select a from asterisk.t"
+        );
+        let left = active.run(&format!(
+            "mariadb -BN << 'END'\n{session}\nEND\ngrep -c 'of the backup again' said"
+        ));
+        assert_eq!(left.unwrap(), "1\n1\n");
     }
 
     #[test]
