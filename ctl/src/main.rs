@@ -1,11 +1,12 @@
 //! `pbxctl`, which is `kubectl pbx` when its file is named `kubectl-pbx`: shows a cluster and acts on it.
 //!
 //! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`proof`] (who gets the token), [`action`]
-//! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`archive_file`], [`firewall`].
+//! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`archive_file`], [`asterisk_user`], [`firewall`].
 //! The sidecars decide; nothing here is needed for a failover.
 
 mod action;
 mod archive_file;
+mod asterisk_user;
 mod cluster;
 mod firewall;
 mod options;

@@ -10,6 +10,8 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+pub use pbx_support::command::other_user::command as command_as;
+use pbx_support::command::other_user::program_of;
 
 /// Exists on a server that belongs to a cluster.
 pub const SIDECAR_FILE: &str = "/etc/pbx-ha/sidecar.yaml";
@@ -70,17 +72,9 @@ pub fn command(program: &str) -> Command {
     command
 }
 
-/// A program that runs as `user`, and does not outlive the thread that starts it.
-pub fn command_as(user: &str, program: &str) -> Command {
-    let mut command = command("setpriv");
-    command.args(["--reuid", user, "--regid", user, "--init-groups"]);
-    command.args(["--reset-env", "--pdeathsig", "KILL", "--", program]);
-    command
-}
-
 /// The standard output of a command that succeeds. The error has its last message.
 pub fn output_of(command: &mut Command) -> Result<Vec<u8>> {
-    let program = command.get_program().to_string_lossy().into_owned();
+    let program = program_of(command).to_string_lossy().into_owned();
     let ended = command.output();
     let ended = ended.with_context(|| format!("cannot run {program}"))?;
     let messages = String::from_utf8_lossy(&ended.stderr);

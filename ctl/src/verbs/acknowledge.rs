@@ -1,7 +1,6 @@
 //! `acknowledge REASON`: accepts the present warnings of that reason, by adding them to a file among Asterisk's.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::io::{Seek as _, Write as _};
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
@@ -14,12 +13,12 @@ use serde_json::{Value, json};
 
 use super::apply::holder_of_files;
 use super::history::reached;
-use crate::Outcome;
 use crate::action::Done;
 use crate::cluster::Cluster;
 use crate::cluster::resource::Resource;
 use crate::cluster::server::Server;
 use crate::options::Options;
+use crate::{Outcome, asterisk_user};
 
 #[derive(Args)]
 pub struct Arguments {
@@ -71,28 +70,11 @@ fn append_on_server(server: &Server, active: &str, lines: &str) -> Result<String
         "Asterisk's files are edited on the active: run this on {active}"
     );
     let path = folder.join(FILE);
-    // As Asterisk's user, who could have made that name a link.
-    let mut tee = Command::new("setpriv");
-    tee.args([
-        "--reuid=asterisk",
-        "--regid=asterisk",
-        "--init-groups",
-        "tee",
-        "--append",
-    ]);
-    let mut tee = tee
-        .arg(&path)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .context("cannot run setpriv: install util-linux")?;
+    let mut text = tempfile::tempfile().context("cannot make a temporary file: set TMPDIR")?;
     // The last line may lack its end.
-    let _ = write!(tee.stdin.take().context("its input is piped")?, "\n{lines}");
-    ensure!(
-        tee.wait()?.success(),
-        "cannot write {}: run this as root",
-        path.display()
-    );
+    write!(text, "\n{lines}").and_then(|()| text.rewind())?;
+    asterisk_user::run("tee", &["--append".as_ref(), path.as_ref()], text.into())
+        .with_context(|| format!("cannot write {}: run this as root", path.display()))?;
     Ok(path.display().to_string())
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A GUI keeps an extension in its database, in AstDB and in voicemail.conf, so only all of them together bring one back.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _};
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use super::apply::managed_server;
 use crate::cluster::Cluster;
 use crate::cluster::server::Server;
 use crate::relative_path::stays_inside;
-use crate::terminal;
+use crate::{asterisk_user, terminal};
 
 /// Where the present state is saved first.
 pub const SAVED_IN: &str = "/var/backups/pbx-ha";
@@ -203,19 +204,9 @@ impl<'a> Restore<'a> {
 
     /// Writes Asterisk's files, and puts them into effect.
     pub fn finish(&self, parts: Parts) -> Result<()> {
-        // As Asterisk's user, who could have put a link in the way.
-        let mut tar = Command::new("setpriv");
-        tar.args([
-            "--reuid=asterisk",
-            "--regid=asterisk",
-            "--init-groups",
-            "tar",
-            "--extract",
-            "--touch",
-            "--same-permissions",
-            "--directory",
-        ]);
-        run(tar.arg(self.managed_dir), parts.files.into())?;
+        let options = ["--extract", "--touch", "--same-permissions", "--directory"].map(OsStr::new);
+        let arguments = [&options[..], &[self.managed_dir.as_os_str()]].concat();
+        asterisk_user::run("tar", &arguments, parts.files.into())?;
         // Before the GUI's own Apply, which logs in to AMI with the restored password. It may end with warnings, which it has printed.
         let applied = run(self.pbxctl()?.args(["apply", "--no-trial"]), Stdio::null());
         self.service(GUI)

@@ -7,6 +7,8 @@ use pbx_tests::http::{self, LOCAL};
 use pbx_tests::systemd_server::{Server, TIMEOUT};
 
 use super::office::{Office, PLAIN};
+#[path = "root_inputs/mod.rs"]
+pub mod root_inputs;
 
 fn add(extension: u32) -> String {
     format!(

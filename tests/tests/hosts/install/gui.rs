@@ -1,7 +1,8 @@
 //! A PBX with a web GUI, by a stand-in for FreePBX (`tests/assets/gui`), and its MariaDB as a service that follows the role (docs/freepbx.md).
 
-use pbx_tests::systemd_server::START_PACKAGES;
+use pbx_tests::systemd_server::{START_PACKAGES, Server};
 
+use super::editing::root_inputs::terminal;
 use super::office::Office;
 
 pub const LEADS: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 0; crontab -u asterisk -l | grep fwconsole; pgrep '^PM2 v'";
@@ -28,6 +29,14 @@ pub fn wait_follows(office: &Office, at: usize) {
 
 pub fn wait_sql(office: &Office, at: usize, query: &str, row: &str) {
     office.wait(at, &format!("test \"$(mariadb -BNe \"{query}\")\" = {row}"));
+}
+
+/// A client with the GUI's account, which has rights on its two databases only.
+const GUI_CLIENT: &str = "mariadb --comments -ufreepbxuser -p$(sed -n \"s/.*AMPDBPASS.* = '\\(.*\\)';/\\1/p\" /etc/freepbx.conf) asterisk";
+
+pub fn sql_as_gui(server: &Server, statements: &str) {
+    let script = format!("{GUI_CLIENT} << 'END'\n{statements}\nEND");
+    server.run(&script).unwrap();
 }
 
 #[test]
@@ -76,6 +85,8 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
     wait_follows(&office, 1);
     office.wait(2, "pbxctl status");
 
+    terminal::assert_kept_from(first, "/usr/lib/pbx-ha/gui apply", &["fwconsole"]);
+
     second.run("dpkg --remove pbx-ha").unwrap();
     first
         .run("dpkg --remove pbx-ha; systemctl enable --now freepbx")
@@ -97,7 +108,7 @@ mod extended {
 
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
-    use pbx_tests::systemd_server::{Server, TIMEOUT};
+    use pbx_tests::systemd_server::TIMEOUT;
 
     use super::super::office::INIT;
     use super::*;
@@ -152,14 +163,6 @@ mod extended {
         wait_follows(&office, 0);
         office.wait_status("mariadb on a");
         first.run("grep 'User 101' /var/lib/pbx-ha-mariadb/set-aside-*; grep 102 /etc/asterisk/extensions_additional.conf").unwrap();
-    }
-
-    /// A client with the GUI's account, which has rights on its two databases only.
-    const GUI_CLIENT: &str = "mariadb --comments -ufreepbxuser -p$(sed -n \"s/.*AMPDBPASS.* = '\\(.*\\)';/\\1/p\" /etc/freepbx.conf) asterisk";
-
-    fn sql_as_gui(server: &Server, statements: &str) {
-        let script = format!("{GUI_CLIENT} << 'END'\n{statements}\nEND");
-        server.run(&script).unwrap();
     }
 
     #[test]
@@ -287,9 +290,8 @@ mod extended {
         second.receive(&first.home("b.tar.gz").unwrap()).unwrap();
         let said = office.refusal(1, "pbxctl restore --yes --with-database b.tar.gz");
         assert!(said.contains("run this there"), "{said}");
-        first
-            .run("pbxctl restore --yes --with-database b.tar.gz")
-            .unwrap();
+        let restore = "pbxctl restore --yes --with-database b.tar.gz";
+        terminal::assert_kept_from(first, restore, &["fwconsole", "tar"]);
         let has_all = "asterisk -rx 'voicemail show users' | grep 'User 101'; asterisk -rx 'database get AMPUSER 101' | grep 'User 101'
             asterisk -rx 'database get CF 100' | grep 'not found'
             asterisk -rx 'dialplan show 101@from-internal' | grep Echo; ! grep -r 'exten => 102' /etc/asterisk";
@@ -348,7 +350,7 @@ mod extended {
         office.wait_status(
             "ServiceWarning: gui on b: this server would serve without the unit fail2ban",
         );
-        first.run("pbxctl acknowledge ServiceWarning").unwrap();
+        terminal::assert_kept_from(first, "pbxctl acknowledge ServiceWarning", &["tee"]);
         office.wait(
             2,
             "pbxctl status > s; grep 'Acknowledged.*ServiceWarning' s",

@@ -1,4 +1,6 @@
-//! Runs a user's command with limits on time and output, and kills its process group afterwards.
+//! Runs a user's command with limits on time and output, and kills its process group afterwards. [`other_user`] starts a program without root's rights.
+
+pub mod other_user;
 
 use std::fs::File;
 use std::pin::pin;
