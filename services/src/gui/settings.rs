@@ -60,6 +60,12 @@ fn earlier_values_file() -> String {
     format!("{STATE}/earlier-settings")
 }
 
+/// By the user whose shell is going to run it. dash before June 2020 runs the text of `-c` in spite of `-n`.
+fn check_syntax(script: &str) -> Result<()> {
+    let input = system::input(script.as_bytes())?;
+    system::output_of(user::command("sh").arg("-n").stdin(input)).map(drop)
+}
+
 impl Settings {
     pub fn open(gui: Gui) -> Result<Self> {
         let (
@@ -145,8 +151,7 @@ impl Settings {
         let present = present.with_context(|| {
             format!("{name} has no setting {POST_RELOAD}. Complete or upgrade its installation")
         })?;
-        let wanted = edits::with_hook(&present)
-            .filter(|it| system::text_of(&["sh", "-n", "-c", it]).is_ok());
+        let wanted = edits::with_hook(&present).filter(|it| check_syntax(it).is_ok());
         let wanted = wanted.with_context(|| {
             format!("no command can be added to {name}'s setting {POST_RELOAD} as it is. Put its commands into a script, and name only that")
         })?;

@@ -2,7 +2,7 @@
 
 use pbx_tests::systemd_server::{START_PACKAGES, Server};
 
-use super::editing::root_inputs::terminal;
+use super::editing::root_inputs::{gui_settings, terminal};
 use super::office::Office;
 
 pub const LEADS: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 0; crontab -u asterisk -l | grep fwconsole; pgrep '^PM2 v'";
@@ -86,6 +86,7 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
     office.wait(2, "pbxctl status");
 
     terminal::assert_kept_from(first, "/usr/lib/pbx-ha/gui apply", &["fwconsole"]);
+    gui_settings::assert_no_shell_runs_one(first);
 
     second.run("dpkg --remove pbx-ha").unwrap();
     first

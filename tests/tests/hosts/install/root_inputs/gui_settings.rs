@@ -1,0 +1,33 @@
+//! The GUI's table of settings, which its account may change at will.
+
+use pbx_tests::systemd_server::Server;
+
+use crate::install::gui::sql_as_gui;
+
+/// What `gui detect` prints while a setting has this value.
+fn detect_with(server: &Server, keyword: &str, value: &str) -> String {
+    let row = format!("where keyword = '{keyword}'");
+    let earlier = server.sql(&format!(
+        "select value from asterisk.freepbx_settings {row}"
+    ));
+    let set = |value: &str| {
+        sql_as_gui(
+            server,
+            &format!("update freepbx_settings set value = '{value}' {row}"),
+        );
+    };
+    set(value);
+    let said = server.run("/usr/lib/pbx-ha/gui detect 2>&1 || true");
+    set(earlier.unwrap().trim_end());
+    said.unwrap()
+}
+
+pub fn assert_no_shell_runs_one(server: &Server) {
+    // Like dash before June 2020, it runs the text of `-c` in spite of `-n`.
+    let old_dash = r#"printf '#!/bin/dash\n[ "$1 $2" != "-n -c" ] || shift\nexec dash "$@"\n' | install /dev/stdin /usr/sbin/sh"#;
+    server.run(old_dash).unwrap();
+    let said = ["touch /tmp/ran", "echo ("].map(|it| detect_with(server, "POST_RELOAD", it));
+    server.run("rm /usr/sbin/sh; ! ls -l /tmp/ran").unwrap();
+    assert!(said[0].contains("becomes 'touch /tmp/ran; "), "{said:?}");
+    assert!(said[1].contains("no command can be added"), "{said:?}");
+}
