@@ -14,12 +14,17 @@ fn pattern(text: &str) -> Regex {
 }
 
 /// The last value that freepbx.conf gives to `$amp_conf[name]`.
-pub fn conf_value<'a>(conf: &'a str, name: &str) -> Option<&'a str> {
+pub fn conf_value(conf: &str, name: &str) -> Option<String> {
     let assignment = pattern(&format!(
-        r#"(?m)^\s*\$amp_conf\[['"]{name}['"]\]\s*=\s*['"]([^'"]*)['"]"#
+        r#"(?m)^(?:\u{{feff}}?<\?php)?\s*\$amp_conf\s*\[\s*['"]{name}['"]\s*\]\s*=\s*(?:'((?:[^'\\]|\\.)*)'|"((?:[^"\\]|\\.)*)")"#
     ));
-    let value = assignment.captures_iter(conf).last()?.get(1)?.as_str();
-    Some(value).filter(|it| !it.is_empty())
+    let last = assignment.captures_iter(conf).last()?;
+    let (text, escape) = match last.get(1) {
+        Some(text) => (text, r"\\([\\'])"),
+        None => (last.get(2)?, r#"\\([\\"$])"#),
+    };
+    let value = pattern(escape).replace_all(text.as_str(), "$1");
+    Some(value.into_owned()).filter(|it| !it.is_empty())
 }
 
 /// The GUI gives `POST_RELOAD` to a shell. The earlier command stays a part of the value, so that any server can restore it.
@@ -137,8 +142,19 @@ mod tests {
         let conf = "<?php\r\n$amp_conf['AMPDBNAME'] = 'old';\r\n  $amp_conf[\"AMPDBNAME\"]=\"pbx\"; // 'x'\r\n// $amp_conf['AMPDBNAME'] = 'no';\r\n$amp_conf['AMPDBHOST'] = '';";
         assert_eq!(
             ["AMPDBNAME", "AMPDBHOST"].map(|it| conf_value(conf, it)),
-            [Some("pbx"), None]
+            [Some("pbx".into()), None]
         );
+    }
+
+    #[test]
+    fn a_password_is_read_as_php_does() {
+        for (written, meant) in [
+            (r#"'a"b\'c\\d\e$'"#, r#"a"b'c\d\e$"#),
+            (r#""a'b\"c\\d\$""#, r#"a'b"c\d$"#),
+        ] {
+            let conf = format!("\u{feff}<?php $amp_conf[ 'AMPDBPASS' ]\t= {written}; // 'x'\r\n");
+            assert_eq!(conf_value(&conf, "AMPDBPASS").unwrap(), meant);
+        }
     }
 
     #[test]

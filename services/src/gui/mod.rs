@@ -9,11 +9,12 @@
 //! | `apply` | after a restore: sets the [`settings`] that a cluster needs, and has FreePBX write Asterisk's files |
 //! | `leave` | gives the server back to the GUI |
 //!
-//! The GUI runs as `asterisk`, so its files and its settings are not trusted: root runs none of them, and reaches them only through [`user`].
+//! The GUI runs as `asterisk`, so its files and its settings are not trusted: root runs none of them, and reaches them only through [`user`] and [`database`].
 
 mod bundle;
 mod crontab;
 mod daemons;
+mod database;
 mod edits;
 pub mod fwconsole;
 mod init;
@@ -27,7 +28,7 @@ mod user;
 use std::fs;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use self::crontab::Crontab;
 use self::settings::{DIALPLAN, FREEPBX, Gui, Settings};
@@ -161,9 +162,11 @@ fn apply() -> Result<()> {
     let ended = user::command(fwconsole).arg("reload").output()?;
     let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    ended.status.success().then_some(()).ok_or_else(|| {
-        anyhow!("fwconsole reload has failed: {said:.600}. Press Apply Config in the GUI")
-    })
+    ensure!(
+        ended.status.success(),
+        "fwconsole reload has failed: {said:.600}. Press Apply Config in the GUI"
+    );
+    Ok(())
 }
 
 fn leave() -> Result<()> {

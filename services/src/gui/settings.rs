@@ -1,13 +1,12 @@
 //! The GUI's settings in its database, and those that a cluster needs.
 
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result};
 
+use super::database::Database;
 use super::edits::{self, HOOK};
 use super::{STATE, user};
-use crate::mariadb::connection::{Connection, literal, quoted};
 use crate::system::{self, PRIVATE, warn};
 
 /// FreePBX writes it at each Apply.
@@ -21,13 +20,12 @@ const NEEDED: [(&str, &str); 4] = [
     ("CDR_BATCH_SIZE", "1"),
     ("CDR_BATCH_TIME", "1"),
 ];
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Gui {
     pub name: &'static str,
-    conf: &'static str,
-    table: &'static str,
+    pub conf: &'static str,
+    pub table: &'static str,
 }
 
 pub const FREEPBX: Gui = Gui {
@@ -51,8 +49,7 @@ impl Gui {
 
 pub struct Settings {
     pub gui: Gui,
-    database: String,
-    connection: Connection,
+    database: Database,
 }
 
 /// Lines `NAME=VALUE` with what [`NEEDED`] has replaced on this server.
@@ -68,80 +65,12 @@ fn check_syntax(script: &str) -> Result<()> {
 
 impl Settings {
     pub fn open(gui: Gui) -> Result<Self> {
-        let (
-            conf,
-            Gui {
-                name, conf: path, ..
-            },
-        ) = (user::read_text(gui.conf)?, gui);
-        let host = edits::conf_value(&conf, "AMPDBHOST").unwrap_or("localhost");
-        ensure!(
-            ["localhost", "127.0.0.1", "::1"].contains(&host),
-            "{name}'s database is on {host} (AMPDBHOST in {path}), and only a MariaDB on this server can be replicated. Move it here, and name localhost"
-        );
-        let database = edits::conf_value(&conf, "AMPDBNAME")
-            .unwrap_or("asterisk")
-            .to_owned();
-        let opened = Connection::with_timeout(Some(TIMEOUT)).and_then(|mut connection| {
-            // The standbys need these changes too.
-            connection.run("SET sql_log_bin = 1")?;
-            let mut settings = Self {
-                gui,
-                database,
-                connection,
-            };
-            settings.get(POST_RELOAD).map(|_| settings)
-        });
-        opened.map_err(|error| anyhow!("{name}'s settings cannot be read: {error:#}. See that 'mariadb' works for root without a password"))
-    }
-
-    /// A view in the table's place would run the GUI's functions as MariaDB's root. The lock keeps it a table until the end.
-    fn locked<T>(
-        &mut self,
-        lock: &str,
-        work: impl FnOnce(&mut Connection, &str) -> Result<T>,
-    ) -> Result<T> {
-        let table = format!("{}.{}", quoted(&self.database), self.gui.table);
-        self.connection
-            .run(&format!("LOCK TABLES {table} {lock}"))?;
-        let is_view: bool = self.connection.row(&format!(
-            "SELECT EXISTS (SELECT 1 FROM information_schema.views WHERE table_schema = {} AND table_name = '{}')",
-            literal(&self.database),
-            self.gui.table
-        ))?;
-        ensure!(
-            !is_view,
-            "{} is a view, and must be a table",
-            self.gui.table
-        );
-        let result = work(&mut self.connection, &table)?;
-        self.connection.run("UNLOCK TABLES").map(|()| result)
+        Database::open(gui).map(|database| Self { gui, database })
     }
 
     /// `None` if the GUI has no such setting.
     pub fn get(&mut self, keyword: &str) -> Result<Option<String>> {
-        self.locked("READ", |connection, table| {
-            Ok(connection
-                .rows(&format!(
-                    "SELECT IFNULL(value, '') FROM {table} WHERE keyword = '{keyword}'"
-                ))?
-                .pop())
-        })
-    }
-
-    fn set(&mut self, keyword: &str, value: &str) -> Result<()> {
-        // Root can write to a standby's database, which would then be copied afresh. Outside of a cluster, it is read-only after an earlier `init`.
-        ensure!(
-            self.connection.status()?.is_writable || !system::exists(system::SIDECAR_FILE),
-            "MariaDB is read-only, so {}'s settings cannot be changed. Repeat this when it takes writes",
-            self.gui.name
-        );
-        self.locked("WRITE", |connection, table| {
-            connection.run(&format!(
-                "UPDATE {table} SET value = {} WHERE keyword = '{keyword}'",
-                literal(value)
-            ))
-        })
+        self.database.get(keyword)
     }
 
     /// `POST_RELOAD` with the hook, if it lacks that.
@@ -215,7 +144,7 @@ impl Settings {
         }
         for (keyword, needed) in NEEDED {
             if differing.iter().any(|(it, _)| *it == keyword) {
-                self.set(keyword, needed)?;
+                self.database.set(keyword, needed)?;
             }
         }
         if let (file, Some(text)) = self.records_file()? {
@@ -223,12 +152,12 @@ impl Settings {
         }
         self.switch_fastagi_off()?;
         self.wanted_hook()?
-            .map_or(Ok(()), |it| self.set(POST_RELOAD, &it))
+            .map_or(Ok(()), |it| self.database.set(POST_RELOAD, &it))
     }
 
     pub fn switch_fastagi_off(&mut self) -> Result<()> {
         if self.get(FASTAGI)?.is_some_and(|it| it != "0") {
-            self.set(FASTAGI, "0")?;
+            self.database.set(FASTAGI, "0")?;
         }
         let dialplan = user::read(DIALPLAN)?
             .as_deref()
@@ -240,7 +169,8 @@ impl Settings {
     pub fn undo(&mut self) -> Result<()> {
         let present = self.get(POST_RELOAD)?.unwrap_or_default();
         if present.ends_with(HOOK) {
-            self.set(POST_RELOAD, edits::without_hook(&present))?;
+            self.database
+                .set(POST_RELOAD, edits::without_hook(&present))?;
         } else if present.contains(HOOK) {
             warn(&format!(
                 "{}'s setting {POST_RELOAD} was edited. Take '{HOOK}' out of it in the advanced settings",
@@ -253,7 +183,7 @@ impl Settings {
             if let Some((keyword, needed)) = needed
                 && self.get(keyword)?.as_deref() == Some(needed)
             {
-                self.set(keyword, value)?;
+                self.database.set(keyword, value)?;
             }
         }
         system::remove(earlier_values_file())

@@ -87,6 +87,7 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
 
     terminal::assert_kept_from(first, "/usr/lib/pbx-ha/gui apply", &["fwconsole"]);
     gui_settings::assert_no_shell_runs_one(first);
+    gui_settings::assert_no_session_of_root_reads_one(first);
 
     second.run("dpkg --remove pbx-ha").unwrap();
     first
@@ -261,14 +262,11 @@ mod extended {
             first,
             "rename table freepbx_settings to old; create sql security invoker view freepbx_settings as select * from old where f();",
         );
-        let said = first
-            .run("/usr/lib/pbx-ha/gui detect 2>&1 || true")
-            .unwrap();
+        first.run("/usr/lib/pbx-ha/gui detect").unwrap();
         assert_eq!(
             first.sql("select distinct * from asterisk.ran").unwrap(),
-            ""
+            "freepbxuser@localhost\n"
         );
-        assert!(said.contains("freepbx_settings is a view"), "{said}");
     }
 
     #[test]
@@ -452,6 +450,10 @@ mod extended {
                 .unwrap();
         }
         office.wait(0, IS_READ_ONLY);
+        // So `init` has a setting to change.
+        first
+            .sql("update asterisk.freepbx_settings set value = 9 where keyword = 'CDR_BATCH_SIZE'")
+            .unwrap();
         office.form_cluster();
         office.wait(0, LEADS);
         wait_follows(&office, 1);

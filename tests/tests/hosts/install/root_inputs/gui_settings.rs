@@ -31,3 +31,24 @@ pub fn assert_no_shell_runs_one(server: &Server) {
     assert!(said[0].contains("becomes 'touch /tmp/ran; "), "{said:?}");
     assert!(said[1].contains("no command can be added"), "{said:?}");
 }
+
+pub fn assert_no_session_of_root_reads_one(server: &Server) {
+    sql_as_gui(
+        server,
+        "alter table freepbx_settings change value kept varchar(255);
+        alter table freepbx_settings add value varchar(255) as (if(keyword = 'POST_RELOAD', current_user(), kept))",
+    );
+    let said = server.run(
+        "/usr/lib/pbx-ha/gui detect; cp -p /etc/freepbx.conf .; sed -i s/freepbxuser/root/ /etc/freepbx.conf
+        /usr/lib/pbx-ha/gui detect 2>&1 || true; cat freepbx.conf > /etc/freepbx.conf",
+    );
+    sql_as_gui(
+        server,
+        "alter table freepbx_settings drop value; alter table freepbx_settings change kept value varchar(255)",
+    );
+    let said = said.unwrap();
+    assert!(
+        said.contains("becomes 'freepbxuser@localhost; ") && said.contains("cannot log in"),
+        "{said}"
+    );
+}
