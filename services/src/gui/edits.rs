@@ -124,13 +124,15 @@ pub fn is_pool_of_asterisk(pool: &str) -> bool {
     pattern(r"(?m)^\s*user\s*=\s*asterisk\s*$").is_match(pool)
 }
 
-/// A setting must not make root give away just any folder. `is_asterisks`: it is that user's, or does not exist.
+/// A setting must not make root give away just any folder, such as another site's. `is_asterisks`: it is that user's, or does not exist.
 pub fn may_replicate(folder: &str, is_asterisks: bool) -> bool {
     let is_below = |parent| Path::new(folder).starts_with(parent) && folder != parent;
+    let is_usual = ["/var/www/html", "/usr/share/asterisk/agi-bin"].contains(&folder)
+        || is_below("/var/lib/asterisk");
+    let is_possible =
+        folder == "/var/www" || ["/var/www", "/srv", "/opt"].into_iter().any(is_below);
     pattern(r"^(/[A-Za-z0-9_][A-Za-z0-9_.+-]*)+$").is_match(folder)
-        && (["/var/www", "/usr/share/asterisk/agi-bin"].contains(&folder)
-            || ["/var/www", "/var/lib/asterisk"].into_iter().any(is_below)
-            || is_asterisks && ["/srv", "/opt"].into_iter().any(is_below))
+        && (is_usual || is_possible && is_asterisks)
 }
 
 #[cfg(test)]
@@ -215,7 +217,6 @@ mod tests {
     #[test]
     fn root_gives_away_only_folders_of_a_gui() {
         for folder in [
-            "/var/www",
             "/var/www/html",
             "/var/lib/asterisk/bin",
             "/usr/share/asterisk/agi-bin",
@@ -233,6 +234,11 @@ mod tests {
         ] {
             assert!(!may_replicate(folder, true), "{folder}");
         }
-        assert!(may_replicate("/opt/pbx", true) && !may_replicate("/opt/pbx", false));
+        for folder in ["/opt/pbx", "/var/www", "/var/www/shop"] {
+            assert!(
+                may_replicate(folder, true) && !may_replicate(folder, false),
+                "{folder}"
+            );
+        }
     }
 }

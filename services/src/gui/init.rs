@@ -62,7 +62,7 @@ fn folders(settings: &mut Settings) -> Result<Vec<String>> {
         let path = path.to_string_lossy().into_owned();
         ensure!(
             may_replicate(&path)?,
-            "{name}'s setting {keyword} leads to {path}. Move that folder below /var/www or /var/lib/asterisk, or below /srv or /opt with the owner asterisk"
+            "{name}'s setting {keyword} leads to {path}. If that folder is the GUI's, give it to the user asterisk, and keep it below /var/www, /var/lib/asterisk, /srv or /opt"
         );
         found.push(path);
     }

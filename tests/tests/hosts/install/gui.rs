@@ -88,6 +88,7 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
     terminal::assert_kept_from(first, "/usr/lib/pbx-ha/gui apply", &["fwconsole"]);
     gui_settings::assert_no_shell_runs_one(first);
     gui_settings::assert_no_session_of_root_reads_one(first);
+    gui_settings::assert_none_gives_away_another_site(first);
 
     second.run("dpkg --remove pbx-ha").unwrap();
     first

@@ -52,3 +52,9 @@ pub fn assert_no_session_of_root_reads_one(server: &Server) {
         "{said}"
     );
 }
+
+pub fn assert_none_gives_away_another_site(server: &Server) {
+    server.run("install -d -o www-data /var/www/shop").unwrap();
+    let said = detect_with(server, "AMPBIN", "/var/www/shop");
+    assert!(said.contains("AMPBIN leads to /var/www/shop"), "{said}");
+}
