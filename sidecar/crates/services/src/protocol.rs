@@ -9,7 +9,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
 use super::contract::Check;
 
-/// Only root and the group of the sidecar's file may connect.
+/// Only those who can read the heartbeat key may connect.
 pub const SOCKET: &str = "/run/pbx-ha-services/socket";
 /// The sidecar repeats its order this often.
 pub const ORDER_INTERVAL: Duration = Duration::from_millis(250);

@@ -42,7 +42,7 @@ pub struct Settings {
     pub addresses: BTreeMap<String, IpAddr>,
     /// The group of the file, which is the sidecar's.
     pub group: u32,
-    /// The user and group of the heartbeat key, which may have dumps.
+    /// The user and group of the heartbeat key, which may give orders and have dumps.
     pub key_owner: Option<(u32, u32)>,
     /// The section `services`.
     pub services: Vec<RoleService>,
@@ -62,7 +62,9 @@ pub async fn stop(settings: &Settings) -> bool {
 
 /// Runs until the process ends.
 pub async fn run(settings: &Settings) -> io::Result<()> {
-    let listener = listen(SOCKET, (0, settings.group))?;
+    // Asterisk has the file's group too. A key that is root's alone reaches the sidecar in another way, and tells nothing of its user.
+    let sidecar = settings.key_owner.filter(|owner| *owner != (0, 0));
+    let listener = listen(SOCKET, sidecar.unwrap_or((0, settings.group)))?;
     let dump_listener = listen(dumps::SOCKET, settings.key_owner.unwrap_or_default())?;
     let names = settings
         .services

@@ -2,7 +2,7 @@
 
 use pbx_tests::systemd_server::{START_PACKAGES, Server};
 
-use super::editing::root_inputs::{gui_settings, terminal};
+use super::editing::root_inputs::{gui_settings, services, terminal};
 use super::office::Office;
 
 pub const LEADS: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 0; crontab -u asterisk -l | grep fwconsole; pgrep '^PM2 v'";
@@ -89,6 +89,7 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
     gui_settings::assert_no_shell_runs_one(first);
     gui_settings::assert_no_session_of_root_reads_one(first);
     gui_settings::assert_none_gives_away_another_site(first);
+    services::assert_asterisk_can_give_no_order(first);
 
     second.run("dpkg --remove pbx-ha").unwrap();
     first

@@ -2,4 +2,5 @@
 //! other tests, and leave those as they were.
 
 pub mod gui_settings;
+pub mod services;
 pub mod terminal;
