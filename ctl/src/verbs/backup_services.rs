@@ -15,6 +15,7 @@ use pbx_crds::role_services::{BACKUP_FOLDER, RoleService};
 use tar::{Archive, Builder, Header};
 
 use crate::cluster::Cluster;
+use crate::cluster::server::Server;
 use crate::terminal;
 
 /// The services' data on this server.
@@ -26,11 +27,35 @@ pub struct Dumps {
     pub failures: Vec<(String, String)>,
 }
 
+/// A service's command, without its verb. Like the runner, root refuses one that another user can change or choose.
+pub fn command_of(server: &Server, service: &RoleService) -> Result<Command> {
+    let (program, arguments) = service.command.split_first().context("it has no command")?;
+    for path in [&server.path, Path::new(program)] {
+        check_owner(path)?;
+    }
+    let mut command = Command::new(program);
+    command.args(arguments);
+    Ok(command)
+}
+
+#[cfg(target_os = "linux")]
+fn check_owner(path: &Path) -> Result<()> {
+    if rustix::process::geteuid().is_root() {
+        pbx_support::fs::root_only::check_owner(path).map_err(anyhow::Error::msg)?;
+    }
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn check_owner(_: &Path) -> Result<()> {
+    anyhow::bail!("run this on one of the servers")
+}
+
 /// `None` for a service without data.
-fn dump(service: &RoleService) -> Result<Option<File>> {
+fn dump(server: &Server, service: &RoleService) -> Result<Option<File>> {
     let run = |verb: &str, output: Stdio| {
-        let mut command = Command::new(&service.command[0]);
-        command.args(&service.command[1..]).arg(verb).stdout(output);
+        let mut command = command_of(server, service)?;
+        command.arg(verb).stdout(output);
         let ended = command.output().context("cannot run its command")?;
         let errors = String::from_utf8_lossy(&ended.stderr);
         ensure!(
@@ -69,7 +94,7 @@ impl Dumps {
         let services = server.config.services.iter();
         for service in services.filter(|it| !it.command.is_empty()) {
             let name = service.name.clone();
-            match dump(service) {
+            match dump(server, service) {
                 Ok(file) => dumps.files.extend(file.map(|file| (name, file))),
                 Err(error) => dumps.failures.push((name, format!("{error:#}"))),
             }

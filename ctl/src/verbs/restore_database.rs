@@ -14,6 +14,7 @@ use pbx_crds::role_services::BACKUP_FOLDER;
 use tar::{Archive, Builder, Header};
 
 use super::apply::managed_server;
+use super::backup_services::command_of;
 use crate::cluster::Cluster;
 use crate::cluster::server::Server;
 use crate::relative_path::stays_inside;
@@ -90,23 +91,17 @@ impl<'a> Restore<'a> {
             managed_dir: managed_dir.context("it has a managedDir")?,
         };
         ensure!(
-            restore.service(MARIADB).is_some(),
+            restore.service(MARIADB)?.is_some(),
             "this cluster has no service {MARIADB}: leave out --with-database"
         );
+        restore.service(GUI)?;
         Ok(restore)
     }
 
-    fn service(&self, name: &str) -> Option<Command> {
-        let service = self
-            .server
-            .config
-            .services
-            .iter()
-            .find(|it| it.name == name)?;
-        let (program, arguments) = service.command.split_first()?;
-        let mut command = Command::new(program);
-        command.args(arguments);
-        Some(command)
+    fn service(&self, name: &str) -> Result<Option<Command>> {
+        let mut services = self.server.config.services.iter();
+        let service = services.find(|it| it.name == name && !it.command.is_empty());
+        service.map(|it| command_of(self.server, it)).transpose()
     }
 
     fn pbxctl(&self) -> Result<Command> {
@@ -198,7 +193,7 @@ impl<'a> Restore<'a> {
         }
         run(&mut backup, Stdio::null())
             .context("the present state cannot be saved whole, so nothing was restored")?;
-        let mut database = self.service(MARIADB).context("it was checked")?;
+        let mut database = self.service(MARIADB)?.context("it was checked")?;
         run(database.arg("restore"), parts.dump.try_clone()?.into())
     }
 
@@ -209,7 +204,7 @@ impl<'a> Restore<'a> {
         asterisk_user::run("tar", &arguments, parts.files.into())?;
         // Before the GUI's own Apply, which logs in to AMI with the restored password. It may end with warnings, which it has printed.
         let applied = run(self.pbxctl()?.args(["apply", "--no-trial"]), Stdio::null());
-        self.service(GUI)
+        self.service(GUI)?
             .map_or(applied, |mut gui| run(gui.arg("apply"), Stdio::null()))
     }
 }

@@ -1,12 +1,12 @@
 //! Runs a service's commands. Each line of their standard error goes to the journal.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use pbx_crds::role_services::RoleService;
 use pbx_support::command::{CommandOutcome, run_bounded, run_into_file, run_watched};
 use pbx_support::fs;
+use pbx_support::fs::root_only::check_owner;
 
 use super::contract::{Check, Goal, Message};
 use super::{dumps, unit};
@@ -15,26 +15,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// These two count from the command's start, or from its last line of progress.
 const LEAD_TIMEOUT: Duration = Duration::from_mins(10);
 const FOLLOW_TIMEOUT: Duration = Duration::from_hours(6);
-
-/// Fails if a user other than root can change or replace `path`. Returns its group.
-pub fn check_owner(path: &Path) -> Result<u32, String> {
-    let shown = path.display();
-    let real = path
-        .canonicalize()
-        .map_err(|error| format!("{shown}: {error}"))?;
-    for part in real.ancestors().chain(path.ancestors().skip(1)) {
-        let found = fs::metadata(part).map_err(|error| format!("{shown}: {error}"))?;
-        if found.uid() != 0 || found.mode() & 0o022 != 0 {
-            let part = part.display();
-            return Err(format!(
-                "root does not use {shown}, since another user can change {part}: chown root {part}; chmod go-w {part}"
-            ));
-        }
-    }
-    fs::metadata(path)
-        .map(|found| found.gid())
-        .map_err(|error| format!("{shown}: {error}"))
-}
 
 /// With its standard error, which is the same every two seconds: the caller logs a change.
 pub(super) async fn check(service: &RoleService) -> (Result<Check, String>, String) {

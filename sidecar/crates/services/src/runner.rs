@@ -16,6 +16,7 @@ use pbx_core::BootTime;
 use pbx_crds::role_services::RoleService;
 use pbx_support::clock::now;
 use pbx_support::fs;
+pub use pbx_support::fs::root_only::check_owner;
 use pbx_support::watch::Latest as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
@@ -23,7 +24,6 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
 
-pub use super::commands::check_owner;
 use super::commands::reach;
 use super::contract::Goal;
 use super::dumps;

@@ -90,6 +90,7 @@ fn gui_works_through_a_loss_of_power_and_without_the_package() {
     gui_settings::assert_no_session_of_root_reads_one(first);
     gui_settings::assert_none_gives_away_another_site(first);
     services::assert_asterisk_can_give_no_order(first);
+    services::assert_no_program_runs_that_asterisk_can_replace(first);
 
     second.run("dpkg --remove pbx-ha").unwrap();
     first

@@ -8,6 +8,7 @@
 
 mod confinement;
 mod pinned;
+pub mod root_only;
 #[cfg(test)]
 mod tests;
 
