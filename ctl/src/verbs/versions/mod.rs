@@ -2,11 +2,15 @@
 //! on its disk ([`on_disk`]); other nodes are asked ([`of_nodes`]). [`rollback`] writes one back on Kubernetes.
 
 mod of_nodes;
+#[cfg(target_os = "linux")]
 mod on_disk;
+#[cfg(target_os = "linux")]
+mod open_folder;
 pub mod rollback;
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -58,13 +62,14 @@ struct Version {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 enum Name {
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
     Number(u64),
     Hash(String),
 }
 
 enum Content {
-    /// A folder, and the paths of the files in it.
-    Folder(PathBuf, Vec<String>),
+    #[cfg(target_os = "linux")]
+    Stored(on_disk::Stored),
     Fetched(Files),
 }
 
@@ -85,7 +90,8 @@ impl Name {
 impl Version {
     fn files(&self) -> Result<Files> {
         match &self.content {
-            Content::Folder(folder, names) => on_disk::read(folder, names),
+            #[cfg(target_os = "linux")]
+            Content::Stored(stored) => stored.read(),
             Content::Fetched(files) => Ok(files.clone()),
         }
     }
@@ -99,7 +105,7 @@ impl Version {
         vec![
             self.name.text(),
             terminal::local_time(self.saved_at),
-            self.node.clone(),
+            terminal::plain(&self.node),
             terminal::plain(&names.join("; ")),
         ]
     }
@@ -107,10 +113,7 @@ impl Version {
     /// Writes the files into a new folder that only this user can read.
     fn write_to(&self, folder: &Path) -> Result<()> {
         let files = self.files()?;
-        let builder = &mut fs::DirBuilder::new();
-        #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
-        builder.create(folder).with_context(|| {
+        let create_file = create_folder(folder).with_context(|| {
             format!(
                 "cannot create {}: name a new folder in one that exists",
                 folder.display()
@@ -121,13 +124,32 @@ impl Version {
                 stays_inside(name.as_ref()),
                 "the version names {name:?}, which is outside its folder"
             );
-            let path = folder.join(name);
-            fs::create_dir_all(path.parent().unwrap_or(folder))
-                .and_then(|()| fs::write(&path, bytes))
-                .with_context(|| format!("cannot write {}", path.display()))?;
+            create_file(name.as_ref())
+                .and_then(|mut file| file.write_all(&bytes))
+                .with_context(|| format!("cannot write {name} in {}", folder.display()))?;
         }
         Ok(())
     }
+}
+
+/// Returns what makes a file in it. Root may have named a place in a folder of Asterisk's user, such as /etc/asterisk.
+#[cfg(target_os = "linux")]
+fn create_folder(path: &Path) -> io::Result<impl Fn(&Path) -> io::Result<File>> {
+    let folder = open_folder::OpenFolder::create(path)?;
+    Ok(move |name: &Path| folder.create_file(name))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn create_folder(path: &Path) -> io::Result<impl Fn(&Path) -> io::Result<File>> {
+    let builder = &mut std::fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
+    builder.create(path)?;
+    Ok(move |name: &Path| {
+        let file = path.join(name);
+        std::fs::create_dir_all(file.parent().unwrap_or(path))?;
+        File::create_new(file)
+    })
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
@@ -194,6 +216,7 @@ fn refusals(cluster: &Cluster) -> Vec<String> {
 /// The oldest first.
 fn list(cluster: &Cluster) -> Result<Vec<Version>> {
     match cluster {
+        #[cfg(target_os = "linux")]
         Cluster::Servers(server) if server.config.asterisk.managed_dir.is_some() => {
             on_disk::list(&server.config.asterisk.versions_folder())
         }

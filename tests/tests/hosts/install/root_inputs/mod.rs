@@ -4,3 +4,4 @@
 pub mod gui_settings;
 pub mod services;
 pub mod terminal;
+mod versions;
