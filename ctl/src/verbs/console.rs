@@ -1,7 +1,6 @@
 //! `console [-- COMMAND]`: Asterisk's console on the active.
 
 use std::io::IsTerminal as _;
-use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -10,8 +9,19 @@ use crate::cluster::Cluster;
 use crate::options::Options;
 use crate::{Outcome, terminal};
 
-/// Where the sidecar of a pod builds the configuration.
-const POD_CONFIG_DIR: &str = "/run/pbx-ha/config";
+/// In a pod the console has Asterisk's own rights, and so may read its files.
+const IN_POD: [&str; 3] = ["asterisk", "-C", "/run/pbx-ha/config/current/asterisk.conf"];
+/// On a server it has root's, so it gets an empty asterisk.conf. Asterisk's user can write the real one, by which even a remote console makes folders,
+/// and runs the `#exec` of logger.conf (`ast_init_logger_for_socket_console` in Asterisk's main/logger.c). `astctl` may have renamed the socket.
+const ON_SERVER: [&str; 4] = [
+    "sh",
+    "-ec",
+    r#"empty=$(mktemp); exec 3< "$empty"; rm "$empty"
+    socket=/run/asterisk/asterisk.ctl
+    for other in /run/asterisk/*; do [ -S "$socket" ] || [ ! -S "$other" ] || socket=$other; done
+    exec asterisk -C /proc/self/fd/3 "$@" -s "$socket""#,
+    "console",
+];
 
 /// The exit code of ssh's own errors.
 const SSH_FAILED: i32 = 255;
@@ -32,8 +42,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         Some(node) => node.clone(),
         None => cluster.active()?.report.node,
     };
-    let folder = match &cluster {
-        Cluster::Kubernetes(_) => Path::new(POD_CONFIG_DIR),
+    let program: &[&str] = match &cluster {
+        Cluster::Kubernetes(_) => &IN_POD,
         Cluster::Servers(server) => {
             let status = cluster.sidecar(&node).and_then(|sidecar| sidecar.status());
             ensure!(
@@ -43,14 +53,10 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             if node != server.node {
                 terminal::note(&format!("The console of {node}, by ssh:"));
             }
-            &server.config.asterisk.config_dir
+            &ON_SERVER
         }
     };
-    // Not by `join`, which on Windows writes a backslash.
-    let (file, command) = (
-        format!("{}/current/asterisk.conf", folder.display()),
-        arguments.command.join(" "),
-    );
+    let command = arguments.command.join(" ");
     let is_interactive = command.is_empty();
     ensure!(
         !is_interactive || std::io::stdin().is_terminal(),
@@ -61,11 +67,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     } else {
         &["-rx", &command]
     };
-    let mut asterisk = cluster.command_on(
-        &node,
-        &[&["asterisk", "-C", &file], mode].concat(),
-        is_interactive,
-    )?;
+    let mut asterisk = cluster.command_on(&node, &[program, mode].concat(), is_interactive)?;
     let status = asterisk
         .status()
         .with_context(|| format!("cannot start {}", asterisk.get_program().display()))?;

@@ -7,6 +7,7 @@ use pbx_tests::http::{self, LOCAL};
 use pbx_tests::systemd_server::{Server, TIMEOUT};
 
 use super::office::{Office, PLAIN};
+use root_inputs::console;
 #[path = "root_inputs/mod.rs"]
 pub mod root_inputs;
 
@@ -121,6 +122,7 @@ fn edit_on_the_active_reaches_all_and_one_on_a_standby_is_set_aside() {
         .unwrap();
     office.wait(2, "pbxctl status");
     office.call("101").unwrap().hang_up().unwrap();
+    console::assert_it_obeys_no_file_of_asterisk(active);
 }
 
 mod extended {
