@@ -81,6 +81,12 @@ impl Server {
 
     /// This server's sidecar, or that of `node` by way of it, with a token for reading if the user has one. Asterisk's user may have taken the port.
     pub fn local_route(&self, node: &str) -> Result<Sidecar> {
+        // The name may be from the answer of whoever has that port, and becomes a part of the path that gets the token.
+        ensure!(
+            node == self.node || self.config.nodes.iter().any(|it| it.name == node),
+            "{} has no node {node}. If you have not named it, see who listens at the sidecar's port, by ss -ltnp",
+            self.path.display()
+        );
         let mut address = self.config.http;
         match address.ip() {
             ip if ip.is_loopback() => {}

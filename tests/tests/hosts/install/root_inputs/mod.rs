@@ -3,6 +3,7 @@
 
 pub mod console;
 pub mod gui_settings;
+mod port;
 pub mod services;
 pub mod terminal;
 mod versions;
