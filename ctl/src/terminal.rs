@@ -11,8 +11,14 @@ use jiff::tz::TimeZone;
 
 use crate::options::Options;
 
-/// Prints a line of the result. Foreign text in it has gone through [`plain`].
+const ESCAPE: char = '\u{1b}';
+
+/// Prints a line of the result. Foreign text in it has gone through [`plain`]; where that was forgotten, a terminal gets no more than colours.
 pub fn print(line: &str) {
+    let escaped = std::io::stdout()
+        .is_terminal()
+        .then(|| plain_with_colours(line));
+    let line = escaped.as_deref().unwrap_or(line);
     // The reader has gone, as `head` does: end as a program does by SIGPIPE.
     match writeln!(std::io::stdout(), "{line}") {
         Ok(()) => {}
@@ -48,6 +54,24 @@ pub fn plain(text: &str) -> String {
         } else {
             escaped.push(character);
         }
+    }
+    escaped
+}
+
+fn plain_with_colours(text: &str) -> String {
+    let is_colour = |part: &str| {
+        let parameters = part.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';');
+        parameters.starts_with('m')
+    };
+    let mut parts = text.split(ESCAPE);
+    let mut escaped = plain(parts.next().unwrap_or_default());
+    for part in parts {
+        if part.strip_prefix('[').is_some_and(is_colour) {
+            escaped.push(ESCAPE);
+        } else {
+            escaped.extend(ESCAPE.escape_default());
+        }
+        escaped += &plain(part);
     }
     escaped
 }
@@ -150,6 +174,14 @@ mod tests {
         assert_eq!(
             plain("Zoë\u{1b}[2J\r\u{9b}x\n"),
             "Zoë\\u{1b}[2J\\r\\u{9b}x\n"
+        );
+    }
+
+    #[test]
+    fn only_colours_reach_a_terminal() {
+        assert_eq!(
+            plain_with_colours("\u{1b}[1;31ma\u{1b}[0m\u{1b}[2Jm\u{1b}]0;b\u{7}\u{9b}\n"),
+            "\u{1b}[1;31ma\u{1b}[0m\\u{1b}[2Jm\\u{1b}]0;b\\u{7}\\u{9b}\n"
         );
     }
 
