@@ -5,12 +5,14 @@
 //! Framework.class.php).
 
 use std::fs;
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
 use anyhow::Result;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::fwconsole::UNIT;
+use super::user;
 use crate::system::{self, say, systemctl};
 
 const SCRIPT: &str = "safe_asterisk";
@@ -41,22 +43,30 @@ fn started_by_script(asterisk: Pid) -> Option<[Pid; 2]> {
     is_second.then_some([script, asterisk])
 }
 
+/// Likewise, as descriptors. Any user can give a process these names and end it, after which its number may be one of root's.
+fn open_both(asterisk: Pid) -> Option<[OwnedFd; 2]> {
+    let pids = started_by_script(asterisk)?;
+    let [first, second] = pids.map(|it| pidfd_open(it, PidfdFlags::empty()).ok());
+    let both = [first?, second?];
+    (started_by_script(asterisk) == Some(pids)).then_some(both)
+}
+
 /// Ends each, unless the owner has stopped the cluster's Asterisk. Returns the warning of `check`.
 pub fn end(is_leader: bool) -> Result<Option<String>> {
     let names = system::names_in("/proc");
     let pids = names
         .iter()
         .filter_map(|it| Pid::from_raw(it.parse().ok()?));
-    let found: Vec<_> = pids.filter_map(started_by_script).flatten().collect();
+    let found: Vec<_> = pids.filter_map(open_both).flatten().collect();
     if !found.is_empty() && systemctl(&["is-active", UNIT]).is_ok() {
         say("safe_asterisk has started a second Asterisk, which is ended");
         // An orderly end would unregister the active's trunks, and remove the console's socket.
-        for pid in found {
-            let _ = kill_process(pid, Signal::KILL);
+        for process in found {
+            let _ = pidfd_send_signal(process, Signal::KILL);
         }
         return fs::write(ENDED, "").map(|()| None).map_err(Into::into);
     }
-    if system::exists(ENDED) && UnixStream::connect(CONSOLE).is_err() {
+    if system::exists(ENDED) && user::with_rights(|| UnixStream::connect(CONSOLE)).is_err() {
         if is_leader {
             return Ok(Some(format!(
                 "a second Asterisk has taken the console's socket, so asterisk -r fails: run systemctl restart {UNIT}"
