@@ -1,4 +1,4 @@
-//! Builds the Debian package from the static programs and the files of packaging/, with dpkg-deb. `cargo xtask dist` and the tests share it.
+//! Builds the Debian package from the programs and the files of packaging/, with dpkg-deb. `cargo xtask dist` and the tests share it.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use crate::images::Architecture;
 use crate::progress::output_of;
 use crate::test_cluster::repository;
 
@@ -122,10 +123,18 @@ pub fn build(
         "find usr -type f | LC_ALL=C sort | xargs md5sum > DEBIAN/md5sums; chmod -R u=rwX,go=rX .",
     )?;
     let package = out.join(format!("pbx-ha_{version}_{architecture}.deb"));
+    // Only the tests' unoptimised programs are linked so, and gzip would take ten seconds for them.
+    let is_unoptimised = Architecture::NATIVE.is_linked_dynamically(&programs.join(PROGRAMS[0]))?;
+    let compression: &[&str] = if is_unoptimised {
+        &["-Znone"]
+    } else {
+        &["-Zgzip", "-z6"]
+    };
     output_of(
         Command::new("dpkg-deb")
             .env("SOURCE_DATE_EPOCH", last_commit("%ct")?)
-            .args(["--root-owner-group", "-Zgzip", "-z6", "--build"])
+            .args(compression)
+            .args(["--root-owner-group", "--build"])
             .args([root, &package]),
     )
     .context("build the package (this needs Debian's dpkg-deb)")?;

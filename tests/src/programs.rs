@@ -3,12 +3,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
 
 use crate::images::{Profile, build_dynamic_programs, build_programs};
+use crate::progress::output_of;
 
 /// The environment variable that names the folder with the programs.
 pub const VARIABLE: &str = "PBXHA_PROGRAMS";
@@ -58,7 +60,9 @@ pub fn build_into(target: &Path) -> Result<()> {
 
 /// Like [`build_into`], without optimisation: no dependency is compiled again for them.
 pub fn build_unoptimised_into(target: &Path) -> Result<()> {
-    copy(&build_dynamic_programs()?, target)
+    copy(&build_dynamic_programs()?, target)?;
+    // Symbols are a third of their size, which goes into each package and image.
+    output_of(Command::new("strip").args(NAMES).current_dir(target)).map(drop)
 }
 
 /// Like [`build_into`], for the fixtures of this very process, which cannot set [`VARIABLE`] for itself. Only the first `target` counts.

@@ -40,7 +40,7 @@ impl Architecture {
     }
 
     /// Whether a program of this architecture names the dynamic loader, which linkers put right behind the program headers.
-    pub(super) fn is_linked_dynamically(self, program: &Path) -> Result<bool> {
+    pub(crate) fn is_linked_dynamically(self, program: &Path) -> Result<bool> {
         let mut start = Vec::new();
         File::open(program)
             .and_then(|file| file.take(4096).read_to_end(&mut start))
