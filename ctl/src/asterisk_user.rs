@@ -1,8 +1,5 @@
 //! Runs a program as Asterisk's user, who could have put a link in its way.
 
-// NOTE to this file's author, from the one who has init/join: at 13:08:16 I overwrote your new file by accident, with one of the same name. Sorry.
-// Below is my reconstruction from its two callers. Write yours again if it differs, and delete this note. Mine is now asterisk_access.rs.
-
 use std::ffi::OsStr;
 use std::process::Stdio;
 
