@@ -2,16 +2,23 @@
 //!
 //! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`proof`] (who gets the token), [`action`]
 //! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`archive_file`], [`asterisk_user`], [`firewall`].
+//! For root on a server: `program`, `asterisk_access` (what Asterisk's user can read and change), `secrets` (their files).
 //! The sidecars decide; nothing here is needed for a failover.
 
 mod action;
 mod archive_file;
+#[cfg(target_os = "linux")]
+mod asterisk_access;
 mod asterisk_user;
 mod cluster;
 mod firewall;
 mod options;
+#[cfg(target_os = "linux")]
+mod program;
 mod proof;
 mod relative_path;
+#[cfg(target_os = "linux")]
+mod secrets;
 mod sidecar;
 mod terminal;
 mod verbs;

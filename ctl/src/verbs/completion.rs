@@ -60,6 +60,7 @@ fn candidates(mut root: Command, words: &[String]) -> Vec<String> {
         None if begun.starts_with('-') => command.get_arguments().filter_map(long).collect(),
         None => command
             .get_subcommands()
+            .filter(|verb| !verb.is_hide_set())
             .map(|verb| verb.get_name().to_owned())
             .collect(),
     };

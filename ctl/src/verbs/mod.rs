@@ -6,6 +6,8 @@ mod backup;
 mod backup_services;
 mod backup_store;
 mod check;
+#[cfg(target_os = "linux")]
+mod close_secrets;
 mod completion;
 mod console;
 mod drill;
@@ -87,6 +89,10 @@ pub enum Verb {
     /// On each other server: join the cluster, with the file that init wrote
     #[cfg(target_os = "linux")]
     Join(init::join::Arguments),
+    /// For the package's upgrade: close the secrets that init and join have opened before 0.5.0
+    #[cfg(target_os = "linux")]
+    #[command(hide = true)]
+    CloseSecrets,
     /// Print the completions of pbxctl for a shell
     Completion(completion::Arguments),
 }
@@ -121,6 +127,8 @@ impl Verb {
             Self::Init(arguments) => init::run(&arguments, options),
             #[cfg(target_os = "linux")]
             Self::Join(arguments) => init::join::run(&arguments, options),
+            #[cfg(target_os = "linux")]
+            Self::CloseSecrets => close_secrets::run(options),
             Self::Completion(arguments) => Ok(completion::run(&arguments, command)),
         }
     }

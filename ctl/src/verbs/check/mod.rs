@@ -7,6 +7,8 @@ mod kubernetes;
 mod nodes;
 mod platforms;
 #[cfg(target_os = "linux")]
+mod rights;
+#[cfg(target_os = "linux")]
 mod server;
 
 use std::fmt::Write as _;

@@ -1,13 +1,11 @@
-//! The checks of this server: the sidecar's file, the modes of its secrets, its capabilities, nft, and edits that nothing reads.
+//! The checks of this server: the sidecar's file, [its secrets](super::rights), its capabilities, nft, and edits that nothing reads.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use pbx_asterisk::config::{ports_in, user_files};
-use pbx_crds::backups::BackupsSpec;
 
 use super::{Finding, Verdict};
 use crate::cluster::server::{DEFAULT_FILE, Server};
@@ -22,22 +20,15 @@ const FOR_COMMANDS: u8 = 11;
 
 pub fn check(server: &Server) -> Vec<Finding> {
     let config = &server.config;
-    let mut findings = vec![
-        sidecar_file(&server.path),
-        secret(&config.heartbeat.key_file),
-    ];
-    let of_backups = config.backups.iter().flat_map(BackupsSpec::secret_files);
-    findings.extend(of_backups.map(|path| secret(path)));
-    findings.push(config.doors.token_file.as_deref().map_or_else(
-        || {
-            Finding::warning(
-                "rights",
-                "there is no token, so switchover, backup and other actions are refused",
-            )
-            .fix("set doors.tokenFile, with the same token on all servers")
-        },
-        secret,
-    ));
+    let mut findings = vec![sidecar_file(&server.path)];
+    findings.extend(super::rights::check(server));
+    if config.doors.token_file.is_none() {
+        let message = "there is no token, so switchover, backup and other actions are refused";
+        findings.push(
+            Finding::warning("rights", message)
+                .fix("set doors.tokenFile, with the same token on all servers"),
+        );
+    }
     findings.extend(super::open_port(config.doors.http.require_token));
     if !config.vote_only {
         let effective = effective_capabilities(&server.path);
@@ -136,34 +127,6 @@ fn sidecar_file(path: &Path) -> Finding {
             ),
         ),
     }
-}
-
-fn secret(path: &Path) -> Finding {
-    let shown = path.display();
-    match fs::File::open(path).and_then(|file| file.metadata()) {
-        Ok(metadata) if metadata.mode() & 0o006 != 0 => Finding::warning(
-            "rights",
-            format!("the mode of {shown} gives every user access"),
-        )
-        .fix(format!("chmod o= {shown}")),
-        Ok(_) if asterisk_can_read(path) => {
-            Finding::warning("rights", format!("Asterisk's user can read {shown}"))
-                .fix("give it to root and a group that this user is not in: \"What the units forbid\" in the manual's reference/standalone.md")
-        }
-        Ok(_) => Finding::ok("rights", format!("{shown} is closed to other users")),
-        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            Finding::warning("rights", format!("you may not read {shown}")).fix("run this as root")
-        }
-        Err(error) => Finding::failed("rights", format!("cannot read {shown}: {error}"))
-            .fix("copy it from another server"),
-    }
-}
-
-/// By trying it, since owner, groups and ACLs all count. Only root can.
-fn asterisk_can_read(path: &Path) -> bool {
-    let mut test = Command::new("runuser");
-    test.args(["--user=asterisk", "--", "test", "-r"]).arg(path);
-    test.output().is_ok_and(|output| output.status.success())
 }
 
 /// Those of the running `pbx-sidecar` that reads `config`.

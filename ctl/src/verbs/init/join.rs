@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use pbx_crds::names::HEARTBEAT_PORT;
 use pbx_crds::report::Report;
@@ -15,9 +15,11 @@ use pbx_crds::report::Report;
 use super::join_file::{self, Contents};
 use super::network::{self, Interface};
 use super::plan::Node;
-use super::{install, outside_files, prerequisites, services, units};
+use super::{folders, install, outside_files, prerequisites, services, units};
+use crate::asterisk_access::AsteriskUser;
 use crate::cluster::Cluster;
 use crate::options::Options;
+use crate::secrets::{KEY, TOKEN};
 use crate::{Outcome, terminal};
 
 /// Longer than the nodes wait with their first bids (docs/reference/replication.md), and than Asterisk's start.
@@ -30,7 +32,8 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
-    install::check_server(options)?;
+    let asterisk = install::begin(options)?;
+    check_rights(&arguments.file, &asterisk)?;
     let contents = join_file::read(&arguments.file)?;
     let manifest = &contents.manifest;
     let mut nodes = manifest.plan.nodes.iter();
@@ -50,10 +53,17 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     );
     // Either of the two may have been changed since.
     let holds = |path, secret: &str| fs::read(path).is_ok_and(|own| own == secret.as_bytes());
-    let has_joined = install::is_configured()
-        && (holds(install::KEY, &manifest.key) || holds(install::TOKEN, &manifest.token));
+    let has_joined =
+        install::is_configured() && (holds(KEY, &manifest.key) || holds(TOKEN, &manifest.token));
     if !has_joined {
-        configure(&arguments.file, &contents, own, &interfaces, options)?;
+        configure(
+            &arguments.file,
+            &contents,
+            own,
+            &interfaces,
+            &asterisk,
+            options,
+        )?;
     }
     units::start_sidecar(&manifest.plan, own)?;
     let cluster = Cluster::one(options, None)?;
@@ -93,6 +103,23 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     Ok(Outcome::Done)
 }
 
+/// The file holds the secrets, and chooses what root runs.
+fn check_rights(file: &Path, asterisk: &AsteriskUser) -> Result<()> {
+    let shown = file.display();
+    if let Some(part) = asterisk.writable_part(file)? {
+        bail!(
+            "the user asterisk can write {}, and so may have changed {shown}. Nothing was changed. Copy it again, into a folder such as /root",
+            part.display()
+        );
+    }
+    if asterisk.can_read(file)? {
+        terminal::warn(&format!(
+            "Asterisk's user can read {shown}, which holds the cluster's secrets: once all have joined, run pbxctl rotate-key and replace the token"
+        ));
+    }
+    Ok(())
+}
+
 /// Whether a server is active, and this one has its files for Asterisk.
 fn has_first_files(report: &Report) -> bool {
     report.active.is_some()
@@ -107,12 +134,23 @@ fn configure(
     contents: &Contents,
     own: &Node,
     interfaces: &[Interface],
+    asterisk: &AsteriskUser,
     options: &Options,
 ) -> Result<()> {
     install::refuse_configured()?;
+    install::check_folder(asterisk)?;
     install::check_programs(own)?;
-    let sidecar_file = contents.manifest.plan.sidecar_file(own, interfaces)?;
+    let plan = &contents.manifest.plan;
+    let sidecar_file = plan.sidecar_file(own, interfaces)?;
     if !own.vote_only {
+        folders::check(plan, asterisk)?;
+        if let Some(folder) = folders::given_around(file, plan) {
+            bail!(
+                "{} is below {}, which is given to the user asterisk. Nothing was changed. Move it to a folder such as /root",
+                file.display(),
+                folder.display()
+            );
+        }
         prerequisites::check_versions(options)?;
         services::check_join(&contents.service_files)?;
         let consequence = format!(
@@ -121,14 +159,14 @@ fn configure(
         );
         units::ask_if_asterisk_runs(options, &consequence)?;
     }
-    install::prepare(contents, &sidecar_file).context("nothing was stopped")?;
+    install::prepare(contents, &sidecar_file, asterisk).context("nothing was stopped")?;
     if !own.vote_only {
         // First, since a GUI changes Asterisk's account, which no process may be using then.
         units::retire_plain_asterisk()?;
         services::join(&contents.service_files, own)?;
-        outside_files::place(file)?;
+        outside_files::place(file, asterisk)?;
     }
-    install::commit(&contents.manifest, own)
+    install::commit(&contents.manifest, own, asterisk)
 }
 
 /// Why no server is active, with the remedy.
@@ -147,8 +185,7 @@ fn obstacle(report: Option<&Report>, contents: &Contents) -> String {
     if heard.iter().all(|peer| peer.name != *first) {
         format!(
             "{first} is not heard. See that it runs, that UDP and TCP {HEARTBEAT_PORT} are open between the servers, and that this file is of its \
-             last pbxctl init. After pbxctl rotate-key the file's key is old: copy {} from {first}, and run systemctl restart pbx-ha-sidecar",
-            install::KEY
+             last pbxctl init. After pbxctl rotate-key the file's key is old: copy {KEY} from {first}, and run systemctl restart pbx-ha-sidecar"
         )
     } else if heard.len() < nodes.len() / 2 {
         "a majority of the servers is needed. Run pbxctl join on the others".into()

@@ -2,8 +2,10 @@
 //! [outside files](super::outside_files) below `root/`. Format 1 has no services, and Asterisk's files below `asterisk/`.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -13,8 +15,9 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
-use super::outside_files::Copied;
+use super::outside_files::{self, Copied};
 use super::plan::{Node, Plan};
+use crate::asterisk_access::AsteriskUser;
 use crate::relative_path::stays_inside;
 
 pub const FORMAT: u32 = 2;
@@ -52,15 +55,22 @@ pub struct Contents {
 type Files = BTreeMap<String, Vec<u8>>;
 
 /// Writes the file for `node` into the current folder, and returns its name. A voter gets nothing of Asterisk.
-pub fn write(contents: &Contents, node: &Node, outside: &Copied) -> Result<String> {
+pub fn write(
+    contents: &Contents,
+    node: &Node,
+    outside: &Copied,
+    asterisk: &AsteriskUser,
+) -> Result<String> {
     let name = format!("{}.join", node.name);
     let written = || -> Result<()> {
         // Its mode is 0600.
         let file = tempfile::NamedTempFile::new_in(".")?;
-        pack(file.as_file(), contents, node, outside)?;
+        pack(file.as_file(), contents, node, outside, asterisk)?;
         // The user who ran sudo is the one who copies it.
-        let user = std::env::var("SUDO_UID").ok();
-        std::os::unix::fs::fchown(&file, user.and_then(|id| id.parse().ok()), None)?;
+        let user = std::env::var("SUDO_UID")
+            .ok()
+            .and_then(|id| id.parse().ok());
+        std::os::unix::fs::fchown(&file, user.filter(|id| *id != asterisk.uid), None)?;
         file.persist(&name)?;
         Ok(())
     };
@@ -68,7 +78,13 @@ pub fn write(contents: &Contents, node: &Node, outside: &Copied) -> Result<Strin
     Ok(name)
 }
 
-fn pack(file: &File, contents: &Contents, node: &Node, outside: &Copied) -> Result<()> {
+fn pack(
+    file: &File,
+    contents: &Contents,
+    node: &Node,
+    outside: &Copied,
+    asterisk: &AsteriskUser,
+) -> Result<()> {
     let mut archive = Builder::new(GzEncoder::new(file, Compression::fast()));
     let mut append = |path: &Path, bytes: &[u8]| {
         let mut header = Header::new_gnu();
@@ -101,7 +117,7 @@ fn pack(file: &File, contents: &Contents, node: &Node, outside: &Copied) -> Resu
                 .with_context(|| format!("cannot copy {}", path.display()))?;
         }
         for path in &outside.files {
-            let (name, opened) = (packed(path)?, outside.open(path));
+            let (name, opened) = (packed(path)?, outside_files::open(path, asterisk));
             opened
                 .and_then(|file| append_file(&mut archive, &name, &file))
                 .with_context(|| format!("cannot copy {}", path.display()))?;
@@ -115,12 +131,22 @@ fn pack(file: &File, contents: &Contents, node: &Node, outside: &Copied) -> Resu
 fn append_file(archive: &mut Builder<impl io::Write>, name: &Path, file: &File) -> io::Result<()> {
     let (metadata, mut header) = (file.metadata()?, Header::new_gnu());
     header.set_metadata(&metadata);
+    // On the other server everyone may enter the new folders.
+    if is_in_closed_folder(file)? {
+        header.set_mode(metadata.mode() & 0o770);
+    }
     let mut content = file.take(metadata.len());
     archive.append_data(&mut header, name, &mut content)?;
     if content.limit() > 0 {
         return Err(io::Error::other("it was changed meanwhile"));
     }
     Ok(())
+}
+
+fn is_in_closed_folder(file: &File) -> io::Result<bool> {
+    let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    let mut folders = path.ancestors().skip(1);
+    Ok(folders.any(|folder| !fs::metadata(folder).is_ok_and(|it| it.mode() & 0o001 != 0)))
 }
 
 /// Reads the whole file, so that a damaged one changes nothing.
@@ -225,7 +251,14 @@ mod tests {
         };
         for node in &contents.manifest.plan.nodes {
             let file = tempfile::NamedTempFile::new().unwrap();
-            pack(file.as_file(), &contents, node, &Copied::default()).unwrap();
+            pack(
+                file.as_file(),
+                &contents,
+                node,
+                &Copied::default(),
+                &AsteriskUser::nobody(),
+            )
+            .unwrap();
             let found = read(file.path()).unwrap();
             assert_eq!(found.manifest.node, node.name);
             let has_file = found.asterisk_files.contains_key("d/pjsip.conf");

@@ -1,10 +1,12 @@
 //! `init` makes a cluster of servers from the first one's Asterisk, and `join` adds each of the others.
 //!
 //! Reading order: [`plan`] (the cluster, and each server's sidecar.yaml), [`network`] (this server's interfaces), [`join_file`] (what the other
-//! servers get), [`outside_files`] (keys, sounds and scripts), [`prerequisites`], [`services`] (MariaDB, a GUI), [`install`] (/etc/pbx-ha), [`units`] (systemd),
-//! [`undo`], [`join`].
+//! servers get), [`outside_files`] (keys, sounds and scripts), [`prerequisites`], [`services`] (MariaDB, a GUI), [`files`] (how one is written),
+//! [`install`] (/etc/pbx-ha), [`folders`] (Asterisk's), [`units`] (systemd), [`undo`], [`join`].
 //! Asterisk's files, AstDB, voicemail and recordings are left to the sidecars, which replicate them from the first active.
 
+mod files;
+mod folders;
 mod install;
 pub mod join;
 mod join_file;
@@ -18,7 +20,7 @@ mod units;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -39,6 +41,8 @@ use self::join_file::{Contents, Manifest};
 use self::network::{Interface, Vip};
 use self::outside_files::Copied;
 use self::plan::{Node, Plan};
+pub use self::units::SIDECAR as SIDECAR_UNIT;
+use crate::asterisk_access::AsteriskUser;
 use crate::cluster::Cluster;
 use crate::options::Options;
 use crate::{Outcome, firewall, terminal};
@@ -94,8 +98,9 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
-    install::check_server(options)?;
+    let asterisk = install::begin(options)?;
     install::refuse_configured()?;
+    install::check_folder(&asterisk)?;
     let interfaces = network::interfaces()?;
     let mut plan = plan_of(arguments, options)?;
     let own = plan.own_node(&interfaces)?.clone();
@@ -118,7 +123,9 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         services::add_mariadb(&mut plan)?;
     }
     let sidecar_file = plan.sidecar_file(&own, &interfaces)?;
-    let outside = outside_files::find(&takeover, &plan.copied_folders)?;
+    folders::check(&plan, &asterisk)?;
+    check_current_folder(&plan, &asterisk)?;
+    let outside = outside_files::find(&takeover, &plan.copied_folders, &asterisk)?;
     confirm_left_out(&outside.left_out, options)?;
     confirm_addresses(&plan, &own, options)?;
     let consequence = "This stops the running Asterisk and ends its calls. Phones are served again once a majority of the servers has joined";
@@ -136,16 +143,14 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         asterisk_files: BTreeMap::new(),
         service_files: BTreeMap::new(),
     };
-    tempfile::tempfile_in(".")
-        .context("cannot write the other servers' files into the current folder")
-        .and_then(|_| install::prepare(&contents, &sidecar_file))
-        .context("nothing was stopped")?;
+    install::prepare(&contents, &sidecar_file, &asterisk).context("nothing was stopped")?;
     let (before, mut join_files) = (undo::Before::note(), Vec::new());
     if let Err(cause) = set_up(
         &mut contents,
         &own,
         &outside.copied,
         &mut join_files,
+        &asterisk,
         options,
     ) {
         return Err(before.restore(&plan, &join_files, &cause));
@@ -184,20 +189,37 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     Ok(Outcome::Done)
 }
 
+/// The other servers' files are written there. They hold the secrets, and choose what root runs on those servers.
+fn check_current_folder(plan: &Plan, asterisk: &AsteriskUser) -> Result<()> {
+    let here = Path::new(".");
+    let given = folders::given_around(here, plan).map(Path::to_owned);
+    if let Some(folder) = given.or(asterisk.writable_part(here)?) {
+        bail!(
+            "the other servers' files would be written below {}, where the user asterisk could get or replace them. Nothing was changed. Run \
+             this in another folder, such as /root",
+            folder.display()
+        );
+    }
+    tempfile::tempfile_in(here).map(drop).context(
+        "cannot write the other servers' files into the current folder, and nothing was changed",
+    )
+}
+
 /// All that stops or changes the running PBX.
 fn set_up(
     contents: &mut Contents,
     own: &Node,
     outside: &Copied,
     join_files: &mut Vec<String>,
+    asterisk: &AsteriskUser,
     options: &Options,
 ) -> Result<()> {
     contents.service_files = services::init(&contents.manifest.plan, own)?;
     let plan = &contents.manifest.plan;
     for node in plan.nodes.iter().filter(|node| *node != own) {
-        join_files.push(join_file::write(contents, node, outside)?);
+        join_files.push(join_file::write(contents, node, outside, asterisk)?);
     }
-    install::commit(&contents.manifest, own)?;
+    install::commit(&contents.manifest, own, asterisk)?;
     units::start_sidecar(plan, own)?;
     units::start(units::ASTERISK)?;
     wait_for_asterisk(own, options)

@@ -1,12 +1,13 @@
 //! What Asterisk needs outside of its configuration's folder, and the sidecars do not replicate: keys, sounds, music and AGI scripts. They are
 //! copied once, to the same paths. Other paths in the files are only checked: a program needs more than its own file.
 //!
-//! Asterisk's user chooses these paths, by links and in its files, and can read the copies. So they are opened as that user.
+//! Asterisk's user chooses these paths, by links and in its files, and can read the copies. So they are opened as that user. On the joining
+//! server root writes only where that user cannot, and through no link of that user's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -14,14 +15,14 @@ use pbx_asterisk::config::Takeover;
 use pbx_crds::copied_folders::ALWAYS;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
-use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_groups, set_thread_uid};
 
-use super::install::{self, output_of};
+use super::files::{self, Rights};
 use super::join_file;
+use crate::asterisk_access::AsteriskUser;
 use crate::terminal;
 
 /// Where Debian's package and an installation from source keep them.
-const FOLDERS: [&str; 8] = [
+pub const FOLDERS: [&str; 8] = [
     "/usr/local/share/asterisk",
     "/usr/share/asterisk/agi-bin",
     "/usr/share/asterisk/keys",
@@ -43,6 +44,11 @@ const TRANSIENT: [&str; 7] = [
 ];
 /// `init` gives root's files in this folder to Asterisk's user.
 const GIVEN: &str = "/var/lib/asterisk";
+/// A file may have become a pipe.
+const READ: OFlags = OFlags::RDONLY
+    .union(OFlags::NONBLOCK)
+    .union(OFlags::NOCTTY)
+    .union(OFlags::CLOEXEC);
 
 /// The outside files of the first server.
 pub struct Found {
@@ -60,53 +66,41 @@ pub struct Copied {
     pub links: BTreeMap<PathBuf, PathBuf>,
     /// None is below one of `links`, through which `join` would write it to any place.
     pub files: Vec<PathBuf>,
-    /// Asterisk's user.
-    user: u32,
-    /// Its groups, the primary one first.
-    groups: Vec<Gid>,
 }
 
-impl Copied {
-    /// Opens a regular file that Asterisk's user can read, or is about to be given.
-    pub fn open(&self, path: &Path) -> io::Result<File> {
-        // It may have become a pipe.
-        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        let opened = self.open_as_asterisk(path, flags);
-        let file = opened.or_else(|error| open_given(path, flags).ok_or(error))?;
-        if !file.metadata()?.is_file() {
-            return Err(io::Error::other("it is no regular file"));
-        }
-        Ok(file)
-    }
+/// Opens a regular file that Asterisk's user can read, or is about to be given.
+pub fn open(path: &Path, asterisk: &AsteriskUser) -> io::Result<File> {
+    let opened = asterisk.act(|| open_regular(path));
+    opened.or_else(|error| open_given(path).ok_or(error))
+}
 
-    /// On a thread of its own, since ids are a thread's and cannot be taken back.
-    fn open_as_asterisk(&self, path: &Path, flags: OFlags) -> io::Result<File> {
-        let open = || {
-            set_thread_groups(&self.groups)?;
-            set_thread_gid(*self.groups.first().ok_or(Errno::INVAL)?)?;
-            set_thread_uid(Uid::from_raw(self.user))?;
-            // /proc/self/cwd would lead into root's folders.
-            match openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS) {
-                // Linux before 5.6.
-                Err(Errno::NOSYS) => rustix::fs::open(path, flags, Mode::empty()),
-                opened => opened,
-            }
-        };
-        let opened = std::thread::scope(|scope| scope.spawn(open).join());
-        Ok(opened.expect("opening a file does not panic")?.into())
+fn open_regular(path: &Path) -> io::Result<File> {
+    // /proc/self/cwd would lead into root's folders.
+    let file = match openat2(CWD, path, READ, Mode::empty(), ResolveFlags::NO_MAGICLINKS) {
+        // Linux before 5.6.
+        Err(Errno::NOSYS) => rustix::fs::open(path, READ, Mode::empty()),
+        opened => opened,
+    };
+    regular(file?.into())
+}
+
+fn regular(file: File) -> io::Result<File> {
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("it is no regular file"));
     }
+    Ok(file)
 }
 
 /// A file of root's in [`GIVEN`], by a path that never leaves that folder.
-fn open_given(path: &Path, flags: OFlags) -> Option<File> {
+fn open_given(path: &Path) -> Option<File> {
     let (folder, inside) = (File::open(GIVEN).ok()?, path.strip_prefix(GIVEN).ok()?);
-    let opened = openat2(folder, inside, flags, Mode::empty(), ResolveFlags::BENEATH);
-    let file = File::from(opened.ok()?);
+    let opened = openat2(folder, inside, READ, Mode::empty(), ResolveFlags::BENEATH);
+    let file = regular(opened.ok()?.into()).ok()?;
     (file.metadata().ok()?.uid() == 0).then_some(file)
 }
 
 /// What is in the `replicated` folders is left to the sidecars.
-pub fn find(takeover: &Takeover, replicated: &[PathBuf]) -> Result<Found> {
+pub fn find(takeover: &Takeover, replicated: &[PathBuf], asterisk: &AsteriskUser) -> Result<Found> {
     let is_replicated =
         |path: &Path| is_below(path, &ALWAYS) || replicated.iter().any(|it| path.starts_with(it));
     let (mut links, mut files) = (BTreeMap::new(), BTreeSet::new());
@@ -139,21 +133,13 @@ pub fn find(takeover: &Takeover, replicated: &[PathBuf]) -> Result<Found> {
         .into_iter()
         .filter_map(|path| past_links(path, &links))
         .collect();
-    let groups = install::asterisk_ids("--groups")?.into_iter();
-    let mut copied = Copied {
-        links,
-        files: Vec::new(),
-        user: install::asterisk_ids("--user")?[0],
-        groups: groups.map(Gid::from_raw).collect(),
-    };
-    let (readable, left_out) = files
+    let (files, left_out) = files
         .into_iter()
-        .partition(|path| copied.open(path).is_ok());
-    copied.files = readable;
+        .partition(|path| open(path, asterisk).is_ok());
     let named = takeover.needed_files.iter().chain(&takeover.named_paths);
     let named = named.filter(|path| !is_below(path, &TRANSIENT) && !is_replicated(path));
     Ok(Found {
-        copied,
+        copied: Copied { links, files },
         left_out,
         named: named.filter_map(|path| existing(path)).collect(),
     })
@@ -183,53 +169,112 @@ fn existing(path: &Path) -> Option<PathBuf> {
     paths.find(|sibling| sibling.with_extension("") == path)
 }
 
+/// What a join file has for one path.
+enum Content {
+    Link(PathBuf),
+    File { bytes: Vec<u8>, mode: u32 },
+}
+
 /// Writes those of `join_file`. In Asterisk's folders the first server's file wins; elsewhere, as in /etc/ssl, none is replaced.
-pub fn place(join_file: &Path) -> Result<()> {
-    let group = install::asterisk_group()?;
+pub fn place(join_file: &Path, asterisk: &AsteriskUser) -> Result<()> {
     join_file::for_each_outside_file(join_file, |entry, path| {
-        let (shown, is_there) = (path.display(), path.symlink_metadata().is_ok());
-        install::create_parents(path)?;
-        if let Some(target) = entry.link_name()? {
-            return Ok(if is_there {
+        let content = if let Some(target) = entry.link_name()? {
+            Content::Link(target.into_owned())
+        } else {
+            let (mut bytes, mode) = (Vec::new(), entry.header().mode()?);
+            entry.read_to_end(&mut bytes)?;
+            Content::File { bytes, mode }
+        };
+        // Most sounds are there already.
+        if asterisk.act(|| Ok(content.is_at(path)))? {
+            return Ok(());
+        }
+        let parts = path.parent().zip(path.file_name());
+        let (folder, name) = parts.context("the root folder is no file")?;
+        if let Some(pinned) = asterisk.pin(folder)?
+            && !asterisk.can_write(&pinned.existing_part())?
+        {
+            return Ok(content.put(&pinned.path().join(name), path, asterisk)?);
+        }
+        match asterisk.act(|| content.put(path, path, asterisk)) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                terminal::warn(&format!(
+                    "{} is not copied: the user asterisk cannot write there, and root follows no link that this user may have made. If the \
+                     link is yours, copy the file yourself",
+                    path.display()
+                ));
                 Ok(())
-            } else {
-                symlink(target, path)
-            }?);
+            }
+            placed => Ok(placed?),
         }
-        let mut bytes = Vec::new();
-        entry.read_to_end(&mut bytes)?;
-        if fs::read(path).is_ok_and(|own| own == bytes) {
-            return Ok(());
-        }
-        if is_there && !is_below(path, &FOLDERS) {
-            terminal::warn(&format!(
-                "{shown} differs from the first server's, and is left as it is: see that Asterisk works with it"
-            ));
-            return Ok(());
-        }
-        if is_there {
-            install::set_aside(path)?;
-        }
-        // Not by its path, which Asterisk's user may have made a link by now.
-        let file = install::create_file(path, &bytes)?;
-        std::os::unix::fs::fchown(&file, None, Some(group))?;
-        // The group may read and run what the owner could, who is another user here.
-        let mode = entry.header().mode()? & 0o755;
-        let mode = mode | ((mode & 0o500) >> 3);
-        Ok(rustix::fs::fchmod(file, Mode::from_raw_mode(mode))?)
     })
 }
 
+impl Content {
+    /// Anything counts in the place of a link.
+    fn is_at(&self, path: &Path) -> bool {
+        let Self::File { bytes, .. } = self else {
+            return path.symlink_metadata().is_ok();
+        };
+        let mut own = Vec::new();
+        let opened = rustix::fs::open(path, READ, Mode::empty()).map_err(io::Error::from);
+        let file = opened.and_then(|file| regular(file.into()));
+        let read = file.and_then(|file| file.take(bytes.len() as u64 + 1).read_to_end(&mut own));
+        read.is_ok() && own == *bytes
+    }
+
+    /// `at` is how the caller reaches `path`.
+    fn put(&self, at: &Path, path: &Path, asterisk: &AsteriskUser) -> io::Result<()> {
+        if self.is_at(at) {
+            return Ok(());
+        }
+        let (bytes, mode) = match self {
+            Self::File { bytes, mode } => (bytes, *mode),
+            Self::Link(target) => {
+                at.parent().map_or(Ok(()), fs::create_dir_all)?;
+                symlink(target, at)?;
+                // The first server's Asterisk may have chosen it, so root must not follow it.
+                return lchown(at, Some(asterisk.uid), None);
+            }
+        };
+        let is_there = at.symlink_metadata().is_ok();
+        if is_there && !is_below(path, &FOLDERS) {
+            terminal::warn(&format!(
+                "{} differs from the first server's, and is left as it is: see that Asterisk works with it",
+                path.display()
+            ));
+            return Ok(());
+        }
+        let file = files::begin(at, rights_of_copy(mode, asterisk))?;
+        if is_there {
+            files::set_aside(path, |kept| fs::rename(at, at.with_file_name(kept)))?;
+        }
+        files::finish(file, at, bytes)
+    }
+}
+
+/// Asterisk may read and run what the file's owner could. A file for its owner alone stays one.
+fn rights_of_copy(mode: u32, asterisk: &AsteriskUser) -> Rights {
+    let mode = mode & 0o755;
+    if mode & 0o044 == 0 {
+        let owner = Some(asterisk.uid);
+        return Rights {
+            owner,
+            ..Rights::new(asterisk.gid, mode)
+        };
+    }
+    Rights::new(asterisk.gid, mode | ((mode & 0o500) >> 3))
+}
+
 /// Warns of each path that Asterisk cannot read on this server.
-pub fn check(paths: &[PathBuf]) {
+pub fn check(paths: &[PathBuf], asterisk: &AsteriskUser) {
     for path in paths {
         let name = path.to_string_lossy();
-        let test = ["runuser", "-u", install::USER, "--", "test", "-r", &name];
         if !path.exists() {
             terminal::warn(&format!(
                 "Asterisk's files name {name}, which this server lacks: install it as on the first server"
             ));
-        } else if output_of(&test).is_err() {
+        } else if !asterisk.can_read(path).unwrap_or(false) {
             terminal::warn(&format!(
                 "Asterisk's files name {name}, which the user asterisk cannot read: give it access to the file and its folders"
             ));

@@ -13,8 +13,9 @@ use pbx_crds::role_services::RoleService;
 use pbx_crds::sidecar_config::FencedPorts;
 use serde::{Deserialize, Serialize};
 
-use super::install::{ASTERISK_FILES, DEFAULTS, KEY, TOKEN};
+use super::install::{ASTERISK_FILES, DEFAULTS};
 use super::network::{Interface, Vip, parse_host};
+use crate::secrets::{KEY, TOKEN};
 
 /// A server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,9 @@ use anyhow::{Result, ensure};
 use pbx_asterisk::config::{Snapshot, Takeover};
 use pbx_asterisk::requirements::{WITHOUT_CHAN_SIP, recovery_modules, too_old};
 
-use super::install::{ASTERISK_PROGRAM, output_of};
+use super::install::ASTERISK_PROGRAM;
 use crate::options::Options;
+use crate::program::output_of;
 use crate::terminal;
 
 /// It has nftables' hook `egress`, which the fence needs.

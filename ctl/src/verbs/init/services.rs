@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use pbx_crds::role_services::RoleService;
 
-use super::install::PATH;
 use super::plan::{Node, Plan};
+use crate::program::PATH;
 use crate::terminal;
 
 const FOLDER: &str = "/usr/lib/pbx-ha";

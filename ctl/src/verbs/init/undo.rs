@@ -4,10 +4,10 @@ use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
 
-use super::install::output_of;
 use super::plan::Plan;
 use super::{services, units};
 use crate::cluster::server::DEFAULT_FILE;
+use crate::program::output_of;
 use crate::terminal;
 
 /// The units that start an Asterisk without pbx-ha. One of a GUI comes first: it starts the GUI's daemons too.

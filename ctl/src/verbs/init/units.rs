@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use super::install::{ASTERISK_PROGRAM, output_of};
+use super::install::ASTERISK_PROGRAM;
 use super::plan::{Node, Plan};
 use crate::options::Options;
+use crate::program::output_of;
 use crate::terminal;
 
 pub const SIDECAR: &str = "pbx-ha-sidecar.service";
@@ -51,7 +52,11 @@ pub fn retire_plain_asterisk() -> Result<()> {
         output_of(&["systemctl", verb, PLAIN]).ok();
     }
     if is_console_open() {
-        output_of(&[ASTERISK_PROGRAM, "-rx", "core stop now"]).ok();
+        // Asterisk's user may have written the real asterisk.conf, by which even a remote console runs the `#exec` of logger.conf.
+        let empty =
+            tempfile::NamedTempFile::new_in("/run").context("cannot make a file in /run")?;
+        let options = ["-C", &empty.path().to_string_lossy(), "-s", CONSOLE];
+        output_of(&[&[ASTERISK_PROGRAM], &options[..], &["-rx", "core stop now"]].concat()).ok();
     }
     ensure!(
         wait_for(STOP_TIMEOUT, || !is_console_open() && !is_active(PLAIN)),

@@ -9,6 +9,11 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::netns::{Host, Lan};
 use pbx_tests::systemd_server::{self, Server, TIMEOUT, wait_healthy};
 
+use super::rights::{
+    ADD_EXEC, AS_ASTERISK, OPEN_SECRETS, PREPARE_SECRETS, PREPARED, assert_secrets_stay_closed,
+    prepared_rights,
+};
+
 const PAGE: &str = concat!(
     include_str!("../../../../docs/servers/install.md"),
     include_str!("../../../../docs/servers/upgrade.md"),
@@ -28,6 +33,7 @@ const OFFICE: &str = r"cd /etc/asterisk
         install -m 755 /dev/stdin /usr/share/asterisk/agi-bin/open.agi
     echo secret | install -D -m 600 -o asterisk /dev/stdin /etc/office/phones.key
     install -m 755 /dev/null /opt/lookup; touch /usr/local/share/asterisk/sounds/hello.gsm
+    install -D /dev/null /var/lib/asterisk/sounds/linked/hello.gsm
     inbox=/var/spool/asterisk/voicemail/default/100/INBOX; mkdir -p $inbox
     printf '[message]\norigtime=1\n' > $inbox/msg0000.txt; echo audio > $inbox/msg0000.wav
     systemctl enable --now asterisk
@@ -133,13 +139,19 @@ fn set_up(first: &Server, second: &Server, voter: &Server) {
     assert_eq!(first.run(ASTERISK_PID).unwrap(), plain);
     first.run("test ! -e /etc/pbx-ha").unwrap();
 
-    first.run(&format!("{init} --yes")).unwrap();
+    assert_secrets_stay_closed(first, || first.run(&format!("{init} --yes")).unwrap());
     assert_refused(first, &init, "belongs to a cluster already");
     let file = |name| first.home(name).unwrap();
     second.receive(&file("pbx-b.join")).unwrap();
     second.receive(&file("pbx-c.join")).unwrap();
     voter.receive(&file("pbx-c.join")).unwrap();
     assert_refused(second, "pbxctl join pbx-c.join", "is for pbx-c");
+
+    let link = format!(
+        "mkdir /etc/linked; install -d -o asterisk /var/lib/asterisk/sounds; {AS_ASTERISK} ln -s /etc/linked /var/lib/asterisk/sounds"
+    );
+    second.run(&format!("{link}; {PREPARE_SECRETS}")).unwrap();
+    let prepared = prepared_rights(second);
 
     // Even while the first server cannot serve, the empty one does not.
     first.run("systemctl stop pbx-ha-asterisk").unwrap();
@@ -156,6 +168,8 @@ fn set_up(first: &Server, second: &Server, voter: &Server) {
         first.run("systemctl start pbx-ha-asterisk").unwrap();
         joining.join().unwrap().unwrap()
     });
+    assert_eq!(prepared_rights(second), prepared);
+    assert_eq!(second.run("ls /etc/linked").unwrap(), "");
     assert!(
         said.contains("/opt/lookup, which this server lacks"),
         "{said}"
@@ -181,7 +195,11 @@ fn keep_habits(server: &Server) {
     // This is what invoke-rc.d runs for logrotate.
     let rotate = "cd /var/log/asterisk; grep -q 'asterisk logger-reload' /etc/logrotate.d/asterisk
         mv messages.log messages.log.1; /etc/init.d/asterisk logger-reload; test -e messages.log";
-    server.run(rotate).unwrap();
+    let with_exec = format!(
+        "cd /run/pbx-ha/config/current; cp asterisk.conf logger.conf /root; {ADD_EXEC}; ({rotate}); cp /root/{{asterisk,logger}}.conf ."
+    );
+    server.run(&with_exec).unwrap();
+    assert_eq!(server.run("find /run -name ran-as-root").unwrap(), "");
     let stock = server.run("pbxctl check -f /etc/asterisk").unwrap();
     assert!(!stock.contains("warning"), "{stock}");
 }
@@ -208,13 +226,27 @@ fn check_token(server: &Server) {
 
 /// Up to the restart of the active, which is the first server. To dpkg the same version is an upgrade like any other.
 fn upgrade(servers: [&Server; 2], voter: &Server) {
+    // `check` names the secrets that an earlier release has opened, and the upgrade closes them.
+    let closed = prepared_rights(servers[1]);
+    let checked = servers[1]
+        .run(&format!("{OPEN_SECRETS}; pbxctl check"))
+        .unwrap();
+    let mut all_said = String::new();
     for server in [voter, servers[1], servers[0]] {
         let processes = || server.run("pgrep 'asterisk|pbx-guard'").unwrap();
         let before = processes();
-        let said = server.run("dpkg --install pbx-ha_*.deb").unwrap();
+        let said = server.run("dpkg --install pbx-ha_*.deb 2>&1").unwrap();
         assert!(said.contains("nothing was restarted"), "{said}");
         assert_eq!(processes(), before);
+        all_said += &said;
     }
+    for name in PREPARED {
+        let warning = format!("Asterisk's user can read /etc/pbx-ha/{name}");
+        assert!(checked.contains(&warning), "{checked}");
+        let advice = format!("{name}, which is closed now. To be safe, ");
+        assert!(all_said.contains(&advice), "{all_said}");
+    }
+    assert_eq!(prepared_rights(servers[1]), closed);
     let restart = documented("pbxctl status --wait &&");
     for server in [voter, servers[1]] {
         server.run(&restart).unwrap();

@@ -1,4 +1,53 @@
-//! What Asterisk's user cannot get on a server (SECURITY.md): key and token, and root's files.
+//! What Asterisk's user cannot get on a server (SECURITY.md): secrets, and root's files. [`super::package`] takes these steps on its cluster.
+
+use pbx_tests::systemd_server::Server;
+
+/// With the capabilities that Asterisk's unit gives.
+pub const AS_ASTERISK: &str = "setpriv --reuid asterisk --regid asterisk --init-groups --inh-caps +sys_nice,+ipc_lock --ambient-caps +sys_nice,+ipc_lock";
+/// What an owner puts there before `join`, or restores.
+pub const PREPARE_SECRETS: &str =
+    "groupadd --system --force pbx-ha; install -d /etc/pbx-ha/home/.aws; cd /etc/pbx-ha
+    echo HCLOUD_TOKEN=a | install -m 600 /dev/stdin commands.env
+    echo AWS_SECRET_ACCESS_KEY=b | install -m 640 -g pbx-ha /dev/stdin backups.env
+    echo AGE-SECRET-KEY-1C | install -m 640 -g pbx-ha /dev/stdin office.txt
+    echo d | install -m 640 -g pbx-ha /dev/stdin home/.aws/credentials; cd /root";
+pub const PREPARED: [&str; 4] = [
+    "backups.env",
+    "commands.env",
+    "home/.aws/credentials",
+    "office.txt",
+];
+/// What `init` and `join` of 0.3.0 and 0.4.0 have left.
+pub const OPEN_SECRETS: &str = "chown -R root:asterisk /etc/pbx-ha; chmod -R g+rX,o= /etc/pbx-ha; chgrp pbx-ha /etc/pbx-ha/{key,token}";
+/// Lets Asterisk's files in the current folder run a command, which notes each time that it is root.
+pub const ADD_EXEC: &str = r#"printf '\n[options](+)\nexecincludes = yes\n' >> asterisk.conf
+    printf '\n#exec "touch /run/ran-as-root"\n' >> logger.conf"#;
+
+/// Owners and modes of the [`PREPARED`] files.
+pub fn prepared_rights(server: &Server) -> String {
+    let stat = format!(
+        "cd /etc/pbx-ha; stat -c '%n %U:%G %a' {}",
+        PREPARED.join(" ")
+    );
+    server.run(&stat).unwrap()
+}
+
+/// Runs `work`, while Asterisk's user tries every 2 ms to read key and token.
+pub fn assert_secrets_stay_closed<T>(server: &Server, work: impl FnOnce() -> T) -> T {
+    let watch = r#"echo "began\n"; while (!file_exists("/run/watched")) {
+        foreach (["key", "token"] as $name) if (@file_get_contents("/etc/pbx-ha/$name")) exit("$name\nended\n");
+        usleep(2000);
+    } echo "ended\n";"#;
+    let wait =
+        |word| format!("timeout 60 sh -c 'until grep -q {word} /run/read; do sleep 0.05; done'");
+    let begin =
+        format!("rm -f /run/watched /run/read; {AS_ASTERISK} php -r '{watch}' > /run/read 2>&1 &");
+    server.run(&format!("{begin} {}", wait("began"))).unwrap();
+    let result = work();
+    let end = format!("touch /run/watched; {}; cat /run/read", wait("ended"));
+    assert_eq!(server.run(&end).unwrap(), "began\nended\n");
+    result
+}
 
 mod extended {
     use std::fs;
@@ -8,9 +57,7 @@ mod extended {
     use pbx_tests::networks::Daemon;
 
     use super::super::office::{INIT, Office, PLAIN};
-
-    /// With the capabilities that Asterisk's unit gives.
-    const AS_ASTERISK: &str = "setpriv --reuid asterisk --regid asterisk --init-groups --inh-caps +sys_nice,+ipc_lock --ambient-caps +sys_nice,+ipc_lock";
+    use super::*;
 
     fn start(name: &str) -> Office {
         let office = Office::boot(name);
@@ -137,5 +184,188 @@ mod extended {
         assert!(asked.contains("yourself. Nothing was changed"), "{asked}");
         let keys = format!("{AS_ASTERISK} cat /var/lib/asterisk/keys/{{root,group}}.key");
         assert_eq!(second.run(&keys).unwrap(), "given\nby group\n");
+    }
+
+    mod secrets {
+        use super::*;
+
+        #[test]
+        fn init_refuses_what_would_open_a_secret_and_a_failure_opens_none() {
+            let office = Office::boot("ownFolder");
+            let first = &office.servers[0];
+            first.run(&format!("{PLAIN}; {PREPARE_SECRETS}")).unwrap();
+            let before = prepared_rights(first);
+            let cases = [
+                ("cd /etc/asterisk", "true", "Run this in another folder"),
+                (
+                    "install -d /var/lib/asterisk/mine; cd $_",
+                    "true",
+                    "Run this in another folder",
+                ),
+                (
+                    "install -d -o asterisk /srv/gui; cd $_",
+                    "true",
+                    "Run this in another folder",
+                ),
+                (
+                    "chmod 700 /etc/pbx-ha",
+                    "chmod 755 /etc/pbx-ha",
+                    "cannot enter /etc/pbx-ha",
+                ),
+                (
+                    "chown asterisk /etc/pbx-ha/home",
+                    "chown root /etc/pbx-ha/home",
+                    "chown root /etc/pbx-ha/home",
+                ),
+                (
+                    "gpasswd -a asterisk pbx-ha",
+                    "gpasswd -d asterisk pbx-ha",
+                    "take it out of the group pbx-ha",
+                ),
+                // These two fail after key and token are written, the second also after the other servers' files.
+                (
+                    "mv /usr/sbin/nft /root",
+                    "mv /root/nft /usr/sbin",
+                    "no standby could be fenced",
+                ),
+                (
+                    "systemctl mask pbx-ha-asterisk",
+                    "systemctl unmask pbx-ha-asterisk",
+                    "is masked",
+                ),
+            ];
+            assert_secrets_stay_closed(first, || {
+                for (cause, remedy, message) in cases {
+                    let said = office.refusal(0, &format!("umask 000; {cause}; {INIT}"));
+                    assert!(said.contains(message), "{cause}: {said}");
+                    first.run(remedy).unwrap();
+                    assert_eq!(prepared_rights(first), before, "{cause}");
+                }
+                first.run(&format!("umask 000; {INIT}")).unwrap();
+            });
+            let wide = "find /etc/pbx-ha /etc/systemd/system/pbx-ha* ! -type l -perm /022; find /root /etc /var/lib /srv -name '*.join' -printf '%p %u %m\\n' | sort";
+            let join_files = "/root/b.join root 600\n/root/c.join root 600\n";
+            assert_eq!(first.run(wide).unwrap(), join_files);
+            assert_eq!(prepared_rights(first), before);
+        }
+
+        #[test]
+        fn join_keeps_copies_as_closed_as_their_originals_and_trusts_nothing_of_asterisks_user() {
+            let office = Office::boot("ownJoin");
+            let [first, second, voter] = &office.servers;
+            first.run(&format!(r"{PLAIN}
+            install -d -m 750 -g asterisk /etc/closed; echo a > /etc/closed/a.key
+            echo b | install -D -m 600 -o asterisk /dev/stdin /etc/open/b.key
+            printf '[general]\nkey = /etc/closed/a.key\nkey = /etc/open/b.key\n' > other.conf
+            install -d -o asterisk /var/lib/asterisk/sounds/{{disk,system}}; cd /var/lib/asterisk/sounds; echo new | tee disk/x system/x
+            cd /root; {INIT}")).unwrap();
+            voter.receive(&first.home("c.join").unwrap()).unwrap();
+            voter.run("umask 077; pbxctl join --yes c.join").unwrap();
+            second.receive(&first.home("b.join").unwrap()).unwrap();
+            // This Asterisk is not systemd's, so join ends it by its console.
+            second.run(&format!("install -d -o asterisk /var/lib/asterisk/sounds /srv/disk /run/asterisk; mkdir /etc/system; echo old > /etc/system/x
+            {AS_ASTERISK} ln -s /srv/disk /etc/system /var/lib/asterisk/sounds
+            cd /etc/asterisk; {ADD_EXEC}; {AS_ASTERISK} asterisk > /dev/null 2>&1")).unwrap();
+            office.wait(
+                1,
+                &format!("{AS_ASTERISK} asterisk -rx 'core waitfullybooted'"),
+            );
+            for (copy, message) in [
+                (
+                    "install -m 600 -o asterisk b.join /tmp/b.join",
+                    "may have changed /tmp/b.join",
+                ),
+                (
+                    "install -m 600 b.join /srv/disk/b.join",
+                    "can write /srv/disk",
+                ),
+                (
+                    "install -D -m 600 b.join /usr/share/asterisk/keys/b.join",
+                    "is given to the user asterisk",
+                ),
+            ] {
+                let said = office.refusal(1, &format!("{copy}; pbxctl join --yes $_"));
+                assert!(said.contains(message), "{copy}: {said}");
+            }
+            let join = "rm /tmp/b.join; install -m 644 b.join /tmp; umask 077; pbxctl join --yes /tmp/b.join 2>&1";
+            let said = second.run(join).unwrap();
+            for warning in [
+                "Asterisk's user can read /tmp/b.join",
+                "/var/lib/asterisk/sounds/system/x is not copied",
+            ] {
+                assert!(said.contains(warning), "{said}");
+            }
+            office.wait_healthy(0);
+            let found = "stat -c '%U:%G %a' /etc/closed/a.key /etc/open/b.key; cat /srv/disk/x /etc/system/*; find /run -name ran-as-root";
+            let expected = "root:asterisk 640\nasterisk:asterisk 600\nnew\nold\n";
+            assert_eq!(second.run(found).unwrap(), expected);
+        }
+
+        #[test]
+        fn upgrade_closes_no_secret_that_a_working_server_may_need() {
+            let office = start("ownUpgrade");
+            let standby = &office.servers[1];
+            let upgrade = |script: &str| {
+                let said = standby.run(&format!(
+                    "{script}; cd /root; dpkg --install pbx-ha_*.deb 2>&1"
+                ));
+                // A reload starts a new sidecar with the groups of the running guard.
+                let works = "systemctl reload pbx-ha-sidecar; pbxctl status --wait";
+                standby.run(works).unwrap();
+                let open = format!(
+                    "{AS_ASTERISK} find -L /etc/pbx-ha -type f -readable -size +0 ! -name sidecar.yaml -printf '%P\\n' | sort | xargs"
+                );
+                (said.unwrap(), standby.run(&open).unwrap())
+            };
+            let drop_in = "/etc/systemd/system/pbx-ha-sidecar.service.d/secrets.conf";
+            let (said, open) = upgrade(&format!(
+                r"{PREPARE_SECRETS}; cd /etc/pbx-ha
+            mkdir own; mv key own/heartbeat; ln -s own/heartbeat key
+            mv token /srv/token; chgrp asterisk /srv/token; ln -s /srv/token token
+            echo '[{{name: desk, secret: 0123456789abcdef}}]' > own/users
+            openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=a -keyout own/tls -out /srv/tls.crt 2> /dev/null
+            sed -i '/^  ami:/d; /^doors:/a \  ami: {{socket: /run/pbx-ha/ami.sock, usersFile: /etc/pbx-ha/own/users}}\n  tls: {{certificate: /srv/tls.crt, key: /etc/pbx-ha/own/tls}}' sidecar.yaml
+            chown -R root:asterisk .; chmod -R g+rX,o= .
+            mv {drop_in} /root; systemctl daemon-reload; systemctl restart pbx-ha-sidecar"
+            ));
+            let needed = "backups.env home/.aws/credentials key office.txt own/heartbeat own/tls own/users token\n";
+            assert_eq!(open, needed, "as before 0.3.0");
+            assert!(
+                said.contains("key, which stays open: the sidecar's unit lacks the group pbx-ha"),
+                "{said}"
+            );
+
+            let (said, open) = upgrade(&format!("mv secrets.conf {drop_in}"));
+            assert_eq!(open, needed, "the running sidecar lacks the group");
+            assert!(said.contains("the running sidecar lacks"), "{said}");
+
+            let (said, open) = upgrade("systemctl restart pbx-ha-sidecar");
+            assert_eq!(open, "own/tls token\n");
+            let checked = standby.run("pbxctl check").unwrap();
+            for name in ["own/tls", "token"] {
+                let warning = format!("Asterisk's user can read /etc/pbx-ha/{name}");
+                assert!(
+                    said.contains(&warning) && checked.contains(&warning),
+                    "{said}{checked}"
+                );
+            }
+            assert!(
+                said.contains("key, which is closed now. To be safe, run pbxctl rotate-key"),
+                "{said}"
+            );
+
+            let said = standby.run("/var/lib/dpkg/info/pbx-ha.postinst configure 0.4.0 2>&1");
+            assert!(
+                said.unwrap()
+                    .contains("could read key and token for a moment")
+            );
+            let checked = standby
+                .run("chmod g+w /etc/pbx-ha/home; pbxctl check")
+                .unwrap();
+            assert!(
+                checked.contains("Asterisk's user can write /etc/pbx-ha/home"),
+                "{checked}"
+            );
+        }
     }
 }

@@ -16,6 +16,7 @@ mod extended {
     /// The commands of the steps by hand that begin with one of `starts`.
     fn steps(starts: &[&str]) -> String {
         let (_, by_hand) = PAGE.split_once("## Set it up by hand").unwrap();
+        let (by_hand, _) = by_hand.split_once("\n### ").unwrap();
         let commands = by_hand.lines().filter_map(|line| line.strip_prefix("    "));
         let steps = commands.filter(|line| starts.iter().any(|start| line.starts_with(start)));
         steps.collect::<Vec<_>>().join("\n")
@@ -29,7 +30,8 @@ mod extended {
             .replace("192.0.2.1", "198.18.67.")
             .replace("192.0.2.", "198.18.67.");
         fs::write(server.home("sidecar.yaml").unwrap(), yaml).unwrap();
-        let (number, secrets) = (host.address.octets()[3], steps(&["install ", "for "]));
+        let number = host.address.octets()[3];
+        let secrets = steps(&["groupadd ", "install ", "printf ", "for "]);
         let script = format!(
             r"ip addr add 2001:db8::{number}/64 dev {HOST_LINK} nodad
             dpkg-deb --extract pbx-ha_*.deb files; cp files/usr/bin/* /usr/bin

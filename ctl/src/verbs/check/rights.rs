@@ -1,0 +1,73 @@
+//! What Asterisk's user can read of this server's secrets, and change of what root and the sidecar trust.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::Finding;
+use crate::asterisk_access::AsteriskUser;
+use crate::cluster::server::Server;
+use crate::secrets::{self, Kind, SETTINGS_OF_UNIT};
+
+const STEPS: &str = "\"Secrets\" in the manual's reference/standalone.md";
+
+pub fn check(server: &Server) -> Vec<Finding> {
+    // A voter that was set up by hand may have no such user.
+    let asterisk = AsteriskUser::find().ok();
+    let secrets = secrets::all(Some(&server.config));
+    let each = secrets.iter();
+    let mut findings: Vec<_> = each
+        .map(|(path, kind)| secret(path, *kind, asterisk.as_ref()))
+        .collect();
+    let settings = SETTINGS_OF_UNIT.map(PathBuf::from);
+    let trusted = secrets.keys().chain(&settings).chain([&server.path]);
+    // Without root each secret has a warning already.
+    let writable: BTreeSet<_> = trusted
+        .filter(|path| path.exists())
+        .filter_map(|path| asterisk.as_ref()?.writable_part(path).ok()?)
+        .collect();
+    findings.extend(writable.iter().map(|part| {
+        let shown = part.display();
+        let message = format!(
+            "Asterisk's user can write {shown}, and so change settings or secrets of pbx-ha"
+        );
+        Finding::warning("rights", message)
+            .fix("give it to root alone, or move the file of pbx-ha out of that folder")
+    }));
+    findings
+}
+
+fn secret(path: &Path, kind: Kind, asterisk: Option<&AsteriskUser>) -> Finding {
+    let shown = path.display();
+    let rights = || -> io::Result<_> {
+        let is_read = asterisk.map_or(Ok(false), |user| user.can_read(path))?;
+        Ok((fs::metadata(path)?.mode(), is_read))
+    };
+    let replacement = kind.replacement();
+    match rights() {
+        // The home is closed as a whole.
+        Ok((mode, _)) if mode & 0o006 != 0 && kind != Kind::OfHome => Finding::warning(
+            "rights",
+            format!("the mode of {shown} gives every user access"),
+        )
+        .fix(format!("close it by {STEPS}; then {replacement}")),
+        Ok((_, true)) => {
+            let unless = if kind.may_be_shared() {
+                "unless Asterisk or a script needs it too, "
+            } else {
+                ""
+            };
+            Finding::warning("rights", format!("Asterisk's user can read {shown}"))
+                .fix(format!("{unless}close it by {STEPS}; then {replacement}"))
+        }
+        Ok(_) => Finding::ok("rights", format!("{shown} is closed to other users")),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            Finding::warning("rights", format!("who can read {shown} is not checked"))
+                .fix("run this as root")
+        }
+        Err(error) => Finding::failed("rights", format!("cannot read {shown}: {error}"))
+            .fix("copy it from another server"),
+    }
+}
