@@ -7,13 +7,14 @@ pub fn assert_it_obeys_no_file_of_asterisk(server: &Server) {
         r#"cd /run/pbx-ha/config/current; cp -p asterisk.conf logger.conf /root
         runuser -u asterisk -- sh -ec "sed -i '/^\[options\]/a execincludes = yes' asterisk.conf; echo '#exec touch /root/ran' >> logger.conf"
         echo exit | timeout 30 script -qec 'pbxctl console' /dev/null
-        cat /root/asterisk.conf > asterisk.conf; cat /root/logger.conf > logger.conf
-        cd /run/asterisk; mv asterisk.ctl renamed; pbxctl console -- core show uptime; mv renamed asterisk.ctl"#,
+        cat /root/asterisk.conf > asterisk.conf; cat /root/logger.conf > logger.conf"#,
     );
     let said = said.unwrap();
     assert!(!server.home("ran").unwrap().exists(), "{said}");
-    assert!(
-        said.contains("Connected to Asterisk") && said.contains("System uptime"),
-        "{said}"
-    );
+    assert!(said.contains("Connected to Asterisk"), "{said}");
+
+    // As with `astctl` in asterisk.conf.
+    let renamed = "cd /run/asterisk; mv asterisk.ctl renamed; pbxctl console -- core show uptime; mv renamed asterisk.ctl";
+    let said = server.run(renamed).unwrap();
+    assert!(said.contains("System uptime"), "{said}");
 }

@@ -20,12 +20,15 @@ pub fn assert_no_program_runs_that_asterisk_can_replace(server: &Server) {
     prepared.unwrap();
     for (line, refusal) in [
         (
-            "pbx-sidecar services --config linked.yaml --stop",
+            "pbx-sidecar services --config /root/linked.yaml --stop",
             "a service may still lead",
         ),
-        ("pbxctl --config linked.yaml backup linked.tar.gz", REFUSAL),
         (
-            "pbxctl --config linked.yaml restore --yes --with-database linked.tar.gz",
+            "pbxctl --config /root/linked.yaml backup linked.tar.gz",
+            REFUSAL,
+        ),
+        (
+            "pbxctl --config /root/linked.yaml restore --yes --with-database linked.tar.gz",
             REFUSAL,
         ),
     ] {

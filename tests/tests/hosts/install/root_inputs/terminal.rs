@@ -2,16 +2,16 @@
 
 use pbx_tests::systemd_server::Server;
 
-/// Each of these programs first notes what it has of root's, if it runs as another user.
+/// Each of these programs first notes what it has of root's, if it runs as another user. fwconsole does so in a file that no restore puts back.
 const WATCH: &str = r#"cat > /usr/local/bin/note << 'END'
 [ $EUID = 0 ] || echo ${0##*/} $(ps -o tty= -p $$) $(readlink /proc/$$/cwd /proc/$$/fd/* | grep -e ^/dev/pts -e ^/root) ${OF_ROOT-} >> /tmp/notes
 END
 for name in tar tee; do
     printf '#!/bin/bash\n. /usr/local/bin/note\nexec /usr/bin/%s "$@"\n' $name | install /dev/stdin /usr/local/bin/$name
 done
-sed -i '1a . /usr/local/bin/note' /var/lib/asterisk/bin/fwconsole
+sed -i '1a . /usr/local/bin/note' /var/www/html/admin/bootstrap.sh
 install -m 666 /dev/null /tmp/notes"#;
-const END: &str = r"sed -i '\,bin/note$,d' /var/lib/asterisk/bin/fwconsole; rm /usr/local/bin/{tar,tee}; sort -u /tmp/notes";
+const END: &str = r"sed -i '\,bin/note$,d' /var/www/html/admin/bootstrap.sh; rm /usr/local/bin/{tar,tee}; sort -u /tmp/notes";
 
 /// Runs `line` at a new pseudo-terminal, which root's shell also has open as descriptor 12. It must start `programs` as Asterisk's user.
 pub fn assert_kept_from(server: &Server, line: &str, programs: &[&str]) {
