@@ -5,9 +5,10 @@ use pbx_testkit::samples::{
 };
 use serde_json::Value;
 
+use crate::acknowledged::Acknowledged;
 use crate::ledger::Ledger;
 use crate::quorum::QuorumRecord;
-use crate::report::Report;
+use crate::report::{Problem, Report};
 use crate::sidecar_config::SidecarConfig;
 use crate::{PbxCluster, PbxClusterStatus, last_good, names};
 
@@ -27,6 +28,8 @@ fn reports() {
         include_str!("samples/0.4.0/report.json"),
         include_str!("samples/0.4.0/report-standby.json"),
         include_str!("samples/0.4.0/report-with-backups.json"),
+        include_str!("samples/0.4.0/report-suspended.json"),
+        include_str!("samples/0.4.0/report-acknowledged.json"),
     ] {
         let mut status: serde_json::Map<String, serde_json::Value> =
             serde_json::from_str(sample).unwrap();
@@ -39,6 +42,18 @@ fn reports() {
 #[test]
 fn ledger() {
     assert_exact_round_trip::<Ledger>(include_str!("samples/0.1.0/ledger.json"));
+}
+
+#[test]
+fn acknowledged_warning_covers_its_message_on_any_node() {
+    let sample = include_str!("samples/0.4.0/pbx-ha-acknowledged");
+    let (_, text) = sample.trim().split_once("gui on b: ").unwrap();
+    let covers = |message| {
+        let reason = crate::role_services::SERVICE_WARNING.into();
+        Acknowledged::parse(sample).covers(&Problem { reason, message })
+    };
+    assert!(covers(format!("gui on a: {text}")));
+    assert!(!covers(format!("mariadb on b: {text}")));
 }
 
 #[test]

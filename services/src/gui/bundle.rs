@@ -134,6 +134,10 @@ impl Bundle {
 }
 
 #[cfg(test)]
+#[path = "bundle_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -39,3 +39,13 @@ fn series() {
         &metric_series(&metrics.text()),
     );
 }
+
+#[test]
+fn series_of_a_suspension() {
+    let metrics = Metrics::new(&[None], &[None]);
+    let reason = Reason { reason: "Resumed" };
+    metrics.suspensions.get_or_create(&reason).inc();
+    let mut released = metric_series(include_str!("samples/0.4.0/resumed.txt"));
+    released.retain(|series| series.contains("pbxha_suspen"));
+    assert_has_lines(&released.join("\n"), &metric_series(&metrics.text()));
+}

@@ -2,6 +2,7 @@
 
 use pbx_core::{Record, TimingRange};
 use pbx_crds::ledger::Ledger;
+use pbx_crds::suspension::SuspensionOutcome;
 use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
 use super::super::history::History;
@@ -25,6 +26,20 @@ fn fields() {
     assert_round_trip::<Stored<Record>>(include_str!("samples/0.4.0/record.json"));
     assert_round_trip::<Stored<Ledger>>(include_str!("samples/0.4.0/ledger.json"));
     assert_round_trip::<Stored<u64>>(include_str!("samples/0.4.0/session.json"));
+    assert_round_trip::<Stored<TimingRange>>(include_str!("samples/0.4.0/timings.json"));
+}
+
+#[test]
+fn history_with_a_suspension() {
+    let sample = include_str!("samples/0.4.0/ledger-with-suspension.json");
+    assert_round_trip::<Stored<Ledger>>(sample);
+    let ledger: Stored<Ledger> = serde_json::from_str(sample).unwrap();
+    let suspensions = ledger.content.suspensions.iter();
+    assert!(
+        suspensions
+            .map(|it| (it.outcome, it.duration_ms))
+            .eq([(SuspensionOutcome::Resumed, 2782)])
+    );
 }
 
 #[test]

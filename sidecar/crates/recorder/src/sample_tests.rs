@@ -1,6 +1,6 @@
 //! Flight recordings of released versions. The core's own types have their samples in `pbx-core`.
 
-use pbx_core::{BootTime, CallId, Epoch, Input, Seat, SuspensionState};
+use pbx_core::{BootTime, CallId, Epoch, GuardEvent, Input, Seat, SuspensionState};
 use pbx_testkit::samples::assert_encodes;
 
 use super::entry::{self, Entry, MAX_ENTRY_BYTES, Mark};
@@ -73,6 +73,24 @@ fn recording_replays() {
         "0.4.0",
         "pbx-a",
     );
+}
+
+#[test]
+fn recording_of_a_suspension_replays() {
+    let flight = file::parse(include_bytes!("samples/0.4.0/resumed.pbxflight"), layout()).unwrap();
+    let header = &flight.header;
+    assert_eq!([&header.program, &header.trigger], ["0.4.0", "resumed"]);
+    let is_suspension = |entry: &Entry| {
+        matches!(
+            entry,
+            Entry::Step {
+                input: Input::Guard(GuardEvent::Suspended { .. }),
+                ..
+            }
+        )
+    };
+    assert!(flight.entries.iter().any(is_suspension));
+    assert_eq!(replay::replay(&flight).diverged, 0);
 }
 
 fn assert_replays(sample: &[u8], release: &str, node: &str) {

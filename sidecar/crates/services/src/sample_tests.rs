@@ -24,3 +24,13 @@ fn check_means_what_it_meant() {
     let check = Check::parse(include_str!("samples/0.3.0/check.txt")).unwrap();
     assert_eq!(states["mariadb"].check, Some(check));
 }
+
+#[test]
+fn check_of_a_gui_has_its_warning() {
+    let check = Check::parse(include_str!("samples/0.4.0/check.txt")).unwrap();
+    assert!(!check.is_leader && check.level.is_none());
+    let [warning] = &check.warnings[..] else {
+        panic!("{check:?}");
+    };
+    assert!(warning.starts_with("this server would serve without the file /etc/fail2ban"));
+}
