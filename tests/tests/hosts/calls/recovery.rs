@@ -212,13 +212,24 @@ mod timing {
 }
 
 mod extended {
+    use pbx_tests::bare_hosts::Release;
+
     use super::*;
 
     #[test]
     fn ringing_call_moves_from_release_0_3_and_to_it() {
-        for (name, upgraded) in [("ringOld", vec![1, 2]), ("ringNew", vec![0])] {
+        move_ringing_call(Release::V0_3, ["ringOld", "ringNew"]);
+    }
+
+    #[test]
+    fn ringing_call_moves_from_release_0_4_and_to_it() {
+        move_ringing_call(Release::V0_4, ["ringOld4", "ringNew4"]);
+    }
+
+    fn move_ringing_call(release: Release, names: [&str; 2]) {
+        for (name, upgraded) in names.into_iter().zip([vec![1, 2], vec![0]]) {
             let hosts = BareHosts::start_with(BareSettings {
-                release: pbx_tests::bare_hosts::Release::V0_3,
+                release,
                 upgraded,
                 ..settings(name, true)
             })

@@ -8,3 +8,4 @@ mod office;
 mod package;
 mod rights;
 mod surroundings;
+mod upgrade;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use pbx_crds::Cause;
 use pbx_crds::calls::CallsSpec;
@@ -17,7 +17,11 @@ use pbx_tests::bare_hosts::{
 };
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::pbxctl;
+use pbx_tests::maintenance;
 use pbx_tests::phone::Phone;
+use pbx_tests::spool::spool;
+use pbx_tests::wake_up::Sleeper;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// An active reports an item whose content no node has after ten seconds.
@@ -93,6 +97,30 @@ mod extended {
             upgrade_and_roll_back("rollcol3", Release::V0_3, StandbyMode::Cold);
         }
     }
+
+    mod release_0_4 {
+        use super::*;
+
+        #[test]
+        fn data_and_a_call_move_from_it_and_back() {
+            move_data_and_a_call("mixed4", Release::V0_4);
+        }
+
+        #[test]
+        fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
+            upgrade_twice("rolling4", Release::V0_4);
+        }
+
+        #[test]
+        fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
+            upgrade_and_roll_back("rollcol4", Release::V0_4, StandbyMode::Cold);
+        }
+
+        #[test]
+        fn call_files_and_stored_backups_move_from_it_and_back() {
+            move_call_files_and_backups("stored4", Release::V0_4);
+        }
+    }
 }
 
 fn move_data_and_a_call(name: &str, release: Release) {
@@ -151,6 +179,57 @@ fn move_data_and_a_call(name: &str, release: Release) {
         assert_eq!(hosts.links(index, LinkState::Up).unwrap().len(), 2);
         let log = fs::read_to_string(hosts.folder(index).join("sidecar.log")).unwrap();
         assert!(!log.contains("run the same version"), "{log}");
+    }
+}
+
+/// Each active places the call that the other release has replicated, and takes that release's archive for its own cluster's.
+fn move_call_files_and_backups(name: &str, release: Release) {
+    let store = tempfile::tempdir().unwrap();
+    let hosts = BareHosts::start_with(BareSettings {
+        release,
+        upgraded: vec![NEW],
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
+        sections: vec![format!("backups: {{folder: {}}}", store.path().display()); 3],
+        ..maintenance::vip_settings(name)
+    })
+    .unwrap();
+    if hosts.wait_healthy(TIMEOUT).unwrap() != OLD {
+        switch_over(&hosts, OLD);
+    }
+    let sleeper = Sleeper::start(hosts.host(hosts.count())).unwrap();
+    let backup = |index, flag| {
+        let run = pbxctl(&hosts, index, &["backup", flag, "--output=json"]).unwrap();
+        run.assert(0, &[]);
+        run.json().unwrap()
+    };
+    for (room, from, to) in [("first", OLD, NEW), ("second", NEW, OLD)] {
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        let stored = backup(from, "--now");
+        let due = SystemTime::now() + Duration::from_secs(30);
+        sleeper.order(&spool(&hosts, from), room, due, "").unwrap();
+        wait_until("the copy of the call file", TIMEOUT, || {
+            Ok(spool(&hosts, to).join("call-files").join(room).exists())
+        })
+        .unwrap();
+
+        switch_over(&hosts, to);
+        assert_eq!(sleeper.calls(room), 0, "the call is the successor's");
+        wait_until("the call", TIMEOUT, || Ok(sleeper.calls(room) > 0)).unwrap();
+
+        let listing = backup(to, "--list");
+        let mut archives = listing["archives"].as_array().unwrap().iter();
+        let listed = archives.find(|it| it["name"] == stored["name"]).unwrap();
+        assert_eq!(listed["own"], true, "{listing:#}");
+        let restore = ["restore", "--stored", stored["name"].as_str().unwrap()];
+        pbxctl(&hosts, to, &restore).unwrap().assert(0, &[]);
+    }
+    hosts.wait_healthy(TIMEOUT).unwrap();
+    assert_eq!(["first", "second"].map(|room| sleeper.calls(room)), [1, 1]);
+    for index in 0..hosts.count() {
+        assert_eq!(hosts.report(index).unwrap().data_problems, []);
     }
 }
 
@@ -375,7 +454,12 @@ fn dial(hosts: &BareHosts, extension: &str) -> Call {
 }
 
 fn switch_over(hosts: &BareHosts, to: usize) {
-    hosts.wait_healthy(TIMEOUT).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
+    // Cold standbys are ready before the active's Asterisk has booted, and until then it refuses a switchover.
+    wait_until("the active to serve", TIMEOUT, || {
+        Ok(hosts.report(active)?.detail == "Serving")
+    })
+    .unwrap();
     move_role(hosts, to);
 }
 

@@ -1,11 +1,11 @@
-//! The programs of the working tree on what releases 0.2.0 and 0.3.0 wrote and printed. Formats that one crate can read alone have their samples there.
+//! The programs of the working tree on what releases 0.2.0 to 0.4.0 wrote and printed. Formats that one crate can read alone have their samples there.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use pbx_testkit::samples::assert_serializes;
+use pbx_testkit::samples::{assert_has_lines, assert_serializes, metric_series};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, INBOX, MAILBOX, ONE_VOICEMAIL, TOKEN};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
@@ -40,6 +40,12 @@ const V0_3: Samples = Samples {
     message_bytes: 16_044,
     commands: 32,
 };
+const V0_4: Samples = Samples {
+    version: "0.4.0",
+    written: "2027-01-02",
+    message_bytes: 17_644,
+    commands: 34,
+};
 
 impl Samples {
     fn path(&self, name: &str) -> PathBuf {
@@ -61,6 +67,68 @@ mod extended {
         let (hosts, active) = open_disk_and_backup("disk03", &V0_3);
         let standby = (active + 1) % hosts.count();
         assert_has_metrics(&hosts, standby, &V0_3.path("metrics-standby.txt"));
+    }
+
+    #[test]
+    fn disk_and_backup_of_0_4_open_whole_and_all_metrics_are_still_there() {
+        let (hosts, active) = open_disk_and_backup("disk04", &V0_4);
+        let standby = (active + 1) % hosts.count();
+        assert_has_metrics(&hosts, standby, &V0_4.path("metrics-standby.txt"));
+    }
+
+    #[test]
+    fn new_cluster_starts_from_an_encrypted_archive_of_0_4_and_lists_the_store() {
+        let samples = repository().join("sidecar/crates/backup-store/src/samples/0.4.0");
+        let folder = tempfile::tempdir().unwrap();
+        let mut copy = Command::new("cp");
+        copy.args(["--recursive", "--no-target-directory"]);
+        output_of(copy.arg(samples).arg(folder.path())).unwrap();
+        let listing = fs::read_to_string(V0_4.path("v1-backups.json")).unwrap();
+        let listing: serde_json::Value = serde_json::from_str(&listing).unwrap();
+        let backups = serde_json::json!({"backups": {
+            "folder": folder.path().join("stored"),
+            "startFrom": {
+                "archive": listing["latest"],
+                "identityFile": folder.path().join("made-up-test.agekey"),
+            },
+        }});
+        let hosts = BareHosts::start_with(BareSettings {
+            files: vec![
+                ("voicemail.conf".into(), MAILBOX.into()),
+                ("modules.conf".into(), ONE_VOICEMAIL.into()),
+            ],
+            sections: vec![backups.to_string(); 3],
+            ..BareSettings::plain("start04", 3)
+        })
+        .unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let keys = hosts.console(active, "database show CF").unwrap();
+        assert!(
+            keys.contains("/CF/100") && keys.contains("/CF/101"),
+            "{keys}"
+        );
+        assert_eq!(hosts.new_messages(active).unwrap(), "1");
+        let recording = fs::metadata(spool(&hosts, active).join("monitor/sample.wav"));
+        assert_eq!(recording.unwrap().len(), 20_000);
+
+        let backup = |flag| pbxctl(&hosts, active, &["backup", flag, "--output=json"]).unwrap();
+        backup("--now").assert(0, &[]);
+        let listed = backup("--list").json().unwrap();
+        for released in listing["archives"].as_array().unwrap() {
+            let mut archives = listed["archives"].as_array().unwrap().iter();
+            let found = archives.find(|it| it["name"] == released["name"]).unwrap();
+            // A new cluster has another identity, and the copies have other times.
+            let mut expected = released.clone();
+            expected["own"] = false.into();
+            expected["completedAt"] = found["completedAt"].clone();
+            assert_serializes(&expected.to_string(), found);
+        }
+        // The sample's cluster also had a floating address, with metrics of its own.
+        let released = fs::read_to_string(V0_4.path("metrics-with-backups.txt")).unwrap();
+        let mut released = metric_series(&released);
+        released.retain(|series| series.contains("pbxha_backup"));
+        let series = metric_series(&hosts.metrics(active).unwrap());
+        assert_has_lines(&released.join("\n"), &series);
     }
 }
 
@@ -161,6 +229,7 @@ fn hosts_with_the_disk(name: &str, samples: &Samples, today: &str) -> BareHosts 
 fn all_commands_flags_and_variables_are_still_there() {
     assert_has_commands(&V0_2);
     assert_has_commands(&V0_3);
+    assert_has_commands(&V0_4);
 }
 
 fn assert_has_commands(samples: &Samples) {

@@ -117,20 +117,29 @@ mod extended {
 
     #[test]
     fn upgrade_from_release_0_2_and_the_way_back_cut_no_call_and_keep_the_data() {
+        upgrade_and_go_back(Release::V0_2, "0.2.0");
+    }
+
+    #[test]
+    fn upgrade_from_release_0_4_and_the_way_back_cut_no_call_and_keep_the_data() {
+        upgrade_and_go_back(Release::V0_4, "0.4.0");
+    }
+
+    fn upgrade_and_go_back(release: Release, version: &str) {
         let (office, archives) = (test_cluster(), tempfile::tempdir().unwrap());
         let cluster = &office.cluster;
-        let programs = build_release(Release::V0_2).unwrap();
+        let programs = build_release(release).unwrap();
         let old = images_for(Architecture::NATIVE, &programs, "", archives.path()).unwrap();
         for (image, name) in [(&old.operator, "operator"), (&old.sidecar, "sidecar")] {
             cluster.load_images([image]).unwrap();
             cluster
-                .tag_image(image, &format!("localhost/pbx-ha/{name}:0.2.0"))
+                .tag_image(image, &format!("localhost/pbx-ha/{name}:{version}"))
                 .unwrap();
         }
         // Those were loaded under the present names.
         let present = images_of(&programs::folder().unwrap()).unwrap();
         cluster.load_images(present.all()).unwrap();
-        let sources = Release::V0_2.sources().unwrap();
+        let sources = release.sources().unwrap();
         let install_old = || {
             let chart = sources.join("charts/pbx-ha").display().to_string();
             let options = ["--reset-values", "--force-conflicts", "--wait"];
@@ -158,6 +167,6 @@ mod extended {
         roll_during_a_call(office, || install_chart(cluster).unwrap());
         assert_runs(env!("CARGO_PKG_VERSION"));
         roll_during_a_call(office, install_old);
-        assert_runs("0.2.0");
+        assert_runs(version);
     }
 }
