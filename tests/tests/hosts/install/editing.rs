@@ -7,9 +7,7 @@ use pbx_tests::http::{self, LOCAL};
 use pbx_tests::systemd_server::{Server, TIMEOUT};
 
 use super::office::{Office, PLAIN};
-use root_inputs::console;
-#[path = "root_inputs/mod.rs"]
-pub mod root_inputs;
+use super::root_inputs::console;
 
 fn add(extension: u32) -> String {
     format!(

@@ -2,8 +2,8 @@
 
 use pbx_tests::systemd_server::{START_PACKAGES, Server};
 
-use super::editing::root_inputs::{gui_settings, services, terminal};
 use super::office::Office;
+use super::root_inputs::{gui_settings, services, terminal};
 
 pub const LEADS: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 0; crontab -u asterisk -l | grep fwconsole; pgrep '^PM2 v'";
 pub const IS_READ_ONLY: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 1";

@@ -7,5 +7,6 @@ mod mariadb;
 mod office;
 mod package;
 mod rights;
+mod root_inputs;
 mod surroundings;
 mod upgrade;
