@@ -178,6 +178,17 @@ mod extended {
                 "{AS_GUI} -e 'drop table forging'; {AS_GUI} < forged.sql"
             ))
             .unwrap();
+        // The standby cannot parse it either.
+        wait_until("replication to stop", TIMEOUT, || {
+            let state = pair.standby.run(&format!("{SERVICE} check"))?;
+            Ok(state.contains("error 1064"))
+        })
+        .unwrap();
+        let said = pair.run(&pair.standby, "follow 198.18.169.1");
+        assert!(
+            said.contains("is left out, since it does not work"),
+            "{said}"
+        );
         pair.run(&pair.active, "backup > backup.sql");
         let said = pair.run(&pair.active, "restore < backup.sql");
         assert!(
@@ -198,7 +209,7 @@ mod extended {
                 "use asteriskcdrdb; set sql_log_bin = 0; rename table cdr to old; create definer = freepbxuser@localhost sql security invoker view cdr as select {columns} from other.kept;
                 set global max_connections = default"
             );
-            // Root stands in for the GUI's account, whose view the standby would call the function for.
+            // Root makes it in that account's name and does not log it, since replication would call the function.
             active.run(&format!("cd /usr/bin; mv mariadb-dump real-dump; cat > /root/swap.sql << 'END'\n{swap}\nEND
                 printf '#!/bin/sh\\nmariadb -uroot --socket=/run/mysqld/mysqld.sock --password= < /root/swap.sql; exec real-dump \"$@\"\\n' > mariadb-dump; chmod +x mariadb-dump")).unwrap();
             let said = pair.run(active, "restore < backup.sql");
