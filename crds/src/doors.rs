@@ -56,6 +56,28 @@ pub struct DoorsSpec {
     /// ARI: the REST interface of the active's Asterisk, for the users of ari.conf.
     #[serde(default, skip_serializing_if = "AriDoorSpec::is_default")]
     pub ari: AriDoorSpec,
+    /// The address to which the doors ari and webrtc apply permit, deny and acl of ari.conf and http.conf. Client: the one that the connection comes
+    /// from, which a Service may have replaced. Loopback: 127.0.0.1 for every client, as up to release 0.4.0. A change replaces the pods.
+    /// Default: Client.
+    #[serde(default, skip_serializing_if = "AddressRules::is_default")]
+    pub address_rules: AddressRules,
+}
+
+/// The address to which the rules of ari.conf and http.conf are applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum AddressRules {
+    /// The one that the connection comes from.
+    #[default]
+    Client,
+    /// 127.0.0.1, for every client.
+    Loopback,
+}
+
+impl AddressRules {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes it so")]
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// HTTP.

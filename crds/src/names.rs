@@ -6,6 +6,9 @@ use crate::storage;
 
 /// Environment variable with the UID that owns Asterisk's files, for a sidecar that runs as root without access to them.
 pub const ASTERISK_UID_VARIABLE: &str = "PBXHA_ASTERISK_UID";
+/// Environment variable that is `true` for `doors.addressRules: Loopback`. That is set during an upgrade, when the pods of earlier releases would
+/// refuse it in the sidecars' file.
+pub const LOOPBACK_RULES_VARIABLE: &str = "PBXHA_LOOPBACK_RULES";
 /// Where a sidecar that may not write Asterisk's files sees /var/lib/asterisk, to read AstDB's last changes after Asterisk has ended.
 pub const ASTDB_MOUNT: &str = "/pbx-ha/asterisk-lib";
 /// API group of the resource.

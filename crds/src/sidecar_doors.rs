@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::doors::AddressRules;
+
 /// Interfaces for clients. HTTP is always there (`http` of the file).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -38,6 +40,9 @@ pub struct DoorsConfig {
     /// ARI.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ari: Option<AriDoor>,
+    /// The address to which those two apply the rules of ari.conf and http.conf.
+    #[serde(skip_serializing_if = "AddressRules::is_default")]
+    pub address_rules: AddressRules,
 }
 
 impl DoorsConfig {

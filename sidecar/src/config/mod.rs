@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pbx_core::{Incarnation, MAX_NODES, Occupant, OnQuorumLoss, Seat, Seats, Settings, Timing};
+use pbx_crds::doors::AddressRules;
 use pbx_crds::node_values::ADDRESS;
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use pbx_crds::switchover::SwitchoverStrategy;
@@ -69,6 +70,8 @@ pub struct Environment {
     pub pod_ip: Option<String>,
     /// The Kubernetes node.
     pub node_name: Option<String>,
+    /// The resource has `doors.addressRules: Loopback`.
+    pub has_loopback_rules: bool,
 }
 
 impl Environment {
@@ -79,6 +82,7 @@ impl Environment {
             pod_uid: get("POD_UID"),
             pod_ip: get("POD_IP"),
             node_name: get("NODE_NAME"),
+            has_loopback_rules: get(names::LOOPBACK_RULES_VARIABLE).is_some_and(|it| it == "true"),
         }
     }
 }
@@ -137,6 +141,7 @@ impl ValidatedConfig {
             replacements: pbx_asterisk::config::Replacements::of(&self.file),
             has_webrtc: self.file.doors.webrtc.is_some(),
             has_ari: self.file.doors.ari.is_some(),
+            http_doors: pbx_asterisk::config::HttpDoors::of(&self.file.doors),
             recovers_calls: self.file.calls.recover,
             values: self.values.clone(),
             own_address: pbx_asterisk::config::OwnAddress::of(&self.file, &self.values),
@@ -283,10 +288,13 @@ pub fn new_incarnation() -> Incarnation {
 }
 
 fn check(
-    file: SidecarConfig,
+    mut file: SidecarConfig,
     environment: &Environment,
     keys: Result<KeyFiles, KeyFileError>,
 ) -> Result<ValidatedConfig, Vec<String>> {
+    if environment.has_loopback_rules {
+        file.doors.address_rules = AddressRules::Loopback;
+    }
     let mut problems = Vec::new();
     let node = own_name(&file, environment, &mut problems);
     let seat = own_seat(&file, &node, &mut problems);
@@ -567,6 +575,7 @@ kubernetes: {namespace: default, lease: office-witness, endpointSlice: {name: of
             pod_uid: Some("0b9f3c1e-7d2a-4c55-9e01-ffd2c3a4b5c6".into()),
             pod_ip: Some("10.0.0.2".into()),
             node_name: Some("worker".into()),
+            has_loopback_rules: false,
         }
     }
 
@@ -645,6 +654,16 @@ kubernetes: {namespace: default, lease: office-witness, endpointSlice: {name: of
             found.starts_with("failover.restartInplace: unknown"),
             "{found}"
         );
+    }
+
+    #[test]
+    fn a_pod_gets_the_rules_for_loopback_by_its_environment() {
+        let environment = Environment {
+            has_loopback_rules: true,
+            ..pod_environment()
+        };
+        let config = check_text(POD, &environment).unwrap();
+        assert_eq!(config.file.doors.address_rules, AddressRules::Loopback);
     }
 
     #[test]

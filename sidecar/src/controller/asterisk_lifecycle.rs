@@ -168,7 +168,7 @@ impl AsteriskLifecycle {
             built_config.link(false);
         }
         self.config.begin(built_config, problem);
-        self.update_bind_addresses(context);
+        self.publish_config(context);
         self.allow_start(vips);
     }
 
@@ -309,14 +309,15 @@ impl AsteriskLifecycle {
         if let Some(built_config) = self.config.current() {
             built_config.link(is_active);
         }
-        self.update_bind_addresses(context);
+        self.publish_config(context);
     }
 
-    /// The present configuration says which addresses Asterisk is bound to.
-    fn update_bind_addresses(&mut self, context: &Context) {
+    /// The present configuration says which addresses Asterisk is bound to, and who may reach its HTTP server.
+    fn publish_config(&mut self, context: &Context) {
         if let Some(built_config) = self.config.current() {
             self.bind_addresses = BindAddresses::of(&built_config.snapshot.transports);
             context.send(ToCore::BindAddresses(self.bind_addresses.clone()));
+            context.channels.http_server.set(built_config.http_server());
         }
     }
 

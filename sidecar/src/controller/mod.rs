@@ -257,6 +257,8 @@ pub struct Channels {
     pub config_in_use: watch::Sender<Option<Arc<Snapshot>>>,
     /// Publishes the running Asterisk to the replication tasks.
     pub asterisk: watch::Sender<Option<AsteriskProcess>>,
+    /// Tells the doors of the address rules.
+    pub http_server: crate::listeners::local_door::CurrentServer,
 }
 
 pub struct Controller {

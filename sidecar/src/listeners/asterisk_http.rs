@@ -1,5 +1,5 @@
 //! The reverse proxy to Asterisk's HTTP server, for WebRTC phones and ARI programs. Asterisk serves the same paths on all its HTTP listeners, so it
-//! stays on loopback. Each door forwards only its own paths, and hands those of ARI to [`super::ari`].
+//! stays on loopback. Each door forwards only its own paths, to the clients that [`super::address_rules`] admits, and hands those of ARI to [`super::ari`].
 //!
 //! A phone stays connected only while this node is active. After a move this Asterisk answers no phones, and the phone's next connection reaches
 //! the new active.
@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, Request, State};
+use axum::http::header::{CONTENT_LENGTH, HOST};
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -19,8 +20,12 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use pbx_api::OnDropped;
 use pbx_api::tls::TlsStream;
-use pbx_asterisk::config::{HTTP_PORT, MAX_WEB_CLIENTS};
+use pbx_asterisk::config::{
+    HTTP_PORT, LOOPBACK, MAX_WEB_CLIENTS, PRIVATE_HTTP_PORT, WEBSOCKET_PATH,
+};
+use pbx_asterisk::http_server::HttpServer;
 use pbx_calls::Websockets;
+use pbx_crds::doors::AddressRules;
 use pbx_support::role::RoleState;
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use socket2::SockRef;
@@ -29,14 +34,14 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use super::ari::AriDoor;
-use super::fd_limit;
+use super::address_rules::{self, Judge};
+use super::ari::{AriDoor, MAX_RESPONSE_BYTES};
+use super::local_door::Servers;
+use super::{ListenerInputs, fd_limit};
 use crate::daemon::CoreView;
 
-/// Where phones connect.
-const WEBSOCKET_PATH: &str = "/ws";
 /// Asterisk accepts at once, and answers within this.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of a response's head.
 const MAX_HEAD_BYTES: usize = 16 << 10;
 /// How long a client has to read the remaining data and close its side.
@@ -82,11 +87,17 @@ pub enum Served {
     /// [`WEBSOCKET_PATH`], and these paths with all below them.
     Webrtc(Arc<[String]>),
     Ari,
+    /// Every path, in every role: [`super::local_door`].
+    Local,
 }
 
 #[derive(Clone)]
 struct ProxyState {
+    /// Where its server is, unless that is private.
     asterisk: SocketAddr,
+    servers: Servers,
+    address_rules: AddressRules,
+    judge: Arc<Judge>,
     served: Served,
     ari: Option<AriDoor>,
     is_active: watch::Receiver<bool>,
@@ -95,25 +106,26 @@ struct ProxyState {
     websockets: Websockets,
 }
 
-/// Serves while `core` says that this node is active.
-pub fn router(
-    (served, ari): (Served, AriDoor),
-    core: watch::Receiver<CoreView>,
-    on_dropped: OnDropped,
-    websockets: Websockets,
-) -> Router {
+/// A door. Without `ari`, requests of ARI are passed on as any other.
+pub fn router(served: Served, ari: Option<AriDoor>, inputs: &ListenerInputs) -> Router {
     let (active, is_active) = watch::channel(false);
-    tokio::spawn(follow_role(core, active));
+    tokio::spawn(follow_role(inputs.core.clone(), active));
     // Each client needs two descriptors: its own connection and one to Asterisk.
     let permits = MAX_WEB_CLIENTS.min(fd_limit::soft_limit() / 8);
     serve(ProxyState {
         asterisk: SocketAddr::from((Ipv4Addr::LOCALHOST, HTTP_PORT)),
+        servers: inputs.http_server.subscribe(),
+        address_rules: match served {
+            Served::Local => AddressRules::Client,
+            Served::Webrtc(_) | Served::Ari => inputs.config.file.doors.address_rules,
+        },
+        judge: Arc::default(),
         served,
-        ari: Some(ari),
+        ari,
         is_active,
         permits: Arc::new(Semaphore::new(permits)),
-        on_dropped,
-        websockets,
+        on_dropped: super::on_dropped(inputs),
+        websockets: inputs.websockets.clone(),
     })
 }
 
@@ -138,7 +150,7 @@ async fn handle(
     axum::Extension(ConnectInfo(from)): axum::Extension<ConnectInfo<SocketAddr>>,
     request: Request,
 ) -> Response {
-    match forward(shared, from.ip(), request).await {
+    match forward(shared, from.ip().to_canonical(), request).await {
         Ok(response) => response,
         Err(refusal) => refusal.into_response(),
     }
@@ -154,11 +166,34 @@ async fn forward(
     let (is_served, crowd) = match &shared.served {
         Served::Webrtc(paths) => (is_served(path, paths), "WebrtcCrowd"),
         Served::Ari => (ari.is_some(), "AriCrowd"),
+        Served::Local => (true, "HttpCrowd"),
     };
     if !is_served {
         return Err(Refusal::Path);
     }
-    if !shared.is_active.latest() {
+    let (is_local, is_active) = (
+        matches!(shared.served, Served::Local),
+        shared.is_active.latest(),
+    );
+    let Some(server) = shared.servers.latest() else {
+        return Err(if is_active {
+            Refusal::NoAnswer
+        } else {
+            Refusal::NotActive
+        });
+    };
+    let client = match shared.address_rules {
+        AddressRules::Client => from,
+        AddressRules::Loopback => LOOPBACK,
+    };
+    let is_left_to_asterisk = client == LOOPBACK && server.vacated_port().is_none();
+    let is_admitted = is_left_to_asterisk
+        || server.access.admits(path, client)
+        || (is_local && address_rules::pin_own_user(&server, &mut request));
+    if !is_admitted {
+        return Ok(shared.judge.restricted(client));
+    }
+    if !is_active && !is_local {
         return Err(Refusal::NotActive);
     }
     let Ok(permit) = shared.permits.clone().try_acquire_owned() else {
@@ -166,18 +201,25 @@ async fn forward(
         return Err(Refusal::TooManyClients);
     };
     let active_permit = ActivePermit {
-        is_active: shared.is_active,
+        is_active: (!is_local).then_some(shared.is_active),
         _permit: Arc::new(permit),
     };
     append_forwarded_for(request.headers_mut(), from);
     // A client may send an absolute URI, as to a proxy.
     let target = request.uri().path_and_query().cloned();
     *request.uri_mut() = Uri::from(target.unwrap_or(PathAndQuery::from_static("/")));
-    let upstream = Upstream {
+    let mut upstream = Upstream {
         asterisk: shared.asterisk,
+        servers: shared.servers,
         active_permit,
         websockets: shared.websockets,
     };
+    let judged = shared
+        .judge
+        .judge_user(&server, &mut upstream, (&mut request, client), is_active);
+    if let Some(response) = judged.await? {
+        return Ok(response);
+    }
     match ari {
         Some(ari) => ari.forward(upstream, request).await,
         None => upstream.pass(request).await,
@@ -188,6 +230,7 @@ async fn forward(
 #[derive(Clone)]
 pub(super) struct Upstream {
     asterisk: SocketAddr,
+    pub(super) servers: Servers,
     pub(super) active_permit: ActivePermit,
     websockets: Websockets,
 }
@@ -218,10 +261,48 @@ impl Upstream {
 
     /// Also returns the address at which Asterisk sees the request.
     pub(super) async fn send(&self, request: Request) -> anyhow::Result<(Response, SocketAddr)> {
-        send_upstream(self.asterisk, request, self.active_permit.clone())
-            .await
-            .inspect_err(|error| tracing::debug!(%error, "Asterisk's HTTP server does not answer"))
+        let permit = self.active_permit.clone();
+        let sent = match self
+            .servers
+            .latest()
+            .filter(|it| it.vacated_port().is_some())
+        {
+            Some(server) => send_to_private(&server, request, permit).await,
+            None => send_upstream(self.asterisk, request, permit).await,
+        };
+        sent.inspect_err(|error| tracing::debug!(%error, "Asterisk's HTTP server does not answer"))
     }
+}
+
+/// Asterisk's description of ARI has the secret prefix in its `basePath`, also on a websocket. Without a `Host` it has none, and the door adds one.
+async fn send_to_private(
+    server: &HttpServer,
+    mut request: Request,
+    active_permit: ActivePermit,
+) -> anyhow::Result<(Response, SocketAddr)> {
+    let below_ari = server.access.below_ari(request.uri().path());
+    let is_description = below_ari.is_some_and(|it| it.starts_with("/api-docs/"));
+    let host = request.headers_mut().remove(HOST);
+    let target = request
+        .uri()
+        .path_and_query()
+        .map_or("/", PathAndQuery::as_str);
+    *request.uri_mut() = server.private_target(target).parse()?;
+    let asterisk = SocketAddr::new(LOOPBACK, PRIVATE_HTTP_PORT);
+    let (response, address) = send_upstream(asterisk, request, active_permit).await?;
+    let Some(host) = host.filter(|_| is_description && response.status() == StatusCode::OK) else {
+        return Ok((response, address));
+    };
+    let (mut head, body) = response.into_parts();
+    let body = to_bytes(body, MAX_RESPONSE_BYTES).await?;
+    let mut json: serde_json::Map<_, _> = serde_json::from_slice(&body)?;
+    let base_path = format!("http://{}{}/ari", host.to_str()?, server.access.prefix());
+    json.insert("basePath".into(), base_path.into());
+    head.headers.remove(CONTENT_LENGTH);
+    Ok((
+        Response::from_parts(head, serde_json::to_vec(&json)?.into()),
+        address,
+    ))
 }
 
 /// Matches whole path segments: `/ari` allows `/ari/channels` but not `/arid`.
@@ -237,7 +318,7 @@ fn is_served(path: &str, paths: &[String]) -> bool {
 fn append_forwarded_for(headers: &mut HeaderMap, from: IpAddr) {
     let before = headers.get(&FORWARDED_FOR).map(HeaderValue::as_bytes);
     let mut value = before.map_or_else(Vec::new, |before| [before, b", "].concat());
-    value.extend(from.to_canonical().to_string().bytes());
+    value.extend(from.to_string().bytes());
     let value = HeaderValue::from_bytes(&value).expect("a header's value and an address are one");
     headers.insert(FORWARDED_FOR, value);
 }
@@ -245,7 +326,8 @@ fn append_forwarded_for(headers: &mut HeaderMap, from: IpAddr) {
 /// A client's permit, valid for as long as this node is active.
 #[derive(Clone)]
 pub(super) struct ActivePermit {
-    is_active: watch::Receiver<bool>,
+    /// `None` at the local door, whose permits outlast the role.
+    is_active: Option<watch::Receiver<bool>>,
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -254,9 +336,30 @@ impl ActivePermit {
     pub(super) async fn run_while_active(&mut self, exchange: impl Future<Output = ()>) {
         tokio::select! {
             biased;
-            _ = self.is_active.wait_for(|is_active| !is_active) => {}
+            () = self.ended() => {}
             () = exchange => {}
         }
+    }
+
+    async fn ended(&mut self) {
+        match &mut self.is_active {
+            Some(is_active) => drop(is_active.wait_for(|is_active| !is_active).await),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Makes it end when `event` does, at the latest.
+    pub(super) fn end_also_at(&mut self, event: impl Future<Output = ()> + Send + 'static) {
+        let (valid, is_valid) = watch::channel(true);
+        let mut before = self.clone();
+        self.is_active = Some(is_valid);
+        // The end of the channel ends the permit.
+        tokio::spawn(async move {
+            tokio::select! {
+                () = before.run_while_active(event) => {}
+                () = valid.closed() => {}
+            }
+        });
     }
 }
 

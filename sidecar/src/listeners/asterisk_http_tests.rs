@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
 use crate::listeners::http;
+use crate::listeners::local_door::CurrentServer;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const UPGRADE: &str = "connection: Upgrade\r\nupgrade: websocket\r\n";
@@ -15,6 +16,7 @@ const UPGRADE: &str = "connection: Upgrade\r\nupgrade: websocket\r\n";
 struct Fixture {
     proxy: SocketAddr,
     active: watch::Sender<bool>,
+    server: CurrentServer,
 }
 
 impl Fixture {
@@ -23,7 +25,12 @@ impl Fixture {
         let asterisk = TcpListener::bind(any).await.unwrap();
         let listener = TcpListener::bind(any).await.unwrap();
         let (active, is_active) = watch::channel(true);
+        let server = CurrentServer::default();
+        server.set(HttpServer::with_files(&[]));
         let shared = ProxyState {
+            servers: server.subscribe(),
+            address_rules: AddressRules::Client,
+            judge: Arc::default(),
             asterisk: asterisk.local_addr().unwrap(),
             served: Served::Webrtc(["/ari".to_owned()].into()),
             ari: None,
@@ -45,12 +52,19 @@ impl Fixture {
             serve(shared),
             dropped,
         ));
-        Self { proxy, active }
+        Self {
+            proxy,
+            active,
+            server,
+        }
     }
 
     /// Sends a request; returns the connection and the head of the answer.
     async fn request(&self, path: &str, headers: &str) -> (BufReader<TcpStream>, String) {
-        let mut socket = TcpStream::connect(self.proxy).await.unwrap();
+        // Rules on 127.0.0.1 would be left to Asterisk.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+        let mut socket = socket.connect(self.proxy).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: pbx\r\n{headers}\r\n");
         socket.write_all(request.as_bytes()).await.unwrap();
         let mut socket = BufReader::new(socket);
@@ -68,6 +82,12 @@ async fn head_of(socket: &mut BufReader<TcpStream>) -> String {
 async fn fake_asterisk(socket: TcpStream) {
     let mut socket = BufReader::new(socket);
     let head = head_of(&mut socket).await;
+    if head.starts_with("get /ari/asterisk/ping ") {
+        let answer =
+            "HTTP/1.1 403 Forbidden\r\ncontent-type: text/html\r\ncontent-length: 0\r\n\r\n";
+        socket.write_all(answer.as_bytes()).await.unwrap();
+        return;
+    }
     if !head.contains("upgrade: websocket") {
         let length = head.len();
         let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{head}");
@@ -141,9 +161,28 @@ async fn other_paths_are_passed_on_where_they_are_listed() {
         "{seen}"
     );
     assert!(
-        seen.contains("x-forwarded-for: 192.0.2.1, 127.0.0.1\r\n"),
+        seen.contains("x-forwarded-for: 192.0.2.1, 127.0.0.2\r\n"),
         "{seen}"
     );
+}
+
+/// As with a configuration from a node of an earlier release, whose server is never private.
+#[tokio::test]
+async fn the_refusal_of_a_restriction_is_not_taken_for_a_right_password() {
+    let fixture = Fixture::new(9).await;
+    let users = "[desk]\ntype=user\npassword=x\ndeny=127.0.0.1\n";
+    fixture
+        .server
+        .set(HttpServer::with_files(&[("ari.conf", users)]));
+    // `desk:wrong`, and the login of nobody.
+    for (key, login) in [("desk:wrong", "ZGVzazp3cm9uZw=="), ("gone:x", "Og==")] {
+        let (mut socket, _) = fixture
+            .request(&format!("/ari/channels?api_key={key}"), "")
+            .await;
+        let seen = head_of(&mut socket).await;
+        let expected = format!("authorization: basic {login}\r\n").to_lowercase();
+        assert!(seen.contains(&expected), "{seen}");
+    }
 }
 
 #[tokio::test]

@@ -1,9 +1,10 @@
 //! The interfaces for clients: HTTP, AMI, ARI, WebRTC and the compatibility protocols.
 //!
 //! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`route`] and [`actions`] (which node carries out a request), [`http`],
-//! [`ami_hub`], [`asterisk_http`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
+//! [`ami_hub`], [`asterisk_http`], [`address_rules`], [`local_door`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
 
 mod actions;
+mod address_rules;
 mod ami_hub;
 pub mod ari;
 mod asterisk_http;
@@ -11,6 +12,7 @@ pub mod fd_limit;
 pub mod health_check;
 mod heartbeat;
 pub mod http;
+pub mod local_door;
 mod open;
 pub use open::on_dropped;
 mod route;
@@ -58,6 +60,8 @@ pub struct ListenerInputs {
     pub jobs: broadcast::Sender<Arc<Job>>,
     /// The next job's number.
     pub next_job_id: Arc<AtomicU64>,
+    /// Asterisk's HTTP server, and who may reach it.
+    pub http_server: local_door::CurrentServer,
     /// Those of WebRTC phones.
     pub websockets: pbx_calls::Websockets,
 }

@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use super::ari::AriDoor;
 use super::asterisk_http::{self, Served};
 use super::http::Transport;
-use super::{ListenerInputs, ami_hub, heartbeat, http};
+use super::{ListenerInputs, ami_hub, heartbeat, http, local_door};
 use crate::tcp_listener;
 
 /// Opens the listeners; those that also serve peers subscribe to `routes`.
@@ -265,9 +265,7 @@ pub fn open_to_asterisk(inputs: &ListenerInputs, ari: &AriDoor) {
         )
     });
     for (served, names, listen) in for_phones.into_iter().chain(for_programs) {
-        let (core, websockets) = (inputs.core.clone(), inputs.websockets.clone());
-        let router =
-            asterisk_http::router((served, ari.clone()), core, on_dropped(inputs), websockets);
+        let router = asterisk_http::router(served, Some(ari.clone()), inputs);
         serve_http(
             inputs,
             names,
@@ -276,6 +274,12 @@ pub fn open_to_asterisk(inputs: &ListenerInputs, ari: &AriDoor) {
             (&router, doors.has_ari()),
         );
     }
+    let router = asterisk_http::router(Served::Local, None, inputs);
+    tokio::spawn(local_door::serve(
+        inputs.http_server.clone(),
+        router,
+        on_dropped(inputs),
+    ));
 }
 
 /// Serves `router` on a plain port and on one for TLS, as far as they are asked for.

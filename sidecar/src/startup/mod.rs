@@ -97,6 +97,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         view,
         report,
         asterisk: watch::Sender::new(None),
+        http_server: listeners::local_door::CurrentServer::default(),
     };
     let (controller_tx, requests) = mpsc::channel(REQUESTS);
     let (job_updates, _) = broadcast::channel(pbx_api::JOB_UPDATES_CAPACITY);
@@ -114,6 +115,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
             forecasts,
             jobs: job_updates.clone(),
             next_job_id: next_job_id.clone(),
+            http_server: channels.http_server.clone(),
             websockets: pbx_calls::Websockets::default(),
         },
         to_core: channels.to_core.clone(),

@@ -141,7 +141,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
             .filter(|it| !it.addresses.is_empty())
             .map(VipPlan::service_addresses)
             .unwrap_or_default(),
-        asterisk: inputs.asterisk.clone(),
+        servers: inputs.listeners.http_server.subscribe(),
         role: inputs.role.clone(),
         link: door_end,
         on_dropped: listeners::on_dropped(&inputs.listeners),

@@ -3245,6 +3245,15 @@ spec:
                     port: 8088
                 description: 'Interfaces for other programs: status, events and actions, AMI, ARI, WebRTC phones.'
                 properties:
+                  addressRules:
+                    description: |-
+                      The address to which the doors ari and webrtc apply permit, deny and acl of ari.conf and http.conf. Client: the one that the connection comes
+                      from, which a Service may have replaced. Loopback: 127.0.0.1 for every client, as up to release 0.4.0. A change replaces the pods.
+                      Default: Client.
+                    enum:
+                    - Client
+                    - Loopback
+                    type: string
                   ami:
                     default:
                       enabled: false

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use pbx_asterisk::config::{
-    BuildInputs, OwnAddress, Trunks, assume_values, only_fenced_ports, preflight,
+    BuildInputs, HttpDoors, OwnAddress, Trunks, assume_values, only_fenced_ports, preflight,
 };
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::node_values::{self, ADDRESS, MACHINE, NODE, NodeValuesSpec, Values};
@@ -81,7 +81,12 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
     } else {
         Vec::new()
     };
-    let mut found = preflight(&inputs, server.as_ref().and_then(only_fenced_ports));
+    let doors = server.as_ref().map(|config| HttpDoors::of(&config.doors));
+    let mut found = preflight(
+        &inputs,
+        &doors.unwrap_or_default(),
+        server.as_ref().and_then(only_fenced_ports),
+    );
     found.warnings.extend(assumed.iter().map(|(name, place)| {
         format!("{place}: $(PBXHA_{name}) needs a value on each node: see that nodeValues has it, and pass --value {name}=TEXT to check with one")
     }));

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use pbx_crds::doors::DoorsSpec;
+use pbx_crds::doors::{AddressRules, DoorsSpec};
 use pbx_crds::sidecar_doors::{
     AmiDoor, AriDoor, DoorsConfig, DroongaDoor, HaastDoor, HeartbeatDoor, HttpDoor, SysadmDoor,
     TlsFiles, WebrtcDoor,
@@ -106,6 +106,8 @@ pub fn config(doors: &DoorsSpec) -> DoorsConfig {
             listen: Some(any_address(doors.ari.port)),
             tls_listen: doors.ari.tls_port.map(any_address),
         }),
+        // A pod gets it by `LOOPBACK_RULES_VARIABLE`.
+        address_rules: AddressRules::default(),
     }
 }
 

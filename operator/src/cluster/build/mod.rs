@@ -263,6 +263,16 @@ network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}], fence: {
         }
     }
 
+    /// The pods of earlier releases would refuse the field in their file.
+    #[test]
+    fn rules_for_loopback_change_the_pods_and_not_the_sidecars_file() {
+        let spec = format!("doors: {{addressRules: Loopback}}\n{MINIMAL}");
+        let [usual, changed] = [MINIMAL, &spec].map(|it| build(&testing::validated(it)));
+        assert_eq!(usual.sidecar_config, changed.sidecar_config);
+        let pods = serde_yaml::to_string(&changed.stateful_set).unwrap();
+        assert!(pods.contains(names::LOOPBACK_RULES_VARIABLE), "{pods}");
+    }
+
     #[test]
     fn another_node_does_not_change_the_pods_of_the_others() {
         let template = |nodes: &str| {

@@ -136,11 +136,6 @@ impl Ari {
         self.request(method, &target, body).await
     }
 
-    /// The `prefix` of http.conf.
-    pub fn prefix(&self) -> &str {
-        &self.prefix
-    }
-
     /// The path and query, with the sidecar's password, for a `target` below `/ari/`.
     pub fn uri(&self, target: &str) -> String {
         let separator = if target.contains('?') { '&' } else { '?' };
@@ -165,7 +160,8 @@ impl Ari {
         let connection = self.connection.take();
         let result = timeout(REQUEST_TIMEOUT, exchange(self.address, connection, request)).await;
         let (status, answer, connection) = result.map_err(|_elapsed| AriError::TimedOut)??;
-        self.connection = Some(connection);
+        // A server that has become private answers so on the connections that it had before.
+        self.connection = (status != StatusCode::NOT_FOUND).then_some(connection);
         Ok((status, answer))
     }
 }

@@ -199,6 +199,7 @@ mod tests {
             replacements: crate::Replacements::default(),
             has_webrtc: false,
             has_ari: false,
+            http_doors: crate::HttpDoors::default(),
             vips: Vec::new(),
             recovers_calls: false,
             values: crate::Values::default(),

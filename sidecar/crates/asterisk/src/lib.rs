@@ -1,4 +1,4 @@
-//! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
+//! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`], [`http_server`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), its last writes ([`flush`]) and trunk registrations around a planned move
 //! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] and a [`backlog`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
@@ -20,6 +20,7 @@ pub mod disk_thread;
 pub mod drain;
 pub mod faults;
 pub mod flush;
+pub mod http_server;
 pub mod local_files;
 pub mod process;
 pub mod qualify;
@@ -45,7 +46,7 @@ use std::time::Duration;
 
 use ami_client::{Ami, AmiError, EventSubscription, Message};
 use ari::Ari;
-use config::{BuildInputs, ChangedFiles, OwnAddress, Replacements, Snapshot, Trunks};
+use config::{BuildInputs, ChangedFiles, HttpDoors, OwnAddress, Replacements, Snapshot, Trunks};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
 use pbx_crds::node_values::Values;
@@ -75,6 +76,8 @@ pub struct Settings {
     pub has_webrtc: bool,
     /// ARI has a door of its own, which leads there too.
     pub has_ari: bool,
+    /// What those two serve, and to whom.
+    pub http_doors: HttpDoors,
     /// The floating addresses.
     pub vips: Vec<IpAddr>,
     /// `calls.recover`.
@@ -163,7 +166,7 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError
     let asterisk = &settings.asterisk;
     let inputs = build_inputs(settings);
     fs::create_dir_all(&inputs.out_dir).ok();
-    let mut snapshot = config::build_with_sources(&inputs)?;
+    let mut snapshot = config::build_with_sources(&inputs, &settings.http_doors)?;
     snapshot.warnings.extend(copied_logs_warning(asterisk));
     snapshot.warnings.extend(reserved_folder_warning(asterisk));
     Ok(BuiltConfig {
@@ -180,7 +183,7 @@ pub fn configure_last_good(settings: &Settings) -> Option<BuiltConfig> {
     inputs.user_dirs[0] =
         versions.join(fs::read_link(versions.join(pbx_crds::managed_dir::LAST_GOOD_VERSION)).ok()?);
     Some(BuiltConfig {
-        snapshot: config::build(&inputs).ok()?,
+        snapshot: config::build_for(&inputs, &settings.http_doors).ok()?,
         secret: config::ami_secret(&inputs.out_dir).ok()?,
     })
 }
@@ -216,9 +219,10 @@ pub async fn unpack_received(
     bundle: Vec<u8>,
 ) -> Result<BuiltConfig, config::ConfigError> {
     let inputs = build_inputs(settings);
+    let doors = settings.http_doors.clone();
     let written = tokio::task::spawn_blocking(move || {
         Ok(BuiltConfig {
-            snapshot: config::unpack(&bundle, &inputs)?,
+            snapshot: config::unpack(&bundle, &inputs, &doors)?,
             secret: config::ami_secret(&inputs.out_dir)?,
         })
     });
@@ -243,7 +247,11 @@ impl BuiltConfig {
         if !self.snapshot.has_values() {
             return None;
         }
-        let snapshot = config::rebuild(&self.snapshot, &build_inputs(settings));
+        let snapshot = config::rebuild(
+            &self.snapshot,
+            &build_inputs(settings),
+            &settings.http_doors,
+        );
         let snapshot = snapshot.inspect_err(|error| {
             tracing::warn!(%error, "the configuration in use keeps its earlier values");
         });
@@ -255,8 +263,12 @@ impl BuiltConfig {
 
     /// See [`config::without_restart`].
     pub fn without_restart(&self, running: &Self, settings: &Settings) -> Option<Self> {
-        let snapshot =
-            config::without_restart(&running.snapshot, &self.snapshot, &build_inputs(settings));
+        let snapshot = config::without_restart(
+            &running.snapshot,
+            &self.snapshot,
+            &build_inputs(settings),
+            &settings.http_doors,
+        );
         let snapshot = snapshot.inspect_err(|error| {
             tracing::warn!(%error, "all changes of the configuration wait for Asterisk's restart");
         });

@@ -54,7 +54,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::{HTTP_PORT, Transport};
+use pbx_asterisk::config::{HTTP_PORT, PRIVATE_HTTP_PORT, Transport};
 use pbx_call_state::connection::ProbeOutcome;
 use pbx_call_state::external_address::ExternalAddresses;
 use pbx_call_state::leg_store::Batch;
@@ -235,6 +235,7 @@ fn tracker(inputs: &Inputs) -> (Tracker, Vec<IpAddr>) {
     tracker.set_journal_seat(inputs.own_seat);
     // Websockets come through the sidecar's proxy.
     tracker.add_port(HTTP_PORT);
+    tracker.add_port(PRIVATE_HTTP_PORT);
     (tracker, addresses)
 }
 

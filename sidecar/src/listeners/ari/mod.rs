@@ -19,7 +19,6 @@ use axum::response::{IntoResponse as _, Response};
 use pbx_api::OnDropped;
 use pbx_ari_state::mute::MuteChange;
 use pbx_ari_state::request::Request as AriRequest;
-use pbx_asterisk::AsteriskProcess;
 use pbx_calls::hub_link::{DoorEnd, FromDoor};
 use pbx_crds::calls::CallsSpec;
 use pbx_support::role::RoleState;
@@ -30,11 +29,12 @@ use tokio::time::{Instant, sleep, timeout};
 use self::hub_task::HubHandle;
 use super::asterisk_http::{Refusal, Upstream};
 use super::http::{ClientSocket, OverTls};
+use super::local_door::Servers;
 
 /// Above what Asterisk takes.
-const MAX_REQUEST_BYTES: usize = 64 << 10;
+pub(super) const MAX_REQUEST_BYTES: usize = 64 << 10;
 /// A list of 10,000 channels.
-const MAX_RESPONSE_BYTES: usize = 16 << 20;
+pub(super) const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// How long the response to a mute waits for a standby.
 const MUTE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A standby's users only read. This long after a promotion Asterisk may not have reloaded them yet.
@@ -47,7 +47,7 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 pub struct Inputs {
     pub calls: CallsSpec,
     pub floating_addresses: Vec<IpAddr>,
-    pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    pub servers: Servers,
     pub role: watch::Receiver<RoleState>,
     pub link: DoorEnd,
     pub on_dropped: OnDropped,
@@ -55,7 +55,7 @@ pub struct Inputs {
 
 #[derive(Clone)]
 pub struct AriDoor {
-    asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    servers: Servers,
     promoted_at: watch::Receiver<Instant>,
     /// `None` without `calls.recover`.
     to_calls: Option<mpsc::Sender<FromDoor>>,
@@ -76,7 +76,7 @@ impl AriDoor {
         let (promotions, promoted_at) = watch::channel(Instant::now());
         tokio::spawn(follow_role(inputs.role.clone(), promotions));
         Self {
-            asterisk: inputs.asterisk.clone(),
+            servers: inputs.servers.clone(),
             promoted_at,
             to_calls: inputs.calls.recover.then(|| inputs.link.to_calls.clone()),
             hub: (!inputs.calls.applications.is_empty()).then(|| hub_task::start(inputs)),
@@ -85,11 +85,11 @@ impl AriDoor {
 
     /// Where Asterisk has ARI: below the `prefix` of http.conf.
     fn root(&self) -> String {
-        let ari = self
-            .asterisk
-            .latest()
-            .and_then(|it| it.built_config.own_ari().ok());
-        format!("{}/ari/", ari.as_ref().map_or("", |it| it.prefix()))
+        let server = self.servers.latest();
+        format!(
+            "{}/ari/",
+            server.as_ref().map_or("", |it| it.access.prefix())
+        )
     }
 
     pub(super) fn serves(&self, path: &str) -> bool {

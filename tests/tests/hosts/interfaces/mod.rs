@@ -1,5 +1,6 @@
 //! The interfaces for other programs, with unmodified clients.
 
+mod address_rules;
 mod ami;
 mod bad_input;
 mod events;

@@ -23,6 +23,14 @@ const ARI_MODULES: [&str; 3] = ["res_ari", "res_stasis", "res_websocket_client"]
 
 /// The hosts, their active, and a phone that is in a call.
 fn start(name: &str, library: Library) -> (BareHosts, usize, BrowserPhone) {
+    start_with(name, library, files())
+}
+
+fn start_with(
+    name: &str,
+    library: Library,
+    files: Vec<(String, String)>,
+) -> (BareHosts, usize, BrowserPhone) {
     let hosts = BareHosts::start_with(BareSettings {
         has_vip: true,
         clients: 1,
@@ -32,7 +40,7 @@ fn start(name: &str, library: Library) -> (BareHosts, usize, BrowserPhone) {
             ring_again: library == Library::UnchangedJsSip,
             ..CallsSpec::default()
         },
-        files: files(),
+        files,
         ..BareSettings::plain(name, 3)
     })
     .unwrap();
@@ -138,4 +146,24 @@ fn https_get(client: &Host, address: &str, path: &str) -> String {
     let text = output_of(&mut curl).unwrap();
     let (body, status) = text.trim_end().rsplit_once('\n').unwrap();
     format!("{status} {body}")
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_call_survives_behind_a_restriction_that_admits_only_its_phone() {
+        let http = "[/]\ntype=restriction\ndeny=0.0.0.0/0\npermit=198.18.65.4\n";
+        let files = [files(), vec![("http.conf".into(), http.into())]].concat();
+        let (hosts, active, phone) = start_with("wsacl", Library::JsSip, files);
+        let client = hosts.lan().hosts().last().unwrap();
+        assert_listed_paths_reach_asterisk(client, &VIP.to_string());
+        for path in ["/ws", &format!("{ARI_PATH}/info?api_key=desk:s3cret")] {
+            let other = hosts.host((active + 1) % hosts.count());
+            let refused = https_get(other, &VIP.to_string(), path);
+            assert!(refused.starts_with("403 "), "{path}: {refused}");
+        }
+        hosts.kill_asterisk(active).unwrap();
+        assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
+    }
 }

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{
     Lifecycle, LifecycleHandler, ObjectFieldSelector, Probe, SecurityContext,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use pbx_crds::doors::AddressRules;
 use pbx_crds::names;
 
 use super::{ValidatedCluster, grace_seconds, non_empty, resources, security, volumes};
@@ -61,6 +62,7 @@ pub fn sidecar(cluster: &ValidatedCluster) -> Container {
             downward_env()
                 .into_iter()
                 .chain(asterisk_user(cluster))
+                .chain(loopback_rules(cluster))
                 .collect(),
         ),
         ports: Some(ports(cluster)),
@@ -194,6 +196,14 @@ fn with_network_capabilities() -> SecurityContext {
         run_as_non_root: Some(false),
         ..restricted()
     }
+}
+
+fn loopback_rules(cluster: &ValidatedCluster) -> Option<EnvVar> {
+    (cluster.doors.address_rules == AddressRules::Loopback).then(|| EnvVar {
+        name: names::LOOPBACK_RULES_VARIABLE.into(),
+        value: Some(true.to_string()),
+        value_from: None,
+    })
 }
 
 /// With floating addresses the sidecar is root without access to Asterisk's files, so the threads that replicate them switch to Asterisk's user.

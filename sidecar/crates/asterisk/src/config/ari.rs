@@ -112,7 +112,7 @@ pub(super) fn endpoint_in(files: &Files) -> Option<AriEndpoint> {
 }
 
 /// `None` if the HTTP server is off.
-fn users_endpoint(tree: &Tree) -> Option<AriEndpoint> {
+pub(super) fn users_endpoint(tree: &Tree) -> Option<AriEndpoint> {
     let last = |name: &str| tree.section("general")?.values(name).last();
     last("enabled").filter(|value| parser::is_true(value))?;
     let port = last("bindport").and_then(|port| port.parse().ok());

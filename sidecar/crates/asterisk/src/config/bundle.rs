@@ -21,7 +21,7 @@ use super::restart::files_to_keep;
 use super::snapshot::{self, Analysis, Snapshot};
 use super::sources::{self, Files};
 use super::trunks::{RoleFiles, TrunkPlan};
-use super::{BuildInputs, build_from, template};
+use super::{BuildInputs, HttpDoors, build_from, template};
 
 /// The format version, which is the first byte of a bundle.
 const VERSION: u8 = 1;
@@ -78,9 +78,13 @@ pub fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, ConfigError> {
 }
 
 /// Unpacks a configuration, and writes this node's snapshot of it.
-pub fn unpack(bytes: &[u8], inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
+pub fn unpack(
+    bytes: &[u8],
+    inputs: &BuildInputs,
+    doors: &HttpDoors,
+) -> Result<Snapshot, ConfigError> {
     if bytes.first() == Some(&template::VERSION) {
-        return build_from(template::unpack(bytes)?, inputs);
+        return build_from(template::unpack(bytes)?, inputs, doors);
     }
     unpack_snapshot(bytes, &inputs.out_dir)
 }
@@ -91,6 +95,7 @@ pub fn without_restart(
     old: &Snapshot,
     new: &Snapshot,
     inputs: &BuildInputs,
+    doors: &HttpDoors,
 ) -> Result<Option<Snapshot>, ConfigError> {
     let Some(kept) = files_to_keep(old, new)? else {
         return Ok(None);
@@ -99,7 +104,7 @@ pub fn without_restart(
     let built = if new.has_values() {
         let mut sources = template::unpack(&packed)?;
         sources.files.extend(kept);
-        build_from(sources, inputs)
+        build_from(sources, inputs, doors)
     } else {
         unpack_replacing(&packed, &inputs.out_dir, kept)
     };

@@ -25,12 +25,14 @@
 //! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk),
 //! `named_files.rs` (programs, sounds and certificates that they call for), `error.rs`.
 //! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced).
+//! For the doors to the HTTP server: `acl.rs` (address rules), `http_access.rs` (where they apply), `private_http.rs` (if they shut out the sidecar).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
 //! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users),
 //! `earlier_content.rs` (an Apply of a GUI beside a file with a syntax error).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
+mod acl;
 mod affected_modules;
 mod applications;
 mod ari;
@@ -48,6 +50,7 @@ mod events;
 mod expected;
 mod extconfig;
 mod hep;
+mod http_access;
 mod ignored_settings;
 mod invalid_files;
 mod load_errors;
@@ -63,6 +66,7 @@ mod path_rewrite;
 mod placeholders;
 mod ports;
 mod preflight;
+mod private_http;
 mod queue_log;
 mod registration_check;
 mod replacements;
@@ -91,6 +95,7 @@ use std::path::PathBuf;
 use pbx_crds::node_values::Values;
 
 pub(crate) use self::call_files::{SPOOL_MODULE, SPOOL_NOLOAD};
+pub use acl::LOOPBACK;
 pub use affected_modules::ChangedFiles;
 pub use ari::AriEndpoint;
 pub use bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack, without_restart};
@@ -100,6 +105,8 @@ pub use drain_check::drain_blocker;
 pub use error::ConfigError;
 pub use expected::{ExpectedObjects, expected_objects};
 pub use hep::{HEP_PORT, capture_server};
+pub(crate) use http_access::below;
+pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
 pub(crate) use load_errors::source_and_message;
 pub use load_report::LoadReport;
 pub use log_channel::LogChannel;
@@ -109,11 +116,14 @@ pub(crate) use named_files::{Kind, NamedFiles, Need};
 pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_DOMAIN, SELF_ENDPOINT};
 pub use ports::{only_fenced_ports, ports_in};
 pub use preflight::{Preflight, assume_values, preflight};
+pub use private_http::PRIVATE_HTTP_PORT;
+pub(crate) use private_http::prefix as private_prefix;
 pub use queue_log::QueueLogSettings;
 pub(crate) use queue_log::pause_file;
 pub use replacements::Replacements;
 pub use restart::{RestartReason, needs_restart};
 use run_user::RunUser;
+pub(crate) use secret::READING_ARI_USER;
 pub use shared_tables::SharedTables;
 pub(crate) use shared_tables::{reading_options_file, serving_file};
 pub use snapshot::{Snapshot, activate, summarize};
@@ -204,13 +214,18 @@ impl BuildInputs {
     }
 }
 
-/// Builds a snapshot from the current inputs. Asterisk does not see it until `activate` is called.
+/// [`build_for`] a sidecar without doors to Asterisk's HTTP server.
 pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
+    build_for(inputs, &HttpDoors::default())
+}
+
+/// Builds a snapshot from the current inputs. Asterisk does not see it until `activate` is called.
+pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, ConfigError> {
     let mut sources = inputs.sources()?;
     let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
     sources.user_files.remove(ACCEPT_FILE);
     let earlier_contents = std::mem::take(&mut sources.earlier_contents);
-    let mut snapshot = build_from(sources, inputs)?;
+    let mut snapshot = build_from(sources, inputs, doors)?;
     snapshot
         .warnings
         .splice(..0, earlier_contents.iter().cloned());
@@ -224,13 +239,18 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
 }
 
 /// Builds a snapshot that has values again, with those of `inputs`.
-pub fn rebuild(snapshot: &Snapshot, inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
-    unpack(&template::read_packed(&snapshot.path)?, inputs)
+pub fn rebuild(
+    snapshot: &Snapshot,
+    inputs: &BuildInputs,
+    doors: &HttpDoors,
+) -> Result<Snapshot, ConfigError> {
+    unpack(&template::read_packed(&snapshot.path)?, inputs, doors)
 }
 
 fn build_from(
     mut sources: sources::Sources,
     inputs: &BuildInputs,
+    doors: &HttpDoors,
 ) -> Result<Snapshot, ConfigError> {
     let config_dir = snapshot::config_dir_of(&inputs.out_dir);
     let template = placeholders::may_have_any(&sources).then(|| Template::of(&sources));
@@ -282,6 +302,7 @@ fn build_from(
         voicemail::overlay(&mut sources.files);
     }
     let ari = ari::overlay(&mut sources.files, &secret::ari_path(&inputs.out_dir))?;
+    warnings.extend(apply_address_rules(&mut sources.files, inputs, doors)?);
     let files = sources.files;
     // If no trunks are held back, pjsip.conf may be in a form that only Asterisk can read. No transports are expected then.
     let (transports, ignored) = read_pjsip(&files).unwrap_or_default();
@@ -303,8 +324,8 @@ fn build_from(
         tracing::warn!(remark, "a part of the configuration has no effect");
     }
     ami_secret(&inputs.out_dir)?;
-    let ari_secret = secret::ari_path(&inputs.out_dir);
-    let shared = log.paths.iter().chain([&settings.secret_file, &ari_secret]);
+    let secrets = secret::paths(&inputs.out_dir);
+    let shared = log.paths.iter().chain(&secrets);
     let shared: Vec<_> = shared.map(PathBuf::as_path).collect();
     let granted = log
         .create()
@@ -320,6 +341,20 @@ fn build_from(
         ari_endpoint,
     };
     snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)
+}
+
+/// Keeps the restrictions of http.conf from shutting out the sidecar; returns the warnings on all address rules.
+fn apply_address_rules(
+    files: &mut sources::Files,
+    inputs: &BuildInputs,
+    doors: &HttpDoors,
+) -> Result<Vec<String>, ConfigError> {
+    let mut warnings = Vec::new();
+    if HttpAccess::read(files).shuts_out_sidecar(doors) {
+        warnings = private_http::overlay(files, &inputs.out_dir)?;
+    }
+    warnings.extend(HttpAccess::read(files).warnings(doors));
+    Ok(warnings)
 }
 
 /// The user's files by their names, as they were written: for an archive.

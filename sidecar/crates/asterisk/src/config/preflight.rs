@@ -11,7 +11,8 @@ use super::invalid_files::{self, MODULE_CONFIG_FILES};
 use super::sources::Sources;
 use super::tree::{OnUnresolved, Tree};
 use super::{
-    BuildInputs, ConfigError, build, load_errors, parser, path_rewrite, placeholders, sample_filter,
+    BuildInputs, ConfigError, HttpDoors, build_for, load_errors, parser, path_rewrite,
+    placeholders, sample_filter,
 };
 
 /// Which Asterisk will read the files is not known here.
@@ -47,9 +48,13 @@ pub struct Preflight {
 }
 
 /// Writes into `inputs.out_dir`, which must be a scratch folder. `fenced` are the fenced ports, where no address floats.
-pub fn preflight(inputs: &BuildInputs, fenced: Option<&[FencedPorts]>) -> Preflight {
+pub fn preflight(
+    inputs: &BuildInputs,
+    doors: &HttpDoors,
+    fenced: Option<&[FencedPorts]>,
+) -> Preflight {
     let mut found = Preflight::default();
-    match build(inputs) {
+    match build_for(inputs, doors) {
         Ok(snapshot) => {
             let unfenced = fenced.and_then(|fenced| snapshot.unfenced_ports(fenced, true));
             found
@@ -188,7 +193,7 @@ mod tests {
             own_address: None,
         };
         assume_values(&mut inputs);
-        preflight(&inputs, None)
+        preflight(&inputs, &HttpDoors::default(), None)
     }
 
     fn places(messages: &[String]) -> Vec<&str> {

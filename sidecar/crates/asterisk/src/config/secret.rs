@@ -1,5 +1,5 @@
 //! The secret of the sidecar's AMI and ARI user: generated once, kept beside the snapshots as the files that manager.conf and ari.conf
-//! include.
+//! include. The settings of a private HTTP server, which follow from it, are kept likewise.
 //!
 //! It outlives a restart of the sidecar, since Asterisk runs on with what it has read.
 
@@ -11,7 +11,11 @@ use pbx_support::fs::{self, OpenConfined as _};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::error::ConfigError;
+use super::private_http::{self, GENERAL_FILE, LIFTED, LIFTED_FILE};
 
+/// The sidecar's second ARI user, with the same secret. It stands in for an owner's user who only reads.
+pub(crate) const READING_ARI_USER: &str = "pbx-ha-read-only";
+const ARI_FILE: &str = "ari-secret.conf";
 const SECRET_BYTES: usize = 32;
 const PREFIX: &str = "secret = ";
 /// ari.conf's name for the same option.
@@ -24,18 +28,31 @@ pub(super) fn ami_path(out_dir: &Path) -> PathBuf {
 
 /// Where ari.conf finds it.
 pub(super) fn ari_path(out_dir: &Path) -> PathBuf {
-    out_dir.join("ari-secret.conf")
+    out_dir.join(ARI_FILE)
+}
+
+/// All files that Asterisk has to read.
+pub(super) fn paths(out_dir: &Path) -> [PathBuf; 4] {
+    let [general, lifted] = [GENERAL_FILE, LIFTED_FILE].map(|name| out_dir.join(name));
+    [ami_path(out_dir), ari_path(out_dir), general, lifted]
 }
 
 /// The secret kept in `out_dir`, generated and written if there is none.
 pub(super) fn load_or_generate(out_dir: &Path) -> Result<String, ConfigError> {
     let secret = load_or_generate_for_ami(out_dir)?;
-    let path = ari_path(out_dir);
-    let line = format!("{ARI_PREFIX}{secret}\n");
-    if fs::read_to_string(&path).is_ok_and(|stored| stored == line) {
-        return Ok(secret);
+    // The second user is here and not in ari.conf, whose hash earlier releases have to share.
+    let password = format!("{ARI_PREFIX}{secret}\n");
+    let users = format!("{password}[{READING_ARI_USER}]\ntype = user\nread_only = yes\n{password}");
+    for (name, text) in [
+        (ARI_FILE, users),
+        (GENERAL_FILE, private_http::general_settings(&secret)),
+        (LIFTED_FILE, LIFTED.to_owned()),
+    ] {
+        let path = out_dir.join(name);
+        if !fs::read_to_string(&path).is_ok_and(|stored| stored == text) {
+            write(&path, &text).map_err(|source| ConfigError::Write { path, source })?;
+        }
     }
-    write(&path, &line).map_err(|source| ConfigError::Write { path, source })?;
     Ok(secret)
 }
 
@@ -94,6 +111,8 @@ mod tests {
         let next = load_or_generate(dir.path()).unwrap();
         assert_ne!(next, secret);
         let for_ari = fs::read_to_string(ari_path(dir.path())).unwrap();
-        assert_eq!(for_ari, format!("password = {next}\n"));
+        let password = format!("password = {next}\n");
+        let reader = "[pbx-ha-read-only]\ntype = user\nread_only = yes\n";
+        assert_eq!(for_ari, format!("{password}{reader}{password}"));
     }
 }

@@ -37,6 +37,7 @@ use super::ari::AriEndpoint;
 use super::contacts::ContactPlan;
 use super::databases::Databases;
 use super::error::ConfigError;
+use super::http_access::HttpAccess;
 use super::invalid_files::InvalidFile;
 use super::log_channel::LogChannel;
 use super::overwritten::Checksums;
@@ -88,6 +89,8 @@ pub struct Snapshot {
     pub earlier_contents: Vec<String>,
     /// How registrations of phones are replicated.
     pub contacts: ContactPlan,
+    /// Who may reach the HTTP server.
+    pub http_access: Arc<HttpAccess>,
     /// What it keeps in databases.
     pub databases: Arc<Databases>,
     /// Messages about settings of the user that have no effect.
@@ -269,6 +272,7 @@ pub(super) fn write(
         chan_sip_ports: super::chan_sip::ports(&role_files.active),
         acknowledged: acknowledged_in(&role_files.active),
         earlier_contents: Vec::new(),
+        http_access: Arc::new(HttpAccess::read(&role_files.active)),
         databases: Arc::new(Databases::read(&role_files.active, &role_files.standby)),
         warnings: analysis.warnings,
         invalid_files: analysis.invalid_files,

@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use tar::{Builder, Header};
 
 use super::sources::Files;
-use super::{BuildInputs, ConfigError, Snapshot, build, user_files};
+use super::{BuildInputs, ConfigError, HttpDoors, Snapshot, build_for, user_files};
 
 /// The packed files stay in memory.
 const MAX_BYTES: usize = 1 << 20;
@@ -38,18 +38,21 @@ impl KeptFiles {
 }
 
 /// Builds a snapshot that carries the files it was built from, unless they changed meanwhile or are too large.
-pub fn build_with_sources(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
+pub fn build_with_sources(
+    inputs: &BuildInputs,
+    doors: &HttpDoors,
+) -> Result<Snapshot, ConfigError> {
     if let (Some(_), [folder]) = (&inputs.managed, &inputs.user_dirs[..])
         && folder.join(pbx_crds::managed_dir::MANIFEST).exists()
     {
         return Ok(Snapshot {
             sources: Some(KeptFiles::Version(folder.clone())),
-            ..build(inputs)?
+            ..build_for(inputs, doors)?
         });
     }
     let (hasher, read) = (RandomState::new(), || user_files(&inputs.user_dirs).ok());
     let before = hasher.hash_one(read());
-    let mut snapshot = build(inputs)?;
+    let mut snapshot = build_for(inputs, doors)?;
     let files = read();
     if hasher.hash_one(&files) == before {
         let packed = files.and_then(|files| archive(&files).ok());

@@ -108,6 +108,18 @@ pub(super) enum LineKind {
     },
 }
 
+/// An `#include` or `#exec` that Asterisk follows, and [`OnUnresolved::Ignore`] has passed over.
+#[derive(Debug)]
+pub(super) struct Unread {
+    pub(super) file: String,
+    /// The line's index, from 0.
+    pub(super) line: usize,
+    /// The section that was opened last before it.
+    pub(super) section: Option<usize>,
+    /// The name of the included file, or the command.
+    pub(super) argument: String,
+}
+
 /// A file with all that it includes.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
@@ -117,6 +129,8 @@ pub(super) struct Tree {
     pub(super) locations: Vec<LineLocation>,
     /// The lines of every file that was read.
     pub(super) lines: BTreeMap<String, Arc<[Line]>>,
+    /// In reading order.
+    pub(super) unread: Vec<Unread>,
     /// The section that was opened last.
     current: Option<usize>,
     /// Lines read and variables inherited so far.
@@ -321,15 +335,17 @@ impl Reader<'_> {
                     name: included,
                     optional,
                 } => self.included(&file, index, (included, *optional), section, depth)?,
+                Statement::Exec { .. } if !self.is_exec_enabled() => {}
+                Statement::Exec { command } if self.on_unresolved == OnUnresolved::Ignore => {
+                    self.pass_over(name, index, command);
+                }
                 Statement::Exec { command } => {
-                    if self.on_unresolved != OnUnresolved::Ignore && self.is_exec_enabled() {
-                        return Err(ConfigError::UnresolvableExec {
-                            file: name.to_owned(),
-                            line: index + 1,
-                            command: command.clone(),
-                            trunks: self.on_unresolved == OnUnresolved::FailForTrunks,
-                        });
-                    }
+                    return Err(ConfigError::UnresolvableExec {
+                        file: name.to_owned(),
+                        line: index + 1,
+                        command: command.clone(),
+                        trunks: self.on_unresolved == OnUnresolved::FailForTrunks,
+                    });
                 }
             }
         }
@@ -339,11 +355,23 @@ impl Reader<'_> {
     /// By default Asterisk ignores `#exec`; in asterisk.conf itself it always does.
     fn is_exec_enabled(&self) -> bool {
         const OPTIONS: &str = "asterisk.conf";
+        if self.root == OPTIONS {
+            return false;
+        }
         let options = Tree::load(self.files, OPTIONS, OnUnresolved::Ignore).unwrap_or_default();
         let value = options
             .section("options")
             .and_then(|section| section.values("execincludes").last());
-        self.root != OPTIONS && value.is_some_and(parser::is_true)
+        value.is_some_and(parser::is_true)
+    }
+
+    fn pass_over(&mut self, file: &str, line: usize, argument: &str) {
+        self.tree.unread.push(Unread {
+            file: file.to_owned(),
+            line,
+            section: self.tree.current,
+            argument: argument.to_owned(),
+        });
     }
 
     /// Follows an include, and records whether the included text opens sections.
@@ -385,7 +413,10 @@ impl Reader<'_> {
             || relative.contains('{')
         {
             return match self.on_unresolved {
-                OnUnresolved::Ignore => Ok(()),
+                OnUnresolved::Ignore => {
+                    self.pass_over(file, line, name);
+                    Ok(())
+                }
                 on_unresolved => Err(ConfigError::UnresolvableInclude {
                     file: file.to_owned(),
                     line: line + 1,

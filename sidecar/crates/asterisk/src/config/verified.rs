@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::ari::AriEndpoint;
 use super::contacts::ContactPlan;
 use super::databases::Databases;
+use super::http_access::HttpAccess;
 use super::overwritten::Checksums;
 use super::snapshot::{self, Snapshot};
 use super::sources;
@@ -79,6 +80,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
             ari_endpoint: record.ari_endpoint,
             unqualified_aors: Arc::new(record.unqualified_aors),
         },
+        http_access: Arc::new(HttpAccess::read(&files)),
         databases: Arc::new(Databases::read(&files, &standby)),
         warnings: record.warnings,
         invalid_files: Vec::new(),
