@@ -52,7 +52,7 @@ pub fn retire_plain_asterisk() -> Result<()> {
         output_of(&["systemctl", verb, PLAIN]).ok();
     }
     if is_console_open() {
-        // Asterisk's user may have written the real asterisk.conf, by which even a remote console runs the `#exec` of logger.conf.
+        // Asterisk's user may have written the real asterisk.conf, by which even a remote console makes a folder, and finds its socket.
         let empty =
             tempfile::NamedTempFile::new_in("/run").context("cannot make a file in /run")?;
         let options = ["-C", &empty.path().to_string_lossy(), "-s", CONSOLE];

@@ -10,8 +10,8 @@ use pbx_tests::netns::{Host, Lan};
 use pbx_tests::systemd_server::{self, Server, TIMEOUT, wait_healthy};
 
 use super::rights::{
-    ADD_EXEC, AS_ASTERISK, OPEN_SECRETS, PREPARE_SECRETS, PREPARED, assert_secrets_stay_closed,
-    prepared_rights,
+    AS_ASTERISK, NAME_A_FOLDER, OPEN_SECRETS, PREPARE_SECRETS, PREPARED,
+    assert_secrets_stay_closed, prepared_rights,
 };
 
 const PAGE: &str = concat!(
@@ -195,11 +195,12 @@ fn keep_habits(server: &Server) {
     // This is what invoke-rc.d runs for logrotate.
     let rotate = "cd /var/log/asterisk; grep -q 'asterisk logger-reload' /etc/logrotate.d/asterisk
         mv messages.log messages.log.1; /etc/init.d/asterisk logger-reload; test -e messages.log";
-    let with_exec = format!(
-        "cd /run/pbx-ha/config/current; cp asterisk.conf logger.conf /root; {ADD_EXEC}; ({rotate}); cp /root/{{asterisk,logger}}.conf ."
+    server.run(rotate).unwrap();
+    let misled = format!(
+        "cd /run/pbx-ha/config/current; cp asterisk.conf /root; {NAME_A_FOLDER}; /etc/init.d/asterisk logger-reload || true
+        cp /root/asterisk.conf .; find /run -name made-by-root"
     );
-    server.run(&with_exec).unwrap();
-    assert_eq!(server.run("find /run -name ran-as-root").unwrap(), "");
+    assert_eq!(server.run(&misled).unwrap(), "");
     let stock = server.run("pbxctl check -f /etc/asterisk").unwrap();
     assert!(!stock.contains("warning"), "{stock}");
 }

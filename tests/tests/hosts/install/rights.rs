@@ -19,9 +19,9 @@ pub const PREPARED: [&str; 4] = [
 ];
 /// What `init` and `join` of 0.3.0 and 0.4.0 have left.
 pub const OPEN_SECRETS: &str = "chown -R root:asterisk /etc/pbx-ha; chmod -R g+rX,o= /etc/pbx-ha; chgrp pbx-ha /etc/pbx-ha/{key,token}";
-/// Lets Asterisk's files in the current folder run a command, which notes each time that it is root.
-pub const ADD_EXEC: &str = r#"printf '\n[options](+)\nexecincludes = yes\n' >> asterisk.conf
-    printf '\n#exec "touch /run/ran-as-root"\n' >> logger.conf"#;
+/// An asterisk.conf by which even a remote console makes a folder, if it is root.
+pub const NAME_A_FOLDER: &str =
+    r"printf '[directories]\nastrundir => /run/made-by-root\n' > asterisk.conf";
 
 /// Owners and modes of the [`PREPARED`] files.
 pub fn prepared_rights(server: &Server) -> String {
@@ -265,11 +265,14 @@ mod extended {
             // This Asterisk is not systemd's, so join ends it by its console.
             second.run(&format!("install -d -o asterisk /var/lib/asterisk/sounds /srv/disk /run/asterisk; mkdir /etc/system; echo old > /etc/system/x
             {AS_ASTERISK} ln -s /srv/disk /etc/system /var/lib/asterisk/sounds
-            cd /etc/asterisk; {ADD_EXEC}; {AS_ASTERISK} asterisk > /dev/null 2>&1")).unwrap();
+            {AS_ASTERISK} asterisk > /dev/null 2>&1")).unwrap();
             office.wait(
                 1,
                 &format!("{AS_ASTERISK} asterisk -rx 'core waitfullybooted'"),
             );
+            second
+                .run(&format!("cd /etc/asterisk; {NAME_A_FOLDER}"))
+                .unwrap();
             for (copy, message) in [
                 (
                     "install -m 600 -o asterisk b.join /tmp/b.join",
@@ -296,7 +299,7 @@ mod extended {
                 assert!(said.contains(warning), "{said}");
             }
             office.wait_healthy(0);
-            let found = "stat -c '%U:%G %a' /etc/closed/a.key /etc/open/b.key; cat /srv/disk/x /etc/system/*; find /run -name ran-as-root";
+            let found = "stat -c '%U:%G %a' /etc/closed/a.key /etc/open/b.key; cat /srv/disk/x /etc/system/*; find /run -name made-by-root";
             let expected = "root:asterisk 640\nasterisk:asterisk 600\nnew\nold\n";
             assert_eq!(second.run(found).unwrap(), expected);
         }
