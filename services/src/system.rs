@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Seek as _, Write as _};
-use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -148,7 +148,13 @@ pub fn put(path: impl AsRef<Path>, (mode, group): (u32, u32), bytes: &[u8]) -> R
     let new = path.with_added_extension("new");
     let written = || -> Result<()> {
         remove(&new)?;
-        let mut file = File::create_new(&new)?;
+        // Whoever opens it while its mode is wider can read what is written later.
+        let mut options = File::options();
+        let mut file = options
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&new)?;
         fchown(&file, None, Some(group))?;
         file.set_permissions(Permissions::from_mode(mode))?;
         file.write_all(bytes)?;
