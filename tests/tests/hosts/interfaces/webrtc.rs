@@ -160,7 +160,8 @@ mod extended {
         assert_listed_paths_reach_asterisk(client, &VIP.to_string());
         for path in ["/ws", &format!("{ARI_PATH}/info?api_key=desk:s3cret")] {
             let other = hosts.host((active + 1) % hosts.count());
-            let refused = https_get(other, &VIP.to_string(), path);
+            // A standby has the floating address itself.
+            let refused = https_get(other, &hosts.host(active).address.to_string(), path);
             assert!(refused.starts_with("403 "), "{path}: {refused}");
         }
         hosts.kill_asterisk(active).unwrap();
