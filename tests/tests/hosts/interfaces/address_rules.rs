@@ -413,7 +413,7 @@ mod extended {
 
     /// With these restrictions an upgraded node's configuration has another hash.
     #[test]
-    fn nodes_of_0_4_are_upgraded_one_by_one() {
+    fn nodes_of_release_0_4_are_upgraded_one_by_one() {
         let hosts = BareHosts::start_with(BareSettings {
             release: Release::V0_4,
             ..equal_settings("aclmixed", ONLY_BUILDING)

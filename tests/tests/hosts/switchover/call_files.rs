@@ -1,37 +1,58 @@
 //! Call files follow the role, and are placed at most once.
 
+use std::fs;
+use std::thread::sleep;
+use std::time::{Duration, SystemTime};
+
+use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::pbxctl;
+use pbx_tests::maintenance::{settings, wait_for_other};
+use pbx_tests::spool::spool;
+use pbx_tests::troubles;
+use pbx_tests::wake_up::{KEPT, Sleeper, set_aside};
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+fn start(name: &str) -> (BareHosts, usize, Sleeper) {
+    let hosts = BareHosts::start_with(settings(name)).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
+    for host in 0..3 {
+        fs::create_dir_all(spool(&hosts, host).join("outgoing")).unwrap();
+    }
+    let sleeper = Sleeper::start(&hosts.lan().hosts()[3]).unwrap();
+    (hosts, active, sleeper)
+}
+
+fn in_seconds(seconds: u64) -> SystemTime {
+    SystemTime::now() + Duration::from_secs(seconds)
+}
+
+fn wait_for(what: &str, is_true: impl Fn() -> bool) {
+    wait_until(what, TIMEOUT, || Ok(is_true())).unwrap();
+}
+
+#[test]
+fn a_planned_move_drops_none_of_the_calls_that_fall_due_meanwhile() {
+    let (hosts, first, sleeper) = start("duemove");
+    let names: Vec<_> = (0..8).map(|second| format!("room-{second}")).collect();
+    let begin = in_seconds(6);
+    for (second, name) in (0..).zip(&names) {
+        let due = begin + Duration::from_secs(second);
+        sleeper.order(&spool(&hosts, first), name, due, "").unwrap();
+    }
+    wait_for("the second call", || sleeper.calls(&names[1]) == 1);
+    // The next one then falls due just before the role moves.
+    sleep(Duration::from_millis(600));
+    hosts.request_switchover(first, "any").unwrap();
+    wait_for_other(&hosts, first, TIMEOUT).unwrap();
+    wait_for("the last call", || sleeper.calls(&names[7]) == 1);
+    let calls: Vec<_> = names.iter().map(|name| sleeper.calls(name)).collect();
+    assert_eq!(calls, [1; 8]);
+}
+
 mod extended {
-    use std::fs;
-    use std::thread::sleep;
-    use std::time::{Duration, SystemTime};
-
-    use pbx_tests::bare_hosts::BareHosts;
-    use pbx_tests::cluster::wait_until;
-    use pbx_tests::ctl::pbxctl;
-    use pbx_tests::maintenance::{settings, wait_for_other};
-    use pbx_tests::spool::spool;
-    use pbx_tests::troubles;
-    use pbx_tests::wake_up::{KEPT, Sleeper, set_aside};
-
-    const TIMEOUT: Duration = Duration::from_mins(1);
-
-    fn start(name: &str) -> (BareHosts, usize, Sleeper) {
-        let hosts = BareHosts::start_with(settings(name)).unwrap();
-        let active = hosts.wait_healthy(TIMEOUT).unwrap();
-        for host in 0..3 {
-            fs::create_dir_all(spool(&hosts, host).join("outgoing")).unwrap();
-        }
-        let sleeper = Sleeper::start(&hosts.lan().hosts()[3]).unwrap();
-        (hosts, active, sleeper)
-    }
-
-    fn in_seconds(seconds: u64) -> SystemTime {
-        SystemTime::now() + Duration::from_secs(seconds)
-    }
-
-    fn wait_for(what: &str, is_true: impl Fn() -> bool) {
-        wait_until(what, TIMEOUT, || Ok(is_true())).unwrap();
-    }
+    use super::*;
 
     #[test]
     fn each_wake_up_call_is_placed_once_by_whichever_node_is_active() {
@@ -88,25 +109,6 @@ mod extended {
         for host in 0..3 {
             assert_eq!(hosts.report(host).unwrap().data_problems, []);
         }
-    }
-
-    #[test]
-    fn a_planned_move_drops_none_of_the_calls_that_fall_due_meanwhile() {
-        let (hosts, first, sleeper) = start("duemove");
-        let names: Vec<_> = (0..8).map(|second| format!("room-{second}")).collect();
-        let begin = in_seconds(6);
-        for (second, name) in (0..).zip(&names) {
-            let due = begin + Duration::from_secs(second);
-            sleeper.order(&spool(&hosts, first), name, due, "").unwrap();
-        }
-        wait_for("the second call", || sleeper.calls(&names[1]) == 1);
-        // The next one then falls due just before the role moves.
-        sleep(Duration::from_millis(600));
-        hosts.request_switchover(first, "any").unwrap();
-        wait_for_other(&hosts, first, TIMEOUT).unwrap();
-        wait_for("the last call", || sleeper.calls(&names[7]) == 1);
-        let calls: Vec<_> = names.iter().map(|name| sleeper.calls(name)).collect();
-        assert_eq!(calls, [1; 8]);
     }
 
     #[test]

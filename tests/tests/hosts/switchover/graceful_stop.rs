@@ -74,33 +74,6 @@ fn active_drains_and_stays_closed_after_an_abort() {
 }
 
 #[test]
-fn core_stop_now_is_an_exit_and_no_planned_move() {
-    let hosts = BareHosts::start_with(settings("gsNow")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let _calls = begin_calls(&hosts, active, 1).unwrap();
-    let _console = Console::run(&hosts, active, "core stop now");
-    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
-    wait_until("the exit in the history", SHORT_TIMEOUT, || {
-        let history = hosts.report(successor)?.ledger.entries;
-        let last = history.values().next_back();
-        let exit = last.and_then(|last| Some((last.cause, last.exit.as_ref()?.exit_code)));
-        Ok(exit == Some((Cause::AsteriskExited, Some(0))))
-    })
-    .unwrap();
-}
-
-#[test]
-fn drained_asterisk_that_restarts_itself_becomes_a_standby() {
-    let hosts = BareHosts::start_with(settings("gsAgain")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let calls = begin_calls(&hosts, active, 1).unwrap();
-    let _console = Console::run(&hosts, active, "core restart gracefully");
-    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
-    assert_eq!(end_calls(calls), 0);
-    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
-}
-
-#[test]
 fn active_that_cannot_drain_takes_its_calls_along() {
     let settings = BareSettings {
         calls: CallsSpec {
@@ -129,56 +102,87 @@ fn active_that_cannot_drain_takes_its_calls_along() {
     assert_eq!(done.strategy, SwitchoverStrategy::Move);
 }
 
-#[test]
-fn active_that_cannot_keep_its_calls_says_so_and_waits() {
-    let hosts = BareHosts::start_with(without_drain(vip_settings("gsWait"), "")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let caller = hosts.host(3);
-    let call = || Call::begin(&caller.path(), caller.address, PBX, "100");
-    let held = call().unwrap();
-    let _console = Console::run(&hosts, active, "core stop gracefully");
-    wait_detail(&hosts, active, "ShuttingDown");
-    let report = hosts.report(active).unwrap();
-    let problem = report.problem.unwrap();
-    assert_eq!(
-        (report.ready, &*problem.reason),
-        (false, "AsteriskShuttingDown")
-    );
-    wait_until("the reason why the role stays", SHORT_TIMEOUT, || {
-        let problem = hosts.report(active)?.problem;
-        Ok(problem.is_some_and(|problem| problem.message.contains("calls.recover")))
-    })
-    .unwrap();
+mod extended {
+    use super::*;
 
-    hosts.console(active, "core abort shutdown").unwrap();
-    wait_detail(&hosts, active, "Serving");
-    call().unwrap().hang_up().unwrap();
-    held.hang_up().unwrap();
-    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-}
+    #[test]
+    fn core_stop_now_is_an_exit_and_no_planned_move() {
+        let hosts = BareHosts::start_with(settings("gsNow")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let _calls = begin_calls(&hosts, active, 1).unwrap();
+        let _console = Console::run(&hosts, active, "core stop now");
+        let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+        wait_until("the exit in the history", SHORT_TIMEOUT, || {
+            let history = hosts.report(successor)?.ledger.entries;
+            let last = history.values().next_back();
+            let exit = last.and_then(|last| Some((last.cause, last.exit.as_ref()?.exit_code)));
+            Ok(exit == Some((Cause::AsteriskExited, Some(0))))
+        })
+        .unwrap();
+    }
 
-#[test]
-fn standby_that_refuses_calls_is_not_ready_even_for_a_new_sidecar() {
-    let hosts = BareHosts::start_with(settings("gsStand")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let standby = usize::from(active == 0);
-    // Without a channel Asterisk would end at once.
-    let calls = begin_calls(&hosts, standby, 1).unwrap();
-    let _console = Console::run(&hosts, standby, "core stop gracefully");
-    wait_detail(&hosts, standby, "ShuttingDown");
-    let before = hosts.report(standby).unwrap();
-    assert!(!before.ready);
+    #[test]
+    fn drained_asterisk_that_restarts_itself_becomes_a_standby() {
+        let hosts = BareHosts::start_with(settings("gsAgain")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let calls = begin_calls(&hosts, active, 1).unwrap();
+        let _console = Console::run(&hosts, active, "core restart gracefully");
+        let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+        assert_eq!(end_calls(calls), 0);
+        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
+    }
 
-    let sidecar = hosts.sidecar(standby).unwrap();
-    sidecar.signal(Signal::KILL).unwrap();
-    wait_until("a new sidecar", SHORT_TIMEOUT, || {
-        Ok(hosts
-            .sidecar(standby)
-            .is_ok_and(|new| new.pid != sidecar.pid))
-    })
-    .unwrap();
-    wait_detail(&hosts, standby, "ShuttingDown");
-    hosts.console(standby, "core abort shutdown").unwrap();
-    wait_detail(&hosts, standby, "Ready");
-    assert_eq!(end_calls(calls), 0);
+    #[test]
+    fn active_that_cannot_keep_its_calls_says_so_and_waits() {
+        let hosts = BareHosts::start_with(without_drain(vip_settings("gsWait"), "")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let caller = hosts.host(3);
+        let call = || Call::begin(&caller.path(), caller.address, PBX, "100");
+        let held = call().unwrap();
+        let _console = Console::run(&hosts, active, "core stop gracefully");
+        wait_detail(&hosts, active, "ShuttingDown");
+        let report = hosts.report(active).unwrap();
+        let problem = report.problem.unwrap();
+        assert_eq!(
+            (report.ready, &*problem.reason),
+            (false, "AsteriskShuttingDown")
+        );
+        wait_until("the reason why the role stays", SHORT_TIMEOUT, || {
+            let problem = hosts.report(active)?.problem;
+            Ok(problem.is_some_and(|problem| problem.message.contains("calls.recover")))
+        })
+        .unwrap();
+
+        hosts.console(active, "core abort shutdown").unwrap();
+        wait_detail(&hosts, active, "Serving");
+        call().unwrap().hang_up().unwrap();
+        held.hang_up().unwrap();
+        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+    }
+
+    #[test]
+    fn standby_that_refuses_calls_is_not_ready_even_for_a_new_sidecar() {
+        let hosts = BareHosts::start_with(settings("gsStand")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let standby = usize::from(active == 0);
+        // Without a channel Asterisk would end at once.
+        let calls = begin_calls(&hosts, standby, 1).unwrap();
+        let _console = Console::run(&hosts, standby, "core stop gracefully");
+        wait_detail(&hosts, standby, "ShuttingDown");
+        let before = hosts.report(standby).unwrap();
+        assert!(!before.ready);
+
+        let sidecar = hosts.sidecar(standby).unwrap();
+        sidecar.signal(Signal::KILL).unwrap();
+        wait_until("a new sidecar", SHORT_TIMEOUT, || {
+            Ok(hosts
+                .sidecar(standby)
+                .is_ok_and(|new| new.pid != sidecar.pid))
+        })
+        .unwrap();
+        wait_detail(&hosts, standby, "ShuttingDown");
+        hosts.console(standby, "core abort shutdown").unwrap();
+        wait_detail(&hosts, standby, "Ready");
+        assert_eq!(end_calls(calls), 0);
+    }
 }

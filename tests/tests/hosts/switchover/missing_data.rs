@@ -1,68 +1,70 @@
 //! Planned moves, and a successor that lacks data.
 
-mod extended {
-    use std::fs;
-    use std::process::Command;
-    use std::thread::sleep;
-    use std::time::Duration;
+use std::fs;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
 
-    use pbx_crds::switchover::SWITCHOVER_WAITING;
-    use pbx_tests::bare_hosts::BareHosts;
-    use pbx_tests::cluster::wait_until;
-    use pbx_tests::ctl::{Ran, pbxctl, pbxctl_command};
-    use pbx_tests::maintenance::{settings, wait_for_other};
-    use pbx_tests::spool::{differing, spool};
-    use pbx_tests::troubles;
+use pbx_crds::switchover::SWITCHOVER_WAITING;
+use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::{Ran, pbxctl, pbxctl_command};
+use pbx_tests::maintenance::{settings, wait_for_other};
+use pbx_tests::spool::{differing, spool};
+use pbx_tests::troubles;
 
-    const TIMEOUT: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
-    /// Runs `pbxctl switchover` on a terminal, at which somebody types `answer`.
-    fn ask_on_terminal(hosts: &BareHosts, host: usize, answer: &str) -> Ran {
-        let inner = pbxctl_command(hosts, host).unwrap();
-        let words = std::iter::once(inner.get_program()).chain(inner.get_args());
-        let words: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
-        let mut shell = Command::new("sh");
-        shell
-            .args(["-c", "echo $1 | script -qec \"$0\" /dev/null"])
-            .args([format!("{} switchover", words.join(" ")), answer.into()])
-            .envs(inner.get_envs().filter_map(|(name, it)| Some((name, it?))))
-            .current_dir(hosts.folder(host));
-        Ran::of(&mut shell).unwrap()
+/// Runs `pbxctl switchover` on a terminal, at which somebody types `answer`.
+fn ask_on_terminal(hosts: &BareHosts, host: usize, answer: &str) -> Ran {
+    let inner = pbxctl_command(hosts, host).unwrap();
+    let words = std::iter::once(inner.get_program()).chain(inner.get_args());
+    let words: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", "echo $1 | script -qec \"$0\" /dev/null"])
+        .args([format!("{} switchover", words.join(" ")), answer.into()])
+        .envs(inner.get_envs().filter_map(|(name, it)| Some((name, it?))))
+        .current_dir(hosts.folder(host));
+    Ran::of(&mut shell).unwrap()
+}
+
+#[test]
+fn a_restart_for_changed_files_waits_for_a_successor_with_the_data() {
+    let hosts = BareHosts::start_with(settings("waitdata")).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
+    let mut heal = troubles::begin("block-streams", &hosts, active).unwrap();
+    wait_until("the dry run to warn", TIMEOUT, || {
+        let dry_run = pbxctl(&hosts, active, &["switchover", "--dry-run"])?;
+        Ok(dry_run.output.contains("may be outdated"))
+    })
+    .unwrap();
+    for host in 0..3 {
+        let changed = "[options]\nmaxcalls = 500\n";
+        hosts.write_file(host, "asterisk.conf", changed).unwrap();
     }
-
-    #[test]
-    fn a_restart_for_changed_files_waits_for_a_successor_with_the_data() {
-        let hosts = BareHosts::start_with(settings("waitdata")).unwrap();
-        let active = hosts.wait_healthy(TIMEOUT).unwrap();
-        let mut heal = troubles::begin("block-streams", &hosts, active).unwrap();
-        wait_until("the dry run to warn", TIMEOUT, || {
-            let dry_run = pbxctl(&hosts, active, &["switchover", "--dry-run"])?;
-            Ok(dry_run.output.contains("may be outdated"))
-        })
-        .unwrap();
-        for host in 0..3 {
-            let changed = "[options]\nmaxcalls = 500\n";
-            hosts.write_file(host, "asterisk.conf", changed).unwrap();
-        }
-        let waiting = |host| {
-            let problem = hosts.report(host).unwrap().problem;
-            problem.filter(|it| it.reason == SWITCHOVER_WAITING)
-        };
-        wait_until("the move to wait", TIMEOUT, || {
-            assert_eq!(hosts.actives(), [active]);
-            Ok(waiting(active).is_some())
-        })
-        .unwrap();
-        let message = waiting(active).unwrap().message;
-        assert!(message.contains("pbxctl switchover pbx-"), "{message}");
-        ask_on_terminal(&hosts, active, "n").assert(1, &["does not have all", "Go on?"]);
+    let waiting = |host| {
+        let problem = hosts.report(host).unwrap().problem;
+        problem.filter(|it| it.reason == SWITCHOVER_WAITING)
+    };
+    wait_until("the move to wait", TIMEOUT, || {
         assert_eq!(hosts.actives(), [active]);
+        Ok(waiting(active).is_some())
+    })
+    .unwrap();
+    let message = waiting(active).unwrap().message;
+    assert!(message.contains("pbxctl switchover pbx-"), "{message}");
+    ask_on_terminal(&hosts, active, "n").assert(1, &["does not have all", "Go on?"]);
+    assert_eq!(hosts.actives(), [active]);
 
-        heal().unwrap();
-        let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
-        hosts.wait_healthy(TIMEOUT).unwrap();
-        assert_eq!([active, successor].map(waiting), [None, None]);
-    }
+    heal().unwrap();
+    let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
+    hosts.wait_healthy(TIMEOUT).unwrap();
+    assert_eq!([active, successor].map(waiting), [None, None]);
+}
+
+mod extended {
+    use super::*;
 
     #[test]
     fn a_move_during_the_first_scan_leaves_no_file_behind() {

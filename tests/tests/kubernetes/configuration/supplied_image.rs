@@ -35,106 +35,6 @@ fn objects(mail_server: Ipv4Addr) -> Value {
     ]})
 }
 
-#[test]
-fn mail_waits_for_its_server_music_plays_and_logs_are_bounded() {
-    let cluster = &test_cluster().cluster;
-    remove_namespace(cluster, NAMESPACE).unwrap();
-    create_namespace(cluster, NAMESPACE).unwrap();
-    let machine = cluster.nodes()[0].host();
-    let objects = objects(machine.address);
-    let watcher = Watcher::start(cluster, NAMESPACE, "shop").unwrap();
-    cluster
-        .apply_text(&["--namespace", NAMESPACE], &objects.to_string())
-        .unwrap();
-    let view = watcher.wait_until("a healthy cluster", TIMEOUT, |it| is_healthy(&it.status));
-    let active = view.unwrap().status.active.unwrap();
-    let shell = |pod: &str, script: &str| {
-        let script = format!(
-            "cli() {{ asterisk -C /run/pbx-ha/config/current/asterisk.conf -rx \"$1\"; }}; {script}"
-        );
-        cluster.kubectl(&[
-            "exec",
-            pod,
-            "--namespace",
-            NAMESPACE,
-            "--container=asterisk",
-            "--",
-            "sh",
-            "-ec",
-            &script,
-        ])
-    };
-    let wait = |pod: &str, script: &str| {
-        wait_until(script, TIMEOUT, || Ok(shell(pod, script).is_ok())).unwrap();
-    };
-    let wait_problem = |is_expected: bool| {
-        let has_it = |lack: &String| lack.contains("mail could not be sent");
-        let waited = watcher.wait_until("the status to tell of the mail", TIMEOUT, |view| {
-            let mut nodes = view.status.nodes.iter().flat_map(|node| &node.asterisk);
-            nodes.all(|it| {
-                it.missing.iter().any(has_it) == is_expected
-                    && it.missing.len() == usize::from(is_expected)
-            })
-        });
-        waited.unwrap();
-    };
-    shell(
-        &active,
-        "cli 'channel originate Local/200@default/n extension tone@default'",
-    )
-    .unwrap();
-
-    shell(
-        &active,
-        "cd /var/spool/asterisk; test -w tmp -a -w outgoing",
-    )
-    .unwrap();
-    shell(&active, "grep -q 'BEGIN CERTIFICATE' /etc/ssl/certs/ca-certificates.crt; cli 'moh show files' | grep -q File").unwrap();
-    shell(
-        &active,
-        "head -c 8000 /dev/zero > /var/lib/asterisk/moh/tune.ulaw",
-    )
-    .unwrap();
-    for pod in ["shop-0", "shop-1"] {
-        wait(pod, "cli 'moh show files' | grep -q tune");
-    }
-    shell(&active, "truncate --size 9M /var/log/asterisk/messages.log").unwrap();
-    wait(
-        &active,
-        "cd /var/log/asterisk; test -e messages.log.1; test -e messages.log",
-    );
-    shell(
-        &active,
-        "cli 'channel originate Local/hold@default application Wait 1'",
-    )
-    .unwrap();
-    wait(&active, "grep -q holding /var/log/asterisk/messages.log");
-    let log = cluster
-        .kubectl(&[
-            "logs",
-            &active,
-            "--namespace",
-            NAMESPACE,
-            "--container=asterisk",
-        ])
-        .unwrap();
-    assert!(log.contains("holding") && !log.contains('\u{1b}'), "{log}");
-
-    wait_problem(true);
-    let folder = tempfile::tempdir().unwrap();
-    let maildir = folder.path().join("mail");
-    let _server = start_mail_server(&machine, &maildir);
-    let queue = "cd /var/spool/asterisk/recording/unsent-mail";
-    wait(
-        &active,
-        &format!("{queue}; test \"$(head -qn1 *)\" = '-- @misspelt'"),
-    );
-    shell(&active, &format!("{queue}; rm *")).unwrap();
-    wait_problem(false);
-    assert_one_mail_with_the_message(&maildir);
-    remove_namespace(cluster, NAMESPACE).unwrap();
-}
-
 fn start_mail_server(machine: &Host, maildir: &Path) -> Daemon {
     let mut server = machine.command("/usr/bin/python3");
     server.args([
@@ -159,4 +59,108 @@ fn assert_one_mail_with_the_message(maildir: &Path) {
             && mails[0].contains("msg0000.wav")
             && mails[0].len() > 20_000
     );
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn mail_waits_for_its_server_music_plays_and_logs_are_bounded() {
+        let cluster = &test_cluster().cluster;
+        remove_namespace(cluster, NAMESPACE).unwrap();
+        create_namespace(cluster, NAMESPACE).unwrap();
+        let machine = cluster.nodes()[0].host();
+        let objects = objects(machine.address);
+        let watcher = Watcher::start(cluster, NAMESPACE, "shop").unwrap();
+        cluster
+            .apply_text(&["--namespace", NAMESPACE], &objects.to_string())
+            .unwrap();
+        let view = watcher.wait_until("a healthy cluster", TIMEOUT, |it| is_healthy(&it.status));
+        let active = view.unwrap().status.active.unwrap();
+        let shell = |pod: &str, script: &str| {
+            let script = format!(
+                "cli() {{ asterisk -C /run/pbx-ha/config/current/asterisk.conf -rx \"$1\"; }}; {script}"
+            );
+            cluster.kubectl(&[
+                "exec",
+                pod,
+                "--namespace",
+                NAMESPACE,
+                "--container=asterisk",
+                "--",
+                "sh",
+                "-ec",
+                &script,
+            ])
+        };
+        let wait = |pod: &str, script: &str| {
+            wait_until(script, TIMEOUT, || Ok(shell(pod, script).is_ok())).unwrap();
+        };
+        let wait_problem = |is_expected: bool| {
+            let has_it = |lack: &String| lack.contains("mail could not be sent");
+            let waited = watcher.wait_until("the status to tell of the mail", TIMEOUT, |view| {
+                let mut nodes = view.status.nodes.iter().flat_map(|node| &node.asterisk);
+                nodes.all(|it| {
+                    it.missing.iter().any(has_it) == is_expected
+                        && it.missing.len() == usize::from(is_expected)
+                })
+            });
+            waited.unwrap();
+        };
+        shell(
+            &active,
+            "cli 'channel originate Local/200@default/n extension tone@default'",
+        )
+        .unwrap();
+
+        shell(
+            &active,
+            "cd /var/spool/asterisk; test -w tmp -a -w outgoing",
+        )
+        .unwrap();
+        shell(&active, "grep -q 'BEGIN CERTIFICATE' /etc/ssl/certs/ca-certificates.crt; cli 'moh show files' | grep -q File").unwrap();
+        shell(
+            &active,
+            "head -c 8000 /dev/zero > /var/lib/asterisk/moh/tune.ulaw",
+        )
+        .unwrap();
+        for pod in ["shop-0", "shop-1"] {
+            wait(pod, "cli 'moh show files' | grep -q tune");
+        }
+        shell(&active, "truncate --size 9M /var/log/asterisk/messages.log").unwrap();
+        wait(
+            &active,
+            "cd /var/log/asterisk; test -e messages.log.1; test -e messages.log",
+        );
+        shell(
+            &active,
+            "cli 'channel originate Local/hold@default application Wait 1'",
+        )
+        .unwrap();
+        wait(&active, "grep -q holding /var/log/asterisk/messages.log");
+        let log = cluster
+            .kubectl(&[
+                "logs",
+                &active,
+                "--namespace",
+                NAMESPACE,
+                "--container=asterisk",
+            ])
+            .unwrap();
+        assert!(log.contains("holding") && !log.contains('\u{1b}'), "{log}");
+
+        wait_problem(true);
+        let folder = tempfile::tempdir().unwrap();
+        let maildir = folder.path().join("mail");
+        let _server = start_mail_server(&machine, &maildir);
+        let queue = "cd /var/spool/asterisk/recording/unsent-mail";
+        wait(
+            &active,
+            &format!("{queue}; test \"$(head -qn1 *)\" = '-- @misspelt'"),
+        );
+        shell(&active, &format!("{queue}; rm *")).unwrap();
+        wait_problem(false);
+        assert_one_mail_with_the_message(&maildir);
+        remove_namespace(cluster, NAMESPACE).unwrap();
+    }
 }

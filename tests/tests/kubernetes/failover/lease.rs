@@ -76,55 +76,58 @@ fn version(lease: &Value) -> &str {
     lease["metadata"]["resourceVersion"].as_str().unwrap()
 }
 
-#[test]
-fn lease_updates_and_conflicts_match_protocol_assumptions() {
-    let lease = Lease::create(&test_cluster().cluster);
-    let renewed_at =
-        |time: &str| json!({"spec": {"holderIdentity": "office-0", "renewTime": time}});
-    let taken = lease
-        .patch(&renewed_at("2026-01-01T00:00:00.000001Z"))
-        .unwrap();
+mod extended {
+    use super::*;
 
-    let repeated = lease
-        .patch(&renewed_at("2026-01-01T00:00:00.000001Z"))
-        .unwrap();
-    assert_eq!(
-        version(&repeated),
-        version(&taken),
-        "what changes nothing is not stored"
-    );
+    #[test]
+    fn lease_updates_and_conflicts_match_protocol_assumptions() {
+        let lease = Lease::create(&test_cluster().cluster);
+        let renewed_at =
+            |time: &str| json!({"spec": {"holderIdentity": "office-0", "renewTime": time}});
+        let taken = lease
+            .patch(&renewed_at("2026-01-01T00:00:00.000001Z"))
+            .unwrap();
 
-    let renewed = lease
-        .patch(&renewed_at("2026-01-01T00:00:00.000002Z"))
-        .unwrap();
-    assert_ne!(version(&renewed), version(&taken), "a new time is a change");
-    assert_eq!(
-        version(&lease.read()),
-        version(&renewed),
-        "a read shows the last write"
-    );
-    assert!(
-        lease.patch(&renewed_at("2026-01-01T00:00:00.01Z")).is_err(),
-        "six decimals"
-    );
+        let repeated = lease
+            .patch(&renewed_at("2026-01-01T00:00:00.000001Z"))
+            .unwrap();
+        assert_eq!(
+            version(&repeated),
+            version(&taken),
+            "what changes nothing is not stored"
+        );
 
-    let mut stale = renewed_at("2026-01-01T00:00:00.000003Z");
-    stale["metadata"] = json!({"resourceVersion": version(&taken)});
-    assert!(lease.patch(&stale).is_err(), "an older version was read");
-    stale["metadata"] = json!({"uid": "00000000-0000-0000-0000-000000000001"});
-    assert!(lease.patch(&stale).is_err(), "another object was read");
-    assert_eq!(
-        version(&lease.read()),
-        version(&renewed),
-        "what was refused changed nothing"
-    );
-}
+        let renewed = lease
+            .patch(&renewed_at("2026-01-01T00:00:00.000002Z"))
+            .unwrap();
+        assert_ne!(version(&renewed), version(&taken), "a new time is a change");
+        assert_eq!(
+            version(&lease.read()),
+            version(&renewed),
+            "a read shows the last write"
+        );
+        assert!(
+            lease.patch(&renewed_at("2026-01-01T00:00:00.01Z")).is_err(),
+            "six decimals"
+        );
 
-#[test]
-fn second_api_server_reads_latest_write_and_rejects_stale_version() {
-    let cluster = &test_cluster().cluster;
-    let lease = Lease::create(cluster);
-    let compared = cluster.with_second_apiserver(|second| {
+        let mut stale = renewed_at("2026-01-01T00:00:00.000003Z");
+        stale["metadata"] = json!({"resourceVersion": version(&taken)});
+        assert!(lease.patch(&stale).is_err(), "an older version was read");
+        stale["metadata"] = json!({"uid": "00000000-0000-0000-0000-000000000001"});
+        assert!(lease.patch(&stale).is_err(), "another object was read");
+        assert_eq!(
+            version(&lease.read()),
+            version(&renewed),
+            "what was refused changed nothing"
+        );
+    }
+
+    #[test]
+    fn second_api_server_reads_latest_write_and_rejects_stale_version() {
+        let cluster = &test_cluster().cluster;
+        let lease = Lease::create(cluster);
+        let compared = cluster.with_second_apiserver(|second| {
         let kubectl_at_second = |verb, more: &[&str]| cluster.kubectl(&[&[second, verb, "lease", Lease::NAME, "-n", NAMESPACE], more].concat());
         let mut before = lease.read();
         for turn in 1..=5 {
@@ -138,24 +141,25 @@ fn second_api_server_reads_latest_write_and_rejects_stale_version() {
         }
         Ok(())
     });
-    compared.unwrap();
-}
+        compared.unwrap();
+    }
 
-/// A uid in a status patch is not enforced, so the operator makes its writes conditional on `resourceVersion`.
-#[test]
-fn status_patch_with_stale_resource_version_conflicts() {
-    let patch =
-        json!({"metadata": {"resourceVersion": "1"}, "status": {"active": "nobody"}}).to_string();
-    let refused = test_cluster().cluster.kubectl(&[
-        "patch",
-        "pbx",
-        NAME,
-        "-n",
-        NAMESPACE,
-        "--subresource=status",
-        "--type=merge",
-        "-p",
-        &patch,
-    ]);
-    assert!(refused.unwrap_err().to_string().contains("Conflict"));
+    /// A uid in a status patch is not enforced, so the operator makes its writes conditional on `resourceVersion`.
+    #[test]
+    fn status_patch_with_stale_resource_version_conflicts() {
+        let patch = json!({"metadata": {"resourceVersion": "1"}, "status": {"active": "nobody"}})
+            .to_string();
+        let refused = test_cluster().cluster.kubectl(&[
+            "patch",
+            "pbx",
+            NAME,
+            "-n",
+            NAMESPACE,
+            "--subresource=status",
+            "--type=merge",
+            "-p",
+            &patch,
+        ]);
+        assert!(refused.unwrap_err().to_string().contains("Conflict"));
+    }
 }

@@ -92,57 +92,6 @@ fn helm_does_not_take_a_cluster_without_a_running_pod_for_ready() {
     assert_eq!(selector, "pbxha.dev/cluster=waiting");
 }
 
-#[test]
-fn cluster_with_an_assigned_user_serves_replicates_and_takes_its_token() {
-    let office = test_cluster();
-    let release = Release {
-        cluster: &office.cluster,
-        name: "assigned",
-    };
-    let mut spec = json!({
-        "asterisk": {
-            "podSecurityContext": {"runAsUser": USER},
-            "podMetadata": {"labels": {"team": "voice"}},
-            "zones": "Preferred",
-        },
-        "network": {"policy": {}},
-        "failover": {"keepalive": "250ms", "warntime": "1s", "deadtime": "3s"},
-    });
-    release.deploy(spec.clone(), "2m").unwrap();
-    let pbx = TestCluster {
-        cluster: Cluster::attach().unwrap(),
-        watcher: Watcher::start(&office.cluster, NAMESPACE, release.name).unwrap(),
-    };
-    let active = release.get("pbx assigned -o jsonpath={.status.active}");
-    assert!(!active.is_empty(), "helm has not waited");
-    pbx.wait_healthy().unwrap();
-    let labelled = release.get("pods --selector team=voice -o name");
-    assert_eq!(labelled, "pod/assigned-0\npod/assigned-1");
-
-    let address = release.get(&format!("pod {active} -o jsonpath={{.status.podIP}}"));
-    let address = address.parse().unwrap();
-    let probe = pbx.probe(SocketAddrV4::new(address, SIP_PORT)).unwrap();
-    probe.wait_answered_by(address, 1, TIMEOUT).unwrap();
-    probe.finish().unwrap();
-    assert_replicates_as_user(&pbx, &active);
-
-    let token = release.get("secret assigned-heartbeat -o jsonpath={.data.token}");
-    let token = String::from_utf8(BASE64_STANDARD.decode(token).unwrap()).unwrap();
-    let (client, _) = pbx.client().unwrap();
-    let reload = |token| {
-        let sidecar = SocketAddrV4::new(address, HTTP_PORT);
-        let answer = http::post(&client, sidecar, "/v1/actions/reload", token, "");
-        answer.unwrap().0
-    };
-    assert_eq!([None, Some(""), Some(&*token)].map(reload), [401, 401, 202]);
-
-    let policies = "networkpolicies --selector pbxha.dev/cluster=assigned -o name";
-    assert!(release.get(policies).ends_with("/assigned-pbx-ha"));
-    spec["network"] = json!({});
-    release.deploy(spec, "2m").unwrap();
-    assert_eq!(release.get(policies), "");
-}
-
 fn assert_replicates_as_user(pbx: &TestCluster, active: &str) {
     let standby = pbx.standbys().unwrap().remove(0);
     let file = |pod: &str, path: &str| folder_of(pbx, pod, path).unwrap();
@@ -230,4 +179,59 @@ fn the_chart_has_monitors_and_alerts_by_choice() {
     assert_eq!(dashboard["metadata"]["labels"]["grafana_dashboard"], "1");
     let file = fs::read_to_string(Path::new(&chart).join("files/dashboard.json")).unwrap();
     assert_eq!(dashboard["data"]["pbx-ha.json"], file);
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn cluster_with_an_assigned_user_serves_replicates_and_takes_its_token() {
+        let office = test_cluster();
+        let release = Release {
+            cluster: &office.cluster,
+            name: "assigned",
+        };
+        let mut spec = json!({
+            "asterisk": {
+                "podSecurityContext": {"runAsUser": USER},
+                "podMetadata": {"labels": {"team": "voice"}},
+                "zones": "Preferred",
+            },
+            "network": {"policy": {}},
+            "failover": {"keepalive": "250ms", "warntime": "1s", "deadtime": "3s"},
+        });
+        release.deploy(spec.clone(), "2m").unwrap();
+        let pbx = TestCluster {
+            cluster: Cluster::attach().unwrap(),
+            watcher: Watcher::start(&office.cluster, NAMESPACE, release.name).unwrap(),
+        };
+        let active = release.get("pbx assigned -o jsonpath={.status.active}");
+        assert!(!active.is_empty(), "helm has not waited");
+        pbx.wait_healthy().unwrap();
+        let labelled = release.get("pods --selector team=voice -o name");
+        assert_eq!(labelled, "pod/assigned-0\npod/assigned-1");
+
+        let address = release.get(&format!("pod {active} -o jsonpath={{.status.podIP}}"));
+        let address = address.parse().unwrap();
+        let probe = pbx.probe(SocketAddrV4::new(address, SIP_PORT)).unwrap();
+        probe.wait_answered_by(address, 1, TIMEOUT).unwrap();
+        probe.finish().unwrap();
+        assert_replicates_as_user(&pbx, &active);
+
+        let token = release.get("secret assigned-heartbeat -o jsonpath={.data.token}");
+        let token = String::from_utf8(BASE64_STANDARD.decode(token).unwrap()).unwrap();
+        let (client, _) = pbx.client().unwrap();
+        let reload = |token| {
+            let sidecar = SocketAddrV4::new(address, HTTP_PORT);
+            let answer = http::post(&client, sidecar, "/v1/actions/reload", token, "");
+            answer.unwrap().0
+        };
+        assert_eq!([None, Some(""), Some(&*token)].map(reload), [401, 401, 202]);
+
+        let policies = "networkpolicies --selector pbxha.dev/cluster=assigned -o name";
+        assert!(release.get(policies).ends_with("/assigned-pbx-ha"));
+        spec["network"] = json!({});
+        release.deploy(spec, "2m").unwrap();
+        assert_eq!(release.get(policies), "");
+    }
 }

@@ -93,11 +93,14 @@ fn restored_namespace_serves_without_a_person() {
     .unwrap();
 }
 
-#[test]
-fn restored_floating_address_waits_for_a_confirmation() {
-    let cluster = &test_cluster().cluster;
-    let target = Target(cluster, "pbx-unconfirmed");
-    target.restore(&[json!({
+mod extended {
+    use super::*;
+
+    #[test]
+    fn restored_floating_address_waits_for_a_confirmation() {
+        let cluster = &test_cluster().cluster;
+        let target = Target(cluster, "pbx-unconfirmed");
+        target.restore(&[json!({
         "apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster",
         "metadata": {"name": NAME, "annotations": {names::VIP_OWNER_ANNOTATION: "uid-of-the-original"}},
         "spec": {
@@ -105,76 +108,76 @@ fn restored_floating_address_waits_for_a_confirmation() {
             "network": {"mode": "Host", "vip": [{"address": "192.0.2.50/24", "interface": "eth0"}]}
         }
     })]);
-    let watcher = Watcher::start(cluster, target.1, NAME).unwrap();
-    let mut message = None;
-    let waiting = watcher.wait_until("the question", WAIT_TIMEOUT, |view| {
-        let mut conditions = view.status.conditions.iter();
-        let found = conditions.find(|one| one.reason == "RestoreUnconfirmed");
-        message = found.map(|one| one.message.clone());
-        message.is_some()
-    });
-    waiting.unwrap();
-    let has_lease = || {
-        Ok(target
-            .kubectl(&["get", "lease", &names::lease(NAME)])
-            .is_ok())
-    };
-    assert!(!has_lease().unwrap());
-    let checked = kubectl_pbx(cluster, target.1, &["check"]).unwrap();
-    checked.assert(
-        4,
-        &[
-            "RestoreUnconfirmed",
-            "first see to what the operator reports",
-        ],
-    );
-    assert!(
-        !checked.output.contains("does not exist, so"),
-        "{checked:?}"
-    );
-    let message = message.unwrap();
-    let command: Vec<&str> = message
-        .split_once("kubectl ")
-        .unwrap()
-        .1
-        .split(' ')
-        .collect();
-    cluster.kubectl(&command).unwrap();
-    wait_until("the Lease", WAIT_TIMEOUT, has_lease).unwrap();
-}
-
-#[test]
-fn orphaned_pods_are_adopted_while_they_serve() {
-    let office = test_cluster();
-    let (pods, before) = (pod_uids(office), office.watcher.view().status);
-    let kubectl = |arguments: &[&str]| {
-        let all = [&["--namespace", NAMESPACE], arguments].concat();
-        office.cluster.kubectl(&all).unwrap()
-    };
-    kubectl(&["delete", "pbxcluster", NAME, "--cascade=orphan"]);
-    apply(&office.cluster).unwrap();
-    let uid = kubectl(&[
-        "get",
-        "pbxcluster",
-        NAME,
-        "--output=jsonpath={.metadata.uid}",
-    ]);
-    // The operator may not change Secrets, and they must not outlast this PBX into the next test's.
-    let owner =
-        json!({"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "name": NAME, "uid": uid});
-    let patch = json!({"metadata": {"ownerReferences": [owner]}}).to_string();
-    let selector = format!("--selector={}={NAME}", names::CLUSTER_LABEL);
-    for secret in kubectl(&["get", "secrets", &selector, "--output=name"]).lines() {
-        kubectl(&["patch", secret, "--type=merge", "--patch", &patch]);
-    }
-    let adopted = office
-        .watcher
-        .wait_until("the adoption", WAIT_TIMEOUT, |view| {
-            let witness = view.status.witness.as_ref();
-            is_healthy(&view.status)
-                && witness.is_some_and(|one| one.cluster_uid.as_ref() == Some(&uid))
+        let watcher = Watcher::start(cluster, target.1, NAME).unwrap();
+        let mut message = None;
+        let waiting = watcher.wait_until("the question", WAIT_TIMEOUT, |view| {
+            let mut conditions = view.status.conditions.iter();
+            let found = conditions.find(|one| one.reason == "RestoreUnconfirmed");
+            message = found.map(|one| one.message.clone());
+            message.is_some()
         });
-    let after = adopted.unwrap().status;
-    assert_eq!((after.active, after.epoch), (before.active, before.epoch));
-    assert_eq!(pod_uids(office), pods);
+        waiting.unwrap();
+        let has_lease = || {
+            Ok(target
+                .kubectl(&["get", "lease", &names::lease(NAME)])
+                .is_ok())
+        };
+        assert!(!has_lease().unwrap());
+        let checked = kubectl_pbx(cluster, target.1, &["check"]).unwrap();
+        checked.assert(
+            4,
+            &[
+                "RestoreUnconfirmed",
+                "first see to what the operator reports",
+            ],
+        );
+        assert!(
+            !checked.output.contains("does not exist, so"),
+            "{checked:?}"
+        );
+        let message = message.unwrap();
+        let command: Vec<&str> = message
+            .split_once("kubectl ")
+            .unwrap()
+            .1
+            .split(' ')
+            .collect();
+        cluster.kubectl(&command).unwrap();
+        wait_until("the Lease", WAIT_TIMEOUT, has_lease).unwrap();
+    }
+
+    #[test]
+    fn orphaned_pods_are_adopted_while_they_serve() {
+        let office = test_cluster();
+        let (pods, before) = (pod_uids(office), office.watcher.view().status);
+        let kubectl = |arguments: &[&str]| {
+            let all = [&["--namespace", NAMESPACE], arguments].concat();
+            office.cluster.kubectl(&all).unwrap()
+        };
+        kubectl(&["delete", "pbxcluster", NAME, "--cascade=orphan"]);
+        apply(&office.cluster).unwrap();
+        let uid = kubectl(&[
+            "get",
+            "pbxcluster",
+            NAME,
+            "--output=jsonpath={.metadata.uid}",
+        ]);
+        // The operator may not change Secrets, and they must not outlast this PBX into the next test's.
+        let owner = json!({"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "name": NAME, "uid": uid});
+        let patch = json!({"metadata": {"ownerReferences": [owner]}}).to_string();
+        let selector = format!("--selector={}={NAME}", names::CLUSTER_LABEL);
+        for secret in kubectl(&["get", "secrets", &selector, "--output=name"]).lines() {
+            kubectl(&["patch", secret, "--type=merge", "--patch", &patch]);
+        }
+        let adopted = office
+            .watcher
+            .wait_until("the adoption", WAIT_TIMEOUT, |view| {
+                let witness = view.status.witness.as_ref();
+                is_healthy(&view.status)
+                    && witness.is_some_and(|one| one.cluster_uid.as_ref() == Some(&uid))
+            });
+        let after = adopted.unwrap().status;
+        assert_eq!((after.active, after.epoch), (before.active, before.epoch));
+        assert_eq!(pod_uids(office), pods);
+    }
 }

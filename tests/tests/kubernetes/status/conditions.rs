@@ -177,18 +177,6 @@ fn missing_config_map_is_reported_until_it_is_created() {
 }
 
 #[test]
-fn image_pull_failure_is_reported() {
-    let cluster = &test_cluster().cluster;
-    let pbx = PbxFixture::apply(
-        cluster,
-        "lab-image",
-        r#"{"image": "localhost/pbx-ha/no-such:1", "config": {"configMap": "lab-image"}}"#,
-    );
-    pbx.apply_config(GOOD_CONFIG);
-    pbx.assert_reported("ImageUnavailable", "localhost/pbx-ha/no-such:1");
-}
-
-#[test]
 fn shared_claim_is_not_replicated_and_stale_locks_are_removed() {
     let cluster = &test_cluster().cluster;
     let claim = SharedClaim::provide(cluster).unwrap();
@@ -337,5 +325,17 @@ mod extended {
         pbx.apply_config(GOOD_CONFIG);
         let status = pbx.wait_standby();
         assert_eq!(status.counts.failovers, 0, "{status:?}");
+    }
+
+    #[test]
+    fn image_pull_failure_is_reported() {
+        let cluster = &test_cluster().cluster;
+        let pbx = PbxFixture::apply(
+            cluster,
+            "lab-image",
+            r#"{"image": "localhost/pbx-ha/no-such:1", "config": {"configMap": "lab-image"}}"#,
+        );
+        pbx.apply_config(GOOD_CONFIG);
+        pbx.assert_reported("ImageUnavailable", "localhost/pbx-ha/no-such:1");
     }
 }

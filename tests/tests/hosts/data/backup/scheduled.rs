@@ -1,0 +1,465 @@
+//! Backups by schedule, to a real S3 server on the hosts' own switch or to a folder; and new clusters that start from one.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::net::SocketAddrV4;
+
+use pbx_crds::backups::{
+    AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsStatus,
+    STARTED_FROM_BACKUP,
+};
+use pbx_crds::cluster::StandbyMode;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::pbxctl;
+use pbx_tests::maintenance::wait_for_other;
+use pbx_tests::object_store::{self, ACCESS_KEY, BUCKET, ObjectStore, SECRET_KEY};
+use pbx_tests::progress::output_of;
+use serde_json::json;
+
+use super::*;
+
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(90);
+const PREFIX: &str = "pbx/office";
+/// So only the first backup is made.
+const YEARLY: &str = "0 0 1 1 *";
+
+/// Hosts that are off.
+fn prepare(name: &str, standby: StandbyMode) -> BareHosts {
+    let settings = BareSettings {
+        standby,
+        ..settings(name)
+    };
+    BareHosts::prepare_with(settings).unwrap()
+}
+
+/// The store runs on the first client.
+fn start_store(hosts: &BareHosts) -> ObjectStore {
+    let host = hosts.host(hosts.count());
+    ObjectStore::start(&host.path(), SocketAddrV4::new(host.address, 8333)).unwrap()
+}
+
+/// `backups`, with `store` as its destination.
+fn in_store(hosts: &BareHosts, store: &ObjectStore, mut backups: Value) -> Value {
+    let file = hosts.folder(0).join("credentials");
+    let text = format!("AWS_ACCESS_KEY_ID={ACCESS_KEY}\nAWS_SECRET_ACCESS_KEY={SECRET_KEY}\n");
+    fs::write(&file, text).unwrap();
+    backups["s3"] = json!({"endpoint": store.endpoint(), "bucket": BUCKET, "prefix": PREFIX, "credentialsFile": file});
+    backups
+}
+
+fn boot(hosts: &BareHosts, backups: &Value) {
+    for index in 0..hosts.count() {
+        let path = hosts.folder(index).join("sidecar.yaml");
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(path, format!("{text}backups: {backups}\n")).unwrap();
+        hosts.boot(index).unwrap();
+    }
+}
+
+fn wait_status(
+    hosts: &BareHosts,
+    index: usize,
+    what: &str,
+    holds: impl Fn(&BackupsStatus) -> bool,
+) -> BackupsStatus {
+    let mut last = None;
+    let waited = wait_until(what, BACKUP_TIMEOUT, || {
+        std::thread::sleep(Duration::from_millis(100));
+        last = hosts.report(index).ok().and_then(|report| report.backups);
+        Ok(last.as_ref().is_some_and(&holds))
+    });
+    assert!(waited.is_ok(), "{waited:?}: {last:?}");
+    last.unwrap()
+}
+
+fn wait_reason(hosts: &BareHosts, index: usize, reason: &str) -> String {
+    let has = |status: &BackupsStatus| status.problems.iter().any(|it| it.reason == reason);
+    let mut problems = wait_status(hosts, index, reason, has).problems.into_iter();
+    problems.find(|it| it.reason == reason).unwrap().message
+}
+
+/// The name of a good backup other than `before`.
+fn wait_backup(hosts: &BareHosts, index: usize, before: &str) -> String {
+    let is_good = |status: &BackupsStatus| {
+        status.problems.is_empty() && status.last_archive.as_ref().is_some_and(|it| it != before)
+    };
+    wait_status(hosts, index, "a backup", is_good)
+        .last_archive
+        .unwrap()
+}
+
+/// A folder of the spool that is not replicated, and that gzip cannot shrink. Its files are links to one.
+fn fill_spool(hosts: &BareHosts, index: usize, megabytes: u64) -> PathBuf {
+    let folder = hosts.voicemail(index).with_file_name("large");
+    fs::create_dir_all(&folder).unwrap();
+    let mut noise = File::open("/dev/urandom").unwrap().take(10 << 20);
+    io::copy(&mut noise, &mut File::create(folder.join("0")).unwrap()).unwrap();
+    for number in 1..megabytes / 10 {
+        fs::hard_link(folder.join("0"), folder.join(number.to_string())).unwrap();
+    }
+    folder
+}
+
+#[test]
+fn schedule_outlasts_a_store_that_is_away_and_retention_leaves_a_clones_archives() {
+    let hosts = prepare("bkSched", StandbyMode::Hot);
+    let mut store = start_store(&hosts);
+    let foreign = [
+        "notes.txt",
+        "office-2020-01-01T02-00-00Z-0123456789abcdef.tar.gz",
+    ];
+    for name in foreign {
+        store.put(&format!("{PREFIX}/{name}"), "of others").unwrap();
+    }
+    let backups = json!({"schedule": "*/5 * * * * *", "retention": {"count": 2}});
+    boot(&hosts, &in_store(&hosts, &store, backups));
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let standby = (active + 1) % hosts.count();
+    let first = wait_backup(&hosts, active, "");
+    let mut names = Vec::new();
+    wait_until("the first archive to expire", BACKUP_TIMEOUT, || {
+        names = store.objects(PREFIX)?;
+        Ok(!names.contains(&first) && names.len() == 4)
+    })
+    .unwrap();
+    assert_eq!(names[..2], foreign);
+    let metric = |index, name| {
+        hosts
+            .metric(index, &format!("pbxha_backup_{name}"))
+            .unwrap()
+    };
+    assert!(metric(active, "last_success_timestamp_seconds") > 1e9);
+    assert!(metric(standby, "last_success_timestamp_seconds") < 1.0);
+    let status = || pbxctl(&hosts, standby, &["status"]).unwrap();
+    status().assert(0, &["healthy", "Last backup: 20"]);
+    let listed = pbxctl(&hosts, standby, &["backup", "--list"]).unwrap();
+    listed.assert(0, &[foreign[1], "another", "this cluster"]);
+
+    store.stop().unwrap();
+    let message = wait_reason(&hosts, active, BACKUP_FAILED);
+    assert!(message.contains(&store.endpoint()), "{message}");
+    wait_reason(&hosts, active, BACKUP_OVERDUE);
+    status().assert(3, &[BACKUP_FAILED, BACKUP_OVERDUE, "does not answer"]);
+    assert!(metric(active, "failed") > 0.0 && metric(active, "overdue") > 0.0);
+    let last = hosts.report(active).unwrap().backups.unwrap().last_archive;
+
+    store.start_again().unwrap();
+    wait_backup(&hosts, active, &last.unwrap());
+    assert!(metric(active, "failed") + metric(active, "overdue") < 1.0);
+    assert_eq!(hosts.actives(), [active]);
+    let log = fs::read_to_string(hosts.folder(active).join("sidecar.log")).unwrap();
+    assert!(!log.contains("X-Amz") && !log.contains(SECRET_KEY));
+}
+
+/// Leaves a message and a call forward, and stores an archive. Returns its name, and the message's audio.
+fn use_and_back_up(hosts: &BareHosts) -> (String, Vec<u8>) {
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    hosts.leave_message(active, "msg0000.txt").unwrap();
+    hosts.dial(active, "601").unwrap();
+    let made = pbxctl(hosts, 0, &["backup", "--now", "-o", "json"]).unwrap();
+    made.assert(0, &[]);
+    let name = made.json().unwrap()["name"].as_str().unwrap().to_owned();
+    (name, voicemail_audio(hosts, active, "msg0000.wav"))
+}
+
+/// The first node that serves has the data at that moment, and the others get it. Returns that node.
+fn assert_starts_with(hosts: &BareHosts, audio: &[u8]) -> usize {
+    wait_until("an active", BACKUP_TIMEOUT, || {
+        Ok(!hosts.actives().is_empty())
+    })
+    .unwrap();
+    let active = hosts.actives()[0];
+    assert!(audio.len() > 1000 && voicemail_audio(hosts, active, "msg0000.wav") == audio);
+    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+    hosts.dial(active, "602").expect("the call forward is back");
+    assert_eq!(hosts.new_messages(active).unwrap(), "1");
+    wait_until("the message on all nodes", REPLICATION_TIMEOUT, || {
+        Ok((0..hosts.count()).all(|index| voicemail_audio(hosts, index, "msg0000.wav") == audio))
+    })
+    .unwrap();
+    let warning = wait_reason(hosts, active, STARTED_FROM_BACKUP);
+    assert!(
+        warning.contains("original cluster is stopped") && !warning.contains("Not restored"),
+        "{warning}"
+    );
+    for index in 0..hosts.count() {
+        assert_eq!(hosts.report(index).unwrap().data_problems, []);
+    }
+    active
+}
+
+#[test]
+fn one_file_starts_empty_at_first_and_from_the_folder_later() {
+    let folder = tempfile::tempdir().unwrap();
+    let backups = json!({"folder": folder.path(), "startFrom": {"optional": true}});
+    let hosts = prepare("bkFirst", StandbyMode::Hot);
+    boot(&hosts, &backups);
+    let (name, audio) = use_and_back_up(&hosts);
+    assert_eq!(
+        archive_entries(&folder.path().join(name))[0],
+        "manifest.json"
+    );
+    drop(hosts);
+
+    // No Asterisk runs yet that could take the keys.
+    let hosts = prepare("bkCold", StandbyMode::Cold);
+    boot(&hosts, &backups);
+    assert_starts_with(&hosts, &audio);
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn active_without_the_section_is_reported_by_the_standby_that_has_it() {
+        let hosts = prepare("bkHalf", StandbyMode::Hot);
+        (0..2).for_each(|index| hosts.boot(index).unwrap());
+        wait_until("an active", WAIT_TIMEOUT, || {
+            Ok(!hosts.actives().is_empty())
+        })
+        .unwrap();
+        let (path, folder) = (
+            hosts.folder(2).join("sidecar.yaml"),
+            tempfile::tempdir().unwrap(),
+        );
+        let backups = json!({"schedule": "0 2 * * *", "folder": folder.path()});
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(path, format!("{text}backups: {backups}\n")).unwrap();
+        hosts.boot(2).unwrap();
+        let message = wait_reason(&hosts, 2, BACKUP_FAILED);
+        assert!(message.contains("makes no backups"), "{message}");
+        pbxctl(&hosts, 2, &["switchover", "pbx-2"])
+            .unwrap()
+            .assert(0, &[]);
+        wait_backup(&hosts, 2, "");
+    }
+
+    #[test]
+    fn a_folder_that_does_not_exist_is_named_and_the_rest_is_saved() {
+        let (hosts, folder) = (
+            prepare("bkTypo", StandbyMode::Hot),
+            tempfile::tempdir().unwrap(),
+        );
+        let backups =
+            json!({"schedule": YEARLY, "folder": folder.path(), "include": ["recordings"]});
+        boot(&hosts, &backups);
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let message = wait_reason(&hosts, active, BACKUP_INCOMPLETE);
+        assert!(message.contains("recordings: no such folder"), "{message}");
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+
+        // What was set aside is no gap.
+        let spool = hosts.voicemail(active).with_file_name("recordings");
+        for folder in [spool, hosts.voicemail(active).join("pbx-ha-kept/2026")] {
+            fs::create_dir_all(&folder).unwrap();
+            fs::write(folder.join("a.wav"), "a call").unwrap();
+        }
+        let made = pbxctl(&hosts, active, &["backup", "--now"]).unwrap();
+        made.assert(0, &["Stored"]);
+    }
+
+    #[test]
+    fn backups_of_an_active_that_cannot_store_a_standbys_file_say_so() {
+        let (hosts, folder) = (
+            prepare("bkLack", StandbyMode::Hot),
+            tempfile::tempdir().unwrap(),
+        );
+        boot(&hosts, &json!({"folder": folder.path()}));
+        let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let second = (first + 1) % hosts.count();
+        let monitor = |index| hosts.voicemail(index).with_file_name("monitor");
+        fs::create_dir_all(monitor(first).join("2026")).unwrap();
+        fs::create_dir_all(monitor(second)).unwrap();
+        fs::write(
+            monitor(second).join("2026"),
+            "a file in the way of a folder",
+        )
+        .unwrap();
+        fs::write(monitor(first).join("2026/a.wav"), "a call").unwrap();
+        let moved = pbxctl(&hosts, first, &["switchover", &format!("pbx-{second}")]).unwrap();
+        moved.assert(0, &["was not confirmed to be up to date"]);
+        assert_eq!(wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap(), second);
+        wait_until("DataMayBeOld", WAIT_TIMEOUT, || {
+            let problems = hosts.report(second)?.data_problems;
+            Ok(problems
+                .iter()
+                .any(|it| it.message.contains("cannot store some")))
+        })
+        .unwrap();
+        let run = |words: &[&str]| pbxctl(&hosts, second, words).unwrap();
+        run(&["backup", "a.tar.gz"]).assert(0, &["newest changes", "ask the other nodes"]);
+        run(&["backup", "--now"]).assert(3, &["-incomplete", "cannot store some"]);
+    }
+
+    #[test]
+    fn the_refusal_of_a_large_archive_reaches_its_sender() {
+        let hosts = BareHosts::start("bkLarge", 3).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let path = hosts.folder(active).join("zeros.tar.gz");
+        File::create(&path).unwrap().set_len(64 << 20).unwrap();
+        let ran = pbxctl(&hosts, active, &["restore", path.to_str().unwrap()]).unwrap();
+        ran.assert(1, &["nothing was restored"]);
+    }
+
+    #[test]
+    fn failover_during_an_upload_gives_one_archive() {
+        let hosts = prepare("bkFail", StandbyMode::Hot);
+        let store = start_store(&hosts);
+        for index in 0..hosts.count() {
+            fill_spool(&hosts, index, 60);
+        }
+        let backups = json!({"schedule": YEARLY, "include": ["large"]});
+        boot(&hosts, &in_store(&hosts, &store, backups));
+        let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        wait_until("an upload", BACKUP_TIMEOUT, || {
+            Ok(store.open_uploads()? == 1)
+        })
+        .unwrap();
+        hosts.crash(first).unwrap();
+        assert_eq!(store.objects(PREFIX).unwrap(), [""; 0]);
+
+        let second = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
+        let name = wait_backup(&hosts, second, "");
+        assert_eq!(store.open_uploads().unwrap(), 0, "the dead node's parts");
+        let archive = hosts.folder(second).join("whole.tar.gz");
+        store
+            .download(&format!("{PREFIX}/{name}"), &archive)
+            .unwrap();
+        assert!(archive_entries(&archive).contains(&"spool/large/5".to_owned()));
+
+        // The next active learns of it from the store.
+        hosts.boot(first).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        hosts.crash(second).unwrap();
+        let third = wait_for_other(&hosts, second, WAIT_TIMEOUT).unwrap();
+        assert_eq!(wait_backup(&hosts, third, ""), name);
+        // It is read to its end, in several ranges; the folder is not one that a restore writes.
+        let restored = pbxctl(&hosts, third, &["restore", "--stored", "latest"]).unwrap();
+        restored.assert(3, &[&name, "further folders (6 files)"]);
+        assert_eq!(store.objects(PREFIX).unwrap(), [name]);
+        assert_eq!(store.open_uploads().unwrap(), 0);
+    }
+
+    #[test]
+    fn new_cluster_waits_for_the_store_and_starts_from_an_encrypted_archive_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let key = folder.path().join("key");
+        let age = |program| Command::new(object_store::programs().unwrap().join(program));
+        output_of(age("age-keygen").arg("-o").arg(&key)).unwrap();
+        let recipient = output_of(age("age-keygen").arg("-y").arg(&key)).unwrap();
+        let mut backups = json!({"encryptTo": [recipient.trim()], "retention": {"count": 1}});
+
+        let hosts = prepare("bkOld", StandbyMode::Hot);
+        let mut store = start_store(&hosts);
+        boot(&hosts, &in_store(&hosts, &store, backups.clone()));
+        let (name, audio) = use_and_back_up(&hosts);
+        let [encrypted, plain] = ["a.age", "a.tar.gz"].map(|file| folder.path().join(file));
+        store
+            .download(&format!("{PREFIX}/{name}"), &encrypted)
+            .unwrap();
+        output_of(
+            age("age")
+                .args(["-d", "-i"])
+                .arg(&key)
+                .arg("-o")
+                .arg(&plain)
+                .arg(&encrypted),
+        )
+        .unwrap();
+        let texts = output_of(
+            Command::new("tar")
+                .arg("-xOzf")
+                .arg(&plain)
+                .args(["manifest.json", "astdb"]),
+        )
+        .unwrap();
+        let identity = name.split(['-', '.']).nth(6).unwrap();
+        assert!(
+            texts.contains(identity)
+                && texts.contains("/CF/100")
+                && !texts.contains("pbx-ha-cluster"),
+            "{texts}"
+        );
+        let restore = |words: &[&str]| pbxctl(&hosts, 1, &[&["restore"], words].concat()).unwrap();
+        let key_file = key.to_str().unwrap();
+        restore(&["--stored", "latest"]).assert(1, &["--identity"]);
+        restore(&["--stored", "none"]).assert(1, &["no archive none"]);
+        restore(&["--stored", &name, "--identity", key_file]).assert(0, &["voicemail messages"]);
+        restore(&[encrypted.to_str().unwrap(), "--identity", key_file]).assert(0, &[]);
+        store.stop().unwrap();
+        drop(hosts);
+
+        let hosts = prepare("bkNew", StandbyMode::Hot);
+        backups["startFrom"] = json!({"identityFile": key, "optional": true});
+        boot(&hosts, &in_store(&hosts, &store, backups));
+        wait_reason(&hosts, 0, AWAITING_BACKUP);
+        let status = pbxctl(&hosts, 1, &["status"]).unwrap();
+        assert!(
+            status.output.contains("NOT SERVING") && status.output.contains(AWAITING_BACKUP),
+            "{status:?}"
+        );
+        assert!(hosts.actives().is_empty());
+        store.move_to(&hosts.host(hosts.count()).path());
+        store.start_again().unwrap();
+        let active = assert_starts_with(&hosts, &audio);
+
+        // It has another identity, so its retention spares the original's archive.
+        for _ in 0..2 {
+            pbxctl(&hosts, 0, &["backup", "--now"])
+                .unwrap()
+                .assert(0, &["Stored"]);
+        }
+        let names = store.objects(PREFIX).unwrap();
+        assert!(
+            names.len() == 2 && names[0] == name && !names[1].contains(identity),
+            "{names:?}"
+        );
+
+        // Servers that were all off have no history, and still restore nothing.
+        hosts.console(active, "database del CF 100").unwrap();
+        hosts
+            .wait_metrics(&["pbxha_astdb_keys 1"], REPLICATION_TIMEOUT)
+            .unwrap();
+        store.stop().unwrap();
+        (0..hosts.count())
+            .try_for_each(|index| hosts.crash(index))
+            .unwrap();
+        (0..hosts.count())
+            .try_for_each(|index| hosts.boot(index))
+            .unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        assert!(hosts.dial(active, "602").is_err());
+    }
+
+    /// `PBXHA_BACKUP_MEGABYTES` sets the size, which the store needs on its disk. With `PBXHA_BACKUP_ZEROS` it needs a two-hundredth of that.
+    #[test]
+    fn large_backup_takes_little_memory() {
+        let megabytes =
+            std::env::var("PBXHA_BACKUP_MEGABYTES").map_or(300, |it| it.parse().unwrap());
+        let hosts = prepare("bkLarge", StandbyMode::Hot);
+        let store = start_store(&hosts);
+        let recipient = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+        let backups = json!({"include": ["large"], "encryptTo": [recipient]});
+        boot(&hosts, &in_store(&hosts, &store, backups));
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let folder = fill_spool(&hosts, active, megabytes);
+        if std::env::var_os("PBXHA_BACKUP_ZEROS").is_some() {
+            File::create(folder.join("0"))
+                .unwrap()
+                .set_len(10 << 20)
+                .unwrap();
+        }
+        let sidecar = hosts.sidecar(active).unwrap();
+        sidecar.reset_peak_rss().unwrap();
+        let before = sidecar.memory_kib("VmRSS").unwrap();
+        let made = pbxctl(&hosts, active, &["backup", "--now"]).unwrap();
+        made.assert(0, &["Stored"]);
+        let more = (sidecar.memory_kib("VmHWM").unwrap() - before) / 1024.0;
+        println!(
+            "{megabytes} MiB raise the memory by {more:.1} MiB: {}",
+            made.output
+        );
+        assert!(more < 64.0, "{more} MiB");
+        assert_eq!(hosts.actives(), [active]);
+    }
+}
