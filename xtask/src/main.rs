@@ -107,6 +107,8 @@ fn run(command: Command) -> Result<ExitCode> {
         | Command::Bench(_) => {
             let mut bench = cargo();
             bench.arg("run").args(&suite::WORKSPACE[1..]);
+            // The fuzzed codecs take millions of inputs. Demo and tests need not wait for that optimisation.
+            bench.arg("--config=profile.dev.package.pbx-compat.opt-level=2");
             bench.args(["--example", "bench", "--"]);
             // Files that the arguments name are relative to the caller's folder.
             bench.current_dir(std::env::current_dir()?);
