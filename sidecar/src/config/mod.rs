@@ -12,7 +12,6 @@ mod node_values;
 mod services;
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -263,11 +262,10 @@ pub fn load_services(path: &Path) -> Result<runner::Settings, ConfigError> {
             .or(peer.addresses.first().map(|link| link.address));
         Some((peer.name, address?.ip()))
     };
-    let key = pbx_support::fs::metadata(&file.heartbeat.key_file);
     Ok(runner::Settings {
         node,
         group,
-        key_owner: key.ok().map(|key| (key.uid(), key.gid())),
+        key_file: file.heartbeat.key_file,
         addresses: file.nodes.into_iter().filter_map(address_of).collect(),
         services: file.services,
     })

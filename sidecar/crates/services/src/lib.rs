@@ -5,7 +5,7 @@
 //! node's rank.
 //!
 //! Reading order: [`contract`] (what the commands print), [`protocol`] (what sidecar and runner say), [`runner`] (the goal), `reconciler` (one service's
-//! way to it), `commands` and `unit` (running them), [`dumps`] (how a backup gets the services' data). The services of the package are the program
+//! way to it), `commands` and `unit` (running them), [`dumps`] (how a backup gets the services' data), `sockets` (who may connect). The services of the package are the program
 //! `pbx-service`.
 
 mod commands;
@@ -16,4 +16,5 @@ mod reconciler;
 pub mod runner;
 #[cfg(test)]
 mod sample_tests;
+mod sockets;
 mod unit;

@@ -4,11 +4,10 @@
 //! of this node's authority. So a restart of the sidecar changes nothing, and a dead one leaves no leader behind.
 
 use std::collections::BTreeMap;
-use std::fs::Permissions;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -21,14 +20,14 @@ use pbx_support::watch::Latest as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 
 use super::commands::reach;
 use super::contract::Goal;
-use super::dumps;
 use super::protocol::{ORDER_INTERVAL, Order, SOCKET, State, States, write_line};
 use super::reconciler::keep;
+use super::{dumps, sockets};
 
 /// How long an order holds by itself. At its start the runner waits as long for the first.
 const ORDER_LIFETIME: Duration = Duration::from_secs(1);
@@ -42,8 +41,8 @@ pub struct Settings {
     pub addresses: BTreeMap<String, IpAddr>,
     /// The group of the file, which is the sidecar's.
     pub group: u32,
-    /// The user and group of the heartbeat key, which may give orders and have dumps.
-    pub key_owner: Option<(u32, u32)>,
+    /// The heartbeat key, whose readers may give orders and have dumps.
+    pub key_file: PathBuf,
     /// The section `services`.
     pub services: Vec<RoleService>,
 }
@@ -62,10 +61,8 @@ pub async fn stop(settings: &Settings) -> bool {
 
 /// Runs until the process ends.
 pub async fn run(settings: &Settings) -> io::Result<()> {
-    // Asterisk has the file's group too. A key that is root's alone reaches the sidecar in another way, and tells nothing of its user.
-    let sidecar = settings.key_owner.filter(|owner| *owner != (0, 0));
-    let listener = listen(SOCKET, sidecar.unwrap_or((0, settings.group)))?;
-    let dump_listener = listen(dumps::SOCKET, settings.key_owner.unwrap_or_default())?;
+    let listener = sockets::for_orders(SOCKET, &settings.key_file, settings.group)?;
+    let dump_listener = sockets::for_dumps(dumps::SOCKET, &settings.key_file)?;
     let names = settings
         .services
         .iter()
@@ -92,14 +89,6 @@ pub async fn run(settings: &Settings) -> io::Result<()> {
         () = follow_orders(settings, orders, &goals) => {}
     }
     Err(io::Error::other("cannot accept the sidecar's connection"))
-}
-
-fn listen(path: &str, (user, group): (u32, u32)) -> io::Result<UnixListener> {
-    let _ = fs::remove_file(path);
-    let listener = UnixListener::bind(path)?;
-    fs::chown(path, Some(user), Some(group))?;
-    fs::set_permissions(path, Permissions::from_mode(0o660))?;
-    Ok(listener)
 }
 
 async fn serve(
