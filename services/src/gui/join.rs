@@ -28,10 +28,26 @@ fn require_packages(bundle: &Bundle) -> Result<()> {
     Ok(())
 }
 
+/// All reasons to refuse, which [`check`] must find while Asterisk still runs.
+fn check_server(bundle: &Bundle) -> Result<()> {
+    require_packages(bundle)?;
+    ensure!(
+        !crontab::is_leader(),
+        "this server runs the GUI's jobs, so it is the active one, and joining would empty its web root. Join on the new server"
+    );
+    for folder in bundle.listed("folder") {
+        ensure!(
+            init::may_replicate(folder)?,
+            "the first server's GUI uses {folder}, which is not asterisk's here. Move it away, or give it to that user"
+        );
+    }
+    Ok(())
+}
+
 /// Changes nothing.
 pub fn check() -> Result<()> {
     let bundle = Bundle::read_input()?;
-    require_packages(&bundle)?;
+    check_server(&bundle)?;
     if let Some(lacks) = protections::lacking(bundle.listed("protection"), &protections::present())
     {
         warn(&format!(
@@ -116,17 +132,7 @@ fn adopt_account(bundle: &Bundle) -> Result<()> {
 
 pub fn join() -> Result<()> {
     let bundle = Bundle::read_input()?;
-    require_packages(&bundle)?;
-    ensure!(
-        !crontab::is_leader(),
-        "this server runs the GUI's jobs, so it is the active one, and joining would empty its web root. Join on the new server"
-    );
-    for folder in bundle.listed("folder") {
-        ensure!(
-            init::may_replicate(folder)?,
-            "the first server's GUI uses {folder}, which is not asterisk's here. Move it away, or give it to that user"
-        );
-    }
+    check_server(&bundle)?;
     system::make_folder(STATE, 0o711)?;
     let prefix = format!(
         "replaced-{}-",
