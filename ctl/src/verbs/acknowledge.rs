@@ -1,6 +1,6 @@
 //! `acknowledge REASON`: accepts the present warnings of that reason, by adding them to a file among Asterisk's.
 
-use std::io::{Seek as _, Write as _};
+use std::io::Write as _;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
@@ -70,9 +70,11 @@ fn append_on_server(server: &Server, active: &str, lines: &str) -> Result<String
         "Asterisk's files are edited on the active: run this on {active}"
     );
     let path = folder.join(FILE);
-    let mut text = tempfile::tempfile().context("cannot make a temporary file: set TMPDIR")?;
+    let (text, mut writer) = std::io::pipe()?;
     // The last line may lack its end.
-    write!(text, "\n{lines}").and_then(|()| text.rewind())?;
+    let lines = format!("\n{lines}");
+    // It fails only if tee does.
+    std::thread::spawn(move || writer.write_all(lines.as_bytes()));
     asterisk_user::run("tee", &["--append".as_ref(), path.as_ref()], text.into())
         .with_context(|| format!("cannot write {}: run this as root", path.display()))?;
     Ok(path.display().to_string())

@@ -13,10 +13,11 @@ use crate::{Outcome, terminal};
 const IN_POD: [&str; 3] = ["asterisk", "-C", "/run/pbx-ha/config/current/asterisk.conf"];
 /// On a server it has root's, so it gets an empty asterisk.conf. Asterisk's user can write the real one, by which even a remote console makes folders,
 /// and runs the `#exec` of logger.conf (`ast_init_logger_for_socket_console` in Asterisk's main/logger.c). `astctl` may have renamed the socket.
+/// The console is needed most when the disk is full or read-only, so the empty file is in memory.
 const ON_SERVER: [&str; 4] = [
     "sh",
     "-ec",
-    r#"empty=$(mktemp); exec 3< "$empty"; rm "$empty"
+    r#"empty=$(mktemp -p /run 2> /dev/null || mktemp -p /dev/shm 2> /dev/null || mktemp); exec 3< "$empty"; rm "$empty"
     socket=/run/asterisk/asterisk.ctl
     for other in /run/asterisk/*; do [ -S "$socket" ] || [ ! -S "$other" ] || socket=$other; done
     exec asterisk -C /proc/self/fd/3 "$@" -s "$socket""#,

@@ -13,8 +13,8 @@ pub fn assert_it_obeys_no_file_of_asterisk(server: &Server) {
     assert!(!server.home("ran").unwrap().exists(), "{said}");
     assert!(said.contains("Connected to Asterisk"), "{said}");
 
-    // As with `astctl` in asterisk.conf.
-    let renamed = "cd /run/asterisk; mv asterisk.ctl renamed; pbxctl console -- core show uptime; mv renamed asterisk.ctl";
+    // As with `astctl` in asterisk.conf, and without a folder for temporary files.
+    let renamed = "cd /run/asterisk; mv asterisk.ctl renamed; TMPDIR=/gone pbxctl console -- core show uptime; mv renamed asterisk.ctl";
     let said = server.run(renamed).unwrap();
     assert!(said.contains("System uptime"), "{said}");
 }
