@@ -47,7 +47,7 @@ impl Database {
             .pass(value("AMPDBPASS"))
             .db_name(value("AMPDBNAME").or(Some("asterisk".into())))
             .read_timeout(Some(TIMEOUT))
-            .init(vec!["SET autocommit = 1"]);
+            .init(vec!["SET NAMES utf8mb4, autocommit = 1"]);
         // As PHP does. The two ways can lead to different accounts of one name.
         let options = if host == "localhost" {
             options.socket(Some(SOCKET))

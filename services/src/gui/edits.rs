@@ -13,12 +13,20 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("the pattern is fixed")
 }
 
+/// PHP's text with a space for each comment. What looks like one within quotes stays.
+fn without_comments(php: &str) -> String {
+    let token =
+        pattern(r#"(?s)('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")|(?://|#)[^\r\n]*|/\*.*?(?:\*/|\z)"#);
+    token.replace_all(php, "$1 ").into_owned()
+}
+
 /// The last value that freepbx.conf gives to `$amp_conf[name]`.
 pub fn conf_value(conf: &str, name: &str) -> Option<String> {
     let assignment = pattern(&format!(
         r#"(?m)^(?:\u{{feff}}?<\?php)?\s*\$amp_conf\s*\[\s*['"]{name}['"]\s*\]\s*=\s*(?:'((?:[^'\\]|\\.)*)'|"((?:[^"\\]|\\.)*)")"#
     ));
-    let last = assignment.captures_iter(conf).last()?;
+    let conf = without_comments(conf);
+    let last = assignment.captures_iter(&conf).last()?;
     let (text, escape) = match last.get(1) {
         Some(text) => (text, r"\\([\\'])"),
         None => (last.get(2)?, r#"\\([\\"$])"#),
@@ -146,6 +154,12 @@ mod tests {
             ["AMPDBNAME", "AMPDBHOST"].map(|it| conf_value(conf, it)),
             [Some("pbx".into()), None]
         );
+    }
+
+    #[test]
+    fn an_assignment_in_a_comment_does_not_count() {
+        let conf = "<?php # don't /*\n/* now */ $amp_conf['AMPDBPASS'] = /* it's */ 'a/*#//b';\n/* before\n$amp_conf['AMPDBPASS'] = 'former';\n*/\n";
+        assert_eq!(conf_value(conf, "AMPDBPASS").unwrap(), "a/*#//b");
     }
 
     #[test]
