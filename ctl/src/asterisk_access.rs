@@ -45,19 +45,15 @@ impl AsteriskUser {
         })
     }
 
-    /// Runs `work` with this user's rights, which only root can. On a thread of its own, since ids are a thread's and cannot be taken back.
+    /// Runs `work` with this user's rights.
     pub fn act<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-        let as_user = || {
-            set_thread_groups(&self.groups)?;
-            set_thread_gid(Gid::from_raw(self.gid))?;
-            set_thread_uid(Uid::from_raw(self.uid))?;
-            work()
-        };
-        let ended = std::thread::scope(|scope| scope.spawn(as_user).join());
-        ended.expect("work on files does not panic")
+        act_as(self.uid, self.gid, &self.groups, work)
     }
 
     pub fn can_read(&self, path: &Path) -> io::Result<bool> {
+        // A relative path would begin behind the closed folders above the current one.
+        let real = path.canonicalize().ok().filter(|_| path.is_relative());
+        let path = real.as_deref().unwrap_or(path);
         self.act(|| Ok(self.has(Access::READ_OK, path)))
     }
 
@@ -125,6 +121,23 @@ impl AsteriskUser {
         }
         Ok(Some(pinned))
     }
+}
+
+/// Runs `work` with these ids, which only root can. On a thread of its own, since ids are a thread's and cannot be taken back.
+pub fn act_as<T: Send>(
+    uid: u32,
+    gid: u32,
+    groups: &[Gid],
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    let as_user = || {
+        set_thread_groups(groups)?;
+        set_thread_gid(Gid::from_raw(gid))?;
+        set_thread_uid(Uid::from_raw(uid))?;
+        work()
+    };
+    let ended = std::thread::scope(|scope| scope.spawn(as_user).join());
+    ended.expect("work on files does not panic")
 }
 
 /// A path whose existing part no renaming and no new link can redirect.

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`proof`] (who gets the token), [`action`]
 //! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`archive_file`], [`asterisk_user`], [`firewall`].
-//! For root on a server: `program`, `asterisk_access` (what Asterisk's user can read and change), `secrets` (their files).
+//! For root on a server: `program`, `asterisk_access` (what Asterisk's user can read and change), `sidecar_access` (what the sidecar cannot read), `secrets` (their files).
 //! The sidecars decide; nothing here is needed for a failover.
 
 mod action;
@@ -20,6 +20,8 @@ mod relative_path;
 #[cfg(target_os = "linux")]
 mod secrets;
 mod sidecar;
+#[cfg(target_os = "linux")]
+mod sidecar_access;
 mod terminal;
 mod verbs;
 

@@ -12,8 +12,9 @@ pub const TOKEN: &str = "/etc/pbx-ha/token";
 /// The sidecar's unit names it, and [`HOME`].
 const COMMANDS_ENV: &str = "/etc/pbx-ha/commands.env";
 pub const HOME: &str = "/etc/pbx-ha/home";
+pub const CURLRC: &str = "/etc/pbx-ha/home/.curlrc";
 /// Whoever can change one of these can run commands as root, or with the sidecar's group.
-pub const SETTINGS_OF_UNIT: [&str; 4] = [FOLDER, COMMANDS_ENV, HOME, "/etc/pbx-ha/home/.curlrc"];
+pub const SETTINGS_OF_UNIT: [&str; 4] = [FOLDER, COMMANDS_ENV, HOME, CURLRC];
 /// Only the sidecar's unit has it.
 pub const GROUP: &str = "pbx-ha";
 /// The names of the units and of the manual. They count before the sidecar's file names them.
@@ -40,13 +41,17 @@ pub enum Kind {
     /// Any file below [`HOME`], such as `.aws/credentials`.
     OfHome,
     StoreCredentials,
+    /// A key of age that the sidecar's file names.
     Identity,
+    /// Any other, which is for `restore`.
+    SpareIdentity,
     Kubeconfig,
     AmiUsers,
     /// The `secretFile` of one of them.
     AmiSecret,
     TlsKey,
     Mariadb,
+    JoinFile,
 }
 
 impl Kind {
@@ -60,13 +65,24 @@ impl Kind {
             Self::StoreCredentials => {
                 "replace the store's credentials, and revoke the old ones at the store"
             }
-            Self::Identity => {
+            Self::Identity | Self::SpareIdentity => {
                 "encrypt backups to a new key of age; the old one opens all earlier archives"
             }
             Self::AmiUsers | Self::AmiSecret => "replace the secrets of the AMI users in it",
             Self::TlsKey => "replace key and certificate",
             Self::Mariadb => "check the database, to which it gives access",
+            Self::JoinFile => {
+                "delete it, run pbxctl rotate-key, and replace the token and the passwords of Asterisk's files and a GUI"
+            }
         }
+    }
+
+    /// Only root needs the others.
+    pub fn is_for_sidecar(self) -> bool {
+        !matches!(
+            self,
+            Self::CommandsEnv | Self::SpareIdentity | Self::Mariadb | Self::JoinFile
+        )
     }
 
     /// Whether Asterisk or a script of its user may need the same file.
@@ -91,12 +107,12 @@ fn required(config: &SidecarConfig) -> Vec<(PathBuf, Kind)> {
 /// The [`required`] ones, and all others that exist.
 pub fn all(config: Option<&SidecarConfig>) -> BTreeMap<PathBuf, Kind> {
     let of_home = files_below(Path::new(HOME)).into_iter();
-    let identities = files_below(Path::new(FOLDER)).into_iter();
-    let identities = identities.filter(|path| is_identity(path));
+    let in_folder = files_below(Path::new(FOLDER)).into_iter();
+    let recognised = in_folder.filter_map(|path| recognise(&path).map(|kind| (path, kind)));
     // Of two kinds for one path the later one counts.
     let found = (of_home.map(|path| (path, Kind::OfHome)))
         .chain(USUAL.map(|(path, kind)| (path.into(), kind)))
-        .chain(identities.map(|path| (path, Kind::Identity)))
+        .chain(recognised)
         .chain(config.into_iter().flat_map(optional));
     let existing = found.filter(|(path, _)| path.is_file());
     existing
@@ -139,7 +155,7 @@ fn ami_secret_files(users: &str) -> Vec<PathBuf> {
 }
 
 /// The files that are not empty. No link is followed.
-fn files_below(folder: &Path) -> Vec<PathBuf> {
+pub fn files_below(folder: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         match entry.metadata() {
@@ -149,6 +165,15 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
         }
     }
     files
+}
+
+/// A secret that nothing names.
+fn recognise(path: &Path) -> Option<Kind> {
+    if path.extension().is_some_and(|it| it == "join") {
+        Some(Kind::JoinFile)
+    } else {
+        is_identity(path).then_some(Kind::SpareIdentity)
+    }
 }
 
 /// One for `restore --identity` has any name, and is not in the sidecar's file.

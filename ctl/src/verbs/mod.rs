@@ -14,7 +14,7 @@ mod drill;
 mod fence;
 pub mod history;
 #[cfg(target_os = "linux")]
-mod init;
+pub mod init;
 mod logs;
 mod pause;
 mod report;

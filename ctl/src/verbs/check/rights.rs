@@ -1,4 +1,4 @@
-//! What Asterisk's user can read of this server's secrets, and change of what root and the sidecar trust.
+//! What Asterisk's user can read of this server's secrets, and change of what root and the sidecar trust. And which secrets the sidecar cannot read.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,12 +8,14 @@ use std::path::{Path, PathBuf};
 
 use super::Finding;
 use crate::asterisk_access::AsteriskUser;
-use crate::cluster::server::Server;
+use crate::cluster::server::{DEFAULT_FILE, Server};
 use crate::secrets::{self, Kind, SETTINGS_OF_UNIT};
+use crate::sidecar_access::SidecarUser;
 
 const STEPS: &str = "\"Secrets\" in the manual's reference/standalone.md";
 
-pub fn check(server: &Server) -> Vec<Finding> {
+/// `process` is the running sidecar's folder in /proc.
+pub fn check(server: &Server, process: Option<&Path>) -> Vec<Finding> {
     // A voter that was set up by hand may have no such user.
     let asterisk = AsteriskUser::find().ok();
     let secrets = secrets::all(Some(&server.config));
@@ -21,6 +23,18 @@ pub fn check(server: &Server) -> Vec<Finding> {
     let mut findings: Vec<_> = each
         .map(|(path, kind)| secret(path, *kind, asterisk.as_ref()))
         .collect();
+    let sidecar = match process {
+        Some(process) => SidecarUser::of_process(process).ok(),
+        None if server.path == Path::new(DEFAULT_FILE) => SidecarUser::of_unit().ok(),
+        None => None,
+    };
+    let unreadable = sidecar.and_then(|it| it.unreadable(&secrets).ok());
+    findings.extend(unreadable.iter().flatten().map(|path| {
+        let message = format!("the sidecar cannot read {}", path.display());
+        Finding::warning("rights", message).fix(format!(
+            "unless only root needs it, open it and its folders to the sidecar by {STEPS}"
+        ))
+    }));
     let settings = SETTINGS_OF_UNIT.map(PathBuf::from);
     let trusted = secrets.keys().chain(&settings).chain([&server.path]);
     // Without root each secret has a warning already.

@@ -21,7 +21,8 @@ const FOR_COMMANDS: u8 = 11;
 pub fn check(server: &Server) -> Vec<Finding> {
     let config = &server.config;
     let mut findings = vec![sidecar_file(&server.path)];
-    findings.extend(super::rights::check(server));
+    let process = sidecar_process(&server.path);
+    findings.extend(super::rights::check(server, process.as_deref()));
     if config.doors.token_file.is_none() {
         let message = "there is no token, so switchover, backup and other actions are refused";
         findings.push(
@@ -31,7 +32,7 @@ pub fn check(server: &Server) -> Vec<Finding> {
     }
     findings.extend(super::open_port(config.doors.http.require_token));
     if !config.vote_only {
-        let effective = effective_capabilities(&server.path);
+        let effective = process.as_deref().and_then(effective_capabilities);
         if config.network.iter().any(|it| it.commands.is_some()) {
             findings.extend(effective.and_then(traceable_commands));
         }
@@ -129,8 +130,8 @@ fn sidecar_file(path: &Path) -> Finding {
     }
 }
 
-/// Those of the running `pbx-sidecar` that reads `config`.
-fn effective_capabilities(config: &Path) -> Option<u64> {
+/// The folder in /proc of the running `pbx-sidecar` that reads `config`.
+fn sidecar_process(config: &Path) -> Option<PathBuf> {
     let config = config.canonicalize().ok()?;
     let is_sidecar = |process: &PathBuf| {
         let line = fs::read(process.join("cmdline")).unwrap_or_default();
@@ -147,11 +148,14 @@ fn effective_capabilities(config: &Path) -> Option<u64> {
             && verb.ends_with("run")
             && file.canonicalize().is_ok_and(|file| file == config)
     };
-    let process = fs::read_dir("/proc")
+    fs::read_dir("/proc")
         .ok()?
         .flatten()
         .map(|entry| entry.path())
-        .find(is_sidecar)?;
+        .find(is_sidecar)
+}
+
+fn effective_capabilities(process: &Path) -> Option<u64> {
     let status = fs::read_to_string(process.join("status")).ok()?;
     u64::from_str_radix(
         status

@@ -17,6 +17,7 @@ use crate::cluster::server::DEFAULT_FILE;
 use crate::options::Options;
 use crate::program::{group_id, output_of};
 use crate::secrets::{self, FOLDER, GROUP, HOME, KEY, SETTINGS_OF_UNIT, TOKEN};
+use crate::sidecar_access::SidecarUser;
 use crate::terminal;
 
 pub const DEFAULTS: &str = "/etc/pbx-ha/defaults";
@@ -25,7 +26,7 @@ pub const ASTERISK_FILES: &str = "/etc/pbx-ha/asterisk";
 pub const UNDO: &str = "systemctl stop pbx-ha-sidecar; rm /etc/pbx-ha/sidecar.yaml";
 /// The package's postrm removes it.
 const SECRETS_DROP_IN: &str = "/etc/systemd/system/pbx-ha-sidecar.service.d/secrets.conf";
-const NEW_FILE: &str = "/etc/pbx-ha/sidecar.yaml.new";
+pub const NEW_FILE: &str = "/etc/pbx-ha/sidecar.yaml.new";
 /// The units name it.
 pub const ASTERISK_PROGRAM: &str = "/usr/sbin/asterisk";
 /// Without `asterisk.managedDir`, its time tells `check` which edits came later. The package's prerm removes it.
@@ -121,7 +122,7 @@ pub fn prepare(contents: &Contents, sidecar_file: &str, asterisk: &AsteriskUser)
             files::write(folder.join(name), for_asterisk, bytes)?;
         }
     }
-    warn_of_open_secrets(asterisk)?;
+    warn_of_rights(asterisk)?;
     let check = ["/usr/bin/pbx-sidecar", "check", "--config", NEW_FILE];
     // Asterisk's user could trace a process of its own primary group, whatever further groups that has.
     let as_sidecar = ["runuser", "-u", NAME, "-g", GROUP, "-G", NAME, "--"];
@@ -152,14 +153,22 @@ fn write_secret(path: &str, text: &str, group: u32, asterisk: &AsteriskUser) -> 
     files::finish(file, Path::new(path), text.as_bytes()).with_context(failure)
 }
 
-fn warn_of_open_secrets(asterisk: &AsteriskUser) -> Result<()> {
-    for path in secrets::all(None).keys() {
+/// Of the secrets that the owner has prepared or restored.
+fn warn_of_rights(asterisk: &AsteriskUser) -> Result<()> {
+    let warn = |fact: &str, path: &Path| {
+        let shown = path.display();
+        terminal::warn(&format!("{fact} {shown}: pbxctl check says what to do"));
+    };
+    let secrets = secrets::all(None);
+    for path in secrets.keys() {
         if asterisk.can_read(path)? {
-            terminal::warn(&format!(
-                "Asterisk's user can read {}: pbxctl check says what to do",
-                path.display()
-            ));
+            warn("Asterisk's user can read", path);
         }
+    }
+    let sidecar =
+        SidecarUser::of_unit().context("cannot find the user and groups of the sidecar's unit")?;
+    for path in sidecar.unreadable(&secrets)? {
+        warn("the sidecar cannot read", &path);
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ use pbx_crds::status::AsteriskState;
 use pbx_crds::{ShortDuration, timing};
 use ring::rand::SystemRandom;
 
-pub use self::install::NOTE;
+pub use self::install::{ASTERISK_FILES, DEFAULTS, NEW_FILE, NOTE};
 use self::join_file::{Contents, Manifest};
 use self::network::{Interface, Vip};
 use self::outside_files::Copied;

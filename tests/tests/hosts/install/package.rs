@@ -169,6 +169,7 @@ fn set_up(first: &Server, second: &Server, voter: &Server) {
         joining.join().unwrap().unwrap()
     });
     assert_eq!(prepared_rights(second), prepared);
+    assert!(!said.contains("the sidecar cannot read"), "{said}");
     assert_eq!(second.run("ls /etc/linked").unwrap(), "");
     assert!(
         said.contains("/opt/lookup, which this server lacks"),
@@ -248,6 +249,8 @@ fn upgrade(servers: [&Server; 2], voter: &Server) {
         assert!(all_said.contains(&advice), "{all_said}");
     }
     assert_eq!(prepared_rights(servers[1]), closed);
+    let replaced = "cd /etc/pbx-ha; touch new home/new home/.aws/new; stat -c %G new home/new home/.aws/new; rm new home/new home/.aws/new";
+    assert_eq!(servers[1].run(replaced).unwrap(), "root\npbx-ha\npbx-ha\n");
     let restart = documented("pbxctl status --wait &&");
     for server in [voter, servers[1]] {
         server.run(&restart).unwrap();

@@ -5,8 +5,7 @@ use pbx_tests::systemd_server::Server;
 /// With the capabilities that Asterisk's unit gives.
 pub const AS_ASTERISK: &str = "setpriv --reuid asterisk --regid asterisk --init-groups --inh-caps +sys_nice,+ipc_lock --ambient-caps +sys_nice,+ipc_lock";
 /// What an owner puts there before `join`, or restores.
-pub const PREPARE_SECRETS: &str =
-    "groupadd --system --force pbx-ha; install -d /etc/pbx-ha/home/.aws; cd /etc/pbx-ha
+pub const PREPARE_SECRETS: &str = "install -d /etc/pbx-ha/home/.aws; cd /etc/pbx-ha
     echo HCLOUD_TOKEN=a | install -m 600 /dev/stdin commands.env
     echo AWS_SECRET_ACCESS_KEY=b | install -m 640 -g pbx-ha /dev/stdin backups.env
     echo AGE-SECRET-KEY-1C | install -m 640 -g pbx-ha /dev/stdin office.txt
@@ -18,7 +17,7 @@ pub const PREPARED: [&str; 4] = [
     "office.txt",
 ];
 /// What `init` and `join` of 0.3.0 and 0.4.0 have left.
-pub const OPEN_SECRETS: &str = "chown -R root:asterisk /etc/pbx-ha; chmod -R g+rX,o= /etc/pbx-ha; chgrp pbx-ha /etc/pbx-ha/{key,token}";
+pub const OPEN_SECRETS: &str = "chown -R root:asterisk /etc/pbx-ha; chmod -R g+rX,o= /etc/pbx-ha; find /etc/pbx-ha -type d -exec chmod g+s {} +; chgrp pbx-ha /etc/pbx-ha/{key,token}";
 /// An asterisk.conf by which even a remote console makes a folder, if it is root.
 pub const NAME_A_FOLDER: &str =
     r"printf '[directories]\nastrundir => /run/made-by-root\n' > asterisk.conf";
@@ -305,6 +304,100 @@ mod extended {
         }
 
         #[test]
+        fn secrets_that_the_sidecar_cannot_read_are_named_and_so_are_files_left_open() {
+            const SHUT_OUT: &str = "the sidecar cannot read ";
+            let office = Office::boot("ownRestored");
+            let [first, _, voter] = &office.servers;
+            let shut_out = |said: &str| {
+                let rests = said.split(SHUT_OUT).skip(1);
+                let paths = rests.filter_map(|rest| rest.split([':', ' ', '\n']).next());
+                paths
+                    .collect::<Vec<_>>()
+                    .join(" ")
+                    .replace("/etc/pbx-ha/", "")
+            };
+            let restore = "install -d /etc/pbx-ha; cd /etc/pbx-ha; install -d -m 700 home
+                echo a | install -m 640 -g mail /dev/stdin backups.env
+                echo b | install -m 600 /dev/stdin commands.env
+                echo AGE-SECRET-KEY-1C | install -m 600 /dev/stdin office.txt; cd /root";
+            let said = first
+                .run(&format!("{PLAIN}; {restore}; {INIT} 2>&1"))
+                .unwrap();
+            assert_eq!(shut_out(&said), "backups.env home", "{said}");
+            voter.receive(&first.home("c.join").unwrap()).unwrap();
+            let said = voter.run(&format!(
+                "{restore}; chmod 700 /root; install -d setup; install -m 644 c.join setup; cd setup; pbxctl join --yes c.join 2>&1"
+            )).unwrap();
+            assert_eq!(shut_out(&said), "backups.env home", "{said}");
+            assert!(!said.contains("Asterisk's user can read"), "{said}");
+
+            let check = |script: &str| {
+                shut_out(
+                    &voter
+                        .run(&format!("{script}; pbxctl check || true"))
+                        .unwrap(),
+                )
+            };
+            let of_root = "/etc/systemd/system/pbx-ha-sidecar.service.d/root.conf";
+            assert_eq!(check("true"), "backups.env home home/.curlrc");
+            assert_eq!(
+                check("chgrp pbx-ha /etc/pbx-ha/home; chmod 750 $_"),
+                "backups.env"
+            );
+            assert_eq!(check("systemctl stop pbx-ha-sidecar"), "backups.env");
+            let as_root = format!(
+                r"printf '[Service]\nUser=root\nCapabilityBoundingSet=~\n' > {of_root}; systemctl daemon-reload"
+            );
+            assert_eq!(check(&as_root), "");
+
+            let said = voter.run("install -m 640 -g asterisk c.join /etc/pbx-ha; dpkg --install pbx-ha_*.deb 2>&1").unwrap();
+            assert!(
+                said.contains("c.join, which is closed now") && !said.contains("other files"),
+                "{said}"
+            );
+            assert_eq!(
+                voter.run("stat -c '%G %a' /etc/pbx-ha/c.join").unwrap(),
+                "root 600\n"
+            );
+            let said = voter.run("install -m 640 -g asterisk c.join /etc/pbx-ha/copy; dpkg --install pbx-ha_*.deb 2>&1").unwrap();
+            assert!(said.contains("Asterisk's user can read: copy."), "{said}");
+        }
+
+        #[test]
+        fn runner_admits_whoever_reads_the_key_and_a_gui_is_refused_by_the_check() {
+            let office = Office::boot("ownRunner");
+            let server = &office.servers[0];
+            server.run("useradd --user-group deploy; install -d -m 750 -g asterisk /etc/pbx-ha
+                install -m 640 -g asterisk /dev/stdin /etc/pbx-ha/sidecar.yaml << END
+{cluster: a, node: a, nodes: [{name: a, address: '198.18.169.1:6940'}], asterisk: {}, heartbeat: {keyFile: /run/key}, services: [{name: a, command: [/usr/bin/true]}]}
+END").unwrap();
+            let socket = "/run/pbx-ha-services/socket";
+            let acl = "echo 'a+ /run/key - - - - g:pbx-ha:r,m::r' | systemd-tmpfiles --create -";
+            for (rights, then, admitted) in [
+                ("-m 640 -g pbx-ha", "true", "sidecar\n"),
+                ("-m 644 -o deploy -g deploy", "true", "sidecar\nasterisk\n"),
+                ("-m 600 -o deploy -g deploy", acl, "sidecar\n"),
+                ("-m 600", "true", "sidecar\nasterisk\n"),
+            ] {
+                server.run(&format!("install {rights} /dev/null /run/key; {then}; systemctl restart pbx-ha-services")).unwrap();
+                // It is made after the other.
+                office.wait(0, "test -S /run/pbx-ha-services/dumps");
+                let found = server.run(&format!(
+                    "! setpriv --reuid asterisk --regid asterisk --groups pbx-ha test -w {socket} || echo sidecar
+                    ! {AS_ASTERISK} test -w {socket} || echo asterisk"
+                ));
+                assert_eq!(found.unwrap(), admitted, "{rights}; {then}");
+            }
+
+            let said = office.refusal(
+                1,
+                "install -d /var/www; echo folder=/var/www > pbx-ha-gui.list
+                tar -cz pbx-ha-gui.list | /usr/lib/pbx-ha/gui join --check",
+            );
+            assert!(said.contains("/var/www, which is not asterisk's"), "{said}");
+        }
+
+        #[test]
         fn upgrade_closes_no_secret_that_a_working_server_may_need() {
             let office = start("ownUpgrade");
             let standby = &office.servers[1];
@@ -316,7 +409,7 @@ mod extended {
                 let works = "systemctl reload pbx-ha-sidecar; pbxctl status --wait";
                 standby.run(works).unwrap();
                 let open = format!(
-                    "{AS_ASTERISK} find -L /etc/pbx-ha -type f -readable -size +0 ! -name sidecar.yaml -printf '%P\\n' | sort | xargs"
+                    "{AS_ASTERISK} find -L /etc/pbx-ha ! -readable -prune -o -type f -size +0 ! -name sidecar.yaml -printf '%P\\n' | sort | xargs"
                 );
                 (said.unwrap(), standby.run(&open).unwrap())
             };
@@ -328,7 +421,7 @@ mod extended {
             echo '[{{name: desk, secret: 0123456789abcdef}}]' > own/users
             openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=a -keyout own/tls -out /srv/tls.crt 2> /dev/null
             sed -i '/^  ami:/d; /^doors:/a \  ami: {{socket: /run/pbx-ha/ami.sock, usersFile: /etc/pbx-ha/own/users}}\n  tls: {{certificate: /srv/tls.crt, key: /etc/pbx-ha/own/tls}}' sidecar.yaml
-            chown -R root:asterisk .; chmod -R g+rX,o= .
+            chown -R root:asterisk .; chmod -R g+rX,o= .; chmod g+s . own
             mv {drop_in} /root; systemctl daemon-reload; systemctl restart pbx-ha-sidecar"
             ));
             let needed = "backups.env home/.aws/credentials key office.txt own/heartbeat own/tls own/users token\n";
@@ -344,6 +437,12 @@ mod extended {
 
             let (said, open) = upgrade("systemctl restart pbx-ha-sidecar");
             assert_eq!(open, "own/tls token\n");
+            let setgid = standby.run("find /etc/pbx-ha -group asterisk -perm -2000");
+            assert_eq!(
+                setgid.unwrap(),
+                "/etc/pbx-ha/own\n",
+                "for a renewed TLS key"
+            );
             let checked = standby.run("pbxctl check").unwrap();
             for name in ["own/tls", "token"] {
                 let warning = format!("Asterisk's user can read /etc/pbx-ha/{name}");
@@ -363,7 +462,7 @@ mod extended {
                     .contains("could read key and token for a moment")
             );
             let checked = standby
-                .run("chmod g+w /etc/pbx-ha/home; pbxctl check")
+                .run("chgrp asterisk /etc/pbx-ha/home; chmod g+w /etc/pbx-ha/home; pbxctl check")
                 .unwrap();
             assert!(
                 checked.contains("Asterisk's user can write /etc/pbx-ha/home"),
