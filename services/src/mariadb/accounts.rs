@@ -12,9 +12,8 @@ pub const ACCOUNT: &str = "pbx_ha";
 /// The accounts of an import.
 pub const TABLES_ACCOUNT: &str = "pbx_ha_tables";
 pub const DEFINITIONS_ACCOUNT: &str = "pbx_ha_definitions";
-/// Without `EXECUTE` and `FILE`, so that a view makes it run no function and read no file.
-const PRIVILEGES: &str =
-    "REPLICATION SLAVE, BINLOG MONITOR, SELECT, SHOW VIEW, TRIGGER, EVENT, INSERT";
+/// Without `EXECUTE` and `FILE`, so that a view makes it run no function and read no file. `CONNECTION ADMIN` exempts it from `init_connect`, like root.
+const PRIVILEGES: &str = "REPLICATION SLAVE, BINLOG MONITOR, SELECT, SHOW VIEW, TRIGGER, EVENT, INSERT, CONNECTION ADMIN";
 /// A condition on the rows of [`ACCOUNT_TABLES`].
 pub const COPIED_ACCOUNTS: &str = "User <> 'pbx_ha' AND NOT (Host = 'localhost' AND User IN ('root', 'mysql', 'mariadb.sys', 'debian-sys-maint', 'pbx_ha_tables', 'pbx_ha_definitions'))";
 pub const ACCOUNT_TABLES: [&str; 7] = [

@@ -1,5 +1,5 @@
-//! MariaDB's own programs `mariadb` and `mariadb-dump`: for the rows of dumps, and for sessions that may be at another server.
-//! Neither ever logs in as root, and neither is given a dump.
+//! MariaDB's own program `mariadb`: for making dumps, and for sessions that may be at another server.
+//! It never logs in as root, and is never given a dump.
 //!
 //! The library has no part in those sessions. The cluster's certificate is its own authority, which rustls refuses, and the library takes no verifier.
 
@@ -14,20 +14,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 
 use super::accounts::{self, ACCOUNT};
-use super::connection::literal;
+use super::connection::{SESSION_DEFAULTS, literal};
 use super::files::SETTINGS;
 use crate::system;
 
-/// The programs have no limit for a server that falls silent.
-pub const SILENCE_LIMIT: Duration = Duration::from_mins(1);
+/// The program has no limit for another server that falls silent.
+const SILENCE_LIMIT: Duration = Duration::from_mins(1);
 /// For a question that a working server answers at once.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 /// No answer of ours has such a line: all are numbers, positions or hexadecimal, or have several columns.
 const END: &str = "end of answer";
-const OTHER_FORM: &str = "its answer has another form than expected: see that all servers run Debian's MariaDB, in the same version";
+pub const OTHER_FORM: &str = "its answer has another form than expected: see that all servers run Debian's MariaDB, in the same version";
 const MAX_ERROR_LENGTH: usize = 300;
 
-/// A server, as the programs reach it with the account for replication.
+/// A server, as the program reaches it with the account for replication.
 #[derive(Clone, Copy)]
 pub enum Target<'a> {
     Socket(&'a str),
@@ -36,8 +36,9 @@ pub enum Target<'a> {
 }
 
 impl Target<'_> {
-    pub fn command(self, program: &str) -> Result<Command> {
-        let mut command = system::command(program);
+    /// `mariadb`, which reads statements from a pipe. `--binary-mode` switches its own commands off, such as that for a shell.
+    fn client(self) -> Result<Command> {
+        let mut command = system::command("mariadb");
         match self {
             Self::Socket(path) => command
                 .env("MYSQL_PWD", accounts::admit_locally(path)?)
@@ -49,12 +50,6 @@ impl Target<'_> {
                 .arg(format!("--host={address}")),
         };
         command.args(["--default-character-set=utf8mb4", "--max-allowed-packet=1G"]);
-        Ok(command)
-    }
-
-    /// `mariadb`, which reads statements from a pipe. `--binary-mode` switches its own commands off, such as that for a shell.
-    fn client(self) -> Result<Command> {
-        let mut command = self.command("mariadb")?;
         command.args([
             "--batch",
             "--skip-column-names",
@@ -68,18 +63,16 @@ impl Target<'_> {
     }
 }
 
-/// One of the programs, which is killed when this is dropped.
-pub struct Running {
-    pub child: Child,
+/// The program, which is killed when this is dropped.
+struct Running {
+    child: Child,
     error: Option<JoinHandle<String>>,
 }
 
 impl Running {
-    pub fn start(command: &mut Command) -> Result<Self> {
-        let program = command.get_program().to_string_lossy().into_owned();
+    fn start(command: &mut Command) -> Result<Self> {
         let child = command.stderr(Stdio::piped()).spawn();
-        let mut child =
-            child.with_context(|| format!("cannot run {program}: install mariadb-client"))?;
+        let mut child = child.context("cannot run mariadb: install mariadb-client")?;
         let messages = BufReader::new(child.stderr.take().context("its standard error is piped")?);
         // It also prints the statement that failed, which can hold a password or a call record.
         let error = thread::spawn(move || {
@@ -95,7 +88,7 @@ impl Running {
     }
 
     /// Closes its input, and waits for its end.
-    pub fn finish(&mut self) -> Result<()> {
+    fn finish(&mut self) -> Result<()> {
         let status = self.child.wait()?;
         match self.error.take().and_then(|it| it.join().ok()) {
             _ if status.success() => Ok(()),
@@ -114,17 +107,20 @@ impl Drop for Running {
 
 /// A value as `--batch` prints it.
 fn unescaped(printed: &[u8]) -> Vec<u8> {
-    let mut bytes = printed.iter().copied();
-    let next = || match bytes.next()? {
-        b'\\' => bytes.next().map(|it| match it {
-            b'0' => 0,
-            b't' => b'\t',
-            b'n' => b'\n',
-            other => other,
-        }),
-        other => Some(other),
-    };
-    std::iter::from_fn(next).collect()
+    let mut parts = printed.iter();
+    let mut value = Vec::with_capacity(printed.len());
+    while let Some(byte) = parts.next() {
+        value.push(match byte {
+            b'\\' => match parts.next() {
+                Some(b'0') => 0,
+                Some(b't') => b'\t',
+                Some(b'n') => b'\n',
+                _ => b'\\',
+            },
+            other => *other,
+        });
+    }
+    value
 }
 
 /// One connection, which ends at the first error.
@@ -132,13 +128,20 @@ pub struct Session {
     client: Running,
     input: ChildStdin,
     lines: Receiver<Vec<u8>>,
+    silence_limit: Duration,
     /// How long a quick query may take.
     pub answer_limit: Duration,
 }
 
 impl Session {
     pub fn open(target: Target<'_>) -> Result<Self> {
+        Self::with_settings(target, SESSION_DEFAULTS)
+    }
+
+    /// `settings` is the session's first statement.
+    pub fn with_settings(target: Target<'_>, settings: &str) -> Result<Self> {
         let mut command = target.client()?;
+        command.arg(format!("--init-command={settings}"));
         let mut client = Running::start(
             command
                 .args(["--quick", "--unbuffered"])
@@ -146,7 +149,7 @@ impl Session {
         )?;
         let pipes = client.child.stdin.take().zip(client.child.stdout.take());
         let (input, output) = pipes.context("its input and output are piped")?;
-        let (sender, lines) = mpsc::sync_channel(1024);
+        let (sender, lines) = mpsc::sync_channel(64);
         thread::spawn(move || {
             let mut lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
             lines.try_for_each(|line| sender.send(line))
@@ -155,6 +158,10 @@ impl Session {
             client,
             input,
             lines,
+            silence_limit: match target {
+                Target::Socket(_) => Duration::MAX,
+                Target::Address(_) => SILENCE_LIMIT,
+            },
             answer_limit: ANSWER_LIMIT,
         })
     }
@@ -165,24 +172,38 @@ impl Session {
         statement: &str,
         mut take: impl FnMut(&str) -> Result<()>,
     ) -> Result<()> {
-        self.exchange(statement, SILENCE_LIMIT, |row| {
+        self.exchange(statement, self.silence_limit, |row| {
             take(&String::from_utf8_lossy(row))
         })
     }
 
-    /// The first columns of each row, byte for byte.
+    /// Hands on the values of each row, byte for byte. NULL looks like that word.
+    pub fn each_row_of_values(
+        &mut self,
+        query: &str,
+        mut take: impl FnMut(Vec<Vec<u8>>) -> Result<()>,
+    ) -> Result<()> {
+        self.exchange(query, self.silence_limit, |row| {
+            take(row.split(|it| *it == b'\t').map(unescaped).collect())
+        })
+    }
+
+    /// The first columns of each row.
     pub fn columns<const N: usize>(&mut self, query: &str) -> Result<Vec<[Vec<u8>; N]>> {
         let mut rows = Vec::new();
-        self.exchange(query, SILENCE_LIMIT, |row| {
-            let columns: Vec<_> = row
-                .split(|it| *it == b'\t')
-                .take(N)
-                .map(unescaped)
-                .collect();
-            rows.push(columns.try_into().map_err(|_| anyhow!(OTHER_FORM))?);
+        self.each_row_of_values(query, |mut values| {
+            values.truncate(N);
+            rows.push(values.try_into().map_err(|_| anyhow!(OTHER_FORM))?);
             Ok(())
         })?;
         Ok(rows)
+    }
+
+    /// The same as texts.
+    pub fn texts<const N: usize>(&mut self, query: &str) -> Result<Vec<[String; N]>> {
+        let text = |it: Vec<u8>| String::from_utf8_lossy(&it).into_owned();
+        let rows = self.columns(query)?;
+        Ok(rows.into_iter().map(|row| row.map(text)).collect())
     }
 
     pub fn run(&mut self, statement: &str) -> Result<()> {

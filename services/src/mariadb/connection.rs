@@ -1,6 +1,6 @@
 //! A connection to a MariaDB on this server, by its socket. It is root's, unless it is made for an account.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
@@ -17,6 +17,8 @@ pub const SYSTEM_DATABASES: &str =
     "'mysql', 'sys', 'information_schema', 'performance_schema', '#mysql50#lost+found'";
 /// The most that MariaDB allows. A dump has binary values in hexadecimal, at twice their size.
 pub const MAX_PACKET_BYTES: usize = 1 << 30;
+/// What each session sets first. `init_connect` and `skip-character-set-client-handshake` override what a client asks for at its login.
+pub const SESSION_DEFAULTS: &str = "SET NAMES utf8mb4, sql_mode = '', autocommit = 1, max_statement_time = 0, sql_select_limit = 18446744073709551615, sql_big_selects = 1";
 /// `ER_MASTER_FATAL_ERROR_READING_BINLOG`.
 const POSITION_REFUSED: u32 = 1236;
 
@@ -26,15 +28,35 @@ pub fn quoted(name: &str) -> String {
 }
 
 pub fn hex(bytes: impl AsRef<[u8]>) -> String {
-    bytes.as_ref().iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02X}");
-        text
-    })
+    const DIGITS: &[u8] = b"0123456789ABCDEF";
+    let mut text = String::with_capacity(2 * bytes.as_ref().len());
+    for byte in bytes.as_ref() {
+        text.push(DIGITS[usize::from(byte >> 4)].into());
+        text.push(DIGITS[usize::from(byte & 15)].into());
+    }
+    text
 }
 
 /// A string that means the same in every `sql_mode`.
 pub fn literal(text: &str) -> String {
     format!("_utf8mb4 X'{}'", hex(text))
+}
+
+/// A string on one line, for a session with backslash escapes.
+pub fn escaped(text: &[u8]) -> Vec<u8> {
+    let mut string = Vec::with_capacity(text.len() + 2);
+    string.push(b'\'');
+    for byte in text {
+        match byte {
+            b'\\' | b'\'' => string.extend([b'\\', *byte]),
+            b'\n' => string.extend(br"\n"),
+            b'\r' => string.extend(br"\r"),
+            0 => string.extend(br"\0"),
+            _ => string.push(*byte),
+        }
+    }
+    string.push(b'\'');
+    string
 }
 
 #[derive(Debug)]
@@ -93,9 +115,7 @@ impl Connection {
         let options = options
             .socket(Some(socket))
             .max_allowed_packet(Some(MAX_PACKET_BYTES))
-            .init(vec![
-                "SET NAMES utf8mb4, sql_mode = '', autocommit = 1, max_statement_time = 0",
-            ]);
+            .init(vec![SESSION_DEFAULTS]);
         Conn::new(options).map(Self).map_err(plain)
     }
 

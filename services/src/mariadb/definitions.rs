@@ -18,9 +18,12 @@ use crate::system::warn;
 /// With `EXECUTE` and `ALTER ROUTINE`, MariaDB grants nothing to the maker of a routine.
 const PROGRAM_PRIVILEGES: &str = "CREATE ROUTINE, ALTER ROUTINE, EXECUTE, TRIGGER, EVENT, ALTER";
 /// The view names what is missing or what it may not use: a database, column, table, function, view or definer, or a constant after `ESCAPE`.
-const BROKEN_VIEW: [u16; 12] = [
-    1045, 1049, 1054, 1142, 1143, 1146, 1210, 1305, 1356, 1370, 1449, 1630,
+/// Or its collations or a function's arguments no longer fit.
+const BROKEN_VIEW: [u16; 16] = [
+    1045, 1049, 1054, 1142, 1143, 1146, 1210, 1267, 1270, 1271, 1305, 1318, 1356, 1370, 1449, 1630,
 ];
+/// Those of them that a view can have which works for other accounts.
+const DENIED: [u16; 4] = [1045, 1142, 1143, 1370];
 const SYNTAX_ERROR: u16 = 1064;
 const SHOWN_BYTES: usize = 60;
 
@@ -116,11 +119,17 @@ impl Maker {
 
     fn leave_out(&self, definition: &Definition, error: &anyhow::Error) {
         // The copy that follows says it.
-        if self.purpose != Purpose::TryCopy {
-            warn(&format!(
-                "{definition} is left out, since it does not work ({error}). Drop it on the active, or make it anew"
-            ));
+        if self.purpose == Purpose::TryCopy {
+            return;
         }
+        let advice = if has_code(error, &DENIED) {
+            "cannot be made with its definer's rights. It may well work: make it again on the active, with a definer that exists and has SELECT and EXECUTE on the databases that it uses"
+        } else {
+            "does not work. Drop it on the active, or make it anew"
+        };
+        warn(&format!(
+            "{definition} is left out, since it {advice} ({error})"
+        ));
     }
 
     /// A standby makes each view again, with all rights. So the functions that would run with those get an empty body, and are returned.
@@ -174,7 +183,12 @@ impl Maker {
     /// A session either reads everywhere and calls nothing, or reads and calls what the definer may.
     fn make_view(&mut self, view: &Definition, real: &mut Connection) -> Result<()> {
         let to_make = on_database("CREATE VIEW, DROP", &view.database);
-        match self.make(view, [to_make.clone(), "SELECT ON *.*".into()].into()) {
+        // `NEXTVAL` needs it.
+        let for_sequences = on_database("INSERT", &view.database);
+        match self.make(
+            view,
+            [to_make.clone(), for_sequences, "SELECT ON *.*".into()].into(),
+        ) {
             Err(error) if has_code(&error, &BROKEN_VIEW) => {
                 let mut rights = rights_of_view(view, real)?;
                 rights.insert(to_make);

@@ -1,19 +1,23 @@
-//! Writes dumps: the rows by `mariadb-dump`, and all else by [`schema`](super::schema).
+//! Writes dumps, from one snapshot in one session: the rows by [`rows`](super::rows), and all else by [`schema`](super::schema).
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, BufWriter, Read, Seek as _, SeekFrom, Write as _};
-use std::process::Command;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, SeekFrom, Write};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
-use super::accounts::{self, ACCOUNT_TABLES, COPIED_ACCOUNTS};
-use super::client::{Running, SILENCE_LIMIT, Session, Target};
+use super::accounts::{ACCOUNT_TABLES, COPIED_ACCOUNTS};
+use super::client::{Session, Target};
+use super::connection::{SESSION_DEFAULTS, literal};
 use super::gtid::Gtids;
-use super::schema::Schema;
-use super::statements;
+use super::rows::Rows;
+use super::schema::{self, Schema, Table};
+use super::statements::FIRST_LINE;
 
+/// A table's own folder would be the same for the scratch server as for the real one. The reader of a backup may be slow.
+const SETTINGS: &str = "sql_mode = 'NO_DIR_IN_CREATE', sql_quote_show_create = 1, character_set_results = binary, time_zone = '+00:00', \
+    system_versioning_asof = DEFAULT, net_write_timeout = 86400, wait_timeout = 86400, idle_transaction_timeout = 0, idle_readonly_transaction_timeout = 0";
+const CHANGED: &str = "was made, altered or dropped during the dump. Try again";
+const BUFFER_BYTES: usize = 1 << 20;
 /// What dumps and trials leave free, for Asterisk and MariaDB.
 pub const RESERVE_MB: u64 = 100;
 const MAX_POSITION_BYTES: u64 = 1 << 16;
@@ -43,99 +47,147 @@ pub enum Content<'a> {
     },
 }
 
-/// Appends a dump to `file`. With the `folder` of that file, it ends before that disk is full.
+/// A file, which takes no more once the disk of its `folder` is nearly full.
+struct Output<'a> {
+    file: &'a File,
+    folder: Option<&'a str>,
+}
+
+impl Write for Output<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.folder
+            .map_or(Ok(()), check_reserve)
+            .map_err(io::Error::other)?;
+        self.file.write(&bytes[..bytes.len().min(BUFFER_BYTES)])
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+/// Appends a dump to `file`. With the `folder` of that file, it ends before that disk is full. Another server's dump ends with its position.
 pub fn write(
     target: Target<'_>,
     content: Content<'_>,
     file: &File,
     folder: Option<&str>,
 ) -> Result<()> {
-    let is_remote = matches!(target, Target::Address(_));
     let (kept, drops_databases) = match content {
         Content::Restore { kept } => (kept, false),
         Content::Copy | Content::Backup => (&[][..], true),
     };
-    let read_schema = || Schema::read(&mut Session::open(target)?, kept);
-    let (before, boundary) = (read_schema()?, accounts::random()?);
-    let append_rows = |out: &mut BufWriter<&File>, dumper: &mut Command| -> Result<()> {
-        writeln!(out, "-- {boundary}").and_then(|()| out.flush())?;
-        append(dumper, file, folder, is_remote)?;
-        Ok(writeln!(out, "-- {boundary}")?)
+    let mut session = Session::with_settings(target, &format!("{SESSION_DEFAULTS}, {SETTINGS}"))?;
+    let server = &mut session;
+    // No snapshot covers definitions. Replication from its position would miss a change, or repeat it. So they must be as before the snapshot.
+    let before = match target {
+        Target::Address(_) => Some(read_definitions(server)?),
+        Target::Socket(_) => None,
     };
-    let mut out = BufWriter::new(file);
-    out.write_all(statements::first_line(&boundary).as_bytes())?;
-    before.write_tables(&mut out, drops_databases)?;
-
-    let mut rows = rows_dumper(target)?;
-    rows.args(["--all-databases", "--no-create-db"])
-        .args(["mysql", "sys", "#mysql50#lost+found"].map(|it| format!("--ignore-database={it}")))
-        .args(
-            kept.iter()
-                .map(|(database, table)| format!("--ignore-table={database}.{table}")),
-        );
-    if is_remote {
-        rows.args(["--master-data=2", "--gtid"]);
-    }
-    append_rows(&mut out, &mut rows)?;
-
-    // No snapshot covers definitions. Replication from the rows' position would miss a change, or repeat it.
-    let after = read_schema()?;
+    server.run("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")?;
+    server.run("START TRANSACTION WITH CONSISTENT SNAPSHOT")?;
+    let position = before
+        .is_some()
+        .then(|| snapshot_position(server))
+        .transpose()?;
+    server.run("SAVEPOINT unlocked")?;
+    let schema = Schema::read(server)?;
     ensure!(
-        after.has_same_tables(&before) && (!is_remote || after.has_same_definitions(&before)),
-        "a table or another object was made, altered or dropped during the dump. Try again"
+        before.as_ref().is_none_or(|(it, _)| *it == schema),
+        "a table or another object {CHANGED}"
     );
-    after.write_rest(&mut out)?;
+
+    let out = &mut BufWriter::with_capacity(BUFFER_BYTES, Output { file, folder });
+    writeln!(out, "{FIRST_LINE}")?;
+    schema.write_databases(out, drops_databases)?;
+    let (mut names, mut tables) = (schema.tables.clone(), Vec::new());
+    let mut at = 0;
+    while let Some(name) = names.get(at).cloned() {
+        let table = if kept.contains(&name) {
+            None
+        } else {
+            schema.read_table(server, &name)?
+        };
+        if let Some((_, former)) = &before {
+            let both = table.as_ref().zip(former.get(at).and_then(Option::as_ref));
+            let is_same = both.is_some_and(|(now, former)| now.is_like(former));
+            ensure!(is_same, "the table {}.{} {CHANGED}", name.0, name.1);
+        }
+        if let Some(table) = table {
+            table.write(out, drops_databases)?;
+            write_rows(server, &table, out)?;
+            tables.push(table);
+        } else if !kept.contains(&name) {
+            // It may have another name now.
+            for other in Schema::read(server)?.tables {
+                if !names.contains(&other) && schema::is_in_snapshot(server, &other)? {
+                    names.push(other);
+                }
+            }
+        }
+        // A waiting ALTER TABLE would hold up all other users of the table.
+        server.run("ROLLBACK TO SAVEPOINT unlocked")?;
+        at += 1;
+    }
+    schema.write_rest(out, &tables)?;
     if matches!(content, Content::Copy) {
-        writeln!(out, "USE `mysql`;")?;
-        let mut accounts = rows_dumper(target)?;
-        accounts
-            .args(["--complete-insert", "--replace"])
-            .arg(format!("--where={COPIED_ACCOUNTS}"))
-            .arg("mysql")
-            .args(ACCOUNT_TABLES);
-        append_rows(&mut out, &mut accounts)?;
+        write_accounts(server, out)?;
+    }
+    if let Some(position) = position {
+        writeln!(out, "-- {position}")?;
     }
     Ok(out.flush()?)
 }
 
-/// It prints nothing of an account's but names in backticks and escaped values.
-fn rows_dumper(target: Target<'_>) -> Result<Command> {
-    let mut command = target.command("mariadb-dump")?;
-    command.args(["--single-transaction", "--hex-blob", "--no-create-info"]);
-    command.args(["--skip-triggers", "--skip-comments"]);
-    Ok(command)
+fn read_definitions(server: &mut Session) -> Result<(Schema, Vec<Option<Table>>)> {
+    let schema = Schema::read(server)?;
+    let tables = schema.tables.iter().map(|it| schema.read_table(server, it));
+    let tables = tables.collect::<Result<_>>()?;
+    Ok((schema, tables))
 }
 
-/// Ends `dumper` before the disk is full, or if another server falls silent.
-fn append(dumper: &mut Command, file: &File, folder: Option<&str>, is_remote: bool) -> Result<()> {
-    let mut running = Running::start(dumper.stdout(file.try_clone()?))?;
-    let (mut length, mut grown_at) = (0, Instant::now());
-    while running.child.try_wait()?.is_none() {
-        sleep(Duration::from_millis(20));
-        folder.map_or(Ok(()), check_reserve)?;
-        if std::mem::replace(&mut length, file.metadata()?.len()) != length {
-            grown_at = Instant::now();
-        }
-        if is_remote && grown_at.elapsed() > SILENCE_LIMIT {
-            bail!("the source was silent for a minute");
-        }
+fn write_rows(server: &mut Session, table: &Table, out: &mut impl Write) -> Result<()> {
+    if !table.has_rows {
+        return Ok(());
     }
-    running.finish()
+    let (database, table) = (&*table.database, &*table.name);
+    let rows = Rows {
+        database,
+        table,
+        verb: "INSERT",
+        condition: "TRUE",
+    };
+    rows.write(server, out)
+        .with_context(|| format!("the rows of {database}.{table} cannot be dumped"))
 }
 
-/// The source's position in a dump of [`write`]. A name may have the same line, and comes earlier.
-pub fn find_position(dump: impl Read) -> Result<Gtids> {
-    let mut position = None;
-    for line in BufReader::new(dump).split(b'\n') {
-        let line = line?;
-        let text = line.strip_prefix(b"-- SET GLOBAL gtid_slave_pos='");
-        if let Some(text) = text.and_then(|it| it.strip_suffix(b"';")) {
-            position = String::from_utf8_lossy(text).parse::<Gtids>().ok();
-        }
-    }
+fn write_accounts(server: &mut Session, out: &mut impl Write) -> Result<()> {
+    writeln!(out, "USE `mysql`;")?;
+    ACCOUNT_TABLES.into_iter().try_for_each(|table| {
+        let rows = Rows {
+            database: "mysql",
+            table,
+            verb: "REPLACE",
+            condition: COPIED_ACCOUNTS,
+        };
+        rows.write(server, out)
+    })
+}
+
+fn snapshot_position(server: &mut Session) -> Result<Gtids> {
+    let mut status = |name: &str| -> Result<String> {
+        let mut rows = server.texts(&format!("SHOW STATUS LIKE 'binlog_snapshot_{name}'"))?;
+        Ok(rows
+            .pop()
+            .map(|[_, value]| literal(&value))
+            .unwrap_or_default())
+    };
+    let (file, offset) = (status("file")?, status("position")?);
+    let mut rows = server.texts(&format!("SELECT BINLOG_GTID_POS({file}, {offset})"))?;
+    let position = rows.pop().and_then(|[it]| it.parse::<Gtids>().ok());
     position
         .filter(|it| !it.0.is_empty())
-        .context("the source's dump names no position. Write something on the active, and see that its MariaDB runs with pbx-ha's settings")
+        .context("the source names no position. Write something on the active, and see that its MariaDB runs with pbx-ha's settings")
 }
 
 /// The position in the last line of a fetched dump.
@@ -157,13 +209,6 @@ pub fn fetched_position(file: &mut File) -> Result<Gtids> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_last_position_of_a_dump_counts() {
-        let dump = "CREATE PROCEDURE p() BEGIN\n-- SET GLOBAL gtid_slave_pos='0-9-9';\nEND;\n-- SET GLOBAL gtid_slave_pos='0-1-5';\nUSE mysql;\n";
-        assert_eq!(find_position(dump.as_bytes()).unwrap().to_string(), "0-1-5");
-        assert!(find_position(&b"-- SET GLOBAL gtid_slave_pos='';\n"[..]).is_err());
-    }
 
     #[test]
     fn a_dump_that_release_0_3_has_fetched_ends_with_its_position() {

@@ -208,7 +208,7 @@ impl Import {
         }
         let is_allowed = match database {
             _ if self.database.as_deref() == Some("mysql") => false,
-            "mysql" => self.purpose.has_accounts() && (statement.is_own || self.is_format_1),
+            "mysql" => self.purpose.has_accounts(),
             _ => !["sys", "information_schema", "performance_schema"].contains(&database),
         };
         ensure!(
@@ -238,6 +238,9 @@ impl Import {
             let doubts = self.doubts_in(span, &mut real)?;
             doubted.extend(doubts);
         }
+        for span in &self.ambiguities.spans {
+            self.check_databases_in(span, &doubted, &mut real)?;
+        }
         self.definitions.retain(|it| {
             if doubted.contains(&it.line) {
                 warn(&format!(
@@ -253,27 +256,54 @@ impl Import {
         definitions::make(self.purpose, self.definitions, &mut real)
     }
 
-    /// The lines of the definitions that the span's author could not have made. Fails if it could not have replaced the tables.
+    /// The lines of the definitions that the span's author could not have made.
     fn doubts_in(&self, span: &Span, real: &mut Connection) -> Result<Vec<u64>> {
-        let author = span.author.as_ref();
-        if author.map_or(Ok(false), |it| login::can_name_any_definer(real, it))? {
+        if is_trusted(span, real)? {
             return Ok(Vec::new());
+        }
+        let hidden = self.definitions.iter().filter(|it| span.hides(it.line));
+        let foreign = hidden.filter(|it| Some(&it.head.definer) != span.author.as_ref());
+        Ok(foreign.map(|it| it.line).collect())
+    }
+
+    /// Fails if the span's author could not have replaced the tables. The owner must know what is `doubted` before dropping them.
+    fn check_databases_in(
+        &self,
+        span: &Span,
+        doubted: &BTreeSet<u64>,
+        real: &mut Connection,
+    ) -> Result<()> {
+        if is_trusted(span, real)? {
+            return Ok(());
         }
         let present: Vec<String> = real.rows("SHOW DATABASES")?;
         for (line, database) in &self.visits {
             let is_authors = |it| login::can_replace_tables(real, it, database);
             if span.hides(*line)
                 && present.contains(database)
-                && !author.map_or(Ok(false), is_authors)?
+                && !span.author.as_ref().map_or(Ok(false), is_authors)?
             {
+                let lost = self
+                    .definitions
+                    .iter()
+                    .filter(|it| doubted.contains(&it.line));
+                for definition in lost {
+                    warn(&format!(
+                        "{definition} would be left out, and would have to be made by hand"
+                    ));
+                }
                 bail!(
-                    "the database {database} at line {line} may be a part of what an account has written at line {}. If it is genuine, drop that database first",
+                    "the database {database} at line {line} may be a part of what an account has written at line {}. If it is genuine, make a backup, drop that database and restore again. \
+                    That does not bring back the definitions in the warnings above, if there are any",
                     span.lines.start()
                 );
             }
         }
-        let hidden = self.definitions.iter().filter(|it| span.hides(it.line));
-        let foreign = hidden.filter(|it| Some(&it.head.definer) != author);
-        Ok(foreign.map(|it| it.line).collect())
+        Ok(())
     }
+}
+
+fn is_trusted(span: &Span, real: &mut Connection) -> Result<bool> {
+    let author = span.author.as_ref();
+    author.map_or(Ok(false), |it| login::can_name_any_definer(real, it))
 }

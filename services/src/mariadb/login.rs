@@ -47,10 +47,11 @@ impl Login {
             &format!("CREATE OR REPLACE USER {account} IDENTIFIED BY '{password}'"),
         ])?;
         grant(&mut root, &account, rights)?;
+        // For the login only. `CONNECTION ADMIN` exempts it from `init_connect`, like root.
+        let at_first = "CONNECTION ADMIN, BINLOG ADMIN ON *.*";
+        root.run(&format!("GRANT {at_first} TO {account}"))?;
         if !is_logged {
-            root.run(&format!(
-                "GRANT BINLOG ADMIN, READ_ONLY ADMIN ON *.* TO {account}"
-            ))?;
+            root.run(&format!("GRANT READ_ONLY ADMIN ON *.* TO {account}"))?;
         }
         let mut login = Self {
             session: Connection::of_account(socket, user, &password)?,
@@ -59,11 +60,11 @@ impl Login {
         };
         if !is_logged {
             login.session.run("SET sql_log_bin = 0")?;
-            let revoke = format!("REVOKE BINLOG ADMIN ON *.* FROM {}", login.account);
-            login.root.run(&revoke)?;
-            // A session keeps its global rights until its role changes.
-            login.session.run("SET ROLE NONE")?;
         }
+        let revoke = format!("REVOKE {at_first} FROM {}", login.account);
+        login.root.run(&revoke)?;
+        // A session keeps its global rights until its role changes.
+        login.session.run("SET ROLE NONE")?;
         Ok(login)
     }
 

@@ -28,6 +28,7 @@ mod login;
 mod prerequisites;
 mod procedure;
 mod records;
+mod rows;
 mod schema;
 mod secrets;
 mod server;

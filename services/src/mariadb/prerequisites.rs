@@ -11,9 +11,8 @@ use super::files::{self, CNF, SETTINGS};
 use super::settings;
 use crate::system::{self, systemctl, text_of, warn};
 
-const PROGRAMS: [&str; 8] = [
+const PROGRAMS: [&str; 7] = [
     "mariadb",
-    "mariadb-dump",
     "mariadb-install-db",
     "my_print_defaults",
     "openssl",

@@ -9,11 +9,22 @@ use anyhow::{Context, Result};
 use regex::bytes::Regex;
 
 use super::client::Session;
-use super::connection::{SYSTEM_DATABASES, quoted};
+use super::connection::{SYSTEM_DATABASES, escaped, literal, quoted};
 use super::statements::{RUN_DEFINITION, RUN_TABLE};
+use crate::system::warn;
 
-/// The session of a dump, as `mariadb-dump` sets it for its rows.
+/// The session that imports a dump.
 pub const SESSION: &str = "SET NAMES utf8mb4, sql_mode = 'NO_AUTO_VALUE_ON_ZERO', time_zone = '+00:00', foreign_key_checks = 0";
+
+/// Their rows are in other tables or on other servers.
+const ENGINES_WITHOUT_ROWS: &str =
+    "'MRG_MyISAM', 'CONNECT', 'OQGRAPH', 'SPIDER', 'VP', 'FEDERATED'";
+/// The database, table, routine, trigger or event does not exist.
+const GONE: &str = "1049, 1146, 1305, 1360, 1539";
+/// InnoDB has made or rebuilt the table after the snapshot.
+const TOO_NEW: &str = "1412";
+/// A view compares columns whose collations no longer fit. MariaDB then does not even show it.
+const MIXED_COLLATIONS: &str = "1267, 1270, 1271";
 
 static COUNTER: LazyLock<Regex> =
     LazyLock::new(|| Regex::new("(?-u) AUTO_INCREMENT=[0-9]+").expect("the pattern is valid"));
@@ -55,12 +66,14 @@ struct Database {
     text: Vec<u8>,
 }
 
-struct Table {
-    database: String,
-    name: String,
+pub struct Table {
+    pub database: String,
+    pub name: String,
+    pub has_rows: bool,
     text: Vec<u8>,
     /// Of a sequence.
     next_value: Option<i128>,
+    triggers: Vec<Definition>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -73,123 +86,142 @@ struct Definition {
     text: Vec<u8>,
 }
 
+#[derive(PartialEq, Eq)]
 pub struct Schema {
     databases: Vec<Database>,
-    /// Sequences come first, since a column's default can name one.
-    tables: Vec<Table>,
-    /// In an order in which they can be made.
+    /// Each with its database. Sequences come first, since a column's default can name one.
+    pub tables: Vec<(String, String)>,
+    /// All but triggers, in an order in which they can be made.
     definitions: Vec<Definition>,
-}
-
-/// A string on one line, for a session with backslash escapes.
-fn escaped(text: &[u8]) -> Vec<u8> {
-    let mut string = vec![b'\''];
-    for byte in text {
-        match byte {
-            b'\\' | b'\'' => string.extend([b'\\', *byte]),
-            b'\n' => string.extend(br"\n"),
-            b'\r' => string.extend(br"\r"),
-            0 => string.extend(br"\0"),
-            _ => string.push(*byte),
-        }
-    }
-    string.push(b'\'');
-    string
+    unreadable_views: Vec<String>,
 }
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn names<const N: usize>(server: &mut Session, query: &str) -> Result<Vec<[String; N]>> {
-    let rows = server.columns(query)?;
-    Ok(rows
-        .iter()
-        .map(|row| row.each_ref().map(|it| text(it)))
-        .collect())
+/// `statement`, which at one of these errors gives way to `fallback`. An error would end the session.
+fn tolerating(errors: &str, statement: &str, fallback: &str) -> String {
+    format!("BEGIN NOT ATOMIC DECLARE EXIT HANDLER FOR {errors} {fallback}; {statement}; END")
 }
 
-fn show_create<const N: usize>(server: &mut Session, object: &str) -> Result<[Vec<u8>; N]> {
-    let row = server.columns(&format!("SHOW CREATE {object}"));
-    row.and_then(|mut it| it.pop().context("MariaDB has answered with no row"))
+/// `None` if it is gone, or is a view that MariaDB does not show.
+fn show_create<const N: usize>(server: &mut Session, object: &str) -> Result<Option<[Vec<u8>; N]>> {
+    let errors = format!("{GONE}, {MIXED_COLLATIONS}");
+    let rows = server.columns(&tolerating(
+        &errors,
+        &format!("SHOW CREATE {object}"),
+        "DO 0",
+    ));
+    rows.map(|mut it| it.pop())
         .with_context(|| format!("the definition of {object} cannot be read"))
 }
 
+pub fn is_in_snapshot(server: &mut Session, (database, name): &(String, String)) -> Result<bool> {
+    let table = format!("{}.{}", quoted(database), quoted(name));
+    let read = format!("SET @row = (SELECT 1 FROM {table} LIMIT 1)");
+    let failures = server.rows(&tolerating(
+        &format!("{GONE}, {TOO_NEW}"),
+        &read,
+        "SELECT 1",
+    ))?;
+    Ok(failures.is_empty())
+}
+
 impl Schema {
-    /// Leaves out the tables `without`, each given with its database, and their triggers.
-    pub fn read(server: &mut Session, without: &[(String, String)]) -> Result<Self> {
-        // A table's own folder would be the same for the scratch server as for the real one.
-        server.run("SET sql_mode = 'NO_DIR_IN_CREATE', sql_quote_show_create = 1, character_set_results = binary, max_statement_time = 0")?;
-        let is_left_out = |database: &str, table: &str| {
-            without.iter().any(|it| it.0 == database && it.1 == table)
-        };
+    pub fn read(server: &mut Session) -> Result<Self> {
         let mut schema = Self {
             databases: Vec::new(),
             tables: Vec::new(),
             definitions: Vec::new(),
+            unreadable_views: Vec::new(),
         };
-        for [name, collation] in names(
-            server,
-            &format!(
-                "SELECT schema_name, default_collation_name FROM information_schema.schemata WHERE BINARY schema_name NOT IN ({SYSTEM_DATABASES}) ORDER BY BINARY schema_name"
-            ),
-        )? {
-            let [_, text] =
-                show_create(server, &format!("DATABASE IF NOT EXISTS {}", quoted(&name)))?;
-            schema.databases.push(Database {
-                name,
-                collation,
-                text,
-            });
-        }
-        let mut objects = names(
-            server,
-            "SELECT db, name, type, '' FROM mysql.proc ORDER BY db, type, name",
-        )?;
-        for [database, name, kind] in names(
-            server,
-            &format!("SELECT table_schema, table_name, table_type FROM information_schema.tables WHERE BINARY table_schema NOT IN ({SYSTEM_DATABASES})
-                ORDER BY table_type <> 'SEQUENCE', BINARY table_schema, BINARY table_name"),
-        )? {
-            if kind == "VIEW" {
-                objects.push([database, name, kind, String::new()]);
-            } else if !is_left_out(&database, &name) {
-                schema.tables.push(Table::read(server, database, name, &kind)?);
+        for [name, collation] in server.texts(&format!(
+            "SELECT schema_name, default_collation_name FROM information_schema.schemata WHERE BINARY schema_name NOT IN ({SYSTEM_DATABASES}) ORDER BY BINARY schema_name"
+        ))? {
+            let object = format!("DATABASE IF NOT EXISTS {}", quoted(&name));
+            if let Some([_, text]) = show_create(server, &object)? {
+                schema.databases.push(Database { name, collation, text });
             }
         }
-        for query in [
-            "SELECT trigger_schema, trigger_name, 'TRIGGER', event_object_table FROM information_schema.triggers ORDER BY BINARY trigger_schema, action_order, BINARY trigger_name",
-            "SELECT db, name, 'EVENT', '' FROM mysql.event ORDER BY db, name",
-        ] {
-            objects.extend(names(server, query)?);
+        let mut objects =
+            server.texts("SELECT db, name, type FROM mysql.proc ORDER BY db, type, name")?;
+        objects
+            .extend(server.texts("SELECT db, name, 'EVENT' FROM mysql.event ORDER BY db, name")?);
+        for [database, name, kind] in server.texts(&format!(
+            "SELECT table_schema, table_name, table_type FROM information_schema.tables WHERE BINARY table_schema NOT IN ({SYSTEM_DATABASES})
+                ORDER BY table_type <> 'SEQUENCE', BINARY table_schema, BINARY table_name"
+        ))? {
+            if kind == "VIEW" {
+                objects.push([database, name, kind]);
+            } else {
+                schema.tables.push((database, name));
+            }
         }
-        for [database, name, kind, table] in objects {
-            let database = schema.databases.iter().find(|it| it.name == database);
-            if let Some(database) = database.filter(|it| !is_left_out(&it.name, &table)) {
-                let definition = Definition::read(server, database, kind, name)?;
-                schema.definitions.push(definition);
+        for [database, name, kind] in objects {
+            let Some(database) = schema.databases.iter().find(|it| it.name == database) else {
+                continue;
+            };
+            match Definition::read(server, database, &kind, &name)? {
+                None if kind == "VIEW" => schema
+                    .unreadable_views
+                    .push(format!("{}.{name}", database.name)),
+                definition => schema.definitions.extend(definition),
             }
         }
         schema.definitions = with_views_in_order(schema.definitions);
         Ok(schema)
     }
 
-    /// Whether rows that fit the one fit the other.
-    pub fn has_same_tables(&self, other: &Self) -> bool {
-        let key = |it: &Table| {
-            let text = COUNTER.replace_all(&it.text, b"").into_owned();
-            (it.database.clone(), text)
+    /// `None` if there is no such table any more. In a transaction, nobody can alter it afterwards.
+    pub fn read_table(
+        &self,
+        server: &mut Session,
+        (database, name): &(String, String),
+    ) -> Result<Option<Table>> {
+        let Some(database) = self.databases.iter().find(|it| it.name == *database) else {
+            return Ok(None);
         };
-        self.databases == other.databases
-            && self.tables.iter().map(key).eq(other.tables.iter().map(key))
+        let table = format!("{}.{}", quoted(&database.name), quoted(name));
+        let lock = tolerating(GONE, &format!("SELECT 1 FROM {table} LIMIT 0"), "SELECT 1");
+        if !server.columns::<1>(&lock)?.is_empty() {
+            return Ok(None);
+        }
+        let (of_database, of_table) = (literal(&database.name), literal(name));
+        let mut kinds = server.texts(&format!(
+            "SELECT table_type, engine IN ({ENGINES_WITHOUT_ROWS}) FROM information_schema.tables WHERE table_schema = {of_database} AND table_name = {of_table}"
+        ))?;
+        let Some([kind, lacks_rows]) = kinds.pop().filter(|[kind, _]| kind != "VIEW") else {
+            return Ok(None);
+        };
+        let (kind, next_value) = if kind == "SEQUENCE" {
+            let query = format!("SELECT next_not_cached_value FROM {table}");
+            ("SEQUENCE", Some(server.value(&query)?))
+        } else {
+            ("TABLE", None)
+        };
+        let Some([_, text]) = show_create(server, &format!("{kind} {table}"))? else {
+            return Ok(None);
+        };
+        let mut triggers = Vec::new();
+        for [trigger] in server.texts(&format!(
+            "SELECT CONCAT('.', trigger_name) FROM information_schema.triggers WHERE event_object_schema = {of_database} AND event_object_table = {of_table}
+                ORDER BY action_order, BINARY trigger_name"
+        ))? {
+            // With the dot, no name looks like the end of an answer.
+            triggers.extend(Definition::read(server, database, "TRIGGER", &trigger[1..])?);
+        }
+        Ok(Some(Table {
+            database: database.name.clone(),
+            name: name.clone(),
+            has_rows: next_value.is_none() && lacks_rows != "1",
+            text,
+            next_value,
+            triggers,
+        }))
     }
 
-    pub fn has_same_definitions(&self, other: &Self) -> bool {
-        self.definitions == other.definitions
-    }
-
-    /// What comes before the rows.
-    pub fn write_tables(&self, out: &mut impl Write, drops_databases: bool) -> Result<()> {
+    pub fn write_databases(&self, out: &mut impl Write, drops_databases: bool) -> Result<()> {
         writeln!(out, "{SESSION};")?;
         for Database { name, text, .. } in &self.databases {
             if drops_databases {
@@ -198,30 +230,21 @@ impl Schema {
             // Its only free text is the comment, which MariaDB escapes.
             out.write_all(&[text, &b";\n"[..]].concat())?;
         }
-        for tables in self.tables.chunk_by(|a, b| a.database == b.database) {
-            writeln!(out, "USE {};", quoted(&tables[0].database))?;
-            for Table { name, text, .. } in tables {
-                writeln!(out, "DROP TABLE IF EXISTS {};", quoted(name))?;
-                if !drops_databases {
-                    writeln!(out, "DROP VIEW IF EXISTS {};", quoted(name))?;
-                }
-                write_assignment(out, "@table", text)?;
-                writeln!(out, "{RUN_TABLE};")?;
-            }
-        }
         Ok(())
     }
 
-    /// What comes after the rows, so that no trigger fires for them.
-    pub fn write_rest(&self, out: &mut impl Write) -> Result<()> {
-        writeln!(out, "{SESSION};")?;
-        for table in &self.tables {
-            if let Some(value) = table.next_value {
-                let (database, name) = (quoted(&table.database), quoted(&table.name));
-                writeln!(out, "USE {database};\nDO SETVAL({name}, {value}, 0);")?;
-            }
+    /// What comes after the rows of `tables`, so that no trigger fires for them.
+    pub fn write_rest(&self, out: &mut impl Write, tables: &[Table]) -> Result<()> {
+        for view in &self.unreadable_views {
+            warn(&format!(
+                "the view {view} is left out, since MariaDB cannot show its definition. SHOW CREATE VIEW says why: correct that on the active"
+            ));
         }
-        self.definitions.iter().try_for_each(|it| it.write(out))
+        let triggers = tables.iter().flat_map(|it| &it.triggers);
+        self.definitions
+            .iter()
+            .chain(triggers)
+            .try_for_each(|it| it.write(out))
     }
 }
 
@@ -232,45 +255,52 @@ fn write_assignment(out: &mut impl Write, variable: &str, text: &[u8]) -> Result
 }
 
 impl Table {
-    fn read(server: &mut Session, database: String, name: String, kind: &str) -> Result<Self> {
-        let table = format!("{}.{}", quoted(&database), quoted(&name));
-        let (kind, next_value) = if kind == "SEQUENCE" {
-            let query = format!("SELECT next_not_cached_value FROM {table}");
-            (kind, Some(server.value(&query)?))
-        } else {
-            ("TABLE", None)
-        };
-        let [_, text] = show_create(server, &format!("{kind} {table}"))?;
-        Ok(Self {
-            database,
-            name,
-            text,
-            next_value,
-        })
+    /// Whether both have the same definition and triggers.
+    pub fn is_like(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|it| COUNTER.replace_all(&it.text, b""));
+        own == others && self.triggers == other.triggers
+    }
+
+    pub fn write(&self, out: &mut impl Write, drops_databases: bool) -> Result<()> {
+        let (database, name) = (quoted(&self.database), quoted(&self.name));
+        writeln!(out, "USE {database};\nDROP TABLE IF EXISTS {name};")?;
+        if !drops_databases {
+            writeln!(out, "DROP VIEW IF EXISTS {name};")?;
+        }
+        write_assignment(out, "@table", &self.text)?;
+        writeln!(out, "{RUN_TABLE};")?;
+        if let Some(value) = self.next_value {
+            writeln!(out, "DO SETVAL({name}, {value}, 0);")?;
+        }
+        Ok(())
     }
 }
 
 impl Definition {
-    fn read(server: &mut Session, database: &Database, kind: String, name: String) -> Result<Self> {
-        let object = format!("{kind} {}.{}", quoted(&database.name), quoted(&name));
+    fn read(
+        server: &mut Session,
+        database: &Database,
+        kind: &str,
+        name: &str,
+    ) -> Result<Option<Self>> {
+        let object = format!("{kind} {}.{}", quoted(&database.name), quoted(name));
         let utc = b"+00:00".to_vec();
-        let [mode, zone, create, character_set, collation, of_database] = match &*kind {
-            "VIEW" => {
-                let [_, create, character_set, collation] = show_create(server, &object)?;
+        let shown = match kind {
+            "VIEW" => show_create(server, &object)?.map(|[_, create, character_set, collation]| {
                 let of_database = database.collation.clone().into_bytes();
                 [vec![], utc, create, character_set, collation, of_database]
-            }
-            "EVENT" => {
-                let [_, columns @ ..]: [_; 7] = show_create(server, &object)?;
-                columns
-            }
-            _ => {
-                let [_, mode, create, character_set, collation, of_database] =
-                    show_create(server, &object)?;
-                [mode, utc, create, character_set, collation, of_database]
-            }
+            }),
+            "EVENT" => show_create::<7>(server, &object)?.map(|[_, columns @ ..]| columns),
+            _ => show_create(server, &object)?.map(
+                |[_, mode, create, character_set, collation, of_database]| {
+                    [mode, utc, create, character_set, collation, of_database]
+                },
+            ),
         };
-        Ok(Self {
+        let Some([mode, zone, create, character_set, collation, of_database]) = shown else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
             database: database.clone(),
             origin: Origin {
                 sql_mode: text(&mode),
@@ -284,9 +314,9 @@ impl Definition {
                 Some(rest) if kind != "TRIGGER" => [b"CREATE OR REPLACE ", rest].concat(),
                 _ => create,
             },
-            kind,
-            name,
-        })
+            kind: kind.into(),
+            name: name.into(),
+        }))
     }
 
     fn write(&self, out: &mut impl Write) -> Result<()> {

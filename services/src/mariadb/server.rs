@@ -1,7 +1,6 @@
 //! The steps of [`procedure`](super::procedure) at this server's MariaDB.
 
 use std::fs::{self, File};
-use std::io::{Seek as _, Write as _};
 use std::net::{IpAddr, TcpStream};
 use std::path::Path;
 use std::thread::{self, sleep};
@@ -170,21 +169,12 @@ impl Server {
         Ok(())
     }
 
-    /// Dumps a server into a new file of [`WORK`], lets `complete` add to it, and then gives it its name.
-    fn dump_into(
-        target: Target<'_>,
-        path: &str,
-        complete: impl FnOnce(&mut File) -> Result<()>,
-    ) -> Result<()> {
+    /// Dumps a server into a new file of [`WORK`], and then gives it its name.
+    fn dump_into(target: Target<'_>, path: &str) -> Result<()> {
         let part = Path::new(WORK).join("dump.sql");
         system::make_folder(WORK, 0o700).and_then(|()| system::remove(&part))?;
-        let mut file = File::options()
-            .read(true)
-            .append(true)
-            .create_new(true)
-            .open(&part)?;
+        let file = File::options().append(true).create_new(true).open(&part)?;
         let written = dump::write(target, Content::Copy, &file, Some(WORK))
-            .and_then(|()| complete(&mut file))
             .and_then(|()| system::settle(&file, &part, Path::new(path)));
         written.and(system::remove(WORK))
     }
@@ -460,7 +450,7 @@ impl Follower for Server {
             jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ")
         );
         with_progress("setting the database aside", || {
-            Self::dump_into(Target::Socket(SOCKET), &path, |_| Ok(()))
+            Self::dump_into(Target::Socket(SOCKET), &path)
         })
         .context("the database cannot be set aside, so it is not replaced")?;
         say(&format!("the database is set aside in {path}"));
@@ -481,13 +471,8 @@ impl Follower for Server {
 
     fn fetch(&mut self) -> Result<()> {
         let address = self.address()?;
-        let add_position = |file: &mut File| {
-            file.rewind()?;
-            let position = dump::find_position(&*file)?;
-            Ok(writeln!(file, "-- {position}")?)
-        };
         with_progress("fetching a fresh copy", || {
-            Self::dump_into(Target::Address(address), FETCHED, add_position)
+            Self::dump_into(Target::Address(address), FETCHED)
         })
         .with_context(|| format!("a fresh copy cannot be fetched from {address}"))
     }

@@ -3,13 +3,14 @@
 use std::io::BufRead;
 use std::sync::LazyLock;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use regex::bytes::Regex;
 
 use super::lexer::{Rules, State};
 
 /// The first line of a dump goes on with the format's number. Format 1, of 0.3.0 and 0.4.0, is the plain output of `mariadb-dump`.
 const FORMAT: &str = "-- pbx-ha dump, format ";
+pub const FIRST_LINE: &str = "-- pbx-ha dump, format 2";
 /// Each runs the text that was assigned to its variable before.
 pub const RUN_TABLE: &str = "EXECUTE IMMEDIATE @table";
 pub const RUN_DEFINITION: &str = "EXECUTE IMMEDIATE @definition";
@@ -38,11 +39,6 @@ static PREPARATION: LazyLock<Regex> = LazyLock::new(|| {
         r"/\*!\d+ (?:CREATE VIEW |DROP (?:VIEW|EVENT|PROCEDURE|FUNCTION|PACKAGE|PACKAGE BODY) IF EXISTS )",
     )
 });
-
-/// The first line of a dump. Lines `-- BOUNDARY` enclose what `mariadb-dump` has written. No account knows the boundary beforehand.
-pub fn first_line(boundary: &str) -> String {
-    format!("{FORMAT}2, boundary {boundary}\n")
-}
 
 fn unquoted(name: &[u8]) -> String {
     let name = String::from_utf8_lossy(name);
@@ -134,8 +130,6 @@ impl Statement {
 
 pub struct Reader<R> {
     input: R,
-    /// The line that encloses the output of `mariadb-dump`. Format 1 has none.
-    boundary: Option<Vec<u8>>,
     is_own: bool,
     delimiter: Vec<u8>,
     line: u64,
@@ -149,18 +143,14 @@ impl<R: BufRead> Reader<R> {
         }
         let first = input.fill_buf()?.split(|it| *it == b'\n').next();
         let first = String::from_utf8_lossy(first.unwrap_or_default());
-        let boundary = match first.trim_end().strip_prefix(FORMAT) {
-            None => None,
-            Some(rest) => {
-                let boundary = rest.strip_prefix("2, boundary ");
-                let boundary = boundary.context("a later pbx-ha has written it: upgrade first")?;
-                Some(format!("-- {boundary}").into_bytes())
-            }
-        };
+        let is_own = first.starts_with(FORMAT);
+        ensure!(
+            !is_own || first.trim_end() == FIRST_LINE,
+            "a later pbx-ha has written it: upgrade first"
+        );
         Ok(Self {
             input,
-            is_own: boundary.is_some(),
-            boundary,
+            is_own,
             delimiter: b";".into(),
             line: 0,
             delimiter_line: None,
@@ -168,7 +158,7 @@ impl<R: BufRead> Reader<R> {
     }
 
     pub fn is_format_1(&self) -> bool {
-        self.boundary.is_none()
+        !self.is_own
     }
 
     /// A statement ends with a line. `on_line` gets each line with its number, also those between statements.
@@ -212,9 +202,7 @@ impl<R: BufRead> Reader<R> {
 
     /// False if the line begins a statement.
     fn take_between_statements(&mut self, line: &[u8]) -> Result<bool> {
-        if self.boundary.as_deref() == Some(line) {
-            self.is_own = !self.is_own;
-        } else if let Some(delimiter) = line.strip_prefix(b"DELIMITER ") {
+        if let Some(delimiter) = line.strip_prefix(b"DELIMITER ") {
             // The first of two would be the end of a routine whose last word is DELIMITER.
             let is_second = self.delimiter_line.replace(self.line) == Some(self.line - 1);
             if is_second || !self.is_format_1() || delimiter.iter().any(|it| *it != b';') {
@@ -242,10 +230,9 @@ mod tests {
     }
 
     #[test]
-    fn a_name_neither_ends_a_statement_nor_the_rows() {
+    fn a_name_does_not_end_a_statement() {
         let dump = format!(
-            "{}USE `a``b`;\n-- 1F\nINSERT INTO `c\\`` ;\n-- 1F\n` VALUES ('\\';'),\n(2);\n{RUN_DEFINITION};\n-- 1F\n{RUN_DEFINITION};\n",
-            first_line("1F")
+            "{FIRST_LINE}\nUSE `a``b`;\n-- 1F\nINSERT INTO `c\\`` ;\n-- 1F\n` VALUES ('\\';'),\n(2);\n{RUN_DEFINITION};\n"
         );
         for dump in [format!("\u{feff}{}", dump.replace('\n', "\r\n")), dump] {
             let statements = read(&dump).unwrap();
@@ -253,8 +240,7 @@ mod tests {
             let wanted = [
                 (2, Kind::Use("a`b".into())),
                 (4, Kind::Rows),
-                (8, Kind::Other),
-                (10, Kind::RunDefinition),
+                (8, Kind::RunDefinition),
             ];
             assert_eq!(found, wanted);
         }

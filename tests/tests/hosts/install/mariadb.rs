@@ -11,6 +11,8 @@ use pbx_tests::test_cluster::repository;
 const SERVICE: &str = "/usr/lib/pbx-ha/mariadb";
 const AS_ROOT: &str = "mariadb --comments --binary-mode -BN";
 const AS_GUI: &str = "mariadb --comments -ufreepbxuser -p@DATABASE_PASSWORD@ asterisk";
+/// They override the character set that a client asks for, and end the session of each account that `init_connect` applies to.
+const OFFICE_SETTINGS: &str = r#"[mariadbd]\ncharacter-set-server = latin1\ncollation-server = latin1_swedish_ci\nskip-character-set-client-handshake\ninit-connect = "SET NAMES latin1; INSERT INTO audit.logins VALUES (1)"\n"#;
 
 /// Two replicated databases with the GUI's tables and account, and without a cluster. Each server has the files of `tests/assets/mariadb`.
 struct Pair {
@@ -102,8 +104,13 @@ fn copies_and_restores_keep_each_object_and_run_none_with_more_rights_than_its_a
         .run(&format!("{AS_ROOT} < objects.sql; {AS_GUI} < marks.sql"))
         .unwrap();
     let objects = describe(active);
-    assert!(objects.contains("split") && objects.contains("z_outer_view"));
+    assert!(
+        objects.contains("📞") && objects.contains("split") && objects.contains("z_outer_view")
+    );
 
+    for (server, command) in [(standby, "follow 198.18.169.1"), (active, "lead")] {
+        server.run(&format!("printf '{OFFICE_SETTINGS}' > /etc/mysql/mariadb.conf.d/70-office.cnf; systemctl restart mariadb; {SERVICE} {command}")).unwrap();
+    }
     pair.copy_afresh();
     assert_eq!(describe(standby), objects);
 
@@ -136,8 +143,20 @@ mod extended {
 
     const SET_ASIDE: &str = "ls /var/lib/pbx-ha-mariadb/set-aside-*";
     /// A dump makes the file `dumping`, and takes until the test makes `go`, as that of a large database would.
-    const SLOW_DUMPS: &str = r#"cd /usr/bin; mv mariadb-dump real-dump
-        printf '#!/bin/sh\ntouch /root/dumping; while [ ! -e /root/go ]; do sleep 0.1; done; exec real-dump "$@"\n' > mariadb-dump; chmod +x mariadb-dump"#;
+    const SLOW_DUMPS: &str = "touch /root/dumping; while [ ! -e /root/go ]; do sleep 0.1; done";
+
+    /// Makes the session of each dump run `script` first. Only that session has this mode.
+    fn before_dumps(script: &str) -> String {
+        format!(
+            r#"cd /usr/bin; test -e real-mariadb || mv mariadb real-mariadb
+cat > mariadb << 'SCRIPT'
+#!/bin/sh
+case "$*" in *NO_DIR_IN_CREATE*) {script};; esac
+exec real-mariadb "$@"
+SCRIPT
+chmod +x mariadb"#
+        )
+    }
 
     /// Root's write on a standby makes its history differ.
     fn write_on_standby(server: &Server, destination: &str) {
@@ -210,13 +229,19 @@ mod extended {
                 set global max_connections = default"
             );
             // Root makes it in that account's name and does not log it, since replication would call the function.
-            active.run(&format!("cd /usr/bin; mv mariadb-dump real-dump; cat > /root/swap.sql << 'END'\n{swap}\nEND
-                printf '#!/bin/sh\\nmariadb -uroot --socket=/run/mysqld/mysqld.sock --password= < /root/swap.sql; exec real-dump \"$@\"\\n' > mariadb-dump; chmod +x mariadb-dump")).unwrap();
+            active
+                .run(&format!("cat > /root/swap.sql << 'END'\n{swap}\nEND"))
+                .unwrap();
+            active
+                .run(&before_dumps(
+                    "real-mariadb -uroot --password= < /root/swap.sql",
+                ))
+                .unwrap();
             let said = pair.run(active, "restore < backup.sql");
             assert_eq!(active.sql("select * from other.kept").unwrap(), "");
             assert!(said.contains("is a view on the active"), "{said}");
             active
-                .run("mv /usr/bin/real-dump /usr/bin/mariadb-dump")
+                .run("mv /usr/bin/real-mariadb /usr/bin/mariadb")
                 .unwrap();
             active.sql("use asteriskcdrdb; set sql_log_bin = 0; drop view cdr; rename table old to cdr").unwrap();
         }
@@ -242,6 +267,58 @@ mod extended {
             "mariadb -BN << 'END'\n{session}\nEND\ngrep -c 'of the backup again' said"
         ));
         assert_eq!(left.unwrap(), "1\n1\n");
+    }
+
+    #[test]
+    fn a_backup_restores_although_tables_have_come_and_gone_meanwhile() {
+        let pair = Pair::start("sqlChanging");
+        let active = &pair.active;
+        active.sql("create database a; create table a.large as select md5(seq) from a.seq_1_to_200000; create database z; use z;
+            create table altered (a int); create table dropped (a int); create table named as select 7 a;
+            create trigger of_dropped before insert on dropped for each row do 1").unwrap();
+        let changes = "use z; create table a.made (a int); create table work engine = MyISAM as select 1 a; drop table dropped; rename table named to renamed;
+            alter table altered add b int, comment 'new'; create trigger of_altered before insert on altered for each row set new.b = 1";
+        // The backup waits in the first table until its reader goes on.
+        active.run(&format!(
+            "set -o pipefail; {SERVICE} backup | {{ head -c 100000; mariadb -e \"{changes}\"; cat; }} > backup.sql"
+        )).unwrap();
+        active.sql("drop database z").unwrap();
+        pair.run(active, "restore < backup.sql");
+        let restored = active.sql("insert into z.altered (a) values (0); select a from z.renamed; select b from z.altered");
+        assert_eq!(restored.unwrap(), "7\n1\n");
+    }
+
+    #[test]
+    fn sequences_are_copied_with_their_users_and_a_view_that_is_left_out_is_explained() {
+        let pair = Pair::start("sqlViews");
+        pair.active.sql("create database o; use o; create sequence s nocache; create table t (a int default nextval(s)); insert into t values ();
+            create view next as select nextval(s) a; create function f(a int) returns int deterministic return a;
+            create definer = gone@localhost sql security invoker view orphan as select f(duration) a from asteriskcdrdb.cdr;
+            create table x (a char(9)) collate utf8mb4_general_ci; create table y like x; create view mixed as select x.a from x join y on x.a = y.a;
+            alter table y convert to character set utf8mb4 collate utf8mb4_unicode_ci").unwrap();
+        let said = pair.copy_afresh();
+        for wanted in [
+            "the view o.mixed is left out",
+            "`orphan`",
+            "It may well work",
+        ] {
+            assert!(said.contains(wanted), "{said}");
+        }
+        let copied = pair.standby.sql("select a from o.t; select table_name from information_schema.views where table_schema = 'o' and table_name = 'next'");
+        assert_eq!(copied.unwrap(), "1\nnext\n");
+    }
+
+    #[test]
+    fn a_restore_that_asks_to_drop_a_database_names_what_it_would_not_bring_back() {
+        let pair = Pair::start("sqlDoubted");
+        let body = "begin\n-- don't\ndo 1; end//";
+        let said = pair.active.run(&format!(
+            "mariadb --comments << 'END'\ncreate database crm;\ndelimiter //\ncreate definer = freepbxuser@localhost procedure asterisk.first() {body}\ncreate procedure crm.second() {body}\nEND
+            mariadb-dump --routines --databases asterisk crm > old.sql; ! {SERVICE} restore < old.sql 2>&1"
+        )).unwrap();
+        for wanted in ["`second`", "would be left out", "drop that database"] {
+            assert!(said.contains(wanted), "{said}");
+        }
     }
 
     #[test]
@@ -286,7 +363,7 @@ mod extended {
         let office = start("sqlCopying");
         let [first, second, _] = &office.servers;
         office.wait(2, "pbxctl status");
-        second.run(SLOW_DUMPS).unwrap();
+        second.run(&before_dumps(SLOW_DUMPS)).unwrap();
         write_on_standby(second, "7");
         let assert_copy_shows = || {
             office.wait(1, "test -e dumping");
@@ -333,7 +410,7 @@ mod extended {
         let office = start("sqlCrash");
         let [first, second, _] = &office.servers;
         office.wait(2, "pbxctl status");
-        second.run(SLOW_DUMPS).unwrap();
+        second.run(&before_dumps(SLOW_DUMPS)).unwrap();
         let begin_fresh_copy = |destination: &str| {
             second.run("rm -f go dumping").unwrap();
             write_on_standby(second, destination);
