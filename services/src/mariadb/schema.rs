@@ -21,7 +21,7 @@ const ENGINES_WITHOUT_ROWS: &str =
     "'MRG_MyISAM', 'CONNECT', 'OQGRAPH', 'SPIDER', 'VP', 'FEDERATED'";
 /// The database, table, routine, trigger or event does not exist.
 const GONE: &str = "1049, 1146, 1305, 1360, 1539";
-/// InnoDB has made or rebuilt the table after the snapshot.
+/// The table was made or rebuilt after the snapshot.
 const TOO_NEW: &str = "1412";
 /// A view compares columns whose collations no longer fit. MariaDB then does not even show it.
 const MIXED_COLLATIONS: &str = "1267, 1270, 1271";
