@@ -86,6 +86,8 @@ enum Verdict {
     WrongPassword(Response),
     /// The password is right, and the user may not connect from there.
     LoopbackShutOut,
+    /// The password is right, and the user may connect from there.
+    Accepted,
     /// Asterisk can be left to answer the request itself.
     Other,
 }
@@ -133,7 +135,7 @@ impl Judge {
         }
         let shut_out = || Ok(Some(self.refuse(client, "ari.conf", (JSON, USER_SHUT_OUT))));
         let users = match &server.access.users {
-            AriUsers::Unrestricted => return Ok(None),
+            AriUsers::Listed(users) if !users.values().any(AriUser::has_rules) => return Ok(None),
             AriUsers::Unreadable(_) => return shut_out(),
             AriUsers::Listed(users) => users,
         };
@@ -150,14 +152,17 @@ impl Judge {
         if !user.has_rules() {
             return Ok(None);
         }
+        let is_websocket = request.headers().contains_key(UPGRADE);
         match self.verdict(server, upstream, (&login, user)).await? {
             Verdict::WrongPassword(response) => return Ok(Some(response)),
             _ if !user.admits(client) => return shut_out(),
             Verdict::Other => {}
-            Verdict::LoopbackShutOut => {
+            Verdict::Accepted if !is_websocket => {}
+            // Before 20.20.1, 22.10.1 and 23.4.1, Asterisk crashes at a request on a websocket whose `Authorization` names a user with rules.
+            Verdict::Accepted | Verdict::LoopbackShutOut => {
                 // A standby's users only read.
                 Login(server.own_login(user.is_read_only || !is_active).into()).put_into(request);
-                if request.headers().contains_key(UPGRADE) {
+                if is_websocket {
                     end_with_login(upstream, login.name().to_vec(), user.login_hash);
                 }
             }
@@ -194,6 +199,7 @@ impl Judge {
                 logins().insert(login.name().to_vec(), (hash, Instant::now()));
                 Verdict::LoopbackShutOut
             }
+            status if status.is_success() => Verdict::Accepted,
             _ => Verdict::Other,
         })
     }

@@ -375,6 +375,8 @@ async fn send_upstream(
     let address = socket.local_addr()?;
     let (mut sender, connection) = http1::Builder::new()
         .max_buf_size(MAX_HEAD_BYTES)
+        // ARI finds `Origin` and the other headers of CORS only in this spelling.
+        .title_case_headers(true)
         .handshake(TokioIo::new(socket))
         .await?;
     tokio::spawn(async move {

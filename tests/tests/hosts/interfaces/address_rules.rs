@@ -18,7 +18,7 @@ const LOCAL: &str = "http://127.0.0.1:15088";
 /// The clients are 198.18.65.4, .5 and .6.
 const ACL: &str =
     "[closed](!)\ndeny=0.0.0.0/0.0.0.0\n[building](closed)\npermit=198.18.65.4/30,!198.18.65.6\n";
-const USERS: &str = "[general]\nenabled=yes\n[user](!)\ntype=user\npassword=sample\n[office](!,user)\n#include office.conf\n\
+const USERS: &str = "[general]\nenabled=yes\nallowed_origins=*\n[user](!)\ntype=user\npassword=sample\n[office](!,user)\n#include office.conf\n\
     [desk](office)\n[guest](office)\nread_only=yes\n[anyone](user)\n[script](user)\ndeny=0.0.0.0/0\npermit=127.0.0.1\n[staff](user)\nacl=building\n";
 const OFFICE: &str = "deny=0.0.0.0/0\npermit=198.18.65.4\n";
 /// It shuts out the sidecar's address. The control would ignore an `acl` here: Asterisk starts its HTTP server before it reads acl.conf.
@@ -200,11 +200,14 @@ fn clients_and_local_processes_get_what_a_plain_asterisk_answers() {
     let (_, described) = fetch(clients(&hosts)[0], &door(), REQUESTS[12]);
     let described: Value = serde_json::from_str(&described).unwrap();
     assert_eq!(described["basePath"], format!("{}/ari", door()));
+    let from_page = format!("-i -HOrigin:http://crm.example {}", REQUESTS[0]);
+    let head = fetch(clients(&hosts)[0], &door(), &from_page).1;
+    assert!(head.contains("-origin: http://crm.example"), "{head}");
     // Asterisk has moved there. It serves `/ws` to whoever finds it, and answers a request that is no upgrade with 426.
     let local = |server, path| fetch(hosts.host(active), server, path).0;
     let found = [LOCAL, "http://127.0.0.1:15087"].map(|server| local(server, "/ws"));
     assert_eq!(found, ["426", "404"]);
-    let warning = "ConfigIgnored: ari.conf:12: [script] admits only loopback";
+    let warning = "ConfigIgnored: ari.conf:13: [script] admits only loopback";
     assert!(
         problem(&hosts, active).starts_with(warning),
         "{}",
@@ -264,6 +267,12 @@ mod extended {
             let http = files(restrictions).swap_remove(3);
             change(&hosts, active, &http.0, &http.1);
             Control::start(&hosts, restrictions).compare(&hosts, active);
+            assert_eq!(ask(&mut websocket, "GET", "channels")["status_code"], 200);
+        }
+        // The last rule goes, and the password stays.
+        let unrestricted = "[general]\nenabled=yes\n[desk]\ntype=user\npassword=sample\n";
+        for users in [unrestricted, USERS] {
+            change(&hosts, active, "ari.conf", users);
             assert_eq!(ask(&mut websocket, "GET", "channels")["status_code"], 200);
         }
         change(

@@ -97,9 +97,7 @@ impl AriUser {
 /// The users of ARI, as far as their addresses matter.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AriUsers {
-    /// None has address rules.
-    Unrestricted,
-    /// Some have. These are all, by their names.
+    /// All, by their names.
     Listed(BTreeMap<Vec<u8>, AriUser>),
     /// Any may have rules that the sidecar cannot see, for this reason.
     Unreadable(String),
@@ -207,7 +205,6 @@ impl HttpAccess {
         let mut warnings = Vec::new();
         match &self.users {
             _ if !paths.iter().any(is_of_ari) => {}
-            AriUsers::Unrestricted => {}
             AriUsers::Listed(users) => acls.extend(users.values().flat_map(|it| &it.acl)),
             AriUsers::Unreadable(why) => warnings.push(format!(
                 "{why}, {KEEP_LOOPBACK}. Until then the doors refuse all clients of ARI, whose users may have address rules"
@@ -282,11 +279,7 @@ fn read_users(files: &Files) -> Result<AriUsers, String> {
             (name, AriUser::of(section, Acl::of(&tree, at, files)))
         })
         .collect();
-    Ok(if users.values().any(AriUser::has_rules) {
-        AriUsers::Listed(users)
-    } else {
-        AriUsers::Unrestricted
-    })
+    Ok(AriUsers::Listed(users))
 }
 
 #[cfg(test)]

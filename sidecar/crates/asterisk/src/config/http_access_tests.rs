@@ -50,8 +50,9 @@ fn users_that_cannot_be_seen_are_not_taken_for_unrestricted() {
     let own = "[pbx-ha]\ntype=user\n#include \"/run/c/ari-secret.conf\"\n";
     let exec = ("asterisk.conf", "[options]\nexecincludes=yes\n#exec x\n");
     let users = |list: &[_]| HttpAccess::read(&files(list)).users;
-    assert_eq!(users(&[("ari.conf", own)]), AriUsers::Unrestricted);
-    assert_eq!(users(&[("ari.conf", "#exec x\n")]), AriUsers::Unrestricted);
+    for text in [own, "#exec x\n"] {
+        assert!(matches!(users(&[("ari.conf", text)]), AriUsers::Listed(_)));
+    }
     for list in [
         &[("ari.conf", "#exec x\n"), exec][..],
         &[(

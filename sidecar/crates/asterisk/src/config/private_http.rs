@@ -60,11 +60,11 @@ pub(super) fn overlay(files: &mut Files, out_dir: &Path) -> Result<Vec<String>, 
             ));
         }
     }
-    for option in ["tlsenable", "enable_status"] {
+    for option in ["tlsenable", "enable_status", "redirect"] {
         let value = tree
             .section("general")
             .and_then(|it| it.values(option).last());
-        if value.is_some_and(parser::is_true) {
+        if value.is_some_and(|it| option == "redirect" || parser::is_true(it)) {
             warnings.push(format!(
                 "{option} of {FILE} has no effect while a restriction shuts out 127.0.0.1 from ARI or from a door's path: remove it, or permit 127.0.0.1 there"
             ));
