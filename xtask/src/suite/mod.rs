@@ -212,7 +212,9 @@ impl Run<'_> {
         if !self.arguments.has(Stage::Unit) {
             return Ok(());
         }
-        let unit = self.unit_tests("unit", &format!("not {END_TO_END}"), false);
+        let mut unit = self.unit_tests("unit", &format!("not {END_TO_END}"), false);
+        // Half of their time is that of replication's tests, which wait for timers.
+        unit.threads += unit.threads / 2;
         self.run_tests(&unit, &[])?;
         let mut clients = format!("{HAAST_CLIENTS} + {HEARTBEAT_CLIENTS}");
         if !rustix::process::geteuid().is_root() {

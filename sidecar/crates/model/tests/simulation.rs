@@ -122,11 +122,6 @@ fn node_recognizes_its_lease_after_raising_its_incarnation_twice() {
     assert!(result.is_ok(), "{result:?}");
 }
 
-#[test]
-fn three_nodes_with_the_shortest_timing_never_serve_together_and_recover() {
-    soak(fast_timing_world, 3, 300);
-}
-
 /// Two pods in one seat raise their incarnations above each other, the active's while its renewal is on the way.
 #[test]
 fn an_active_does_not_take_its_own_renewal_for_a_rivals() {
@@ -144,4 +139,13 @@ fn an_active_does_not_take_its_own_renewal_for_a_rivals() {
 fn an_active_does_not_give_way_to_a_claim_from_before_its_promotion() {
     let result = run_world(random_world_without_suspension, 3, 5_512_340_009_300, false);
     assert!(result.is_ok(), "{result:?}");
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn three_nodes_with_the_shortest_timing_never_serve_together_and_recover() {
+        soak(fast_timing_world, 3, 300);
+    }
 }

@@ -97,26 +97,6 @@ fn establish_call(from: &Softphone, to: &Softphone, number: &str) {
 }
 
 #[test]
-fn a_caller_who_was_transferred_to_the_parking_lot_stays_parked() {
-    let fixture = Fixture::start("parked", "");
-    let [alice, bob, carol] = &fixture.phones;
-    establish_call(alice, bob, "101");
-    bob.ask(&format!("transfer sip:700@{PBX}")).unwrap();
-    bob.wait_calls(0).unwrap();
-    fixture.hosts.wait_calls_replicated(WAIT_TIMEOUT).unwrap();
-    let active = fixture.fail_over(1);
-    wait_until("the parked call", RECOVERY_TIMEOUT, || {
-        Ok(fixture
-            .hosts
-            .console(active, "parking show default")?
-            .contains("PJSIP/100-"))
-    })
-    .unwrap();
-    establish_call(carol, alice, "701");
-    fixture.end_call(carol, alice);
-}
-
-#[test]
 fn dtmf_and_hold_work_after_recovery() {
     let fixture = Fixture::start("held", "dtmf_mode=rfc4733\n");
     rfc4733_dtmf_passes_after_recovery(&fixture);
@@ -150,72 +130,6 @@ fn hold_survives_failover_and_both_phones_can_hold_and_resume(fixture: &Fixture)
         wait_two_way_audio([alice, bob]);
     }
     fixture.end_call(bob, alice);
-}
-
-#[test]
-fn hold_transfer_and_bye_pending_at_crash_complete_after_failover() {
-    // Without the setup for a drain, phones send their later requests to the floating address.
-    let fixture = Fixture::start(
-        "gap",
-        &format!(
-            "transport=udp\n[udp](+)\nexternal_signaling_address={VIP}\nexternal_media_address={VIP}\n"
-        ),
-    );
-    let [alice, bob, carol] = &fixture.phones;
-    let crash_during = |command: &str, request: &str| {
-        let active = fixture.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        establish_call(alice, bob, "101");
-        fixture.wait_tracked_calls(1);
-        let (asterisk, mark) = (
-            fixture.hosts.asterisk(active).unwrap(),
-            alice.mark().unwrap(),
-        );
-        let _stopped = freeze::stop(std::slice::from_ref(&asterisk)).unwrap();
-        alice.ask(command).unwrap();
-        alice.wait_logged(request, mark).unwrap();
-        asterisk.signal(Signal::KILL).unwrap();
-        active
-    };
-    let dead = crash_during("hold", "\nINVITE ");
-    fixture.hosts.wait_recovered(dead, 1).unwrap();
-    alice.ask("resume").unwrap();
-    wait_two_way_audio([alice, bob]);
-    fixture.end_call(alice, bob);
-
-    crash_during(&format!("transfer sip:102@{PBX}"), "\nREFER ");
-    wait_two_way_audio([carol, bob]);
-    alice.wait_calls(0).unwrap();
-    fixture.end_call(carol, bob);
-    assert_eq!(alice.times_logged("SIP/2.0 481 ", 0).unwrap(), 0);
-
-    // Alice herself answers the re-INVITE with 481 now, so only her partner is judged.
-    crash_during("hangup", "\nBYE ");
-    bob.wait_calls(0).unwrap();
-}
-
-#[test]
-fn asterisk_without_hep_modules_serves_and_warns_once() {
-    let modules = "[modules]\nautoload=yes\nnoload=res_hep_pjsip.so\n";
-    let hosts = BareHosts::start_with(BareSettings {
-        files: vec![("modules.conf".into(), modules.into())],
-        ..BareSettings::plain("nohep", 3)
-    })
-    .unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let log = hosts.folder(active).join("sidecar.log");
-    wait_until("one warning", RECOVERY_TIMEOUT, || {
-        Ok(std::fs::read_to_string(&log)?
-            .matches("calls are not tracked")
-            .count()
-            == 1)
-    })
-    .unwrap();
-    hosts.kill_asterisk(active).unwrap();
-    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    let why = pbxctl(&hosts, successor, &["why"]).unwrap();
-    why.assert(0, &["Calls were not tracked", "res_hep_pjsip.so"]);
-    let history = hosts.report(successor).unwrap().ledger.history();
-    assert_eq!(history[0].calls_before, None);
 }
 
 fn send_dtmf_both_ways([alice, bob]: [&Softphone; 2], digit: char) -> anyhow::Result<()> {
@@ -545,5 +459,91 @@ mod extended {
             call.hang_up().unwrap();
             bob.wait_calls(0).unwrap();
         }
+    }
+
+    #[test]
+    fn a_caller_who_was_transferred_to_the_parking_lot_stays_parked() {
+        let fixture = Fixture::start("parked", "");
+        let [alice, bob, carol] = &fixture.phones;
+        establish_call(alice, bob, "101");
+        bob.ask(&format!("transfer sip:700@{PBX}")).unwrap();
+        bob.wait_calls(0).unwrap();
+        fixture.hosts.wait_calls_replicated(WAIT_TIMEOUT).unwrap();
+        let active = fixture.fail_over(1);
+        wait_until("the parked call", RECOVERY_TIMEOUT, || {
+            Ok(fixture
+                .hosts
+                .console(active, "parking show default")?
+                .contains("PJSIP/100-"))
+        })
+        .unwrap();
+        establish_call(carol, alice, "701");
+        fixture.end_call(carol, alice);
+    }
+
+    #[test]
+    fn hold_transfer_and_bye_pending_at_crash_complete_after_failover() {
+        // Without the setup for a drain, phones send their later requests to the floating address.
+        let fixture = Fixture::start(
+            "gap",
+            &format!(
+                "transport=udp\n[udp](+)\nexternal_signaling_address={VIP}\nexternal_media_address={VIP}\n"
+            ),
+        );
+        let [alice, bob, carol] = &fixture.phones;
+        let crash_during = |command: &str, request: &str| {
+            let active = fixture.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            establish_call(alice, bob, "101");
+            fixture.wait_tracked_calls(1);
+            let (asterisk, mark) = (
+                fixture.hosts.asterisk(active).unwrap(),
+                alice.mark().unwrap(),
+            );
+            let _stopped = freeze::stop(std::slice::from_ref(&asterisk)).unwrap();
+            alice.ask(command).unwrap();
+            alice.wait_logged(request, mark).unwrap();
+            asterisk.signal(Signal::KILL).unwrap();
+            active
+        };
+        let dead = crash_during("hold", "\nINVITE ");
+        fixture.hosts.wait_recovered(dead, 1).unwrap();
+        alice.ask("resume").unwrap();
+        wait_two_way_audio([alice, bob]);
+        fixture.end_call(alice, bob);
+
+        crash_during(&format!("transfer sip:102@{PBX}"), "\nREFER ");
+        wait_two_way_audio([carol, bob]);
+        alice.wait_calls(0).unwrap();
+        fixture.end_call(carol, bob);
+        assert_eq!(alice.times_logged("SIP/2.0 481 ", 0).unwrap(), 0);
+
+        // Alice herself answers the re-INVITE with 481 now, so only her partner is judged.
+        crash_during("hangup", "\nBYE ");
+        bob.wait_calls(0).unwrap();
+    }
+
+    #[test]
+    fn asterisk_without_hep_modules_serves_and_warns_once() {
+        let modules = "[modules]\nautoload=yes\nnoload=res_hep_pjsip.so\n";
+        let hosts = BareHosts::start_with(BareSettings {
+            files: vec![("modules.conf".into(), modules.into())],
+            ..BareSettings::plain("nohep", 3)
+        })
+        .unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let log = hosts.folder(active).join("sidecar.log");
+        wait_until("one warning", RECOVERY_TIMEOUT, || {
+            Ok(std::fs::read_to_string(&log)?
+                .matches("calls are not tracked")
+                .count()
+                == 1)
+        })
+        .unwrap();
+        hosts.kill_asterisk(active).unwrap();
+        let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        let why = pbxctl(&hosts, successor, &["why"]).unwrap();
+        why.assert(0, &["Calls were not tracked", "res_hep_pjsip.so"]);
+        let history = hosts.report(successor).unwrap().ledger.history();
+        assert_eq!(history[0].calls_before, None);
     }
 }

@@ -213,49 +213,6 @@ fn wait_paused(office: &Office, is_paused: bool) {
     office.wait_replicated();
 }
 
-#[test]
-fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
-    let office = Office::start("inplace", CallsSpec::default(), &FILES);
-    let mut call = office.call("10");
-    let first = office.wait_replicated();
-    let sidecar = office.hosts.sidecar(first).unwrap();
-    sidecar.signal(Signal::KILL).unwrap();
-    wait_until("a new sidecar that knows the call", TIMEOUT, || {
-        let is_new = office
-            .hosts
-            .sidecar(first)
-            .is_ok_and(|new| new.pid != sidecar.pid);
-        Ok(is_new
-            && office
-                .hosts
-                .metrics(first)
-                .is_ok_and(|it| it.contains("pbxha_calls 1")))
-    })
-    .unwrap();
-    let active = office.active();
-    office.hosts.request_switchover(active, "pause").unwrap();
-    wait_paused(&office, true);
-    office.hosts.kill_asterisk(active).unwrap();
-    call.wait_reinvite(TIMEOUT).unwrap();
-    assert_eq!(
-        office.active(),
-        active,
-        "a paused cluster restarts Asterisk in place"
-    );
-    office.wait_printed("group show channels", &["outside"]);
-    office.hosts.request_switchover(active, "resume").unwrap();
-    wait_paused(&office, false);
-    std::thread::scope(|scope| {
-        scope.spawn(|| call.wait_reinvite(TIMEOUT).unwrap());
-        office.hosts.shut_down(active).unwrap();
-    });
-    wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
-    office.wait_printed("core show channels concise", &["PJSIP/100-"]);
-    office.wait_printed("bridge show all", &[" 2 basic "]);
-    call.hang_up().unwrap();
-    office.wait_printed("database show seen", &[": both|| ", ": both|x,\"y(| "]);
-}
-
 /// On a busy machine a frame can come between the start of a recording and its mute.
 mod timing {
     use super::*;
@@ -306,5 +263,48 @@ mod extended {
         assert!(left_ms <= 8000, "{rows}");
         limited.wait_bye(TIMEOUT).unwrap();
         assert!(began.elapsed() > Duration::from_secs(12));
+    }
+
+    #[test]
+    fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
+        let office = Office::start("inplace", CallsSpec::default(), &FILES);
+        let mut call = office.call("10");
+        let first = office.wait_replicated();
+        let sidecar = office.hosts.sidecar(first).unwrap();
+        sidecar.signal(Signal::KILL).unwrap();
+        wait_until("a new sidecar that knows the call", TIMEOUT, || {
+            let is_new = office
+                .hosts
+                .sidecar(first)
+                .is_ok_and(|new| new.pid != sidecar.pid);
+            Ok(is_new
+                && office
+                    .hosts
+                    .metrics(first)
+                    .is_ok_and(|it| it.contains("pbxha_calls 1")))
+        })
+        .unwrap();
+        let active = office.active();
+        office.hosts.request_switchover(active, "pause").unwrap();
+        wait_paused(&office, true);
+        office.hosts.kill_asterisk(active).unwrap();
+        call.wait_reinvite(TIMEOUT).unwrap();
+        assert_eq!(
+            office.active(),
+            active,
+            "a paused cluster restarts Asterisk in place"
+        );
+        office.wait_printed("group show channels", &["outside"]);
+        office.hosts.request_switchover(active, "resume").unwrap();
+        wait_paused(&office, false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| call.wait_reinvite(TIMEOUT).unwrap());
+            office.hosts.shut_down(active).unwrap();
+        });
+        wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
+        office.wait_printed("core show channels concise", &["PJSIP/100-"]);
+        office.wait_printed("bridge show all", &[" 2 basic "]);
+        call.hang_up().unwrap();
+        office.wait_printed("database show seen", &[": both|| ", ": both|x,\"y(| "]);
     }
 }

@@ -93,26 +93,6 @@ fn start_provider(hosts: &BareHosts) -> (Phone, usize) {
     (provider, active)
 }
 
-#[test]
-fn trunks_can_be_called_at_the_promotion_and_are_qualified_later() {
-    let wizard = "[wizard]\ntype=wizard\nremote_hosts=198.18.65.4\naor/qualify_frequency=3600\naor/qualify_timeout=0.5\n\
-                  endpoint/allow=!all,ulaw\nendpoint/direct_media=no\n";
-    let trunk = trunk_aor("trunk") + TRUNK;
-    let files = [("pjsip_wizard.conf", wizard)];
-    let hosts = start("faTrunk", &PBX.to_string(), &trunk, &files);
-    let (provider, active) = start_provider(&hosts);
-    let successor = switch_over(&hosts, active);
-    for name in ["trunk", "wizard"] {
-        call(&hosts, name).unwrap().hang_up().unwrap();
-    }
-    wait_until("both trunks to be qualified", WAIT_TIMEOUT, || {
-        let contacts = hosts.console(successor, "pjsip show contacts")?;
-        Ok(contacts.matches(" Avail ").count() == 2)
-    })
-    .unwrap();
-    assert_eq!(provider.take_options_senders(), [IpAddr::from(VIP)].into());
-}
-
 mod extended {
     use super::*;
 
@@ -147,5 +127,25 @@ mod extended {
             Ok(call(&hosts, "trunk").is_ok())
         })
         .unwrap();
+    }
+
+    #[test]
+    fn trunks_can_be_called_at_the_promotion_and_are_qualified_later() {
+        let wizard = "[wizard]\ntype=wizard\nremote_hosts=198.18.65.4\naor/qualify_frequency=3600\naor/qualify_timeout=0.5\n\
+                  endpoint/allow=!all,ulaw\nendpoint/direct_media=no\n";
+        let trunk = trunk_aor("trunk") + TRUNK;
+        let files = [("pjsip_wizard.conf", wizard)];
+        let hosts = start("faTrunk", &PBX.to_string(), &trunk, &files);
+        let (provider, active) = start_provider(&hosts);
+        let successor = switch_over(&hosts, active);
+        for name in ["trunk", "wizard"] {
+            call(&hosts, name).unwrap().hang_up().unwrap();
+        }
+        wait_until("both trunks to be qualified", WAIT_TIMEOUT, || {
+            let contacts = hosts.console(successor, "pjsip show contacts")?;
+            Ok(contacts.matches(" Avail ").count() == 2)
+        })
+        .unwrap();
+        assert_eq!(provider.take_options_senders(), [IpAddr::from(VIP)].into());
     }
 }

@@ -6,68 +6,6 @@ use pbx_tests::call_flows::Step::{
 use pbx_tests::call_flows::Target::{Extension, Queue, RingGroup};
 use pbx_tests::call_flows::{Entry, Flow, Route, Transport, compare, generate};
 
-/// The dialplan is `tests/src/call_flows/asterisk/extensions.conf`.
-#[test]
-fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
-    let flows = [
-        Flow {
-            name: "a ring group and follow-me".into(),
-            transport: Transport::Udp,
-            acts_in_gap: false,
-            before: vec![
-                Dial(4, RingGroup(1, 2)),
-                Answer(1),
-                Dial(3, Extension(2, Route::FollowMe)),
-                Answer(2),
-            ],
-            after: vec![
-                HangUp(3),
-                BlindTransfer(1, Extension(3, Route::Plain)),
-                Answer(3),
-                HangUp(4),
-            ],
-        },
-        Flow {
-            name: "an agent behind Local channels, and a caller who waits".into(),
-            transport: Transport::Udp,
-            acts_in_gap: false,
-            before: vec![
-                Dial(4, Queue(2, Entry::Direct)),
-                Answer(2),
-                Dial(3, Queue(2, Entry::Direct)),
-            ],
-            after: vec![HangUp(4), Answer(2), HangUp(2)],
-        },
-        Flow {
-            name: "an attended transfer of two recovered calls".into(),
-            transport: Transport::Udp,
-            acts_in_gap: false,
-            before: vec![
-                Dial(1, Extension(2, Route::Plain)),
-                Answer(2),
-                Hold(1),
-                Consult(1, Extension(3, Route::Plain)),
-                Answer(3),
-            ],
-            after: vec![AttendedTransfer(1), HangUp(2)],
-        },
-        Flow {
-            name: "a recovered call is transferred by a REFER in a new call".into(),
-            transport: Transport::Udp,
-            acts_in_gap: false,
-            before: vec![Dial(4, Extension(1, Route::Plain)), Answer(1)],
-            after: vec![
-                Hold(1),
-                Consult(1, Extension(3, Route::Plain)),
-                Answer(3),
-                TransferInConsultation(1),
-                HangUp(3),
-            ],
-        },
-    ];
-    compare("styled", &[&flows[..], &generate(0..2).unwrap()].concat()).unwrap();
-}
-
 mod extended {
     use pbx_tests::call_flows::Role;
     use pbx_tests::call_flows::Target::{Conference, FreeQueue, ParkingExtension, Unpark};
@@ -160,5 +98,67 @@ mod extended {
     #[test]
     fn thirty_more_generated_flows_are_the_same_after_a_kill() {
         compare("flows30", &generate(10..41).unwrap()).unwrap();
+    }
+
+    /// The dialplan is `tests/src/call_flows/asterisk/extensions.conf`.
+    #[test]
+    fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
+        let flows = [
+            Flow {
+                name: "a ring group and follow-me".into(),
+                transport: Transport::Udp,
+                acts_in_gap: false,
+                before: vec![
+                    Dial(4, RingGroup(1, 2)),
+                    Answer(1),
+                    Dial(3, Extension(2, Route::FollowMe)),
+                    Answer(2),
+                ],
+                after: vec![
+                    HangUp(3),
+                    BlindTransfer(1, Extension(3, Route::Plain)),
+                    Answer(3),
+                    HangUp(4),
+                ],
+            },
+            Flow {
+                name: "an agent behind Local channels, and a caller who waits".into(),
+                transport: Transport::Udp,
+                acts_in_gap: false,
+                before: vec![
+                    Dial(4, Queue(2, Entry::Direct)),
+                    Answer(2),
+                    Dial(3, Queue(2, Entry::Direct)),
+                ],
+                after: vec![HangUp(4), Answer(2), HangUp(2)],
+            },
+            Flow {
+                name: "an attended transfer of two recovered calls".into(),
+                transport: Transport::Udp,
+                acts_in_gap: false,
+                before: vec![
+                    Dial(1, Extension(2, Route::Plain)),
+                    Answer(2),
+                    Hold(1),
+                    Consult(1, Extension(3, Route::Plain)),
+                    Answer(3),
+                ],
+                after: vec![AttendedTransfer(1), HangUp(2)],
+            },
+            Flow {
+                name: "a recovered call is transferred by a REFER in a new call".into(),
+                transport: Transport::Udp,
+                acts_in_gap: false,
+                before: vec![Dial(4, Extension(1, Route::Plain)), Answer(1)],
+                after: vec![
+                    Hold(1),
+                    Consult(1, Extension(3, Route::Plain)),
+                    Answer(3),
+                    TransferInConsultation(1),
+                    HangUp(3),
+                ],
+            },
+        ];
+        compare("styled", &[&flows[..], &generate(0..2).unwrap()].concat()).unwrap();
     }
 }

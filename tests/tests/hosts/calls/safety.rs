@@ -176,18 +176,22 @@ fn trunk_with_an_outbound_proxy_keeps_its_call_and_gets_no_second_one() {
     outside.wait_bye(TIMEOUT).unwrap();
 }
 
-#[test]
-fn trunk_with_a_strict_outbound_proxy_gets_a_bye_and_no_second_call() {
-    let (hosts, trunk) = start("strict", &format!("outbound_proxy=sip:{PROXY}"));
-    let outside = call(&hosts, "20");
-    hosts
-        .wait_metrics(&["pbxha_calls 1", "pbxha_call_legs 2"], TIMEOUT)
-        .unwrap();
-    let invites = trunk.calls();
-    let active = fail_over(&hosts, &mut []);
-    assert_eq!(trunk.calls(), invites);
-    outside.wait_bye(TIMEOUT).unwrap();
-    wait_until("the trunk's BYE", TIMEOUT, || Ok(trunk.ended() >= 1)).unwrap();
-    let metric = "pbxha_calls_unrecoverable_total{reason=\"OutboundProxy\"} 1\n";
-    assert!(hosts.metrics(active).unwrap().contains(metric));
+mod extended {
+    use super::*;
+
+    #[test]
+    fn trunk_with_a_strict_outbound_proxy_gets_a_bye_and_no_second_call() {
+        let (hosts, trunk) = start("strict", &format!("outbound_proxy=sip:{PROXY}"));
+        let outside = call(&hosts, "20");
+        hosts
+            .wait_metrics(&["pbxha_calls 1", "pbxha_call_legs 2"], TIMEOUT)
+            .unwrap();
+        let invites = trunk.calls();
+        let active = fail_over(&hosts, &mut []);
+        assert_eq!(trunk.calls(), invites);
+        outside.wait_bye(TIMEOUT).unwrap();
+        wait_until("the trunk's BYE", TIMEOUT, || Ok(trunk.ended() >= 1)).unwrap();
+        let metric = "pbxha_calls_unrecoverable_total{reason=\"OutboundProxy\"} 1\n";
+        assert!(hosts.metrics(active).unwrap().contains(metric));
+    }
 }

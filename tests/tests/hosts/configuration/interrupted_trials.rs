@@ -100,14 +100,6 @@ impl Pair {
     }
 }
 
-#[test]
-fn after_interrupted_trials_good_files_are_applied_and_bad_ones_refused() {
-    let mut pair = Pair::start("trialCut", StandbyMode::default());
-    pair.assert_applied("good", &[FENCE, KILL]);
-    let misspelt = format!("{DIALPLAN}extem => 5,1,Answer()\n");
-    pair.assert_refused(("extensions.conf", &misspelt), &[FENCE], "extem");
-}
-
 mod extended {
     use pbx_tests::troubles;
     use rustix::process::Signal;
@@ -169,5 +161,13 @@ mod extended {
         pair.assert_refused(("extensions.conf", &changed), &[KILL; 3], "in 3 trials");
         pair.assert_applied("next", &[]);
         pair.assert_applied("fenced", &[FENCE]);
+    }
+
+    #[test]
+    fn after_interrupted_trials_good_files_are_applied_and_bad_ones_refused() {
+        let mut pair = Pair::start("trialCut", StandbyMode::default());
+        pair.assert_applied("good", &[FENCE, KILL]);
+        let misspelt = format!("{DIALPLAN}extem => 5,1,Answer()\n");
+        pair.assert_refused(("extensions.conf", &misspelt), &[FENCE], "extem");
     }
 }

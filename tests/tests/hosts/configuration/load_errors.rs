@@ -55,39 +55,6 @@ fn wait_problem(hosts: &BareHosts, index: usize, reason: &str, parts: &[&str]) -
 }
 
 #[test]
-fn old_errors_and_missing_applications_are_reported_and_refuse_nothing() {
-    let dialplan = format!("{DIALPLAN}exten => 102,1,Ecoh()\n");
-    let (hosts, active, _) = start("olderror", StandbyMode::default(), &dialplan);
-    let parts = [
-        "extensions.conf:4: Invalid priority",
-        "extensions.conf:5: ",
-        "'Ecoh'",
-    ];
-    wait_problem(&hosts, active, "ConfigIgnored", &parts);
-    assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
-
-    let shifted = format!("; one\n; two\n{dialplan} same => n,Hnagup()\n");
-    // DNS has no label as long as this, so the name fails without a query.
-    let host = "x".repeat(64);
-    let identify = format!("[itsp]\ntype=identify\nendpoint=anonymous\nmatch={host}.invalid\n");
-    write(
-        &hosts,
-        &[("extensions.conf", &shifted), ("phones.conf", &identify)],
-    );
-    let parts = [
-        "extensions.conf:6: Invalid priority",
-        "extensions.conf:8: ",
-        "'Hnagup'",
-    ];
-    let message = wait_problem(&hosts, active, "ConfigIgnored", &parts);
-    // The name is reported, but not as an error of the file.
-    assert!(
-        message.contains("identify itsp") && !message.contains("phones.conf"),
-        "{message}"
-    );
-}
-
-#[test]
 fn new_errors_refuse_a_change_until_its_owner_accepts_it() {
     let (hosts, active, standby) = start("newerror", StandbyMode::default(), DIALPLAN);
     let before = hosts.report(active).unwrap();
@@ -147,11 +114,6 @@ fn assert_booting_standby_refuses_a_typo(name: &str, mode: StandbyMode) {
     assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
 }
 
-#[test]
-fn a_standby_that_boots_with_a_typo_keeps_it_from_the_active() {
-    assert_booting_standby_refuses_a_typo("bootypo", StandbyMode::default());
-}
-
 mod extended {
     use super::*;
 
@@ -194,5 +156,43 @@ mod extended {
         change("second-one");
         wait_problem(&hosts, active, "ConfigWaiting", &["apply --no-trial"]);
         assert!(is_in_use("first-one").unwrap());
+    }
+
+    #[test]
+    fn old_errors_and_missing_applications_are_reported_and_refuse_nothing() {
+        let dialplan = format!("{DIALPLAN}exten => 102,1,Ecoh()\n");
+        let (hosts, active, _) = start("olderror", StandbyMode::default(), &dialplan);
+        let parts = [
+            "extensions.conf:4: Invalid priority",
+            "extensions.conf:5: ",
+            "'Ecoh'",
+        ];
+        wait_problem(&hosts, active, "ConfigIgnored", &parts);
+        assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
+
+        let shifted = format!("; one\n; two\n{dialplan} same => n,Hnagup()\n");
+        // DNS has no label as long as this, so the name fails without a query.
+        let host = "x".repeat(64);
+        let identify = format!("[itsp]\ntype=identify\nendpoint=anonymous\nmatch={host}.invalid\n");
+        write(
+            &hosts,
+            &[("extensions.conf", &shifted), ("phones.conf", &identify)],
+        );
+        let parts = [
+            "extensions.conf:6: Invalid priority",
+            "extensions.conf:8: ",
+            "'Hnagup'",
+        ];
+        let message = wait_problem(&hosts, active, "ConfigIgnored", &parts);
+        // The name is reported, but not as an error of the file.
+        assert!(
+            message.contains("identify itsp") && !message.contains("phones.conf"),
+            "{message}"
+        );
+    }
+
+    #[test]
+    fn a_standby_that_boots_with_a_typo_keeps_it_from_the_active() {
+        assert_booting_standby_refuses_a_typo("bootypo", StandbyMode::default());
     }
 }

@@ -175,42 +175,6 @@ fn served_certificate(hosts: &BareHosts, index: usize) -> String {
     String::from_utf8_lossy(&shown.stdout).into_owned()
 }
 
-#[test]
-fn invalid_pjsip_endpoint_never_reaches_the_active() {
-    let mut settings = settings("endpoint");
-    settings.files.push(("pjsip.conf".into(), PJSIP.into()));
-    let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let before = hosts.report(active).unwrap().config_hash;
-    let misspelt = format!("{PJSIP}[200]\ntype=endpoint\nalow=ulaw\n");
-    write_everywhere(&hosts, "pjsip.conf", &misspelt);
-    // The first standby to try the file reports the problem.
-    wait_until("the endpoint to be named", TRIAL_TIMEOUT, || {
-        let reported = (0..hosts.count()).filter_map(|index| problem(&hosts, index));
-        Ok(reported.into_iter().any(|problem| {
-            problem.reason == "ConfigRejected"
-                && problem.message.contains("endpoints 200 of pjsip.conf")
-        }))
-    })
-    .unwrap();
-    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-    assert_eq!(hosts.report(active).unwrap().config_hash, before);
-    // A restarted sidecar must not assume that the files it finds have passed a trial.
-    hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
-    let mut after = None;
-    wait_until(
-        "the restarted sidecar's configuration",
-        WAIT_TIMEOUT,
-        || {
-            let active = hosts.wait_healthy(WAIT_TIMEOUT)?;
-            after = hosts.report(active).ok().and_then(|it| it.config_hash);
-            Ok(after.is_some())
-        },
-    )
-    .unwrap();
-    assert_eq!(after, before);
-}
-
 /// Realistic configurations (`tests/assets/sets`), as: set, outcome, a CLI command, and output that only this set produces. A
 /// refused set is followed by the working set that its error message leads to.
 const SETS: [[&str; 4]; 14] = [
@@ -274,31 +238,6 @@ const SETS: [[&str; 4]; 14] = [
         "(ulaw)",
     ],
 ];
-
-#[test]
-fn configured_context_or_module_that_fails_to_load_is_reported() {
-    let hosts = BareHosts::start_with(settings("lacking")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let standby = usize::from(active == 0);
-    let write = |name: &str, text: &str| hosts.write_file(standby, name, text).unwrap();
-    write(
-        "modules.conf",
-        "[modules]\nautoload=yes\nnoload=pbx_config.so\n",
-    );
-    write(
-        "extensions.conf",
-        &format!("{DIALPLAN}[sales]\nexten => 1,1,Hangup()\n"),
-    );
-    wait_problem(&hosts, &[standby], "ConfigRejected", "the context sales");
-    write("modules.conf", "[modules]\nautoload=yes\n");
-    write("cdr_sqlite3_custom.conf", "[master]\ntable=cdr\n");
-    wait_problem(
-        &hosts,
-        &[standby],
-        "ConfigRejected",
-        "cdr_sqlite3_custom.so",
-    );
-}
 
 mod extended {
     use super::*;
@@ -435,5 +374,66 @@ mod extended {
             Ok((0..hosts.count()).all(|index| problem(&hosts, index).is_none()))
         })
         .unwrap();
+    }
+
+    #[test]
+    fn configured_context_or_module_that_fails_to_load_is_reported() {
+        let hosts = BareHosts::start_with(settings("lacking")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let standby = usize::from(active == 0);
+        let write = |name: &str, text: &str| hosts.write_file(standby, name, text).unwrap();
+        write(
+            "modules.conf",
+            "[modules]\nautoload=yes\nnoload=pbx_config.so\n",
+        );
+        write(
+            "extensions.conf",
+            &format!("{DIALPLAN}[sales]\nexten => 1,1,Hangup()\n"),
+        );
+        wait_problem(&hosts, &[standby], "ConfigRejected", "the context sales");
+        write("modules.conf", "[modules]\nautoload=yes\n");
+        write("cdr_sqlite3_custom.conf", "[master]\ntable=cdr\n");
+        wait_problem(
+            &hosts,
+            &[standby],
+            "ConfigRejected",
+            "cdr_sqlite3_custom.so",
+        );
+    }
+
+    #[test]
+    fn invalid_pjsip_endpoint_never_reaches_the_active() {
+        let mut settings = settings("endpoint");
+        settings.files.push(("pjsip.conf".into(), PJSIP.into()));
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let before = hosts.report(active).unwrap().config_hash;
+        let misspelt = format!("{PJSIP}[200]\ntype=endpoint\nalow=ulaw\n");
+        write_everywhere(&hosts, "pjsip.conf", &misspelt);
+        // The first standby to try the file reports the problem.
+        wait_until("the endpoint to be named", TRIAL_TIMEOUT, || {
+            let reported = (0..hosts.count()).filter_map(|index| problem(&hosts, index));
+            Ok(reported.into_iter().any(|problem| {
+                problem.reason == "ConfigRejected"
+                    && problem.message.contains("endpoints 200 of pjsip.conf")
+            }))
+        })
+        .unwrap();
+        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+        assert_eq!(hosts.report(active).unwrap().config_hash, before);
+        // A restarted sidecar must not assume that the files it finds have passed a trial.
+        hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
+        let mut after = None;
+        wait_until(
+            "the restarted sidecar's configuration",
+            WAIT_TIMEOUT,
+            || {
+                let active = hosts.wait_healthy(WAIT_TIMEOUT)?;
+                after = hosts.report(active).ok().and_then(|it| it.config_hash);
+                Ok(after.is_some())
+            },
+        )
+        .unwrap();
+        assert_eq!(after, before);
     }
 }

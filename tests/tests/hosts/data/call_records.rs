@@ -137,55 +137,58 @@ fn every_node_serves_each_record_once_after_a_move_a_rotation_and_a_crash() {
     .unwrap();
 }
 
-#[test]
-fn realtime_queue_log_has_no_replayed_members_and_the_first_call_after_a_promotion() {
-    let realtime = [
-        ("extconfig.conf", "[settings]\nqueue_log => sqlite3,log\n"),
-        (
-            "res_config_sqlite3.conf",
-            "[log]\ndbfile => /var/log/asterisk/log.db\nrequirements => createchar\nbatch => 0\n",
-        ),
-    ];
-    let (hosts, first) = start("realtime", &realtime);
-    let database = |index| Connection::open(log_file(&hosts, index, "log.db")).unwrap();
-    for index in 0..3 {
-        let create = "DROP TABLE IF EXISTS queue_log; \
-                      CREATE TABLE queue_log (time, callid, queuename, agent, event, data1, data2, data3, data4, data5)";
-        database(index).execute_batch(create).unwrap();
-    }
-    let events = |index| -> String {
-        let query =
-            "SELECT coalesce(group_concat(event), '') FROM queue_log WHERE event != 'QUEUESTART'";
-        database(index)
-            .query_row(query, [], |row| row.get(0))
-            .unwrap()
-    };
-    let second = (first + 1) % 3;
-    hosts.console(first, ADD_MEMBER).unwrap();
-    wait_member(&hosts, second, "PJSIP/100");
-    let pause = "queue pause member PJSIP/100 queue sales reason lunch";
-    hosts.console(first, pause).unwrap();
-    wait_member(&hosts, second, "lunch");
-    hosts.post_action(second, "promote", "{}").unwrap();
-    assert_eq!(wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap(), second);
-    hosts.dial(second, "dest1").unwrap();
-    assert_eq!(events(first), "ADDMEMBER,PAUSE");
-    assert_eq!(events(second), "ENTERQUEUE");
+mod extended {
+    use super::*;
 
-    // A sidecar has died during a replay.
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let third = (first + 2) % 3;
-    wait_member(&hosts, third, "lunch");
-    let pause_file = hosts.folder(third).join("config/queue-log-pause.conf");
-    fs::write(&pause_file, "queue_log => none,none\n").unwrap();
-    hosts.console(third, "module reload extconfig").unwrap();
-    hosts.post_action(third, "promote", "{}").unwrap();
-    wait_until(
-        "the pause to end",
-        WAIT_TIMEOUT,
-        || Ok(!pause_file.exists()),
-    )
-    .unwrap();
-    hosts.dial(third, "dest2").unwrap();
-    assert_eq!(events(third), "CONFIGRELOAD,ENTERQUEUE");
+    #[test]
+    fn realtime_queue_log_has_no_replayed_members_and_the_first_call_after_a_promotion() {
+        let realtime = [
+            ("extconfig.conf", "[settings]\nqueue_log => sqlite3,log\n"),
+            (
+                "res_config_sqlite3.conf",
+                "[log]\ndbfile => /var/log/asterisk/log.db\nrequirements => createchar\nbatch => 0\n",
+            ),
+        ];
+        let (hosts, first) = start("realtime", &realtime);
+        let database = |index| Connection::open(log_file(&hosts, index, "log.db")).unwrap();
+        for index in 0..3 {
+            let create = "DROP TABLE IF EXISTS queue_log; \
+                      CREATE TABLE queue_log (time, callid, queuename, agent, event, data1, data2, data3, data4, data5)";
+            database(index).execute_batch(create).unwrap();
+        }
+        let events = |index| -> String {
+            let query = "SELECT coalesce(group_concat(event), '') FROM queue_log WHERE event != 'QUEUESTART'";
+            database(index)
+                .query_row(query, [], |row| row.get(0))
+                .unwrap()
+        };
+        let second = (first + 1) % 3;
+        hosts.console(first, ADD_MEMBER).unwrap();
+        wait_member(&hosts, second, "PJSIP/100");
+        let pause = "queue pause member PJSIP/100 queue sales reason lunch";
+        hosts.console(first, pause).unwrap();
+        wait_member(&hosts, second, "lunch");
+        hosts.post_action(second, "promote", "{}").unwrap();
+        assert_eq!(wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap(), second);
+        hosts.dial(second, "dest1").unwrap();
+        assert_eq!(events(first), "ADDMEMBER,PAUSE");
+        assert_eq!(events(second), "ENTERQUEUE");
+
+        // A sidecar has died during a replay.
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let third = (first + 2) % 3;
+        wait_member(&hosts, third, "lunch");
+        let pause_file = hosts.folder(third).join("config/queue-log-pause.conf");
+        fs::write(&pause_file, "queue_log => none,none\n").unwrap();
+        hosts.console(third, "module reload extconfig").unwrap();
+        hosts.post_action(third, "promote", "{}").unwrap();
+        wait_until(
+            "the pause to end",
+            WAIT_TIMEOUT,
+            || Ok(!pause_file.exists()),
+        )
+        .unwrap();
+        hosts.dial(third, "dest2").unwrap();
+        assert_eq!(events(third), "CONFIGRELOAD,ENTERQUEUE");
+    }
 }

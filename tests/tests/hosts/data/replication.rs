@@ -103,21 +103,6 @@ fn resident_kib(pid: u32) -> u64 {
 }
 
 #[test]
-fn unregistered_phone_is_not_called_after_failover() {
-    let hosts = BareHosts::start_with(settings("unregs")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let phone = hosts.phone().unwrap();
-    phone.register(hosts.sip(active), 600).unwrap();
-    wait_registrations(&hosts, 1, SHORT_TIMEOUT);
-    phone.register(hosts.sip(active), 0).unwrap();
-    wait_registrations(&hosts, 0, SHORT_TIMEOUT);
-    hosts.kill_asterisk(active).unwrap();
-    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
-    assert!(hosts.dial(successor, "500").is_err());
-    assert_eq!(phone.calls(), 0);
-}
-
-#[test]
 fn registration_survives_failover_to_a_cold_standby() {
     let hosts = BareHosts::start_with(BareSettings {
         standby: StandbyMode::Cold,
@@ -339,31 +324,6 @@ fn crashed_nodes_last_message_and_key_are_merged_when_it_returns() {
     );
 }
 
-#[test]
-fn keys_removed_on_a_standby_or_with_a_database_come_back() {
-    let hosts = BareHosts::start_with(astdb_settings("repair")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    hosts.dial(active, "601").unwrap();
-    wait_astdb_keys(&hosts, 3, SHORT_TIMEOUT);
-    for index in (0..hosts.count()).filter(|index| *index != active) {
-        hosts.console(index, "database deltree CF").unwrap();
-    }
-    hosts.crash(active).unwrap();
-    std::fs::remove_file(hosts.astdb(active)).unwrap();
-    wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    hosts.boot(active).unwrap();
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    for index in 0..hosts.count() {
-        let has_all = || Ok(hosts.dial(index, "602").is_ok());
-        wait_until("a node to have all again", WAIT_TIMEOUT, has_all).unwrap();
-    }
-    let problem = hosts.report(active).unwrap().problem.unwrap();
-    assert!(
-        problem.message.contains("astdb.sqlite3 was deleted"),
-        "{problem:?}"
-    );
-}
-
 /// 8… records the call, 9… a greeting, as Debian's sounds have it: `recordings` is a link to /var/lib/asterisk/sounds/custom.
 const RECORDING_DIALPLAN: &str = "\
 exten => _8XX,1,Answer()
@@ -483,28 +443,6 @@ fn assert_playable(recordings: &[(String, Vec<u8>)], count: usize) {
     }
 }
 
-#[test]
-fn recording_cut_off_by_a_power_failure_is_repaired_and_copied() {
-    let hosts = BareHosts::start_with(recording_settings("reckept")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let call = hosts.talk(active, "802").unwrap();
-    wait_for_audio(
-        &hosts
-            .voicemail(active)
-            .with_file_name("monitor/2026/802.wav"),
-    );
-    hosts.crash(active).unwrap();
-    drop(call);
-    let cut_off = files(&hosts, active, MONITOR_DIR).pop().unwrap().1;
-    assert_eq!(cut_off[40..44], [0; 4]);
-    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    hosts.boot(active).unwrap();
-    wait_same_files(&hosts, successor, (&["2026/802.wav"], &[]), WAIT_TIMEOUT);
-    let copied = files(&hosts, successor, MONITOR_DIR);
-    assert_playable(&copied, 1);
-    assert_eq!(copied[0].1[44..], cut_off[44..]);
-}
-
 mod extended {
     use super::*;
 
@@ -605,5 +543,67 @@ mod extended {
             );
             fail_over(&hosts, successor, &phone);
         }
+    }
+
+    #[test]
+    fn keys_removed_on_a_standby_or_with_a_database_come_back() {
+        let hosts = BareHosts::start_with(astdb_settings("repair")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        hosts.dial(active, "601").unwrap();
+        wait_astdb_keys(&hosts, 3, SHORT_TIMEOUT);
+        for index in (0..hosts.count()).filter(|index| *index != active) {
+            hosts.console(index, "database deltree CF").unwrap();
+        }
+        hosts.crash(active).unwrap();
+        std::fs::remove_file(hosts.astdb(active)).unwrap();
+        wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        hosts.boot(active).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        for index in 0..hosts.count() {
+            let has_all = || Ok(hosts.dial(index, "602").is_ok());
+            wait_until("a node to have all again", WAIT_TIMEOUT, has_all).unwrap();
+        }
+        let problem = hosts.report(active).unwrap().problem.unwrap();
+        assert!(
+            problem.message.contains("astdb.sqlite3 was deleted"),
+            "{problem:?}"
+        );
+    }
+
+    #[test]
+    fn unregistered_phone_is_not_called_after_failover() {
+        let hosts = BareHosts::start_with(settings("unregs")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let phone = hosts.phone().unwrap();
+        phone.register(hosts.sip(active), 600).unwrap();
+        wait_registrations(&hosts, 1, SHORT_TIMEOUT);
+        phone.register(hosts.sip(active), 0).unwrap();
+        wait_registrations(&hosts, 0, SHORT_TIMEOUT);
+        hosts.kill_asterisk(active).unwrap();
+        let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+        assert!(hosts.dial(successor, "500").is_err());
+        assert_eq!(phone.calls(), 0);
+    }
+
+    #[test]
+    fn recording_cut_off_by_a_power_failure_is_repaired_and_copied() {
+        let hosts = BareHosts::start_with(recording_settings("reckept")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let call = hosts.talk(active, "802").unwrap();
+        wait_for_audio(
+            &hosts
+                .voicemail(active)
+                .with_file_name("monitor/2026/802.wav"),
+        );
+        hosts.crash(active).unwrap();
+        drop(call);
+        let cut_off = files(&hosts, active, MONITOR_DIR).pop().unwrap().1;
+        assert_eq!(cut_off[40..44], [0; 4]);
+        let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        hosts.boot(active).unwrap();
+        wait_same_files(&hosts, successor, (&["2026/802.wav"], &[]), WAIT_TIMEOUT);
+        let copied = files(&hosts, successor, MONITOR_DIR);
+        assert_playable(&copied, 1);
+        assert_eq!(copied[0].1[44..], cut_off[44..]);
     }
 }

@@ -62,26 +62,30 @@ fn dial_groups_and_device_states_of_ari_take_effect_on_standbys() {
     }
 }
 
-#[test]
-fn queue_members_after_a_comma_survive_a_start_of_asterisk() {
-    let queues = "[general]\npersistentmembers=yes\n[sales]\nstrategy=ringall\n";
-    let hosts = BareHosts::start_with(BareSettings {
-        files: vec![("queues.conf".into(), queues.into())],
-        ..BareSettings::plain("comma", 3)
-    });
-    let hosts = hosts.unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    for member in ["Local/1@default", "Local/2@default", "Local/3@default"] {
-        for command in [
-            format!("queue add member {member} to sales"),
-            format!("queue pause member {member} queue sales reason lunch,late"),
-        ] {
-            hosts.console(active, &command).unwrap();
+mod extended {
+    use super::*;
+
+    #[test]
+    fn queue_members_after_a_comma_survive_a_start_of_asterisk() {
+        let queues = "[general]\npersistentmembers=yes\n[sales]\nstrategy=ringall\n";
+        let hosts = BareHosts::start_with(BareSettings {
+            files: vec![("queues.conf".into(), queues.into())],
+            ..BareSettings::plain("comma", 3)
+        });
+        let hosts = hosts.unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        for member in ["Local/1@default", "Local/2@default", "Local/3@default"] {
+            for command in [
+                format!("queue add member {member} to sales"),
+                format!("queue pause member {member} queue sales reason lunch,late"),
+            ] {
+                hosts.console(active, &command).unwrap();
+            }
         }
+        wait_everywhere(&hosts, "QUEUE_MEMBER(sales,count)", "3");
+        hosts.kill_asterisk(active).unwrap();
+        wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        wait_everywhere(&hosts, "QUEUE_MEMBER(sales,count)", "3");
     }
-    wait_everywhere(&hosts, "QUEUE_MEMBER(sales,count)", "3");
-    hosts.kill_asterisk(active).unwrap();
-    wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    wait_everywhere(&hosts, "QUEUE_MEMBER(sales,count)", "3");
 }

@@ -102,48 +102,6 @@ impl Office {
 }
 
 #[test]
-fn old_and_new_nft_load_the_fence_beside_each_others_sets() {
-    let mut settings = vip_settings("nftBoth");
-    settings.calls.recover = true;
-    let (office, [active, server, _]) = Office::start(settings);
-    let image = office.image.path().display();
-    office.set_nft(
-        active,
-        &format!("exec chroot {image} {} \"$@\"", nft::PROGRAM),
-    );
-    let old_nft = |commands| office.hosts.host(active).nft(commands);
-
-    old_nft("flush ruleset").unwrap();
-    office.wait_rules(active);
-    old_nft("list ruleset").expect("the fence's sets crash no old nft");
-
-    // A set as release 0.2.0 declared it keeps its elements, and so an open fence stays open.
-    old_nft("flush ruleset; table inet pbxha_office { set lease { type mark; flags dynamic, timeout; elements = { 7 timeout 1h }; }; }").unwrap();
-    office.wait_rules(active);
-    assert!(
-        office
-            .new_nft(active, "list set inet pbxha_office lease")
-            .contains("0x00000007")
-    );
-
-    for index in [active, server] {
-        office.new_nft(index, FIREWALL_RELOAD);
-        office.wait_rules(index);
-    }
-    assert_eq!(office.hosts.wait_healthy(TIMEOUT).unwrap(), active);
-    office.assert_only_answer_is_from(active);
-    office
-        .hosts
-        .request_switchover(active, &format!("pbx-{server} Immediate"))
-        .unwrap();
-    wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
-    office.assert_only_answer_is_from(server);
-
-    office.hosts.shut_down(server).unwrap();
-    assert!(!office.has_rules(server));
-}
-
-#[test]
 fn without_a_fence_standbys_drop_the_addresses_and_vote_and_the_active_keeps_its_calls() {
     let (office, [active, second, third]) = Office::start(vip_settings("nftGone"));
     let (hosts, phone) = (&office.hosts, office.hosts.host(3));
@@ -181,38 +139,6 @@ fn without_a_fence_standbys_drop_the_addresses_and_vote_and_the_active_keeps_its
     office.assert_only_answer_is_from(second);
 }
 
-#[test]
-fn without_a_fence_for_its_ports_a_standby_stops_its_asterisk() {
-    let ports = "network: {fence: {ports: [{port: 5060}, {port: 10000, endPort: 20000}]}}";
-    let (office, [active, standby, _]) = Office::start(BareSettings {
-        sections: vec![ports.into(); 3],
-        ..settings("nftPort")
-    });
-    let hosts = &office.hosts;
-    let ask = |index, limit| wait_answered(hosts.host(3), hosts.host(index).address.into(), limit);
-    let starts = || {
-        hosts
-            .metric(standby, "pbxha_asterisk_starts_total")
-            .unwrap()
-    };
-    let starts_before = starts();
-    office.break_fence(standby);
-    wait_until("Asterisk to stop", SHORT_TIMEOUT, || {
-        Ok(hosts.asterisk(standby).is_err())
-    })
-    .unwrap();
-    office.wait_crash_reported(standby);
-    office.break_fence(active);
-    office.wait_crash_reported(active);
-    ask(standby, SILENCE).unwrap_err();
-    ask(active, SHORT_TIMEOUT).unwrap();
-    assert!(starts() <= starts_before);
-
-    office.new_nft(standby, "delete table inet firewall");
-    assert_eq!(hosts.wait_healthy(TIMEOUT).unwrap(), active);
-    ask(standby, SILENCE).unwrap_err();
-}
-
 mod extended {
     use super::*;
 
@@ -224,5 +150,80 @@ mod extended {
             let found = Architecture::of_program(&image.path().join(nft::PROGRAM));
             assert_eq!(found.unwrap(), architecture);
         }
+    }
+
+    #[test]
+    fn old_and_new_nft_load_the_fence_beside_each_others_sets() {
+        let mut settings = vip_settings("nftBoth");
+        settings.calls.recover = true;
+        let (office, [active, server, _]) = Office::start(settings);
+        let image = office.image.path().display();
+        office.set_nft(
+            active,
+            &format!("exec chroot {image} {} \"$@\"", nft::PROGRAM),
+        );
+        let old_nft = |commands| office.hosts.host(active).nft(commands);
+
+        old_nft("flush ruleset").unwrap();
+        office.wait_rules(active);
+        old_nft("list ruleset").expect("the fence's sets crash no old nft");
+
+        // A set as release 0.2.0 declared it keeps its elements, and so an open fence stays open.
+        old_nft("flush ruleset; table inet pbxha_office { set lease { type mark; flags dynamic, timeout; elements = { 7 timeout 1h }; }; }").unwrap();
+        office.wait_rules(active);
+        assert!(
+            office
+                .new_nft(active, "list set inet pbxha_office lease")
+                .contains("0x00000007")
+        );
+
+        for index in [active, server] {
+            office.new_nft(index, FIREWALL_RELOAD);
+            office.wait_rules(index);
+        }
+        assert_eq!(office.hosts.wait_healthy(TIMEOUT).unwrap(), active);
+        office.assert_only_answer_is_from(active);
+        office
+            .hosts
+            .request_switchover(active, &format!("pbx-{server} Immediate"))
+            .unwrap();
+        wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
+        office.assert_only_answer_is_from(server);
+
+        office.hosts.shut_down(server).unwrap();
+        assert!(!office.has_rules(server));
+    }
+
+    #[test]
+    fn without_a_fence_for_its_ports_a_standby_stops_its_asterisk() {
+        let ports = "network: {fence: {ports: [{port: 5060}, {port: 10000, endPort: 20000}]}}";
+        let (office, [active, standby, _]) = Office::start(BareSettings {
+            sections: vec![ports.into(); 3],
+            ..settings("nftPort")
+        });
+        let hosts = &office.hosts;
+        let ask =
+            |index, limit| wait_answered(hosts.host(3), hosts.host(index).address.into(), limit);
+        let starts = || {
+            hosts
+                .metric(standby, "pbxha_asterisk_starts_total")
+                .unwrap()
+        };
+        let starts_before = starts();
+        office.break_fence(standby);
+        wait_until("Asterisk to stop", SHORT_TIMEOUT, || {
+            Ok(hosts.asterisk(standby).is_err())
+        })
+        .unwrap();
+        office.wait_crash_reported(standby);
+        office.break_fence(active);
+        office.wait_crash_reported(active);
+        ask(standby, SILENCE).unwrap_err();
+        ask(active, SHORT_TIMEOUT).unwrap();
+        assert!(starts() <= starts_before);
+
+        office.new_nft(standby, "delete table inet firewall");
+        assert_eq!(hosts.wait_healthy(TIMEOUT).unwrap(), active);
+        ask(standby, SILENCE).unwrap_err();
     }
 }

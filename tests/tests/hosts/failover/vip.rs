@@ -132,101 +132,6 @@ fn flush_rules(standby: &Host, phone: &Host) {
     .unwrap();
 }
 
-/// Interference with a floating address by other machines, tools and links, while no node fails.
-#[test]
-fn vip_stays_reachable_despite_arp_and_ndp_interference() {
-    let mut system = start("flNeigh");
-    let vip6: IpAddr = VIP6.parse().unwrap();
-    let (phone, other_host) = clients(system.lan());
-    let (phone, other_host) = (phone.clone(), other_host.clone());
-    ip(
-        &phone,
-        &format!("addr add fd00:65::f1/64 dev {HOST_LINK} nodad"),
-    );
-    system.wait_healthy().unwrap();
-    let hosts = system.hosts();
-    let active = hosts.actives()[0];
-    let standby = (active + 1) % hosts.count();
-    std::thread::sleep(ANNOUNCEMENT_TIME);
-    let mut lost = Vec::new();
-    let mut check_reachable = |address: IpAddr, when: &'static str| {
-        let took = wait_answered(&phone, address, REANNOUNCE_TIMEOUT);
-        println!("{when}: {address} answers after {:?}", took.as_ref().ok());
-        if took.is_err() {
-            lost.push((when, address));
-        }
-    };
-
-    for address in [VIP.into(), vip6] {
-        check_reachable(address, "nothing happened");
-        claim(&other_host, address).unwrap();
-        check_reachable(address, "another host claimed it once");
-    }
-    let problem = hosts.report(active).unwrap().problem.unwrap();
-    assert_eq!(problem.reason, "AddressConflict");
-    assert!(
-        problem.message.contains(&format_mac(&other_host)),
-        "{problem:?}"
-    );
-
-    provoke_dad_failure(hosts.host(active), &other_host, vip6);
-    ip(&phone, &format!("neigh flush dev {HOST_LINK}"));
-    check_reachable(vip6, "duplicate address detection failed");
-
-    // Add a second link to the same network; by default Linux answers ARP on all links.
-    let second = Ipv4Addr::new(198, 18, 65, 101);
-    system.lan().add_second_link(standby, second).unwrap();
-    let found = who_has(&phone, VIP, Duration::from_secs(1)).unwrap();
-
-    flush_rules(hosts.host(standby), &phone);
-    check_reachable(VIP.into(), "a standby's rules were emptied");
-    // No address may stay unreachable, and only the active may answer ARP.
-    let expected = [hosts.host(active).mac()];
-    assert_eq!((lost, Vec::from_iter(found)), (vec![], expected.to_vec()));
-    assert_eq!(hosts.actives(), [active]);
-}
-
-#[test]
-fn node_without_the_vip_subnet_becomes_unready() {
-    let mut system = start("flLink");
-    system.wait_healthy().unwrap();
-    let hosts = system.hosts();
-    let standby = (0..hosts.count())
-        .find(|index| !hosts.actives().contains(index))
-        .unwrap();
-    let own = format!("{}/24", hosts.host(standby).address);
-    // Swap the /24 for a /32, so that heartbeats continue but the floating address is in none of the host's subnets.
-    output_of(hosts.host(standby).command("ip").args([
-        "addr",
-        "add",
-        &own.replace("/24", "/32"),
-        "dev",
-        HOST_LINK,
-    ]))
-    .unwrap();
-    output_of(hosts.host(standby).command("ip").args([
-        "route",
-        "replace",
-        "198.18.65.0/24",
-        "dev",
-        HOST_LINK,
-    ]))
-    .unwrap();
-    output_of(
-        hosts
-            .host(standby)
-            .command("ip")
-            .args(["addr", "del", &own, "dev", HOST_LINK]),
-    )
-    .unwrap();
-    wait_until("the node to say why it cannot serve", WAIT_TIMEOUT, || {
-        let report = hosts.report(standby)?;
-        let reason = report.problem.map(|problem| problem.reason);
-        Ok(!report.ready && reason.as_deref() == Some("AddressNotOnLink"))
-    })
-    .unwrap();
-}
-
 #[test]
 fn invalid_vips_are_rejected_with_all_errors_and_exit_code_2() {
     let (code, output) = check_file(
@@ -316,5 +221,100 @@ mod extended {
                 assert!(long.has_moved, "{long:?}");
             }
         }
+    }
+
+    #[test]
+    fn node_without_the_vip_subnet_becomes_unready() {
+        let mut system = start("flLink");
+        system.wait_healthy().unwrap();
+        let hosts = system.hosts();
+        let standby = (0..hosts.count())
+            .find(|index| !hosts.actives().contains(index))
+            .unwrap();
+        let own = format!("{}/24", hosts.host(standby).address);
+        // Swap the /24 for a /32, so that heartbeats continue but the floating address is in none of the host's subnets.
+        output_of(hosts.host(standby).command("ip").args([
+            "addr",
+            "add",
+            &own.replace("/24", "/32"),
+            "dev",
+            HOST_LINK,
+        ]))
+        .unwrap();
+        output_of(hosts.host(standby).command("ip").args([
+            "route",
+            "replace",
+            "198.18.65.0/24",
+            "dev",
+            HOST_LINK,
+        ]))
+        .unwrap();
+        output_of(
+            hosts
+                .host(standby)
+                .command("ip")
+                .args(["addr", "del", &own, "dev", HOST_LINK]),
+        )
+        .unwrap();
+        wait_until("the node to say why it cannot serve", WAIT_TIMEOUT, || {
+            let report = hosts.report(standby)?;
+            let reason = report.problem.map(|problem| problem.reason);
+            Ok(!report.ready && reason.as_deref() == Some("AddressNotOnLink"))
+        })
+        .unwrap();
+    }
+
+    /// Interference with a floating address by other machines, tools and links, while no node fails.
+    #[test]
+    fn vip_stays_reachable_despite_arp_and_ndp_interference() {
+        let mut system = start("flNeigh");
+        let vip6: IpAddr = VIP6.parse().unwrap();
+        let (phone, other_host) = clients(system.lan());
+        let (phone, other_host) = (phone.clone(), other_host.clone());
+        ip(
+            &phone,
+            &format!("addr add fd00:65::f1/64 dev {HOST_LINK} nodad"),
+        );
+        system.wait_healthy().unwrap();
+        let hosts = system.hosts();
+        let active = hosts.actives()[0];
+        let standby = (active + 1) % hosts.count();
+        std::thread::sleep(ANNOUNCEMENT_TIME);
+        let mut lost = Vec::new();
+        let mut check_reachable = |address: IpAddr, when: &'static str| {
+            let took = wait_answered(&phone, address, REANNOUNCE_TIMEOUT);
+            println!("{when}: {address} answers after {:?}", took.as_ref().ok());
+            if took.is_err() {
+                lost.push((when, address));
+            }
+        };
+
+        for address in [VIP.into(), vip6] {
+            check_reachable(address, "nothing happened");
+            claim(&other_host, address).unwrap();
+            check_reachable(address, "another host claimed it once");
+        }
+        let problem = hosts.report(active).unwrap().problem.unwrap();
+        assert_eq!(problem.reason, "AddressConflict");
+        assert!(
+            problem.message.contains(&format_mac(&other_host)),
+            "{problem:?}"
+        );
+
+        provoke_dad_failure(hosts.host(active), &other_host, vip6);
+        ip(&phone, &format!("neigh flush dev {HOST_LINK}"));
+        check_reachable(vip6, "duplicate address detection failed");
+
+        // Add a second link to the same network; by default Linux answers ARP on all links.
+        let second = Ipv4Addr::new(198, 18, 65, 101);
+        system.lan().add_second_link(standby, second).unwrap();
+        let found = who_has(&phone, VIP, Duration::from_secs(1)).unwrap();
+
+        flush_rules(hosts.host(standby), &phone);
+        check_reachable(VIP.into(), "a standby's rules were emptied");
+        // No address may stay unreachable, and only the active may answer ARP.
+        let expected = [hosts.host(active).mac()];
+        assert_eq!((lost, Vec::from_iter(found)), (vec![], expected.to_vec()));
+        assert_eq!(hosts.actives(), [active]);
     }
 }

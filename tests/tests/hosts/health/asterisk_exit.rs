@@ -49,19 +49,23 @@ fn a_crash_is_in_every_nodes_history_with_its_signal_and_last_lines() {
     assert_eq!(last_exit, exit_at(active).unwrap());
 }
 
-#[test]
-fn a_crash_loop_names_the_exit_code_and_the_error() {
-    let mut settings = settings("exitloop");
-    let modules = "[modules]\nautoload = no\nrequire = app_absent.so\n";
-    settings.files.push(("modules.conf".into(), modules.into()));
-    let hosts = BareHosts::start_with(settings).unwrap();
-    let problem = || hosts.report(0).ok().and_then(|report| report.problem);
-    wait_until("the crash loop, with its cause", TIMEOUT, || {
-        Ok(problem().is_some_and(|problem| {
-            problem.reason == "AsteriskCrashLoop"
-                && problem.message.contains("exit code 2")
-                && problem.message.contains("app_absent")
-        }))
-    })
-    .unwrap_or_else(|error| panic!("{error}: {:?}", problem()));
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_crash_loop_names_the_exit_code_and_the_error() {
+        let mut settings = settings("exitloop");
+        let modules = "[modules]\nautoload = no\nrequire = app_absent.so\n";
+        settings.files.push(("modules.conf".into(), modules.into()));
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let problem = || hosts.report(0).ok().and_then(|report| report.problem);
+        wait_until("the crash loop, with its cause", TIMEOUT, || {
+            Ok(problem().is_some_and(|problem| {
+                problem.reason == "AsteriskCrashLoop"
+                    && problem.message.contains("exit code 2")
+                    && problem.message.contains("app_absent")
+            }))
+        })
+        .unwrap_or_else(|error| panic!("{error}: {:?}", problem()));
+    }
 }

@@ -127,61 +127,6 @@ fn nothing_is_killed_while_all_nodes_lack_the_database() {
     );
 }
 
-#[test]
-fn standby_writes_nothing_and_reads_what_it_missed_at_its_start() {
-    let pbx = RealtimePbx::start("dbBoot", Engine::PostgreSql, Tables::All).unwrap();
-    let (call, active) = talk(&pbx, "101");
-    call.hang_up().unwrap();
-    // A starting Asterisk deletes such a contact, and any Asterisk one that has expired.
-    let contact = "insert into ps_contacts (id, uri, endpoint, expiration_time, prune_on_boot) \
-                   values ('100^3B@1', 'sip:100@192.0.2.1:4000^3Btransport=tcp', '100', 4000000000, 'yes')";
-    pbx.database.sql(contact).unwrap();
-    let [late, other] = standbys(active);
-    let mut readmit = pbx.database.refuse(pbx.hosts.host(late).address).unwrap();
-    for standby in [late, other] {
-        pbx.hosts.kill_asterisk(standby).unwrap();
-    }
-    wait_until("a standby that awaits its database", WAIT_TIMEOUT, || {
-        let report = pbx.hosts.report(late)?;
-        Ok(report.detail == "AwaitingDatabase" && !report.ready && report.problem.is_some())
-    })
-    .unwrap();
-    readmit().unwrap();
-    assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-    for standby in [late, other] {
-        let address = pbx.hosts.host(standby).address;
-        for statement in pbx.database.statements_of(address).unwrap() {
-            let verb = statement.get(..6).unwrap_or_default().to_ascii_lowercase();
-            assert!(
-                !["insert", "update", "delete"].contains(&&*verb),
-                "{statement}"
-            );
-        }
-    }
-    assert_eq!(pbx.database.count("ps_contacts").unwrap(), 2);
-
-    let details = format!(r#"{{"to": "pbx-{late}", "strategy": "Immediate"}}"#);
-    pbx.hosts
-        .post_action(active, "switchover", &details)
-        .unwrap();
-    assert_eq!(
-        wait_for_other(&pbx.hosts, active, WAIT_TIMEOUT).unwrap(),
-        late
-    );
-    pbx.wait_answered("400", WAIT_TIMEOUT).unwrap();
-    wait_records(&pbx, "400");
-    assert!(
-        pbx.database
-            .count("queue_log where event = 'CONNECT' and data2 <> ''")
-            .unwrap()
-            > 0
-    );
-    wait_until("the dead connection's contact to go", WAIT_TIMEOUT, || {
-        Ok(pbx.database.count("ps_contacts")? == 1)
-    })
-    .unwrap();
-}
-
 mod extended {
     use std::cell::Cell;
 
@@ -829,5 +774,60 @@ mod extended {
         .unwrap();
         sleep(Duration::from_secs(1));
         assert_eq!(count(100).unwrap(), 1);
+    }
+
+    #[test]
+    fn standby_writes_nothing_and_reads_what_it_missed_at_its_start() {
+        let pbx = RealtimePbx::start("dbBoot", Engine::PostgreSql, Tables::All).unwrap();
+        let (call, active) = talk(&pbx, "101");
+        call.hang_up().unwrap();
+        // A starting Asterisk deletes such a contact, and any Asterisk one that has expired.
+        let contact = "insert into ps_contacts (id, uri, endpoint, expiration_time, prune_on_boot) \
+                   values ('100^3B@1', 'sip:100@192.0.2.1:4000^3Btransport=tcp', '100', 4000000000, 'yes')";
+        pbx.database.sql(contact).unwrap();
+        let [late, other] = standbys(active);
+        let mut readmit = pbx.database.refuse(pbx.hosts.host(late).address).unwrap();
+        for standby in [late, other] {
+            pbx.hosts.kill_asterisk(standby).unwrap();
+        }
+        wait_until("a standby that awaits its database", WAIT_TIMEOUT, || {
+            let report = pbx.hosts.report(late)?;
+            Ok(report.detail == "AwaitingDatabase" && !report.ready && report.problem.is_some())
+        })
+        .unwrap();
+        readmit().unwrap();
+        assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+        for standby in [late, other] {
+            let address = pbx.hosts.host(standby).address;
+            for statement in pbx.database.statements_of(address).unwrap() {
+                let verb = statement.get(..6).unwrap_or_default().to_ascii_lowercase();
+                assert!(
+                    !["insert", "update", "delete"].contains(&&*verb),
+                    "{statement}"
+                );
+            }
+        }
+        assert_eq!(pbx.database.count("ps_contacts").unwrap(), 2);
+
+        let details = format!(r#"{{"to": "pbx-{late}", "strategy": "Immediate"}}"#);
+        pbx.hosts
+            .post_action(active, "switchover", &details)
+            .unwrap();
+        assert_eq!(
+            wait_for_other(&pbx.hosts, active, WAIT_TIMEOUT).unwrap(),
+            late
+        );
+        pbx.wait_answered("400", WAIT_TIMEOUT).unwrap();
+        wait_records(&pbx, "400");
+        assert!(
+            pbx.database
+                .count("queue_log where event = 'CONNECT' and data2 <> ''")
+                .unwrap()
+                > 0
+        );
+        wait_until("the dead connection's contact to go", WAIT_TIMEOUT, || {
+            Ok(pbx.database.count("ps_contacts")? == 1)
+        })
+        .unwrap();
     }
 }

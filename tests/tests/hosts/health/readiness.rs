@@ -28,35 +28,6 @@ fn reason(report: &Report) -> Option<&str> {
 }
 
 #[test]
-fn standby_without_guard_is_reported_and_never_elected() {
-    let hosts = BareHosts::start_with(settings("noguard")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let (dead, healthy) = ((active + 1) % 3, (active + 2) % 3);
-    hosts.kill_guard(dead).unwrap();
-    wait_until("the standby not to be ready", SHORT_TIMEOUT, || {
-        Ok(!hosts.report(dead)?.ready)
-    })
-    .unwrap();
-    wait_until("the guard to be missed", REPORT_TIMEOUT, || {
-        Ok(reason(&hosts.report(dead)?) == Some(GUARD_MISSING))
-    })
-    .unwrap();
-    hosts.crash(active).unwrap();
-    assert_eq!(
-        wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap(),
-        healthy
-    );
-    assert_eq!(end_calls(begin_calls(&hosts, healthy, 1).unwrap()), 0);
-    hosts.revive_guard(dead).unwrap();
-    wait_until("the standby to be ready again", WAIT_TIMEOUT, || {
-        let report = hosts.report(dead)?;
-        Ok(report.ready && report.problem.is_none())
-    })
-    .unwrap();
-    assert_eq!(hosts.actives(), [healthy]);
-}
-
-#[test]
 fn active_without_guard_hands_over_and_service_survives_guard_restarts() {
     let hosts = BareHosts::start_with(settings("guards")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
@@ -72,35 +43,6 @@ fn active_without_guard_hands_over_and_service_survives_guard_restarts() {
         let serving = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         assert_eq!(end_calls(begin_calls(&hosts, serving, 1).unwrap()), 0);
     }
-}
-
-#[test]
-fn asterisk_waits_for_its_addresses_when_networking_is_restarted() {
-    let hosts = BareHosts::start_with(vip_settings("netagain")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    hosts
-        .restart_networking(active, Duration::from_secs(8))
-        .unwrap();
-    let serving = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    if serving != active {
-        hosts
-            .request_switchover(serving, &format!("pbx-{active}"))
-            .unwrap();
-        assert_eq!(
-            wait_for_other(&hosts, serving, SHORT_TIMEOUT).unwrap(),
-            active
-        );
-    }
-    assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
-}
-
-#[test]
-fn asterisk_without_sip_transport_is_active_only_until_another_is_ready() {
-    assert_repaired_host_serves(
-        "nosip",
-        1,
-        ("pjsip.conf", UNBINDABLE_TRANSPORT, WORKING_TRANSPORT),
-    );
 }
 
 /// Starts all hosts with `broken` as `file`, which disables SIP, then writes `good` on the host at offset `after_active` from the active.
@@ -192,6 +134,64 @@ mod extended {
         assert_repaired_host_serves(
             "mended",
             0,
+            ("pjsip.conf", UNBINDABLE_TRANSPORT, WORKING_TRANSPORT),
+        );
+    }
+
+    #[test]
+    fn asterisk_waits_for_its_addresses_when_networking_is_restarted() {
+        let hosts = BareHosts::start_with(vip_settings("netagain")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        hosts
+            .restart_networking(active, Duration::from_secs(8))
+            .unwrap();
+        let serving = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        if serving != active {
+            hosts
+                .request_switchover(serving, &format!("pbx-{active}"))
+                .unwrap();
+            assert_eq!(
+                wait_for_other(&hosts, serving, SHORT_TIMEOUT).unwrap(),
+                active
+            );
+        }
+        assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
+    }
+
+    #[test]
+    fn standby_without_guard_is_reported_and_never_elected() {
+        let hosts = BareHosts::start_with(settings("noguard")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let (dead, healthy) = ((active + 1) % 3, (active + 2) % 3);
+        hosts.kill_guard(dead).unwrap();
+        wait_until("the standby not to be ready", SHORT_TIMEOUT, || {
+            Ok(!hosts.report(dead)?.ready)
+        })
+        .unwrap();
+        wait_until("the guard to be missed", REPORT_TIMEOUT, || {
+            Ok(reason(&hosts.report(dead)?) == Some(GUARD_MISSING))
+        })
+        .unwrap();
+        hosts.crash(active).unwrap();
+        assert_eq!(
+            wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap(),
+            healthy
+        );
+        assert_eq!(end_calls(begin_calls(&hosts, healthy, 1).unwrap()), 0);
+        hosts.revive_guard(dead).unwrap();
+        wait_until("the standby to be ready again", WAIT_TIMEOUT, || {
+            let report = hosts.report(dead)?;
+            Ok(report.ready && report.problem.is_none())
+        })
+        .unwrap();
+        assert_eq!(hosts.actives(), [healthy]);
+    }
+
+    #[test]
+    fn asterisk_without_sip_transport_is_active_only_until_another_is_ready() {
+        assert_repaired_host_serves(
+            "nosip",
+            1,
             ("pjsip.conf", UNBINDABLE_TRANSPORT, WORKING_TRANSPORT),
         );
     }

@@ -69,35 +69,6 @@ fn sip_js_call_survives_a_loss_of_power() {
     }
 }
 
-#[test]
-fn a_page_that_ignores_replaces_gets_a_bye_and_is_rung_again() {
-    let (hosts, active, phone) = start("jsring", Library::UnchangedJsSip);
-    hosts.kill_asterisk(active).unwrap();
-    for step in ["ended", "rung", "heard"] {
-        phone.wait_for(step, STEP_TIMEOUT).unwrap();
-    }
-}
-
-#[test]
-fn webrtc_call_survives_switchover_and_failover() {
-    let (hosts, first, phone) = start("webrtc", Library::JsSip);
-    let client = hosts.lan().hosts().last().unwrap();
-    assert_unlisted_paths_are_refused(client, &VIP.to_string());
-    assert_listed_paths_reach_asterisk(client, &VIP.to_string());
-    let standby = (0..hosts.count()).find(|index| *index != first).unwrap();
-    let refused = https_get(client, &hosts.host(standby).address.to_string(), "/ws");
-    assert!(
-        refused.starts_with("503 this node is not active"),
-        "{refused}"
-    );
-
-    hosts.request_switchover(first, "any").unwrap();
-    assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
-    let second = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    hosts.kill_asterisk(second).unwrap();
-    assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
-}
-
 /// The example's Asterisk configuration, plus ARI with a user.
 fn files() -> Vec<(String, String)> {
     let parts = Deserializer::from_str(EXAMPLE).map(|part| Value::deserialize(part).unwrap());
@@ -165,6 +136,35 @@ mod extended {
             assert!(refused.starts_with("403 "), "{path}: {refused}");
         }
         hosts.kill_asterisk(active).unwrap();
+        assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
+    }
+
+    #[test]
+    fn a_page_that_ignores_replaces_gets_a_bye_and_is_rung_again() {
+        let (hosts, active, phone) = start("jsring", Library::UnchangedJsSip);
+        hosts.kill_asterisk(active).unwrap();
+        for step in ["ended", "rung", "heard"] {
+            phone.wait_for(step, STEP_TIMEOUT).unwrap();
+        }
+    }
+
+    #[test]
+    fn webrtc_call_survives_switchover_and_failover() {
+        let (hosts, first, phone) = start("webrtc", Library::JsSip);
+        let client = hosts.lan().hosts().last().unwrap();
+        assert_unlisted_paths_are_refused(client, &VIP.to_string());
+        assert_listed_paths_reach_asterisk(client, &VIP.to_string());
+        let standby = (0..hosts.count()).find(|index| *index != first).unwrap();
+        let refused = https_get(client, &hosts.host(standby).address.to_string(), "/ws");
+        assert!(
+            refused.starts_with("503 this node is not active"),
+            "{refused}"
+        );
+
+        hosts.request_switchover(first, "any").unwrap();
+        assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
+        let second = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        hosts.kill_asterisk(second).unwrap();
         assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
     }
 }

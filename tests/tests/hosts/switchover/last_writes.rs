@@ -86,43 +86,6 @@ fn keys_deletions_and_registrations_outlive_each_kind_of_move() {
     );
 }
 
-#[test]
-fn batched_cdr_is_written_and_a_draining_asterisk_passes_its_writes_on() {
-    let mut settings = settings("lastcdr");
-    settings.clients = 2;
-    let saves = "exten => 600,1,Answer()\n same => n,Read(key,,1,,,60)\n same => n,Set(DB(CF/100)=drained)\n same => n,Wait(3600)\n";
-    settings.files = vec![
-        ("extensions.conf".into(), format!("{DIALPLAN}{saves}")),
-        ("phones.conf".into(), phone_section("100", "")),
-        batched_cdrs(),
-    ];
-    let hosts = BareHosts::start_with(settings).unwrap();
-    let shows = |index, command, text| -> Result<()> {
-        wait_until(text, WAIT_TIMEOUT, || {
-            Ok(hosts.console(index, command)?.contains(text))
-        })
-    };
-    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let call = hosts.talk(first, "600").unwrap();
-    hosts.request_switchover(first, "any Drain").unwrap();
-    wait_state(&hosts, first, SwitchoverState::Draining).unwrap();
-    let second = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
-    call.send_dtmf('1').unwrap();
-    hosts
-        .phone()
-        .unwrap()
-        .register(hosts.sip(first), 600)
-        .unwrap();
-    shows(second, "database show registrar", "sip:100@").unwrap();
-    shows(second, "database show CF", "drained").unwrap();
-    assert_eq!(end_calls(vec![call]), 0);
-
-    hosts.dial(second, "100").unwrap();
-    hosts.request_switchover(second, "any Immediate").unwrap();
-    wait_for_other(&hosts, second, WAIT_TIMEOUT).unwrap();
-    assert_eq!(records_of_100(&hosts, second), 1);
-}
-
 mod extended {
     use pbx_tests::phone::Phone;
 
@@ -240,5 +203,42 @@ mod extended {
         fn hundred_moves_by_drain_lose_nothing() {
             hundred_moves("keysDrn", STRATEGIES[3]);
         }
+    }
+
+    #[test]
+    fn batched_cdr_is_written_and_a_draining_asterisk_passes_its_writes_on() {
+        let mut settings = settings("lastcdr");
+        settings.clients = 2;
+        let saves = "exten => 600,1,Answer()\n same => n,Read(key,,1,,,60)\n same => n,Set(DB(CF/100)=drained)\n same => n,Wait(3600)\n";
+        settings.files = vec![
+            ("extensions.conf".into(), format!("{DIALPLAN}{saves}")),
+            ("phones.conf".into(), phone_section("100", "")),
+            batched_cdrs(),
+        ];
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let shows = |index, command, text| -> Result<()> {
+            wait_until(text, WAIT_TIMEOUT, || {
+                Ok(hosts.console(index, command)?.contains(text))
+            })
+        };
+        let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let call = hosts.talk(first, "600").unwrap();
+        hosts.request_switchover(first, "any Drain").unwrap();
+        wait_state(&hosts, first, SwitchoverState::Draining).unwrap();
+        let second = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
+        call.send_dtmf('1').unwrap();
+        hosts
+            .phone()
+            .unwrap()
+            .register(hosts.sip(first), 600)
+            .unwrap();
+        shows(second, "database show registrar", "sip:100@").unwrap();
+        shows(second, "database show CF", "drained").unwrap();
+        assert_eq!(end_calls(vec![call]), 0);
+
+        hosts.dial(second, "100").unwrap();
+        hosts.request_switchover(second, "any Immediate").unwrap();
+        wait_for_other(&hosts, second, WAIT_TIMEOUT).unwrap();
+        assert_eq!(records_of_100(&hosts, second), 1);
     }
 }

@@ -110,18 +110,6 @@ fn drill_is_counted_and_is_refused_while_paused() {
 }
 
 #[test]
-fn a_sidecar_that_restarts_during_a_drain_becomes_a_standby() {
-    let hosts = BareHosts::start_with(settings("drainend")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let _calls = begin_calls(&hosts, active, 1).unwrap();
-    hosts.request_switchover(active, "any Drain").unwrap();
-    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    wait_state(&hosts, active, SwitchoverState::Draining).unwrap();
-    hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
-    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
-}
-
-#[test]
 fn manual_mode_waits_for_promote_request_after_host_crash() {
     let mut settings = settings("manual");
     settings.failover.mode = FailoverMode::Manual;
@@ -135,4 +123,20 @@ fn manual_mode_waits_for_promote_request_after_host_crash() {
         wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap(),
         chosen
     );
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_sidecar_that_restarts_during_a_drain_becomes_a_standby() {
+        let hosts = BareHosts::start_with(settings("drainend")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let _calls = begin_calls(&hosts, active, 1).unwrap();
+        hosts.request_switchover(active, "any Drain").unwrap();
+        let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        wait_state(&hosts, active, SwitchoverState::Draining).unwrap();
+        hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
+        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
+    }
 }

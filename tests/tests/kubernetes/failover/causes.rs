@@ -41,33 +41,6 @@ fn silent_node_is_replaced_after_deadtime() {
     assert_eq!(last_cause(), Some(Cause::NodeSilent));
 }
 
-#[test]
-fn deleted_endpoint_slice_is_recreated_without_failover() {
-    let office = test_cluster();
-    let before = office.watcher.view();
-    let selector = format!("--selector=kubernetes.io/service-name={NAME}");
-    let slices = ["endpointslices", &selector, "--namespace", NAMESPACE];
-    let form = "--output=jsonpath={.items[*].metadata.uid} {.items[*].endpoints[*].addresses[*]}";
-    let shown = || {
-        office
-            .cluster
-            .kubectl(&[&["get"], &slices[..], &[form]].concat())
-    };
-    let (uid, address) = (shown().unwrap(), before.traffic.address.unwrap());
-    let uid = uid.split(' ').next().unwrap();
-    office
-        .cluster
-        .kubectl(&[&["delete"], &slices[..]].concat())
-        .unwrap();
-    wait_until("the slice of the active", Duration::from_secs(10), || {
-        let now = shown()?;
-        Ok(!now.contains(uid) && now.ends_with(&address))
-    })
-    .unwrap();
-    let after = office.wait_healthy().unwrap();
-    assert_eq!(after.status.epoch, before.status.epoch);
-}
-
 mod extended {
     use super::*;
 
@@ -80,5 +53,33 @@ mod extended {
     #[test]
     fn drained_node_hands_over_before_it_is_empty() {
         pods::drain(test_cluster()).unwrap();
+    }
+
+    #[test]
+    fn deleted_endpoint_slice_is_recreated_without_failover() {
+        let office = test_cluster();
+        let before = office.watcher.view();
+        let selector = format!("--selector=kubernetes.io/service-name={NAME}");
+        let slices = ["endpointslices", &selector, "--namespace", NAMESPACE];
+        let form =
+            "--output=jsonpath={.items[*].metadata.uid} {.items[*].endpoints[*].addresses[*]}";
+        let shown = || {
+            office
+                .cluster
+                .kubectl(&[&["get"], &slices[..], &[form]].concat())
+        };
+        let (uid, address) = (shown().unwrap(), before.traffic.address.unwrap());
+        let uid = uid.split(' ').next().unwrap();
+        office
+            .cluster
+            .kubectl(&[&["delete"], &slices[..]].concat())
+            .unwrap();
+        wait_until("the slice of the active", Duration::from_secs(10), || {
+            let now = shown()?;
+            Ok(!now.contains(uid) && now.ends_with(&address))
+        })
+        .unwrap();
+        let after = office.wait_healthy().unwrap();
+        assert_eq!(after.status.epoch, before.status.epoch);
     }
 }

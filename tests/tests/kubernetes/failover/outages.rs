@@ -7,13 +7,6 @@ use pbx_tests::scenario::outages;
 
 use crate::support::test_cluster;
 
-#[test]
-fn asterisk_killed_without_the_api_is_restarted_in_place() {
-    let gap_ms = outages::api_down(test_cluster(), Duration::from_secs(20)).unwrap();
-    // The kill is in the middle of the outage.
-    assert!(gap_ms < 10_000.0, "no answer until the API was back");
-}
-
 mod extended {
     use super::*;
 
@@ -50,5 +43,12 @@ mod extended {
         outages::operator_down(test_cluster()).unwrap();
         let cause = test_cluster().watcher.view().status.last_cause;
         assert_eq!(cause, Some(Cause::AsteriskExited));
+    }
+
+    #[test]
+    fn asterisk_killed_without_the_api_is_restarted_in_place() {
+        let gap_ms = outages::api_down(test_cluster(), Duration::from_secs(20)).unwrap();
+        // The kill is in the middle of the outage.
+        assert!(gap_ms < 10_000.0, "no answer until the API was back");
     }
 }

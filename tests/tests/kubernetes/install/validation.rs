@@ -91,51 +91,6 @@ fn kubectl_scale_accepts_valid_sizes_and_explains_invalid_ones() {
     }
 }
 
-/// A cluster with an invalid name may predate the rule. It never served, and its owner must be able to change and delete it.
-#[test]
-fn resource_with_formerly_valid_name_can_still_be_edited() {
-    let cluster = &test_cluster().cluster;
-    let crd = ["crd", "pbxclusters.pbxha.dev"];
-    let rules_at = "/spec/versions/0/schema/openAPIV3Schema/x-kubernetes-validations";
-    let get = "jsonpath={.spec.versions[0].schema.openAPIV3Schema.x-kubernetes-validations}";
-    let rules = cluster
-        .kubectl(&[&["get"], &crd[..], &["-o", get]].concat())
-        .unwrap();
-    let patch = |patch: &str| {
-        let patch = format!("[{patch}]");
-        cluster.kubectl(&[&["patch"], &crd[..], &["--type=json", "-p", &patch]].concat())
-    };
-    patch(&format!(r#"{{"op": "remove", "path": "{rules_at}"}}"#)).unwrap();
-    let text =
-        fs::read_to_string(repository().join("operator/tests/cases/name_with_digit_first.yaml"));
-    let created = wait_until("the rules to be gone", WAIT_TIMEOUT, || {
-        Ok(cluster
-            .apply_text(&["--namespace", NAMESPACE], text.as_ref().unwrap())
-            .is_ok())
-    });
-    patch(&format!(
-        r#"{{"op": "add", "path": "{rules_at}", "value": {rules}}}"#
-    ))
-    .unwrap();
-    created.unwrap();
-    let own = ["pbx", "2nd-office", "--namespace", NAMESPACE];
-    wait_until("the rules to be back", WAIT_TIMEOUT, || {
-        let bad = r#"{"spec": {"failover": {"warntime": "790ms"}}}"#;
-        let patch = [
-            &["patch"],
-            &own[..],
-            &["--type=merge", "-p", bad, "--dry-run=server"],
-        ]
-        .concat();
-        Ok(cluster.kubectl(&patch).is_err())
-    })
-    .unwrap();
-    let pause = r#"{"spec": {"paused": true}}"#;
-    let edited = cluster.kubectl(&[&["patch"], &own[..], &["--type=merge", "-p", pause]].concat());
-    cluster.kubectl(&[&["delete"], &own[..]].concat()).unwrap();
-    edited.unwrap();
-}
-
 #[test]
 fn manifest_in_any_encoding_is_parsed_or_rejected_with_the_cause() {
     const CLEAN: &str = "apiVersion: pbxha.dev/v1alpha1\nkind: PbxCluster\nmetadata:\n  name: saved # Büro\nspec:\n  nodes: 3\n  asterisk: {config: {configMap: saved}}\n";
@@ -176,5 +131,56 @@ fn manifest_in_any_encoding_is_parsed_or_rejected_with_the_cause() {
             .kubectl(&apply)
             .unwrap_or_else(|error| error.to_string());
         assert!(message.contains(expected), "{expected}: {message}");
+    }
+}
+
+mod extended {
+    use super::*;
+
+    /// A cluster with an invalid name may predate the rule. It never served, and its owner must be able to change and delete it.
+    #[test]
+    fn resource_with_formerly_valid_name_can_still_be_edited() {
+        let cluster = &test_cluster().cluster;
+        let crd = ["crd", "pbxclusters.pbxha.dev"];
+        let rules_at = "/spec/versions/0/schema/openAPIV3Schema/x-kubernetes-validations";
+        let get = "jsonpath={.spec.versions[0].schema.openAPIV3Schema.x-kubernetes-validations}";
+        let rules = cluster
+            .kubectl(&[&["get"], &crd[..], &["-o", get]].concat())
+            .unwrap();
+        let patch = |patch: &str| {
+            let patch = format!("[{patch}]");
+            cluster.kubectl(&[&["patch"], &crd[..], &["--type=json", "-p", &patch]].concat())
+        };
+        patch(&format!(r#"{{"op": "remove", "path": "{rules_at}"}}"#)).unwrap();
+        let text = fs::read_to_string(
+            repository().join("operator/tests/cases/name_with_digit_first.yaml"),
+        );
+        let created = wait_until("the rules to be gone", WAIT_TIMEOUT, || {
+            Ok(cluster
+                .apply_text(&["--namespace", NAMESPACE], text.as_ref().unwrap())
+                .is_ok())
+        });
+        patch(&format!(
+            r#"{{"op": "add", "path": "{rules_at}", "value": {rules}}}"#
+        ))
+        .unwrap();
+        created.unwrap();
+        let own = ["pbx", "2nd-office", "--namespace", NAMESPACE];
+        wait_until("the rules to be back", WAIT_TIMEOUT, || {
+            let bad = r#"{"spec": {"failover": {"warntime": "790ms"}}}"#;
+            let patch = [
+                &["patch"],
+                &own[..],
+                &["--type=merge", "-p", bad, "--dry-run=server"],
+            ]
+            .concat();
+            Ok(cluster.kubectl(&patch).is_err())
+        })
+        .unwrap();
+        let pause = r#"{"spec": {"paused": true}}"#;
+        let edited =
+            cluster.kubectl(&[&["patch"], &own[..], &["--type=merge", "-p", pause]].concat());
+        cluster.kubectl(&[&["delete"], &own[..]].concat()).unwrap();
+        edited.unwrap();
     }
 }
