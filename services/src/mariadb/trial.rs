@@ -29,7 +29,9 @@ const FOLDER_OPTIONS: [&str; 6] = [
     "innodb-undo-directory",
     "aria-log-dir-path",
 ];
-const OPTIONS: [&str; 15] = [
+const OPTIONS: [&str; 16] = [
+    // It has no tables of time zones, and would not start with a named one.
+    "--default-time-zone=SYSTEM",
     "--skip-networking",
     "--skip-log-bin",
     "--skip-general-log",
