@@ -168,6 +168,10 @@ impl Controller {
         if let GuardNote::Suspension(support) = note {
             return self.suspension.on_support(support);
         }
+        // A pod that has left has given its seat away.
+        if self.context.config.settings.fixed_seats.is_some() {
+            self.shutdown.on_guard();
+        }
         self.serving.on_guard(true);
         self.asterisk.supervisor.on_guard(true);
         let is_first = self.asterisk.config.current().is_none();
@@ -240,6 +244,7 @@ impl Controller {
         tracing::warn!("the guard of Asterisk is gone or does not answer: waiting for it");
         asterisk_diagnosis::forget_pending_exit(&self.context, &mut self.history);
         self.clear_boot();
+        self.shutdown.on_guard_lost();
         self.serving.on_guard(false);
         self.asterisk.supervisor.on_guard(false);
         self.on_run_ended(RunEnd::Killed);

@@ -6,6 +6,8 @@
 //! ```
 //!
 //! In a pod the guard requests the shutdown, because its container stops before the sidecar's. On a server SIGTERM may come first.
+//! There it may also never come: `systemctl start` cancels the sidecar's stop that a `systemctl stop` of Asterisk's unit has queued. A new guard
+//! then ends this process in its place, and the next one takes part again.
 //!
 //! Beside the last two stages the node delivers its last changes to the active, if there is one, once its own Asterisk can write no more.
 
@@ -14,9 +16,19 @@ pub(super) struct Shutdown {
     stage: Stage,
     /// This process has received SIGTERM.
     is_signalled: bool,
+    guard: Guard,
     /// It left as the active, with a successor. A node that has left may not learn any more that this one serves.
     has_handed_over: bool,
     delivery: Delivery,
+}
+
+/// Asterisk's guard since the shutdown began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Guard {
+    #[default]
+    Same,
+    Gone,
+    Replaced,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,6 +69,20 @@ impl Shutdown {
     /// SIGTERM has come.
     pub(super) fn on_signal(&mut self) {
         self.is_signalled = true;
+    }
+
+    /// The guard is gone or silent.
+    pub(super) fn on_guard_lost(&mut self) {
+        if self.is_started() && self.guard == Guard::Same {
+            self.guard = Guard::Gone;
+        }
+    }
+
+    /// A guard is connected, on a node whose seat outlasts its leaving.
+    pub(super) fn on_guard(&mut self) {
+        if self.guard == Guard::Gone {
+            self.guard = Guard::Replaced;
+        }
     }
 
     /// Whether to leave now; true only once.
@@ -107,7 +133,8 @@ impl Shutdown {
             Delivery::Running => false,
             Delivery::Over => true,
         };
-        self.stage == Stage::Left && self.is_signalled && is_delivered
+        let is_wanted = self.is_signalled || self.guard == Guard::Replaced;
+        self.stage == Stage::Left && is_wanted && is_delivered
     }
 
     fn has_recipient(&self, conditions: DeliveryConditions) -> bool {
@@ -153,6 +180,25 @@ mod tests {
         assert!(shutdown.on_tick(false) && !shutdown.on_tick(false));
         shutdown.on_requested();
         assert!(!shutdown.on_tick(false), "it leaves once");
+    }
+
+    #[test]
+    fn process_exits_after_leaving_when_another_guard_connects() {
+        let mut shutdown = Shutdown::default();
+        shutdown.on_guard_lost();
+        shutdown.on_guard();
+        shutdown.on_requested();
+        shutdown.on_tick(false);
+        shutdown.on_left();
+        shutdown.on_guard();
+        assert!(
+            !shutdown.can_exit(ALONE),
+            "this guard asked for the shutdown"
+        );
+        shutdown.on_guard_lost();
+        assert!(!shutdown.can_exit(ALONE));
+        shutdown.on_guard();
+        assert!(shutdown.can_exit(ALONE));
     }
 
     /// The sidecar answers probes and votes until kubelet ends it as well.

@@ -363,6 +363,13 @@ impl BareHosts {
         self.start_guard(index)
     }
 
+    /// Stops Asterisk's guard gracefully, and starts it again. The sidecar gets no signal.
+    pub fn restart_guard(&self, index: usize) -> Result<()> {
+        let mut guard = locked(&self.children[index]).remove(0);
+        stop_service(&mut guard)?;
+        self.start_guard(index)
+    }
+
     /// Stops both services of a host in systemd's order, Asterisk's first, and waits for their end.
     pub fn shut_down(&self, index: usize) -> Result<()> {
         let mut services = std::mem::take(&mut *locked(&self.children[index]));

@@ -43,6 +43,10 @@ fn active_without_guard_hands_over_and_service_survives_guard_restarts() {
         let serving = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         assert_eq!(end_calls(begin_calls(&hosts, serving, 1).unwrap()), 0);
     }
+
+    let active = hosts.actives()[0];
+    hosts.restart_guard(active).unwrap();
+    assert_ne!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
 }
 
 /// Starts all hosts with `broken` as `file`, which disables SIP, then writes `good` on the host at offset `after_active` from the active.
