@@ -12,6 +12,8 @@ use super::process;
 const ETCD_URL: &str = "http://127.0.0.1:2379";
 const ETCD_PEER_URL: &str = "http://127.0.0.1:2380";
 const API_TIMEOUT: Duration = Duration::from_secs(90);
+/// A real control plane has machines of its own. Here a node that boots would delay the renewals of a Lease beyond the deadtime.
+const API_NICE: i8 = -10;
 /// A node is declared dead after this long without a heartbeat (Kubernetes' default is 50 s).
 const NODE_GRACE: &str = "15s";
 
@@ -24,12 +26,14 @@ pub(super) const SCHEDULER: &str = "scheduler";
 /// Starts etcd and the API server, and returns at once.
 pub(super) fn start_api(layout: &Layout, kube: &Path) -> Result<()> {
     if process::running(&layout.log(), ETCD).is_none() {
-        process::start(&layout.log(), ETCD, &etcd(layout, kube))?;
+        let command = process::with_nice(API_NICE, &etcd(layout, kube));
+        process::start(&layout.log(), ETCD, &command)?;
     }
     let policy = layout.run().join("audit.yaml");
     std::fs::write(&policy, include_str!("../../assets/cluster/audit.yaml"))
         .with_context(|| format!("write {}", policy.display()))?;
-    process::start(&layout.log(), API_SERVER, &api_server(layout, kube))
+    let command = process::with_nice(API_NICE, &api_server(layout, kube));
+    process::start(&layout.log(), API_SERVER, &command)
 }
 
 /// Starts another API server on the same etcd, and returns its URL at once. It stays out of the Service `kubernetes`, so no pod uses it.

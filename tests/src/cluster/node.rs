@@ -38,6 +38,9 @@ const API_CUT: &str = "pbxha_api_cut";
 /// Name prefixes of the per-node programs.
 const NODE_PROGRAMS: [&str; 3] = ["containerd", "runc", "kube"];
 
+/// A kubelet that starts takes seconds of processor time, which a real one does not take from the pods of other nodes.
+const AGENT_NICE: i8 = 5;
+
 /// Gives the node its network and starts its containerd; `others` are the nodes whose pods it
 /// must reach. Returns once containerd answers.
 pub(super) fn start_runtime(layout: &Layout, node: NodeId, others: &[NodeId]) -> Result<()> {
@@ -63,11 +66,8 @@ pub(super) fn start_runtime(layout: &Layout, node: NodeId, others: &[NodeId]) ->
 
 /// Starts the node's kubelet and kube-proxy.
 pub(super) fn start_agents(layout: &Layout, node: NodeId, kube: &Path) -> Result<()> {
-    process::start(
-        &layout.log(),
-        &format!("kubelet-{node}"),
-        &inside(node, kubelet(layout, node, kube)),
-    )?;
+    let command = process::with_nice(AGENT_NICE, &inside(node, kubelet(layout, node, kube)));
+    process::start(&layout.log(), &format!("kubelet-{node}"), &command)?;
     start_proxy(layout, node, kube)
 }
 

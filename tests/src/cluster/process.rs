@@ -44,6 +44,13 @@ pub(super) fn start(folder: &Path, name: &str, command: &[String]) -> Result<()>
         .with_context(|| format!("write {}", path.display()))
 }
 
+/// `command` at another CPU priority. Where the kernel groups processes by session, only the group's nice value counts (sched(7)).
+pub(super) fn with_nice(nice: i8, command: &[String]) -> Vec<String> {
+    let script = r#"{ echo "$0" > /proc/self/autogroup; } 2> /dev/null; exec nice -n "$0" "$@""#;
+    let shell = ["sh", "-c", script, &nice.to_string()].map(str::to_owned);
+    [&shell[..], command].concat()
+}
+
 /// Like `start`, but restarts the daemon when it exits, as kubelet does for control plane components. The scheduler exits when it
 /// finds its pod cache inconsistent, which API outages can cause. The daemon dies with its supervising shell.
 pub(super) fn start_supervised(folder: &Path, name: &str, command: &[String]) -> Result<()> {
