@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pbx_crds::names::{HEARTBEAT_PORT, HTTP_PORT};
+use pbx_crds::report::Report;
 
 use super::kills::signal_asterisk;
 use crate::call::Call;
@@ -145,9 +146,13 @@ fn block_heartbeats(
         &format!("{} ended: signal SIGKILL", active.name),
     )?;
     hooked.wait_for("AsteriskRestart")?;
-    // A standby that is heard again takes over from a restart that has lasted a second.
+    // A standby that is heard again takes over from a restart that has lasted a second. `/readyz` says yes on every active.
+    let token = http::token_of(&office.cluster, NAMESPACE, NAME)?;
     wait_until("the restarted Asterisk to be ready", REPORT_TIMEOUT, || {
-        Ok(http::get(&active.network_namespace(), http::LOCAL, "/readyz").is_ok())
+        let namespace = active.network_namespace();
+        let text = http::get_with_token(&namespace, http::LOCAL, "/status", &token)?;
+        let report: Report = serde_json::from_str(&text).context("read the report")?;
+        Ok(report.ready)
     })
 }
 
