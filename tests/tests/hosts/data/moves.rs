@@ -59,24 +59,29 @@ fn others(active: usize) -> (usize, usize) {
     (usize::from(active == 0), if active == 2 { 1 } else { 2 })
 }
 
-#[test]
-fn successor_has_what_was_saved_right_before_a_planned_move() {
-    let hosts = BareHosts::start_with(settings("lastsave")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let phone = hosts.phone().unwrap();
-    let files = record(&spool(&hosts, active), 0..3).unwrap();
-    phone.register(hosts.sip(active), 600).unwrap();
-    forward(&hosts, active, "saved");
-    hosts.post_action(active, "switchover", "").unwrap();
-    let done = wait_state(&hosts, active, SwitchoverState::Done).unwrap();
-    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
-    // Nothing may follow later.
-    hosts.crash(active).unwrap();
-    assert_eq!(done.message, "the role has moved");
-    hosts.dial(successor, "500").unwrap();
-    let (old, new) = (spool(&hosts, active), spool(&hosts, successor));
-    assert_eq!(differing(&old, &new, &files), 0);
-    wait_forward(&hosts, successor, "saved");
+/// The move waits five seconds for the files, which go behind all other work on a busy machine.
+mod timing {
+    use super::*;
+
+    #[test]
+    fn successor_has_what_was_saved_right_before_a_planned_move() {
+        let hosts = BareHosts::start_with(settings("lastsave")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let phone = hosts.phone().unwrap();
+        let files = record(&spool(&hosts, active), 0..3).unwrap();
+        phone.register(hosts.sip(active), 600).unwrap();
+        forward(&hosts, active, "saved");
+        hosts.post_action(active, "switchover", "").unwrap();
+        let done = wait_state(&hosts, active, SwitchoverState::Done).unwrap();
+        let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+        // Nothing may follow later.
+        hosts.crash(active).unwrap();
+        assert_eq!(done.message, "the role has moved");
+        hosts.dial(successor, "500").unwrap();
+        let (old, new) = (spool(&hosts, active), spool(&hosts, successor));
+        assert_eq!(differing(&old, &new, &files), 0);
+        wait_forward(&hosts, successor, "saved");
+    }
 }
 
 mod extended {
