@@ -247,7 +247,7 @@ fn small_image(name: &str, folder: &Path, programs: &[&str]) -> ImageSpec {
 }
 
 pub(super) fn static_build(architecture: Architecture, profile: Profile, target: &Path) -> Command {
-    let mut command = cargo();
+    let mut command = crate::tools::cargo_without_clippy();
     command.args(["build", "--profile", profile.name()]);
     command.args(["--target", architecture.target()]);
     if architecture != Architecture::NATIVE {

@@ -5,9 +5,12 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use pbx_tests::images::target_folder;
-use pbx_tests::progress::output_of;
+use pbx_tests::progress::{Step, output_of};
 use pbx_tests::test_cluster::{chart, repository};
-use pbx_tests::tools::{cached, cargo, from_conda_forge, helm, is_installed};
+use pbx_tests::tools::{
+    cached, cargo, cargo_without_clippy, from_conda_forge, helm, is_clippy_the_compiler,
+    is_installed,
+};
 
 use super::tally::Tally;
 use super::{WORKSPACE, run_cargo};
@@ -15,7 +18,7 @@ use crate::{generate, tidy};
 
 const PLUGIN_TARGETS: [&str; 2] = ["aarch64-apple-darwin", "x86_64-pc-windows-msvc"];
 
-pub(super) fn run(logs: &Path, tally: &mut Tally) {
+pub(super) fn run(tally: &mut Tally) {
     tally.check("Format", "2 s", || {
         output_of(cargo().args(["fmt", "--all", "--check"])).map(drop)
     });
@@ -41,9 +44,32 @@ pub(super) fn run(logs: &Path, tally: &mut Tally) {
     } else {
         tally.skip(title, "install Node.js and npm");
     }
-    let strict = ["--all-targets", "--", "--deny", "warnings"];
-    let clippy = [&["clippy"], &WORKSPACE[..], &strict].concat();
-    run_cargo("Clippy", "seconds to 5 minutes", &clippy, logs, tally);
+}
+
+/// Where Clippy is the compiler, its findings are those of the build that the tests need anyway. Cargo repeats them for crates that are fresh.
+pub(super) fn clippy(logs: &Path, tally: &mut Tally) {
+    if !is_clippy_the_compiler() {
+        let strict = ["--all-targets", "--", "--deny", "warnings"];
+        let clippy = [&["clippy"], &WORKSPACE[..], &strict].concat();
+        return run_cargo("Clippy", "seconds to 5 minutes", &clippy, logs, tally);
+    }
+    let (title, log) = ("Compiling with Clippy", logs.join("clippy.log"));
+    let step = Step::begin(title, "seconds to 12 minutes");
+    let build = ["build", "--all-targets", "--color=never"];
+    let built = step.run(cargo().args(build).args(WORKSPACE), &log);
+    let checked = built.and_then(|()| {
+        let output = std::fs::read_to_string(&log).context("read Clippy's log")?;
+        ensure!(!has_warnings(&output), "{output}");
+        step.done();
+        Ok(())
+    });
+    tally.passed += usize::from(tally.require(title, checked).is_some());
+}
+
+/// Whether Cargo has summed up warnings of a crate. Its own, such as those about a retried download, do not count.
+fn has_warnings(output: &str) -> bool {
+    let is_sum = |line: &str| line.starts_with("warning: `") && line.contains(") generated ");
+    output.lines().any(is_sum)
 }
 
 /// Against deny.toml. The workflow `advisories.yaml` adds the check that needs the network.
@@ -66,7 +92,7 @@ pub(super) fn check_plugin(tally: &mut Tally) {
     tally.check(title, "seconds to 4 minutes", || {
         let libraries = PLUGIN_TARGETS.map(|target| format!("rust-std-{target}=1.96"));
         let rust = from_conda_forge("rust-1.96", &["rust=1.96", &libraries[0], &libraries[1]])?;
-        let mut check = cargo();
+        let mut check = cargo_without_clippy();
         check
             .env("RUSTC", rust.join("rustc"))
             .env("RUSTFLAGS", "--deny warnings");
@@ -109,4 +135,17 @@ fn check_chart() -> Result<()> {
     output_of(Command::new(&helm).args(["lint", "--strict", &chart])).context("helm lint")?;
     output_of(Command::new(&helm).args(["template", "pbx-ha", &chart])).context("helm template")?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_warnings_of_crates_count() {
+        let download = "warning: spurious network error (3 tries remaining)\n";
+        assert!(!has_warnings(download));
+        let sum = "warning: `pbx-ctl` (bin \"pbxctl\" test) generated 1 warning (1 duplicate)\n";
+        assert!(has_warnings(&format!("{download}{sum}")));
+    }
 }

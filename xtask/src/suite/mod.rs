@@ -191,8 +191,10 @@ fn lint_and_compile(
     times: &mut Times,
 ) -> Option<Nextest> {
     if arguments.has(Stage::Lints) {
-        lints::run(logs, tally);
+        lints::run(tally);
         times.end_stage("lints", Moment::now());
+        lints::clippy(logs, tally);
+        times.end_stage("compiling with Clippy", Moment::now());
     }
     if arguments.has(Stage::Plugin) {
         lints::check_plugin(tally);
@@ -234,7 +236,7 @@ impl Run<'_> {
         } else {
             self.skip(&as_root, "they need root")?;
         }
-        if !self.arguments.is_narrowed() {
+        if self.arguments.all && !self.arguments.is_narrowed() {
             let doc = [&["test", "--doc"], &WORKSPACE[..]].concat();
             run_cargo("Doctests", "10 s", &doc, self.logs, self.tally);
             self.times.end_stage("tests: documentation", Moment::now());
