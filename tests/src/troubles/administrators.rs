@@ -39,6 +39,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("core-reload", &[OnPlain, OnActive, Instant, Planned], |site, node| console(site, node, "core reload").map(by_dropping)),
     Trouble::new("reload-sidecar", &[OnServers, Instant, Planned, EndsSidecar], |site, node| by_scripts(site, node, "systemctl reload pbx-ha-sidecar", "")),
     Trouble::new("stop-service", &[OnServers, OnPlain, Planned, StopsNode, StopsVote, StopsCopies, Visible, EndsAsterisk], stop_service),
+    Trouble::new("stop-and-start-asterisk", &[OnServers, OnPlain, OnActive, Instant, Planned, StopsNode, StopsVote, StopsCopies, EndsAsterisk], stop_and_start_asterisk),
     Trouble::new("upgrade", &[OnServers, OnActive, Instant, Planned, StopsNode, StopsVote, InTurn, MovesRole], upgrade),
     Trouble::new("rollout", &[OnKubernetes, Instant, Planned, EndsPod, StopsNode, StopsVote, InTurn, MovesRole, LosesRecord], roll_out),
     Trouble::new("scale", &[OnKubernetes, Planned], scale),
@@ -157,6 +158,14 @@ fn stop_service(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
         &format!("systemctl stop {units}"),
         &format!("systemctl start {units}"),
     )
+}
+
+/// The start may cancel the stop of the sidecar's unit, which the first command has only queued.
+fn stop_and_start_asterisk(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let units = only::<Servers>(site)?.units(node);
+    let unit = units.split_once(' ').map_or(units, |(first, _)| first);
+    let script = format!("systemctl stop {unit}; systemctl start {unit}");
+    by_scripts(site, node, &script, "")
 }
 
 /// One server after the other, the active last.
