@@ -20,15 +20,6 @@ fn the_checked_timing_is_legal_to_the_core() {
     assert_eq!(LONGER_TIMING.problems(2), []);
 }
 
-#[test]
-fn no_short_exploration_shows_two_serving() {
-    for scenario in SCENARIOS {
-        let explored = explore(scenario, 30_000, 2, LIMIT);
-        assert_eq!(explored.violation, None, "{}", scenario.name);
-        assert!(explored.unique > 1_000, "{}: {explored:?}", scenario.name);
-    }
-}
-
 /// With just the faults that it takes, so that the shortest path is found soon.
 fn check_without(rule: Rule, name: &str, limits: FaultCounts) {
     let broken = Scenario {
@@ -80,29 +71,6 @@ fn r9_without_watching_two_serve() {
 }
 
 #[test]
-fn r15_without_the_rule_an_outranked_active_keeps_serving() {
-    for name in ["two-stops", "continue"] {
-        let broken = Scenario {
-            dropped_rule: Some(Rule::YieldToRivals),
-            ..scenario(name)
-        };
-        let violation = explore(broken, 3_000_000, 2, LIMIT).violation;
-        let violation = violation.unwrap_or_else(|| panic!("{name}: R15 can be dropped unnoticed"));
-        println!("without YieldToRivals, {name}: {violation}");
-        assert!(violation.contains(OUTRANKED_STOPS));
-    }
-}
-
-#[test]
-fn r16_with_each_node_on_its_own_timings_two_serve() {
-    let limits = FaultCounts {
-        timing_changes: 1,
-        ..NO_FAULTS
-    };
-    check_without(Rule::TimingRange, "shorter", limits);
-}
-
-#[test]
 fn r18_without_attestations_a_superseded_asterisk_is_resumed() {
     for (rule, name) in [
         (Rule::AttestWitness, "superseded"),
@@ -118,7 +86,7 @@ fn r18_without_attestations_a_superseded_asterisk_is_resumed() {
     }
 }
 
-/// Each takes half a minute.
+/// Each takes up to a minute and a half.
 mod extended {
     use super::*;
 
@@ -142,5 +110,38 @@ mod extended {
     #[test]
     fn r14_with_renewals_that_the_api_server_does_not_store_two_serve() {
         check_without(Rule::CountStored, "two-cut", NO_FAULTS);
+    }
+
+    #[test]
+    fn no_short_exploration_shows_two_serving() {
+        for scenario in SCENARIOS {
+            let explored = explore(scenario, 30_000, 2, LIMIT);
+            assert_eq!(explored.violation, None, "{}", scenario.name);
+            assert!(explored.unique > 1_000, "{}: {explored:?}", scenario.name);
+        }
+    }
+
+    #[test]
+    fn r15_without_the_rule_an_outranked_active_keeps_serving() {
+        for name in ["two-stops", "continue"] {
+            let broken = Scenario {
+                dropped_rule: Some(Rule::YieldToRivals),
+                ..scenario(name)
+            };
+            let violation = explore(broken, 3_000_000, 2, LIMIT).violation;
+            let violation =
+                violation.unwrap_or_else(|| panic!("{name}: R15 can be dropped unnoticed"));
+            println!("without YieldToRivals, {name}: {violation}");
+            assert!(violation.contains(OUTRANKED_STOPS));
+        }
+    }
+
+    #[test]
+    fn r16_with_each_node_on_its_own_timings_two_serve() {
+        let limits = FaultCounts {
+            timing_changes: 1,
+            ..NO_FAULTS
+        };
+        check_without(Rule::TimingRange, "shorter", limits);
     }
 }

@@ -96,13 +96,6 @@ fn establish_call(from: &Softphone, to: &Softphone, number: &str) {
     wait_two_way_audio([from, to]);
 }
 
-#[test]
-fn dtmf_and_hold_work_after_recovery() {
-    let fixture = Fixture::start("held", "dtmf_mode=rfc4733\n");
-    rfc4733_dtmf_passes_after_recovery(&fixture);
-    hold_survives_failover_and_both_phones_can_hold_and_resume(&fixture);
-}
-
 fn hold_survives_failover_and_both_phones_can_hold_and_resume(fixture: &Fixture) {
     let [alice, bob, _] = &fixture.phones;
     establish_call(alice, bob, "101");
@@ -545,5 +538,12 @@ mod extended {
         why.assert(0, &["Calls were not tracked", "res_hep_pjsip.so"]);
         let history = hosts.report(successor).unwrap().ledger.history();
         assert_eq!(history[0].calls_before, None);
+    }
+
+    #[test]
+    fn dtmf_and_hold_work_after_recovery() {
+        let fixture = Fixture::start("held", "dtmf_mode=rfc4733\n");
+        rfc4733_dtmf_passes_after_recovery(&fixture);
+        hold_survives_failover_and_both_phones_can_hold_and_resume(&fixture);
     }
 }

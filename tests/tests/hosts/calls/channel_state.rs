@@ -213,21 +213,6 @@ fn wait_paused(office: &Office, is_paused: bool) {
     office.wait_replicated();
 }
 
-/// On a busy machine a frame can come between the start of a recording and its mute.
-mod timing {
-    use super::*;
-
-    #[test]
-    fn queue_calls_recordings_and_conferences_keep_their_state() {
-        let office = Office::start("state", CallsSpec::default(), &FILES);
-        agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(&office);
-        office.wait_idle();
-        recording_goes_on_in_parts_and_stays_muted(&office);
-        office.wait_idle();
-        conference_keeps_roles_and_lock_and_asks_for_no_pin(&office);
-    }
-}
-
 mod extended {
     use super::*;
 
@@ -306,5 +291,20 @@ mod extended {
         office.wait_printed("bridge show all", &[" 2 basic "]);
         call.hang_up().unwrap();
         office.wait_printed("database show seen", &[": both|| ", ": both|x,\"y(| "]);
+    }
+
+    /// On a busy machine a frame can come between the start of a recording and its mute.
+    mod timing {
+        use super::*;
+
+        #[test]
+        fn queue_calls_recordings_and_conferences_keep_their_state() {
+            let office = Office::start("state", CallsSpec::default(), &FILES);
+            agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(&office);
+            office.wait_idle();
+            recording_goes_on_in_parts_and_stays_muted(&office);
+            office.wait_idle();
+            conference_keeps_roles_and_lock_and_asks_for_no_pin(&office);
+        }
     }
 }

@@ -70,12 +70,6 @@ fn phone_that_accepts_only_the_floating_address_has_audio() {
     assert_eq!(hosts.report(active).unwrap().problem, None);
 }
 
-#[test]
-fn transport_on_all_addresses_is_reported_with_its_cure() {
-    let hosts = start("faAny", "0.0.0.0:5060", "", &[]);
-    wait_warning(&hosts, &format!("set bind={PBX}"));
-}
-
 /// Qualified rarely, so that the next request does not come within the test.
 fn trunk_aor(name: &str) -> String {
     format!(
@@ -147,5 +141,11 @@ mod extended {
         })
         .unwrap();
         assert_eq!(provider.take_options_senders(), [IpAddr::from(VIP)].into());
+    }
+
+    #[test]
+    fn transport_on_all_addresses_is_reported_with_its_cure() {
+        let hosts = start("faAny", "0.0.0.0:5060", "", &[]);
+        wait_warning(&hosts, &format!("set bind={PBX}"));
     }
 }

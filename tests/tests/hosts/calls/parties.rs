@@ -80,13 +80,6 @@ fn consult(office: &Office) -> Call {
     call
 }
 
-#[test]
-fn consultations_and_three_party_calls_go_on() {
-    let office = Office::start("consult", CallsSpec::default(), &FILES);
-    consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(&office);
-    three_parties_are_one_call_and_go_on_together(&office);
-}
-
 fn consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(office: &Office) {
     let mut call = consult(office);
     for _ in 0..2 {
@@ -207,5 +200,12 @@ mod extended {
         press(&redirected, "123");
         limited.wait_bye(TIMEOUT).unwrap();
         office.wait_printed("database show seen", &[": 123 ", ": ran "]);
+    }
+
+    #[test]
+    fn consultations_and_three_party_calls_go_on() {
+        let office = Office::start("consult", CallsSpec::default(), &FILES);
+        consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(&office);
+        three_parties_are_one_call_and_go_on_together(&office);
     }
 }

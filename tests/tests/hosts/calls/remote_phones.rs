@@ -77,12 +77,6 @@ fn restart_sidecar(office: &TlsOffice, host: usize) {
 }
 
 #[test]
-fn idle_phones_are_reset_after_a_loss_of_power_and_stay_registered() {
-    let office = TlsOffice::start(BareSettings::plain("idletls", 3), 20, ["", ""]).unwrap();
-    office.reset_idle_phones(20).unwrap();
-}
-
-#[test]
 fn the_other_party_hears_a_tone_until_the_phone_is_back_also_through_a_restart_of_the_sidecar() {
     let office = office("waits", "{}");
     let (remote, desk) = (pjsip(&office, "2000", 7), desk(&office));
@@ -297,5 +291,11 @@ mod extended {
                 .unwrap()
                 .contains(r#"pbxha_calls_refused_total{reason="Tls"}"#)
         );
+    }
+
+    #[test]
+    fn idle_phones_are_reset_after_a_loss_of_power_and_stay_registered() {
+        let office = TlsOffice::start(BareSettings::plain("idletls", 3), 20, ["", ""]).unwrap();
+        office.reset_idle_phones(20).unwrap();
     }
 }

@@ -79,31 +79,6 @@ fn identity(phone: &Phone) -> Vec<String> {
     lines
 }
 
-#[test]
-fn withheld_number_stays_withheld_in_a_call_and_in_a_queue() {
-    let (hosts, phone) = start(
-        "privacy",
-        "send_pai=yes\nsend_rpid=yes\ntrust_id_outbound=yes",
-    );
-    let mut calls = ["10", "11"].map(|extension| call(&hosts, extension));
-    let before = identity(&phone);
-    assert!(before.contains(&"privacy: id".to_owned()), "{before:?}");
-    fail_over(&hosts, &mut calls);
-    assert_eq!(identity(&phone), before);
-    let active = fail_over(&hosts, &mut calls);
-    assert_eq!(identity(&phone), before);
-
-    hosts
-        .console(active, "queue add member PJSIP/100 to help")
-        .unwrap();
-    wait_until("the queue to call its agent", TIMEOUT, || {
-        Ok(phone.last_invite().starts_with("INVITE sip:100@"))
-    })
-    .unwrap();
-    let invite = phone.last_invite();
-    assert!(invite.contains("From: \"Anonymous\""), "{invite}");
-}
-
 /// The sorted flags of a conference's members, with their channels: `m` is muted, `A` an admin, `E` has `end_marked`.
 fn members(hosts: &BareHosts, index: usize, conference: &str) -> Vec<(String, String)> {
     let list = hosts.console(index, &format!("confbridge list {conference}"));
@@ -131,30 +106,6 @@ fn wait_flags(hosts: &BareHosts, index: usize, conference: &str, expected: &[&st
         "{conference}: {:?}, not {expected:?}",
         flags()
     );
-}
-
-#[test]
-fn members_stay_muted_by_profile_menu_cli_and_admin() {
-    let (hosts, _phone) = start("mute", "");
-    let active = hosts.wait_healthy(TIMEOUT).unwrap();
-    let mut calls = ["30", "30", "31", "32", "33", "34"].map(|extension| call(&hosts, extension));
-    wait_flags(&hosts, active, "room", &["", "", "E", "m"]);
-    wait_flags(&hosts, active, "lecture", &["A", "E"]);
-    // The admin's DTMF digit must come after the scans that the joins have caused.
-    hosts.wait_calls_replicated(TIMEOUT).unwrap();
-    let (_, channel) = members(&hosts, active, "room").remove(0);
-    hosts
-        .console(active, &format!("confbridge mute room {channel}"))
-        .unwrap();
-    calls[3].send_dtmf('1').unwrap();
-    calls[5].send_dtmf('2').unwrap();
-    let assert_muted = |index| {
-        wait_flags(&hosts, index, "room", &["", "Em", "m", "m"]);
-        wait_flags(&hosts, index, "lecture", &["A", "Em"]);
-    };
-    assert_muted(active);
-    assert_muted(fail_over(&hosts, &mut calls));
-    assert_muted(fail_over(&hosts, &mut calls));
 }
 
 #[test]
@@ -193,5 +144,55 @@ mod extended {
         wait_until("the trunk's BYE", TIMEOUT, || Ok(trunk.ended() >= 1)).unwrap();
         let metric = "pbxha_calls_unrecoverable_total{reason=\"OutboundProxy\"} 1\n";
         assert!(hosts.metrics(active).unwrap().contains(metric));
+    }
+
+    #[test]
+    fn members_stay_muted_by_profile_menu_cli_and_admin() {
+        let (hosts, _phone) = start("mute", "");
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let mut calls =
+            ["30", "30", "31", "32", "33", "34"].map(|extension| call(&hosts, extension));
+        wait_flags(&hosts, active, "room", &["", "", "E", "m"]);
+        wait_flags(&hosts, active, "lecture", &["A", "E"]);
+        // The admin's DTMF digit must come after the scans that the joins have caused.
+        hosts.wait_calls_replicated(TIMEOUT).unwrap();
+        let (_, channel) = members(&hosts, active, "room").remove(0);
+        hosts
+            .console(active, &format!("confbridge mute room {channel}"))
+            .unwrap();
+        calls[3].send_dtmf('1').unwrap();
+        calls[5].send_dtmf('2').unwrap();
+        let assert_muted = |index| {
+            wait_flags(&hosts, index, "room", &["", "Em", "m", "m"]);
+            wait_flags(&hosts, index, "lecture", &["A", "Em"]);
+        };
+        assert_muted(active);
+        assert_muted(fail_over(&hosts, &mut calls));
+        assert_muted(fail_over(&hosts, &mut calls));
+    }
+
+    #[test]
+    fn withheld_number_stays_withheld_in_a_call_and_in_a_queue() {
+        let (hosts, phone) = start(
+            "privacy",
+            "send_pai=yes\nsend_rpid=yes\ntrust_id_outbound=yes",
+        );
+        let mut calls = ["10", "11"].map(|extension| call(&hosts, extension));
+        let before = identity(&phone);
+        assert!(before.contains(&"privacy: id".to_owned()), "{before:?}");
+        fail_over(&hosts, &mut calls);
+        assert_eq!(identity(&phone), before);
+        let active = fail_over(&hosts, &mut calls);
+        assert_eq!(identity(&phone), before);
+
+        hosts
+            .console(active, "queue add member PJSIP/100 to help")
+            .unwrap();
+        wait_until("the queue to call its agent", TIMEOUT, || {
+            Ok(phone.last_invite().starts_with("INVITE sip:100@"))
+        })
+        .unwrap();
+        let invite = phone.last_invite();
+        assert!(invite.contains("From: \"Anonymous\""), "{invite}");
     }
 }

@@ -128,40 +128,6 @@ fn wait_csv_lines(hosts: &BareHosts, index: usize, folder: &str, count: usize) -
 }
 
 #[test]
-fn lost_tcp_call_gets_bye_and_cold_standby_writes_its_cdr() {
-    let settings = BareSettings {
-        standby: StandbyMode::Cold,
-        ..BareSettings::plain("tcplost", 3)
-    };
-    let hosts = hosts_with(settings, false, "");
-    let (alice, bob) = (baresip(&hosts, 0, "tcp"), baresip(&hosts, 1, "udp"));
-    alice
-        .ask(&format!("dial sip:101@{PBX};transport=tcp"))
-        .unwrap();
-    let active = active_with_call(&hosts);
-    std::thread::sleep(Duration::from_secs(2));
-    hosts.kill_asterisk(active).unwrap();
-    alice.wait_logged("The PBX has failed", 0).unwrap();
-    bob.wait_calls(0).unwrap();
-    let successor = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let record = wait_cdrs(&hosts, successor, 1).remove(0);
-    let events = wait_csv_lines(&hosts, successor, "cel-custom", 1).concat();
-    assert!(events.starts_with("LINKEDID_END,linkedid="), "{events}");
-    assert!(
-        record.starts_with(r#""","100","101","pbxha-records""#),
-        "{record}"
-    );
-    let seconds: u32 = record
-        .rsplit("billsec=")
-        .next()
-        .unwrap()
-        .trim_end_matches('"')
-        .parse()
-        .unwrap();
-    assert!((2..10).contains(&seconds), "{record}");
-}
-
-#[test]
 fn ipv6_call_survives_failover_and_its_cdrs_share_the_linkedid() {
     const PHONE_ADDRESS: &str = "fd00:65::100";
     let hosts = hosts("six", true, "");
@@ -233,11 +199,6 @@ fn linphone_tls_srtp_call_survives_asterisk_crash_and_host_crash() {
     bob.wait_calls(0).unwrap();
 }
 
-#[test]
-fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
-    fail_over_trunk_calls("provider", 1);
-}
-
 fn fail_over_trunk_calls(name: &str, failovers: u32) {
     /// The second client.
     const PROVIDER: &str = "198.18.65.5";
@@ -297,37 +258,76 @@ fn fail_over_trunk_calls(name: &str, failovers: u32) {
     }
 }
 
-#[test]
-fn tcp_call_survives_two_failovers_and_sidecar_restart() {
-    let settings = BareSettings {
-        failover: long_deadtime(),
-        ..BareSettings::plain("tcp", 3)
-    };
-    let hosts = hosts_with(settings, true, "transport=tcp\nrewrite_contact=yes\n");
-    let [alice, bob] = [0, 1].map(|client| baresip(&hosts, client, "tcp"));
-    alice
-        .ask(&format!("dial sip:101@{PBX};transport=tcp"))
-        .unwrap();
-    fail_over(&hosts);
-    hold_and_resume(&bob);
-    let successor = fail_over(&hosts);
-    active_with_call(&hosts);
-    hosts
-        .sidecar(successor)
-        .unwrap()
-        .signal(Signal::KILL)
-        .unwrap();
-    assert_eq!(active_with_call(&hosts), successor);
-    hold_and_resume(&alice);
-    bob.ask("hangup").unwrap();
-    alice.wait_calls(0).unwrap();
-}
-
 mod extended {
     use super::*;
 
     #[test]
     fn authenticated_trunk_calls_survive_two_failovers() {
         fail_over_trunk_calls("provide2", 2);
+    }
+
+    #[test]
+    fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
+        fail_over_trunk_calls("provider", 1);
+    }
+
+    #[test]
+    fn lost_tcp_call_gets_bye_and_cold_standby_writes_its_cdr() {
+        let settings = BareSettings {
+            standby: StandbyMode::Cold,
+            ..BareSettings::plain("tcplost", 3)
+        };
+        let hosts = hosts_with(settings, false, "");
+        let (alice, bob) = (baresip(&hosts, 0, "tcp"), baresip(&hosts, 1, "udp"));
+        alice
+            .ask(&format!("dial sip:101@{PBX};transport=tcp"))
+            .unwrap();
+        let active = active_with_call(&hosts);
+        std::thread::sleep(Duration::from_secs(2));
+        hosts.kill_asterisk(active).unwrap();
+        alice.wait_logged("The PBX has failed", 0).unwrap();
+        bob.wait_calls(0).unwrap();
+        let successor = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let record = wait_cdrs(&hosts, successor, 1).remove(0);
+        let events = wait_csv_lines(&hosts, successor, "cel-custom", 1).concat();
+        assert!(events.starts_with("LINKEDID_END,linkedid="), "{events}");
+        assert!(
+            record.starts_with(r#""","100","101","pbxha-records""#),
+            "{record}"
+        );
+        let seconds: u32 = record
+            .rsplit("billsec=")
+            .next()
+            .unwrap()
+            .trim_end_matches('"')
+            .parse()
+            .unwrap();
+        assert!((2..10).contains(&seconds), "{record}");
+    }
+
+    #[test]
+    fn tcp_call_survives_two_failovers_and_sidecar_restart() {
+        let settings = BareSettings {
+            failover: long_deadtime(),
+            ..BareSettings::plain("tcp", 3)
+        };
+        let hosts = hosts_with(settings, true, "transport=tcp\nrewrite_contact=yes\n");
+        let [alice, bob] = [0, 1].map(|client| baresip(&hosts, client, "tcp"));
+        alice
+            .ask(&format!("dial sip:101@{PBX};transport=tcp"))
+            .unwrap();
+        fail_over(&hosts);
+        hold_and_resume(&bob);
+        let successor = fail_over(&hosts);
+        active_with_call(&hosts);
+        hosts
+            .sidecar(successor)
+            .unwrap()
+            .signal(Signal::KILL)
+            .unwrap();
+        assert_eq!(active_with_call(&hosts), successor);
+        hold_and_resume(&alice);
+        bob.ask("hangup").unwrap();
+        alice.wait_calls(0).unwrap();
     }
 }

@@ -13,34 +13,6 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const FEW_MODULES: &str = "[modules]\nautoload = no\nload = codec_ulaw.so\nload = pbx_config.so\nload = res_pjsip_sdp_rtp.so\n\
                            load = res_pjsip_endpoint_identifier_anonymous.so\nload = res_pjsip_endpoint_identifier_user.so\n";
 
-#[test]
-fn a_caller_in_an_application_is_recovered_with_few_modules_and_disabled_events() {
-    let mut settings = vip_settings("supplied");
-    settings.calls.recover = true;
-    let manager = "[general]\ndisabledevents = Newexten,VarSet,Newstate\n";
-    for (name, text) in [("modules.conf", FEW_MODULES), ("manager.conf", manager)] {
-        settings.files.push((name.into(), text.into()));
-    }
-    let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_healthy(TIMEOUT).unwrap();
-    assert_eq!(hosts.report(active).unwrap().asterisk.missing, [""; 0]);
-    let shown = hosts.console(active, "manager show settings").unwrap();
-    assert!(shown.contains(" Newstate"), "{shown}");
-
-    let caller = hosts.host(hosts.count());
-    let mut call = Call::begin_with_audio(&caller.path(), caller.address, PBX, "100").unwrap();
-    let journal = hosts.folder(active).join("record/calls-1.jsonl");
-    wait_until("the caller's application to be known", TIMEOUT, || {
-        let text = std::fs::read_to_string(&journal).unwrap_or_default();
-        Ok(text.contains("\"Wait\""))
-    })
-    .unwrap();
-    hosts.wait_healthy(TIMEOUT).unwrap();
-    hosts.kill_asterisk(active).unwrap();
-    call.wait_reinvite(TIMEOUT).unwrap();
-    hosts.wait_recovered(active, 1).unwrap();
-}
-
 /// Also compares the table of requirements with a real Asterisk.
 #[test]
 fn a_module_that_is_left_out_is_named_with_its_feature_if_that_is_in_use() {
@@ -93,5 +65,37 @@ fn a_module_that_is_left_out_is_named_with_its_feature_if_that_is_in_use() {
                 assert_eq!(is_listed, is_provided, "{name} of {provider:?}");
             }
         }
+    }
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_caller_in_an_application_is_recovered_with_few_modules_and_disabled_events() {
+        let mut settings = vip_settings("supplied");
+        settings.calls.recover = true;
+        let manager = "[general]\ndisabledevents = Newexten,VarSet,Newstate\n";
+        for (name, text) in [("modules.conf", FEW_MODULES), ("manager.conf", manager)] {
+            settings.files.push((name.into(), text.into()));
+        }
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        assert_eq!(hosts.report(active).unwrap().asterisk.missing, [""; 0]);
+        let shown = hosts.console(active, "manager show settings").unwrap();
+        assert!(shown.contains(" Newstate"), "{shown}");
+
+        let caller = hosts.host(hosts.count());
+        let mut call = Call::begin_with_audio(&caller.path(), caller.address, PBX, "100").unwrap();
+        let journal = hosts.folder(active).join("record/calls-1.jsonl");
+        wait_until("the caller's application to be known", TIMEOUT, || {
+            let text = std::fs::read_to_string(&journal).unwrap_or_default();
+            Ok(text.contains("\"Wait\""))
+        })
+        .unwrap();
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        hosts.kill_asterisk(active).unwrap();
+        call.wait_reinvite(TIMEOUT).unwrap();
+        hosts.wait_recovered(active, 1).unwrap();
     }
 }

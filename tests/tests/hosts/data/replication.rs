@@ -48,6 +48,7 @@ exten => 604,1,GotoIf($[\"${DB(CF/100)}${DEVICE_STATE(Custom:lamp)} ${QUEUE_MEMB
  same => n(yes),Answer()
  same => n,Wait(9)
 ";
+const QUEUES: &str = "[general]\npersistentmembers=yes\n[sales]\nstrategy=ringall\n";
 /// 611 saves three hundred keys in three seconds.
 const BULK_ASTDB_DIALPLAN: &str = "\
 exten => 611,1,Set(number=0)
@@ -130,7 +131,6 @@ fn registration_survives_failover_to_a_cold_standby() {
 
 /// Three hosts with a queue, and extensions that save something.
 fn astdb_settings(name: &str) -> BareSettings {
-    let queues = "[general]\npersistentmembers=yes\n[sales]\nstrategy=ringall\n";
     BareSettings {
         clients: 2,
         files: vec![
@@ -138,7 +138,7 @@ fn astdb_settings(name: &str) -> BareSettings {
                 "extensions.conf".into(),
                 format!("[default]\n{ASTDB_DIALPLAN}{BULK_ASTDB_DIALPLAN}"),
             ),
-            ("queues.conf".into(), queues.into()),
+            ("queues.conf".into(), QUEUES.into()),
         ],
         ..BareSettings::plain(name, 3)
     }
@@ -153,25 +153,25 @@ fn wait_astdb_keys(hosts: &BareHosts, count: u32, limit: Duration) {
     println!("saved → {count} keys on every host: {:?}", began.elapsed());
 }
 
-#[test]
-fn astdb_keys_queue_members_and_device_states_survive_failover() {
-    let hosts = BareHosts::start_with(astdb_settings("saved")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+/// Saves a call forward, a device state and a queue member.
+fn save_keys(hosts: &BareHosts, active: usize) {
     assert!(hosts.dial(active, "602").is_err(), "nothing is saved yet");
     hosts.dial(active, "601").unwrap();
-    wait_astdb_keys(&hosts, 3, SHORT_TIMEOUT);
-    hosts.kill_asterisk(active).unwrap();
-    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    wait_astdb_keys(hosts, 3, SHORT_TIMEOUT);
+}
+
+/// The successor has what [`save_keys`] saved, and undoes it while the old active is away.
+fn undo_keys(hosts: &BareHosts, successor: usize) {
     hosts
         .dial(successor, "602")
-        .expect("the heir has all of it");
+        .expect("the successor has all of it");
     let queue = hosts.console(successor, "queue show sales").unwrap();
     assert!(queue.contains("paused:lunch"), "{queue}");
-
-    // The saved settings are undone while the old active is away.
     hosts.dial(successor, "603").unwrap();
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    wait_astdb_keys(&hosts, 1, SHORT_TIMEOUT);
+}
+
+fn assert_keys_are_gone(hosts: &BareHosts) {
+    wait_astdb_keys(hosts, 1, SHORT_TIMEOUT);
     for index in 0..hosts.count() {
         hosts
             .dial(index, "604")
@@ -235,14 +235,10 @@ fn wait_voicemail_replicated(hosts: &BareHosts, active: usize, count: usize, lim
     );
 }
 
-#[test]
-fn voicemail_survives_failover_and_deleted_message_stays_deleted() {
-    let hosts = BareHosts::start_with(voicemail_settings("vmail")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let phone = hosts.phone().unwrap();
+fn leave_two_messages_and_delete_one(hosts: &BareHosts, active: usize) {
     hosts.leave_message(active, "msg0000.txt").unwrap();
     hosts.leave_message(active, "msg0001.txt").unwrap();
-    wait_voicemail_replicated(&hosts, active, 2, SHORT_TIMEOUT);
+    wait_voicemail_replicated(hosts, active, 2, SHORT_TIMEOUT);
     let inbox = hosts.voicemail(active).join(INBOX);
     let first = std::fs::read_to_string(inbox.join("msg0000.txt")).unwrap();
     let id = first
@@ -252,12 +248,10 @@ fn voicemail_survives_failover_and_deleted_message_stays_deleted() {
     hosts
         .console(active, &format!("voicemail remove 100 default INBOX {id}"))
         .unwrap();
-    wait_voicemail_replicated(&hosts, active, 1, SHORT_TIMEOUT);
-    // A stale lock, as left by an Asterisk that died while writing.
-    std::fs::write(inbox.join(".lock"), "").unwrap();
-    hosts.kill_asterisk(active).unwrap();
+    wait_voicemail_replicated(hosts, active, 1, SHORT_TIMEOUT);
+}
 
-    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+fn assert_one_message_is_waiting(hosts: &BareHosts, successor: usize, phone: &Phone) {
     assert_eq!(hosts.new_messages(successor).unwrap(), "1");
     phone.register(hosts.sip(successor), 600).unwrap();
     let address = IpAddr::V4(hosts.host(successor).address);
@@ -265,10 +259,6 @@ fn voicemail_survives_failover_and_deleted_message_stays_deleted() {
         Ok(phone.last_notify_from_contains(address, "Messages-Waiting: yes"))
     })
     .unwrap();
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    assert!(!inbox.join(".lock").exists(), "the mailbox is free");
-    hosts.leave_message(successor, "msg0001.txt").unwrap();
-    wait_voicemail_replicated(&hosts, successor, 2, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -395,34 +385,54 @@ fn wait_same_files(
     println!("recorded or deleted → on every host: {:?}", began.elapsed());
 }
 
-#[test]
-fn recordings_survive_failover_and_deleted_one_stays_deleted() {
-    let hosts = BareHosts::start_with(recording_settings("records")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+fn record_two_calls_and_delete_one(hosts: &BareHosts, active: usize) {
     for extension in ["801", "802", "901"] {
         hosts.talk(active, extension).unwrap().hang_up().unwrap();
     }
-    wait_same_files(
-        &hosts,
-        active,
-        (&["2026/801.wav", "2026/802.wav"], &["901.wav"]),
-        SHORT_TIMEOUT,
-    );
+    let recorded = (&["2026/801.wav", "2026/802.wav"][..], &["901.wav"][..]);
+    wait_same_files(hosts, active, recorded, SHORT_TIMEOUT);
     let calls = hosts.voicemail(active).with_file_name("monitor");
     std::fs::remove_file(calls.join("2026/801.wav")).unwrap();
-    wait_same_files(
-        &hosts,
-        active,
-        (&["2026/802.wav"], &["901.wav"]),
-        SHORT_TIMEOUT,
-    );
+    let left = (&["2026/802.wav"][..], &["901.wav"][..]);
+    wait_same_files(hosts, active, left, SHORT_TIMEOUT);
+}
+
+#[test]
+fn keys_voicemail_and_recordings_survive_failover_and_deleted_ones_stay_deleted() {
+    let mut settings = voicemail_settings("saved");
+    let dialplan = format!("[default]\n{ASTDB_DIALPLAN}{VOICEMAIL_DIALPLAN}{RECORDING_DIALPLAN}");
+    settings.files.retain(|(name, _)| name != "extensions.conf");
+    settings.files.extend([
+        ("extensions.conf".into(), dialplan),
+        ("queues.conf".into(), QUEUES.into()),
+    ]);
+    let hosts = BareHosts::start_with(settings).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let phone = hosts.phone().unwrap();
+    save_keys(&hosts, active);
+    leave_two_messages_and_delete_one(&hosts, active);
+    record_two_calls_and_delete_one(&hosts, active);
     let _cut_off = hosts.talk(active, "803").unwrap();
-    wait_for_audio(&calls.join("2026/803.wav"));
+    wait_for_audio(
+        &hosts
+            .voicemail(active)
+            .with_file_name("monitor/2026/803.wav"),
+    );
+    // A stale lock, as left by an Asterisk that died while writing.
+    let lock = hosts.voicemail(active).join(INBOX).join(".lock");
+    std::fs::write(&lock, "").unwrap();
     hosts.kill_asterisk(active).unwrap();
 
     let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    undo_keys(&hosts, successor);
+    assert_one_message_is_waiting(&hosts, successor, &phone);
     hosts.talk(successor, "804").unwrap().hang_up().unwrap();
+
     hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    assert_keys_are_gone(&hosts);
+    assert!(!lock.exists(), "the mailbox is free");
+    hosts.leave_message(successor, "msg0001.txt").unwrap();
+    wait_voicemail_replicated(&hosts, successor, 2, SHORT_TIMEOUT);
     let all = ["2026/802.wav", "2026/803.wav", "2026/804.wav"];
     wait_same_files(&hosts, successor, (&all, &["901.wav"]), SHORT_TIMEOUT);
     assert_playable(&files(&hosts, active, MONITOR_DIR), all.len());

@@ -12,26 +12,6 @@ use pbx_tests::spool::{differing, record, spool};
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
-#[test]
-fn rejoining_node_has_all_recordings_before_it_is_ready() {
-    let hosts = BareHosts::start_with(settings("return")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let standby = usize::from(active == 0);
-    hosts.crash(standby).unwrap();
-    let files = record(&spool(&hosts, active), 0..30).unwrap();
-    hosts.boot(standby).unwrap();
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    assert_eq!(
-        differing(&spool(&hosts, active), &spool(&hosts, standby), &files),
-        0
-    );
-    let copies = hosts.report(standby).unwrap().copies;
-    assert_eq!(
-        names_at(&copies, CopyLevel::Current).as_deref(),
-        Some("registrations, astdb, voicemail, files")
-    );
-}
-
 mod extended {
     use super::*;
 
@@ -84,5 +64,25 @@ mod extended {
             )
         })
         .unwrap();
+    }
+
+    #[test]
+    fn rejoining_node_has_all_recordings_before_it_is_ready() {
+        let hosts = BareHosts::start_with(settings("return")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let standby = usize::from(active == 0);
+        hosts.crash(standby).unwrap();
+        let files = record(&spool(&hosts, active), 0..30).unwrap();
+        hosts.boot(standby).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        assert_eq!(
+            differing(&spool(&hosts, active), &spool(&hosts, standby), &files),
+            0
+        );
+        let copies = hosts.report(standby).unwrap().copies;
+        assert_eq!(
+            names_at(&copies, CopyLevel::Current).as_deref(),
+            Some("registrations, astdb, voicemail, files")
+        );
     }
 }

@@ -25,16 +25,6 @@ fn assert_passes(name: &str, schedule: &str) {
     assert_eq!(report.troubles(), schedule.split([',', '+']).count());
 }
 
-mod timing {
-    #[test]
-    fn office_fares_no_worse_than_with_a_plain_asterisk() {
-        super::assert_passes(
-            "chaos",
-            "restart-firewall@standby+partition@active:1500-3500,power-off@standby:0-5000+freeze-asterisk@active:1000-4000",
-        );
-    }
-}
-
 mod extended {
     mod timing {
         #[test]
@@ -52,6 +42,14 @@ mod extended {
                 "chaosx",
                 "restart-network@active:0-200,renew-certificate@active+dns-silent@active:0-40000,renew-certificate+good-file:9000,\
                  link-down:0-36000,switchover,freeze-guard@standby:0-7000+switchover@active:500",
+            );
+        }
+
+        #[test]
+        fn office_fares_no_worse_than_with_a_plain_asterisk() {
+            super::super::assert_passes(
+                "chaos",
+                "restart-firewall@standby+partition@active:1500-3500,power-off@standby:0-5000+freeze-asterisk@active:1000-4000",
             );
         }
     }

@@ -77,27 +77,6 @@ fn assert_stable_during(hosts: &BareHosts, active: usize, work: impl FnOnce()) {
     assert_eq!(hosts.asterisk(active).unwrap().pid, asterisk);
 }
 
-/// Simulates a clock set back: moves the stored session years ahead, then restarts the sidecar without it, so peers see the session jump back.
-#[test]
-fn heartbeats_are_accepted_after_restart_with_clock_set_back() {
-    let hosts = BareHosts::start("clock", 3).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let standby = (active + 1) % hosts.count();
-    let session = file(&hosts, standby, "record/session.json");
-    let mut record: serde_json::Value =
-        serde_json::from_slice(&fs::read(&session).unwrap()).unwrap();
-    let began = record["content"].as_u64().unwrap();
-    record["content"] = (began * 2).into();
-    fs::write(&session, record.to_string()).unwrap();
-    restart(&hosts, standby);
-    let record = fs::read_to_string(&session).unwrap();
-    assert!(record.contains(&(began * 2 + 1).to_string()), "{record}");
-
-    fs::remove_file(&session).unwrap();
-    restart(&hosts, standby);
-    assert_eq!(hosts.actives(), [active]);
-}
-
 /// Restarts a host's sidecar and waits until the other hosts receive its heartbeats again.
 fn restart(hosts: &BareHosts, index: usize) {
     let name = format!("pbx-{index}");
@@ -176,5 +155,26 @@ mod extended {
             wait_key_rotation(&hosts, "the change to end", is_done);
             assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
         }
+    }
+
+    /// Simulates a clock set back: moves the stored session years ahead, then restarts the sidecar without it, so peers see the session jump back.
+    #[test]
+    fn heartbeats_are_accepted_after_restart_with_clock_set_back() {
+        let hosts = BareHosts::start("clock", 3).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let standby = (active + 1) % hosts.count();
+        let session = file(&hosts, standby, "record/session.json");
+        let mut record: serde_json::Value =
+            serde_json::from_slice(&fs::read(&session).unwrap()).unwrap();
+        let began = record["content"].as_u64().unwrap();
+        record["content"] = (began * 2).into();
+        fs::write(&session, record.to_string()).unwrap();
+        restart(&hosts, standby);
+        let record = fs::read_to_string(&session).unwrap();
+        assert!(record.contains(&(began * 2 + 1).to_string()), "{record}");
+
+        fs::remove_file(&session).unwrap();
+        restart(&hosts, standby);
+        assert_eq!(hosts.actives(), [active]);
     }
 }

@@ -128,62 +128,6 @@ fn wait_flight_recording(hosts: &BareHosts, index: usize, ending: &str) -> PathB
 }
 
 #[test]
-fn flight_recording_explains_the_promotion() {
-    let hosts = BareHosts::start("flight", 3).unwrap();
-    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let epoch = hosts.report(first).unwrap().epoch;
-    hosts.kill_asterisk(first).unwrap();
-    wait_until("another active", SHORT_TIMEOUT, || {
-        Ok(hosts.actives().iter().any(|index| *index != first))
-    })
-    .unwrap();
-    let successor = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    assert!(hosts.report(successor).unwrap().epoch > epoch);
-
-    // Take the promotion's epoch from the file name: the current one may be higher.
-    let promoted = wait_flight_recording(&hosts, successor, "-promoted.pbxflight");
-    let name = promoted.to_string_lossy().into_owned();
-    let new_epoch = name.rsplit('-').nth(1).unwrap();
-    let promotion = format!("PROMOTED under epoch {new_epoch}: AsteriskExited of pbx-{first}");
-    let (code, output) = replay(&promoted, &[]).unwrap();
-    println!("{output}");
-    assert_eq!(code, 0, "{output}");
-    assert!(
-        output.contains(&promotion),
-        "{promotion} is not in\n{output}"
-    );
-    assert!(
-        output.contains(&format!(
-            "from pbx-{first}: handover under epoch {new_epoch}: AsteriskExited"
-        )),
-        "{output}"
-    );
-    assert!(output.contains("the replay went as recorded"), "{output}");
-
-    let demoted = wait_flight_recording(&hosts, first, "-demoted.pbxflight");
-    let (code, output) = replay(&demoted, &["--json"]).unwrap();
-    assert_eq!(code, 0, "{output}");
-    for part in ["the guard saw Asterisk's end", "left the socket", "DEMOTED"] {
-        assert!(output.contains(part), "{part} is not in\n{output}");
-    }
-
-    let (code, output) = replay(&hosts.take_flight(successor).unwrap(), &[]).unwrap();
-    assert!(code == 0 && output.contains(&promotion), "{output}");
-    hosts
-        .sidecar(successor)
-        .unwrap()
-        .signal(Signal::USR1)
-        .unwrap();
-    wait_until("the flight that was asked for", SHORT_TIMEOUT, || {
-        Ok(hosts
-            .flights(successor)?
-            .iter()
-            .any(|path| path.to_string_lossy().ends_with("-asked.pbxflight")))
-    })
-    .unwrap();
-}
-
-#[test]
 fn redundant_links_survive_one_cut_and_slow_link_is_reported() {
     let hosts = BareHosts::start_linked("links", 3).unwrap();
     let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
@@ -329,5 +273,65 @@ mod timing {
         wait_for_all_links(&hosts, active);
         let took = cut_one_link(&hosts, active);
         assert!(took < Duration::from_secs(1), "{took:?}");
+    }
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn flight_recording_explains_the_promotion() {
+        let hosts = BareHosts::start("flight", 3).unwrap();
+        let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let epoch = hosts.report(first).unwrap().epoch;
+        hosts.kill_asterisk(first).unwrap();
+        wait_until("another active", SHORT_TIMEOUT, || {
+            Ok(hosts.actives().iter().any(|index| *index != first))
+        })
+        .unwrap();
+        let successor = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        assert!(hosts.report(successor).unwrap().epoch > epoch);
+
+        // Take the promotion's epoch from the file name: the current one may be higher.
+        let promoted = wait_flight_recording(&hosts, successor, "-promoted.pbxflight");
+        let name = promoted.to_string_lossy().into_owned();
+        let new_epoch = name.rsplit('-').nth(1).unwrap();
+        let promotion = format!("PROMOTED under epoch {new_epoch}: AsteriskExited of pbx-{first}");
+        let (code, output) = replay(&promoted, &[]).unwrap();
+        println!("{output}");
+        assert_eq!(code, 0, "{output}");
+        assert!(
+            output.contains(&promotion),
+            "{promotion} is not in\n{output}"
+        );
+        assert!(
+            output.contains(&format!(
+                "from pbx-{first}: handover under epoch {new_epoch}: AsteriskExited"
+            )),
+            "{output}"
+        );
+        assert!(output.contains("the replay went as recorded"), "{output}");
+
+        let demoted = wait_flight_recording(&hosts, first, "-demoted.pbxflight");
+        let (code, output) = replay(&demoted, &["--json"]).unwrap();
+        assert_eq!(code, 0, "{output}");
+        for part in ["the guard saw Asterisk's end", "left the socket", "DEMOTED"] {
+            assert!(output.contains(part), "{part} is not in\n{output}");
+        }
+
+        let (code, output) = replay(&hosts.take_flight(successor).unwrap(), &[]).unwrap();
+        assert!(code == 0 && output.contains(&promotion), "{output}");
+        hosts
+            .sidecar(successor)
+            .unwrap()
+            .signal(Signal::USR1)
+            .unwrap();
+        wait_until("the flight that was asked for", SHORT_TIMEOUT, || {
+            Ok(hosts
+                .flights(successor)?
+                .iter()
+                .any(|path| path.to_string_lossy().ends_with("-asked.pbxflight")))
+        })
+        .unwrap();
     }
 }

@@ -180,21 +180,6 @@ mod timing {
             "{mute:?}"
         );
     }
-
-    /// nftables has one lock per host. Loading a large rule set, as kube-proxy and firewalls do, holds it for seconds.
-    #[test]
-    fn slow_foreign_nftables_load_does_not_interrupt_service() {
-        let mut system = start("flRules");
-        let run = inject_fault(&mut system, Fault::Rules);
-        assert!(!run.has_moved && run.gap_ms < MAX_KILL_GAP_MS, "{run:?}");
-    }
-
-    #[test]
-    fn heartbeat_port_flood_causes_no_failover() {
-        let mut system = start("flFlood");
-        let run = inject_fault(&mut system, Fault::Flood);
-        assert!(!run.has_moved && run.gap_ms < MAX_KILL_GAP_MS, "{run:?}");
-    }
 }
 
 mod extended {
@@ -220,6 +205,21 @@ mod extended {
                 let long = inject_fault(&mut system, fault);
                 assert!(long.has_moved, "{long:?}");
             }
+        }
+
+        #[test]
+        fn heartbeat_port_flood_causes_no_failover() {
+            let mut system = start("flFlood");
+            let run = inject_fault(&mut system, Fault::Flood);
+            assert!(!run.has_moved && run.gap_ms < MAX_KILL_GAP_MS, "{run:?}");
+        }
+
+        /// nftables has one lock per host. Loading a large rule set, as kube-proxy and firewalls do, holds it for seconds.
+        #[test]
+        fn slow_foreign_nftables_load_does_not_interrupt_service() {
+            let mut system = start("flRules");
+            let run = inject_fault(&mut system, Fault::Rules);
+            assert!(!run.has_moved && run.gap_ms < MAX_KILL_GAP_MS, "{run:?}");
         }
     }
 

@@ -84,49 +84,6 @@ fn call_queue_and_trunk_in_mariadb_come_through_a_loss_of_power() {
     lose_power_with_all_in_the_database(&pbx);
 }
 
-#[test]
-fn nothing_is_killed_while_all_nodes_lack_the_database() {
-    let pbx = RealtimePbx::start("dbStall", Engine::PostgreSql, Tables::OfExample).unwrap();
-    let (call, active) = talk(&pbx, "101");
-    let asterisks = pbx.asterisks().unwrap();
-
-    let mut unlock = pbx.database.lock("ps_endpoints").unwrap();
-    pbx.wait_problem(active, DATABASE_UNREACHABLE, "odbc office")
-        .unwrap();
-    // Real requests take the active's threads, and leave a standby's idle.
-    assert!(pbx.dial("500").is_err());
-    sleep(STALL);
-    unlock().unwrap();
-    assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-
-    let mut start = pbx.database.stop().unwrap();
-    let problem = pbx
-        .wait_problem(active, DATABASE_UNREACHABLE, "does no better")
-        .unwrap();
-    assert!(
-        problem.message.contains("Connection refused"),
-        "{problem:?}"
-    );
-    assert!(
-        !pbx.hosts
-            .http_get(active, "/status")
-            .unwrap()
-            .contains(PASSWORD)
-    );
-    start().unwrap();
-    assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-    assert_eq!(pbx.asterisks().unwrap(), asterisks);
-    assert_goes_on(call);
-    pbx.wait_answered("101", WAIT_TIMEOUT).unwrap();
-
-    let archive = pbx.hosts.folder(active).join("backup.tar.gz");
-    let saved = Site::ctl(&pbx.hosts, active, &format!("backup {}", archive.display())).unwrap();
-    assert!(
-        format!("{saved:?}").contains("Not in it: your database"),
-        "{saved:?}"
-    );
-}
-
 mod extended {
     use std::cell::Cell;
 
@@ -829,5 +786,49 @@ mod extended {
             Ok(pbx.database.count("ps_contacts")? == 1)
         })
         .unwrap();
+    }
+
+    #[test]
+    fn nothing_is_killed_while_all_nodes_lack_the_database() {
+        let pbx = RealtimePbx::start("dbStall", Engine::PostgreSql, Tables::OfExample).unwrap();
+        let (call, active) = talk(&pbx, "101");
+        let asterisks = pbx.asterisks().unwrap();
+
+        let mut unlock = pbx.database.lock("ps_endpoints").unwrap();
+        pbx.wait_problem(active, DATABASE_UNREACHABLE, "odbc office")
+            .unwrap();
+        // Real requests take the active's threads, and leave a standby's idle.
+        assert!(pbx.dial("500").is_err());
+        sleep(STALL);
+        unlock().unwrap();
+        assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+
+        let mut start = pbx.database.stop().unwrap();
+        let problem = pbx
+            .wait_problem(active, DATABASE_UNREACHABLE, "does no better")
+            .unwrap();
+        assert!(
+            problem.message.contains("Connection refused"),
+            "{problem:?}"
+        );
+        assert!(
+            !pbx.hosts
+                .http_get(active, "/status")
+                .unwrap()
+                .contains(PASSWORD)
+        );
+        start().unwrap();
+        assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+        assert_eq!(pbx.asterisks().unwrap(), asterisks);
+        assert_goes_on(call);
+        pbx.wait_answered("101", WAIT_TIMEOUT).unwrap();
+
+        let archive = pbx.hosts.folder(active).join("backup.tar.gz");
+        let saved =
+            Site::ctl(&pbx.hosts, active, &format!("backup {}", archive.display())).unwrap();
+        assert!(
+            format!("{saved:?}").contains("Not in it: your database"),
+            "{saved:?}"
+        );
     }
 }

@@ -65,18 +65,33 @@ fn call(client: &Host, target: SocketAddrV4) -> Call {
     Call::begin_with_audio(&client.path(), client.address, target, "100").unwrap()
 }
 
-#[test]
-fn an_office_becomes_a_cluster_fails_over_is_upgraded_and_runs_alone_again() {
-    let lan = Lan::create("deb", Ipv4Addr::new(198, 18, 167, 0), 4).unwrap();
+/// The office's server, a second one and a voter, which are a healthy cluster; and a client.
+fn start(name: &str) -> (Lan, [Server; 3]) {
+    let lan = Lan::create(name, Ipv4Addr::new(198, 18, 167, 0), 4).unwrap();
     let (hosts, folder) = (lan.hosts(), tempfile::tempdir().unwrap());
     let package = systemd_server::package(folder.path()).unwrap();
     let first = boot(&hosts[0], &package, OFFICE);
     let second = boot(&hosts[1], &package, "true");
     let voter = boot(&hosts[2], &package, REMOVE_ASTERISK);
-    let (servers, client) = ([&first, &second], &hosts[3]);
-
     set_up(&first, &second, &voter);
-    wait_healthy(servers, 0, client, VIP).unwrap();
+    wait_healthy([&first, &second], 0, &hosts[3], VIP).unwrap();
+    (lan, [first, second, voter])
+}
+
+/// Runs `command` on the active, whose call must go on at the other server, and waits until both are healthy again.
+fn move_role(servers: [&Server; 2], active: usize, command: &str, call: &mut Call, client: &Host) {
+    std::thread::scope(|scope| {
+        scope.spawn(|| servers[active].run(command).unwrap());
+        call.wait_reinvite(TIMEOUT).expect(command);
+    });
+    wait_healthy(servers, 1 - active, client, VIP).expect(command);
+}
+
+#[test]
+fn an_office_becomes_a_cluster_fails_over_is_upgraded_and_runs_alone_again() {
+    let (lan, [first, second, voter]) = start("deb");
+    let hosts = lan.hosts();
+    let (servers, client) = ([&first, &second], &hosts[3]);
     second
         .run("runuser -u asterisk -- cat /etc/office/phones.key /var/spool/asterisk/voicemail/default/100/INBOX/msg0000.wav")
         .unwrap();
@@ -86,26 +101,17 @@ fn an_office_becomes_a_cluster_fails_over_is_upgraded_and_runs_alone_again() {
     }
 
     keep_habits(&first);
-    check_token(&second);
 
     // The second server answers extension 100 only with the office's data.
     let mut lasting = call(client, VIP);
     upgrade(servers, &voter);
-    let mut active = 0;
-    for command in [
+    move_role(
+        servers,
+        0,
         "systemctl restart pbx-ha-sidecar",
-        "systemctl kill --signal KILL pbx-ha-asterisk",
-        "systemctl restart pbx-ha-asterisk",
-        "systemctl stop pbx-ha-asterisk; systemctl start pbx-ha-asterisk",
-        "systemctl stop pbx-ha-sidecar; systemctl start pbx-ha-sidecar",
-    ] {
-        std::thread::scope(|scope| {
-            scope.spawn(|| servers[active].run(command).unwrap());
-            lasting.wait_reinvite(TIMEOUT).expect(command);
-        });
-        active = 1 - active;
-        wait_healthy(servers, active, client, VIP).expect(command);
-    }
+        &mut lasting,
+        client,
+    );
     lasting.hang_up().unwrap();
 
     second.run("pbxctl switchover --yes").unwrap();
@@ -270,6 +276,24 @@ mod extended {
     use pbx_tests::packages::{self, PackageSet};
 
     use super::*;
+
+    #[test]
+    fn call_outlives_each_way_to_restart_the_active_and_check_finds_a_bad_token() {
+        let (lan, [first, second, _voter]) = start("debway");
+        let (servers, client) = ([&first, &second], &lan.hosts()[3]);
+        check_token(&second);
+        let mut lasting = call(client, VIP);
+        let commands = [
+            "systemctl kill --signal KILL pbx-ha-asterisk",
+            "systemctl restart pbx-ha-asterisk",
+            "systemctl stop pbx-ha-asterisk; systemctl start pbx-ha-asterisk",
+            "systemctl stop pbx-ha-sidecar; systemctl start pbx-ha-sidecar",
+        ];
+        for (turn, command) in commands.into_iter().enumerate() {
+            move_role(servers, turn % 2, command, &mut lasting, client);
+        }
+        lasting.hang_up().unwrap();
+    }
 
     #[test]
     fn lintian_finds_no_error() {

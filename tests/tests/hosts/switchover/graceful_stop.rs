@@ -73,35 +73,6 @@ fn active_drains_and_stays_closed_after_an_abort() {
     assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
 }
 
-#[test]
-fn active_that_cannot_drain_takes_its_calls_along() {
-    let settings = BareSettings {
-        calls: CallsSpec {
-            recover: true,
-            ..CallsSpec::default()
-        },
-        clients: 2,
-        has_vip: true,
-        files: vec![("extensions.conf".into(), format!("[default]\n{DIALPLAN}"))],
-        ..BareSettings::plain("gsMove", 3)
-    };
-    let hosts = BareHosts::start_with(without_drain(settings, &endpoints(1))).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let phones = Conversations::start(1, hosts.host(3), hosts.host(4)).unwrap();
-    let talks = phones.begin().unwrap();
-    hosts
-        .wait_metrics(&["pbxha_calls 1"], WAIT_TIMEOUT)
-        .unwrap();
-    let mut console = None;
-    let moved = fail_over(talks, || {
-        console = Some(Console::run(&hosts, active, "core stop gracefully"));
-        wait_for_other(&hosts, active, SHORT_TIMEOUT).map(drop)
-    });
-    assert_eq!(moved.unwrap().conversations.len(), 1);
-    let done = wait_state(&hosts, active, SwitchoverState::Done).unwrap();
-    assert_eq!(done.strategy, SwitchoverStrategy::Move);
-}
-
 mod extended {
     use super::*;
 
@@ -184,5 +155,34 @@ mod extended {
         hosts.console(standby, "core abort shutdown").unwrap();
         wait_detail(&hosts, standby, "Ready");
         assert_eq!(end_calls(calls), 0);
+    }
+
+    #[test]
+    fn active_that_cannot_drain_takes_its_calls_along() {
+        let settings = BareSettings {
+            calls: CallsSpec {
+                recover: true,
+                ..CallsSpec::default()
+            },
+            clients: 2,
+            has_vip: true,
+            files: vec![("extensions.conf".into(), format!("[default]\n{DIALPLAN}"))],
+            ..BareSettings::plain("gsMove", 3)
+        };
+        let hosts = BareHosts::start_with(without_drain(settings, &endpoints(1))).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let phones = Conversations::start(1, hosts.host(3), hosts.host(4)).unwrap();
+        let talks = phones.begin().unwrap();
+        hosts
+            .wait_metrics(&["pbxha_calls 1"], WAIT_TIMEOUT)
+            .unwrap();
+        let mut console = None;
+        let moved = fail_over(talks, || {
+            console = Some(Console::run(&hosts, active, "core stop gracefully"));
+            wait_for_other(&hosts, active, SHORT_TIMEOUT).map(drop)
+        });
+        assert_eq!(moved.unwrap().conversations.len(), 1);
+        let done = wait_state(&hosts, active, SwitchoverState::Done).unwrap();
+        assert_eq!(done.strategy, SwitchoverStrategy::Move);
     }
 }

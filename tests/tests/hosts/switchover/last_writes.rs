@@ -77,15 +77,6 @@ fn move_under_load(name: &str, keys_per_second: u32, moves: &[&str]) {
     }
 }
 
-#[test]
-fn keys_deletions_and_registrations_outlive_each_kind_of_move() {
-    move_under_load(
-        "lastkeys",
-        40,
-        &[STRATEGIES[0], STRATEGIES[1], "sensor", "stop"],
-    );
-}
-
 mod extended {
     use pbx_tests::phone::Phone;
 
@@ -240,5 +231,14 @@ mod extended {
         hosts.request_switchover(second, "any Immediate").unwrap();
         wait_for_other(&hosts, second, WAIT_TIMEOUT).unwrap();
         assert_eq!(records_of_100(&hosts, second), 1);
+    }
+
+    #[test]
+    fn keys_deletions_and_registrations_outlive_each_kind_of_move() {
+        move_under_load(
+            "lastkeys",
+            40,
+            &[STRATEGIES[0], STRATEGIES[1], "sensor", "stop"],
+        );
     }
 }

@@ -83,33 +83,6 @@ fn when_idle_waits_for_the_last_call_and_can_be_cancelled() {
 }
 
 #[test]
-fn drill_is_counted_and_is_refused_while_paused() {
-    let hosts = BareHosts::start_with(settings("drill")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    hosts.request_switchover(active, "pause").unwrap();
-    std::thread::sleep(Duration::from_secs(1));
-    hosts.request_switchover(active, "drill").unwrap();
-    wait_until("the refusal to be counted", SHORT_TIMEOUT, || {
-        Ok(hosts
-            .metrics(active)?
-            .contains("moves_suppressed_total{reason=\"Paused\"} 1"))
-    })
-    .unwrap();
-    assert_eq!(hosts.actives(), [active]);
-    hosts.request_switchover(active, "resume").unwrap();
-    std::thread::sleep(Duration::from_secs(1));
-    hosts.request_switchover(active, "drill").unwrap();
-    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
-    let report = hosts.report(successor).unwrap();
-    assert_eq!(last_cause(&report), Some(Cause::Drill));
-    let counts = report.ledger.cluster_counts();
-    assert_eq!(
-        (counts.drills, counts.switchovers, counts.failovers),
-        (1, 1, 0)
-    );
-}
-
-#[test]
 fn manual_mode_waits_for_promote_request_after_host_crash() {
     let mut settings = settings("manual");
     settings.failover.mode = FailoverMode::Manual;
@@ -138,5 +111,32 @@ mod extended {
         wait_state(&hosts, active, SwitchoverState::Draining).unwrap();
         hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
         assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
+    }
+
+    #[test]
+    fn drill_is_counted_and_is_refused_while_paused() {
+        let hosts = BareHosts::start_with(settings("drill")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        hosts.request_switchover(active, "pause").unwrap();
+        std::thread::sleep(Duration::from_secs(1));
+        hosts.request_switchover(active, "drill").unwrap();
+        wait_until("the refusal to be counted", SHORT_TIMEOUT, || {
+            Ok(hosts
+                .metrics(active)?
+                .contains("moves_suppressed_total{reason=\"Paused\"} 1"))
+        })
+        .unwrap();
+        assert_eq!(hosts.actives(), [active]);
+        hosts.request_switchover(active, "resume").unwrap();
+        std::thread::sleep(Duration::from_secs(1));
+        hosts.request_switchover(active, "drill").unwrap();
+        let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+        let report = hosts.report(successor).unwrap();
+        assert_eq!(last_cause(&report), Some(Cause::Drill));
+        let counts = report.ledger.cluster_counts();
+        assert_eq!(
+            (counts.drills, counts.switchovers, counts.failovers),
+            (1, 1, 0)
+        );
     }
 }

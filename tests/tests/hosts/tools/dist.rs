@@ -11,56 +11,6 @@ use serde_json::Value;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-#[test]
-fn release_is_complete_and_its_pushed_chart_names_its_images() {
-    let registry = Registry::start(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let place = format!("{}/telephony", registry.address);
-    let url = "--download-url=https://example.com/download/";
-    let release = ReleaseFolder::write(&["--push", &place, "--plain-http", url]).unwrap();
-    assert!(
-        release.output.contains("Skipped arm64"),
-        "{}",
-        release.output
-    );
-
-    release.run("sha256sum --check --quiet SHA256SUMS").unwrap();
-    let unlisted = "diff <(find . -type f ! -name SHA256SUMS -printf '%P\\n' | sort) <(cut -c67- SHA256SUMS | sort)";
-    release.run(unlisted).unwrap();
-    release
-        .run("ls docs/kubernetes/install.md examples/phones.yaml")
-        .unwrap();
-    let deb = format!("dpkg-deb --field pbx-ha_{VERSION}_amd64.deb Package");
-    assert_eq!(release.run(&deb).unwrap(), "pbx-ha\n");
-    assert_images_are_the_tested_ones_with_licences(&release);
-    assert_sbom_names_what_is_inside(&release);
-    assert_plugin_runs(&release);
-    let hostless = release.run("./push --dry-run telephony").unwrap_err();
-    assert!(hostless.to_string().contains("does not begin with a host"));
-
-    let render = |values: &str| {
-        let template = format!("helm template pbx-ha oci://{place}/pbx-ha --plain-http {values}");
-        release.run(&template).unwrap()
-    };
-    let rendered = render("");
-    assert!(!rendered.contains("localhost/"));
-    for (name, tag) in [
-        ("operator", VERSION),
-        ("sidecar", VERSION),
-        ("asterisk", "22"),
-    ] {
-        let image = format!("{place}/{name}:{tag}");
-        let inspect =
-            format!("skopeo inspect --tls-verify=false --raw docker://{image} | sha256sum");
-        let digest = release.run(&inspect).unwrap();
-        let pinned = format!("{image}@sha256:{}\n", &digest[..64]);
-        assert!(rendered.contains(&pinned), "{pinned}");
-    }
-    let own =
-        render("--set image.asterisk.repository=registry.example/own --set image.sidecar.tag=own");
-    assert!(own.contains(" registry.example/own:22\n"));
-    assert!(own.contains(&format!(" {place}/sidecar:own\n")));
-}
-
 fn assert_images_are_the_tested_ones_with_licences(release: &ReleaseFolder) {
     let open = |name: &str| Image::open(&release.path.join(format!("images/{name}.tar"))).unwrap();
     let tested = images_of(&programs::folder().unwrap()).unwrap();
@@ -161,4 +111,60 @@ fn mistaken_arguments_are_refused_before_anything_is_built() {
     fs::write(folder.path().join("mine"), "").unwrap();
     assert!(refusal(&[]).contains("is not empty"));
     assert!(folder.path().join("mine").exists());
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn release_is_complete_and_its_pushed_chart_names_its_images() {
+        let registry = Registry::start(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let place = format!("{}/telephony", registry.address);
+        let url = "--download-url=https://example.com/download/";
+        let release = ReleaseFolder::write(&["--push", &place, "--plain-http", url]).unwrap();
+        assert!(
+            release.output.contains("Skipped arm64"),
+            "{}",
+            release.output
+        );
+
+        release.run("sha256sum --check --quiet SHA256SUMS").unwrap();
+        let unlisted = "diff <(find . -type f ! -name SHA256SUMS -printf '%P\\n' | sort) <(cut -c67- SHA256SUMS | sort)";
+        release.run(unlisted).unwrap();
+        release
+            .run("ls docs/kubernetes/install.md examples/phones.yaml")
+            .unwrap();
+        let deb = format!("dpkg-deb --field pbx-ha_{VERSION}_amd64.deb Package");
+        assert_eq!(release.run(&deb).unwrap(), "pbx-ha\n");
+        assert_images_are_the_tested_ones_with_licences(&release);
+        assert_sbom_names_what_is_inside(&release);
+        assert_plugin_runs(&release);
+        let hostless = release.run("./push --dry-run telephony").unwrap_err();
+        assert!(hostless.to_string().contains("does not begin with a host"));
+
+        let render = |values: &str| {
+            let template =
+                format!("helm template pbx-ha oci://{place}/pbx-ha --plain-http {values}");
+            release.run(&template).unwrap()
+        };
+        let rendered = render("");
+        assert!(!rendered.contains("localhost/"));
+        for (name, tag) in [
+            ("operator", VERSION),
+            ("sidecar", VERSION),
+            ("asterisk", "22"),
+        ] {
+            let image = format!("{place}/{name}:{tag}");
+            let inspect =
+                format!("skopeo inspect --tls-verify=false --raw docker://{image} | sha256sum");
+            let digest = release.run(&inspect).unwrap();
+            let pinned = format!("{image}@sha256:{}\n", &digest[..64]);
+            assert!(rendered.contains(&pinned), "{pinned}");
+        }
+        let own = render(
+            "--set image.asterisk.repository=registry.example/own --set image.sidecar.tag=own",
+        );
+        assert!(own.contains(" registry.example/own:22\n"));
+        assert!(own.contains(&format!(" {place}/sidecar:own\n")));
+    }
 }

@@ -48,47 +48,6 @@ fn last_good_hash(office: &TestCluster) -> anyhow::Result<String> {
     office.cluster.kubectl(&get)
 }
 
-/// The only remaining copy of the good files is the one that the active's sidecar saved.
-#[test]
-fn last_good_configuration_serves_after_all_pods_are_lost_with_invalid_files() {
-    let office = test_cluster();
-    let good = office.wait_healthy().unwrap().status.config_hash.unwrap();
-    wait_until("the configuration to be kept", LAST_GOOD_TIMEOUT, || {
-        Ok(last_good_hash(office)? == good)
-    })
-    .unwrap();
-    write_files(office, &json!({ "pjsip.conf": "[udp\ntype=transport\n" })).unwrap();
-    delete_all(office).unwrap();
-    let reported = office.watcher.wait_until(
-        "an active with the kept files",
-        REPLACEMENT_TIMEOUT,
-        |view| {
-            // The first pod gets the files from the Secret; the second may get them from the first.
-            let is_reported = reason(view).is_some_and(|(reason, message)| {
-                reason == "ConfigRejected" && message.contains("the last good configuration")
-            });
-            view.status.active.is_some() && is_reported
-        },
-    );
-    let is_restored_from_secret = ["office-0", "office-1"].into_iter().any(|pod| {
-        let log = ["logs", pod, "--container=sidecar", "--namespace", NAMESPACE];
-        let log = office.cluster.kubectl(&log);
-        log.is_ok_and(|log| log.contains("of the Secret office-last-good"))
-    });
-    // Restore valid files for the next test before asserting.
-    apply(&office.cluster).unwrap();
-    let status = reported.unwrap().status;
-    assert!(is_restored_from_secret);
-    assert_eq!(status.config_hash, Some(good));
-    office
-        .watcher
-        .wait_until("the fixed files", REJECTION_TIMEOUT, |view| {
-            reason(view).is_some_and(|(reason, _)| reason == "Complete")
-        })
-        .unwrap();
-    office.wait_healthy().unwrap();
-}
-
 mod extended {
     use super::*;
 
@@ -218,5 +177,46 @@ mod extended {
         let (outcome, took) = pbx.reload(10).unwrap();
         println!("the active answers by the new files after {took:?}: {outcome:?}");
         assert_eq!((outcome.held.failed, outcome.fresh.failed), (0, 0));
+    }
+
+    /// The only remaining copy of the good files is the one that the active's sidecar saved.
+    #[test]
+    fn last_good_configuration_serves_after_all_pods_are_lost_with_invalid_files() {
+        let office = test_cluster();
+        let good = office.wait_healthy().unwrap().status.config_hash.unwrap();
+        wait_until("the configuration to be kept", LAST_GOOD_TIMEOUT, || {
+            Ok(last_good_hash(office)? == good)
+        })
+        .unwrap();
+        write_files(office, &json!({ "pjsip.conf": "[udp\ntype=transport\n" })).unwrap();
+        delete_all(office).unwrap();
+        let reported = office.watcher.wait_until(
+            "an active with the kept files",
+            REPLACEMENT_TIMEOUT,
+            |view| {
+                // The first pod gets the files from the Secret; the second may get them from the first.
+                let is_reported = reason(view).is_some_and(|(reason, message)| {
+                    reason == "ConfigRejected" && message.contains("the last good configuration")
+                });
+                view.status.active.is_some() && is_reported
+            },
+        );
+        let is_restored_from_secret = ["office-0", "office-1"].into_iter().any(|pod| {
+            let log = ["logs", pod, "--container=sidecar", "--namespace", NAMESPACE];
+            let log = office.cluster.kubectl(&log);
+            log.is_ok_and(|log| log.contains("of the Secret office-last-good"))
+        });
+        // Restore valid files for the next test before asserting.
+        apply(&office.cluster).unwrap();
+        let status = reported.unwrap().status;
+        assert!(is_restored_from_secret);
+        assert_eq!(status.config_hash, Some(good));
+        office
+            .watcher
+            .wait_until("the fixed files", REJECTION_TIMEOUT, |view| {
+                reason(view).is_some_and(|(reason, _)| reason == "Complete")
+            })
+            .unwrap();
+        office.wait_healthy().unwrap();
     }
 }

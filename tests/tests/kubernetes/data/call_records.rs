@@ -53,21 +53,25 @@ fn assert_link_to_the_token_is_refused(office: &TestCluster, active: &str) {
     .unwrap();
 }
 
-#[test]
-fn last_queue_log_line_of_a_deleted_pod_is_on_every_pod_once() {
-    let office = test_cluster();
-    let active = office.active().unwrap();
-    assert_link_to_the_token_is_refused(office, &active);
-    let log = folder_of(office, &active, "/var/log/asterisk").unwrap();
-    assert!(log.join("cdr-csv").is_dir(), "Asterisk can write no CDR");
-    let line = format!("1|{}|sales|NONE|ENTERQUEUE|\n", std::process::id());
-    let queue_log = fs::File::options().append(true).open(log.join("queue_log"));
-    queue_log.unwrap().write_all(line.as_bytes()).unwrap();
-    delete_active(office).unwrap();
-    office.wait_healthy().unwrap();
-    for pod in ["office-0", "office-1"] {
-        let has_line = || Ok(count(office, pod, &line) > 0);
-        wait_until("the record", REPLICATION_TIMEOUT, has_line).unwrap();
-        assert_eq!(count(office, pod, &line), 1, "{pod}");
+mod extended {
+    use super::*;
+
+    #[test]
+    fn last_queue_log_line_of_a_deleted_pod_is_on_every_pod_once() {
+        let office = test_cluster();
+        let active = office.active().unwrap();
+        assert_link_to_the_token_is_refused(office, &active);
+        let log = folder_of(office, &active, "/var/log/asterisk").unwrap();
+        assert!(log.join("cdr-csv").is_dir(), "Asterisk can write no CDR");
+        let line = format!("1|{}|sales|NONE|ENTERQUEUE|\n", std::process::id());
+        let queue_log = fs::File::options().append(true).open(log.join("queue_log"));
+        queue_log.unwrap().write_all(line.as_bytes()).unwrap();
+        delete_active(office).unwrap();
+        office.wait_healthy().unwrap();
+        for pod in ["office-0", "office-1"] {
+            let has_line = || Ok(count(office, pod, &line) > 0);
+            wait_until("the record", REPLICATION_TIMEOUT, has_line).unwrap();
+            assert_eq!(count(office, pod, &line), 1, "{pod}");
+        }
     }
 }

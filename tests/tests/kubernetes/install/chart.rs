@@ -34,68 +34,6 @@ impl Drop for RestoreOnFailure<'_> {
     }
 }
 
-#[test]
-fn helm_upgrade_and_uninstall_leave_the_pbx_running() {
-    let office = test_cluster();
-    let original_uids = pods::pod_uids(office);
-    let cluster = &office.cluster;
-    let _restore = RestoreOnFailure(cluster);
-    let set = ["--wait", "--timeout", "2m", "--set", "replicas=2"];
-    helm(cluster, &["upgrade", RELEASE, &chart().unwrap()], &set).unwrap();
-    assert_eq!(pods::pod_uids(office), original_uids);
-    let budgets = [
-        "get",
-        "pdb",
-        "-n",
-        OPERATOR_NAMESPACE,
-        "-o=jsonpath={..spec.minAvailable}",
-    ];
-    assert_eq!(cluster.kubectl(&budgets).unwrap().trim(), "1");
-
-    let get_field = |kind: &str, name: &str, path: &str| {
-        let output = format!("jsonpath={path}");
-        let get = ["get", kind, name, "--namespace", NAMESPACE, "-o", &output];
-        cluster.kubectl(&get)
-    };
-    let generation = || get_field("statefulset", "office", "{.metadata.generation}").unwrap();
-    let before = generation();
-    let options = ["--create-namespace", "--set", "crds.install=false"];
-    let options = [&options[..], &["--wait", "--timeout", "2m"]].concat();
-    helm_in(
-        OTHER,
-        cluster,
-        &["install", OTHER, &chart().unwrap()],
-        &options,
-    )
-    .unwrap();
-    wait_until("the Event that the first operator leads", WAIT_TIMEOUT, || {
-        Ok(events(cluster).contains("operator pbx-ha-system/pbx-ha-operator leads this cluster"))
-    })
-    .unwrap();
-    assert_eq!(generation(), before, "one operator writes");
-
-    let waiting = ["--wait", "--timeout", "2m"];
-    helm(cluster, &["uninstall", RELEASE], &waiting).unwrap();
-    wait_until("the other operator to lead", WAIT_TIMEOUT, || {
-        let role = get_field("rolebinding", "office-heartbeat-key", "{.roleRef.name}");
-        // The binding is deleted and made anew, since its `roleRef` cannot change.
-        Ok(role.is_ok_and(|role| role.starts_with(OTHER)))
-    })
-    .unwrap();
-    kills::kill_asterisk(office).unwrap();
-    office.wait_healthy().unwrap();
-    assert_eq!(pods::pod_uids(office), original_uids);
-
-    helm_in(OTHER, cluster, &["uninstall", OTHER], &waiting).unwrap();
-    cluster
-        .kubectl(&["delete", "namespace", OTHER, "--wait=false"])
-        .unwrap();
-    install_chart(cluster).unwrap();
-    office.wait_healthy().unwrap();
-    assert_eq!(pods::pod_uids(office), original_uids);
-    kills::kill_asterisk(office).unwrap();
-}
-
 fn events(cluster: &Cluster) -> String {
     let of = "involvedObject.name=office,reason=LedByAnotherOperator";
     let columns = "jsonpath={.items[*].message}";
@@ -126,5 +64,76 @@ fn both_namespaces_enforce_restricted_pods() {
         ];
         let error = cluster.kubectl(&run).unwrap_err().to_string();
         assert!(error.contains("violates PodSecurity"), "{error}");
+    }
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn helm_upgrade_and_uninstall_leave_the_pbx_running() {
+        let office = test_cluster();
+        let original_uids = pods::pod_uids(office);
+        let cluster = &office.cluster;
+        let _restore = RestoreOnFailure(cluster);
+        let set = ["--wait", "--timeout", "2m", "--set", "replicas=2"];
+        helm(cluster, &["upgrade", RELEASE, &chart().unwrap()], &set).unwrap();
+        assert_eq!(pods::pod_uids(office), original_uids);
+        let budgets = [
+            "get",
+            "pdb",
+            "-n",
+            OPERATOR_NAMESPACE,
+            "-o=jsonpath={..spec.minAvailable}",
+        ];
+        assert_eq!(cluster.kubectl(&budgets).unwrap().trim(), "1");
+
+        let get_field = |kind: &str, name: &str, path: &str| {
+            let output = format!("jsonpath={path}");
+            let get = ["get", kind, name, "--namespace", NAMESPACE, "-o", &output];
+            cluster.kubectl(&get)
+        };
+        let generation = || get_field("statefulset", "office", "{.metadata.generation}").unwrap();
+        let before = generation();
+        let options = ["--create-namespace", "--set", "crds.install=false"];
+        let options = [&options[..], &["--wait", "--timeout", "2m"]].concat();
+        helm_in(
+            OTHER,
+            cluster,
+            &["install", OTHER, &chart().unwrap()],
+            &options,
+        )
+        .unwrap();
+        wait_until(
+            "the Event that the first operator leads",
+            WAIT_TIMEOUT,
+            || {
+                Ok(events(cluster)
+                    .contains("operator pbx-ha-system/pbx-ha-operator leads this cluster"))
+            },
+        )
+        .unwrap();
+        assert_eq!(generation(), before, "one operator writes");
+
+        let waiting = ["--wait", "--timeout", "2m"];
+        helm(cluster, &["uninstall", RELEASE], &waiting).unwrap();
+        wait_until("the other operator to lead", WAIT_TIMEOUT, || {
+            let role = get_field("rolebinding", "office-heartbeat-key", "{.roleRef.name}");
+            // The binding is deleted and made anew, since its `roleRef` cannot change.
+            Ok(role.is_ok_and(|role| role.starts_with(OTHER)))
+        })
+        .unwrap();
+        kills::kill_asterisk(office).unwrap();
+        office.wait_healthy().unwrap();
+        assert_eq!(pods::pod_uids(office), original_uids);
+
+        helm_in(OTHER, cluster, &["uninstall", OTHER], &waiting).unwrap();
+        cluster
+            .kubectl(&["delete", "namespace", OTHER, "--wait=false"])
+            .unwrap();
+        install_chart(cluster).unwrap();
+        office.wait_healthy().unwrap();
+        assert_eq!(pods::pod_uids(office), original_uids);
+        kills::kill_asterisk(office).unwrap();
     }
 }

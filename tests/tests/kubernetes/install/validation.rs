@@ -1,6 +1,7 @@
 //! API server validation of a `PbxCluster`: each violation is rejected with a remedy, and the fields are documented.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -21,23 +22,28 @@ fn invalid_resources_are_rejected_with_a_remedy() {
         .collect();
     cases.sort();
     assert!(cases.len() >= 20, "{} cases", cases.len());
-    let mut wrong = Vec::new();
-    for case in cases {
-        let text = fs::read_to_string(&case).unwrap();
+    let wrong_answer = |case: &PathBuf| {
+        let text = fs::read_to_string(case).unwrap();
         let expected = text.lines().next().unwrap();
         let expected = expected.strip_prefix("# expect: ").expect("a first line");
         let output = cluster
             .kubectl_command()
             .args(["apply", "--dry-run=server", "--namespace", NAMESPACE, "-f"])
-            .arg(&case)
+            .arg(case)
             .stdin(Stdio::null())
             .output()
             .unwrap();
         let message = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() || !message.contains(expected) {
-            wrong.push(format!("{}: {message}", case.display()));
-        }
-    }
+        let is_wrong = output.status.success() || !message.contains(expected);
+        is_wrong.then(|| format!("{}: {message}", case.display()))
+    };
+    let (first, second) = cases.split_at(cases.len() / 2);
+    let wrong_among = |cases: &[PathBuf]| cases.iter().filter_map(wrong_answer).collect();
+    let wrong: Vec<String> = std::thread::scope(|scope| {
+        let other = scope.spawn(|| wrong_among(first));
+        let own: Vec<String> = wrong_among(second);
+        [other.join().unwrap(), own].concat()
+    });
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

@@ -159,60 +159,6 @@ fn operator_restarts(cluster: &Cluster) -> String {
     cluster.kubectl(&list).unwrap()
 }
 
-#[test]
-fn missing_config_map_is_reported_until_it_is_created() {
-    let cluster = &test_cluster().cluster;
-    let pbx = PbxFixture::apply(
-        cluster,
-        "lab-config",
-        r#"{"config": {"configMap": "lab-config"}}"#,
-    );
-    pbx.assert_reported("ConfigMapMissing", "lab-config");
-    pbx.apply_config(GOOD_CONFIG);
-    pbx.watcher
-        .wait_until("Available", WAIT_TIMEOUT, |view| {
-            view.status.active.is_some()
-        })
-        .unwrap();
-}
-
-#[test]
-fn shared_claim_is_not_replicated_and_stale_locks_are_removed() {
-    let cluster = &test_cluster().cluster;
-    let claim = SharedClaim::provide(cluster).unwrap();
-    let asterisk = json!({
-        "config": {"configMap": "lab-shared"},
-        "volumes": [{"name": "shared", "persistentVolumeClaim": {"claimName": SharedClaim::NAME}}],
-        "volumeMounts": [{"name": "shared", "subPath": "voicemail", "mountPath": "/var/spool/asterisk/voicemail"}],
-    });
-    let inbox = "voicemail/default/100/INBOX";
-    write_file(
-        &claim.folder,
-        &format!("{inbox}/msg0000.txt"),
-        "[message]\n",
-    )
-    .unwrap();
-    let pbx = PbxFixture::apply(cluster, "lab-shared", &asterisk.to_string());
-    pbx.apply_config(GOOD_CONFIG);
-    let is_reported = |view: &View| {
-        view.status.nodes.iter().any(|node| {
-            names_at(&node.copies, CopyLevel::NotCopied).as_deref() == Some("voicemail")
-        })
-    };
-    pbx.watcher
-        .wait_until("the shared voicemail", WAIT_TIMEOUT, is_reported)
-        .unwrap();
-    let active = pbx.wait_standby().active.unwrap();
-    let inbox = claim.folder.join(inbox);
-    write_file(&inbox, ".lock", "").unwrap();
-    pbx.asterisk(&active).signal(Signal::KILL).unwrap();
-    wait_until("the mailbox to be free", WAIT_TIMEOUT / 4, || {
-        Ok(!inbox.join(".lock").exists())
-    })
-    .unwrap();
-    assert!(inbox.join("msg0000.txt").exists());
-}
-
 /// Uses the commands in `docs/heartbeat_key.md`.
 #[test]
 fn heartbeat_secret_rotates_without_failover() {
@@ -337,5 +283,59 @@ mod extended {
         );
         pbx.apply_config(GOOD_CONFIG);
         pbx.assert_reported("ImageUnavailable", "localhost/pbx-ha/no-such:1");
+    }
+
+    #[test]
+    fn missing_config_map_is_reported_until_it_is_created() {
+        let cluster = &test_cluster().cluster;
+        let pbx = PbxFixture::apply(
+            cluster,
+            "lab-config",
+            r#"{"config": {"configMap": "lab-config"}}"#,
+        );
+        pbx.assert_reported("ConfigMapMissing", "lab-config");
+        pbx.apply_config(GOOD_CONFIG);
+        pbx.watcher
+            .wait_until("Available", WAIT_TIMEOUT, |view| {
+                view.status.active.is_some()
+            })
+            .unwrap();
+    }
+
+    #[test]
+    fn shared_claim_is_not_replicated_and_stale_locks_are_removed() {
+        let cluster = &test_cluster().cluster;
+        let claim = SharedClaim::provide(cluster).unwrap();
+        let asterisk = json!({
+            "config": {"configMap": "lab-shared"},
+            "volumes": [{"name": "shared", "persistentVolumeClaim": {"claimName": SharedClaim::NAME}}],
+            "volumeMounts": [{"name": "shared", "subPath": "voicemail", "mountPath": "/var/spool/asterisk/voicemail"}],
+        });
+        let inbox = "voicemail/default/100/INBOX";
+        write_file(
+            &claim.folder,
+            &format!("{inbox}/msg0000.txt"),
+            "[message]\n",
+        )
+        .unwrap();
+        let pbx = PbxFixture::apply(cluster, "lab-shared", &asterisk.to_string());
+        pbx.apply_config(GOOD_CONFIG);
+        let is_reported = |view: &View| {
+            view.status.nodes.iter().any(|node| {
+                names_at(&node.copies, CopyLevel::NotCopied).as_deref() == Some("voicemail")
+            })
+        };
+        pbx.watcher
+            .wait_until("the shared voicemail", WAIT_TIMEOUT, is_reported)
+            .unwrap();
+        let active = pbx.wait_standby().active.unwrap();
+        let inbox = claim.folder.join(inbox);
+        write_file(&inbox, ".lock", "").unwrap();
+        pbx.asterisk(&active).signal(Signal::KILL).unwrap();
+        wait_until("the mailbox to be free", WAIT_TIMEOUT / 4, || {
+            Ok(!inbox.join(".lock").exists())
+        })
+        .unwrap();
+        assert!(inbox.join("msg0000.txt").exists());
     }
 }

@@ -10,39 +10,6 @@ use pbx_tests::programs;
 const CLUSTERS: u32 = 20;
 const NOTHING: [&str; 0] = [];
 
-#[test]
-fn idle_or_restarted_operator_writes_nothing_and_still_notices_changes() {
-    let programs = programs::folder().unwrap();
-    fleet::run(&programs, CLUSTERS, |fleet| {
-        fleet.apply()?;
-        fleet.start_pods()?;
-        fleet.fail_over(CLUSTERS / 5)?;
-        fleet.settle()?;
-        let idle = fleet.settle()?;
-        assert_eq!(idle.writes, NOTHING);
-        assert_eq!(idle.reads, NOTHING);
-
-        fleet.restart_operator()?;
-        let restart = fleet.settle()?;
-        assert_eq!(restart.writes, NOTHING);
-        assert_eq!(restart.reads, ["get configmaps"; CLUSTERS as usize]);
-
-        // The second change follows the operator's own write, whose event starts no reconcile.
-        for _ in 0..2 {
-            let patch = r#"--patch={"automountServiceAccountToken": true}"#;
-            let (account, namespace) = ("serviceaccount/office-sidecar", "--namespace=tenant-0");
-            fleet.api.kubectl(&["patch", account, namespace, patch])?;
-            let field = "{.automountServiceAccountToken}";
-            wait_for(fleet, "tenant-0", account, field, "false")?;
-        }
-
-        let namespace = fleet.report_role("unknown to this release")?;
-        let reason = "{.status.conditions[?(@.type=='Redundant')].reason}";
-        wait_for(fleet, &namespace, "pbx/office", reason, "ReportUnreadable")
-    })
-    .unwrap();
-}
-
 fn wait_for(fleet: &Fleet, namespace: &str, object: &str, field: &str, value: &str) -> Result<()> {
     let output = format!("--output=jsonpath={field}");
     let get = ["get", object, "--namespace", namespace, &output];
@@ -51,4 +18,42 @@ fn wait_for(fleet: &Fleet, namespace: &str, object: &str, field: &str, value: &s
         Duration::from_secs(30),
         || Ok(fleet.api.kubectl(&get)?.trim() == value),
     )
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn idle_or_restarted_operator_writes_nothing_and_still_notices_changes() {
+        let programs = programs::folder().unwrap();
+        fleet::run(&programs, CLUSTERS, |fleet| {
+            fleet.apply()?;
+            fleet.start_pods()?;
+            fleet.fail_over(CLUSTERS / 5)?;
+            fleet.settle()?;
+            let idle = fleet.settle()?;
+            assert_eq!(idle.writes, NOTHING);
+            assert_eq!(idle.reads, NOTHING);
+
+            fleet.restart_operator()?;
+            let restart = fleet.settle()?;
+            assert_eq!(restart.writes, NOTHING);
+            assert_eq!(restart.reads, ["get configmaps"; CLUSTERS as usize]);
+
+            // The second change follows the operator's own write, whose event starts no reconcile.
+            for _ in 0..2 {
+                let patch = r#"--patch={"automountServiceAccountToken": true}"#;
+                let (account, namespace) =
+                    ("serviceaccount/office-sidecar", "--namespace=tenant-0");
+                fleet.api.kubectl(&["patch", account, namespace, patch])?;
+                let field = "{.automountServiceAccountToken}";
+                wait_for(fleet, "tenant-0", account, field, "false")?;
+            }
+
+            let namespace = fleet.report_role("unknown to this release")?;
+            let reason = "{.status.conditions[?(@.type=='Redundant')].reason}";
+            wait_for(fleet, &namespace, "pbx/office", reason, "ReportUnreadable")
+        })
+        .unwrap();
+    }
 }

@@ -52,31 +52,6 @@ fn wait_progressing(office: &TestCluster, reason: &str) -> String {
 }
 
 #[test]
-fn upgrade_waits_for_the_end_of_a_pause_for_approval_and_for_its_turn() {
-    let office = test_cluster();
-    let pods = pod_uids(office);
-    let patch = |spec: &str| office.patch("pbxcluster", NAME, &format!(r#"{{"spec": {spec}}}"#));
-    patch(r#"{"paused": true, "rollout": {"approval": "Manual"}}"#).unwrap();
-    let _upgrade = Upgrade::begin(&office.cluster, 0);
-    wait_progressing(office, "RolloutPaused");
-    patch(r#"{"paused": false}"#).unwrap();
-    let message = wait_progressing(office, "ApprovalNeeded");
-    let command: Vec<&str> = message
-        .split_once("kubectl ")
-        .unwrap()
-        .1
-        .split(' ')
-        .collect();
-    office.cluster.kubectl(&command).unwrap();
-    wait_progressing(office, "UpgradeQueued");
-    assert_eq!(
-        office.watcher.view().status.upgrade,
-        Some(UpgradeState::Waiting)
-    );
-    assert_eq!(pod_uids(office), pods);
-}
-
-#[test]
 fn upgrade_with_the_default_strategy_cuts_no_call() {
     let office = test_cluster();
     roll_during_a_call(office, || Upgrade::begin(&office.cluster, 1));
@@ -168,5 +143,31 @@ mod extended {
         assert_runs(env!("CARGO_PKG_VERSION"));
         roll_during_a_call(office, install_old);
         assert_runs(version);
+    }
+
+    #[test]
+    fn upgrade_waits_for_the_end_of_a_pause_for_approval_and_for_its_turn() {
+        let office = test_cluster();
+        let pods = pod_uids(office);
+        let patch =
+            |spec: &str| office.patch("pbxcluster", NAME, &format!(r#"{{"spec": {spec}}}"#));
+        patch(r#"{"paused": true, "rollout": {"approval": "Manual"}}"#).unwrap();
+        let _upgrade = Upgrade::begin(&office.cluster, 0);
+        wait_progressing(office, "RolloutPaused");
+        patch(r#"{"paused": false}"#).unwrap();
+        let message = wait_progressing(office, "ApprovalNeeded");
+        let command: Vec<&str> = message
+            .split_once("kubectl ")
+            .unwrap()
+            .1
+            .split(' ')
+            .collect();
+        office.cluster.kubectl(&command).unwrap();
+        wait_progressing(office, "UpgradeQueued");
+        assert_eq!(
+            office.watcher.view().status.upgrade,
+            Some(UpgradeState::Waiting)
+        );
+        assert_eq!(pod_uids(office), pods);
     }
 }
