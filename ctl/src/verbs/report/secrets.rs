@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 #[cfg(target_os = "linux")]
-use std::fs;
+use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use anyhow::Result;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+#[cfg(target_os = "linux")]
+use pbx_asterisk::config::user_files;
 use pbx_crds::names;
 use serde_json::Value;
 
 use super::redact::Redactor;
+#[cfg(target_os = "linux")]
+use crate::asterisk_access::AsteriskUser;
 use crate::cluster::Cluster;
 use crate::cluster::resource::Resource;
 #[cfg(target_os = "linux")]
@@ -66,22 +70,29 @@ fn of_server(server: &Server, redactor: &mut Redactor) -> Vec<Result<()>> {
         .managed_dir
         .iter()
         .filter(|_| versions.is_empty());
-    for dir in config
+    let folders = config
         .asterisk
         .user_dirs
         .iter()
         .chain(defaults)
-        .chain(managed)
-        .chain(&versions)
-    {
-        let files = pbx_asterisk::config::user_files(std::slice::from_ref(dir));
-        results.push(
-            files
-                .map(|files| files.values().for_each(|bytes| redactor.learn_file(bytes)))
-                .map_err(Into::into),
-        );
+        .chain(managed);
+    let read = folders.map(|dir| Ok(user_files(std::slice::from_ref(dir))?));
+    for files in read.chain(versions.iter().cloned().map(version_files)) {
+        results.push(files.map(|files| files.values().for_each(|it| redactor.learn_file(it))));
     }
     results
+}
+
+/// Asterisk's user can put links into a version, so root reads it with that user's rights.
+#[cfg(target_os = "linux")]
+fn version_files(version: PathBuf) -> Result<BTreeMap<String, Vec<u8>>> {
+    let (folder, is_root) = ([version], rustix::process::geteuid().is_root());
+    Ok(match AsteriskUser::find() {
+        Ok(asterisk) if is_root && asterisk.writable_part(&folder[0])?.is_some() => {
+            asterisk.act(|| Ok(user_files(&folder)))??
+        }
+        _ => user_files(&folder)?,
+    })
 }
 
 fn of_resource(resource: &Resource, redactor: &mut Redactor) -> Vec<Result<()>> {

@@ -121,6 +121,15 @@ fn edit_on_the_active_reaches_all_and_one_on_a_standby_is_set_aside() {
     office.wait(2, "pbxctl status");
     office.call("101").unwrap().hang_up().unwrap();
     console::assert_it_obeys_no_file_of_asterisk(active);
+    assert_report_follows_no_link_as_root(active);
+}
+
+fn assert_report_follows_no_link_as_root(server: &Server) {
+    let script = "link=/var/lib/asterisk/pbx-ha-versions/$(ls /var/lib/asterisk/pbx-ha-versions | head -1)/linked.conf
+        echo 'password = x' | install -m 600 /dev/stdin /etc/roots.conf; runuser -u asterisk -- ln -s /etc/roots.conf $link
+        pbxctl report r.tar.gz; rm $link; tar -xOf r.tar.gz | grep -a linked.conf";
+    let said = server.run(script).unwrap();
+    assert!(said.contains("Permission denied"), "{said}");
 }
 
 mod extended {
