@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::header::{CONTENT_LENGTH, HOST};
+use axum::http::header::{CONTENT_LENGTH, HOST, UPGRADE};
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -205,6 +205,7 @@ async fn forward(
         _permit: Arc::new(permit),
     };
     append_forwarded_for(request.headers_mut(), from);
+    remove_other_upgrade(request.headers_mut());
     // A client may send an absolute URI, as to a proxy.
     let target = request.uri().path_and_query().cloned();
     *request.uri_mut() = Uri::from(target.unwrap_or(PathAndQuery::from_static("/")));
@@ -321,6 +322,14 @@ fn append_forwarded_for(headers: &mut HeaderMap, from: IpAddr) {
     value.extend(from.to_string().bytes());
     let value = HeaderValue::from_bytes(&value).expect("a header's value and an address are one");
     headers.insert(FORWARDED_FOR, value);
+}
+
+/// The doors take a request with `Upgrade` for a websocket. Java's HTTP client offers `h2c` with every request, and Asterisk ignores that.
+fn remove_other_upgrade(headers: &mut HeaderMap) {
+    let is_websocket = |it: &HeaderValue| it.as_bytes().eq_ignore_ascii_case(b"websocket");
+    if !headers.get_all(UPGRADE).iter().any(is_websocket) {
+        headers.remove(UPGRADE);
+    }
 }
 
 /// A client's permit, valid for as long as this node is active.

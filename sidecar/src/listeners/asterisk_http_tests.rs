@@ -166,6 +166,16 @@ async fn other_paths_are_passed_on_where_they_are_listed() {
     );
 }
 
+#[tokio::test]
+async fn an_offer_of_http2_is_not_taken_for_a_websocket() {
+    let fixture = Fixture::new(9).await;
+    let offer = "connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\n";
+    let (mut socket, head) = fixture.request("/ari/channels", offer).await;
+    assert!(head.starts_with("http/1.1 200 "), "{head}");
+    let seen = head_of(&mut socket).await;
+    assert!(!seen.contains("\nupgrade:"), "{seen}");
+}
+
 /// As with a configuration from a node of an earlier release, whose server is never private.
 #[tokio::test]
 async fn the_refusal_of_a_restriction_is_not_taken_for_a_right_password() {
