@@ -106,7 +106,7 @@ impl Drop for Running {
 }
 
 /// A value as `--batch` prints it.
-fn unescaped(printed: &[u8]) -> Vec<u8> {
+pub fn unescaped(printed: &[u8]) -> Vec<u8> {
     let mut parts = printed.iter();
     let mut value = Vec::with_capacity(printed.len());
     while let Some(byte) = parts.next() {
@@ -177,22 +177,21 @@ impl Session {
         })
     }
 
-    /// Hands on the values of each row, byte for byte. NULL looks like that word.
-    pub fn each_row_of_values(
+    /// The same, byte for byte: each value is as [`unescaped`] takes it. NULL looks like that word.
+    pub fn each_printed_row(
         &mut self,
         query: &str,
-        mut take: impl FnMut(Vec<Vec<u8>>) -> Result<()>,
+        take: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
-        self.exchange(query, self.silence_limit, |row| {
-            take(row.split(|it| *it == b'\t').map(unescaped).collect())
-        })
+        self.exchange(query, self.silence_limit, take)
     }
 
     /// The first columns of each row.
     pub fn columns<const N: usize>(&mut self, query: &str) -> Result<Vec<[Vec<u8>; N]>> {
         let mut rows = Vec::new();
-        self.each_row_of_values(query, |mut values| {
-            values.truncate(N);
+        self.each_printed_row(query, |row| {
+            let values = row.split(|it| *it == b'\t').take(N).map(unescaped);
+            let values: Vec<_> = values.collect();
             rows.push(values.try_into().map_err(|_| anyhow!(OTHER_FORM))?);
             Ok(())
         })?;

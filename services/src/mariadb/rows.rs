@@ -6,8 +6,9 @@
 use std::io::Write;
 
 use anyhow::{Context, Result};
+use memchr::{memchr_iter, memchr3};
 
-use super::client::{OTHER_FORM, Session};
+use super::client::{OTHER_FORM, Session, unescaped};
 use super::connection::{escaped, hex, literal, quoted};
 
 const STATEMENT_BYTES: usize = 1 << 20;
@@ -44,10 +45,10 @@ impl Rows<'_> {
             self.condition
         );
         server.run("SET character_set_results = utf8mb4")?;
-        let mut length = 0;
-        server.each_row_of_values(&query, |values| {
-            let (nulls, values) = values.split_first().context(OTHER_FORM)?;
-            let row = row(nulls, values, &contents);
+        let (mut length, mut row) = (0, Vec::new());
+        server.each_printed_row(&query, |printed| {
+            row.clear();
+            push_row(&mut row, printed, &contents)?;
             if length > 0 && length + row.len() > STATEMENT_BYTES {
                 out.write_all(b";\n")?;
                 length = 0;
@@ -84,34 +85,81 @@ impl Content {
     }
 }
 
-/// `nulls` has a digit for each value. Text is MariaDB's utf8mb4 here, which unlike UTF-8 may have the surrogates of a `ucs2` column.
-fn row(nulls: &[u8], values: &[Vec<u8>], contents: &[Content]) -> Vec<u8> {
-    let columns = nulls.iter().zip(values).zip(contents);
-    let literals = columns.map(|((is_null, value), content)| match content {
-        _ if *is_null == b'1' => b"NULL".to_vec(),
+/// `printed` begins with a digit for each value, which is 1 for NULL. Text is MariaDB's utf8mb4 here, which unlike UTF-8 may have the surrogates of a
+/// `ucs2` column.
+fn push_row(row: &mut Vec<u8>, printed: &[u8], contents: &[Content]) -> Result<()> {
+    // Most rows are UTF-8 and need no escape, so their values are copied as they are.
+    let is_plain =
+        memchr3(b'\\', b'\'', b'\r', printed).is_none() && str::from_utf8(printed).is_ok();
+    let mut ends = memchr_iter(b'\t', printed).chain([printed.len()]);
+    let mut end = ends.next().context(OTHER_FORM)?;
+    let nulls = printed[..end].get(..contents.len()).context(OTHER_FORM)?;
+    row.push(b'(');
+    for (at, content) in contents.iter().enumerate() {
+        let begin = end + 1;
+        end = ends.next().context(OTHER_FORM)?;
+        if at > 0 {
+            row.push(b',');
+        }
+        match content {
+            _ if nulls[at] == b'1' => row.extend_from_slice(b"NULL"),
+            Content::Text | Content::Other if is_plain => {
+                row.push(b'\'');
+                row.extend_from_slice(&printed[begin..end]);
+                row.push(b'\'');
+            }
+            _ => row.extend_from_slice(&value_literal(&unescaped(&printed[begin..end]), *content)),
+        }
+    }
+    row.push(b')');
+    Ok(())
+}
+
+fn value_literal(value: &[u8], content: Content) -> Vec<u8> {
+    match content {
         Content::Text | Content::Other if str::from_utf8(value).is_ok() => escaped(value),
         Content::Text => format!("_utf8mb4 0x{}", hex(value)).into_bytes(),
         Content::Vector | Content::Other => format!("0x{}", hex(value)).into_bytes(),
-    });
-    [b"(", &literals.collect::<Vec<_>>().join(&b',')[..], b")"].concat()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn row(printed: &[u8], contents: &[Content]) -> Result<Vec<u8>> {
+        let mut row = Vec::new();
+        push_row(&mut row, printed, contents).map(|()| row)
+    }
+
     #[test]
     fn a_row_is_one_line_of_literals() {
-        let values = [&b"NULL"[..], b"NULL", b"", b"'\\\r\n\0", b"\xff'"].map(Vec::from);
+        let printed = b"10000.\tNULL\tNULL\t\t'\\\\\r\\n\\0\t\xff'";
         let wanted = br"(NULL,'NULL','','\'\\\r\n\0',0xFF27)";
-        assert_eq!(row(b"10000.", &values, &[Content::Other; 5]), wanted);
+        assert_eq!(row(printed, &[Content::Other; 5]).unwrap(), wanted);
+    }
+
+    #[test]
+    fn each_byte_that_needs_care_gets_it_in_an_otherwise_plain_row() {
+        for (printed, wanted) in [
+            (&b"00.\ta\t\xc3\xbc"[..], "('a','\u{fc}')"),
+            (b"00.\ta\t'", r"('a','\'')"),
+            (b"00.\ta\t\\\\", r"('a','\\')"),
+            (b"00.\ta\t\r", r"('a','\r')"),
+            (b"00.\ta\t\xc3", "('a',0xC3)"),
+        ] {
+            let found = row(printed, &[Content::Other; 2]).unwrap();
+            assert_eq!(found, wanted.as_bytes(), "{wanted}");
+        }
+        assert!(row(b"00.\ta", &[Content::Other; 2]).is_err());
     }
 
     #[test]
     fn a_vector_is_never_quoted_and_text_keeps_its_character_set() {
-        let values = [&b"\0\0\0@"[..], b"\xed\xa0\xbd"].map(Vec::from);
+        let printed = b"00.\t\\0\\0\\0@\t\xed\xa0\xbd";
         let contents = [Content::of("vector", ""), Content::of("varchar", "ucs2")];
         let wanted = b"(0x00000040,_utf8mb4 0xEDA0BD)";
-        assert_eq!(row(b"00.", &values, &contents), wanted);
+        assert_eq!(row(printed, &contents).unwrap(), wanted);
+        assert_eq!(row(b"0.\tAAAA", &contents[..1]).unwrap(), b"(0x41414141)");
     }
 }
