@@ -58,8 +58,10 @@ pub fn make(purpose: Purpose, definitions: Vec<Definition>, real: &mut Connectio
     let (views, programs): (Vec<_>, Vec<_>) =
         definitions.into_iter().partition(|it| it.head.is_view);
     programs.iter().try_for_each(|it| maker.make_program(it))?;
-    if purpose.is_trial() {
-        add_definers(purpose, &views, real)?;
+    if purpose.is_trial() && !views.is_empty() {
+        let functions = programs.iter().filter(|it| it.head.function.is_some());
+        let used: Vec<_> = functions.chain(&views).collect();
+        add_definers(purpose, &used, real)?;
     }
     let replaced = if purpose == Purpose::Restore && !views.is_empty() {
         maker.replace_invokers_functions(&programs, real)?
@@ -78,19 +80,19 @@ fn rights_of_view(view: &Definition, real: &mut Connection) -> Result<Rights> {
     Ok(rights)
 }
 
-/// MariaDB makes a view of another view only if that one's definer exists.
-fn add_definers(purpose: Purpose, views: &[Definition], real: &mut Connection) -> Result<()> {
+/// MariaDB makes a view of another view, or of a function, only if that one's definer exists.
+fn add_definers(purpose: Purpose, used: &[&Definition], real: &mut Connection) -> Result<()> {
     let mut scratch = Connection::at(purpose.socket(), None)?;
-    for views in views.chunk_by(|a, b| a.head.definer == b.head.definer && a.database == b.database)
+    for alike in used.chunk_by(|a, b| a.head.definer == b.head.definer && a.database == b.database)
     {
-        let Definer { user, host } = &views[0].head.definer;
+        let Definer { user, host } = &alike[0].head.definer;
         let (account, create) = if host.is_empty() {
             (quoted(user), "ROLE")
         } else {
             (format!("{}@{}", quoted(user), quoted(host)), "USER")
         };
         scratch.run(&format!("CREATE {create} IF NOT EXISTS {account}"))?;
-        login::grant(&mut scratch, &account, &rights_of_view(&views[0], real)?)?;
+        login::grant(&mut scratch, &account, &rights_of_view(alike[0], real)?)?;
     }
     Ok(())
 }

@@ -270,6 +270,21 @@ chmod +x mariadb"#
     }
 
     #[test]
+    fn a_view_that_calls_another_accounts_function_is_restored() {
+        let pair = Pair::start("sqlCalled");
+        let active = &pair.active;
+        active.sql("use asterisk; create table t as select 6 a;
+            create definer = freepbxuser@localhost function f(a int) returns int deterministic return a + 1;
+            create view report as select f(a) b from t").unwrap();
+        pair.run(active, "backup > backup.sql");
+        active.sql("drop view asterisk.report").unwrap();
+        let said = pair.run(active, "restore < backup.sql");
+        assert!(!said.contains("left out"), "{said}");
+        let restored = pair.standby.sql("select b from asterisk.report");
+        assert_eq!(restored.unwrap(), "7\n");
+    }
+
+    #[test]
     fn a_backup_restores_although_tables_have_come_and_gone_meanwhile() {
         let pair = Pair::start("sqlChanging");
         let active = &pair.active;
