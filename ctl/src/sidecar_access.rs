@@ -66,6 +66,11 @@ impl SidecarUser {
             .collect();
         needed.insert(Path::new(HOME), Access::EXEC_OK);
         needed.insert(Path::new(CURLRC), Access::READ_OK);
+        self.refused(needed)
+    }
+
+    /// Those of `needed` that exist, and to which it lacks that right.
+    pub fn refused(&self, mut needed: BTreeMap<&Path, Access>) -> io::Result<Vec<PathBuf>> {
         needed.retain(|path, _| path.exists());
         act_as(self.uid, self.gid, &self.groups, || {
             needed.retain(|path, right| access(*path, *right).is_err());

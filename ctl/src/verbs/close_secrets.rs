@@ -149,7 +149,8 @@ fn close_folder(
     } else {
         rustix::fs::fchmod(&file, mode - Mode::SGID)?;
         say(&format!(
-            "a new file in {shown} no longer gets Asterisk's group. Write a secret there by install -m 640 -g {GROUP}."
+            "a new file in {shown} no longer gets Asterisk's group. Write a secret there by install -m 640 -g {GROUP}, and give a \
+             new sidecar.yaml or script the group asterisk."
         ));
     }
     Ok(())

@@ -1,10 +1,12 @@
-//! What Asterisk's user can read of this server's secrets, and change of what root and the sidecar trust. And which secrets the sidecar cannot read.
+//! What Asterisk's user can read of this server's secrets, and change of what root and the sidecar trust. And which files the sidecar may not use.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+
+use rustix::fs::Access;
 
 use super::Finding;
 use crate::asterisk_access::AsteriskUser;
@@ -28,6 +30,13 @@ pub fn check(server: &Server, process: Option<&Path>) -> Vec<Finding> {
         None if server.path == Path::new(DEFAULT_FILE) => SidecarUser::of_unit().ok(),
         None => None,
     };
+    let refused = sidecar.as_ref().map(|it| it.refused(other_files(server)));
+    findings.extend(refused.iter().flatten().flatten().map(|path| {
+        let shown = path.display();
+        Finding::warning("rights", format!("the sidecar may not use {shown}")).fix(
+            "give it and its folders the group asterisk, which must be able to read a file and to run a program",
+        )
+    }));
     let unreadable = sidecar.and_then(|it| it.unreadable(&secrets).ok());
     findings.extend(unreadable.iter().flatten().map(|path| {
         let message = format!("the sidecar cannot read {}", path.display());
@@ -51,6 +60,23 @@ pub fn check(server: &Server, process: Option<&Path>) -> Vec<Finding> {
             .fix("give it to root alone, or move the file of pbx-ha out of that folder")
     }));
     findings
+}
+
+/// What the sidecar needs beside its secrets. A running one may not have opened these since they were replaced.
+fn other_files(server: &Server) -> BTreeMap<&Path, Access> {
+    let config = &server.config;
+    let hooks = config.hooks.iter().map(|it| &it.command);
+    let sensors = config.health.sensors.iter().map(|it| &it.command);
+    let network = config.network.iter().flat_map(|it| &it.commands);
+    let network = network.flat_map(|it| [&it.check, &it.take]);
+    let programs = (hooks.chain(sensors).chain(network))
+        .filter_map(|command| command.first().map(Path::new))
+        .filter(|path| path.is_absolute());
+    let certificate = config.doors.tls.iter().map(|it| it.certificate.as_path());
+    let read = certificate.chain([server.path.as_path()]);
+    (programs.map(|path| (path, Access::EXEC_OK)))
+        .chain(read.map(|path| (path, Access::READ_OK)))
+        .collect()
 }
 
 fn secret(path: &Path, kind: Kind, asterisk: Option<&AsteriskUser>) -> Finding {

@@ -257,6 +257,10 @@ fn upgrade(servers: [&Server; 2], voter: &Server) {
     assert_eq!(prepared_rights(servers[1]), closed);
     let replaced = "cd /etc/pbx-ha; touch new home/new home/.aws/new; stat -c %G new home/new home/.aws/new; rm new home/new home/.aws/new";
     assert_eq!(servers[1].run(replaced).unwrap(), "root\npbx-ha\npbx-ha\n");
+    let roots_file = "file=/etc/pbx-ha/sidecar.yaml; cp -p $file .; install -m 640 sidecar.yaml $file; pbxctl check || true; cp -p sidecar.yaml $file";
+    let checked = servers[1].run(roots_file).unwrap();
+    let warning = "the sidecar may not use /etc/pbx-ha/sidecar.yaml";
+    assert!(checked.contains(warning), "{checked}");
     let restart = documented("pbxctl status --wait &&");
     for server in [voter, servers[1]] {
         server.run(&restart).unwrap();
