@@ -55,8 +55,8 @@ pub(super) fn clippy(logs: &Path, tally: &mut Tally) {
     }
     let (title, log) = ("Compiling with Clippy", logs.join("clippy.log"));
     let step = Step::begin(title, "seconds to 12 minutes");
-    let build = ["build", "--all-targets", "--color=never"];
-    let built = step.run(cargo().args(build).args(WORKSPACE), &log);
+    let arguments = ["build", "--all-targets", "--color=never"];
+    let built = step.run(cargo().args(arguments).args(WORKSPACE), &log);
     let checked = built.and_then(|()| {
         let output = std::fs::read_to_string(&log).context("read Clippy's log")?;
         ensure!(!has_warnings(&output), "{output}");
