@@ -17,6 +17,7 @@ use rustix::process::Signal;
 
 use crate::bare_hosts::{BareHosts, BareSettings, PBX};
 use crate::call::{Call, refused_status};
+use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::office::call_load::{CallLoad, CallLoadOutcome, Parties};
 use crate::troubles::deadlock::BlockedThreads;
@@ -55,7 +56,7 @@ pub fn vip_settings(name: &str) -> BareSettings {
 /// Hangs the active Asterisk; returns the time until another node is active, and the reported cause.
 pub fn hang(hosts: &BareHosts, hang: Hang) -> Result<(Duration, Cause)> {
     let active = hosts.wait_healthy(HEALTHY_TIMEOUT)?;
-    let asterisk = hosts.asterisk(active)?;
+    let (asterisk, epoch) = (hosts.asterisk(active)?, hosts.report(active)?.epoch);
     let began = Instant::now();
     let blocked = match hang {
         Hang::Stopped => {
@@ -74,7 +75,10 @@ pub fn hang(hosts: &BareHosts, hang: Hang) -> Result<(Duration, Cause)> {
     };
     let began = blocked.as_ref().map_or(began, BlockedThreads::since);
     let successor = wait_for_other(hosts, active, Duration::from_secs(10))?;
-    let took = began.elapsed();
+    // By the successor's log, since a poll comes late beside an Asterisk that starts.
+    let promoted_at = hosts.wait_promotion(&[successor], epoch, Duration::from_secs(10))?;
+    let since_promotion = Duration::from_secs_f64(Moment::now().ms_since(promoted_at) / 1000.0);
+    let took = began.elapsed().saturating_sub(since_promotion);
     let report = hosts.report(successor)?;
     let cause = last_cause(&report).context("the heir tells no cause")?;
     wait_until(

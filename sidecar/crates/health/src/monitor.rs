@@ -150,12 +150,17 @@ async fn run_sensor<E>(
             {
                 DATABASE_RETRY_INTERVAL
             } else {
-                pause_after(&sensor, &current, verdict, cost)
+                let (pause, pings) = pause_after(&sensor, &current, verdict, cost);
+                probe.defer_list(pings);
+                pause
             };
             tokio::select! {
                 () = coalescing_timer::sleep_coalesced(pause) => {}
                 // The error needs no handling: dropping the `HealthMonitor` aborts this task.
-                _ = context.changed() => coalescing_timer::sleep(sensor.interval / SETTLE_DIVISOR).await,
+                _ = context.changed() => {
+                    probe.forget_list();
+                    coalescing_timer::sleep(sensor.interval / SETTLE_DIVISOR).await;
+                }
             }
         }
     }
@@ -182,21 +187,58 @@ async fn read(
 }
 
 /// The pause before the next reading. Listing thousands of entries loads Asterisk, so the pause is stretched to keep that to 1 % of the time, up
-/// to `MAX_PAUSE_INTERVALS` intervals.
+/// to `MAX_PAUSE_INTERVALS` intervals. A vital sensor keeps its interval, or a hang would be noticed late: the second value is the number of
+/// lists in whose place it sends a Ping.
 fn pause_after(
     sensor: &Sensor,
     context: &SensorContext,
     verdict: Verdict,
     cost: Duration,
-) -> Duration {
+) -> (Duration, u32) {
     let is_idle = verdict == Verdict::Skipped && !sensors::is_vital(sensor.kind);
     // The active must know whether a standby has its own fault before it hands over.
     let is_compared = matches!(sensor.kind, SensorKind::Writable | SensorKind::Database);
     let is_slow = !context.is_active && !is_compared || is_idle;
     let interval = sensor.interval * if is_slow { SLOW_INTERVAL_FACTOR } else { 1 };
-    if sensors::is_list(sensor.kind) {
-        interval.max((cost * 100).min(interval * MAX_PAUSE_INTERVALS))
+    if !sensors::is_list(sensor.kind) {
+        return (interval, 0);
+    }
+    let stretched = interval.max((cost * 100).min(interval * MAX_PAUSE_INTERVALS));
+    if sensors::is_vital(sensor.kind) {
+        let intervals = stretched.as_nanos() / interval.as_nanos();
+        (interval, intervals as u32 - 1)
     } else {
-        interval
+        (stretched, 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_list_is_read_less_often_but_asterisk_is_asked_each_interval() {
+        let all = sensors::sensors(&HealthSpec::default(), DISK_PATH);
+        let active = SensorContext {
+            is_active: true,
+            ..SensorContext::default()
+        };
+        for (kind, cost_ms, seconds, pings) in [
+            (SensorKind::Channels, 2, 1, 0),
+            (SensorKind::Channels, 15, 1, 0),
+            (SensorKind::Channels, 50, 1, 4),
+            (SensorKind::Channels, 600, 1, 9),
+            (SensorKind::Trunks, 200, 20, 0),
+            (SensorKind::AmiPing, 600, 5, 0),
+        ] {
+            let sensor = all.iter().find(|it| it.kind == kind).unwrap();
+            let found = pause_after(
+                sensor,
+                &active,
+                Verdict::Good,
+                Duration::from_millis(cost_ms),
+            );
+            assert_eq!(found, (Duration::from_secs(seconds), pings), "{cost_ms} ms");
+        }
     }
 }

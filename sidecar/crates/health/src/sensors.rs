@@ -38,7 +38,7 @@ const BUILT_IN: [SensorKind; 9] = [
     SensorKind::Database,
 ];
 
-/// The defaults of a sensor kind. Two missed answers mean a hung Asterisk. Channels and SIP are probed together every second, so an Asterisk
+/// The defaults of a sensor kind. Two missed answers mean a hung Asterisk. Channels and SIP are probed at least every second, so an Asterisk
 /// that answers nothing for 0.7 s is noticed within 1.7 s, or within 1.9 s by the channel sensor alone. If AMI lists channels it also answers a
 /// Ping, so Ping is sent rarely, only to distinguish a channel deadlock from an AMI deadlock.
 struct Defaults {
@@ -141,7 +141,8 @@ fn defaults(kind: SensorKind) -> Defaults {
         SensorKind::AmiPing => (5_000, 1_000, 100, 2),
         // Interval, timeout and a retry with a quarter of the timeout: under 2 s, including the failover itself.
         SensorKind::Channels => (1_000, 700, 100, 2),
-        SensorKind::SipOptions => (1_000, 650, 100, 2),
+        // If SIP alone is silent, the look for a backlog adds 0.15 s.
+        SensorKind::SipOptions => (900, 650, 100, 2),
         SensorKind::Registrations | SensorKind::Trunks => (5_000, 3_000, 30, 2),
         SensorKind::TaskProcessors => (10_000, 3_000, 50, 2),
         SensorKind::Disk => (10_000, 10_000, 50, 1),

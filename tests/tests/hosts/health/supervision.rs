@@ -204,4 +204,29 @@ mod extended {
         hosts.post_action(standby, "unfence", "").unwrap();
         hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     }
+
+    mod timing {
+        use rustix::process::Signal;
+
+        use super::*;
+
+        /// Several turns, since the time depends on where in the sensors' interval the hang begins.
+        #[test]
+        fn a_slow_list_of_channels_does_not_delay_the_replacement_of_a_hung_asterisk() {
+            for turn in 0..4 {
+                let hosts = BareHosts::start_with(settings("slowlist")).unwrap();
+                let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+                let asterisk = hosts.asterisk(active).unwrap();
+                for _ in 0..5 + turn {
+                    asterisk.signal(Signal::STOP).unwrap();
+                    std::thread::sleep(Duration::from_millis(230));
+                    asterisk.signal(Signal::CONT).unwrap();
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+                let (took, cause) = hang(&hosts, Hang::Stopped).unwrap();
+                assert_eq!(cause, Cause::AsteriskHung);
+                assert!(took < HUNG_LIMIT, "turn {turn} took {took:?}");
+            }
+        }
+    }
 }

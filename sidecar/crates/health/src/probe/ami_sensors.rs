@@ -16,6 +16,7 @@ use super::super::score::{Reading, Verdict};
 #[derive(Default)]
 pub struct ProbeState {
     ami: Option<(u64, SequentialAmi)>,
+    channels: ChannelList,
     /// Of the task processors that had queued tasks at the last reading.
     processed: BTreeMap<String, u64>,
     /// The SIP address, cached for one run of Asterisk.
@@ -26,6 +27,16 @@ pub struct ProbeState {
     pub(super) backlog: Option<(u64, BacklogWatch)>,
     /// The run of Asterisk that serves, and since when.
     pub(super) serving: Option<(u64, BootTime)>,
+}
+
+/// The last good list of channels.
+#[derive(Default)]
+enum ChannelList {
+    #[default]
+    None,
+    Fresh(Reading),
+    /// It stands for so many further readings, as long as Asterisk answers a Ping.
+    Deferred(Reading, u32),
 }
 
 /// The most names in a reading's text.
@@ -43,11 +54,33 @@ impl ProbeState {
     }
 
     pub(super) async fn channels(&mut self, context: &SensorContext) -> Reading {
+        // Taken, so that a list follows a Ping that fails or times out.
+        if let ChannelList::Deferred(list, pings @ 1..) = std::mem::take(&mut self.channels) {
+            let ping = self.ping(context).await;
+            if ping.verdict != Verdict::Good {
+                return ping;
+            }
+            self.channels = ChannelList::Deferred(list.clone(), pings - 1);
+            return list;
+        }
         let response = self.send_action(context, "CoreShowChannels", &[]).await;
         evaluate_response(response, |response| {
             let channels = responses::channels(&response.entries)?;
-            Ok(count_reading(Verdict::Good, channels.len(), "channels"))
+            let list = count_reading(Verdict::Good, channels.len(), "channels");
+            self.channels = ChannelList::Fresh(list.clone());
+            Ok(list)
         })
+    }
+
+    pub(super) fn defer_channels(&mut self, pings: u32) {
+        self.channels = match std::mem::take(&mut self.channels) {
+            ChannelList::Fresh(list) => ChannelList::Deferred(list, pings),
+            other => other,
+        };
+    }
+
+    pub(super) fn forget_channels(&mut self) {
+        self.channels = ChannelList::None;
     }
 
     pub(super) async fn registrations(&mut self, context: &SensorContext) -> Reading {

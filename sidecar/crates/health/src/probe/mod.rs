@@ -44,6 +44,16 @@ impl Probe {
         }
     }
 
+    /// After a good list of channels, so many readings send only a Ping. After any other reading this does nothing.
+    pub fn defer_list(&mut self, pings: u32) {
+        self.state.defer_channels(pings);
+    }
+
+    /// The next reading lists the channels.
+    pub fn forget_list(&mut self) {
+        self.state.forget_channels();
+    }
+
     /// Takes one reading, with the sensor's timeout divided by `timeout_divisor`.
     pub async fn read(&mut self, context: &SensorContext, timeout_divisor: u32) -> Reading {
         let Sensor { kind, timeout, .. } = self.sensor;
