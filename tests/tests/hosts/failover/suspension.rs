@@ -294,49 +294,6 @@ mod extended {
     }
 
     #[test]
-    fn calls_go_on_with_voters_of_release_0_4_and_on_an_active_of_it() {
-        let hosts = BareHosts::start_with(BareSettings {
-            release: Release::V0_4,
-            upgraded: vec![0],
-            ..settings("susp04")
-        })
-        .unwrap();
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let phones = phones(&hosts);
-        for active in [0, 1] {
-            let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-            if first != active {
-                let successor = hosts.report(active).unwrap().node;
-                hosts.request_switchover(first, &successor).unwrap();
-            }
-            wait_until("that host to serve", WAIT_TIMEOUT, || {
-                Ok(hosts.actives() == [active])
-            })
-            .unwrap();
-            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-            if active == 1 {
-                // Otherwise the other node of 0.4.0 would make the majority.
-                hosts.upgrade(2).unwrap();
-                hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-            }
-            let (asterisk, talks) = (hosts.asterisk(active).unwrap(), phones.begin().unwrap());
-            cut_all(&hosts, &asterisk);
-            sleep(Duration::from_secs(2));
-            heal_all(&hosts, active);
-            assert_eq!(
-                wait_suspension(&hosts, active, 1).outcome,
-                SuspensionOutcome::Resumed
-            );
-            assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-            assert_eq!(hosts.asterisk(active).unwrap().pid, asterisk.pid);
-            for talk in talks {
-                assert!(talk.has_two_way_audio());
-                talk.end(true).unwrap();
-            }
-        }
-    }
-
-    #[test]
     fn voters_of_release_0_3_attest_nothing_and_the_cluster_serves_again() {
         let hosts = BareHosts::start_with(BareSettings {
             release: Release::V0_3,
@@ -365,5 +322,53 @@ mod extended {
         );
         hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         assert!(!asterisk.is_suspended());
+    }
+
+    /// The leash has some tens of milliseconds to stop Asterisk, before the kernel kills it.
+    mod timing {
+        use super::*;
+
+        #[test]
+        fn calls_go_on_with_voters_of_release_0_4_and_on_an_active_of_it() {
+            let hosts = BareHosts::start_with(BareSettings {
+                release: Release::V0_4,
+                upgraded: vec![0],
+                ..settings("susp04")
+            })
+            .unwrap();
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            let phones = phones(&hosts);
+            for active in [0, 1] {
+                let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+                if first != active {
+                    let successor = hosts.report(active).unwrap().node;
+                    hosts.request_switchover(first, &successor).unwrap();
+                }
+                wait_until("that host to serve", WAIT_TIMEOUT, || {
+                    Ok(hosts.actives() == [active])
+                })
+                .unwrap();
+                hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+                if active == 1 {
+                    // Otherwise the other node of 0.4.0 would make the majority.
+                    hosts.upgrade(2).unwrap();
+                    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+                }
+                let (asterisk, talks) = (hosts.asterisk(active).unwrap(), phones.begin().unwrap());
+                cut_all(&hosts, &asterisk);
+                sleep(Duration::from_secs(2));
+                heal_all(&hosts, active);
+                assert_eq!(
+                    wait_suspension(&hosts, active, 1).outcome,
+                    SuspensionOutcome::Resumed
+                );
+                assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+                assert_eq!(hosts.asterisk(active).unwrap().pid, asterisk.pid);
+                for talk in talks {
+                    assert!(talk.has_two_way_audio());
+                    talk.end(true).unwrap();
+                }
+            }
+        }
     }
 }
