@@ -76,6 +76,44 @@ fn assert_booting_standby_refuses_a_typo(name: &str, mode: StandbyMode) {
     assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
 }
 
+#[test]
+fn new_errors_refuse_a_change_until_its_owner_accepts_it() {
+    let (hosts, active, standby) = start("newerror", StandbyMode::default(), DIALPLAN);
+    let before = hosts.report(active).unwrap();
+    let asterisk = hosts.asterisk(active).unwrap().pid;
+    write(
+        &hosts,
+        &[
+            ("sales.conf", "[sales]\nextem => 200,1,Answer()\n"),
+            (
+                "extensions.conf",
+                &format!("#include sales.conf\n{DIALPLAN}"),
+            ),
+            ("queues.conf", "[general]\n[sales]\nstrategie = linear\n"),
+            ("phones.conf", "\n[200]\ntype=auth\npassword=200\n"),
+        ],
+    );
+    let parts = [
+        "sales.conf:2: Unknown directive: extem",
+        "queues.conf:3: ",
+        "phones.conf:2: ",
+    ];
+    let message = wait_problem(&hosts, standby, "ConfigRejected", &parts);
+    assert!(!message.contains("Invalid priority"), "{message}");
+    assert_eq!(
+        hosts.report(active).unwrap().config_hash,
+        before.config_hash
+    );
+
+    let hash = message.split(' ').nth(1).unwrap();
+    assert!(message.contains(&format!("pbx-ha-accept with the text {hash}")));
+    write(&hosts, &[("pbx-ha-accept", hash)]);
+    wait_files(&hosts, active, &before).unwrap();
+    assert_eq!(hosts.report(active).unwrap().config_hash.unwrap(), hash);
+    assert_eq!(hosts.asterisk(active).unwrap().pid, asterisk);
+    wait_problem(&hosts, active, "ConfigIgnored", &["; and 1 more"]);
+}
+
 mod extended {
     use super::*;
 
@@ -156,43 +194,5 @@ mod extended {
     #[test]
     fn a_standby_that_boots_with_a_typo_keeps_it_from_the_active() {
         assert_booting_standby_refuses_a_typo("bootypo", StandbyMode::default());
-    }
-
-    #[test]
-    fn new_errors_refuse_a_change_until_its_owner_accepts_it() {
-        let (hosts, active, standby) = start("newerror", StandbyMode::default(), DIALPLAN);
-        let before = hosts.report(active).unwrap();
-        let asterisk = hosts.asterisk(active).unwrap().pid;
-        write(
-            &hosts,
-            &[
-                ("sales.conf", "[sales]\nextem => 200,1,Answer()\n"),
-                (
-                    "extensions.conf",
-                    &format!("#include sales.conf\n{DIALPLAN}"),
-                ),
-                ("queues.conf", "[general]\n[sales]\nstrategie = linear\n"),
-                ("phones.conf", "\n[200]\ntype=auth\npassword=200\n"),
-            ],
-        );
-        let parts = [
-            "sales.conf:2: Unknown directive: extem",
-            "queues.conf:3: ",
-            "phones.conf:2: ",
-        ];
-        let message = wait_problem(&hosts, standby, "ConfigRejected", &parts);
-        assert!(!message.contains("Invalid priority"), "{message}");
-        assert_eq!(
-            hosts.report(active).unwrap().config_hash,
-            before.config_hash
-        );
-
-        let hash = message.split(' ').nth(1).unwrap();
-        assert!(message.contains(&format!("pbx-ha-accept with the text {hash}")));
-        write(&hosts, &[("pbx-ha-accept", hash)]);
-        wait_files(&hosts, active, &before).unwrap();
-        assert_eq!(hosts.report(active).unwrap().config_hash.unwrap(), hash);
-        assert_eq!(hosts.asterisk(active).unwrap().pid, asterisk);
-        wait_problem(&hosts, active, "ConfigIgnored", &["; and 1 more"]);
     }
 }

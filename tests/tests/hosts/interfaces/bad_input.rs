@@ -360,37 +360,33 @@ fn assert_partial_request_times_out((mut connection, begun_at): (Box<dyn Connect
     assert!(begun_at.elapsed() >= Duration::from_secs(9), "{response:?}");
 }
 
-mod extended {
-    use super::*;
-
-    #[test]
-    fn malformed_input_is_rejected_counted_and_changes_no_state() {
-        let hosts = BareHosts::start("badinput", 3).unwrap();
-        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let epoch = hosts.report(0).unwrap().epoch;
-        let half = send_partial_request(&hosts);
-        check(
-            &hosts,
-            "haast",
-            &haast(),
-            &|| unix(&hosts, "haast.sock"),
-            b"",
-        );
-        let register = || unix(&hosts, "heartbeat/register");
-        check(&hosts, "heartbeat", &heartbeat(), &register, b"");
-        check(&hosts, "droonga", &droonga(), &|| tcp(&hosts, DROONGA), b"");
-        check(&hosts, "http", &http(), &|| tcp(&hosts, HTTP), b"");
-        let address = SocketAddrV4::new(hosts.host(0).address, HTTP);
-        let head = raw::websocket_head(address);
-        check(&hosts, "sysadm", &sysadm(), &|| tcp(&hosts, HTTP), &head);
-        assert_partial_request_times_out(half);
-        let report = hosts.report(0).unwrap();
-        assert_eq!((report.epoch, hosts.actives()), (epoch, vec![active]));
-        let list = answered("jobs", get("/v1/jobs"), "\r\n\r\n[");
-        let (_, jobs) = exchange(&mut *tcp(&hosts, HTTP), &list);
-        assert!(
-            String::from_utf8_lossy(&jobs).ends_with("\r\n\r\n[]"),
-            "a job was begun"
-        );
-    }
+#[test]
+fn malformed_input_is_rejected_counted_and_changes_no_state() {
+    let hosts = BareHosts::start("badinput", 3).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let epoch = hosts.report(0).unwrap().epoch;
+    let half = send_partial_request(&hosts);
+    check(
+        &hosts,
+        "haast",
+        &haast(),
+        &|| unix(&hosts, "haast.sock"),
+        b"",
+    );
+    let register = || unix(&hosts, "heartbeat/register");
+    check(&hosts, "heartbeat", &heartbeat(), &register, b"");
+    check(&hosts, "droonga", &droonga(), &|| tcp(&hosts, DROONGA), b"");
+    check(&hosts, "http", &http(), &|| tcp(&hosts, HTTP), b"");
+    let address = SocketAddrV4::new(hosts.host(0).address, HTTP);
+    let head = raw::websocket_head(address);
+    check(&hosts, "sysadm", &sysadm(), &|| tcp(&hosts, HTTP), &head);
+    assert_partial_request_times_out(half);
+    let report = hosts.report(0).unwrap();
+    assert_eq!((report.epoch, hosts.actives()), (epoch, vec![active]));
+    let list = answered("jobs", get("/v1/jobs"), "\r\n\r\n[");
+    let (_, jobs) = exchange(&mut *tcp(&hosts, HTTP), &list);
+    assert!(
+        String::from_utf8_lossy(&jobs).ends_with("\r\n\r\n[]"),
+        "a job was begun"
+    );
 }

@@ -68,6 +68,31 @@ fn backup(cluster: &Cluster) -> Vec<Value> {
     objects
 }
 
+#[test]
+fn restored_namespace_serves_without_a_person() {
+    let office = test_cluster();
+    let target = Target(&office.cluster, "pbx-restored");
+    target.restore(&backup(&office.cluster));
+    let watcher = Watcher::start(&office.cluster, target.1, NAME).unwrap();
+    let restored = watcher.wait_until("a healthy PBX", WAIT_TIMEOUT, |view| {
+        is_healthy(&view.status)
+    });
+    assert!(restored.unwrap().status.epoch > office.watcher.view().status.epoch);
+    let address = target.kubectl(&[
+        "get",
+        "service",
+        NAME,
+        "--output=jsonpath={.spec.clusterIP}",
+    ]);
+    let service = format!("{}:{SIP_PORT}", address.unwrap()).parse().unwrap();
+    let (namespace, client) = office.client().unwrap();
+    wait_until("a call to be answered", WAIT_TIMEOUT, || {
+        let call = Call::begin(&namespace, client, service, "100");
+        Ok(call.and_then(Call::hang_up).is_ok())
+    })
+    .unwrap();
+}
+
 mod extended {
     use super::*;
 
@@ -154,30 +179,5 @@ mod extended {
         let after = adopted.unwrap().status;
         assert_eq!((after.active, after.epoch), (before.active, before.epoch));
         assert_eq!(pod_uids(office), pods);
-    }
-
-    #[test]
-    fn restored_namespace_serves_without_a_person() {
-        let office = test_cluster();
-        let target = Target(&office.cluster, "pbx-restored");
-        target.restore(&backup(&office.cluster));
-        let watcher = Watcher::start(&office.cluster, target.1, NAME).unwrap();
-        let restored = watcher.wait_until("a healthy PBX", WAIT_TIMEOUT, |view| {
-            is_healthy(&view.status)
-        });
-        assert!(restored.unwrap().status.epoch > office.watcher.view().status.epoch);
-        let address = target.kubectl(&[
-            "get",
-            "service",
-            NAME,
-            "--output=jsonpath={.spec.clusterIP}",
-        ]);
-        let service = format!("{}:{SIP_PORT}", address.unwrap()).parse().unwrap();
-        let (namespace, client) = office.client().unwrap();
-        wait_until("a call to be answered", WAIT_TIMEOUT, || {
-            let call = Call::begin(&namespace, client, service, "100");
-            Ok(call.and_then(Call::hang_up).is_ok())
-        })
-        .unwrap();
     }
 }
