@@ -57,6 +57,9 @@ pub fn make(purpose: Purpose, definitions: Vec<Definition>, real: &mut Connectio
     };
     let (views, programs): (Vec<_>, Vec<_>) =
         definitions.into_iter().partition(|it| it.head.is_view);
+    if purpose.is_trial() {
+        add_roles(purpose, &programs)?;
+    }
     programs.iter().try_for_each(|it| maker.make_program(it))?;
     if purpose.is_trial() && !views.is_empty() {
         let functions = programs.iter().filter(|it| it.head.function.is_some());
@@ -78,6 +81,16 @@ fn rights_of_view(view: &Definition, real: &mut Connection) -> Result<Rights> {
     let mut rights = login::reading_rights(real, &view.head.definer)?;
     rights.insert(on_database("SELECT, EXECUTE", &view.database));
     Ok(rights)
+}
+
+/// MariaDB takes a definer without a host for a user at `%`, unless there is such a role.
+fn add_roles(purpose: Purpose, programs: &[Definition]) -> Result<()> {
+    let definers = programs.iter().map(|it| &it.head.definer);
+    for role in definers.filter(|it| it.host.is_empty()) {
+        let create = format!("CREATE ROLE IF NOT EXISTS {}", quoted(&role.user));
+        Connection::at(purpose.socket(), None)?.run(&create)?;
+    }
+    Ok(())
 }
 
 /// MariaDB makes a view of another view, or of a function, only if that one's definer exists.

@@ -88,9 +88,7 @@ impl Content {
 /// `printed` begins with a digit for each value, which is 1 for NULL. Text is MariaDB's utf8mb4 here, which unlike UTF-8 may have the surrogates of a
 /// `ucs2` column.
 fn push_row(row: &mut Vec<u8>, printed: &[u8], contents: &[Content]) -> Result<()> {
-    // Most rows are UTF-8 and need no escape, so their values are copied as they are.
-    let is_plain =
-        memchr3(b'\\', b'\'', b'\r', printed).is_none() && str::from_utf8(printed).is_ok();
+    let is_plain_row = is_plain(printed);
     let mut ends = memchr_iter(b'\t', printed).chain([printed.len()]);
     let mut end = ends.next().context(OTHER_FORM)?;
     let nulls = printed[..end].get(..contents.len()).context(OTHER_FORM)?;
@@ -103,7 +101,7 @@ fn push_row(row: &mut Vec<u8>, printed: &[u8], contents: &[Content]) -> Result<(
         }
         match content {
             _ if nulls[at] == b'1' => row.extend_from_slice(b"NULL"),
-            Content::Text | Content::Other if is_plain => {
+            Content::Text | Content::Other if is_plain_row || is_plain(&printed[begin..end]) => {
                 row.push(b'\'');
                 row.extend_from_slice(&printed[begin..end]);
                 row.push(b'\'');
@@ -113,6 +111,11 @@ fn push_row(row: &mut Vec<u8>, printed: &[u8], contents: &[Content]) -> Result<(
     }
     row.push(b')');
     Ok(())
+}
+
+/// Whether it is UTF-8 and needs no escape, so that it can be copied as it is.
+fn is_plain(printed: &[u8]) -> bool {
+    memchr3(b'\\', b'\'', b'\r', printed).is_none() && str::from_utf8(printed).is_ok()
 }
 
 fn value_literal(value: &[u8], content: Content) -> Vec<u8> {

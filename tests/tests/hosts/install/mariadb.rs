@@ -275,7 +275,9 @@ chmod +x mariadb"#
         let active = &pair.active;
         active.sql("use asterisk; create table t as select 6 a;
             create definer = freepbxuser@localhost function f(a int) returns int deterministic return a + 1;
-            create view report as select f(a) b from t").unwrap();
+            create role reports; grant execute on asterisk.* to reports;
+            create definer = reports function g(a int) returns int deterministic return a;
+            create view report as select g(f(a)) b from t").unwrap();
         pair.run(active, "backup > backup.sql");
         active.sql("drop view asterisk.report").unwrap();
         let said = pair.run(active, "restore < backup.sql");
