@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ pub fn check(server: &Server, process: Option<&Path>) -> Vec<Finding> {
     findings.extend(refused.iter().flatten().flatten().map(|path| {
         let shown = path.display();
         Finding::warning("rights", format!("the sidecar may not use {shown}")).fix(
-            "give it and its folders the group asterisk, which must be able to read a file and to run a program",
+            "give it and its folders the group asterisk, which must be able to read a file or a script and to run a program; or move it to /etc/pbx-ha",
         )
     }));
     let unreadable = sidecar.and_then(|it| it.unreadable(&secrets).ok());
@@ -63,20 +63,36 @@ pub fn check(server: &Server, process: Option<&Path>) -> Vec<Finding> {
 }
 
 /// What the sidecar needs beside its secrets. A running one may not have opened these since they were replaced.
-fn other_files(server: &Server) -> BTreeMap<&Path, Access> {
+fn other_files<'a>(server: &'a Server) -> BTreeMap<&'a Path, Access> {
     let config = &server.config;
     let hooks = config.hooks.iter().map(|it| &it.command);
     let sensors = config.health.sensors.iter().map(|it| &it.command);
     let network = config.network.iter().flat_map(|it| &it.commands);
     let network = network.flat_map(|it| [&it.check, &it.take]);
-    let programs = (hooks.chain(sensors).chain(network))
-        .filter_map(|command| command.first().map(Path::new))
-        .filter(|path| path.is_absolute());
+    let commands = || hooks.clone().chain(sensors.clone()).chain(network.clone());
+    let absolute = |words: &'a [String]| words.iter().map(Path::new).filter(|it| it.is_absolute());
+    let programs = commands().flat_map(|it| absolute(&it[..it.len().min(1)]));
+    // As in `[/bin/sh, /etc/pbx-ha/hook.sh]`.
+    let scripts = commands()
+        .flat_map(|it| absolute(it))
+        .filter(|it| is_script(it));
     let certificate = config.doors.tls.iter().map(|it| it.certificate.as_path());
-    let read = certificate.chain([server.path.as_path()]);
-    (programs.map(|path| (path, Access::EXEC_OK)))
-        .chain(read.map(|path| (path, Access::READ_OK)))
-        .collect()
+    let read = certificate.chain([server.path.as_path()]).chain(scripts);
+    let mut needed: BTreeMap<_, _> = read.map(|path| (path, Access::READ_OK)).collect();
+    for program in programs {
+        *needed.entry(program).or_insert(Access::empty()) |= Access::EXEC_OK;
+    }
+    needed
+}
+
+fn is_script(path: &Path) -> bool {
+    let has_interpreter = || -> io::Result<bool> {
+        let mut start = [0; 2];
+        fs::File::open(path)?.read_exact(&mut start)?;
+        Ok(start == *b"#!")
+    };
+    path.is_file()
+        && (path.extension() == Some("sh".as_ref()) || has_interpreter().unwrap_or(false))
 }
 
 fn secret(path: &Path, kind: Kind, asterisk: Option<&AsteriskUser>) -> Finding {
