@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration::ShortDuration;
 
+/// Problem reason, a warning: a standby knows the active's calls as they were seconds ago.
+pub const CALLS_BEHIND: &str = "CallsBehind";
+
 /// The values that `reconnectTimeout` may have.
 pub const RECONNECT_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_mins(5);
@@ -138,6 +141,12 @@ pub struct CallOutcomes {
     /// From the promotion until the last party of a recovered call had answered. Omitted below two seconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub recovery_seconds: u32,
+    /// Answered calls that are neither recovered nor lost: the new active's Asterisk ended during their recovery. The next entry counts them again.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub unknown: u32,
+    /// Called phones that had answered, and were hung up since the new active did not know their calls. Their callers may be among the lost calls.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub unknown_parties: u32,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks in this way")]
@@ -171,6 +180,8 @@ impl CallOutcomes {
         self.unrestored = self.unrestored.max(other.unrestored);
         self.without_program = self.without_program.max(other.without_program);
         self.recovery_seconds = self.recovery_seconds.max(other.recovery_seconds);
+        self.unknown = self.unknown.max(other.unknown);
+        self.unknown_parties = self.unknown_parties.max(other.unknown_parties);
         for reason in &other.loss_reasons {
             self.add_loss_reason(reason);
         }

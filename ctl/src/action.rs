@@ -194,6 +194,7 @@ impl Move<'_> {
             .chain(poor_health(cluster, forecast))
             .chain(stalled_active(cluster, forecast))
             .chain(lost_to_programs(forecast))
+            .chain(calls_behind(forecast))
         {
             terminal::warn_or_ask(options, &warning)?;
         }
@@ -469,6 +470,7 @@ fn describe(forecast: &Forecast) -> String {
     for warning in missing_data(forecast)
         .into_iter()
         .chain(lost_to_programs(forecast))
+        .chain(calls_behind(forecast))
     {
         let _ = writeln!(text, "{warning}.");
     }
@@ -476,6 +478,15 @@ fn describe(forecast: &Forecast) -> String {
         let _ = writeln!(text, "It would be refused: {objection}.");
     }
     text
+}
+
+/// The other strategies leave the calls where they are.
+fn calls_behind(forecast: &Forecast) -> Option<String> {
+    let (to, seconds) = (forecast.to.as_ref()?, forecast.calls_behind_seconds?);
+    let takes_calls = [SwitchoverStrategy::Move, SwitchoverStrategy::Immediate];
+    takes_calls.contains(&forecast.strategy).then(|| {
+        format!("{to} knows the calls as they were {seconds} s ago, so newer ones may end or go on without their variables: wait, or choose Drain or WhenIdle")
+    })
 }
 
 fn lost_to_programs(forecast: &Forecast) -> Option<String> {

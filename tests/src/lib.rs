@@ -12,6 +12,7 @@ pub mod browser;
 pub mod browser_phone;
 pub mod call;
 pub mod call_capture;
+pub mod call_cost;
 pub mod call_flows;
 pub mod chaos;
 pub mod clock;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use pbx_tests::bare_hosts::BareSettings;
+use pbx_tests::call_cost::{Features, LongDialplan};
 use pbx_tests::measure::Goal;
 use pbx_tests::recovery::{FailoverTrigger, Recovery, SingleCallOutcome, SoftphoneKind};
 use pbx_tests::tls_phones::TlsOffice;
@@ -14,7 +15,7 @@ use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
-const FIGURES: [Definition; 37] = [
+const FIGURES: [Definition; 46] = [
     figure(
         "calls.one.back_ms",
         "one call, `kill -9` of the active's Asterisk → both phones have agreed to go on through the new one",
@@ -172,6 +173,60 @@ const FIGURES: [Definition; 37] = [
         Goal::Max(0.0),
     ),
     figure(
+        "calls.dialplan.plain_ms",
+        "a call with 400 steps of dialplan: the processor time of a plain Asterisk with one AMI client",
+        "ms",
+        Goal::None,
+    ),
+    figure(
+        "calls.dialplan.ratio",
+        "… of the active's Asterisk and sidecar without recovery, divided by that",
+        "×",
+        Goal::Median(1.5),
+    ),
+    figure(
+        "calls.dialplan_recover.ratio",
+        "… with recovery",
+        "×",
+        Goal::Median(2.5),
+    ),
+    figure(
+        "calls.dialplan_ami.ratio",
+        "… with recovery, and that client at the AMI hub",
+        "×",
+        Goal::None,
+    ),
+    figure(
+        "calls.dialplan_ari.ratio",
+        "… with recovery and the ARI hub; at both a program gets each call",
+        "×",
+        Goal::None,
+    ),
+    figure(
+        "calls.rate.plain",
+        "the highest rate of such calls that a plain Asterisk carries",
+        "calls/s",
+        Goal::None,
+    ),
+    figure(
+        "calls.rate.without_recovery",
+        "… that a cluster without recovery carries",
+        "calls/s",
+        Goal::None,
+    ),
+    figure(
+        "calls.rate.with_recovery",
+        "… with recovery",
+        "calls/s",
+        Goal::None,
+    ),
+    figure(
+        "calls.rate.lost",
+        "… at half of that rate the active's machine loses its power: calls that were answered 2 s before, and did not go on",
+        "calls",
+        Goal::Max(0.0),
+    ),
+    figure(
         "calls.failover.with_ms",
         "ten new calls, `kill -9` → promoted",
         "ms",
@@ -256,7 +311,7 @@ pub(crate) struct Arguments {
     /// Planned moves, each beside a crash with as many calls
     #[arg(long, default_value_t = 5)]
     planned: usize,
-    /// Runs with a thousand calls, with 24 kills in a row, of the cost, over TLS, and (three times as many) with a power loss and with two kills
+    /// Runs with a thousand calls, with 24 kills in a row, of the cost, of the rates, over TLS, and (three times as many) with a power loss, with two kills and with a long dialplan
     #[arg(long, default_value_t = 1)]
     long: usize,
 }
@@ -268,11 +323,15 @@ type Group = (&'static str, fn(&Arguments) -> usize, Run);
 enum Run {
     /// The runs of a group share their hosts.
     Udp(fn(&mut Recovery) -> Result<Values>),
+    /// The runs share a cluster with these features and a plain Asterisk. The ratio goes into this row.
+    Dialplan(Features, &'static str),
+    /// Each run starts what it needs.
+    Alone(fn() -> Result<Values>),
     /// Each run has hosts of its own, with this many phones.
     Tls(usize, fn(&TlsOffice, usize) -> Result<Values>),
 }
 
-const GROUPS: [Group; 15] = [
+const GROUPS: [Group; 20] = [
     ("one", |asked| asked.runs, Run::Udp(single_call)),
     ("baresip", |asked| asked.runs / 2, Run::Udp(baresip)),
     ("linphone", |asked| asked.runs / 2, Run::Udp(linphone)),
@@ -287,6 +346,27 @@ const GROUPS: [Group; 15] = [
     ("node_off", |asked| 3 * asked.long, Run::Udp(node_off)),
     ("twice", |asked| 3 * asked.long, Run::Udp(two_failovers)),
     ("cost", |asked| asked.long, Run::Udp(cost)),
+    (
+        "dialplan",
+        |asked| 3 * asked.long,
+        Run::Dialplan(Features::None, "calls.dialplan.ratio"),
+    ),
+    (
+        "dialplan_recover",
+        |asked| 3 * asked.long,
+        Run::Dialplan(Features::Recovery, "calls.dialplan_recover.ratio"),
+    ),
+    (
+        "dialplan_ami",
+        |asked| 3 * asked.long,
+        Run::Dialplan(Features::AmiHub, "calls.dialplan_ami.ratio"),
+    ),
+    (
+        "dialplan_ari",
+        |asked| 3 * asked.long,
+        Run::Dialplan(Features::AriHub, "calls.dialplan_ari.ratio"),
+    ),
+    ("rate", |asked| asked.long, Run::Alone(rate)),
     ("failover", |asked| asked.runs, Run::Udp(failover)),
     ("leak", |asked| asked.long, Run::Udp(leak)),
     ("thousand", |asked| asked.long, Run::Udp(thousand)),
@@ -306,6 +386,19 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
                 let mut recovery = Recovery::start_with(HOSTS, *name == "ari")?;
                 measured.repeat(&FIGURES, &prefix, runs, || measure(&mut recovery));
             }
+            Run::Dialplan(features, row) => {
+                let office = LongDialplan::start(HOSTS, features)?;
+                measured.repeat(&FIGURES, &prefix, runs, || {
+                    let [active, plain] = office.processor_times()?.map(ms);
+                    let plain_ms =
+                        (features == Features::None).then_some(("calls.dialplan.plain_ms", plain));
+                    Ok(plain_ms
+                        .into_iter()
+                        .chain([(row, active / plain)])
+                        .collect())
+                });
+            }
+            Run::Alone(measure) => measured.repeat(&FIGURES, &prefix, runs, measure),
             Run::Tls(phones, measure) => measured.repeat(&FIGURES, &prefix, runs, || {
                 let settings = BareSettings {
                     has_ami_hub: false,
@@ -404,6 +497,23 @@ fn cost(recovery: &mut Recovery) -> Result<Values> {
         ("calls.cost.cpu", cost.share * 100.0),
         ("calls.cost.dropped", cost.dropped.into()),
         ("calls.cost.lost", count(cost.lost)),
+    ])
+}
+
+fn rate() -> Result<Values> {
+    let office = LongDialplan::start(HOSTS, Features::None)?;
+    let (without, plain) = (office.highest_rate()?, office.highest_plain_rate()?);
+    drop(office);
+    let office = LongDialplan::start(HOSTS, Features::Recovery)?;
+    let with = office.highest_rate()?;
+    Ok(vec![
+        ("calls.rate.plain", plain),
+        ("calls.rate.without_recovery", without),
+        ("calls.rate.with_recovery", with),
+        (
+            "calls.rate.lost",
+            count(office.lost_in_power_cut(with / 2.0)?),
+        ),
     ])
 }
 

@@ -287,6 +287,8 @@ fn calls_in_words(record: &FailoverRecord) -> Option<String> {
     let counts = [
         (record.calls_recovered.unwrap_or(0), &*recovered),
         (record.calls_lost.unwrap_or(0), "lost"),
+        (outcomes.unknown, "unknown"),
+        (outcomes.unknown_parties, "phones of unknown calls"),
         (outcomes.one_way, "one-way"),
         (outcomes.unanswered_recovered, "unanswered recovered"),
         (outcomes.unanswered_lost, "unanswered lost"),
@@ -319,6 +321,21 @@ pub fn call_outcomes(record: &FailoverRecord) -> String {
     if let seconds @ 1.. = outcomes.recovery_seconds {
         sentences.push(format!(
             "The last call was back no sooner than {seconds} s after the move."
+        ));
+    }
+    if outcomes.unknown > 0 {
+        let calls = counted(outcomes.unknown.into(), "call");
+        sentences.push(format!(
+            "What became of {calls} is unknown here: Asterisk ended again during the recovery."
+        ));
+    }
+    if outcomes.unknown_parties > 0 {
+        let (node, phones) = (
+            &record.to,
+            counted(outcomes.unknown_parties.into(), "called phone"),
+        );
+        sentences.push(format!(
+            "{node} hung up on {phones} whose call was unknown to it."
         ));
     }
     sentences.extend(outcomes.loss_reasons.iter().map(|it| loss_in_words(it)));

@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
+use pbx_crds::calls::CALLS_BEHIND;
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, PATH_REFUSED, why_behind};
 use pbx_crds::data_holders::CLAIM_DELETED;
 use pbx_crds::health::{ASTERISK_STALLED, CANNOT_WRITE, DATABASE_DEGRADED, DATABASE_UNREACHABLE};
@@ -369,6 +370,7 @@ fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
         PIN_NOT_APPLIED,
         ASTERISK_INCOMPLETE,
         COPY_BEHIND,
+        CALLS_BEHIND,
         CALL_RECORDS_FAILED,
         DATABASE_DEGRADED,
         PATH_REFUSED,

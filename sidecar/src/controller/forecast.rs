@@ -3,7 +3,7 @@
 use pbx_api::forecast::{CallGroup, Fate, Forecast};
 use pbx_asterisk::drain;
 use pbx_call_state::leg_store::Relayed;
-use pbx_call_state::tracker::CallsOfKind;
+use pbx_call_state::tracker::{CallsOfKind, REPORTED_LAG};
 use pbx_crds::switchover::SwitchoverStrategy;
 use tokio::task::spawn_local;
 
@@ -23,8 +23,11 @@ pub(super) fn reply_with_calls(
     } else {
         "not yet answered, or not over SIP"
     };
+    let successor = forecast.to.as_ref().and_then(|it| context.seat_of(it).ok());
     spawn_local(async move {
         let summary = summary.await;
+        let lag = successor.map(|seat| summary.lags[usize::from(seat.0)]);
+        forecast.calls_behind_seconds = lag.filter(|it| *it >= REPORTED_LAG).map(|it| it.as_secs());
         let lost = match forecast.strategy {
             SwitchoverStrategy::WhenIdle => 0,
             SwitchoverStrategy::Drain => summary.in_stasis.count,

@@ -75,7 +75,7 @@ use pbx_asterisk::drain::ShutdownEvent;
 use pbx_asterisk::rollout::ReloadOutcome;
 use pbx_asterisk::sip_readiness::Inventory;
 use pbx_asterisk::{AsteriskProcess, BootedAsterisk, config_watch};
-use pbx_call_state::tracker::{CallLoss, HandoverForecast};
+use pbx_call_state::tracker::{CallLoss, CallsBehind, HandoverForecast};
 use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_core::{Command, Epoch, LeaseView, Notice};
 use pbx_crds::calls::CallOutcomes;
@@ -231,6 +231,8 @@ pub struct Channels {
     pub sync_requests: mpsc::Sender<SyncRequest>,
     /// Calls lost with the previous active.
     pub call_losses: watch::Receiver<Option<CallLoss>>,
+    /// What lags in the replication of calls.
+    pub calls_behind: watch::Receiver<CallsBehind>,
     /// What becomes known of them later, with the epoch of the promotion.
     pub call_outcomes: watch::Receiver<(u64, CallOutcomes)>,
     /// Announces a planned move; answered once the peers know whether the calls stay or move.
@@ -395,6 +397,7 @@ impl Controller {
         let mut peer_states = self.context.channels.peer_states.subscribe();
         peer_states.mark_changed();
         let mut call_outcomes = self.context.channels.call_outcomes.clone();
+        let mut calls_behind = self.context.channels.calls_behind.clone();
         let mut host = self.context.channels.host.subscribe();
         let mut backups = self.context.channels.backups.subscribe();
         loop {
@@ -421,6 +424,7 @@ impl Controller {
                 changed = self.context.channels.view.changed() => if changed.is_err() { return },
                 _ = replication.changed() => {}
                 Ok(()) = call_outcomes.changed() => self.on_call_outcomes(call_outcomes.latest_and_update()),
+                Ok(()) = calls_behind.changed() => {}
                 _ = host.changed() => {}
                 _ = backups.changed() => {}
                 _ = peer_states.changed() => self.settings.adopt_pause(&self.context),

@@ -123,20 +123,26 @@ impl Controller {
     }
 
     pub(super) fn on_calls_lost(&mut self, loss: CallLoss) {
-        let (before, recovered) = (loss.calls, loss.recovered);
+        let (before, recovered, ended) = (loss.calls, loss.recovered, loss.lost());
         self.asterisk.config.on_recovery_ended();
         // The old active had the same modules, so it saw no calls whether or not there were any.
         if before == 0 && self.diagnosis.lacks_call_tracking() {
             return;
         }
-        self.history
-            .on_calls(loss.epoch.cast_signed(), CallCounts { before, recovered });
+        self.history.on_calls(
+            loss.epoch.cast_signed(),
+            CallCounts {
+                before,
+                recovered,
+                lost: ended,
+            },
+        );
         self.context.update_ledger_metrics(&self.history);
-        if before > 0 {
+        if recovered + ended > 0 {
             self.traffic.wait.on_calls(recovered > 0);
         }
-        if before > recovered {
-            let count = format!("{} of {before} calls", before - recovered);
+        if ended > 0 {
+            let count = format!("{ended} of {before} calls");
             self.notify_hooks(HookEvent::CallsLost, Some(count), None);
         }
     }

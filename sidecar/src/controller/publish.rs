@@ -6,7 +6,9 @@ use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::refused_records::REFUSED;
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
+use pbx_call_state::tracker::REPORTED_LAG;
 use pbx_core::{BootTime, Condition, Input, LeaseView, Role, Seat};
+use pbx_crds::calls::CALLS_BEHIND;
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::copies::{CALL_RECORDS_FAILED, PATH_REFUSED};
 use pbx_crds::health::{HealthLevel, HealthStatus};
@@ -121,6 +123,31 @@ impl Controller {
         })
     }
 
+    fn calls_behind_problem(&self) -> Option<Problem> {
+        let (context, seconds) = (&self.context, REPORTED_LAG.as_secs());
+        let (behind, node) = (context.channels.calls_behind.latest(), &context.config.node);
+        let mut seats = 0..context.config.names.len();
+        let standby = seats.find(|seat| {
+            behind.is_peer_behind[*seat] && context.has_ready_peer(|ready, _| ready == *seat)
+        });
+        let message = match standby {
+            Some(seat) => format!(
+                "{} knows the calls of {node} as they were more than {seconds} s ago, so a failover would end the newer ones: \
+                 give it more processor time, and let TCP pass to its heartbeat port",
+                context.config.names[seat]
+            ),
+            None if behind.are_events_late => format!(
+                "Asterisk on {node} reports its calls more than {seconds} s late, so after a failover the newer ones would end or \
+                 go on without their variables: give it more processor time, or fewer AMI clients"
+            ),
+            None => return None,
+        };
+        Some(Problem {
+            reason: CALLS_BEHIND.into(),
+            message,
+        })
+    }
+
     /// When to look again at the problems that end by time alone.
     pub(super) fn problem_expiry_check(&self) -> Option<BootTime> {
         let has_any = self.context.metrics.calls.has_dropped_records()
@@ -207,6 +234,7 @@ impl Controller {
         let unfenced = self.asterisk.unfenced_problem(context);
         let not_saved = self.last_good_writer.problem(context, configs);
         let (replication, behind) = data::copies(context);
+        let behind = behind.or_else(|| self.calls_behind_problem());
         let of_files = self.call_records_problem().or_else(refused_path_problem);
         let cannot_write = self.write_fault.problem(context, &self.health);
         let inputs = ReportInputs {

@@ -70,6 +70,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (in_use_tx, in_use) = watch::channel(None);
     let (fetch_tx, fetch_requests) = mpsc::channel(1);
     let (losses, call_outcomes) = (watch::Sender::default(), watch::Sender::default());
+    let calls_behind = watch::Sender::default();
     let (handover_tx, handover_rx) = mpsc::channel(1);
     let (count_tx, call_count_requests) = mpsc::channel(1);
     let (forecasts, forecast_requests) = mpsc::channel(1);
@@ -87,6 +88,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         sync_requests: sync_tx,
         call_losses: losses.subscribe(),
         call_outcomes: call_outcomes.subscribe(),
+        calls_behind: calls_behind.subscribe(),
         handover_notices: handover_tx,
         call_count_requests: count_tx,
         forecast_requests,
@@ -135,6 +137,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         backups: (backup_settings_rx, channels.backups.clone()),
         losses,
         call_outcomes,
+        calls_behind,
         traffic: channels.traffic.subscribe(),
         traffic_arrivals: arrivals_tx,
         handover_notices: handover_rx,

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use pbx_asterisk::AsteriskProcess;
-use pbx_call_state::tracker::CallLoss;
+use pbx_call_state::tracker::{CallLoss, CallsBehind};
 use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_crds::cluster::Protocol;
 use pbx_peer::stream::{Service, StreamKey};
@@ -43,6 +43,7 @@ pub struct NetworkInputs {
     /// Calls that ended with the previous active.
     pub losses: watch::Sender<Option<CallLoss>>,
     pub call_outcomes: watch::Sender<(u64, pbx_crds::calls::CallOutcomes)>,
+    pub calls_behind: watch::Sender<CallsBehind>,
     /// Whether those wait for the traffic.
     pub traffic: watch::Receiver<Traffic>,
     /// Signals its first packet.
@@ -170,6 +171,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         metrics: metrics.calls.clone(),
         losses: inputs.losses,
         outcomes: inputs.call_outcomes,
+        behind: inputs.calls_behind,
         handovers: inputs.handover_notices,
         count_requests: inputs.call_count_requests,
     });

@@ -33,6 +33,8 @@ pub struct CallCounts {
     pub before: u32,
     /// The calls that were recovered.
     pub recovered: u32,
+    /// Those that ended.
+    pub lost: u32,
 }
 
 /// This node's ledger.
@@ -151,7 +153,7 @@ impl History {
         self.ledger.record(FailoverRecord {
             calls_before: Some(calls.before),
             calls_recovered: Some(calls.recovered),
-            calls_lost: Some(calls.before.saturating_sub(calls.recovered)),
+            calls_lost: Some(calls.lost),
             ..known
         });
         self.save();
@@ -377,6 +379,7 @@ mod tests {
         let of = |before| CallCounts {
             before,
             recovered: 0,
+            lost: before,
         };
         history.on_calls(3, of(7));
         promote(&mut history, 3, "b");
@@ -394,6 +397,7 @@ mod tests {
         let calls = CallCounts {
             before: 2,
             recovered: 2,
+            lost: 0,
         };
         history.on_calls(11, calls);
         history.on_epoch_raised(11);

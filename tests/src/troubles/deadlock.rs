@@ -3,8 +3,10 @@
 //!
 //! Idle workers wait on a condition variable, which is a futex in the kernel, whereas I/O threads poll. The thread that would
 //! spawn more workers also waits on a futex, so it is stopped too.
+//!
+//! With only the thread that makes AMI's events stopped, calls go on and their events are late, as on an overloaded machine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{SocketAddrV4, UdpSocket};
 use std::path::Path;
@@ -14,7 +16,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use nix::sys::ptrace;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
@@ -27,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const ANSWER_LIMIT: Duration = Duration::from_millis(100);
 /// SIP probes to send. Their timeouts add up to less than the sidecar's detection time.
 const QUESTIONS: u32 = 3;
+/// Events to raise in search of their thread.
+const EVENTS: u64 = 6;
 
 /// Threads held until this is dropped, or their process has ended.
 #[derive(Debug)]
@@ -39,24 +43,46 @@ pub struct BlockedThreads {
 impl BlockedThreads {
     /// Stops the idle workers of `process` and verifies from `namespace` that `target` no longer answers SIP.
     pub fn of(process: i32, namespace: &Path, target: SocketAddrV4) -> Result<Self> {
+        let blocked = Self::chosen(process, |_| true)?;
+        let answered = ask(namespace, target)?;
+        ensure!(answered == 0, "threads are held, and SIP is answered");
+        Ok(blocked)
+    }
+
+    /// Stops the thread that makes AMI's events. It has no name, so it is found among those that an event wakes.
+    pub fn of_events(process: i32, console: impl Fn(&str) -> Result<String>) -> Result<Self> {
+        let raise_event = || console("dialplan set global LATE_EVENTS 1");
+        let before = wake_ups(process)?;
+        (0..EVENTS).try_for_each(|_| raise_event().map(drop))?;
+        let woken = wake_ups(process)?.into_iter();
+        let woken =
+            woken.filter_map(|(thread, count)| Some((count - before.get(&thread)?, thread)));
+        for (_, thread) in BTreeSet::from_iter(woken.filter(|(count, _)| *count >= EVENTS)) {
+            let blocked = Self::chosen(process, move |it| it == thread)?;
+            raise_event()?;
+            raise_event()?;
+            let queues = console("core show taskprocessors like stasis/m:manager")?;
+            let length = |row: &str| row.split_whitespace().nth(2)?.parse::<u32>().ok();
+            if queues.lines().filter_map(length).any(|count| count >= 2) {
+                return Ok(blocked);
+            }
+        }
+        bail!("no thread of Asterisk holds up its events")
+    }
+
+    fn chosen(process: i32, is_chosen: impl Fn(i32) -> bool + Send + 'static) -> Result<Self> {
         let is_over = Arc::new(AtomicBool::new(false));
         let (held, first) = sync_channel(1);
         let over = is_over.clone();
         // A ptrace attachment belongs to the attaching thread and lasts until that thread exits.
-        let holder = std::thread::spawn(move || hold(process, &over, &held));
+        let holder = std::thread::spawn(move || hold(process, is_chosen, &over, &held));
         let mut blocked = Self {
             is_over,
             holder: Some(holder),
             since: Instant::now(),
         };
-        let count = first.recv_timeout(HOLD_LIMIT).context("hold the threads")?;
-        ensure!(count > 0, "no thread could be held");
+        first.recv_timeout(HOLD_LIMIT).context("hold the threads")?;
         blocked.since = Instant::now();
-        let answered = ask(namespace, target)?;
-        ensure!(
-            answered == 0,
-            "{count} threads are held, and SIP is answered"
-        );
         Ok(blocked)
     }
 
@@ -75,22 +101,28 @@ impl Drop for BlockedThreads {
     }
 }
 
-/// Stops the idle workers, sends their count to `first`, and keeps stopping workers that become idle.
-fn hold(process: i32, is_over: &AtomicBool, first: &SyncSender<usize>) {
+/// Stops the idle workers, tells `first` once it has any, and keeps stopping workers that become idle.
+fn hold(
+    process: i32,
+    is_chosen: impl Fn(i32) -> bool,
+    is_over: &AtomicBool,
+    first: &SyncSender<()>,
+) {
     let mut held = BTreeSet::new();
     while !is_over.load(Ordering::Relaxed) {
         let Ok(waiting) = waiting_for_tasks(process) else {
             return;
         };
-        for thread in waiting {
+        for thread in waiting.into_iter().filter(|it| is_chosen(*it)) {
             let id = Pid::from_raw(thread);
             if !held.contains(&thread) && ptrace::seize(id, ptrace::Options::empty()).is_ok() {
                 ptrace::interrupt(id).ok();
                 held.insert(thread);
             }
         }
-        // Only the first count is received.
-        first.try_send(held.len()).ok();
+        if !held.is_empty() {
+            first.try_send(()).ok();
+        }
         // A killed tracee remains until its tracer reaps it.
         for thread in &held {
             let flags = WaitPidFlag::__WALL | WaitPidFlag::WNOHANG;
@@ -111,6 +143,20 @@ fn waiting_for_tasks(process: i32) -> Result<Vec<i32>> {
         .flatten()
         .filter(|task| waits(&task.path()))
         .filter_map(|task| task.file_name().to_string_lossy().parse().ok())
+        .collect())
+}
+
+/// How often each idle worker has gone to sleep.
+fn wake_ups(process: i32) -> Result<BTreeMap<i32, u64>> {
+    let count = |thread| {
+        let status = fs::read_to_string(format!("/proc/{process}/task/{thread}/status")).ok()?;
+        let mut lines = status.lines();
+        let count = lines.find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"))?;
+        Some((thread, count.trim().parse().ok()?))
+    };
+    Ok(waiting_for_tasks(process)?
+        .into_iter()
+        .filter_map(count)
         .collect())
 }
 

@@ -12,13 +12,14 @@ use super::Trait::{
     EndsAsterisk, EndsSidecar, HangsAsterisk, Instant, OnActive, OnAll, OnPlain, StopsCopies,
     StopsLeash, StopsNode, StopsVote,
 };
+use super::deadlock::BlockedThreads;
 use super::freeze::stop;
 use super::throttle::Throttle;
 use super::{Trouble, by_dropping, on_all};
 use crate::cluster::Process;
 use crate::progress::output_of;
 use crate::site::Program::{self, All, Asterisk, Guard, Sidecar};
-use crate::site::{Heal, Site};
+use crate::site::{Heal, Site, console};
 
 /// A starved process runs for one part of the time in this many.
 const PARTS: u32 = 10;
@@ -39,6 +40,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("no-memory-sidecar", &[EndsSidecar], |site, node| deny_memory(site, node, Sidecar)),
     Trouble::new("no-memory-guard", &[StopsNode, EndsAsterisk], |site, node| deny_memory(site, node, Guard)),
     Trouble::new("starve-asterisk", &[OnPlain, HangsAsterisk], |site, node| starve(site, node, Asterisk)),
+    Trouble::new("late-events", &[OnPlain, OnActive], hold_events),
     Trouble::new("starve-sidecar", &[], |site, node| starve(site, node, Sidecar)),
     Trouble::new("starve-guard", &[StopsLeash], |site, node| starve(site, node, Guard)),
 ];
@@ -77,6 +79,11 @@ fn starve(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
     let processes = program.on(site, node)?.into_iter();
     let throttles = processes.map(|process| Throttle::begin(process, PARTS));
     Ok(by_dropping(throttles.collect::<Vec<_>>()))
+}
+
+fn hold_events(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let process = Asterisk.one(site, node)?.pid.cast_signed();
+    BlockedThreads::of_events(process, |command| console(site, node, command)).map(by_dropping)
 }
 
 /// The kernel refuses further memory. What its OOM killer does is among the kills.

@@ -405,7 +405,8 @@ fn calls(evidence: &Evidence) -> String {
 
 fn answered_calls(evidence: &Evidence) -> String {
     let record = &evidence.record;
-    let all = counted(record.calls_before.unwrap_or(0).into(), "answered call");
+    let before = record.calls_before.unwrap_or(0);
+    let all = counted(before.into(), "answered call");
     match (
         record.calls_recovered.unwrap_or(0),
         record.calls_lost.unwrap_or(0),
@@ -413,9 +414,9 @@ fn answered_calls(evidence: &Evidence) -> String {
         (0, 0) if record.cause == Cause::Startup => {
             "Calls that were up when the last active stopped, if any, are not counted: take them as cut off.".into()
         }
-        (0, 0) => no_counted_calls(evidence),
-        (0, _) => format!("{all} ended."),
-        (_, 0) => format!("{all} went on through {}.", record.to),
+        (0, 0) if before == 0 => no_counted_calls(evidence),
+        (0, lost) if lost == before => format!("{all} ended."),
+        (recovered, 0) if recovered == before => format!("{all} went on through {}.", record.to),
         (recovered, lost) => format!(
             "Of {all}, {recovered} went on through {} and {lost} ended.",
             record.to

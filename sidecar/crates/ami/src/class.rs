@@ -28,7 +28,7 @@ const NAMES: [&str; 21] = [
 const OTHER: u32 = 1 << 31;
 
 /// Asterisk's mask of all classes.
-const ALL_MASK: u32 = u32::MAX >> 1;
+pub(crate) const ALL_MASK: u32 = u32::MAX >> 1;
 
 /// A set of permission classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,6 +41,8 @@ impl Classes {
     pub const ALL: Self = Self(u32::MAX);
     /// `system`: may run programs.
     pub const SYSTEM: Self = Self(1);
+    /// `dialplan`: `Newexten` and `VarSet`.
+    pub(crate) const DIALPLAN: Self = Self(1 << 11);
     /// Either of `system` and `agi`.
     pub(crate) const SYSTEM_OR_AGI: Self = Self(1 | (1 << 13));
 

@@ -28,6 +28,9 @@ pub struct Forecast {
     /// Those of them that the programs of their ARI applications would lose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_to_programs: Option<u32>,
+    /// The successor knows the calls as they were this long ago. Omitted below three seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calls_behind_seconds: Option<u64>,
 }
 
 /// Calls of one kind.

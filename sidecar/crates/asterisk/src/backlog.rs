@@ -45,7 +45,7 @@ pub struct SipQueues(Vec<TaskProcessor>);
 
 impl SipQueues {
     /// There are none if Asterisk does not list them.
-    pub async fn read(ami: &mut SequentialAmi) -> Self {
+    pub async fn read(ami: &SequentialAmi) -> Self {
         let command = [("Command", "core show taskprocessors like pjsip/distributor")];
         let response = ami.action("Command", &command).await.ok();
         let queues =

@@ -15,7 +15,7 @@ pub async fn is_held_back(config: &BuiltConfig) -> Result<bool, AmiError> {
     if !text.is_ok_and(|text| text.ends_with(SPOOL_NOLOAD.as_bytes())) {
         return Ok(false);
     }
-    let mut ami = config.connect_sensor().await?;
+    let ami = config.sequential_ami();
     match ami.action("ModuleCheck", &[("Module", SPOOL_MODULE)]).await {
         Ok(_) => Ok(false),
         Err(error @ AmiError::Refused { .. }) if !error.is_shutting_down() => Ok(true),
@@ -25,7 +25,7 @@ pub async fn is_held_back(config: &BuiltConfig) -> Result<bool, AmiError> {
 
 /// Loads the module. An Asterisk that was built without it places no call file by itself either.
 pub async fn start(config: &BuiltConfig) -> Result<(), AmiError> {
-    let mut ami = config.connect_sensor().await?;
+    let ami = config.sequential_ami();
     let load = [("Module", SPOOL_MODULE), ("LoadType", "load")];
     match ami.action("ModuleLoad", &load).await {
         Err(error @ AmiError::Refused { .. }) if !error.is_shutting_down() => {

@@ -109,7 +109,7 @@ fn tells_of_missing_table(source: &str, message: &str) -> bool {
     tells_why_query_failed(source, message) && parts.iter().any(|part| message.contains(part))
 }
 
-async fn prints_row(ami: &mut SequentialAmi, command: &str) -> Result<bool, AmiError> {
+async fn prints_row(ami: &SequentialAmi, command: &str) -> Result<bool, AmiError> {
     let response = ami.action("Command", &[("Command", command)]).await?;
     let mut lines = response.message.all("Output").peekable();
     // `realtime load` always prints something. Asterisk collects that in a file of /tmp, and sends an empty line if its disk is full.
@@ -124,11 +124,8 @@ async fn prints_row(ami: &mut SequentialAmi, command: &str) -> Result<bool, AmiE
 
 impl BuiltConfig {
     /// Has Asterisk make one query. The caller applies a timeout.
-    pub async fn ask_database(
-        &self,
-        ami: &mut SequentialAmi,
-        connection: &Connection,
-    ) -> Result<(), DatabaseError> {
+    pub async fn ask_database(&self, connection: &Connection) -> Result<(), DatabaseError> {
+        let ami = &self.sequential_ami();
         let (all, essential) = match &connection.query {
             Query::Commands { all, essential } => (all, essential),
             Query::Port { address, .. } => {
@@ -155,26 +152,10 @@ impl BuiltConfig {
         })
     }
 
-    /// The same in a session that is kept between queries. A new one is opened if there is none; one that fails or is abandoned is closed.
-    pub async fn ask_database_in(
-        &self,
-        session: &mut Option<SequentialAmi>,
-        connection: &Connection,
-    ) -> Result<(), DatabaseError> {
-        let mut ami = match session.take() {
-            Some(ami) => ami,
-            None => self.connect_sensor().await?,
-        };
-        let answer = self.ask_database(&mut ami, connection).await;
-        *session = (!matches!(answer, Err(DatabaseError::NotAsked(_)))).then_some(ami);
-        answer
-    }
-
     /// For the trial of changed files: a message on the first database that does not answer.
     pub async fn unreachable_database(&self) -> Option<String> {
-        let mut ami = self.connect_sensor().await.ok()?;
         for connection in &self.snapshot.databases.connections {
-            let why = match timeout(TRIAL_TIMEOUT, self.ask_database(&mut ami, connection)).await {
+            let why = match timeout(TRIAL_TIMEOUT, self.ask_database(connection)).await {
                 Ok(Err(DatabaseError::Failed(why))) => why,
                 Ok(_) => continue,
                 Err(_) => "a query has no answer".to_owned(),
@@ -194,7 +175,6 @@ impl BuiltConfig {
     }
 
     async fn wait_for_databases(&self, is_wanted: fn(&Connection) -> bool) {
-        let mut kept = None;
         for connection in self
             .snapshot
             .databases
@@ -203,8 +183,7 @@ impl BuiltConfig {
             .filter(|it| is_wanted(it))
         {
             loop {
-                let ask = self.ask_database_in(&mut kept, connection);
-                match timeout(QUERY_TIMEOUT, ask).await {
+                match timeout(QUERY_TIMEOUT, self.ask_database(connection)).await {
                     Ok(
                         Ok(())
                         | Err(
@@ -218,7 +197,7 @@ impl BuiltConfig {
         }
     }
 
-    /// Lets the Asterisk that has begun to serve see the shared tables. Phones are refused until then, so it uses the connection that is open.
+    /// Lets the Asterisk that has begun to serve see the shared tables. Phones are refused until then.
     pub async fn show_shared_tables(&self, booted: &BootedAsterisk) {
         let shared = &self.snapshot.databases.shared;
         if shared.is_empty() {
@@ -423,12 +402,8 @@ impl BuiltConfig {
             Err(AmiError::Refused { .. }) => return Ok(()),
             answer => answer.map_err(|error| chain(&error))?.entries,
         };
-        let settings = async {
-            self.connect_sensor()
-                .await?
-                .action("CoreSettings", &[])
-                .await
-        };
+        let ami = self.sequential_ami();
+        let settings = ami.action("CoreSettings", &[]);
         let settings = settings.await.map_err(|error| chain(&error))?.message;
         let servers = system_names(settings.only("SystemName").unwrap_or_default(), node, nodes);
         let own = contacts.iter().filter(|it| is_registered_at(it, &servers));

@@ -12,15 +12,19 @@ use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
-use super::ami_client::{Ami, AmiError, Message};
+use super::ami_client::{Ami, AmiError, Events, Message, Subscription};
 use super::{AMI_TIMEOUT, BuiltConfig, responses};
 
 const CONFIRM_RETRY: Duration = Duration::from_millis(5);
 /// No event announces a shutdown or its end. Asterisk logs each action that it refuses, and registers its trunks a second after a restart.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STOP_GRACEFULLY: [(&str, &str); 1] = [("Command", "core stop gracefully")];
-/// Capacity of the queue of `Hangup` events.
-const HANGUP_QUEUE: usize = 1024;
+const HANGUPS: Subscription = Subscription {
+    events: &["Hangup"],
+    classes: &["call"],
+    excluded: None,
+    capacity: 1024,
+};
 
 /// The channels of the calls that are left, by unique id, with the call that each belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -91,9 +95,7 @@ impl CallSet {
 
 /// An Asterisk that takes no new calls any more, and ends with its last one.
 pub struct Draining {
-    /// Kept open, because Asterisk refuses new logins while shutting down.
-    _ami: Ami,
-    hangups: mpsc::Receiver<Message>,
+    hangups: Events,
     /// The calls that are left.
     pub calls: CallSet,
 }
@@ -101,7 +103,7 @@ pub struct Draining {
 impl Draining {
     /// Waits for the end of a channel; `None` when Asterisk has gone.
     pub async fn next(&mut self) -> Option<u32> {
-        let hangup = self.hangups.recv().await?;
+        let hangup = self.hangups.next().await?;
         self.calls
             .on_hangup(hangup.only("Uniqueid").unwrap_or_default());
         Some(self.calls.count())
@@ -155,14 +157,17 @@ pub async fn watch_shutdown<E>(
     events: mpsc::Sender<E>,
     wrap: fn(ShutdownEvent) -> E,
 ) {
-    let (mut connection, mut last, mut is_gone) = (None::<Ami>, None, false);
+    let (mut connection, mut last, mut is_gone) = (None::<Events>, None, false);
     loop {
-        let answer = if let Some(ami) = &connection {
-            ami.action("Ping", &[]).await.map(drop)
-        } else {
-            let connected = built_config.connect_without_events(AMI_TIMEOUT).await;
-            connected.map(|ami| connection = Some(ami))
+        // That session ends with its Asterisk, so a restart between two polls is noticed.
+        let answer = async {
+            let session = match connection.take() {
+                Some(session) => session,
+                None => (built_config.subscribe(AMI_TIMEOUT, Subscription::default())).await?,
+            };
+            connection.insert(session).ping().await
         };
+        let answer = answer.await;
         let event = match answer {
             Ok(()) if std::mem::take(&mut is_gone) => Some(ShutdownEvent::Restarted),
             Ok(()) => Some(ShutdownEvent::TakesCalls),
@@ -195,10 +200,9 @@ async fn close_unbounded(
     built_config: &BuiltConfig,
     deadline: Duration,
 ) -> Result<Draining, AmiError> {
-    let (ami, hangups) = built_config
-        .subscribe(deadline, &["Hangup"], HANGUP_QUEUE)
-        .await?;
-    let closer = built_config.connect_without_events(deadline).await?;
+    let hangups = built_config.subscribe(deadline, HANGUPS).await?;
+    let ami = built_config.connect_without_events(deadline).await?;
+    let closer = built_config.connect_alone(deadline).await?;
     let calls = list_calls(&ami).await?;
     spawn_local(async move {
         // It is answered when the last call has ended, or never.
@@ -211,11 +215,7 @@ async fn close_unbounded(
             Ok(_) => tokio::time::sleep(CONFIRM_RETRY).await,
         }
     }
-    Ok(Draining {
-        _ami: ami,
-        hangups,
-        calls,
-    })
+    Ok(Draining { hangups, calls })
 }
 
 #[cfg(test)]

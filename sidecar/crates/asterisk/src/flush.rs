@@ -59,7 +59,7 @@ impl Commit {
         }
     }
 
-    async fn run(self, ami: &mut SequentialAmi) -> Result<(), FlushError> {
+    async fn run(self, ami: &SequentialAmi) -> Result<(), FlushError> {
         let is_committed = prints(ami, self.command(), "committed").await?;
         is_committed.then_some(()).ok_or(FlushError::NotCommitted)
     }
@@ -68,19 +68,19 @@ impl Commit {
 /// Returns once all that Asterisk has acknowledged is in AstDB's file, and keeps it so for the next two seconds.
 pub async fn keep_flushed(built_config: &BuiltConfig, commit: Commit) -> Result<(), FlushError> {
     let start = async {
-        let mut ami = built_config.connect_sensor().await?;
+        let ami = built_config.sequential_ami();
         // Any query wakes Asterisk's thread if that is idle, and it would undo the second commit at once.
-        Commit::Transaction.run(&mut ami).await?;
-        let has_batch = submit_cdrs(&mut ami).await;
-        commit.run(&mut ami).await?;
+        Commit::Transaction.run(&ami).await?;
+        let has_batch = submit_cdrs(&ami).await;
+        commit.run(&ami).await?;
         Ok((ami, has_batch))
     };
     let started = timeout(START_TIMEOUT, start).await;
-    let (mut ami, has_batch) = started.unwrap_or(Err(FlushError::TimedOut))?;
+    let (ami, has_batch) = started.unwrap_or(Err(FlushError::TimedOut))?;
     spawn_local(timeout(REPEAT_TIME, async move {
-        while commit.run(&mut ami).await.is_ok() {
+        while commit.run(&ami).await.is_ok() {
             if has_batch {
-                submit_cdrs(&mut ami).await;
+                submit_cdrs(&ami).await;
             }
             sleep(REPEAT_INTERVAL).await;
         }
@@ -92,14 +92,14 @@ pub async fn keep_flushed(built_config: &BuiltConfig, commit: Commit) -> Result<
 /// Goes on submitting for [`SUBMIT_TIME`]: calls end while a move waits, and a batch that is submitted just before the kill is not written in time.
 pub async fn write_cdr_batch(built_config: &BuiltConfig) {
     let submit = async {
-        let mut ami = built_config.connect_sensor().await.ok()?;
-        submit_cdrs(&mut ami).await.then_some(ami)
+        let ami = built_config.sequential_ami();
+        submit_cdrs(&ami).await.then_some(ami)
     };
-    let Ok(Some(mut ami)) = timeout(START_TIMEOUT, submit).await else {
+    let Ok(Some(ami)) = timeout(START_TIMEOUT, submit).await else {
         return;
     };
     spawn_local(timeout(SUBMIT_TIME, async move {
-        while submit_cdrs(&mut ami).await {
+        while submit_cdrs(&ami).await {
             sleep(SUBMIT_INTERVAL).await;
         }
     }));
@@ -107,11 +107,11 @@ pub async fn write_cdr_batch(built_config: &BuiltConfig) {
 }
 
 /// Returns whether Asterisk writes CDRs in batches (`handle_cli_submit` in main/cdr.c).
-async fn submit_cdrs(ami: &mut SequentialAmi) -> bool {
+async fn submit_cdrs(ami: &SequentialAmi) -> bool {
     matches!(prints(ami, "cdr submit", "Submitted").await, Ok(true))
 }
 
-async fn prints(ami: &mut SequentialAmi, command: &str, start: &str) -> Result<bool, AmiError> {
+async fn prints(ami: &SequentialAmi, command: &str, start: &str) -> Result<bool, AmiError> {
     let answer = ami.action("Command", &[("Command", command)]).await?;
     let mut lines = answer.message.all("Output");
     Ok(lines.any(|line| line.starts_with(start)))

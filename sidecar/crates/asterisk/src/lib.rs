@@ -41,10 +41,10 @@ pub mod voicemail_pins;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use ami_client::{Ami, AmiError, EventSubscription, Message};
+use ami_client::{Ami, AmiError, Events, Login, Pool, SequentialAmi, SharedEvents, Subscription};
 use ari::Ari;
 use config::{BuildInputs, ChangedFiles, HttpDoors, OwnAddress, Replacements, Snapshot, Trunks};
 use pbx_crds::cluster::TrunkPolicy;
@@ -55,7 +55,6 @@ use pbx_support::fs;
 pub use pbx_syntax::last_log_lines;
 use rollout::ReloadOutcome;
 use sip_readiness::Inventory;
-use tokio::sync::mpsc;
 
 /// AMI accepts connections a little after the process starts.
 const CONNECT_RETRY: Duration = Duration::from_millis(10);
@@ -64,6 +63,10 @@ const AMI_TIMEOUT: Duration = Duration::from_secs(2);
 pub const SLOW_BOOT: Duration = Duration::from_secs(30);
 /// Thousands of objects take seconds to read or to list.
 const RELOAD_ACTION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The sessions are the process's, since there is one Asterisk.
+static ACTION_SESSIONS: LazyLock<Arc<Pool>> = LazyLock::new(Arc::default);
+static EVENT_SESSION: LazyLock<SharedEvents> = LazyLock::new(SharedEvents::default);
 
 /// The settings from which Asterisk's configuration is built.
 #[derive(Clone, Debug)]
@@ -110,7 +113,7 @@ pub struct AsteriskProcess {
 /// A fully booted Asterisk.
 #[derive(Clone)]
 pub struct BootedAsterisk {
-    /// The shared connection, without events.
+    /// It reaches this run of Asterisk, and no later one.
     pub ami: Arc<Ami>,
     /// Asterisk's version; `None` if the query failed.
     pub version: Option<String>,
@@ -303,51 +306,42 @@ impl BuiltConfig {
         }
     }
 
-    /// Opens another connection to a fully booted Asterisk, with events turned off. `deadline` is the timeout of each action.
+    /// For actions of a fully booted Asterisk, which has just answered. `deadline` is the timeout of each.
     pub async fn connect_without_events(&self, deadline: Duration) -> Result<Ami, AmiError> {
-        let ami = self.connect(deadline, None).await?;
-        ami.fully_booted().await?;
-        ami.action("Events", &[("EventMask", "off")]).await?;
+        self.connect_in(ACTION_SESSIONS.clone(), deadline).await
+    }
+
+    /// The same with a session that nobody else uses. It costs Asterisk time for each event, for as long as it is kept.
+    pub async fn connect_alone(&self, deadline: Duration) -> Result<Ami, AmiError> {
+        self.connect_in(Arc::default(), deadline).await
+    }
+
+    async fn connect_in(&self, pool: Arc<Pool>, deadline: Duration) -> Result<Ami, AmiError> {
+        let ami = Ami::new(pool, self.login(), deadline);
+        ami.action("Ping", &[]).await?;
         Ok(ami)
     }
 
-    /// A connection of a sensor to an Asterisk that is fully booted. Deadlines are the caller's.
-    pub async fn connect_sensor(&self) -> Result<ami_client::SequentialAmi, AmiError> {
-        let (address, login) = self.manager();
-        ami_client::SequentialAmi::connect(address, login).await
+    /// For one action at a time. Deadlines are the caller's.
+    pub fn sequential_ami(&self) -> SequentialAmi {
+        SequentialAmi::new(ACTION_SESSIONS.clone(), self.login())
     }
 
-    fn manager(&self) -> (SocketAddr, (&str, &str)) {
-        let address = SocketAddr::from(([127, 0, 0, 1], config::AMI_PORT));
-        (address, (config::AMI_USER, self.secret.as_str()))
-    }
-
-    /// Opens another connection to a fully booted Asterisk, with a queue of these events. Do not read variables on it: a value with an
-    /// empty line could forge an event.
+    /// These events of a fully booted Asterisk, until it ends.
     pub async fn subscribe(
         &self,
         deadline: Duration,
-        events: &'static [&'static str],
-        capacity: usize,
-    ) -> Result<(Ami, mpsc::Receiver<Message>), AmiError> {
-        let (to, mut queue) = mpsc::channel(capacity);
-        let ami = self
-            .connect(deadline, Some(EventSubscription { events, to }))
-            .await?;
-        ami.fully_booted().await?;
-        ami.filter_events(events).await?;
-        // These have not passed the filter.
-        while queue.try_recv().is_ok() {}
-        Ok((ami, queue))
+        wanted: Subscription,
+    ) -> Result<Events, AmiError> {
+        (EVENT_SESSION.subscribe(&self.login(), wanted, deadline)).await
     }
 
-    async fn connect(
-        &self,
-        deadline: Duration,
-        subscription: Option<EventSubscription>,
-    ) -> Result<Ami, AmiError> {
-        let (address, login) = self.manager();
-        Ami::connect(address, login, deadline, subscription).await
+    fn login(&self) -> Login {
+        Login {
+            address: SocketAddr::from(([127, 0, 0, 1], config::AMI_PORT)),
+            user: config::AMI_USER,
+            secret: self.secret.clone(),
+        }
     }
 
     /// The ARI client for adding phone registrations, or the reason why they are not replicated.
@@ -369,7 +363,9 @@ impl BuiltConfig {
     }
 
     async fn try_boot(&self) -> Result<BootedAsterisk, AmiError> {
+        let run = self.subscribe(AMI_TIMEOUT, Subscription::default()).await?;
         let ami = self.connect_without_events(AMI_TIMEOUT).await?;
+        let ami = ami.ending_with(run);
         let version = ami.version().await.ok();
         let inventory = read_inventory(&ami).await;
         Ok(BootedAsterisk {

@@ -59,7 +59,7 @@ pub struct Calls {
 
 impl Calls {
     /// `None` if Asterisk does not tell.
-    pub async fn read(ami: &mut SequentialAmi) -> Option<Self> {
+    pub async fn read(ami: &SequentialAmi) -> Option<Self> {
         let answer = ami.action("Command", &[("Command", "core show calls")]);
         let message = answer.await.ok()?.message;
         Self::parse(&message.all("Output").collect::<Vec<_>>())

@@ -274,6 +274,8 @@ pub struct LegStore {
     ack_requests: u64,
     /// The peer in this seat is this node's own journal.
     pub(crate) journal_seat: Option<usize>,
+    /// The Call-IDs of legs that have just been answered, and whose calls are not known.
+    pub(crate) answered_without_call: Vec<Box<str>>,
 }
 
 impl LegStore {
@@ -353,7 +355,8 @@ impl LegStore {
     pub fn upsert(&mut self, mut leg: Leg, is_local: bool) {
         if is_local {
             leg.epoch = self.epoch;
-            if leg.answered_at == 0 && leg.is_answered() {
+            let is_newly_answered = leg.answered_at == 0 && leg.is_answered();
+            if is_newly_answered {
                 leg.answered_at = self.clock;
             }
             if let Some(ringing) = &mut leg.ringing {
@@ -364,6 +367,9 @@ impl LegStore {
                 && update.dialled_by.is_none()
             {
                 update.apply(&mut leg);
+            }
+            if is_newly_answered && leg.linkedid.is_none() {
+                self.answered_without_call.push(leg.call_id.clone());
             }
         }
         let name: Arc<str> = leg.name().into();
@@ -721,6 +727,11 @@ impl LegStore {
         others
             .filter_map(|(_, peer)| peer.as_ref())
             .any(|peer| peer.ack_received >= request)
+    }
+
+    /// The last request that the peer has answered on its present stream.
+    pub(crate) fn ack_received(&self, seat: usize) -> u64 {
+        self.peers[seat].as_ref().map_or(0, |it| it.ack_received)
     }
 
     /// Whether every connected peer is up to date.

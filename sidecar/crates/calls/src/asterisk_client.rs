@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use pbx_ari_state::mute::MuteChange;
 use pbx_asterisk::BuiltConfig;
-use pbx_asterisk::ami_client::{Ami, AmiError, Message};
+use pbx_asterisk::ami_client::{Ami, AmiError, Events, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::redial::{Destination, Redial, Unrecoverable};
@@ -19,13 +19,13 @@ use pbx_support::fs;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::channels::{self, Channels, Continuation, Effect, Question};
+use super::channels::{self, Channels, Continuation, Effect, LateChannels, Question};
 use super::conferences::{Conferences, ENTRY_DELAY, list};
 use super::originate::{self, Originator};
 use super::record_writer::{Record, RecordWriter};
 use super::{dialplan, inquiries};
 use pbx_call_state::admission::Challenge;
-use pbx_call_state::tracker::OneWay;
+use pbx_call_state::tracker::{ListedCalls, OneWay};
 
 /// A list of thousands takes Asterisk a while.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,6 +33,8 @@ const AMI_TIMEOUT: Duration = Duration::from_secs(10);
 const EVENT_QUEUE_CAPACITY: usize = 16_384;
 /// Events handled together. A redial waits for them.
 const EVENT_BATCH_SIZE: usize = 1024;
+/// While events keep coming, the tracker is brought up to date this often.
+const MAX_REPORT_DELAY: Duration = Duration::from_millis(20);
 /// Channels that Asterisk is asked about at once.
 const QUESTION_BATCH_SIZE: usize = 64;
 /// An active checks this often whether a reload has removed the sidecar's dialplan, which its recovered calls need at their end.
@@ -43,6 +45,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 const LIST_INTERVAL: Duration = Duration::from_mins(1);
 /// Time for the AMI hubs to connect, and for the rest of the takeover.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
+/// By then the calls are recovered, and trunks and modules are reloaded.
+const TAKEOVER_TIME: Duration = Duration::from_secs(30);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// A result or event from Asterisk.
@@ -53,6 +57,8 @@ pub enum AsteriskEvent {
     ChannelWanted(Box<str>, oneshot::Sender<Option<ChannelUpdate>>),
     /// The Call-IDs of all channels that there are.
     ChannelList(BTreeSet<Box<str>>),
+    /// The answer to [`AsteriskRequest::ListCalls`].
+    ListedCalls(ListedCalls),
     /// This many events or list entries had a line break in a value.
     Ambiguous(u64),
     /// The [`AsteriskRequest::Dial`] of this leg was not placed.
@@ -98,6 +104,8 @@ pub enum AsteriskRequest {
     FindApplication(Box<str>, Box<str>),
     /// To put what ARI has done to these channels into their snapshots.
     NoteMutes(Vec<(String, MuteChange)>, oneshot::Sender<()>),
+    /// To list the calls that its events have not told yet.
+    ListCalls,
     /// To flush all pending events.
     Flush,
 }
@@ -117,6 +125,8 @@ pub async fn listen(
         event_tx,
         requests,
         channels: Channels::new(settings.clone()),
+        late_channels: LateChannels::default(),
+        reported_at: Instant::now(),
         settings,
         conferences: Conferences::new(),
         originator: Originator::default(),
@@ -131,7 +141,7 @@ pub async fn listen(
         let Err(error) = client.session().await;
         tracing::debug!(reason = error.reason(), "AMI connection for calls closed");
         client.channels.on_gap();
-        client.originator = Originator::default();
+        (client.originator, client.late_channels) = Default::default();
         sleep(RECONNECT_DELAY).await;
     }
 }
@@ -143,6 +153,8 @@ struct AsteriskClient<'a> {
     requests: mpsc::Receiver<AsteriskRequest>,
     settings: CallsSpec,
     channels: Channels,
+    late_channels: LateChannels,
+    reported_at: Instant,
     conferences: Conferences,
     originator: Originator,
     /// The snapshot of the configuration that Asterisk reads, and its dialplan.
@@ -160,27 +172,18 @@ impl AsteriskClient<'_> {
     async fn session(&mut self) -> Result<Infallible, AmiError> {
         // A standby connects too, though it has no calls, so that a takeover does not wait for the login.
         let recovers = self.settings.recover;
-        let (feed, mut events) = self
-            .configured
-            .subscribe(
-                AMI_TIMEOUT,
-                channels::events(recovers),
-                EVENT_QUEUE_CAPACITY,
-            )
-            .await?;
-        let ami = self.configured.connect_without_events(AMI_TIMEOUT).await?;
-        let classes = if recovers {
-            "call,dialplan,agent,agi"
+        let wanted = channels::subscription(recovers, EVENT_QUEUE_CAPACITY);
+        let mut events = self.configured.subscribe(AMI_TIMEOUT, wanted).await?;
+        // Redials do not wait for the other actions of a takeover.
+        let mut has_own_session = recovers;
+        let mut ami = if has_own_session {
+            self.configured.connect_alone(AMI_TIMEOUT).await?
         } else {
-            "call"
+            self.configured.connect_without_events(AMI_TIMEOUT).await?
         };
-        feed.action("Events", &[("EventMask", classes)]).await?;
+        let takeover_end = takeover_end(self.is_active.clone());
+        tokio::pin!(takeover_end);
         if recovers {
-            let filter = [
-                ("Operation", "Add"),
-                ("Filter", channels::IGNORED_VARIABLES),
-            ];
-            feed.action("Filter", &filter).await?;
             // A running Asterisk may have that of another release, or for other settings.
             dialplan::install(&ami, &self.settings).await?;
         }
@@ -195,15 +198,15 @@ impl AsteriskClient<'_> {
             tokio::select! {
                 // Redials come first: callers are waiting.
                 biased;
-                Some(request) = self.requests.recv() => self.on_request((&ami, &feed), request, &mut events).await?,
+                Some(request) = self.requests.recv() => self.on_request(&ami, request, &mut events).await?,
                 () = self.conferences.due(), if recovers => self.scan_conferences(&ami).await?,
                 () = sleep_until(self.restore_at.unwrap_or(list_at)), if self.restore_at.is_some() => {
                     self.conferences.restore(&ami).await?;
                     self.restore_at = None;
                 }
-                event = events.recv() => match event {
+                event = events.next() => match event {
                     Some(event) => {
-                        if events.len() + 1 >= EVENT_QUEUE_CAPACITY {
+                        if events.take_gap() {
                             self.channels.on_gap();
                             list_at = Instant::now();
                         }
@@ -222,6 +225,10 @@ impl AsteriskClient<'_> {
                     self.has_recovered_calls = self.channels.has_recovered();
                     dialplan_at = Instant::now() + DIALPLAN_INTERVAL;
                 }
+                () = &mut takeover_end, if has_own_session => {
+                    ami = self.configured.connect_without_events(AMI_TIMEOUT).await?;
+                    has_own_session = false;
+                }
                 () = list_due(&mut self.is_active, list_at) => {
                     self.list(&ami).await?;
                     list_at = Instant::now() + LIST_INTERVAL;
@@ -232,9 +239,9 @@ impl AsteriskClient<'_> {
 
     async fn on_request(
         &mut self,
-        (ami, feed): (&Ami, &Ami),
+        ami: &Ami,
         request: AsteriskRequest,
-        events: &mut mpsc::Receiver<Message>,
+        events: &mut Events,
     ) -> Result<(), AmiError> {
         let answer = match request {
             AsteriskRequest::Dial(redial) => return self.dial(ami, *redial).await,
@@ -274,7 +281,7 @@ impl AsteriskClient<'_> {
             }
             AsteriskRequest::NoteMutes(changes, reply) => {
                 if changes.iter().any(|(_, change)| change.mutes()) {
-                    feed.action("Ping", &[]).await?;
+                    events.ping().await?;
                     self.on_waiting_events(ami, events).await?;
                 }
                 for (channel, change) in &changes {
@@ -283,9 +290,12 @@ impl AsteriskClient<'_> {
                 self.report(ami).await?;
                 AsteriskEvent::MutesNoted(reply)
             }
+            AsteriskRequest::ListCalls => {
+                AsteriskEvent::ListedCalls(self.list_calls(ami, events).await?)
+            }
             AsteriskRequest::Flush => {
                 // Asterisk sends the events that wait before it answers.
-                feed.action("Ping", &[]).await?;
+                events.ping().await?;
                 self.on_waiting_events(ami, events).await?;
                 self.scan_conferences(ami).await?;
                 AsteriskEvent::Flushed
@@ -295,15 +305,27 @@ impl AsteriskClient<'_> {
         Ok(())
     }
 
-    async fn on_waiting_events(
+    async fn on_waiting_events(&mut self, ami: &Ami, events: &mut Events) -> Result<(), AmiError> {
+        let waiting = std::iter::from_fn(|| events.try_next());
+        for event in waiting.take(EVENT_QUEUE_CAPACITY) {
+            self.on_event(&event);
+        }
+        self.report_failed_dials().await;
+        self.report(ami).await
+    }
+
+    async fn list_calls(
         &mut self,
         ami: &Ami,
-        events: &mut mpsc::Receiver<Message>,
-    ) -> Result<(), AmiError> {
-        while let Ok(event) = events.try_recv() {
-            self.on_events(ami, &event, events).await?;
-        }
-        Ok(())
+        events: &mut Events,
+    ) -> Result<ListedCalls, AmiError> {
+        let rows = ami.action("CoreShowChannels", &[]).await?.entries;
+        let bridges = list(ami, "BridgeList", &[]).await?;
+        self.on_waiting_events(ami, events).await?;
+        let lists = (&bridges[..], &rows[..]);
+        let mut listed = (self.late_channels).on_lists(unix_time(), &self.channels, lists);
+        ask_questions(ami, &mut listed, self.settings.recover).await?;
+        Ok(self.late_channels.on_answers(unix_time(), listed))
     }
 
     async fn count_audio(
@@ -390,14 +412,18 @@ impl AsteriskClient<'_> {
         &mut self,
         ami: &Ami,
         first: &Message,
-        events: &mut mpsc::Receiver<Message>,
+        events: &mut Events,
     ) -> Result<(), AmiError> {
         self.on_event(first);
-        for event in std::iter::from_fn(|| events.try_recv().ok()).take(EVENT_BATCH_SIZE) {
+        for event in std::iter::from_fn(|| events.try_next()).take(EVENT_BATCH_SIZE) {
             self.on_event(&event);
         }
         self.report_failed_dials().await;
-        self.report(ami).await
+        // The events that wait may make void what a report would say.
+        if events.is_empty() || self.reported_at.elapsed() >= MAX_REPORT_DELAY {
+            self.report(ami).await?;
+        }
+        Ok(())
     }
 
     fn on_event(&mut self, event: &Message) {
@@ -408,7 +434,7 @@ impl AsteriskClient<'_> {
         self.channels.on_event(unix_time(), event);
     }
 
-    /// Brings the tracker up to date. Many channels are asked about at once: each round trip may cost a batching pause.
+    /// Brings the tracker up to date.
     async fn report(&mut self, ami: &Ami) -> Result<(), AmiError> {
         // No line may be lost with the connection, so they all go first.
         let mut recordings = Vec::new();
@@ -425,16 +451,7 @@ impl AsteriskClient<'_> {
         for (channel, recording) in recordings {
             originate::record(ami, &channel, &recording).await?;
         }
-        for questions in self.channels.questions().chunks(QUESTION_BATCH_SIZE) {
-            let answers = questions
-                .iter()
-                .map(|it| ask(ami, it, self.settings.recover));
-            for (question, (status, call_id)) in questions.iter().zip(try_join_all(answers).await?)
-            {
-                self.channels
-                    .on_answer(&question.channel, status.as_ref(), call_id);
-            }
-        }
+        ask_questions(ami, &mut self.channels, self.settings.recover).await?;
         self.ask_call_ids(ami, &self.channels.new_callees()).await?;
         for (channel, call_id) in self.channels.missed() {
             let (reply, known) = oneshot::channel();
@@ -456,6 +473,7 @@ impl AsteriskClient<'_> {
         if let count @ 1.. = self.channels.take_ambiguous() {
             self.emit(AsteriskEvent::Ambiguous(count)).await;
         }
+        self.reported_at = Instant::now();
         Ok(())
     }
 
@@ -501,12 +519,28 @@ impl AsteriskClient<'_> {
     }
 }
 
+async fn takeover_end(mut is_active: watch::Receiver<bool>) {
+    list_due(&mut is_active, Instant::now()).await;
+    sleep(TAKEOVER_TIME).await;
+}
+
 /// Waits until the active's next channel listing is due.
 async fn list_due(is_active: &mut watch::Receiver<bool>, at: Instant) {
     if is_active.wait_for(|active| *active).await.is_err() {
         std::future::pending::<()>().await;
     }
     sleep_until(at).await;
+}
+
+/// Many channels are asked about at once: each round trip may cost a batching pause.
+async fn ask_questions(ami: &Ami, channels: &mut Channels, recovers: bool) -> Result<(), AmiError> {
+    for questions in channels.questions().chunks(QUESTION_BATCH_SIZE) {
+        let answers = try_join_all(questions.iter().map(|it| ask(ami, it, recovers))).await?;
+        for (question, (status, call_id)) in questions.iter().zip(answers) {
+            channels.on_answer(&question.channel, status.as_ref(), call_id);
+        }
+    }
+    Ok(())
 }
 
 /// A channel's entry of `Status`, and its Call-ID if that is asked for. Neither if the channel has just ended.

@@ -62,7 +62,7 @@ use pbx_call_state::relay::{
     HOLD_481_REQUEST, PASS_481_REQUEST, RELAY_PORT, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
 };
 use pbx_call_state::resets::SocketPair;
-use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast, HubNotice};
+use pbx_call_state::tracker::{CallLoss, CallSummary, CallsBehind, HandoverForecast, HubNotice};
 use pbx_call_state::{Step, Tracker, recovery, tracker};
 use pbx_crds::calls::{CallOutcomes, CallsSpec};
 use pbx_crds::cluster::Protocol;
@@ -154,6 +154,8 @@ pub struct Inputs {
     pub losses: watch::Sender<Option<CallLoss>>,
     /// Publishes what becomes known later, with the epoch of its promotion.
     pub outcomes: watch::Sender<(u64, CallOutcomes)>,
+    /// Publishes what lags.
+    pub behind: watch::Sender<CallsBehind>,
     /// Notices of switchovers.
     pub handovers: mpsc::Receiver<HandoverNotice>,
     /// Requests for the summary of the calls.
@@ -169,6 +171,8 @@ enum Event {
     Closed(usize),
     /// A peer has opened a stream, and needs this node's legs as the greeting.
     GreetingRequested(oneshot::Sender<Vec<Batch>>),
+    /// Asks for an answer once the batches before it are applied.
+    AckRequested(oneshot::Sender<()>),
     /// A batch received from a peer.
     Batch(Batch),
     /// A message from the Asterisk process with this number.
@@ -299,7 +303,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         connection: None,
         records: RecordWriter::start(&inputs.asterisk, inputs.metrics.clone()),
         events,
-        metrics: MetricsReporter::new(inputs.metrics, inputs.outcomes),
+        metrics: MetricsReporter::new(inputs.metrics, inputs.outcomes, inputs.behind),
         losses: inputs.losses,
         flushing: None,
         handover: None,
@@ -354,7 +358,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
             }
             Some(message) = inputs.ari.from_door.recv() => call_task.on_door(message),
             Some(handover) = inputs.handovers.recv() => call_task.on_handover(handover),
-            Some(reply) = inputs.count_requests.recv() => drop(reply.send(call_task.tracker.summary())),
+            Some(reply) = inputs.count_requests.recv() => drop(reply.send(call_task.tracker.summary(now()))),
             // A phone may register before this loop has seen the promotion.
             () = call_task.capture.wait() => if !inputs.role.has_changed().unwrap_or(false) { call_task.read_hep_packets() },
             () = call_task.relay_socket.wait() => call_task.relay_socket.read(now(), &mut call_task.tracker),
@@ -622,6 +626,7 @@ impl CallTask {
             Event::Closed(seat) => self.tracker.on_closed(seat),
             // The requester may have stopped waiting.
             Event::GreetingRequested(reply) => drop(reply.send(self.tracker.greeting_at(now()))),
+            Event::AckRequested(reply) => drop(reply.send(())),
             Event::Batch(batch) => self.tracker.on_batch(now(), batch),
             Event::Asterisk(process_number, asterisk_event) if is_current(process_number) => {
                 self.on_asterisk_event(asterisk_event);
@@ -656,6 +661,7 @@ impl CallTask {
                     self.tracker.on_opened(now(), self.own_seat, Vec::new());
                 }
             }
+            AsteriskEvent::ListedCalls(listed) => self.tracker.on_listed_calls(now(), &listed),
             AsteriskEvent::Ambiguous(count) => self.metrics.on_ambiguous(count),
             AsteriskEvent::DialFailed(leg) => self.tracker.on_dial_failed(now(), &leg),
             AsteriskEvent::Unrecoverable(leg, reason) => {
@@ -683,9 +689,11 @@ impl CallTask {
 
     /// If calls are to move, Asterisk's events are flushed first, so that every call answered so far is included.
     fn on_handover(&mut self, handover: HandoverNotice) {
-        if handover.mode == tracker::HandoverMode::Recover
-            && self.send_request(AsteriskRequest::Flush)
-        {
+        let moves_calls = handover.mode == tracker::HandoverMode::Recover;
+        if moves_calls && self.tracker.has_unreported_legs() {
+            self.send_request(AsteriskRequest::ListCalls);
+        }
+        if moves_calls && self.send_request(AsteriskRequest::Flush) {
             self.flushing = Some(handover);
         } else {
             self.begin_handover(handover);
@@ -735,6 +743,7 @@ impl CallTask {
             Step::Teardown(leg) => self.sip_sender.send_teardown(&leg),
             Step::Probe(probe) => self.connections.probe(probe),
             Step::SendOnWebsocket(address, request) => self.websockets.send(address, request),
+            Step::ListCalls => drop(self.send_request(AsteriskRequest::ListCalls)),
             Step::RestoreConferences => {
                 self.send_request(AsteriskRequest::RestoreConferences);
             }
@@ -761,7 +770,7 @@ impl CallTask {
                 self.send_request(AsteriskRequest::Dial(redial));
             }
             Step::Lost(loss) => {
-                if loss.calls > 0 {
+                if loss.legs > 0 {
                     self.metrics.on_lost(loss, self.tracker.recovery_time());
                     self.send_request(AsteriskRequest::RestoreConferences);
                 }

@@ -1,5 +1,5 @@
 //! The stream that replicates calls from the active to a peer, one JSON message per batch. The receiver greets with the legs that it already knows, marking
-//! the last batch; a peer of an older release hangs up, and is retried periodically. A batch that precedes a handover or a `Replaces` is acknowledged with one byte once
+//! the last batch; a peer of an older release hangs up, and is retried periodically. A batch that asks for it is acknowledged with one byte once
 //! applied; an older release does not acknowledge it if the calls are to move.
 
 use std::time::Duration;
@@ -145,8 +145,9 @@ async fn receive_batches(
                 let needs_ack = needs_ack(&batch);
                 let _ = events.send(Event::Batch(batch)).await;
                 if needs_ack {
-                    // This request queues behind the batch, so its answer proves that the tracker has the batch.
-                    known_legs(&events).await;
+                    let (reply, applied) = oneshot::channel();
+                    let _ = events.send(Event::AckRequested(reply)).await;
+                    let _ = applied.await;
                     stream.write_all(&[0]).await?;
                     stream.flush().await?;
                 }

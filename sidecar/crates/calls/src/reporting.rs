@@ -8,7 +8,7 @@ use pbx_call_state::Tracker;
 use pbx_call_state::leg_store::MAX_LEGS;
 use pbx_call_state::redial::{Destination, Redial, Unrecoverable};
 use pbx_call_state::refusals::RefusedCounts;
-use pbx_call_state::tracker::{CallLoss, OneWay, TeardownOutcome, UnansweredCalls};
+use pbx_call_state::tracker::{CallLoss, CallsBehind, OneWay, TeardownOutcome, UnansweredCalls};
 use pbx_core::BootTime;
 use pbx_crds::calls::CallOutcomes;
 use pbx_support::metrics::{Reason, count_reason};
@@ -25,6 +25,7 @@ const SLOW_RECOVERY: Duration = Duration::from_secs(2);
 pub struct MetricsReporter {
     metrics: CallMetrics,
     outcomes: watch::Sender<(u64, CallOutcomes)>,
+    behind: watch::Sender<CallsBehind>,
     has_logged_full: bool,
     /// Refusals in the window that ends at `refusals_until`.
     refusals: u64,
@@ -32,10 +33,15 @@ pub struct MetricsReporter {
 }
 
 impl MetricsReporter {
-    pub fn new(metrics: CallMetrics, outcomes: watch::Sender<(u64, CallOutcomes)>) -> Self {
+    pub fn new(
+        metrics: CallMetrics,
+        outcomes: watch::Sender<(u64, CallOutcomes)>,
+        behind: watch::Sender<CallsBehind>,
+    ) -> Self {
         Self {
             metrics,
             outcomes,
+            behind,
             has_logged_full: false,
             refusals: 0,
             refusals_until: BootTime::default(),
@@ -61,6 +67,8 @@ impl MetricsReporter {
             );
         }
         self.on_refused(now, tracker.take_refused());
+        let behind = tracker.calls_behind();
+        (self.behind).send_if_modified(|before| std::mem::replace(before, behind) != behind);
     }
 
     fn on_refused(&mut self, now: BootTime, refused: RefusedCounts) {
@@ -105,11 +113,18 @@ impl MetricsReporter {
                 it.recovery_seconds = recovery_time.as_secs() as u32;
             });
         }
-        let ended = loss.calls.saturating_sub(loss.recovered);
+        if loss.is_promotion && loss.unknown + loss.unknown_parties > 0 {
+            self.add_outcome(Some(loss.epoch), |it| {
+                (it.unknown, it.unknown_parties) = (loss.unknown, loss.unknown_parties);
+            });
+        }
+        let ended = loss.lost();
         tracing::warn!(
             calls = loss.calls,
             recovered = loss.recovered,
             lost = ended,
+            unknown = loss.unknown,
+            unknown_parties = loss.unknown_parties,
             epoch = loss.epoch,
             "the previous Asterisk had calls: any that are not recovered are ended"
         );

@@ -9,6 +9,7 @@ mod channel_state;
 pub mod fixture;
 mod floating_address;
 mod flows;
+mod lag;
 mod parties;
 mod recovery;
 mod remote_phones;

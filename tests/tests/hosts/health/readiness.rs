@@ -27,28 +27,6 @@ fn reason(report: &Report) -> Option<&str> {
     report.problem.as_ref().map(|problem| &*problem.reason)
 }
 
-#[test]
-fn active_without_guard_hands_over_and_service_survives_guard_restarts() {
-    let hosts = BareHosts::start_with(settings("guards")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    hosts.kill_guard(active).unwrap();
-    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
-    assert_eq!(end_calls(begin_calls(&hosts, successor, 1).unwrap()), 0);
-    hosts.revive_guard(active).unwrap();
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-
-    for index in [(successor + 1) % 3, successor] {
-        hosts.kill_guard(index).unwrap();
-        hosts.revive_guard(index).unwrap();
-        let serving = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        assert_eq!(end_calls(begin_calls(&hosts, serving, 1).unwrap()), 0);
-    }
-
-    let active = hosts.actives()[0];
-    hosts.restart_guard(active).unwrap();
-    assert_ne!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-}
-
 /// Starts all hosts with `broken` as `file`, which disables SIP, then writes `good` on the host at offset `after_active` from the active.
 fn assert_repaired_host_serves(
     name: &str,
@@ -198,5 +176,27 @@ mod extended {
             1,
             ("pjsip.conf", UNBINDABLE_TRANSPORT, WORKING_TRANSPORT),
         );
+    }
+
+    #[test]
+    fn active_without_guard_hands_over_and_service_survives_guard_restarts() {
+        let hosts = BareHosts::start_with(settings("guards")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        hosts.kill_guard(active).unwrap();
+        let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+        assert_eq!(end_calls(begin_calls(&hosts, successor, 1).unwrap()), 0);
+        hosts.revive_guard(active).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+
+        for index in [(successor + 1) % 3, successor] {
+            hosts.kill_guard(index).unwrap();
+            hosts.revive_guard(index).unwrap();
+            let serving = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            assert_eq!(end_calls(begin_calls(&hosts, serving, 1).unwrap()), 0);
+        }
+
+        let active = hosts.actives()[0];
+        hosts.restart_guard(active).unwrap();
+        assert_ne!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
     }
 }

@@ -36,6 +36,9 @@ fn ami_clients_stay_connected_through_failover() {
     };
     let mut client = connect().unwrap().unwrap();
     let mut listener = connect().unwrap().unwrap();
+    // Nobody wants this event, so the hub turns its class off.
+    request_ok(&mut client, "Setvar", &[("Variable", "A"), ("Value", "1")]);
+    request_ok(&mut client, "Ping", &[]);
     request_ok(&mut listener, "Events", &[("EventMask", "call,dialplan")]);
     let _calls = maintenance::begin_calls(&hosts, first, 1).unwrap();
     listener

@@ -8,7 +8,9 @@ use crate::wire::{Message, lines, value_of};
 /// The most channels that are remembered.
 const CHANNELS_LIMIT: usize = 20_000;
 /// The events and list entries that carry a channel's state.
-const STATE_EVENTS: [&[u8]; 7] = [
+const STATE_EVENTS: [&[u8]; 9] = [
+    b"BridgeEnter",
+    b"QueueCallerJoin",
     b"Newchannel",
     b"Newstate",
     b"Newexten",

@@ -3,12 +3,13 @@
 //! Reading order: this file (inputs and outputs), `session.rs`, `sessions.rs`, `output.rs` (clients and their buffers), `upstream.rs` (the connection
 //! to Asterisk), `dispatch.rs` (scheduling and checking actions), `session_actions.rs` (actions that the hub answers itself), `routing.rs` (routing
 //! Asterisk's messages), `channels.rs` (Hangup events after a crash), `originate.rs` and `dedicated.rs` (synchronous Originates), `originated.rs`
-//! (the channels of queued Originates), `failed_login.rs`.
+//! (the channels of queued Originates), `dialplan_events.rs`, `failed_login.rs`.
 //!
 //! After each input the shell asks which clients have output ([`Hub::take_dirty`]), writes it, and reports how many bytes were written.
 
 mod channels;
 mod dedicated;
+mod dialplan_events;
 mod dispatch;
 mod failed_login;
 mod originate;

@@ -82,6 +82,7 @@ impl Hub {
                     self.on_fully_booted(message, now);
                 }
                 count(&self.counters.events);
+                self.drop_unwanted_dialplan_events(message);
                 self.track_channel(message);
                 self.expected.on_event(message);
                 if self.channels.take_duplicate(message) {

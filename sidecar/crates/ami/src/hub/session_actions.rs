@@ -79,6 +79,7 @@ impl Hub {
         }
         session.reader = reader;
         session.reader.pop();
+        self.restore_wanted_dialplan_events(id);
         self.mark_dirty(id);
     }
 }

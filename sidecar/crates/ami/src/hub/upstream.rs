@@ -7,7 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::session::SessionId;
-use crate::class::Classes;
+use crate::class::{ALL_MASK, Classes};
 use crate::user::md5_key;
 use crate::wire::{Frame, Message, MessageReader, value_of};
 
@@ -75,6 +75,8 @@ pub(super) enum HubAction {
     Permissions,
     /// Lists the current channels.
     Channels,
+    /// Sets the event mask.
+    Events,
     /// A keepalive ping.
     Ping,
 }
@@ -164,6 +166,7 @@ pub(super) struct Upstream {
     phase: Phase,
     /// Asterisk may be suspended.
     is_paused: bool,
+    has_dialplan_events: bool,
     since: Instant,
     last_received_at: Instant,
     pinged_at: Instant,
@@ -195,6 +198,7 @@ impl Upstream {
             connections: 0,
             phase: Phase::Down,
             is_paused: false,
+            has_dialplan_events: true,
             since: now,
             last_received_at: now,
             pinged_at: now,
@@ -256,6 +260,7 @@ impl Upstream {
     pub(super) fn connected(&mut self, account: Account, now: Instant) {
         self.account = Some(account);
         self.connections += 1;
+        self.has_dialplan_events = true;
         let stem = self.id_prefix.split('-').next().unwrap_or_default();
         self.id_prefix = format!("{stem}-{}", self.connections);
         self.reader = MessageReader::default();
@@ -353,7 +358,7 @@ impl Upstream {
                 self.send_hub_action(HubAction::Channels, "Action: CoreShowChannels\r\n\r\n");
             }
             HubAction::Permissions => return self.on_permissions(message),
-            HubAction::Channels | HubAction::Ping => {}
+            HubAction::Channels | HubAction::Events | HubAction::Ping => {}
         }
         Ok(())
     }
@@ -411,6 +416,16 @@ impl Upstream {
             self.enter(Phase::ListingCommands, now);
             self.send_hub_action(HubAction::Commands, "Action: ListCommands\r\n\r\n");
         }
+    }
+
+    pub(super) fn set_dialplan_events(&mut self, is_on: bool) {
+        if self.phase != Phase::Ready || self.has_dialplan_events == is_on {
+            return;
+        }
+        self.has_dialplan_events = is_on;
+        let mask = ALL_MASK & !if is_on { 0 } else { Classes::DIALPLAN.bits() };
+        let action = format!("Action: Events\r\nEventMask: {mask}\r\n\r\n");
+        self.send_hub_action(HubAction::Events, &action);
     }
 
     fn send_hub_action(&mut self, own: HubAction, text: &str) {

@@ -34,10 +34,9 @@ impl Peer {
         (text, id)
     }
 
-    async fn accept(&mut self, more: &str) {
-        self.send(BANNER).await;
-        let (login, id) = self.receive().await;
-        assert!(login.starts_with("Action: Login\r\n") && login.contains("Secret: s\r\n"));
+    async fn answer(&mut self, action: &str, more: &str) {
+        let (text, id) = self.receive().await;
+        assert!(text.starts_with(&format!("Action: {action}\r\n")), "{text}");
         self.send(&format!(
             "Response: Success\r\nActionID: {id}\r\n\r\n{more}"
         ))
@@ -45,42 +44,108 @@ impl Peer {
     }
 }
 
-async fn connect(more: &str) -> (Ami, Peer) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let accept = async {
-        let mut peer = Peer(listener.accept().await.unwrap().0);
-        peer.accept(more).await;
+struct Manager {
+    listener: TcpListener,
+    pool: Arc<Pool>,
+}
+
+impl Manager {
+    async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let pool = Arc::default();
+        Self { listener, pool }
+    }
+
+    fn client(&self) -> Ami {
+        let login = Login {
+            address: self.listener.local_addr().unwrap(),
+            user: "u",
+            secret: "s".into(),
+        };
+        Ami::new(self.pool.clone(), login, DEADLINE)
+    }
+
+    async fn greet(&self) -> Peer {
+        let mut peer = Peer(self.listener.accept().await.unwrap().0);
+        peer.send(BANNER).await;
         peer
-    };
-    let (ami, peer) = tokio::join!(Ami::connect(address, ("u", "s"), DEADLINE, None), accept);
-    (ami.unwrap(), peer)
+    }
+
+    /// Has `ami` send a Ping, which has to come on a new session.
+    async fn ping_on_new_session(&self, ami: &Ami) -> Peer {
+        let accept = async {
+            let mut peer = self.greet().await;
+            peer.answer("Login", BOOTED).await;
+            peer.answer("Events", "").await;
+            peer.answer("Ping", "").await;
+            peer
+        };
+        let (answer, peer) = tokio::join!(ami.action("Ping", &[]), accept);
+        answer.unwrap();
+        peer
+    }
+}
+
+async fn connect() -> (Ami, Peer) {
+    let manager = Manager::start().await;
+    let ami = manager.client();
+    let peer = manager.ping_on_new_session(&ami).await;
+    (ami, peer)
+}
+
+async fn assert_closed(mut peer: Peer) {
+    let read = tokio::time::timeout(DEADLINE, peer.0.read_u8()).await;
+    assert!(read.unwrap().is_err());
 }
 
 #[tokio::test]
 async fn nothing_is_sent_before_fully_booted() {
-    let (ami, mut peer) = connect("").await;
-    assert_eq!(
-        ami.action("Ping", &[]).await.unwrap_err().reason(),
-        "AsteriskNotBooted"
-    );
-    peer.send(BOOTED).await;
-    ami.fully_booted().await.unwrap();
-    let answer = async {
-        let (ping, id) = peer.receive().await;
-        assert!(ping.starts_with("Action: Ping\r\n"), "{ping}");
-        peer.send(&format!(
-            "Response: Success\r\nActionID: {id}\r\nPing: Pong\r\n\r\n"
-        ))
-        .await;
+    let manager = Manager::start().await;
+    let ami = manager.client();
+    let accept = async {
+        let mut peer = manager.greet().await;
+        peer.answer("Login", "").await;
+        peer
     };
-    assert!(tokio::join!(ami.action("Ping", &[]), answer).0.is_ok());
+    let (answer, peer) = tokio::join!(ami.action("Ping", &[]), accept);
+    assert_eq!(answer.unwrap_err().reason(), "AmiTimeout");
+    assert_closed(peer).await;
+}
+
+#[tokio::test]
+async fn clients_share_a_session_and_a_second_lasts_only_while_that_is_held_up() {
+    let manager = Manager::start().await;
+    let (one, other) = (manager.client(), manager.client());
+    let mut first = manager.ping_on_new_session(&one).await;
+    let answer = tokio::join!(other.action("Ping", &[]), first.answer("Ping", "")).0;
+    answer.unwrap();
+    let meanwhile = async {
+        let (_, id) = first.receive().await;
+        let second = manager.ping_on_new_session(&other).await;
+        first
+            .send(&format!("Response: Success\r\nActionID: {id}\r\n\r\n"))
+            .await;
+        second
+    };
+    let (answer, second) = tokio::join!(one.action("Reload", &[]), meanwhile);
+    answer.unwrap();
+    assert_closed(second).await;
+}
+
+#[tokio::test]
+async fn a_session_with_an_unanswered_action_or_a_closed_one_is_not_used_again() {
+    let manager = Manager::start().await;
+    let (one, other) = (manager.client(), manager.client());
+    let _hung = manager.ping_on_new_session(&one).await;
+    one.action("Reload", &[]).await.unwrap_err();
+    drop(one);
+    drop(manager.ping_on_new_session(&other).await);
+    manager.ping_on_new_session(&other).await;
 }
 
 #[tokio::test]
 async fn a_list_is_collected_and_other_events_pass_by() {
-    let (ami, mut peer) = connect(BOOTED).await;
-    ami.fully_booted().await.unwrap();
+    let (ami, mut peer) = connect().await;
     let answer = async {
         let (_, id) = peer.receive().await;
         peer.send(&format!(
@@ -96,8 +161,7 @@ async fn a_list_is_collected_and_other_events_pass_by() {
 
 #[tokio::test]
 async fn messages_inside_a_callers_number_stay_in_their_list_entry() {
-    let (ami, mut peer) = connect(BOOTED).await;
-    ami.fully_booted().await.unwrap();
+    let (ami, mut peer) = connect().await;
     let answer = async {
         let (_, id) = peer.receive().await;
         // The second action of a connection.
@@ -118,8 +182,7 @@ async fn messages_inside_a_callers_number_stay_in_their_list_entry() {
 
 #[tokio::test]
 async fn a_value_does_not_turn_its_response_into_an_event() {
-    let (ami, mut peer) = connect(BOOTED).await;
-    ami.fully_booted().await.unwrap();
+    let (ami, mut peer) = connect().await;
     let answer = async {
         let (_, id) = peer.receive().await;
         let text = format!("Response: Success\r\nActionID: {id}\r\nValue: 1\nEvent: X\r\n\r\n");
@@ -130,14 +193,12 @@ async fn a_value_does_not_turn_its_response_into_an_event() {
 
 #[tokio::test]
 async fn timeout_and_disconnect_are_distinct_errors() {
-    let (ami, peer) = connect(BOOTED).await;
-    ami.fully_booted().await.unwrap();
+    let (ami, peer) = connect().await;
     assert_eq!(
         ami.action("Ping", &[]).await.unwrap_err().reason(),
         "AmiTimeout"
     );
     drop(peer);
-    ami.requests.closed().await;
     assert_eq!(
         ami.action("Ping", &[]).await.unwrap_err().reason(),
         "AmiLost"
@@ -146,11 +207,10 @@ async fn timeout_and_disconnect_are_distinct_errors() {
 
 #[tokio::test]
 async fn refused_login_carries_asterisks_message() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
+    let manager = Manager::start().await;
+    let ami = manager.client();
     let refuse = async {
-        let mut peer = Peer(listener.accept().await.unwrap().0);
-        peer.send(BANNER).await;
+        let mut peer = manager.greet().await;
         let (_, id) = peer.receive().await;
         peer.send(&format!(
             "Response: Error\r\nActionID: {id}\r\nMessage: Authentication failed\r\n\r\n"
@@ -158,7 +218,7 @@ async fn refused_login_carries_asterisks_message() {
         .await;
         peer
     };
-    let (refused, _peer) = tokio::join!(Ami::connect(address, ("u", "s"), DEADLINE, None), refuse);
+    let (refused, _peer) = tokio::join!(ami.action("Ping", &[]), refuse);
     assert_eq!(
         refused.unwrap_err().to_string(),
         "asterisk refused the login of u: Authentication failed"
@@ -167,9 +227,7 @@ async fn refused_login_carries_asterisks_message() {
 
 #[tokio::test]
 async fn connect_times_out_without_banner() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let error = Ami::connect(listener.local_addr().unwrap(), ("u", "s"), DEADLINE, None)
-        .await
-        .unwrap_err();
+    let manager = Manager::start().await;
+    let error = manager.client().action("Ping", &[]).await.unwrap_err();
     assert_eq!(error.reason(), "AmiTimeout");
 }

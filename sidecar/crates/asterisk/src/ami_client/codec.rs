@@ -9,7 +9,7 @@
 //! | forged | defence |
 //! |---|---|
 //! | a header | the true one is there too: [`Message::only`] and [`Message::has_run`] |
-//! | an event inside an event | Asterisk drops it: `Ami::filter_events` |
+//! | an event inside an event | the outer one is dropped: `event_framing.rs` |
 //! | a message inside a list entry | it is joined to the entry: `Response::append` |
 //! | a response | its `ActionID` cannot be guessed: [`new_id`] |
 
@@ -59,13 +59,23 @@ pub enum CodecError {
 /// One event or response: headers in the order of their arrival.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Message {
-    /// One allocation for all headers: a list of contacts has 10,000 messages of twenty.
+    /// Each line ends with LF. One allocation for all headers: a list of contacts has 10,000 messages of twenty.
     text: Box<str>,
     /// Whether it starts or ends a list.
     pub(super) list: Option<ListMark>,
 }
 
 impl Message {
+    /// A message that belongs to no list.
+    pub(super) fn of(bytes: &[u8]) -> Self {
+        // The check alone is much quicker.
+        let text = str::from_utf8(bytes);
+        Self {
+            text: text.map_or_else(|_| String::from_utf8_lossy(bytes).into(), Box::from),
+            list: None,
+        }
+    }
+
     /// The first value of a header. Names are case-insensitive.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.all(name).next()
@@ -81,12 +91,11 @@ impl Message {
     /// a line break. `prefix` is part of every name, as in `ParkeeChannel`.
     pub fn has_run(&self, prefix: &str, names: &[&str]) -> bool {
         let (mut next, mut previous) = (0, None);
-        for (number, line) in self.text.lines().enumerate() {
-            let name = line.split_once(':').map_or("", |(name, _)| name);
-            let Some((start, name)) = name.split_at_checked(prefix.len()) else {
+        for (number, line) in self.lines().enumerate() {
+            let Some((start, rest)) = line.split_at_checked(prefix.len()) else {
                 continue;
             };
-            let index = names.iter().position(|it| it.eq_ignore_ascii_case(name));
+            let index = names.iter().position(|it| has_name(rest, it));
             if let Some(index) = index.filter(|_| start.eq_ignore_ascii_case(prefix)) {
                 if index != next || previous.replace(number).is_some_and(|it| it + 1 != number) {
                     return false;
@@ -110,21 +119,34 @@ impl Message {
 
     /// All values of a header, in order.
     pub fn all<'a, 'n>(&'a self, name: &'n str) -> impl Iterator<Item = &'a str> + use<'a, 'n> {
-        let lines = self.text.lines();
-        lines.filter_map(move |line| value_of(line, name))
+        self.lines().filter_map(move |line| value_of(line, name))
     }
 
     /// The event's name, if it is one. (`OriginateResponse` is an event with a `Response` header.)
     pub fn event(&self) -> Option<&str> {
-        value_of(self.text.lines().next()?, "Event")
+        value_of(self.lines().next()?, "Event")
+    }
+
+    /// As `str::lines`, which is much slower on short lines. Each event of a call is searched a dozen times.
+    fn lines(&self) -> impl Iterator<Item = &str> {
+        let (text, mut next) = (&*self.text, 0);
+        memchr::memchr_iter(b'\n', text.as_bytes()).map(move |end| {
+            let line = &text[std::mem::replace(&mut next, end + 1)..end];
+            match line.as_bytes() {
+                [.., b'\r'] => &line[..line.len() - 1],
+                _ => line,
+            }
+        })
     }
 }
 
+fn has_name(line: &str, name: &str) -> bool {
+    let line = line.as_bytes();
+    line.get(name.len()) == Some(&b':') && line[..name.len()].eq_ignore_ascii_case(name.as_bytes())
+}
+
 fn value_of<'a>(line: &'a str, name: &str) -> Option<&'a str> {
-    let (found, rest) = line.split_at_checked(name.len())?;
-    let value = rest
-        .strip_prefix(':')
-        .filter(|_| found.eq_ignore_ascii_case(name))?;
+    let value = has_name(line, name).then(|| &line[name.len() + 1..])?;
     // Only one blank belongs to the protocol: the output of a command may begin with more.
     Some(value.strip_prefix(' ').unwrap_or(value))
 }
@@ -181,9 +203,12 @@ impl Decoder {
             return Ok(None);
         }
         let message = self.reader.front().expect("a message was just fetched");
-        let (text, list) = (String::from_utf8_lossy(message.bytes).into(), message.list);
+        let message = Message {
+            list: message.list,
+            ..Message::of(message.bytes)
+        };
         self.reader.pop();
-        Ok(Some(Message { text, list }))
+        Ok(Some(message))
     }
 }
 
@@ -214,6 +239,13 @@ pub(super) fn encode(
     }
     bytes.extend_from_slice(b"\r\n");
     Ok(bytes)
+}
+
+/// The action that adds one of the sidecar's own filters. Unlike other values it may have a CR inside, which Asterisk keeps unless LF follows.
+pub(super) fn encode_filter(id: &str, filter: &str) -> Vec<u8> {
+    let action =
+        format!("Action: Filter\r\nActionID: {id}\r\nOperation: Add\r\nFilter: {filter}\r\n\r\n");
+    raw_text::encode(&action).into_owned()
 }
 
 #[cfg(test)]

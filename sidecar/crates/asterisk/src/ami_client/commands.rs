@@ -6,7 +6,8 @@ use tokio::time::{Instant, sleep};
 
 use super::super::reloads::UnderWay;
 use super::super::responses;
-use super::client::{Ami, AmiError};
+use super::client::Ami;
+use super::error::AmiError;
 
 /// A reload waits this long for another one to end.
 const RELOAD_BUSY_TIMEOUT: Duration = Duration::from_secs(20);

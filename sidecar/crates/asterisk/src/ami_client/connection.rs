@@ -1,23 +1,25 @@
-//! The task that owns the socket: it sends requests and routes each response to its caller. Events outside a response are dropped, except FullyBooted
-//! and the subscribed events.
+//! The task behind an `Ami`: it takes a session from the pool, sends requests, and routes each response to its caller.
 //!
-//! The task ends with the connection. Waiting callers then learn that the outcome is unknown.
+//! If the connection ends, waiting callers learn that the outcome is unknown.
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 
 use pbx_ami::wire::message::ListMark;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
-use super::codec::{Decoder, Message};
+use super::codec::Message;
+use super::error::AmiError;
+use super::pool::Pool;
+use super::session::{FullyBooted, Login, Session};
 
 /// The most requests waiting to be sent.
 pub(super) const REQUESTS_LIMIT: usize = 64;
 /// The most entries of one list (`CoreShowChannels` of the largest systems).
 const LIST_LIMIT: usize = 100_000;
-const READ_BYTES: usize = 16 << 10;
 
 /// An answer: the response, and the entries if it announced a list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,22 +35,7 @@ pub struct Response {
 pub(super) struct Request {
     pub(super) id: String,
     pub(super) bytes: Vec<u8>,
-    pub(super) answer: oneshot::Sender<Response>,
-}
-
-/// The receivers of unsolicited events.
-pub(super) struct EventSinks {
-    pub(super) fully_booted: watch::Sender<bool>,
-    pub(super) subscription: Option<EventSubscription>,
-}
-
-/// A subscription to events by name.
-#[derive(Clone, Debug)]
-pub struct EventSubscription {
-    /// Such as `Hangup`.
-    pub events: &'static [&'static str],
-    /// Events are dropped while this channel is full.
-    pub to: mpsc::Sender<Message>,
+    pub(super) answer: oneshot::Sender<Result<Response, AmiError>>,
 }
 
 impl Response {
@@ -85,36 +72,52 @@ impl Response {
 }
 
 struct PendingAction {
-    answer: oneshot::Sender<Response>,
+    answer: oneshot::Sender<Result<Response, AmiError>>,
     partial: Response,
 }
 
-/// Serves the connection until it or the last handle is gone.
-pub(super) async fn serve(
-    mut socket: TcpStream,
-    mut decoder: Decoder,
-    mut requests: mpsc::Receiver<Request>,
-    sinks: EventSinks,
-) {
-    let mut pending: HashMap<String, PendingAction> = HashMap::new();
-    let mut bytes = vec![0; READ_BYTES];
-    loop {
-        let outcome = tokio::select! {
-            request = requests.recv() => match request {
-                Some(request) => send(&mut socket, request, &mut pending).await,
-                None => return,
-            },
-            read = socket.read(&mut bytes) => match read {
-                Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(length) => receive(&mut decoder, &bytes[..length], &mut pending, &sinks),
-                Err(error) => Err(error),
-            },
+/// Serves until the `Ami` is gone.
+pub(super) async fn serve(pool: Arc<Pool>, login: Login, mut requests: mpsc::Receiver<Request>) {
+    while let Some(mut first) = requests.recv().await {
+        let taken = tokio::select! {
+            biased;
+            () = first.answer.closed() => continue,
+            taken = pool.take(&login, FullyBooted::Awaited) => taken,
         };
-        if let Err(error) = outcome {
-            tracing::debug!(%error, unanswered = pending.len(), "ami connection ended");
-            return;
+        match taken {
+            Ok(mut lease) => match exchange(&mut lease.session, first, &mut requests).await {
+                Ok(()) => lease.give_back(),
+                Err(error) => tracing::debug!(%error, "ami connection ended"),
+            },
+            // The caller may have given up meanwhile.
+            Err(error) => drop(first.answer.send(Err(error))),
         }
     }
+}
+
+/// Returns once `first` and all that follow it meanwhile are answered, also those whose callers have given up.
+async fn exchange(
+    session: &mut Session,
+    first: Request,
+    requests: &mut mpsc::Receiver<Request>,
+) -> io::Result<()> {
+    let mut pending = HashMap::new();
+    send(&mut session.socket, first, &mut pending).await?;
+    while !pending.is_empty() {
+        tokio::select! {
+            request = requests.recv() => {
+                let request = request.ok_or(io::ErrorKind::Interrupted)?;
+                send(&mut session.socket, request, &mut pending).await?;
+            }
+            read = session.read() => {
+                read?;
+                while let Some(message) = session.decoder.next_message().map_err(io::Error::other)? {
+                    dispatch(message, &mut pending)?;
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Skips a request whose caller has given up. The socket's buffer holds far more than the queue, so a blocked write means that Asterisk is not
@@ -124,7 +127,6 @@ async fn send(
     request: Request,
     pending: &mut HashMap<String, PendingAction>,
 ) -> io::Result<()> {
-    pending.retain(|_, pending| !pending.answer.is_closed());
     if request.answer.is_closed() {
         return Ok(());
     }
@@ -147,27 +149,7 @@ async fn send(
     sent
 }
 
-fn receive(
-    decoder: &mut Decoder,
-    bytes: &[u8],
-    pending: &mut HashMap<String, PendingAction>,
-    sinks: &EventSinks,
-) -> io::Result<()> {
-    decoder.push(bytes);
-    while let Some(message) = decoder.next_message().map_err(io::Error::other)? {
-        dispatch(message, pending, sinks)?;
-    }
-    Ok(())
-}
-
-fn dispatch(
-    message: Message,
-    pending: &mut HashMap<String, PendingAction>,
-    sinks: &EventSinks,
-) -> io::Result<()> {
-    if message.event() == Some("FullyBooted") {
-        sinks.fully_booted.send_replace(true);
-    }
+fn dispatch(message: Message, pending: &mut HashMap<String, PendingAction>) -> io::Result<()> {
     let id = message.get("ActionID").unwrap_or_default().to_owned();
     if let Some(waiter) = pending.get_mut(&id) {
         if waiter.partial.push(message)? {
@@ -175,11 +157,6 @@ fn dispatch(
         }
     } else if let Some(waiter) = pending.values_mut().find(|one| one.partial.is_list()) {
         waiter.partial.append(&message);
-    } else if let Some(subscription) = &sinks.subscription
-        && (message.event()).is_some_and(|event| subscription.events.contains(&event))
-    {
-        // A subscriber that falls this far behind has to fetch the full list.
-        let _ = subscription.to.try_send(message);
     }
     Ok(())
 }
@@ -187,6 +164,6 @@ fn dispatch(
 fn finish(id: &str, pending: &mut HashMap<String, PendingAction>) {
     if let Some(PendingAction { answer, partial }) = pending.remove(id) {
         // The caller may have given up meanwhile.
-        let _ = answer.send(partial);
+        let _ = answer.send(Ok(partial));
     }
 }

@@ -11,6 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use super::client::Ami;
+use super::pool::Pool;
+use super::session::{FullyBooted, Login};
 
 /// Stops when dropped.
 pub struct FakeManager {
@@ -41,11 +43,15 @@ impl FakeManager {
 
     /// A client that is logged in, to a manager that is fully booted.
     pub async fn connect(&self, deadline: Duration) -> Ami {
-        let login = ("user", "secret");
-        let ami = Ami::connect(self.address, login, deadline, None).await;
-        let ami = ami.unwrap();
-        ami.fully_booted().await.unwrap();
-        ami
+        let login = Login {
+            address: self.address,
+            user: "user",
+            secret: "secret".into(),
+        };
+        let pool = Arc::<Pool>::default();
+        let lease = pool.take(&login, FullyBooted::Awaited).await;
+        lease.unwrap().give_back();
+        Ami::new(pool, login, deadline)
     }
 
     /// The actions after the login, in order.
@@ -83,6 +89,8 @@ async fn serve(
         }
         let response = if action == "Login" {
             "Response: Success\r\n\r\nEvent: FullyBooted\r\nStatus: Fully Booted\r\n\r\n".to_owned()
+        } else if action == "Events" {
+            "Response: Success\r\n\r\n".to_owned()
         } else {
             received.lock().unwrap().push(action.clone());
             answer(&action)

@@ -310,8 +310,8 @@ fn overlay_manager(files: &mut Files, settings: &OverrideSettings) -> Result<(),
             section: AMI_USER.to_owned(),
         });
     }
-    // The write timeout is how long Asterisk waits for a stalled sidecar before disconnecting it; the default is 100 ms. Each sensor has its own
-    // login, which `allowmultiplelogin = no` in the user's [general] would refuse; the AMI user's own section overrides that.
+    // The write timeout is how long Asterisk waits for a stalled sidecar before disconnecting it; the default is 100 ms. The sidecar logs in more
+    // than once, which `allowmultiplelogin = no` in the user's [general] would refuse; the AMI user's own section overrides that.
     let addition = format!(
         "{}enabled = yes\nport = {AMI_PORT}\nbindaddr = 127.0.0.1\ntlsbindaddr = 127.0.0.1\n\
          [{AMI_USER}]\n#include \"{}\"\ndeny = 0.0.0.0/0.0.0.0\npermit = 127.0.0.1/255.255.255.255\n\

@@ -13,6 +13,7 @@ mod audio;
 mod callees;
 mod callers;
 mod connections;
+mod lag;
 mod predecessor;
 mod relaying;
 mod replacing;
@@ -24,7 +25,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_core::BootTime;
+use pbx_core::{BootTime, MAX_NODES};
 
 use self::applications::Applications;
 pub use self::applications::{HubNotice, StasisCalls};
@@ -34,6 +35,8 @@ use self::callees::Callees;
 use self::callers::Callers;
 pub use self::callers::{CONFIRM_INTERVAL, UnansweredCalls};
 pub use self::connections::Probe;
+use self::lag::Lag;
+pub use self::lag::{CallsBehind, ListedCalls, REPORTED_LAG};
 use self::predecessor::Succession;
 use self::replacing::Replacements;
 use self::restart::Restoration;
@@ -115,6 +118,8 @@ pub struct CallSummary {
     pub connected_seats: Vec<usize>,
     /// Those that a program controls.
     pub in_stasis: StasisCalls,
+    /// As [`Tracker::lags`].
+    pub lags: [Duration; MAX_NODES],
 }
 
 /// How a lost leg has ended.
@@ -137,10 +142,21 @@ pub struct CallLoss {
     pub calls: u32,
     /// Number of calls recovered by the new PBX.
     pub recovered: u32,
-    /// Total legs of these calls.
+    /// Number of calls whose recovery was still under way when the new PBX ended too.
+    pub unknown: u32,
+    /// Called phones that had answered, and whose calls this node did not know. They are not among `calls`, which may have their callers.
+    pub unknown_parties: u32,
+    /// Total legs of all these.
     pub legs: u32,
     /// This node became active; otherwise its own PBX was started again.
     pub is_promotion: bool,
+}
+
+impl CallLoss {
+    /// Number of calls that have ended.
+    pub fn lost(&self) -> u32 {
+        self.calls.saturating_sub(self.recovered + self.unknown)
+    }
 }
 
 /// An action for the tracker's owner to carry out.
@@ -158,6 +174,8 @@ pub enum Step {
     Probe(Probe),
     /// Send a request on the websocket that the PBX knows by this address.
     SendOnWebsocket(SocketAddr, Vec<u8>),
+    /// Ask the PBX for the calls that its events have not told yet, then call [`Tracker::on_listed_calls`].
+    ListCalls,
     /// Have the PBX record conferences again.
     RestoreConferences,
     /// Have the PBX write the records that the dead one did not.
@@ -236,6 +254,7 @@ pub struct Tracker {
     confirmed_at: BootTime,
     replacements: Replacements,
     audio: AudioChecks,
+    lag: Lag,
     /// The epoch of the promotion whose calls this PBX has taken over; `None` after a restart in place.
     promotion: Option<u64>,
     /// The ports whose REFERs the fence was asked to turn to the relay.
@@ -446,8 +465,9 @@ impl Tracker {
     }
 
     /// The answered calls.
-    pub fn summary(&self) -> CallSummary {
+    pub fn summary(&self, now: BootTime) -> CallSummary {
         CallSummary {
+            lags: self.lags(now),
             by_kind: self.calls_by_kind(),
             relayed: self.store.relayed_calls(),
             connected_seats: self.store.connected_seats(),
@@ -501,10 +521,11 @@ impl Tracker {
 
     /// Stops relaying when the PBX is gone: another node may own the calls by now.
     fn stop_recovery(&mut self) {
-        // The next PBX takes these over, and they are counted then.
+        // The next PBX takes these over, and knows what becomes of them.
         if let Some(loss) = &mut self.loss {
-            loss.calls = loss.calls.saturating_sub(self.recovery.pending_calls());
+            loss.unknown = self.recovery.pending_calls().min(loss.calls);
         }
+        self.lag = Lag::default();
         self.recovery.clear();
         (self.transfers, self.replacements) = Default::default();
         (self.callees, self.callers, self.applications) = Default::default();
@@ -515,7 +536,10 @@ impl Tracker {
 
     fn report_loss(&mut self) {
         if let Some(loss) = self.loss.take_if(|_| self.recovery.is_finished()) {
-            let recovered = self.recovery.take_recovered().min(loss.calls);
+            let recovered = self
+                .recovery
+                .take_recovered()
+                .min(loss.calls - loss.unknown);
             self.steps
                 .push_back(Step::Lost(CallLoss { recovered, ..loss }));
             self.write_cdrs();
@@ -618,6 +642,9 @@ impl Tracker {
     pub fn on_channel_update(&mut self, now: BootTime, call_id: &str, update: &ChannelUpdate) {
         let old = self.old_call_id(call_id).to_owned();
         self.store.apply_update(&old, update);
+        if update.dialled_by.is_none() {
+            self.lag.on_reported(call_id);
+        }
         self.restore_place(call_id, update);
         if update.is_bridged {
             let hold = self.recovery.holds.remove(call_id);
@@ -749,6 +776,7 @@ impl Tracker {
         self.end_late_replacements(now);
         self.check_audio(now);
         self.release_transfers(now);
+        self.advance_lag(now);
         if self.next_481_hold().is_some_and(|at| at <= now) {
             self.hold_481(now);
         }
@@ -821,6 +849,7 @@ impl Tracker {
                 .filter(|_| !self.transfers.is_empty()),
             self.handover.map(|(_, until)| until),
             self.next_481_hold(),
+            self.lag.next_deadline(),
             self.replicate_at,
         ];
         due.into_iter().flatten().min()
@@ -869,21 +898,26 @@ impl Tracker {
             return;
         }
         let (orphaned, known) = self.store.mark_lost(|name| self.recovery.is_pending(name));
-        let legs = orphaned.iter().filter_map(|name| self.store.get(name));
-        let legs = legs.filter(|leg| leg.is_answered());
-        let (joined, single): (Vec<&Leg>, Vec<&Leg>) = legs.partition(|leg| leg.linkedid.is_some());
-        let calls: BTreeSet<_> = joined.iter().map(|leg| &leg.linkedid).collect();
-        let loss = CallLoss {
-            epoch: self.role.epoch,
-            calls: (calls.len() + single.len()) as u32,
-            recovered: 0,
-            legs: (joined.len() + single.len()) as u32,
-            is_promotion,
-        };
-        self.loss = self.loss.or((loss.legs > 0).then_some(loss));
-        // A callee that has answered and is in no call yet, as at a prompt to confirm, is a part of its caller's record.
+        // A callee that has answered and is in no call yet, as at a prompt to confirm, is a part of its caller's call.
         let has_record =
             |leg: &Leg| leg.linkedid.is_some() || leg.is_caller || !self.recovery.is_enabled();
+        let legs = orphaned.iter().filter_map(|name| self.store.get(name));
+        let legs = legs.filter(|leg| leg.is_answered());
+        let (counted, unknown): (Vec<&Leg>, Vec<&Leg>) = legs.partition(|leg| has_record(leg));
+        let calls: BTreeSet<_> = counted
+            .iter()
+            .filter_map(|leg| leg.linkedid.as_ref())
+            .collect();
+        let single = counted.iter().filter(|leg| leg.linkedid.is_none());
+        let loss = CallLoss {
+            epoch: self.role.epoch,
+            calls: (calls.len() + single.count()) as u32,
+            unknown_parties: unknown.len() as u32,
+            legs: (counted.len() + unknown.len()) as u32,
+            is_promotion,
+            ..CallLoss::default()
+        };
+        self.loss = self.loss.or((loss.legs > 0).then_some(loss));
         let legs = orphaned.iter().filter_map(|name| self.store.get(name));
         let cdrs = build_cdrs(
             legs.filter(|leg| has_record(leg) && !leg.is_recovering),

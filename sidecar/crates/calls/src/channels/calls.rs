@@ -13,6 +13,7 @@ use pbx_call_state::snapshot::{
 };
 
 use super::channel::{Answer, Channel, History};
+use super::headers::Status;
 use super::variables::bare;
 use super::{BridgeKind, Channels};
 use crate::dialplan::GROUP_CATEGORIES;
@@ -124,6 +125,9 @@ impl Channels {
 
     fn single_caller(&self, phone: Named, members: &[Named]) -> Option<ChannelUpdate> {
         let end = self.end_of(members).map(|(_, channel)| channel);
+        if end.is_some_and(Channel::is_bridged_ahead_of_events) {
+            return None;
+        }
         let dialplan = end
             .filter(|end| end.history == History::Known)
             .unwrap_or(phone.1);
@@ -313,11 +317,8 @@ pub(super) fn phones<'a>(members: &[Named<'a>]) -> Vec<Named<'a>> {
         .copied()
         .filter(|(name, _)| endpoint(name).is_some())
         .collect();
-    // Without `calls.recover` no steps are known. A dialled channel runs `AppDial` or `AppQueue`.
-    let is_dialled = |it: &Channel| {
-        it.status()
-            .is_some_and(|it| it.step.application.starts_with("App"))
-    };
+    // Without `calls.recover` no steps are known.
+    let is_dialled = |it: &Channel| it.status().is_some_and(Status::is_dialled);
     phones.sort_by_key(|(_, it)| {
         (
             it.state.step.is_none(),

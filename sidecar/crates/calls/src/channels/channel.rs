@@ -11,7 +11,7 @@ use pbx_call_state::snapshot::{
 use pbx_syntax::arguments::{escape, fits, split};
 use pbx_syntax::expand_command;
 
-use super::headers::Status;
+use super::headers::{DNID, Status};
 use super::steps;
 use super::variables::Variables;
 use crate::dialplan::CONTEXT;
@@ -138,6 +138,42 @@ impl Channel {
             number,
             ..Self::default()
         }
+    }
+
+    /// For a channel that was found in the list: it begins with what its late events have told so far.
+    pub fn continue_from(&mut self, known: Option<&Self>) {
+        if let Some(known) = known {
+            self.call_id.clone_from(&known.call_id);
+            self.state.clone_from(&known.state);
+            self.variables.add_missing(known.variables.clone());
+        }
+        (self.history, self.is_reported) = (History::Known, true);
+        (self.state.is_complete, self.state.held_by) = (false, None);
+    }
+
+    /// For such a channel, `Status` stands for the missing `Newexten`.
+    pub fn take_step_of_status(&mut self, now: Duration) {
+        let Some(status) = self.status().filter(|it| !it.is_dialled()).cloned() else {
+            return;
+        };
+        if !self.is_at_step() {
+            let extension = std::mem::take(&mut self.state.extension);
+            self.on_step(now, Some(steps::unwrapped(status.step.clone())));
+            // The step may be a subroutine's.
+            let dialled = status.numbers.iter().find(|(name, _)| **name == *DNID);
+            let extension = Some(extension).filter(|it| !it.is_empty());
+            if let Some(extension) = extension.or(dialled.map(|(_, it)| it.clone())) {
+                self.state.extension = extension;
+            }
+        }
+        self.on_status(status);
+    }
+
+    /// Whether its Dial or Queue has connected it, and the event of that bridge has not come yet.
+    pub fn is_bridged_ahead_of_events(&self) -> bool {
+        let is_bridged =
+            |it: &Status| it.is_in_bridge && (it.step.runs(DIAL) || it.step.runs(QUEUE));
+        self.bridge.is_none() && !self.has_left_bridge && self.status().is_some_and(is_bridged)
     }
 
     pub fn status(&self) -> Option<&Status> {

@@ -22,6 +22,9 @@ const STATUS: [&str; 16] = [
 /// What no event tells. Asterisk reads these with the channel locked, so none may wait for another thread, as `CHANNEL(pjsip,…)` and `CDR()` do.
 pub const FUNCTIONS: &str = "CALLERID(pres),CONNECTEDLINE(pres),CALLERID(ani),CALLERID(rdnis),CHANNEL(musicclass),CHANNEL(peeraccount),CHANNEL(dtmf_features),GROUP_LIST()";
 
+/// The number that the caller has dialled.
+pub const DNID: &str = "CALLERID(dnid)";
+
 /// A channel at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
@@ -29,6 +32,7 @@ pub struct Status {
     pub linkedid: Box<str>,
     /// Its place in the dialplan, with the innermost application.
     pub step: DialplanStep,
+    pub is_in_bridge: bool,
     /// Caller ID, language, account code and music class.
     pub own: Vec<Assignment>,
     /// What only the first channel of a call needs: the dialled number, ANI, RDNIS and the peer account.
@@ -45,6 +49,11 @@ pub struct Status {
 }
 
 impl Status {
+    /// A dialled channel runs `AppDial` or `AppQueue`.
+    pub fn is_dialled(&self) -> bool {
+        self.step.application.starts_with("App")
+    }
+
     /// `None` if a value has a line break.
     pub fn of(row: &Message) -> Option<Self> {
         (is_intact(row, "", &STATUS) && row.ends_with("ActionID")).then_some(())?;
@@ -82,6 +91,7 @@ impl Status {
                 header("Application").unwrap_or_default(),
                 header("Data").unwrap_or_default(),
             )?,
+            is_in_bridge: header("BridgeID").is_some(),
             own: assignments(
                 &mut omitted,
                 [
@@ -96,7 +106,7 @@ impl Status {
             numbers: assignments(
                 &mut omitted,
                 [
-                    ("CALLERID(dnid)", header("DNID")),
+                    (DNID, header("DNID")),
                     ("CALLERID(ani)", function("CALLERID(ani)")),
                     ("CALLERID(rdnis)", function("CALLERID(rdnis)")),
                     ("CHANNEL(peeraccount)", function("CHANNEL(peeraccount)")),

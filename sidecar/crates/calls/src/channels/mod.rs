@@ -4,11 +4,13 @@
 //!  events ──► Channels ── questions ──► Status, Getvar ── answers ──► Channels ── updates ──► tracker
 //! ```
 //!
-//! Reading order: `channel` (one), `variables` and `steps` (its dialplan), `headers` (parsing), `calls` (from channels to calls).
+//! Reading order: `channel` (one), `variables` and `steps` (its dialplan), `headers` (parsing), `calls` (from channels to calls),
+//! `listed` (while the events are late).
 
 mod calls;
 mod channel;
 mod headers;
+mod listed;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -18,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pbx_ari_state::mute::{Mute, MuteChange};
-use pbx_asterisk::ami_client::Message;
+use pbx_asterisk::ami_client::{Message, Subscription};
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::Member;
 use pbx_call_state::redial::original_channel_id;
@@ -29,6 +31,7 @@ use self::calls::Named;
 use self::channel::{Answer, Channel, History};
 pub use self::headers::FUNCTIONS;
 use self::headers::{Status, is_intact};
+pub use self::listed::LateChannels;
 use self::variables::argument_of;
 pub use self::variables::{bare, is_argument};
 use crate::dialplan::{LEFT_STASIS, RECOVERED, SEED};
@@ -39,7 +42,7 @@ const MAX_VARIABLE_BYTES: usize = 24 << 20;
 const MAX_RECHECKS: u8 = 20;
 
 /// The events to listen to. To count and end calls, bridges are enough.
-pub fn events(recovers: bool) -> &'static [&'static str] {
+pub fn subscription(recovers: bool, capacity: usize) -> Subscription {
     #[rustfmt::skip]
     const ALL: [&str; 32] = [
         "BridgeEnter", "BridgeLeave", "Hangup", "AgentComplete", "AgentConnect", "ConfbridgeJoin", "ConfbridgeLeave", "ConfbridgeMute",
@@ -47,11 +50,17 @@ pub fn events(recovers: bool) -> &'static [&'static str] {
         "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
         "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer", "DialBegin", "OriginateResponse",
     ];
-    if recovers { &ALL } else { &ALL[..3] }
+    const CLASSES: [&str; 4] = ["call", "dialplan", "agent", "agi"];
+    Subscription {
+        events: if recovers { &ALL } else { &ALL[..3] },
+        classes: if recovers { &CLASSES } else { &CLASSES[..1] },
+        excluded: recovers.then_some(IGNORED_VARIABLES),
+        capacity,
+    }
 }
 
-/// A filter of AMI for variables that Asterisk sets anew in each Dial and each bridge, and that are half of a call's events.
-pub const IGNORED_VARIABLES: &str = "!Variable: ((BRIDGE(PEER|PVTCALLID)|DIALEDPEER(NAME|NUMBER)|(PROGRESS|RING)TIME(_MS)?|RTPAUDIOQOS[A-Z]*|_?PBXHA_[0-9]+)[[:space:]]|(ANSWERED|DIALED)TIME(_MS)?[[:space:]]+Value: [[:space:]])";
+/// Variables that Asterisk sets anew in each Dial and each bridge, and that are half of a short call's events.
+const IGNORED_VARIABLES: &str = "Variable: ((BRIDGE(PEER|PVTCALLID)|DIALEDPEER(NAME|NUMBER)|(PROGRESS|RING)TIME(_MS)?|RTPAUDIOQOS[ABCDEFGHIJKLMNOPQRSTUVWXYZ]*|_?PBXHA_[0123456789]+)\r|(ANSWERED|DIALED)TIME(_MS)?\r.Value: \r)";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BridgeKind {

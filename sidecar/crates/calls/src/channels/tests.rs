@@ -288,7 +288,7 @@ fn a_caller_joins_no_other_call() {
 fn every_event_is_among_the_requirements() {
     for recovers in [false, true] {
         let required: Vec<_> = pbx_asterisk::requirements::events(recovers).collect();
-        for event in events(recovers) {
+        for event in subscription(recovers, 0).events {
             assert!(required.iter().any(|(name, _)| name == event), "{event}");
         }
     }

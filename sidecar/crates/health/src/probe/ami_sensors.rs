@@ -1,9 +1,9 @@
-//! Readings through AMI. Each sensor has its own connection, so that a hanging query blocks no other.
+//! Readings through AMI. A query that hangs blocks no other, which gets another session.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pbx_asterisk::ami_client::{AmiError, Response, SequentialAmi};
+use pbx_asterisk::ami_client::{AmiError, Response};
 use pbx_asterisk::backlog::BacklogWatch;
 use pbx_asterisk::responses::{QueryError, RegistrationState, TaskProcessor, UnknownFormat};
 use pbx_asterisk::{reloads, responses};
@@ -12,10 +12,9 @@ use pbx_core::BootTime;
 use super::super::node_state::SensorContext;
 use super::super::score::{Reading, Verdict};
 
-/// A sensor's connection, and the state that it keeps between readings.
+/// The state that a sensor keeps between readings.
 #[derive(Default)]
 pub struct ProbeState {
-    ami: Option<(u64, SequentialAmi)>,
     channels: ChannelList,
     /// Of the task processors that had queued tasks at the last reading.
     processed: BTreeMap<String, u64>,
@@ -43,13 +42,8 @@ enum ChannelList {
 const MAX_NAMES: usize = 10;
 
 impl ProbeState {
-    /// Drops the connection; the next reading reconnects.
-    pub(super) fn disconnect(&mut self) {
-        self.ami = None;
-    }
-
     pub(super) async fn ping(&mut self, context: &SensorContext) -> Reading {
-        let response = self.send_action(context, "Ping", &[]).await;
+        let response = send_action(context, "Ping", &[]).await;
         response.map_or_else(error_reading, |_| Reading::new(Verdict::Good, "answered"))
     }
 
@@ -63,7 +57,7 @@ impl ProbeState {
             self.channels = ChannelList::Deferred(list.clone(), pings - 1);
             return list;
         }
-        let response = self.send_action(context, "CoreShowChannels", &[]).await;
+        let response = send_action(context, "CoreShowChannels", &[]).await;
         evaluate_response(response, |response| {
             let channels = responses::channels(&response.entries)?;
             let list = count_reading(Verdict::Good, channels.len(), "channels");
@@ -84,7 +78,7 @@ impl ProbeState {
     }
 
     pub(super) async fn registrations(&mut self, context: &SensorContext) -> Reading {
-        let response = self.list(context, "PJSIPShowRegistrationsOutbound").await;
+        let response = list(context, "PJSIPShowRegistrationsOutbound").await;
         evaluate_response(response, evaluate_registrations)
     }
 
@@ -95,13 +89,13 @@ impl ProbeState {
                 "the list would read the whole table of contacts",
             );
         }
-        let response = self.list(context, "PJSIPShowContacts").await;
+        let response = list(context, "PJSIPShowContacts").await;
         evaluate_response(response, evaluate_trunks)
     }
 
     pub(super) async fn task_processors(&mut self, context: &SensorContext) -> Reading {
         let command = [("Command", "core show taskprocessors")];
-        let response = self.send_action(context, "Command", &command).await;
+        let response = send_action(context, "Command", &command).await;
         evaluate_response(response, |response| {
             let rows = responses::task_processors(response.message.all("Output"))?;
             let reading = evaluate_processors(&rows, &self.processed, reloads::is_under_way());
@@ -126,7 +120,7 @@ impl ProbeState {
             ("Timeout", &timeout),
             ("CallerID", "pbx-ha test call"),
         ];
-        match self.send_action(context, "Originate", &headers).await {
+        match send_action(context, "Originate", &headers).await {
             Ok(_) => Reading::new(Verdict::Good, "answered"),
             Err(AmiError::Refused { message, .. }) => {
                 Reading::new(Verdict::Critical, format!("{extension}: {message}"))
@@ -150,7 +144,7 @@ impl ProbeState {
             return Ok(address);
         }
         let command = [("Command", "pjsip show transports")];
-        let response = self.send_action(context, "Command", &command).await?;
+        let response = send_action(context, "Command", &command).await?;
         let address = super::sip::udp_address(response.message.all("Output"))?;
         self.sip = Some((process, address));
         Ok(address)
@@ -159,7 +153,7 @@ impl ProbeState {
     /// Asterisk's overloaded subsystems; empty if the query fails.
     pub(super) async fn overloaded(&mut self, context: &SensorContext) -> Vec<String> {
         let command = [("Command", "core show taskprocessor alerted subsystems")];
-        let response = self.send_action(context, "Command", &command).await;
+        let response = send_action(context, "Command", &command).await;
         let Ok(response) = response else {
             return vec![];
         };
@@ -167,45 +161,27 @@ impl ProbeState {
         let subsystems = subsystems.unwrap_or_default().into_iter();
         subsystems.map(str::to_owned).collect()
     }
+}
 
-    /// Runs a list action. Asterisk reports an empty list as an error, which becomes an empty response here.
-    async fn list(&mut self, context: &SensorContext, action: &str) -> Result<Response, AmiError> {
-        match self.send_action(context, action, &[]).await {
-            Err(AmiError::Refused { message, .. }) if is_empty_list_error(&message) => {
-                Ok(Response::default())
-            }
-            response => response,
+/// Runs a list action. Asterisk reports an empty list as an error, which becomes an empty response here.
+async fn list(context: &SensorContext, action: &str) -> Result<Response, AmiError> {
+    match send_action(context, action, &[]).await {
+        Err(AmiError::Refused { message, .. }) if is_empty_list_error(&message) => {
+            Ok(Response::default())
         }
-    }
-
-    async fn send_action(
-        &mut self,
-        context: &SensorContext,
-        action: &str,
-        headers: &[(&str, &str)],
-    ) -> Result<Response, AmiError> {
-        let process = context
-            .asterisk
-            .as_ref()
-            .expect("AMI sensors are read only while Asterisk runs");
-        let mut ami = match self.ami.take() {
-            Some((number, ami)) if number == process.number => ami,
-            _ => process.built_config.connect_sensor().await?,
-        };
-        let response = ami.action(action, headers).await;
-        if response
-            .as_ref()
-            .map_or_else(is_connection_usable, |_| true)
-        {
-            self.ami = Some((process.number, ami));
-        }
-        response
+        response => response,
     }
 }
 
-/// Whether the connection is still usable after this error.
-fn is_connection_usable(error: &AmiError) -> bool {
-    matches!(error, AmiError::Refused { .. })
+async fn send_action(
+    context: &SensorContext,
+    action: &str,
+    headers: &[(&str, &str)],
+) -> Result<Response, AmiError> {
+    let process = context.asterisk.as_ref();
+    let process = process.expect("AMI sensors are read only while Asterisk runs");
+    let ami = process.built_config.sequential_ami();
+    ami.action(action, headers).await
 }
 
 fn is_empty_list_error(message: &str) -> bool {
@@ -238,9 +214,7 @@ fn failure_reading(why: &QueryError) -> Reading {
         QueryError::Ami(AmiError::TimedOut { .. }) => Verdict::Silent,
         QueryError::Ami(error) if error.is_shutting_down() => Verdict::Skipped,
         // Asterisk has gone: the guard reports that, and readings resume after the restart.
-        QueryError::Ami(
-            AmiError::Lost { .. } | AmiError::Connect { .. } | AmiError::NotBooted { .. },
-        ) => Verdict::Skipped,
+        QueryError::Ami(AmiError::Lost { .. } | AmiError::Connect { .. }) => Verdict::Skipped,
         QueryError::Ami(_) => Verdict::Critical,
     };
     Reading::new(verdict, why.to_string())

@@ -1,4 +1,4 @@
-//! The sensor Database: one query on each connection, each through an AMI session of its own, and a look at whether call records are refused.
+//! The sensor Database: one query on each connection, and a look at whether call records are refused.
 //!
 //! A query that has no answer blocks a thread of Asterisk and a connection of its pool. So the next readings wait for that same query.
 
@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures::future::{FutureExt as _, LocalBoxFuture, join_all};
 use pbx_asterisk::BuiltConfig;
-use pbx_asterisk::ami_client::SequentialAmi;
 use pbx_asterisk::config::Connection;
 use pbx_asterisk::database::{DatabaseError, QUERY_TIMEOUT};
 use pbx_asterisk::refused_records::{Calls, Refusal, RefusedRecords};
@@ -22,7 +21,7 @@ use super::super::score::{Reading, Verdict};
 /// A connection that calls do not need warns after so many failures in a row.
 const FAILURES_TO_WARN: u32 = 2;
 
-type Answer = (Option<SequentialAmi>, Result<(), DatabaseError>);
+type Answer = Result<(), DatabaseError>;
 
 #[derive(Default)]
 pub(super) struct DatabaseProbe {
@@ -31,13 +30,10 @@ pub(super) struct DatabaseProbe {
     /// By the connection's name.
     sessions: BTreeMap<String, Session>,
     records: RefusedRecords,
-    /// Counts the calls, while records are refused.
-    counter: Option<SequentialAmi>,
 }
 
 #[derive(Default)]
 struct Session {
-    ami: Option<SequentialAmi>,
     unanswered: Option<(BootTime, LocalBoxFuture<'static, Answer>)>,
     failures: u32,
     /// Of this outage. While the next attempt to connect runs, the status keeps it.
@@ -53,7 +49,7 @@ impl DatabaseProbe {
         let mut sessions = std::mem::take(&mut self.sessions);
         if std::mem::replace(&mut self.process, process.number) != process.number {
             sessions.clear();
-            (self.records, self.counter) = (RefusedRecords::default(), None);
+            self.records = RefusedRecords::default();
         }
         let readings = context.databases.connections.iter().map(|connection| {
             let mut session = sessions.remove(&connection.name).unwrap_or_default();
@@ -84,7 +80,8 @@ impl DatabaseProbe {
         self.records.on_log(refusal, is_reachable);
         if is_reachable
             && self.records.message().is_some()
-            && let Some(Some(calls)) = SlicedTimeout::wait(limit, self.count_calls(config)).await
+            && let Some(Some(calls)) =
+                SlicedTimeout::wait(limit, Calls::read(&config.sequential_ami())).await
         {
             self.records
                 .on_calls(now(), calls, context.databases.batch_time);
@@ -93,16 +90,6 @@ impl DatabaseProbe {
             Some(message) if worst.verdict.is_harmless() => Reading::new(Verdict::Warning, message),
             _ => worst,
         }
-    }
-
-    async fn count_calls(&mut self, config: &BuiltConfig) -> Option<Calls> {
-        let mut ami = match self.counter.take() {
-            Some(ami) => ami,
-            None => config.connect_sensor().await.ok()?,
-        };
-        let calls = Calls::read(&mut ami).await?;
-        self.counter = Some(ami);
-        Some(calls)
     }
 }
 
@@ -117,12 +104,8 @@ impl Session {
             .unanswered
             .take()
             .filter(|(at, _)| now().since(*at) < QUERY_TIMEOUT);
-        let (asked_at, mut query) = earlier.unwrap_or_else(|| {
-            (
-                now(),
-                ask(config.clone(), self.ami.take(), connection.clone()).boxed_local(),
-            )
-        });
+        let (asked_at, mut query) = earlier
+            .unwrap_or_else(|| (now(), ask(config.clone(), connection.clone()).boxed_local()));
         let (verdict, why) = match SlicedTimeout::wait(limit, &mut query).await {
             None => {
                 self.unanswered = Some((asked_at, query));
@@ -132,8 +115,8 @@ impl Session {
                     .unwrap_or("a query has no answer");
                 (Verdict::Silent, why.to_owned())
             }
-            Some((ami, answer)) => {
-                (self.ami, self.last_error) = (ami, None);
+            Some(answer) => {
+                self.last_error = None;
                 match answer {
                     Ok(()) => (Verdict::Good, "answered".to_owned()),
                     Err(DatabaseError::Failed(why)) => {
@@ -159,12 +142,7 @@ impl Session {
     }
 }
 
-/// It owns the session, since the query may outlast a reading.
-async fn ask(
-    config: Arc<BuiltConfig>,
-    mut ami: Option<SequentialAmi>,
-    connection: Connection,
-) -> Answer {
-    let answer = config.ask_database_in(&mut ami, &connection).await;
-    (ami, answer)
+/// It owns its arguments, since the query may outlast a reading.
+async fn ask(config: Arc<BuiltConfig>, connection: Connection) -> Answer {
+    config.ask_database(&connection).await
 }

@@ -78,18 +78,15 @@ impl<R: Fn(Answer)> Steps<'_, R> {
         } else {
             "CoreShowChannels"
         };
-        let connect = async {
-            let mut ami = process.built_config.connect_sensor().await.ok()?;
-            ami.action(action, &[]).await.ok().map(|_| ami)
-        };
-        let mut ami = self.step(Answer::Down, connect).await.ok_or(Answer::Down)?;
+        let ami = process.built_config.sequential_ami();
+        let answer = self.step(Answer::Down, ami.action(action, &[])).await;
+        answer.map_err(|_| Answer::Down)?;
         let began_at = now();
-        self.query_databases(&process.built_config, &mut ami)
-            .await?;
-        if self.scope == Scope::Backlog && self.is_busy(&mut ami, now().since(began_at)).await {
+        self.query_databases(&process.built_config).await?;
+        if self.scope == Scope::Backlog && self.is_busy(&ami, now().since(began_at)).await {
             return Err(Answer::Busy);
         }
-        self.query_tables(&process.built_config, &mut ami).await;
+        self.query_tables(&process.built_config, &ami).await;
         if self.scope.is_of_active() {
             return Ok(());
         }
@@ -133,11 +130,7 @@ impl<R: Fn(Answer)> Steps<'_, R> {
         }
     }
 
-    async fn query_databases(
-        &self,
-        config: &BuiltConfig,
-        ami: &mut SequentialAmi,
-    ) -> Result<(), Answer> {
+    async fn query_databases(&self, config: &BuiltConfig) -> Result<(), Answer> {
         let databases = &self.context.databases;
         for connection in databases
             .connections
@@ -146,7 +139,7 @@ impl<R: Fn(Answer)> Steps<'_, R> {
         {
             let what = format!("the database {}", connection.name);
             if let Err(DatabaseError::Failed(why)) = self
-                .query(config, &what, config.ask_database(ami, connection))
+                .query(config, &what, config.ask_database(connection))
                 .await
                 && connection.is_needed
             {
@@ -160,7 +153,7 @@ impl<R: Fn(Answer)> Steps<'_, R> {
     }
 
     /// An error does not count: extconfig.conf may name a table that nobody has made.
-    async fn query_tables(&self, config: &BuiltConfig, ami: &mut SequentialAmi) {
+    async fn query_tables(&self, config: &BuiltConfig, ami: &SequentialAmi) {
         let tables = self.context.databases.tables.iter();
         for table in tables.filter(|it| self.scope.includes(it.is_needed)) {
             let command = [("Command", &*table.command)];
@@ -175,7 +168,7 @@ impl<R: Fn(Answer)> Steps<'_, R> {
     }
 
     /// Whether Asterisk finishes a SIP message that has waited.
-    async fn is_busy(&self, ami: &mut SequentialAmi, query_time: Duration) -> bool {
+    async fn is_busy(&self, ami: &SequentialAmi, query_time: Duration) -> bool {
         let before = self.step(Answer::Down, SipQueues::read(ami)).await;
         let until = now().after(
             if self.context.databases.is_needed() && before.has_backlog() {
@@ -213,18 +206,11 @@ impl<R: Fn(Answer)> Steps<'_, R> {
 
     /// An Asterisk that hangs answers no query either. So the database is at fault only while another session gets an answer.
     async fn report_while_overdue(&self, config: &BuiltConfig, what: &str) -> Infallible {
-        let mut session = None;
+        let ami = config.sequential_ami();
         loop {
             SlicedTimeout::wait(STEP_TIMEOUT, std::future::pending::<()>()).await;
-            let ping = async {
-                let mut ami = match session {
-                    Some(ami) => ami,
-                    None => config.connect_sensor().await.ok()?,
-                };
-                ami.action("Ping", &[]).await.ok().map(|_| ami)
-            };
-            session = self.step(Answer::Down, ping).await;
-            (self.report)(session.as_ref().map_or(Answer::Down, |_| stalled(what)));
+            let answer = self.step(Answer::Down, ami.action("Ping", &[])).await;
+            (self.report)(answer.map_or(Answer::Down, |_| stalled(what)));
         }
     }
 

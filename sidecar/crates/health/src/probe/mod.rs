@@ -108,7 +108,6 @@ impl Probe {
         let socket = state.sip_socket.as_ref();
         let has_late_answer = socket.is_some_and(|it| it.take_late_answer());
         in_time.unwrap_or_else(|| {
-            state.disconnect();
             let text = format!("no answer within {limit:?}");
             Reading {
                 has_late_answer,

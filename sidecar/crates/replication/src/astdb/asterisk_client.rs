@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_asterisk::BuiltConfig;
-use pbx_asterisk::ami_client::{Ami, AmiError, SequentialAmi};
+use pbx_asterisk::ami_client::AmiError;
 use pbx_asterisk::queue_log::QueueLog;
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
@@ -27,13 +27,8 @@ pub enum ClientError {
     CommandFailed,
 }
 
-/// A connection is made when it is needed, and dropped after an error.
 pub struct AsteriskClient {
     configured: Arc<BuiltConfig>,
-    /// The connection for occasional queries.
-    reader: Option<SequentialAmi>,
-    /// The connection for bursts of commands.
-    writer: Option<Ami>,
     queue_log: QueueLog,
 }
 
@@ -42,8 +37,6 @@ impl AsteriskClient {
         Self {
             queue_log: configured.queue_log(),
             configured,
-            reader: None,
-            writer: None,
         }
     }
 
@@ -63,13 +56,9 @@ impl AsteriskClient {
         Ok(queries::value_in(&lines))
     }
 
-    async fn query(&mut self, command: &str) -> Result<Vec<String>, AmiError> {
-        let mut reader = match self.reader.take() {
-            Some(reader) => reader,
-            None => self.configured.connect_sensor().await?,
-        };
-        let answer = reader.action("Command", &[("Command", command)]).await?;
-        self.reader = Some(reader);
+    async fn query(&self, command: &str) -> Result<Vec<String>, AmiError> {
+        let ami = self.configured.sequential_ami();
+        let answer = ami.action("Command", &[("Command", command)]).await?;
         Ok(answer.message.all("Output").map(str::to_owned).collect())
     }
 
@@ -79,10 +68,7 @@ impl AsteriskClient {
         actions: &[Action],
         writes: &[Write<'_>],
     ) -> Result<Vec<usize>, ClientError> {
-        let ami = match self.writer.take() {
-            Some(ami) => ami,
-            None => self.configured.connect_without_events(AMI_TIMEOUT).await?,
-        };
+        let ami = self.configured.connect_without_events(AMI_TIMEOUT).await?;
         for write in writes {
             if let Some(device) = stasis_device(write.key)
                 && let Ok(mut ari) = self.configured.ari()
@@ -117,7 +103,6 @@ impl AsteriskClient {
             }
             skipped.extend(queries::skipped(&lines));
         }
-        self.writer = Some(ami);
         Ok(skipped)
     }
 }

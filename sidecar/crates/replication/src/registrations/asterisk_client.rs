@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use md5::{Digest as _, Md5};
-use pbx_asterisk::ami_client::{Ami, AmiError, Message};
+use pbx_asterisk::ami_client::{Ami, AmiError, Message, Subscription};
 use pbx_asterisk::ari::{Ari, AriError};
 use pbx_asterisk::qualify::qualify_aor;
 use pbx_asterisk::{BuiltConfig, raw_text};
@@ -94,28 +94,30 @@ struct AsteriskClient<'a> {
 
 impl AsteriskClient<'_> {
     async fn session(&mut self) -> Result<Infallible, AmiError> {
-        let wanted: &[&str] = if self.has_database_aors() {
-            &["ContactStatus", "PeerStatus"]
-        } else {
-            &["ContactStatus"]
+        let wanted = Subscription {
+            events: if self.has_database_aors() {
+                &["ContactStatus", "PeerStatus"]
+            } else {
+                &["ContactStatus"]
+            },
+            classes: &["system"],
+            excluded: None,
+            capacity: EVENT_QUEUE_CAPACITY,
         };
-        let subscribed = self
-            .configured
-            .subscribe(AMI_TIMEOUT, wanted, EVENT_QUEUE_CAPACITY);
-        let (ami, mut events) = subscribed.await?;
-        // On a standby too: after a promotion, phones reach Asterisk sooner than this action would.
-        ami.action("Events", &[("EventMask", "system")]).await?;
+        // On a standby too: after a promotion, phones would reach Asterisk before the subscription does.
+        let mut events = self.configured.subscribe(AMI_TIMEOUT, wanted).await?;
+        let ami = self.configured.connect_without_events(AMI_TIMEOUT).await?;
         self.is_active.mark_unchanged();
         self.list(&ami).await?;
         let mut list_at = Instant::now() + LIST_INTERVAL;
         loop {
             let is_active = self.is_active.latest();
             tokio::select! {
-                event = events.recv() => match event {
+                event = events.next() => match event {
                     Some(_) if !self.is_active.latest() => {}
-                    Some(event) if events.len() + 1 < EVENT_QUEUE_CAPACITY => self.on_event(&ami, &event).await?,
+                    Some(event) if !events.take_gap() => self.on_event(&ami, &event).await?,
                     Some(_) => {
-                        while events.try_recv().is_ok() {}
+                        while events.try_next().is_some() {}
                         self.list(&ami).await?;
                     }
                     None => return Err(connection_lost()),

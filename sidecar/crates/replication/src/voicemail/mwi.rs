@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::ami_client::{AmiError, SequentialAmi};
+use pbx_asterisk::ami_client::AmiError;
 use pbx_support::clock::coalescing_timer::{sleep, timeout};
 use pbx_support::role::RoleState;
 use pbx_support::watch::Latest as _;
@@ -57,16 +57,13 @@ async fn run(
     asterisk: watch::Receiver<Option<AsteriskProcess>>,
     mut request: mpsc::Receiver<MwiRefresh>,
 ) {
-    let mut connection: Option<(u64, SequentialAmi)> = None;
     while let Some(request) = request.recv().await {
         let process = asterisk.latest();
         let Some(process) = process else { continue };
-        connection = connection.filter(|(number, _)| *number == process.number);
-        match timeout(AMI_TIMEOUT, refresh(&process, &mut connection, &request)).await {
+        match timeout(AMI_TIMEOUT, refresh(&process, &request)).await {
             // A refusal means that Asterisk has no voicemail module.
             Some(Ok(()) | Err(AmiError::Refused { .. })) => {}
             failed => {
-                connection = None;
                 let reason = failed.map_or("Deadline", |failed| {
                     failed.err().map_or("", |error| error.reason())
                 });
@@ -81,19 +78,12 @@ async fn run(
 
 /// Makes Asterisk recount all mailboxes after a bulk change; returns whether that succeeded.
 pub async fn refresh_all_mwi(process: &AsteriskProcess) -> bool {
-    let result = timeout(AMI_TIMEOUT, refresh(process, &mut None, &MwiRefresh::All)).await;
+    let result = timeout(AMI_TIMEOUT, refresh(process, &MwiRefresh::All)).await;
     matches!(result, Some(Ok(()) | Err(AmiError::Refused { .. })))
 }
 
-async fn refresh(
-    process: &AsteriskProcess,
-    connection: &mut Option<(u64, SequentialAmi)>,
-    request: &MwiRefresh,
-) -> Result<(), AmiError> {
-    let (_, ami) = match connection {
-        Some(connection) => connection,
-        none => none.insert((process.number, process.built_config.connect_sensor().await?)),
-    };
+async fn refresh(process: &AsteriskProcess, request: &MwiRefresh) -> Result<(), AmiError> {
+    let ami = process.built_config.sequential_ami();
     let headers = match request {
         MwiRefresh::Mailbox(mailbox) => match mailbox.context_and_number() {
             Some((context, number)) => vec![("Context", context), ("Mailbox", number)],

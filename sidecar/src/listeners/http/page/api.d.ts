@@ -68,6 +68,7 @@ export interface Forecast {
   objection: string | null;
   mayLackData?: boolean;
   lostToPrograms?: number;
+  callsBehindSeconds?: number;
   missing?: string[];
   calls: { kind: string; count: number; fate: string }[];
 }

@@ -556,3 +556,28 @@ fn events_are_batched_and_answers_are_not() {
         [one]
     );
 }
+
+#[test]
+fn dialplan_events_are_off_until_a_client_wants_them() {
+    const STEP: &str = "Event: Newexten\r\nPrivilege: dialplan,all\r\n\r\n";
+    let mut world = World::ready();
+    world.login("desk");
+    world.asterisk_sends(&STEP.repeat(2));
+    let sent = world.sent_to_asterisk();
+    assert_eq!(
+        sent.matches("EventMask: 2147481599\r\n").count(),
+        1,
+        "{sent}"
+    );
+    let client = world.login("all");
+    assert!(
+        world
+            .sent_to_asterisk()
+            .contains("EventMask: 2147483647\r\n")
+    );
+    world.asterisk_sends(STEP);
+    assert_eq!(
+        (world.read(client), world.sent_to_asterisk()),
+        (STEP.into(), String::new())
+    );
+}

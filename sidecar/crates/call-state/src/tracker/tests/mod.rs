@@ -184,9 +184,9 @@ fn both_phones_of_a_lost_call_get_a_bye_in_their_own_dialog() {
     let loss = CallLoss {
         epoch: 2,
         calls: 1,
-        recovered: 0,
         legs: 2,
         is_promotion: true,
+        ..CallLoss::default()
     };
     assert_eq!(steps[0], Step::Lost(loss));
     let byes = byes(&steps);
