@@ -4759,6 +4759,16 @@ spec:
                           format: uint32
                           minimum: 0.0
                           type: integer
+                        unknown:
+                          description: 'Answered calls that are neither recovered nor lost: the new active''s Asterisk ended during their recovery. The next entry counts them again.'
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
+                        unknownParties:
+                          description: Called phones that had answered, and were hung up since the new active did not know their calls. Their callers may be among the lost calls.
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
                         unrestored:
                           description: Calls of `calls.applications` that were recovered without their applications, since they had used what cannot be restored.
                           format: uint32
