@@ -141,7 +141,7 @@ pub struct CallOutcomes {
     /// From the promotion until the last party of a recovered call had answered. Omitted below two seconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub recovery_seconds: u32,
-    /// Answered calls that are neither recovered nor lost: the new active's Asterisk ended during their recovery. The next entry counts them again.
+    /// Answered calls that are neither recovered nor lost: the new active's Asterisk ended during their recovery. If another node takes over, its entry counts them again.
     #[serde(skip_serializing_if = "is_zero")]
     pub unknown: u32,
     /// Called phones that had answered, and were hung up since the new active did not know their calls. Their callers may be among the lost calls.

@@ -485,7 +485,7 @@ fn calls_behind(forecast: &Forecast) -> Option<String> {
     let (to, seconds) = (forecast.to.as_ref()?, forecast.calls_behind_seconds?);
     let takes_calls = [SwitchoverStrategy::Move, SwitchoverStrategy::Immediate];
     takes_calls.contains(&forecast.strategy).then(|| {
-        format!("{to} knows the calls as they were {seconds} s ago, so newer ones may end or go on without their variables: wait, or choose Drain or WhenIdle")
+        format!("{to} knows the calls as they were {seconds} s ago, so newer ones may end or go on without their variables and recordings: wait, or choose Drain or WhenIdle")
     })
 }
 

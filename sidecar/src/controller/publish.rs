@@ -138,7 +138,7 @@ impl Controller {
             ),
             None if behind.are_events_late => format!(
                 "Asterisk on {node} reports its calls more than {seconds} s late, so after a failover the newer ones would end or \
-                 go on without their variables: give it more processor time, or fewer AMI clients"
+                 go on without their variables and recordings: give it more processor time, or fewer AMI clients"
             ),
             None => return None,
         };

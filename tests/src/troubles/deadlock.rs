@@ -57,7 +57,8 @@ impl BlockedThreads {
         let woken = wake_ups(process)?.into_iter();
         let woken =
             woken.filter_map(|(thread, count)| Some((count - before.get(&thread)?, thread)));
-        for (_, thread) in BTreeSet::from_iter(woken.filter(|(count, _)| *count >= EVENTS)) {
+        let candidates: BTreeSet<_> = woken.filter(|(count, _)| *count >= EVENTS).collect();
+        for (_, thread) in candidates {
             let blocked = Self::chosen(process, move |it| it == thread)?;
             raise_event()?;
             raise_event()?;

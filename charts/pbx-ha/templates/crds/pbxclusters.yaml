@@ -4760,7 +4760,7 @@ spec:
                           minimum: 0.0
                           type: integer
                         unknown:
-                          description: 'Answered calls that are neither recovered nor lost: the new active''s Asterisk ended during their recovery. The next entry counts them again.'
+                          description: 'Answered calls that are neither recovered nor lost: the new active''s Asterisk ended during their recovery. If another node takes over, its entry counts them again.'
                           format: uint32
                           minimum: 0.0
                           type: integer

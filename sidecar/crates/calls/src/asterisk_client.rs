@@ -325,7 +325,12 @@ impl AsteriskClient<'_> {
         let lists = (&bridges[..], &rows[..]);
         let mut listed = (self.late_channels).on_lists(unix_time(), &self.channels, lists);
         ask_questions(ami, &mut listed, self.settings.recover).await?;
-        Ok(self.late_channels.on_answers(unix_time(), listed))
+        let mut calls = self.late_channels.on_answers(unix_time(), listed);
+        // Only an event tells whom it has muted.
+        if self.dialplan().mutes {
+            calls.updates.clear();
+        }
+        Ok(calls)
     }
 
     async fn count_audio(

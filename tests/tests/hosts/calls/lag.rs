@@ -105,6 +105,34 @@ mod extended {
     }
 
     #[test]
+    fn a_call_that_the_dialplan_may_have_muted_ends() {
+        let dialplan =
+            "[default]\nexten => 100,1,Set(MUTEAUDIO(in)=on)\n same => n,Dial(PJSIP/100)\n";
+        let office = Office::start(
+            "lateMute",
+            CallsSpec::default(),
+            &[("extensions.conf", dialplan)],
+        );
+        let active = office.wait_replicated();
+        let _held = hold_events(&office, active);
+        let call = office.call("100");
+        wait_behind(&office, active, Some("reports its calls"));
+        office.fail_over(&mut [], 0);
+        call.wait_bye(TIMEOUT).unwrap();
+        let history = office
+            .hosts
+            .report(office.active())
+            .unwrap()
+            .ledger
+            .history();
+        let parties = history[0]
+            .call_outcomes
+            .as_ref()
+            .map(|it| it.unknown_parties);
+        assert_eq!((history[0].calls_lost, parties), (Some(1), Some(1)));
+    }
+
+    #[test]
     fn a_planned_move_takes_a_call_that_no_event_has_told() {
         let (office, active) = start("lateMove");
         let _held = hold_events(&office, active);

@@ -21,6 +21,13 @@ impl Hub {
             self.upstream.set_dialplan_events(true);
         }
     }
+
+    /// Asks again if Asterisk has refused.
+    pub(super) fn tick_dialplan_events(&mut self) {
+        if self.sessions.iter_mut().any(|it| wants(it)) {
+            self.upstream.set_dialplan_events(true);
+        }
+    }
 }
 
 fn wants(session: &Session) -> bool {

@@ -439,6 +439,7 @@ impl Hub {
         if let Err(why) = self.upstream.tick(now) {
             self.fatal_error = Some(why);
         }
+        self.tick_dialplan_events();
         let mut due = Vec::new();
         for session in self.sessions.iter_mut() {
             if tick_session(session, &self.counters, now) {

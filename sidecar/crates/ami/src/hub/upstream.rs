@@ -166,7 +166,8 @@ pub(super) struct Upstream {
     phase: Phase,
     /// Asterisk may be suspended.
     is_paused: bool,
-    has_dialplan_events: bool,
+    /// `None` after a refusal, as while Asterisk shuts down. That can be aborted.
+    has_dialplan_events: Option<bool>,
     since: Instant,
     last_received_at: Instant,
     pinged_at: Instant,
@@ -198,7 +199,7 @@ impl Upstream {
             connections: 0,
             phase: Phase::Down,
             is_paused: false,
-            has_dialplan_events: true,
+            has_dialplan_events: Some(true),
             since: now,
             last_received_at: now,
             pinged_at: now,
@@ -260,7 +261,7 @@ impl Upstream {
     pub(super) fn connected(&mut self, account: Account, now: Instant) {
         self.account = Some(account);
         self.connections += 1;
-        self.has_dialplan_events = true;
+        self.has_dialplan_events = Some(true);
         let stem = self.id_prefix.split('-').next().unwrap_or_default();
         self.id_prefix = format!("{stem}-{}", self.connections);
         self.reader = MessageReader::default();
@@ -358,6 +359,7 @@ impl Upstream {
                 self.send_hub_action(HubAction::Channels, "Action: CoreShowChannels\r\n\r\n");
             }
             HubAction::Permissions => return self.on_permissions(message),
+            HubAction::Events if !is_success => self.has_dialplan_events = None,
             HubAction::Channels | HubAction::Events | HubAction::Ping => {}
         }
         Ok(())
@@ -419,10 +421,10 @@ impl Upstream {
     }
 
     pub(super) fn set_dialplan_events(&mut self, is_on: bool) {
-        if self.phase != Phase::Ready || self.has_dialplan_events == is_on {
+        if self.phase != Phase::Ready || self.has_dialplan_events == Some(is_on) {
             return;
         }
-        self.has_dialplan_events = is_on;
+        self.has_dialplan_events = Some(is_on);
         let mask = ALL_MASK & !if is_on { 0 } else { Classes::DIALPLAN.bits() };
         let action = format!("Action: Events\r\nEventMask: {mask}\r\n\r\n");
         self.send_hub_action(HubAction::Events, &action);

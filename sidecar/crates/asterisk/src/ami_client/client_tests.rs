@@ -133,6 +133,24 @@ async fn clients_share_a_session_and_a_second_lasts_only_while_that_is_held_up()
 }
 
 #[tokio::test]
+async fn an_action_does_not_wait_for_a_banner_once_the_shared_session_is_free() {
+    let manager = Manager::start().await;
+    let (one, other) = (manager.client(), manager.client());
+    let mut first = manager.ping_on_new_session(&one).await;
+    let answer = async {
+        let (_, id) = first.receive().await;
+        let _silent = manager.listener.accept().await.unwrap();
+        first
+            .send(&format!("Response: Success\r\nActionID: {id}\r\n\r\n"))
+            .await;
+        first.answer("Ping", "").await;
+    };
+    let (slow, waiting, ()) =
+        tokio::join!(one.action("Ping", &[]), other.action("Ping", &[]), answer);
+    slow.and(waiting).unwrap();
+}
+
+#[tokio::test]
 async fn a_session_with_an_unanswered_action_or_a_closed_one_is_not_used_again() {
     let manager = Manager::start().await;
     let (one, other) = (manager.client(), manager.client());

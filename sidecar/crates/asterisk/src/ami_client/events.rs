@@ -61,7 +61,8 @@ struct EventSession {
 /// What Asterisk has been told. It cannot remove a filter.
 #[derive(Debug, Default)]
 struct Settings {
-    filters: BTreeSet<String>,
+    excluded: BTreeSet<&'static str>,
+    events: BTreeSet<&'static str>,
     classes: BTreeSet<&'static str>,
 }
 
@@ -197,27 +198,34 @@ impl EventSession {
         })
     }
 
+    /// Only for what is new: an answer waits behind the session's events.
     async fn ask_for(&self, wanted: Subscription) -> Result<(), AmiError> {
-        if wanted.events.is_empty() {
-            return Ok(());
-        }
         let mut settings = self.settings.lock().await;
-        let included = format!("^Event: ({})(\r)", wanted.events.join("|"));
-        let excluded = wanted.excluded.map(|it| format!("!{it}"));
-        for filter in excluded.into_iter().chain([included]) {
-            if !settings.filters.contains(&filter) {
-                self.add_filter(&filter).await?;
-                settings.filters.insert(filter);
-            }
+        if let Some(excluded) = wanted.excluded.filter(|it| !settings.excluded.contains(it)) {
+            self.add_filter(&format!("!{excluded}")).await?;
+            settings.excluded.insert(excluded);
         }
-        settings.classes.extend(wanted.classes);
-        let mask = settings
+        if wanted.events.iter().any(|it| !settings.events.contains(it)) {
+            self.add_filter(&format!("^Event: ({})(\r)", wanted.events.join("|")))
+                .await?;
+            settings.events.extend(wanted.events);
+        }
+        if wanted
             .classes
             .iter()
-            .copied()
-            .collect::<Vec<_>>()
-            .join(",");
-        self.action("Events", &[("EventMask", &mask)]).await
+            .any(|it| !settings.classes.contains(it))
+        {
+            let classes: Vec<_> = settings
+                .classes
+                .iter()
+                .chain(wanted.classes)
+                .copied()
+                .collect();
+            self.action("Events", &[("EventMask", &classes.join(","))])
+                .await?;
+            settings.classes.extend(wanted.classes);
+        }
+        Ok(())
     }
 
     async fn add_filter(&self, filter: &str) -> Result<(), AmiError> {

@@ -65,13 +65,9 @@ impl Pool {
         fully_booted: FullyBooted,
     ) -> Result<Lease, AmiError> {
         let (count, idle) = self.wait_for_turn().await;
-        let (number, session) = if let Some(resumed) = idle.and_then(Idle::resume) {
-            resumed
-        } else {
-            let session = Session::open(login, fully_booted).await?;
-            let mut state = self.state();
-            state.opened += 1;
-            (state.opened, session)
+        let (number, session) = match idle.and_then(Idle::resume) {
+            Some(resumed) => resumed,
+            None => self.open(login, fully_booted).await?,
         };
         Ok(Lease {
             session,
@@ -96,6 +92,34 @@ impl Pool {
                 until
             };
             let _ = timeout_at(until, lease_ended).await;
+        }
+    }
+
+    /// Or takes one that is given back meanwhile: Asterisk accepts no connection while any client's session is blocked (`purge_sessions` of main/manager.c).
+    async fn open(
+        &self,
+        login: &Login,
+        fully_booted: FullyBooted,
+    ) -> Result<(u64, Session), AmiError> {
+        let connected = tokio::select! {
+            biased;
+            connected = Session::connect(login.address) => connected?,
+            resumed = self.next_given_back() => return Ok(resumed),
+        };
+        let session = connected.log_in(login, fully_booted).await?;
+        let mut state = self.state();
+        state.opened += 1;
+        Ok((state.opened, session))
+    }
+
+    async fn next_given_back(&self) -> (u64, Session) {
+        loop {
+            let lease_ended = self.lease_ended.notified();
+            let idle = self.state().idle.take();
+            if let Some(resumed) = idle.and_then(Idle::resume) {
+                return resumed;
+            }
+            lease_ended.await;
         }
     }
 

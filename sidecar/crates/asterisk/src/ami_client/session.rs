@@ -38,29 +38,37 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) async fn open(login: &Login, fully_booted: FullyBooted) -> Result<Self, AmiError> {
-        let mut session = Self::connect(login.address).await?;
+        let session = Self::connect(login.address).await?;
+        session.log_in(login, fully_booted).await
+    }
+
+    pub(super) async fn log_in(
+        mut self,
+        login: &Login,
+        fully_booted: FullyBooted,
+    ) -> Result<Self, AmiError> {
         let headers = [
             ("Username", login.user),
             ("Secret", &login.secret),
             // The class of FullyBooted.
             ("Events", "system"),
         ];
-        match session.action("Login", &headers).await {
+        match self.action("Login", &headers).await {
             Err(AmiError::Refused { message, .. }) => {
                 let user = login.user.to_owned();
                 return Err(AmiError::LogIn { user, message });
             }
             answer => drop(answer?),
         }
-        while fully_booted == FullyBooted::Awaited && !session.is_fully_booted {
-            session.next_message("FullyBooted").await?;
+        while fully_booted == FullyBooted::Awaited && !self.is_fully_booted {
+            self.next_message("FullyBooted").await?;
         }
-        session.action("Events", &[("EventMask", "off")]).await?;
-        Ok(session)
+        self.action("Events", &[("EventMask", "off")]).await?;
+        Ok(self)
     }
 
     /// Connects and reads the banner.
-    async fn connect(address: SocketAddr) -> Result<Self, AmiError> {
+    pub(super) async fn connect(address: SocketAddr) -> Result<Self, AmiError> {
         let connect_error = |source| AmiError::Connect { address, source };
         let socket = TcpStream::connect(address).await.map_err(connect_error)?;
         socket.set_nodelay(true).map_err(connect_error)?;

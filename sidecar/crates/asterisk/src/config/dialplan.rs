@@ -23,6 +23,8 @@ pub struct Dialplan {
     pub hash: Box<str>,
     /// `extenpatternmatchnew`, which does not prefer an extension for one caller ID to the one for everybody.
     pub has_new_matcher: bool,
+    /// Whether it names the function `MUTEAUDIO`.
+    pub mutes: bool,
     /// `None` if there may be others than those of extensions.conf.
     contexts: Option<BTreeSet<String>>,
 }
@@ -73,10 +75,17 @@ impl Dialplan {
         let has_new_matcher = general.flat_map(|it| &it.variables).any(|(name, value)| {
             name.eq_ignore_ascii_case("extenpatternmatchnew") && is_true(value)
         });
+        let steps = sections.iter().flat_map(|it| &it.variables);
+        let steps = steps.map(|(_, value)| value.as_bytes());
+        let others = OTHER_LANGUAGES.iter().filter_map(|name| files.get(*name));
+        let mutes = steps
+            .chain(others.map(Vec::as_slice))
+            .any(|text| memchr::memmem::find(text, b"MUTEAUDIO").is_some());
         let names = sections.into_iter().map(|section| section.name);
         Ok(Self {
             hash: hex(&hasher.finalize()[..6]).into(),
             has_new_matcher,
+            mutes,
             contexts: (!has_others).then(|| names.collect()),
         })
     }

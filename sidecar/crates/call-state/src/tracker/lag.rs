@@ -19,6 +19,8 @@ const LATE_EVENTS_SHOWN_FOR: Duration = Duration::from_secs(10);
 /// The PBX is first asked this long after an answer, and at most this often. Each further question waits as long as the leg has.
 const FIRST_QUESTION_DELAY: Duration = Duration::from_millis(500);
 const MAX_QUESTION_DELAY: Duration = Duration::from_mins(1);
+/// The limit while its events are late: no event may ever name the leg, and then only a list tells that they have caught up.
+const LATE_QUESTION_DELAY: Duration = Duration::from_secs(2);
 /// From a change until the peers are asked to acknowledge it.
 const ACK_DELAY: Duration = Duration::from_secs(1);
 
@@ -145,18 +147,54 @@ impl Tracker {
         let unreported = &mut self.lag.unreported;
         let awaited = listed.updates.iter();
         let awaited = awaited.filter(|(call_id, _)| unreported.contains_key(*call_id));
-        let calls: BTreeSet<_> = awaited.map(|(_, it)| &it.linkedid).collect();
+        let mut calls: BTreeSet<_> = awaited.map(|(_, it)| &*it.linkedid).collect();
         for (call_id, leg) in unreported {
             leg.is_late = listed.late.contains(call_id);
+            if leg.is_late {
+                leg.ask_at = leg.ask_at.min(now.after(LATE_QUESTION_DELAY));
+                self.lag.ask_at = Some(self.lag.ask_at.map_or(leg.ask_at, |at| at.min(leg.ask_at)));
+            }
         }
         self.lag.find_oldest_late();
+        let regrouped = self.regrouped_calls(listed);
+        calls.retain(|call| !regrouped.contains(call));
         for (call_id, update) in &listed.updates {
-            if calls.contains(&update.linkedid) {
+            if calls.contains(&*update.linkedid) {
                 let old = self.old_call_id(call_id).to_owned();
                 self.store.apply_update(&old, update);
             }
         }
         self.schedule_replication(now);
+    }
+
+    /// The listed calls that would take a leg from its known partner, or share their name with a leg that is no longer in them. That leg would be
+    /// left without its call, or hear a consultation.
+    fn regrouped_calls<'a>(&self, listed: &'a ListedCalls) -> BTreeSet<&'a str> {
+        let mut known = BTreeMap::<&str, Vec<Option<&str>>>::new();
+        for leg in self
+            .store
+            .iter()
+            .filter(|it| it.is_answered() && !it.is_lost && !it.has_hung_up)
+        {
+            if let Some(call) = &leg.linkedid {
+                let update = listed.updates.get(leg.pbx_call_id());
+                known
+                    .entry(call)
+                    .or_default()
+                    .push(update.map(|it| &*it.linkedid));
+            }
+        }
+        let is_regrouped = |call_id: &str, update: &ChannelUpdate| {
+            let before = self.channel(call_id).map(|it| it.linkedid);
+            let calls = before.iter().chain([&update.linkedid]);
+            let mut legs = calls.filter_map(|call| known.get(&**call)).flatten();
+            legs.any(|call| *call != Some(&update.linkedid))
+        };
+        let regrouped = listed
+            .updates
+            .iter()
+            .filter(|(call_id, update)| is_regrouped(call_id, update));
+        regrouped.map(|(_, it)| &*it.linkedid).collect()
     }
 
     pub(super) fn advance_lag(&mut self, now: BootTime) {

@@ -42,6 +42,7 @@ use self::replacing::Replacements;
 use self::restart::Restoration;
 use self::traffic_wait::TrafficWait;
 use crate::admission::Challenge;
+use crate::application::{DIAL, QUEUE};
 use crate::cdr::{Cdr, build_cdrs};
 use crate::dialog_tracker::{CapturedMessage, DialogTracker};
 use crate::external_address::ExternalAddresses;
@@ -898,29 +899,15 @@ impl Tracker {
             return;
         }
         let (orphaned, known) = self.store.mark_lost(|name| self.recovery.is_pending(name));
-        // A callee that has answered and is in no call yet, as at a prompt to confirm, is a part of its caller's call.
-        let has_record =
-            |leg: &Leg| leg.linkedid.is_some() || leg.is_caller || !self.recovery.is_enabled();
-        let legs = orphaned.iter().filter_map(|name| self.store.get(name));
-        let legs = legs.filter(|leg| leg.is_answered());
-        let (counted, unknown): (Vec<&Leg>, Vec<&Leg>) = legs.partition(|leg| has_record(leg));
-        let calls: BTreeSet<_> = counted
-            .iter()
-            .filter_map(|leg| leg.linkedid.as_ref())
-            .collect();
-        let single = counted.iter().filter(|leg| leg.linkedid.is_none());
         let loss = CallLoss {
             epoch: self.role.epoch,
-            calls: (calls.len() + single.count()) as u32,
-            unknown_parties: unknown.len() as u32,
-            legs: (counted.len() + unknown.len()) as u32,
             is_promotion,
-            ..CallLoss::default()
+            ..self.count_calls(&orphaned)
         };
         self.loss = self.loss.or((loss.legs > 0).then_some(loss));
         let legs = orphaned.iter().filter_map(|name| self.store.get(name));
         let cdrs = build_cdrs(
-            legs.filter(|leg| has_record(leg) && !leg.is_recovering),
+            legs.filter(|leg| self.has_record(leg) && !leg.is_recovering),
             self.store.clock(),
         );
         self.cdrs.extend(cdrs);
@@ -944,6 +931,31 @@ impl Tracker {
         self.queue_callers(now, &mut others);
         self.tear_down(now, others);
         self.schedule_replication(now);
+    }
+
+    /// A callee that has answered and is in no call yet, as at a prompt to confirm, is a part of its caller's call.
+    fn has_record(&self, leg: &Leg) -> bool {
+        leg.linkedid.is_some() || leg.is_caller || !self.recovery.is_enabled()
+    }
+
+    fn count_calls(&self, names: &[Arc<str>]) -> CallLoss {
+        let legs = || names.iter().filter_map(|name| self.store.get(name));
+        let answered = || legs().filter(|leg| leg.is_answered());
+        let calls: BTreeSet<_> = answered().filter_map(|leg| leg.linkedid.as_ref()).collect();
+        let single = answered().filter(|leg| leg.linkedid.is_none());
+        let (single, callees): (Vec<_>, Vec<_>) = single.partition(|leg| self.has_record(leg));
+        let awaits_callee = |leg: &&Leg| match &leg.application {
+            Some(application) => [DIAL, QUEUE].contains(&&*application.name),
+            None => leg.is_caller && leg.event.is_none() && leg.linkedid.is_none(),
+        };
+        // The PBX itself has called the others, as for an announcement.
+        let unknown_parties = callees.len().min(legs().filter(awaits_callee).count());
+        CallLoss {
+            calls: (calls.len() + single.len() + callees.len() - unknown_parties) as u32,
+            unknown_parties: unknown_parties as u32,
+            legs: answered().count() as u32,
+            ..CallLoss::default()
+        }
     }
 
     /// Schedules the messages that end these calls and subscriptions.

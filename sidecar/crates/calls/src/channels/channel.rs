@@ -153,7 +153,9 @@ impl Channel {
 
     /// For such a channel, `Status` stands for the missing `Newexten`.
     pub fn take_step_of_status(&mut self, now: Duration) {
-        let Some(status) = self.status().filter(|it| !it.is_dialled()).cloned() else {
+        // The Local channel of a consultation runs no application.
+        let has_step = |it: &&Status| !it.is_dialled() && !it.step.application.is_empty();
+        let Some(status) = self.status().filter(has_step).cloned() else {
             return;
         };
         if !self.is_at_step() {

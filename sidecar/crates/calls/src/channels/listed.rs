@@ -1,6 +1,6 @@
 //! The calls in Asterisk's lists that its events have not told yet. Pure.
 //!
-//! Their past is not known, so their snapshots are incomplete. That is enough for a conversation and for a caller in a queue. A menu would go on
+//! Their past is not known, so their snapshots are incomplete. That is enough for a conversation and for a caller in a queue. The dialplan would go on
 //! without its variables, and a member of a conference or of an ARI application might have been muted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use pbx_call_state::tracker::ListedCalls;
 
 use super::calls::{Named, phones};
 use super::channel::Channel;
-use super::{BridgeKind, Channels};
+use super::{BridgeKind, Channels, headers, steps};
 use crate::dialplan::CONTEXT;
 
 /// The `ChannelState` of an answered channel.
@@ -89,6 +89,9 @@ impl LateChannels {
             let updates = needs_no_past(&listed, &members).then(|| listed.updates_of(&members));
             for (call_id, mut update) in updates.flatten().unwrap_or_default() {
                 update.application.take_if(|it| *it.name != *QUEUE);
+                if let Some(queue) = &mut update.application {
+                    queue.next_step = Box::default();
+                }
                 self.calls
                     .updates
                     .extend(update.endpoint.is_some().then_some((call_id, update)));
@@ -110,7 +113,12 @@ impl LateChannels {
 /// Whether events of this answered channel are still on their way. The legs of a recovery know their calls already.
 fn is_late(known: &Channels, name: &str, row: &Message) -> bool {
     let bridge = row.only("BridgeId").filter(|id| !id.is_empty());
-    let differs = |it: &Channel| it.is_running || it.bridge.as_deref() != bridge;
+    // A step has no event until its arguments are evaluated, which may take long.
+    let [application, data] =
+        ["Application", "ApplicationData"].map(|it| row.get(it).unwrap_or_default());
+    let step = headers::step(row, application, data).map(steps::unwrapped);
+    let is_at_rest = step.is_some_and(|it| !steps::is_instant(&it));
+    let differs = |it: &Channel| (it.is_running && is_at_rest) || it.bridge.as_deref() != bridge;
     row.get("ChannelState") == Some(UP)
         && row.get("Context") != Some(CONTEXT)
         && known.by_name.get(name).is_none_or(differs)

@@ -97,7 +97,7 @@ export async function refreshForecast() {
   if (!lines.length) lines.push("No call is in progress.");
   if (forecast.mayLackData) lines.push(`The successor does not have all of the active's ${forecast.missing?.join(", ") ?? "data"}.`);
   if (forecast.lostToPrograms) lines.push(`ARI programs will lose control of ${count(forecast.lostToPrograms, "call")}.`);
-  if (forecast.callsBehindSeconds) lines.push(`The successor knows the calls as they were ${forecast.callsBehindSeconds} s ago. Newer ones may end, or go on without their variables.`);
+  if (forecast.callsBehindSeconds) lines.push(`The successor knows the calls as they were ${forecast.callsBehindSeconds} s ago. Newer ones may end, or go on without their variables and recordings.`);
   showForecast(cut || forecast.mayLackData || forecast.lostToPrograms || forecast.callsBehindSeconds ? "bad" : "good", title, lines, cut ? `Cut ${count(cut, "call")} and switch over` : "Switch over");
 }
 

@@ -570,6 +570,11 @@ fn dialplan_events_are_off_until_a_client_wants_them() {
         "{sent}"
     );
     let client = world.login("all");
+    let id = world.next_id("Events");
+    world.asterisk_sends(&format!(
+        "Response: Error\r\nActionID: {id}\r\nMessage: Asterisk is shutting down\r\n\r\n"
+    ));
+    world.advance(TICK);
     assert!(
         world
             .sent_to_asterisk()

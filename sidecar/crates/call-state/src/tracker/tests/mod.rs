@@ -13,6 +13,7 @@ mod billing;
 mod connections;
 mod dialog;
 mod external_address;
+mod lag;
 mod mute;
 mod plan;
 mod predecessor;
