@@ -832,7 +832,8 @@ impl CallTask {
         let may_pause =
             self.tracker.is_idle() && self.flushing.is_none() && self.awaited_acks.is_empty();
         self.batching.update(now(), may_pause);
-        let due = self.tracker.next_deadline();
+        let due = [self.tracker.next_deadline(), self.tracker.next_lag_check()];
+        let due = due.into_iter().flatten().min();
         let longest = if self.tracker.ringing() > 0 {
             tracker::CONFIRM_INTERVAL
         } else {

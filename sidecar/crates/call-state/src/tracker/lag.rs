@@ -68,7 +68,7 @@ struct Unreported {
 }
 
 impl Lag {
-    pub(super) fn next_deadline(&self) -> Option<BootTime> {
+    fn next_deadline(&self) -> Option<BootTime> {
         let events = self.late_since.filter(|_| !self.behind.are_events_late);
         let peers = self.peers.iter().zip(self.behind.is_peer_behind);
         let peers = peers.filter_map(|((_, since), is_behind)| since.filter(|_| !is_behind));
@@ -123,6 +123,11 @@ impl Lag {
 }
 
 impl Tracker {
+    /// When [`Self::next_step`] has to look at the lag again.
+    pub fn next_lag_check(&self) -> Option<BootTime> {
+        self.lag.next_deadline()
+    }
+
     /// What is behind, as of the last [`Self::next_step`].
     pub fn calls_behind(&self) -> CallsBehind {
         self.lag.behind

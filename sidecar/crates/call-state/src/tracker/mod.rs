@@ -834,7 +834,7 @@ impl Tracker {
         self.recovery.recovered_at.since(self.promoted_at)
     }
 
-    /// When the next timer expires.
+    /// When the next timer of the calls expires. [`Self::next_lag_check`] has the others.
     pub fn next_deadline(&self) -> Option<BootTime> {
         let due = [
             self.teardowns.next_deadline(),
@@ -850,7 +850,6 @@ impl Tracker {
                 .filter(|_| !self.transfers.is_empty()),
             self.handover.map(|(_, until)| until),
             self.next_481_hold(),
-            self.lag.next_deadline(),
             self.replicate_at,
         ];
         due.into_iter().flatten().min()
