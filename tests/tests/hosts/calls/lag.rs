@@ -133,7 +133,7 @@ mod extended {
     }
 
     #[test]
-    fn a_planned_move_takes_a_call_that_no_event_has_told() {
+    fn switchover_recovers_a_call_whose_events_are_late() {
         let (office, active) = start("lateMove");
         let _held = hold_events(&office, active);
         let mut call = office.call("100");
