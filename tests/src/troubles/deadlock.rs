@@ -52,12 +52,16 @@ impl BlockedThreads {
     /// Stops the thread that makes AMI's events. It has no name, so it is found among those that an event wakes.
     pub fn of_events(process: i32, console: impl Fn(&str) -> Result<String>) -> Result<Self> {
         let raise_event = || console("dialplan set global LATE_EVENTS 1");
-        let before = wake_ups(process)?;
-        (0..EVENTS).try_for_each(|_| raise_event().map(drop))?;
-        let woken = wake_ups(process)?.into_iter();
-        let woken =
-            woken.filter_map(|(thread, count)| Some((count - before.get(&thread)?, thread)));
-        let candidates: BTreeSet<_> = woken.filter(|(count, _)| *count >= EVENTS).collect();
+        // On a busy machine the thread may wait for a processor at any one moment, and handle two events at once.
+        let (before, mut workers) = (wake_ups(process)?, BTreeSet::new());
+        for _ in 0..EVENTS {
+            workers.extend(waiting_for_tasks(process)?);
+            raise_event()?;
+        }
+        let after = wake_ups(process)?;
+        let woken = |thread| Some((after.get(&thread)? - before.get(&thread)?, thread));
+        let woken = workers.into_iter().filter_map(woken);
+        let candidates: BTreeSet<_> = woken.filter(|(count, _)| *count >= EVENTS / 2).collect();
         for (_, thread) in candidates {
             let blocked = Self::chosen(process, move |it| it == thread)?;
             raise_event()?;
@@ -147,18 +151,19 @@ fn waiting_for_tasks(process: i32) -> Result<Vec<i32>> {
         .collect())
 }
 
-/// How often each idle worker has gone to sleep.
+/// How often each thread has gone to sleep.
 fn wake_ups(process: i32) -> Result<BTreeMap<i32, u64>> {
-    let count = |thread| {
+    let count = |thread: i32| {
         let status = fs::read_to_string(format!("/proc/{process}/task/{thread}/status")).ok()?;
         let mut lines = status.lines();
         let count = lines.find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"))?;
         Some((thread, count.trim().parse().ok()?))
     };
-    Ok(waiting_for_tasks(process)?
-        .into_iter()
-        .filter_map(count)
-        .collect())
+    let tasks = fs::read_dir(format!("/proc/{process}/task")).context("list Asterisk's threads")?;
+    let threads = tasks
+        .flatten()
+        .filter_map(|it| it.file_name().to_str()?.parse().ok());
+    Ok(threads.filter_map(count).collect())
 }
 
 /// Sends SIP OPTIONS requests and returns how many were answered.

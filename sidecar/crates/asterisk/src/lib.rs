@@ -363,8 +363,11 @@ impl BuiltConfig {
     }
 
     async fn try_boot(&self) -> Result<BootedAsterisk, AmiError> {
-        let run = self.subscribe(AMI_TIMEOUT, Subscription::default()).await?;
-        let ami = self.connect_without_events(AMI_TIMEOUT).await?;
+        // Both sessions log in during the boot, since Asterisk takes calls as soon as that ends.
+        let (run, ami) = futures::try_join!(
+            self.subscribe(AMI_TIMEOUT, Subscription::default()),
+            self.connect_without_events(AMI_TIMEOUT)
+        )?;
         let ami = ami.ending_with(run);
         let version = ami.version().await.ok();
         let inventory = read_inventory(&ami).await;

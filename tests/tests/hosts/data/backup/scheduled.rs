@@ -171,11 +171,6 @@ fn assert_starts_with(hosts: &BareHosts, audio: &[u8]) -> usize {
     let active = hosts.actives()[0];
     assert!(audio.len() > 1000 && voicemail_audio(hosts, active, "msg0000.wav") == audio);
     assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-    // A cold node has the role while its Asterisk boots.
-    wait_until("its Asterisk", WAIT_TIMEOUT, || {
-        Ok(hosts.report(active)?.detail == "Serving")
-    })
-    .unwrap();
     hosts.dial(active, "602").expect("the call forward is back");
     assert_eq!(hosts.new_messages(active).unwrap(), "1");
     wait_until("the message on all nodes", REPLICATION_TIMEOUT, || {
