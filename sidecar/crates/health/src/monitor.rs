@@ -1,4 +1,4 @@
-//! The tasks that read the sensors: one for each, with its own connection to Asterisk, so that none waits for another.
+//! The tasks that read the sensors: one for each, so that a sensor that hangs holds up no other.
 //!
 //! An unchanged good reading is not reported, so a healthy node pays only for the readings themselves.
 

@@ -1,4 +1,4 @@
-//! Has Asterisk send the events of the class `dialplan` only while a client wants them. They are nine tenths of a GUI's call, and the hub of each
+//! Has Asterisk send the events of the class `dialplan` only while a client wants them. They are most of the events of a GUI's call, and the hub of each
 //! node would get them all.
 
 use super::Hub;
