@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use pbx_crds::calls::CallsSpec;
 use pbx_testkit::ami_client::{AmiEndpoint, Client, SECRET};
+use pbx_testkit::process::processor_time;
 
 use crate::ari::{self, Program, subject};
 use crate::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
@@ -37,7 +38,6 @@ const KNOWN_AFTER: Duration = Duration::from_secs(2);
 const LOST_AFTER: Duration = Duration::from_secs(20);
 /// A successor keeps a further AMI session for half a minute.
 const TAKEOVER_TIME: Duration = Duration::from_secs(32);
-const TICK: Duration = Duration::from_millis(10);
 
 /// What the cluster uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -301,12 +301,4 @@ fn hand_back(client: &ari::Client, event: &serde_json::Value) {
     if event["type"] == "StasisStart" {
         drop(client.send(&format!("POST channels/{}/continue", subject(event))));
     }
-}
-
-/// With that of the threads that have ended, as each call's does.
-fn processor_time(pid: u32) -> Result<Duration> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let (_, fields) = stat.rsplit_once(") ").context("read a process's times")?;
-    let ticks = fields.split(' ').skip(11).take(2).map(str::parse::<u32>);
-    Ok(TICK * ticks.sum::<Result<u32, _>>()?)
 }

@@ -407,6 +407,16 @@ pub mod tests {
     }
 
     #[test]
+    fn calls_of_an_interrupted_recovery_are_called_unknown() {
+        let interrupted = record("callsBefore: 3, callsRecovered: 1, callOutcomes: {unknown: 2}");
+        assert_eq!(
+            calls_in_words(&interrupted).unwrap(),
+            "1 recovered, 2 unknown"
+        );
+        assert!(call_outcomes(&interrupted).starts_with(" What became of 2 calls is unknown"));
+    }
+
+    #[test]
     fn a_row_has_the_whole_pause_the_calls_and_the_cause_in_words() {
         let records = [
             "trafficMs: 1200, callsRecovered: 2, callsLost: 1, exit: {time: '2026-01-02T03:04:05Z', signal: SIGSEGV}",

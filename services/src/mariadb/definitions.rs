@@ -57,7 +57,7 @@ pub fn make(purpose: Purpose, definitions: Vec<Definition>, real: &mut Connectio
     };
     let (views, programs): (Vec<_>, Vec<_>) =
         definitions.into_iter().partition(|it| it.head.is_view);
-    if purpose.is_trial() {
+    if purpose.is_trial() && !programs.is_empty() {
         add_roles(purpose, &programs)?;
     }
     programs.iter().try_for_each(|it| maker.make_program(it))?;
@@ -85,12 +85,23 @@ fn rights_of_view(view: &Definition, real: &mut Connection) -> Result<Rights> {
 
 /// MariaDB takes a definer without a host for a user at `%`, unless there is such a role.
 fn add_roles(purpose: Purpose, programs: &[Definition]) -> Result<()> {
+    let mut scratch = Connection::at(purpose.socket(), None)?;
     let definers = programs.iter().map(|it| &it.head.definer);
     for role in definers.filter(|it| it.host.is_empty()) {
-        let create = format!("CREATE ROLE IF NOT EXISTS {}", quoted(&role.user));
-        Connection::at(purpose.socket(), None)?.run(&create)?;
+        add_account(&mut scratch, role)?;
     }
     Ok(())
+}
+
+/// Returns the account's name in SQL.
+fn add_account(scratch: &mut Connection, Definer { user, host }: &Definer) -> Result<String> {
+    let (account, kind) = if host.is_empty() {
+        (quoted(user), "ROLE")
+    } else {
+        (format!("{}@{}", quoted(user), quoted(host)), "USER")
+    };
+    scratch.run(&format!("CREATE {kind} IF NOT EXISTS {account}"))?;
+    Ok(account)
 }
 
 /// MariaDB makes a view of another view, or of a function, only if that one's definer exists.
@@ -98,13 +109,7 @@ fn add_definers(purpose: Purpose, used: &[&Definition], real: &mut Connection) -
     let mut scratch = Connection::at(purpose.socket(), None)?;
     for alike in used.chunk_by(|a, b| a.head.definer == b.head.definer && a.database == b.database)
     {
-        let Definer { user, host } = &alike[0].head.definer;
-        let (account, create) = if host.is_empty() {
-            (quoted(user), "ROLE")
-        } else {
-            (format!("{}@{}", quoted(user), quoted(host)), "USER")
-        };
-        scratch.run(&format!("CREATE {create} IF NOT EXISTS {account}"))?;
+        let account = add_account(&mut scratch, &alike[0].head.definer)?;
         login::grant(&mut scratch, &account, &rights_of_view(alike[0], real)?)?;
     }
     Ok(())

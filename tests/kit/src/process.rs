@@ -9,6 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 /// How often a condition is checked.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The clock tick of proc(5) on every Linux machine.
+pub const TICK: Duration = Duration::from_millis(10);
+
 /// A process as `/proc` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
@@ -59,6 +62,21 @@ impl Process {
     }
 }
 
+/// The user and system time of a process, with that of its threads that have ended.
+pub fn processor_time(pid: u32) -> Result<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
+    let ticks = stat.ok().as_deref().and_then(ticks_in);
+    Ok(TICK * ticks.with_context(|| format!("read the processor time of {pid}: has it ended?"))?)
+}
+
+/// Fields 14 and 15 of proc(5). The state, behind the name, is field 3.
+fn ticks_in(stat: &str) -> Option<u32> {
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let user: u32 = fields.next()?.parse().ok()?;
+    let system: u32 = fields.next()?.parse().ok()?;
+    user.checked_add(system)
+}
+
 /// Polls until `condition` holds; the error names `what`.
 pub fn wait_until(
     what: &str,
@@ -82,4 +100,16 @@ pub fn rustix_pid(pid: u32) -> Result<Pid> {
         .ok()
         .and_then(Pid::from_raw)
         .ok_or_else(|| anyhow!("{pid} is no pid"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn processor_time_is_read_past_the_name() {
+        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 250 50 7 8 20 0 1 0 4242 1000 5 0";
+        assert_eq!(ticks_in(stat), Some(300));
+        assert!(ticks_in("7 (a) S").is_none());
+    }
 }

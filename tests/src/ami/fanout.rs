@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
+use pbx_testkit::process::processor_time;
 
 use super::client::{Client, MessageCounter, action_text};
 use super::{AmiEndpoint, AmiHubFixture, DIRECT};
@@ -80,7 +81,11 @@ pub fn measure(stand: &AmiHubFixture, load: Load) -> Result<FanoutOutcome> {
             .collect();
         let (readers, mut idle) = (readers?, idle?);
         let tricklers = idle.split_off(load.stalled);
-        let before = (resident_kib(hub)?, resident_kib(asterisk)?, cpu_ms(hub)?);
+        let before = (
+            resident_kib(hub)?,
+            resident_kib(asterisk)?,
+            processor_time(hub)?,
+        );
         std::thread::scope(|scope| {
             let is_over = &is_over;
             let listening: Vec<_> = readers
@@ -94,7 +99,7 @@ pub fn measure(stand: &AmiHubFixture, load: Load) -> Result<FanoutOutcome> {
             let started_at = Instant::now();
             let raised = raise(load, origin);
             let took = started_at.elapsed();
-            let cpu = cpu_ms(hub);
+            let cpu = processor_time(hub);
             let taken = raised.map(|(raised, client)| {
                 take_answers(&client);
                 raised
@@ -105,7 +110,7 @@ pub fn measure(stand: &AmiHubFixture, load: Load) -> Result<FanoutOutcome> {
             let mut seen = FanoutOutcome {
                 raised,
                 rate: number(raised) / took.as_secs_f64(),
-                hub_cpu_percent: (cpu? - before.2) / took.as_secs_f64() / 10.0,
+                hub_cpu_percent: cpu?.saturating_sub(before.2).div_duration_f64(took) * 100.0,
                 ..FanoutOutcome::default()
             };
             for worker in listening {
@@ -241,16 +246,6 @@ pub fn resident_kib(pid: u32) -> Result<i64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
     kib.with_context(|| format!("no VmRSS of {pid}"))
-}
-
-/// Processor time of a process so far, milliseconds.
-fn cpu_ms(pid: u32) -> Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).context("read processor time")?;
-    let (_, rest) = stat.rsplit_once(')').context("read processor time")?;
-    let ticks = rest.split_whitespace().skip(11).take(2);
-    let ticks: Vec<u32> = ticks.filter_map(|tick| tick.parse().ok()).collect();
-    // A tick of /proc is 10 ms on every architecture in use.
-    Ok(f64::from(ticks.iter().sum::<u32>()) * 10.0)
 }
 
 #[allow(

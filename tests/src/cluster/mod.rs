@@ -34,7 +34,6 @@ pub(crate) use layout::BRIDGE;
 pub use layout::{
     API_SERVICE, CONTROL_PLANE, DNS_SERVICE, Layout, NodeId, PODS, REGISTRY, SERVICES,
 };
-pub(crate) use process::TICKS_PER_SECOND;
 pub use process::{Process, own_start, wait_until};
 
 use pods::RunningPod;

@@ -9,16 +9,13 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
-use pbx_testkit::process::{POLL_INTERVAL, rustix_pid};
+use pbx_testkit::process::{POLL_INTERVAL, TICK, rustix_pid};
 pub use pbx_testkit::process::{Process, wait_until};
 use rustix::process::{Signal, kill_process};
 
 use crate::clock::Moment;
 
 const DEATH_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The clock tick rate of proc(5) on every Linux machine.
-pub(crate) const TICKS_PER_SECOND: u16 = 100;
 
 /// Starts a daemon called `name` in a session of its own, output to `folder/name.log`, its pid in
 /// `folder/name.pid`.
@@ -158,9 +155,7 @@ pub(crate) fn is_stopped(pid: u32) -> bool {
 /// This process's start time. Under `cargo run` that is cargo's start, since cargo compiles and then execs the program.
 pub fn own_start() -> Result<Moment> {
     let ticks = start_time(std::process::id()).context("read the start of this process")?;
-    Ok(Moment(
-        ticks * (1_000_000_000 / u64::from(TICKS_PER_SECOND)),
-    ))
+    Ok(Moment(ticks * u64::from(TICK.subsec_nanos())))
 }
 
 /// Ticks from boot to the start of a process; none when it is gone, or dead and not yet reaped.

@@ -5,9 +5,10 @@ use std::io::{BufRead, BufReader, Seek, SeekFrom};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use pbx_testkit::process::processor_time;
 use serde_json::Value;
 
-use crate::cluster::{Process, TICKS_PER_SECOND};
+use crate::cluster::Process;
 use crate::test_cluster::{NAME, RELEASE, TestCluster};
 
 const KIB_PER_MIB: f64 = 1024.0;
@@ -96,19 +97,7 @@ fn own_write(event: &Value) -> Option<String> {
 
 /// The processor time that `process` has used.
 pub fn cpu_seconds(process: &Process) -> Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid))
-        .context("the process was restarted in the steady time")?;
-    ticks_in(&stat)
-        .map(|ticks| f64::from(ticks) / f64::from(TICKS_PER_SECOND))
-        .context("read the processor time")
-}
-
-/// User and system time: fields 14 and 15 of proc(5); the state, behind the name, is field 3.
-fn ticks_in(stat: &str) -> Option<u32> {
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let user: u32 = fields.next()?.parse().ok()?;
-    let system: u32 = fields.next()?.parse().ok()?;
-    user.checked_add(system)
+    Ok(processor_time(process.pid)?.as_secs_f64())
 }
 
 fn resident_mib(process: &Process) -> Result<f64> {
@@ -134,12 +123,5 @@ mod tests {
         assert!(own_write(&event("system:node:node-1", "pods", "office-0")).is_some());
         assert!(own_write(&event(operator, "leases", "pbx-ha-operator")).is_none());
         assert!(own_write(&event("system:node:node-1", "leases", "node-1")).is_none());
-    }
-
-    #[test]
-    fn processor_time_is_read_past_the_name() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 250 50 7 8 20 0 1 0 4242 1000 5 0";
-        assert_eq!(ticks_in(stat), Some(300));
-        assert!(ticks_in("7 (a) S").is_none());
     }
 }

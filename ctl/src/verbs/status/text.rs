@@ -227,5 +227,8 @@ fn describe_move(record: &FailoverRecord) -> String {
             counted(before.into(), "call")
         );
     }
+    if let Some(unknown @ 1..) = record.call_outcomes.as_ref().map(|it| it.unknown) {
+        let _ = write!(text, ", {unknown} unknown");
+    }
     text
 }
