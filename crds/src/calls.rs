@@ -147,6 +147,18 @@ pub struct CallOutcomes {
     /// Called phones that had answered, and were hung up since the new active did not know their calls. Their callers may be among the lost calls.
     #[serde(skip_serializing_if = "is_zero")]
     pub unknown_parties: u32,
+    /// Recovered calls whose caller is in `calls.fallbackContext`, and not where it was.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub in_fallback: u32,
+    /// Up to three reasons for that, such as `OutsideEffect`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fallback_reasons: Vec<String>,
+    /// Up to three reasons for which unanswered callers were refused, or phones that answered during the pause were released.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unanswered_reasons: Vec<String>,
+    /// Without `calls.recover`: answered calls that were left alone, since their audio goes directly between the phones. They are neither recovered nor lost.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub direct_media: u32,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks in this way")]
@@ -172,6 +184,17 @@ impl CallOutcomes {
         add_name(&mut self.loss_reasons, Some(reason));
     }
 
+    /// Counts a caller who has arrived in the fallback context.
+    pub fn add_fallback(&mut self, reason: &str) {
+        self.in_fallback += 1;
+        add_name(&mut self.fallback_reasons, Some(reason));
+    }
+
+    /// Notes why a party of an unanswered call was released.
+    pub fn add_unanswered_reason(&mut self, reason: &str) {
+        add_name(&mut self.unanswered_reasons, Some(reason));
+    }
+
     /// Takes over a later state of the same change. The counts only grow.
     pub fn merge(&mut self, other: &Self) {
         self.unanswered_recovered = self.unanswered_recovered.max(other.unanswered_recovered);
@@ -182,14 +205,18 @@ impl CallOutcomes {
         self.recovery_seconds = self.recovery_seconds.max(other.recovery_seconds);
         self.unknown = self.unknown.max(other.unknown);
         self.unknown_parties = self.unknown_parties.max(other.unknown_parties);
-        for reason in &other.loss_reasons {
-            self.add_loss_reason(reason);
-        }
-        for model in &other.one_way_models {
-            add_name(&mut self.one_way_models, Some(model));
-        }
-        for request in &other.unrestored_requests {
-            add_name(&mut self.unrestored_requests, Some(request));
+        self.in_fallback = self.in_fallback.max(other.in_fallback);
+        self.direct_media = self.direct_media.max(other.direct_media);
+        for (names, later) in [
+            (&mut self.loss_reasons, &other.loss_reasons),
+            (&mut self.fallback_reasons, &other.fallback_reasons),
+            (&mut self.unanswered_reasons, &other.unanswered_reasons),
+            (&mut self.one_way_models, &other.one_way_models),
+            (&mut self.unrestored_requests, &other.unrestored_requests),
+        ] {
+            for name in later {
+                add_name(names, Some(name));
+            }
         }
     }
 }

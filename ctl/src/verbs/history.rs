@@ -287,6 +287,8 @@ fn calls_in_words(record: &FailoverRecord) -> Option<String> {
     let counts = [
         (record.calls_recovered.unwrap_or(0), &*recovered),
         (record.calls_lost.unwrap_or(0), "lost"),
+        (outcomes.in_fallback, "in the fallback context"),
+        (outcomes.direct_media, "left alone"),
         (outcomes.unknown, "unknown"),
         (outcomes.unknown_parties, "phones of unknown calls"),
         (outcomes.one_way, "one-way"),
@@ -338,7 +340,20 @@ pub fn call_outcomes(record: &FailoverRecord) -> String {
             "{node} hung up on {phones} whose call was unknown to it."
         ));
     }
-    sentences.extend(outcomes.loss_reasons.iter().map(|it| loss_in_words(it)));
+    if outcomes.direct_media > 0 {
+        let calls = counted(outcomes.direct_media.into(), "call");
+        sentences.push(format!(
+            "The audio of {calls} went directly between the phones, and was left alone."
+        ));
+    }
+    sentences.extend(outcomes.loss_reasons.iter().map(|it| reason_in_words(it)));
+    if outcomes.in_fallback > 0 {
+        let callers = counted(outcomes.in_fallback.into(), "caller");
+        sentences.push(format!("{callers} went on in the fallback context."));
+    }
+    let others = outcomes.fallback_reasons.iter();
+    let others = others.filter(|it| !outcomes.loss_reasons.contains(it));
+    sentences.extend(others.map(|it| reason_in_words(it)));
     let (recovered, lost) = (outcomes.unanswered_recovered, outcomes.unanswered_lost);
     let all = counted((recovered + lost).into(), "unanswered call");
     sentences.extend(match (recovered, lost) {
@@ -347,6 +362,12 @@ pub fn call_outcomes(record: &FailoverRecord) -> String {
         (_, 0) => Some(format!("{all} went on.")),
         _ => Some(format!("Of {all}, {recovered} went on and {lost} ended.")),
     });
+    sentences.extend(
+        outcomes
+            .unanswered_reasons
+            .iter()
+            .map(|it| reason_in_words(it)),
+    );
     if outcomes.one_way > 0 {
         let models = match &*outcomes.one_way_models.join("; ") {
             "" => "of an unknown model".to_owned(),
@@ -371,12 +392,25 @@ pub fn call_outcomes(record: &FailoverRecord) -> String {
     sentences.join(" ")
 }
 
-fn loss_in_words(reason: &str) -> String {
+fn reason_in_words(reason: &str) -> String {
     let words = match reason {
         "NotDialled" => "The new Asterisk did not dial a party",
         "NoAnswer" => "A party did not answer the new Asterisk",
         "Refused" => "A party refused the new Asterisk's INVITE",
         "Unreachable" => "A party's connection was lost, and it could not be called again",
+        "HungUp" => "A party hung up during the pause",
+        "LeaderLeft" => "A conference ended with its marked user",
+        "OutsideEffect" => "A step with an outside effect may have begun, and was not run again",
+        "NotResumable" => "A caller was in an application that cannot be started again",
+        "StateUnknown" => "The former Asterisk had not told what a call was doing",
+        "NoPartner" => "A party's partner could not be called",
+        "NotReplayable" | "ReplayedBefore" | "Unconfirmed" => {
+            "An unanswered call could not be started again"
+        }
+        "ReplayFailed" => "The new Asterisk did not accept an unanswered call",
+        "NoDirectCaller" | "CallerUnreachable" | "CalleeUnreachable" => {
+            "A phone that answered during the pause was hung up"
+        }
         _ => "A call could not be recovered safely",
     };
     format!("{words} ({reason}).")

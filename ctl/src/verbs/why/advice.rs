@@ -24,7 +24,7 @@ pub fn advice(evidence: &Evidence) -> Vec<String> {
     if record
         .call_outcomes
         .iter()
-        .any(|it| !it.loss_reasons.is_empty())
+        .any(|it| !it.loss_reasons.is_empty() || !it.fallback_reasons.is_empty())
     {
         lines.push("reference/calls.md of the manual says under \"Lost calls\" what to look at for each reason.".into());
     } else if record.calls_lost > Some(0) && record.calls_recovered == Some(0) {

@@ -134,9 +134,11 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::LostCallRecords, Module("pbx_config"), &[Action(&["DialplanExtensionAdd"])]),
     (F::LostCallRecords, Module("func_cdr"), &[Function(&["CDR", "CDR_PROP"])]),
     (F::Recovery, Core, &[
-        Action(&["Originate", "Setvar", "UserEvent"]),
+        Action(&["DBDel", "DBGet", "DBPut", "Originate", "Setvar", "UserEvent"]),
         Application(&["Answer", "Bridge", "Goto", "GotoIf", "Hangup", "MSet", "Set", "Wait"]),
         Event("AttendedTransfer", Some("ast_attended_transfer_type")),
+        Event("DTMFBegin", Some("ast_channel_dtmf_begin_type")),
+        Event("DTMFEnd", Some("ast_channel_dtmf_end_type")),
         Event("DialBegin", Some("ast_channel_dial_type")),
         Event("OriginateResponse", None),
         Event("HangupHandlerPop", Some("ast_channel_hangup_handler_type")),

@@ -81,8 +81,8 @@ pub(crate) fn request_for_challenge(invite: &Message) -> Option<Message> {
 
 /// The Call-ID of the INVITE, if this is the response to such a request.
 pub(crate) fn challenged_call(response: &Message) -> Option<&str> {
-    matches!(response.start, StartLine::Response(200..)).then_some(())?;
-    response.get("call-id")?.strip_suffix(CHALLENGE_SUFFIX)
+    let call_id = response.get("call-id")?.strip_suffix(CHALLENGE_SUFFIX);
+    call_id.filter(|_| matches!(response.start, StartLine::Response(200..)))
 }
 
 fn digest_parameter<'a>(header: &'a str, name: &str) -> Option<&'a str> {
@@ -101,17 +101,22 @@ fn is_quotable(text: &str) -> bool {
 pub(crate) struct Lines(BTreeMap<String, Box<str>>);
 
 impl Lines {
-    /// `Some` if the PBX registers with a line by this request.
-    pub(crate) fn on_request(&mut self, request: &Message) -> Option<()> {
-        matches!(&request.start, StartLine::Request(method) if **method == *"REGISTER")
-            .then_some(())?;
-        let (_, line, _) = split_line(uri(request.get("contact")?))?;
+    /// Returns whether the PBX registers with a line by this request.
+    pub(crate) fn on_request(&mut self, request: &Message) -> bool {
+        let contact = request
+            .get("contact")
+            .filter(|_| request.is_request("REGISTER"));
+        let line = contact.and_then(|it| split_line(uri(it)));
+        let Some(((_, line, _), account)) =
+            line.and_then(|line| Some((line, account(uri(request.get("to")?))?)))
+        else {
+            return false;
+        };
         if self.0.len() >= MAX_LINES {
             self.0.clear();
         }
-        self.0
-            .insert(account(uri(request.get("to")?))?, line.into());
-        Some(())
+        self.0.insert(account, line.into());
+        true
     }
 
     /// By the registration's `client_uri`.
@@ -133,15 +138,15 @@ pub(crate) fn has_line(invite: &Message) -> bool {
 }
 
 /// Asterisk looks in the To, and then in the Request-URI (`line_identify`).
-pub(crate) fn set_line(invite: &mut Message, line: &str) -> Option<()> {
+pub(crate) fn set_line(invite: &mut Message, line: &str) {
     let renewed = |text: &str| match split_line(text) {
         Some((before, _, after)) => format!("{before}{LINE}{line}{after}"),
         None => text.to_owned(),
     };
-    let (target, to) = (renewed(invite.uri()?), renewed(invite.get("to")?));
-    invite.set_request("INVITE", &target);
-    invite.set("to", to);
-    Some(())
+    if let (Some(target), Some(to)) = (invite.uri().map(renewed), invite.get("to").map(renewed)) {
+        invite.set_request("INVITE", &target);
+        invite.set("to", to);
+    }
 }
 
 fn split_line(text: &str) -> Option<(&str, &str, &str)> {

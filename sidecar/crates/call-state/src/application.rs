@@ -70,6 +70,9 @@ pub struct Application {
     /// None until the caller has entered the conference, and from a node of an older release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<Member>,
+    /// The step's arguments call a function with an outside effect, so the step itself must not run again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_effect_in_arguments: bool,
 }
 
 /// A member's state in a conference.
@@ -89,9 +92,19 @@ pub struct Member {
     pub is_locked: bool,
     /// The conference is being recorded.
     pub is_recorded: bool,
-    /// `end_marked`. Only the active needs it.
-    #[serde(skip)]
+    /// `end_marked`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub leaves_with_marked: bool,
+    /// The conference has a marked user.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_marked_user: bool,
+}
+
+impl Member {
+    /// Whether Asterisk would remove it if the marked users left now.
+    pub fn depends_on_leader(self) -> bool {
+        self.leaves_with_marked && self.has_marked_user && !self.is_marked
+    }
 }
 
 impl Application {
@@ -168,7 +181,11 @@ impl Application {
             let template = [("template", &*profile)]
                 .into_iter()
                 .filter(|_| !profile.is_empty());
-            let roles = [("admin", member.is_admin), ("marked", member.is_marked)];
+            let roles = [
+                ("admin", member.is_admin),
+                ("marked", member.is_marked),
+                ("end_marked", member.leaves_with_marked),
+            ];
             let roles = roles
                 .into_iter()
                 .filter_map(|(role, has)| has.then_some((role, "yes")));

@@ -94,13 +94,16 @@ impl<'a> DialogSides<'a> {
     }
 }
 
-/// Unanswered initial requests, by Call-ID and the caller's tag.
+/// Whether the PBX has sent a request, and its Call-ID and caller's tag. A proxy may send the PBX's own request back to it (RFC 3261, 6, "Spiral").
+type RequestKey = (bool, String);
+
+/// Unanswered initial requests.
 #[derive(Debug, Default)]
 pub struct DialogTracker {
     /// Calls are taken over, so a ringing caller's INVITE is worth replicating.
     replays: bool,
-    invites: BTreeMap<String, InitialRequest>,
-    order: VecDeque<String>,
+    invites: BTreeMap<RequestKey, InitialRequest>,
+    order: VecDeque<RequestKey>,
     pub(crate) devices: Devices,
 }
 
@@ -125,7 +128,8 @@ impl DialogTracker {
         let (from, to) = (message.get("from")?, message.get("to")?);
         let sides = DialogSides::of(captured)?;
         let (call_id, (cseq, method)) = (sides.call_id, message.cseq()?);
-        let request_key = name(call_id, tag(from).unwrap_or_default());
+        let is_own = captured.is_outgoing == matches!(message.start, StartLine::Request(_));
+        let request_key = (is_own, name(call_id, tag(from).unwrap_or_default()));
         end_ringing(store, message, call_id, (cseq, method));
         self.on_early_dialog(captured, &sides, cseq);
         match (&message.start, method) {
@@ -136,8 +140,10 @@ impl DialogTracker {
                 on_provisional(store, captured, call_id, first);
             }
             (StartLine::Request(_), "INVITE" | "SUBSCRIBE") if tag(to).is_none() => {
-                let ringing =
-                    (method == "INVITE").then(|| self.ringing_leg(captured, &sides, cseq));
+                // The call that has left is placed again, and comes back by itself.
+                let is_spiral = !is_own && self.has_own_request(&request_key.1);
+                let ringing = (method == "INVITE" && !is_spiral)
+                    .then(|| self.ringing_leg(captured, &sides, cseq));
                 self.add_pending(request_key, invite(captured, cseq, ringing.flatten()));
             }
             (StartLine::Response(200..300), "INVITE" | "SUBSCRIBE")
@@ -162,9 +168,9 @@ impl DialogTracker {
         None
     }
 
-    /// Whether a request with this Call-ID and caller's tag, as in [`name`], is unanswered.
-    pub fn has_request(&self, request_key: &str) -> bool {
-        self.invites.contains_key(request_key)
+    /// Whether the PBX's request with this Call-ID and tag, as in [`name`], is unanswered.
+    pub fn has_own_request(&self, name: &str) -> bool {
+        self.invites.contains_key(&(true, name.to_owned()))
     }
 
     /// The PBX has ended, and its requests with it.
@@ -206,8 +212,9 @@ impl DialogTracker {
         if !captured.is_outgoing {
             return;
         }
-        for tag in [sides.local, sides.remote].into_iter().filter_map(tag) {
-            if let Some(invite) = self.invites.get_mut(&name(sides.call_id, tag)) {
+        for (is_own, side) in [(true, sides.local), (false, sides.remote)] {
+            let key = tag(side).map(|tag| (is_own, name(sides.call_id, tag)));
+            if let Some(invite) = key.and_then(|key| self.invites.get_mut(&key)) {
                 if let StartLine::Request(_) = captured.message.start {
                     invite.sent_cseq = invite.sent_cseq.max(cseq);
                 }
@@ -217,12 +224,12 @@ impl DialogTracker {
         }
     }
 
-    fn is_pending(&self, request_key: &str, cseq: u32) -> bool {
+    fn is_pending(&self, request_key: &RequestKey, cseq: u32) -> bool {
         let invite = self.invites.get(request_key);
         invite.is_some_and(|invite| invite.cseq == cseq)
     }
 
-    fn add_pending(&mut self, request_key: String, invite: InitialRequest) {
+    fn add_pending(&mut self, request_key: RequestKey, invite: InitialRequest) {
         if self.invites.insert(request_key.clone(), invite).is_none() {
             self.order.push_back(request_key);
         }
@@ -240,7 +247,7 @@ fn on_provisional(
     captured: &CapturedMessage,
     call_id: &str,
     first: Option<Leg>,
-) -> Option<()> {
+) {
     let name = name(call_id, "");
     let known = store.get(&name);
     let was_replayed = known.is_some_and(|it| it.ringing.iter().any(|it| it.was_replayed));
@@ -248,11 +255,16 @@ fn on_provisional(
         let ringing = leg.ringing.as_ref();
         ringing.is_some_and(|it| it.learns_from(&captured.message)) && store.is_local(&name)
     };
-    let mut leg = first.or_else(|| known.filter(has_news).cloned())?;
-    let ringing = leg.ringing.as_mut()?;
-    ringing.was_replayed = was_replayed;
-    ringing.on_provisional(&captured.message);
-    leg.is_within_limits().then(|| store.upsert(leg, true))
+    let Some(mut leg) = first.or_else(|| known.filter(has_news).cloned()) else {
+        return;
+    };
+    if let Some(ringing) = &mut leg.ringing {
+        ringing.was_replayed = was_replayed;
+        ringing.on_provisional(&captured.message);
+    }
+    if leg.is_within_limits() {
+        store.upsert(leg, true);
+    }
 }
 
 /// The dialog that a 200 begins for an INVITE of a dead PBX's time. Of the PBX's own INVITE, Contact and SDP are enough.
@@ -494,6 +506,8 @@ fn on_in_dialog(
     if let Some(sdp) = pbx_sdp(captured) {
         (leg.sdp_origin, leg.sdp_media) = (sdp.origin, sdp.media);
         (leg.payload_types, leg.is_fax) = (sdp.payload_types, sdp.is_fax);
+        let had_media = leg.audio_port.is_some() || leg.has_direct_media;
+        leg.has_direct_media = had_media && sdp.address.is_none();
         leg.audio_port = sdp.audio_port;
     } else if !captured.is_outgoing {
         leg.is_held = sdp::is_any_hold(&captured.message.body).unwrap_or(leg.is_held);

@@ -82,7 +82,10 @@ pub struct Leg {
     /// Where the PBX receives the phone's audio. None with direct media.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audio_port: Option<u16>,
-    /// Where the dead PBX did.
+    /// The PBX has told the phone to send its media to another party.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_direct_media: bool,
+    /// Where the dead PBX received it.
     #[serde(skip)]
     pub old_audio_port: Option<u16>,
     /// Where the next request goes: an address that messages of this dialog went to or came from.
@@ -175,6 +178,7 @@ impl Leg {
             user_agent: None,
             is_held: false,
             audio_port: None,
+            has_direct_media: false,
             old_audio_port: None,
             next_hop,
             local_address,

@@ -202,6 +202,16 @@ impl Message {
         let (number, method) = self.get("cseq")?.split_once([' ', '\t'])?;
         Some((number.parse().ok()?, method.trim()))
     }
+
+    /// The Call-ID, and the method of the request that this is or responds to.
+    pub fn call_id_and_method(&self) -> Option<(&str, &str)> {
+        Some((self.get("call-id")?, self.cseq()?.1))
+    }
+
+    /// Whether this is a request with that method.
+    pub fn is_request(&self, method: &str) -> bool {
+        matches!(&self.start, StartLine::Request(own) if **own == *method)
+    }
 }
 
 /// The length of the first message in the bytes of a connection, once its headers are complete (RFC 3261, 18.3). A keepalive counts as a message.

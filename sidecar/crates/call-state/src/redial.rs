@@ -8,6 +8,7 @@ use pbx_ari_state::CHANNEL_ID_SUFFIX;
 
 use crate::address::{uri, user};
 use crate::application::Application;
+use crate::give_up::Unrecoverable;
 use crate::leg::Leg;
 use crate::recovery::{BUSY_PBX_TIMEOUT, RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
 use crate::relay::{is_dial_safe, placeholder_target, relay_dial_string};
@@ -18,27 +19,6 @@ use crate::transfer::percent_encode;
 const MAX_DIAL_STRING: usize = 255;
 /// Takes the place of `Replaces` in the INVITE that rings a phone again.
 pub(crate) const RING_AGAIN_HEADER: &str = "x-pbxha-continues";
-
-/// Why a call is ended: its recovery would do harm, or has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unrecoverable {
-    /// The PBX would send the INVITE to an endpoint's `outbound_proxy` instead of the relay.
-    OutboundProxy,
-    /// The PBX would cut the dial string.
-    LongUri,
-    /// A muted party might become audible.
-    MuteUnknown,
-    /// A fax cannot go on, and its sender would wait for a timeout before it tries again.
-    Fax,
-    /// The PBX has sent no INVITE to a party.
-    NotDialled,
-    /// A party has not answered that INVITE.
-    NoAnswer,
-    /// A party has answered it with an error.
-    Refused,
-    /// A party has lost its connection, and there is no way to call it.
-    Unreachable,
-}
 
 /// A call for the new PBX to place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +89,7 @@ pub enum Destination {
     /// Music, until a consultation is over.
     Held,
     /// The context that the owner has named for all other callers.
-    Fallback,
+    Fallback(Unrecoverable),
     /// That context too: the partner has not come back.
     PartnerLost,
     /// A tone, until the phone is dialled once more for its call.
@@ -172,7 +152,9 @@ impl Party {
         let contact_user = user(&leg.remote_target)
             .map(|it| format!("{it}@"))
             .unwrap_or_default();
-        (is_dial_safe(endpoint) && is_dial_safe(&contact_user)).then_some(())?;
+        if !is_dial_safe(endpoint) || !is_dial_safe(&contact_user) {
+            return None;
+        }
         let transport = connection.transport.parameter();
         let plain = format!("PJSIP/{endpoint}/sip:{contact_user}{address};transport={transport}");
         let dialog = format!(

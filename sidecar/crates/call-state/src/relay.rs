@@ -31,6 +31,10 @@ pub const UNKNOWN_DIALOG: &str = "Unknown Call or Transaction";
 pub const HOLD_481_REQUEST: [u8; 8] = *b"pbxh-481";
 /// A datagram to one of the PBX's ports on loopback that has the fence turn the REFERs for that port to the relay.
 pub const TURN_REFERS_REQUEST: [u8; 8] = *b"pbxh-ref";
+/// A datagram to one of the PBX's ports on loopback that has the fence turn the INVITEs for that port to the relay, for [`TURN_INVITES_TIME`].
+pub const TURN_INVITES_REQUEST: [u8; 8] = *b"pbxh-inv";
+/// The longest time for which a new call waits for those that are being recovered.
+pub const TURN_INVITES_TIME: Duration = Duration::from_secs(2);
 /// A datagram to a port on loopback that has the fence let the 481 responses from that port pass.
 pub const PASS_481_REQUEST: [u8; 8] = *b"pbxh-pas";
 /// A datagram to a port on loopback that has the fence hold back the 481 responses from that port at any address. It has no time limit.
@@ -96,8 +100,9 @@ impl RelayDialog {
     /// Starts the dialog from the PBX's first INVITE.
     pub fn begin(leg: &Leg, pbx: SocketAddr, message: &Message) -> Option<Self> {
         let (number, method) = message.cseq()?;
-        let is_first = method == "INVITE" && tag(message.get("to")?).is_none();
-        is_first.then_some(())?;
+        if method != "INVITE" || tag(message.get("to")?).is_some() {
+            return None;
+        }
         Some(Self {
             pbx,
             call_id: message.get("call-id")?.into(),
@@ -152,10 +157,12 @@ pub fn accepts_own_request(message: &Message) -> bool {
 pub fn relay_dial_string(leg: &Leg, target: &str, relay: SocketAddr) -> Option<String> {
     let endpoint = leg.endpoint.as_deref()?;
     let (route_token, transport) = (&leg.local_tag, percent_encode(transport(leg)));
-    [endpoint, target, route_token]
+    if ![endpoint, target, route_token]
         .into_iter()
         .all(is_dial_safe)
-        .then_some(())?;
+    {
+        return None;
+    }
     let relay = relay.to_string().replace('[', "%5B").replace(']', "%5D");
     Some(format!(
         "PJSIP/{endpoint}/{target}?Route=%3Csip:{route_token}%40{relay}{transport}%3Blr%3E"
@@ -319,7 +326,7 @@ impl RelayedLeg<'_> {
             };
             (from, self.translate_pbx_response(&mut message)?)
         } else {
-            self.translate_pbx_request(&mut message)?;
+            message = self.translate_pbx_request(message)?;
             (self.source, self.leg.destination()?)
         };
         Some(OutgoingMessage {
@@ -362,19 +369,19 @@ impl RelayedLeg<'_> {
             Identity::default().write(&mut message);
         }
         if let StartLine::Response(_) = message.start {
-            self.translate_phone_response(&mut message)?;
+            message = self.translate_phone_response(message)?;
         } else {
-            self.translate_phone_request(phone, port, &mut message)?;
+            message = self.translate_phone_request(phone, port, message)?;
             to = self.pbx_for_requests();
         }
         Some(self.to_pbx(to, message))
     }
 
-    fn translate_pbx_request(&self, message: &mut Message) -> Option<()> {
+    fn translate_pbx_request(&self, mut message: Message) -> Option<Message> {
         let (number, method) = message.cseq()?;
         let number = number.wrapping_add(self.relay_dialog.cseq_offset);
         let method = method.to_owned();
-        let branch = branch(message)? + &self.relay_dialog.branch_suffix();
+        let branch = branch(&message)? + &self.relay_dialog.branch_suffix();
         let leg = &self.leg;
         let is_first_offer = message.get("to").is_some_and(|to| tag(to).is_none());
         if is_first_offer
@@ -387,14 +394,14 @@ impl RelayedLeg<'_> {
         message.set("to", format!("{};tag={}", leg.remote, leg.remote_tag));
         message.set("call-id", leg.call_id.clone());
         message.set("cseq", format!("{number} {method}"));
-        if let Some(acknowledged) = self.translate_rack(message) {
+        if let Some(acknowledged) = self.translate_rack(&message) {
             message.set("rack", acknowledged);
         }
         message.remove("route");
         message.remove("record-route");
-        self.route_to_phone(message, &method, &branch);
-        self.rewrite_for_phone(message);
-        Some(())
+        self.route_to_phone(&mut message, &method, &branch);
+        self.rewrite_for_phone(&mut message);
+        Some(message)
     }
 
     fn route_to_phone(&self, message: &mut Message, method: &str, branch: &str) {
@@ -425,7 +432,7 @@ impl RelayedLeg<'_> {
         Some(format!("{rseq} {number} {method}"))
     }
 
-    fn translate_phone_response(&self, message: &mut Message) -> Option<()> {
+    fn translate_phone_response(&self, mut message: Message) -> Option<Message> {
         let (number, method) = message.cseq()?;
         let cseq = format!(
             "{} {method}",
@@ -457,17 +464,17 @@ impl RelayedLeg<'_> {
         if !message.body.is_empty() {
             message.body = sdp::truncate_media(&message.body, self.relay_dialog.media_count).into();
         }
-        Some(())
+        Some(message)
     }
 
     fn translate_phone_request(
         &self,
         phone: SocketAddr,
         local_port: u16,
-        message: &mut Message,
-    ) -> Option<()> {
+        mut message: Message,
+    ) -> Option<Message> {
         let method = message.cseq()?.1.to_owned();
-        let branch = branch(message)?
+        let branch = branch(&message)?
             + if local_port == RELAY_PORT {
                 TO_PBX
             } else {
@@ -491,7 +498,7 @@ impl RelayedLeg<'_> {
         message.set("call-id", self.relay_dialog.call_id.clone());
         message.remove("route");
         message.remove("record-route");
-        Some(())
+        Some(message)
     }
 
     /// Translates a response from the PBX; returns the request's source address.

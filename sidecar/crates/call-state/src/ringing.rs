@@ -189,15 +189,35 @@ impl Ringing {
         let (invite, contact) = (self.invite()?, self.own_contact.as_deref()?);
         // Behind NAT the Contact names the external address.
         let ip = crate::address::socket_address(contact)?.ip();
-        (ip.is_ipv4() == own_ip.is_ipv4()).then_some(())?;
+        if ip.is_ipv4() != own_ip.is_ipv4() {
+            return None;
+        }
         let mut answer =
             invite.with_only(&["via", "record-route", "from", "to", "call-id", "cseq"]);
         answer.set_response(200, "OK");
         answer.set("to", format!("{};tag={tag}", invite.get("to")?));
         answer.set("contact", format!("<{contact}>"));
+        accept_session_timer(&invite, &mut answer);
         answer.set("content-type", "application/sdp");
         answer.body = sdp::discarding_answer(&invite.body, ip)?.into();
         Some(answer)
+    }
+}
+
+/// RFC 4028, 9. The re-INVITE that follows negotiates the timer anew, with the PBX's own settings.
+fn accept_session_timer(invite: &Message, answer: &mut Message) {
+    let Some(timer) = invite.get("session-expires").or(invite.get("x")) else {
+        return;
+    };
+    let mut lists = ["supported", "require"]
+        .into_iter()
+        .flat_map(|it| invite.all(it));
+    let is_supported = lists.any(|list| list.split(',').any(|it| it.trim() == "timer"));
+    let has_refresher = timer.to_ascii_lowercase().contains("refresher");
+    let refresher = if has_refresher { "" } else { ";refresher=uas" };
+    answer.set("session-expires", format!("{timer}{refresher}"));
+    if is_supported {
+        answer.set("require", "timer");
     }
 }
 

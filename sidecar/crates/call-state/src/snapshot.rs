@@ -24,6 +24,15 @@ pub struct ChannelSnapshot {
     /// The channel's name.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub channel: Box<str>,
+    /// The name that it had before its first recovery; empty if it has had none.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub first_channel: Box<str>,
+    /// The names of the Local channels that stand for it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub local_channels: Vec<Box<str>>,
+    /// The keys of `AstDB` that its dialplan has written with a channel's name in key or value, as `family/key`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub database_keys: Vec<Box<str>>,
     /// Its unique ID.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub unique_id: Box<str>,
@@ -45,6 +54,9 @@ pub struct ChannelSnapshot {
     pub dialplan: Box<str>,
     /// No variable and no event is missing.
     pub is_complete: bool,
+    /// A step with an outside effect may have begun since the last one that could be started again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_outside_effect: bool,
     /// The name of the first variable that was left out.
     pub omitted: Option<Box<str>>,
     /// The names of the formats in use, audio first.
@@ -110,6 +122,9 @@ pub struct Recording {
     pub options: Box<str>,
     /// The command that runs at its end.
     pub command: Box<str>,
+    /// The ID that its option `i` has put into a variable.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub id: Box<str>,
     /// How often it was continued in another file.
     pub recoveries: u32,
     /// What the channel says is left out.
@@ -182,6 +197,21 @@ impl ChannelSnapshot {
         self.step.as_ref().is_some_and(|step| step.runs(STASIS))
     }
 
+    /// Whether its dialplan may use a name or an ID that changes with the recovery.
+    pub fn remembers_names(&self) -> bool {
+        let locals = self.frames.iter().flat_map(|frame| &frame.locals);
+        let mut values = self.variables.iter().chain(locals).map(|(_, it)| it);
+        let names = || {
+            self.local_channels
+                .iter()
+                .chain([&self.channel])
+                .filter(|it| !it.is_empty())
+        };
+        !self.recordings.is_empty()
+            || !self.database_keys.is_empty()
+            || values.any(|value| names().any(|name| value.contains(&**name)))
+    }
+
     /// For a channel that only plays to the phone: what the phone shows and hears stays as it was.
     #[must_use]
     pub fn for_playback(&self) -> Self {
@@ -209,6 +239,7 @@ impl ChannelSnapshot {
         let recordings = recordings.flat_map(|one| [&one.file, &one.options, &one.command]);
         let texts = assignments.flat_map(|(name, value)| [name, value]);
         let texts = texts.chain(&self.hangup_handlers).chain(recordings);
+        let texts = texts.chain(&self.local_channels).chain(&self.database_keys);
         texts.map(|text| text_size(text)).sum()
     }
 }
@@ -225,6 +256,12 @@ impl DialplanStep {
         let priority = self.priority.saturating_add(ahead);
         (!context.contains([',', ':']) && !extension.contains([',', ':']))
             .then(|| format!("{context},{extension},{priority}").into())
+    }
+
+    /// Whether both have the same context, extension and priority.
+    pub fn is_at(&self, other: &Self) -> bool {
+        (&self.context, &self.extension, self.priority)
+            == (&other.context, &other.extension, other.priority)
     }
 
     /// Whether this is a step of that application.
@@ -268,6 +305,11 @@ impl Recording {
         let [old, new] = [&*first_file, &file].map(|path| path.rsplit('/').next().unwrap_or(path));
         let command = self.command.replace(old, new);
         [escape(&file), escape(&options.collect::<String>()), command]
+    }
+
+    /// The variable of its option `i`.
+    pub fn id_variable(&self) -> Option<&str> {
+        options(&self.options).find(|(letter, _)| *letter == 'i')?.1
     }
 
     fn part_of(&self, file: &str) -> String {

@@ -52,15 +52,19 @@ pub fn replaced_leg(message: &Message) -> Option<String> {
 }
 
 /// Rewrites `Replaces` to name the new PBX's dialog, if the leg was recovered.
-pub fn translate_replaces(message: &mut Message, replaced_leg: &Leg) -> Option<()> {
+pub fn translate_replaces(message: &mut Message, replaced_leg: &Leg) {
+    if let Some(refer_to) = translated_refer_to(message, replaced_leg) {
+        message.set(REFER_TO, refer_to);
+    }
+}
+
+fn translated_refer_to(message: &Message, replaced_leg: &Leg) -> Option<String> {
     let relay_dialog = replaced_leg.relay_dialog.as_deref()?;
     let (call_id, pbx_tag) = (&relay_dialog.call_id, tag(&relay_dialog.from)?);
     let phone = &replaced_leg.local_tag;
     let named = format!("{call_id};to-tag={pbx_tag};from-tag={phone}");
     let (before, _, after) = split_replaces(message.get(REFER_TO)?)?;
-    let refer_to = format!("{before}{}{after}", percent_encode(&named));
-    message.set(REFER_TO, refer_to);
-    Some(())
+    Some(format!("{before}{}{after}", percent_encode(&named)))
 }
 
 /// Splits Refer-To into the value of `Replaces` and the text around it.

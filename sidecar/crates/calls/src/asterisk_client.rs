@@ -12,17 +12,19 @@ use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Events, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::redial::{Destination, Redial, Unrecoverable};
+use pbx_call_state::give_up::Unrecoverable;
+use pbx_call_state::redial::{Destination, Redial};
 use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
 use pbx_support::fs;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::channels::{self, Channels, Continuation, Effect, LateChannels, Question};
+use super::channels::{self, Channels, Continuation, Effect, LateChannels, Question, Write};
 use super::conferences::{Conferences, ENTRY_DELAY, list};
 use super::originate::{self, Originator};
 use super::record_writer::{Record, RecordWriter};
+use super::transfer_contexts::TransferContexts;
 use super::{dialplan, inquiries};
 use pbx_call_state::admission::Challenge;
 use pbx_call_state::tracker::{ListedCalls, OneWay};
@@ -130,6 +132,7 @@ pub async fn listen(
         settings,
         conferences: Conferences::new(),
         originator: Originator::default(),
+        transfer_contexts: TransferContexts::default(),
         dialplan: None,
         has_recovered_calls: false,
         records,
@@ -157,6 +160,7 @@ struct AsteriskClient<'a> {
     reported_at: Instant,
     conferences: Conferences,
     originator: Originator,
+    transfer_contexts: TransferContexts,
     /// The snapshot of the configuration that Asterisk reads, and its dialplan.
     dialplan: Option<(PathBuf, Arc<Dialplan>)>,
     has_recovered_calls: bool,
@@ -220,6 +224,7 @@ impl AsteriskClient<'_> {
                     self.report(&ami).await?;
                     recheck_at = Instant::now() + RECHECK_INTERVAL;
                 }
+                () = self.transfer_contexts.due() => self.transfer_contexts.reset(&ami, &mut self.channels).await?,
                 () = sleep_until(dialplan_at), if self.has_recovered_calls => {
                     self.keep_dialplan(&ami).await?;
                     self.has_recovered_calls = self.channels.has_recovered();
@@ -439,23 +444,57 @@ impl AsteriskClient<'_> {
         self.channels.on_event(unix_time(), event);
     }
 
-    /// Brings the tracker up to date.
-    async fn report(&mut self, ami: &Ami) -> Result<(), AmiError> {
+    /// Does what recovered channels need.
+    async fn carry_out_effects(&mut self, ami: &Ami) -> Result<(), AmiError> {
         // No line may be lost with the connection, so they all go first.
-        let mut recordings = Vec::new();
-        for effect in self.channels.take_effects() {
+        let mut effects = self.channels.take_effects();
+        for effect in effects.extract_if(.., |it| matches!(it, Effect::QueueLog(_))) {
+            if let Effect::QueueLog(entry) = effect {
+                self.records.push(Record::QueueLog(entry));
+            }
+        }
+        let mut releases = Vec::new();
+        for effect in effects {
             match effect {
-                Effect::Record(channel, recording) => recordings.push((channel, recording)),
+                Effect::Record(channel, recording) => {
+                    if let Some(id) = originate::record(ami, &channel, &recording).await? {
+                        self.channels.on_recording_id(&channel, &recording.id, &id);
+                    }
+                }
+                Effect::RenameKey(key) => originate::rename_key(ami, &self.channels, &key).await?,
+                Effect::Release(channel) => releases.push(Write {
+                    channel,
+                    variable: dialplan::RENAMED.into(),
+                    value: "1".into(),
+                }),
+                Effect::KeyPressed(channel, context) => {
+                    self.transfer_contexts
+                        .on_key(ami, &mut self.channels, channel, &context)
+                        .await?;
+                }
                 Effect::Announce(continuation) => {
                     self.recovered.push(continuation);
                     self.announce_at = Instant::now() + ANNOUNCE_DELAY;
                 }
-                Effect::QueueLog(entry) => self.records.push(Record::QueueLog(entry)),
+                Effect::QueueLog(_) => {}
             }
         }
-        for (channel, recording) in recordings {
-            originate::record(ami, &channel, &recording).await?;
+        for writes in [self.channels.take_writes(), releases] {
+            for some in writes.chunks(QUESTION_BATCH_SIZE) {
+                try_join_all(
+                    some.iter().map(|it| {
+                        originate::set_variable(ami, &it.channel, &it.variable, &it.value)
+                    }),
+                )
+                .await?;
+            }
         }
+        Ok(())
+    }
+
+    /// Brings the tracker up to date.
+    async fn report(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        self.carry_out_effects(ami).await?;
         ask_questions(ami, &mut self.channels, self.settings.recover).await?;
         self.ask_call_ids(ami, &self.channels.new_callees()).await?;
         for (channel, call_id) in self.channels.missed() {
@@ -469,7 +508,7 @@ impl AsteriskClient<'_> {
         }
         if self.settings.recover && self.channels.has_changes() {
             let dialplan = self.dialplan();
-            self.channels.set_dialplan(&dialplan.hash);
+            self.channels.set_dialplan(dialplan);
         }
         let updates = self.channels.take_updates();
         if !updates.is_empty() {
@@ -494,7 +533,7 @@ impl AsteriskClient<'_> {
         self.conferences.invalidate();
         if self.settings.recover {
             let dialplan = self.dialplan();
-            self.channels.set_dialplan(&dialplan.hash);
+            self.channels.set_dialplan(dialplan);
         }
         let rows = ami.action("CoreShowChannels", &[]).await?.entries;
         let bridges = list(ami, "BridgeList", &[]).await?;

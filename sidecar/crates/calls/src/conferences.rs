@@ -16,9 +16,9 @@ pub const ENTRY_DELAY: Duration = Duration::from_secs(1);
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Conferences {
-    /// By name in lower case: whether the whole conference was muted and locked when its members were listed, and how many there were. A member
+    /// By name in lower case: whether the whole conference was muted, was locked and had a marked user when its members were listed, and how many there were. A member
     /// raises no event until its entry prompts are over.
-    listed: BTreeMap<String, ([bool; 2], Option<u32>)>,
+    listed: BTreeMap<String, ([bool; 3], Option<u32>)>,
     /// The conferences that are being recorded, in lower case.
     recorded: BTreeSet<String>,
     /// The recovered conferences that were being recorded.
@@ -132,6 +132,7 @@ impl Conferences {
                 [
                     is_set(&room, "Muted"),
                     is_set(&room, "Locked") || self.entered.contains_key(&name.to_lowercase()),
+                    room.only("Marked").is_some_and(|it| it != "0"),
                 ],
             );
             let state = (flags, room.get("Parties").and_then(|it| it.parse().ok()));
@@ -144,6 +145,7 @@ impl Conferences {
                         is_admin: row.only("Admin") == Some("Yes"),
                         is_marked: row.only("MarkedUser") == Some("Yes"),
                         leaves_with_marked: is_set(row, "EndMarked"),
+                        has_marked_user: flags[2],
                         is_locked: flags[1],
                         is_recorded: self.recorded.contains(&key),
                     };

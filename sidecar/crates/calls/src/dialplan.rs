@@ -15,6 +15,12 @@ pub const CONTEXT: &str = "pbxha-calls";
 pub const SEED: &str = "PBXHA_SEED";
 /// Set once that state is restored.
 pub const RECOVERED: &str = "PBXHA_RECOVERED";
+/// Set by the sidecar once the channel's recordings run, and its variables have the new names.
+pub const RENAMED: &str = "PBXHA_RENAMED";
+/// Where Asterisk looks up a transfer's target.
+pub const TRANSFER_CONTEXT: &str = "TRANSFER_CONTEXT";
+/// The context of the channel's endpoint, if the sidecar has set [`TRANSFER_CONTEXT`].
+pub const ENDPOINT_CONTEXT: &str = "PBXHA_ENDPOINT_CONTEXT";
 /// Set to the name of a locked conference by a member who is about to enter it again.
 pub const UNLOCK: &str = "PBXHA_UNLOCK";
 /// Set when a channel is taken from its ARI application.
@@ -29,6 +35,8 @@ pub const GROUP_CATEGORIES: [&str; 2] = [HELD_CATEGORY, AGENT_CATEGORY];
 pub const ENTER_STASIS: u32 = 80;
 /// Ends a mute by ARI, and goes to the owner's fallback context.
 pub const LEAVE_STASIS: u32 = 85;
+/// Waits for [`RENAMED`], but no longer than two seconds, and then goes to `PBXHA_THEN`.
+pub const AWAIT_NAMES: u32 = 90;
 /// Pushes a frame of the Gosub stack, then goes on as [`ASSIGN`].
 pub const PUSH_FRAME: u32 = 100;
 /// Where a dialled channel begins, with the number of its first list.
@@ -104,7 +112,7 @@ pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
 
 /// Whether [`install`] is still in effect.
 pub async fn is_installed(ami: &Ami) -> Result<bool, AmiError> {
-    let question = format!("DIALPLAN_EXISTS({CONTEXT},s,{PUSH_FRAME})");
+    let question = format!("DIALPLAN_EXISTS({CONTEXT},s,{AWAIT_NAMES})");
     match ami.action("Getvar", &[("Variable", &question)]).await {
         Ok(answer) => Ok(answer.message.get("Value") == Some("1")),
         Err(AmiError::Refused { .. }) => Ok(false),
@@ -242,6 +250,18 @@ fn sections_for_applications(settings: &CallsSpec) -> [(u32, Steps); 2] {
     [(ENTER_STASIS, enter), (LEAVE_STASIS, leave)]
 }
 
+/// Each wait is longer than the last, since the events of these steps delay a sidecar that is behind.
+fn await_names_steps() -> Steps {
+    let is_over = format!(r#"$["${{{RENAMED}}}"!="" | ${{PBXHA_WAITS}}>14]"#);
+    vec![
+        step("Set", "PBXHA_WAITS=$[0${PBXHA_WAITS}+1]"),
+        ("GotoIf", format!("{is_over}?{}", AWAIT_NAMES + 4)),
+        step("Wait", "$[${PBXHA_WAITS}*0.02]"),
+        ("Goto", AWAIT_NAMES.to_string()),
+        step("Goto", "${PBXHA_THEN}"),
+    ]
+}
+
 fn third_party_steps() -> Steps {
     let add = step("BridgeAdd", "${PBXHA_DATA}");
     let if_added = (
@@ -291,6 +311,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
         ]
     };
     let mut sections = vec![
+        (AWAIT_NAMES, await_names_steps()),
         (PUSH_FRAME, restore),
         (RETURN, vec![step("Return", ""), hangup.clone()]),
         (

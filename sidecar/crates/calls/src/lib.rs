@@ -9,7 +9,7 @@
 //! - From Asterisk: `capture` (HEP packets), `asterisk_client` and `channels` (which legs form a call, and what their channels
 //!   carry), `conferences` (their members' state), `batching` (fewer wake-ups under load).
 //! - Replication: `replication_stream` (to the peers), `journal` (to a file), [`hub_link`] (from and to the ARI door).
-//! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over), `inquiries` (what it is asked meanwhile),
+//! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over), `inquiries` (what it is asked meanwhile), `transfer_contexts`,
 //!   `sip_sender` (messages to phones), `relay_socket`, `relay_tcp` and `relay_tls` (the relay's
 //!   transports), `websockets` (requests to browsers), `record_writer` (CDRs and `queue_log`).
 //! - From the network: `traffic_watch` (when the address has arrived), `connection_watch` (what a successor resets) and `audio_watch` (who is not
@@ -45,6 +45,7 @@ mod restore;
 mod sample_tests;
 mod sip_sender;
 mod traffic_watch;
+mod transfer_contexts;
 mod websockets;
 
 use std::net::{IpAddr, SocketAddr};
@@ -59,7 +60,8 @@ use pbx_call_state::connection::ProbeOutcome;
 use pbx_call_state::external_address::ExternalAddresses;
 use pbx_call_state::leg_store::Batch;
 use pbx_call_state::relay::{
-    HOLD_481_REQUEST, PASS_481_REQUEST, RELAY_PORT, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
+    HOLD_481_REQUEST, PASS_481_REQUEST, RELAY_PORT, TURN_INVITES_REQUEST, TURN_REFERS_REQUEST,
+    WILDCARD_PORT_REQUEST,
 };
 use pbx_call_state::resets::SocketPair;
 use pbx_call_state::tracker::{CallLoss, CallSummary, CallsBehind, HandoverForecast, HubNotice};
@@ -760,6 +762,7 @@ impl CallTask {
                 self.name_ports_to_fence();
             }
             Step::TurnRefers(port) => RelaySocket::ask_fence(&TURN_REFERS_REQUEST, port),
+            Step::TurnInvites(port) => RelaySocket::ask_fence(&TURN_INVITES_REQUEST, port),
             Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
             Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),
             Step::Send(outgoing) => self.sip_sender.send_raw(&outgoing),
@@ -812,6 +815,10 @@ impl CallTask {
             Step::Unrecoverable(reason) => self
                 .metrics
                 .on_unrecoverable(self.tracker.promotion(), reason),
+            Step::InFallback(reason) => self.metrics.on_fallback(self.tracker.promotion(), reason),
+            Step::Unconnected(reason) => self
+                .metrics
+                .on_unconnected(self.tracker.promotion(), reason),
             Step::Ended(outcome) => self.metrics.on_ended(outcome),
         }
     }

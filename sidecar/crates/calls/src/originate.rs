@@ -8,12 +8,14 @@ use pbx_ari_state::mute::Mute;
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::redial::{Destination, Party, Redial, Unrecoverable};
+use pbx_call_state::give_up::Unrecoverable;
+use pbx_call_state::redial::{Destination, Party, Redial};
 use pbx_call_state::snapshot::{QueueCall, Recording};
 use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
 
 use crate::channels::Channels;
+use crate::conferences::list;
 use crate::dialplan::{self, AGENT_CATEGORY, CONTEXT, add_steps, is_accepted};
 use crate::restore::{self, Circumstances};
 
@@ -23,8 +25,9 @@ const CACHE_TTL: Duration = Duration::from_secs(1);
 const IN_USE_CALLER: &str = "pbxhainuse";
 
 /// The settings of an endpoint that a recovery depends on.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Endpoint {
+    context: Box<str>,
     has_proxy: bool,
     /// Asterisk would put a proxy without `;lr` in the place of the Request-URI, by which the fence knows the request.
     has_strict_proxy: bool,
@@ -65,14 +68,14 @@ impl Originator {
         if self.cached_at.is_none_or(|at| at.elapsed() >= CACHE_TTL) {
             (self.endpoints, self.cached_at) = (BTreeMap::new(), Some(Instant::now()));
             let global = ami
-                .action("Getvar", &[("Variable", "TRANSFER_CONTEXT")])
+                .action("Getvar", &[("Variable", dialplan::TRANSFER_CONTEXT)])
                 .await?;
             self.has_transfer_context =
                 global.message.get("Value").is_some_and(|it| !it.is_empty());
         }
         let mute_for = match redial.destination {
             Destination::Stasis(_) => Mute::clone,
-            Destination::Fallback | Destination::PartnerLost => |_: &Mute| Mute::default(),
+            Destination::Fallback(_) | Destination::PartnerLost => |_: &Mute| Mute::default(),
             _ => |it: &Mute| Mute {
                 is_in: it.is_in || it.bridge.is_some(),
                 is_out: it.is_out,
@@ -84,12 +87,10 @@ impl Originator {
             _ => None,
         };
         let (mut seeds, mut has_direct_media, mut agents) = ([0; 2], true, Vec::new());
-        for (party, seed) in [&mut redial.first]
-            .into_iter()
-            .chain(partner)
-            .zip(&mut seeds)
-        {
+        let mut endpoint_contexts: [Box<str>; 2] = Default::default();
+        for (place, party) in [&mut redial.first].into_iter().chain(partner).enumerate() {
             let endpoint = self.endpoint(ami, &party.endpoint).await?;
+            endpoint_contexts[place] = endpoint.context;
             match party.dial_string_with_proxy.take() {
                 _ if !endpoint.has_proxy => {}
                 Some(dial_string) if !endpoint.has_strict_proxy => party.dial_string = dial_string,
@@ -107,9 +108,9 @@ impl Originator {
                 has_direct_media = false;
             }
             has_direct_media &= endpoint.has_direct_media;
-            *seed = channels.add_seed(seed_of(party, &dialplan.hash));
+            seeds[place] = channels.add_seed(seed_of(party, &dialplan.hash));
             let queue_call = party.snapshot.as_ref().and_then(|it| it.queue_call.clone());
-            agents.extend(queue_call.map(|call| (call, *seed)));
+            agents.extend(queue_call.map(|call| (call, seeds[place])));
         }
         agents.extend(redial.waiting_agent.clone().map(|call| (call, seeds[0])));
         let circumstances = Circumstances {
@@ -120,6 +121,7 @@ impl Originator {
             seeds,
             has_direct_media,
             has_transfer_context: self.has_transfer_context,
+            endpoint_contexts,
         };
         let headers = restore::headers(&redial, &circumstances);
         let headers: Vec<_> = headers
@@ -149,7 +151,7 @@ impl Originator {
 
     async fn endpoint(&mut self, ami: &Ami, name: &str) -> Result<Endpoint, AmiError> {
         if let Some(known) = self.endpoints.get(name) {
-            return Ok(*known);
+            return Ok(known.clone());
         }
         let endpoint = match ami.action("PJSIPShowEndpoint", &[("Endpoint", name)]).await {
             // The endpoint comes first. Its AORs and contacts have the same header, for OPTIONS alone.
@@ -157,6 +159,7 @@ impl Originator {
                 let setting = |name| response.entries.first()?.get(name);
                 let proxy = setting("OutboundProxy");
                 Endpoint {
+                    context: setting("Context").unwrap_or_default().into(),
                     has_proxy: proxy != Some(""),
                     has_strict_proxy: !proxy
                         .is_some_and(|it| it.to_ascii_lowercase().contains(";lr")),
@@ -167,7 +170,7 @@ impl Originator {
             Err(AmiError::Refused { .. }) => Endpoint::default(),
             Err(error) => return Err(error),
         };
-        self.endpoints.insert(name.into(), endpoint);
+        self.endpoints.insert(name.into(), endpoint.clone());
         Ok(endpoint)
     }
 }
@@ -233,8 +236,12 @@ async fn keep_agent_in_use(ami: &Ami, call: &QueueCall, agent_seed: u64) -> Resu
     Ok(())
 }
 
-/// Goes on with a recording. Asterisk handles the actions of a session in order, so the mute follows the start without a round trip.
-pub async fn record(ami: &Ami, channel: &str, recording: &Recording) -> Result<(), AmiError> {
+/// Goes on with a recording, and returns its new ID if it has one. Asterisk handles the actions of a session in order, so the mute follows the start without a round trip.
+pub async fn record(
+    ami: &Ami,
+    channel: &str,
+    recording: &Recording,
+) -> Result<Option<Box<str>>, AmiError> {
     let [file, options, command] = recording.arguments();
     let start = [
         ("Channel", channel),
@@ -260,6 +267,10 @@ pub async fn record(ami: &Ami, channel: &str, recording: &Recording) -> Result<(
         is_accepted(ami.action("MixMonitorMute", &headers).await)
     };
     let (started, muted) = futures::join!(ami.action("MixMonitor", &start), mute);
+    let response = started.as_ref().ok();
+    let id = response
+        .and_then(|it| it.message.only("MixMonitorID"))
+        .map(Into::into);
     if !is_accepted(started)? {
         tracing::warn!(
             channel,
@@ -267,7 +278,48 @@ pub async fn record(ami: &Ami, channel: &str, recording: &Recording) -> Result<(
             "cannot go on with the recording of a recovered call: see Asterisk's log"
         );
     }
-    muted.map(drop)
+    muted.map(|_| id)
+}
+
+/// Writes a key of `AstDB` with the new names in it and in its value. The old key stays if it is a new channel's by now.
+pub async fn rename_key(ami: &Ami, channels: &Channels, old: &str) -> Result<(), AmiError> {
+    let new = channels.renamed(old);
+    let (Some((family, key)), Some((new_family, new_key))) =
+        (old.split_once('/'), new.split_once('/'))
+    else {
+        return Ok(());
+    };
+    let rows = list(ami, "DBGet", &[("Family", family), ("Key", key)]).await?;
+    let Some(value) = rows.first().and_then(|it| it.only("Val")) else {
+        return Ok(());
+    };
+    let new_value = channels.renamed(value);
+    if (&*new, &*new_value) != (old, value) {
+        let headers = [
+            ("Family", new_family),
+            ("Key", new_key),
+            ("Val", &new_value),
+        ];
+        let is_written = is_accepted(ami.action("DBPut", &headers).await)?;
+        if is_written && new != old && !channels.is_any_named(old) {
+            is_accepted(
+                ami.action("DBDel", &[("Family", family), ("Key", key)])
+                    .await,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// Does nothing if the channel has ended.
+pub async fn set_variable(
+    ami: &Ami,
+    channel: &str,
+    name: &str,
+    value: &str,
+) -> Result<(), AmiError> {
+    let headers = [("Channel", channel), ("Variable", name), ("Value", value)];
+    is_accepted(ami.action("Setvar", &headers).await).map(drop)
 }
 
 /// Moves a caller who has entered its queue again. The variable keeps that place through another failover.
@@ -285,12 +337,7 @@ pub async fn set_queue_priority(
         ("Immediate", "true"),
     ];
     is_accepted(ami.action("QueueChangePriorityCaller", &change).await)?;
-    let variable = [
-        ("Channel", channel),
-        ("Variable", "QUEUE_PRIO"),
-        ("Value", priority),
-    ];
-    is_accepted(ami.action("Setvar", &variable).await).map(drop)
+    set_variable(ami, channel, "QUEUE_PRIO", priority).await
 }
 
 /// Has Asterisk offer the channel's session again, unless that has ended.
@@ -310,12 +357,7 @@ pub async fn reinvite(ami: &Ami, channel: Option<&str>) -> Result<(), AmiError> 
         "rfc4733"
     };
     for value in [other, &mode] {
-        let change = [
-            ("Channel", channel),
-            ("Variable", DTMF_MODE),
-            ("Value", value),
-        ];
-        is_accepted(ami.action("Setvar", &change).await)?;
+        set_variable(ami, channel, DTMF_MODE, value).await?;
     }
     Ok(())
 }

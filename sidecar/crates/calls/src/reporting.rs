@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pbx_call_state::Tracker;
+use pbx_call_state::give_up::{Unconnected, Unrecoverable};
 use pbx_call_state::leg_store::MAX_LEGS;
-use pbx_call_state::redial::{Destination, Redial, Unrecoverable};
+use pbx_call_state::redial::{Destination, Redial};
 use pbx_call_state::refusals::RefusedCounts;
 use pbx_call_state::tracker::{CallLoss, CallsBehind, OneWay, TeardownOutcome, UnansweredCalls};
 use pbx_core::BootTime;
@@ -113,9 +114,10 @@ impl MetricsReporter {
                 it.recovery_seconds = recovery_time.as_secs() as u32;
             });
         }
-        if loss.is_promotion && loss.unknown + loss.unknown_parties > 0 {
+        if loss.is_promotion && loss.unknown + loss.unknown_parties + loss.direct_media > 0 {
             self.add_outcome(Some(loss.epoch), |it| {
                 (it.unknown, it.unknown_parties) = (loss.unknown, loss.unknown_parties);
+                it.direct_media = loss.direct_media;
             });
         }
         let ended = loss.lost();
@@ -125,6 +127,7 @@ impl MetricsReporter {
             lost = ended,
             unknown = loss.unknown,
             unknown_parties = loss.unknown_parties,
+            direct_media = loss.direct_media,
             epoch = loss.epoch,
             "the previous Asterisk had calls: any that are not recovered are ended"
         );
@@ -195,7 +198,7 @@ impl MetricsReporter {
     pub fn on_redial(&self, redial: &Redial) {
         if matches!(
             redial.destination,
-            Destination::Fallback | Destination::PartnerLost
+            Destination::Fallback(_) | Destination::PartnerLost
         ) {
             self.metrics.fallback.inc();
         }
@@ -212,22 +215,31 @@ impl MetricsReporter {
     }
 
     pub fn on_unrecoverable(&self, promotion: Option<u64>, reason: Unrecoverable) {
-        let reason = match reason {
-            Unrecoverable::OutboundProxy => "OutboundProxy",
-            Unrecoverable::LongUri => "LongUri",
-            Unrecoverable::MuteUnknown => "MuteUnknown",
-            Unrecoverable::Fax => "Fax",
-            Unrecoverable::NotDialled => "NotDialled",
-            Unrecoverable::NoAnswer => "NoAnswer",
-            Unrecoverable::Refused => "Refused",
-            Unrecoverable::Unreachable => "Unreachable",
-        };
+        let reason = reason.name();
         tracing::warn!(
             reason,
             "a call is ended because it cannot be recovered: see docs/reference/calls.md#lost-calls"
         );
         count_reason(&self.metrics.unrecoverable, reason);
         self.add_outcome(promotion, |it| it.add_loss_reason(reason));
+    }
+
+    pub fn on_fallback(&self, promotion: Option<u64>, reason: Unrecoverable) {
+        let reason = reason.name();
+        tracing::warn!(
+            reason,
+            "a caller is in the fallback context instead of where it was: see docs/reference/calls.md#lost-calls"
+        );
+        self.add_outcome(promotion, |it| it.add_fallback(reason));
+    }
+
+    pub fn on_unconnected(&self, promotion: Option<u64>, reason: Unconnected) {
+        let reason = reason.name();
+        tracing::warn!(
+            reason,
+            "a party of an unanswered call is released: see docs/reference/calls.md#ringing-calls"
+        );
+        self.add_outcome(promotion, |it| it.add_unanswered_reason(reason));
     }
 
     pub fn on_ended(&self, outcome: TeardownOutcome) {

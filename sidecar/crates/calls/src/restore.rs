@@ -16,7 +16,9 @@ use pbx_syntax::arguments::{
 };
 
 use crate::channels::{bare, is_argument};
-use crate::dialplan::{self, AGENT_CATEGORY, CONTEXT, HELD_CATEGORY, SEED};
+use crate::dialplan::{
+    self, AGENT_CATEGORY, CONTEXT, ENDPOINT_CONTEXT, HELD_CATEGORY, SEED, TRANSFER_CONTEXT,
+};
 
 /// What a header `Variable` holds; AMI's lines end at 1,000 bytes.
 const LINE_BYTES: usize = 980;
@@ -48,6 +50,8 @@ pub struct Circumstances<'a> {
     pub has_direct_media: bool,
     /// The dialplan has a global `TRANSFER_CONTEXT`.
     pub has_transfer_context: bool,
+    /// Those of the first and the second channel's endpoint.
+    pub endpoint_contexts: [Box<str>; 2],
 }
 
 /// Assignments in their order. Of two to one name the later stays.
@@ -169,7 +173,16 @@ impl Builder<'_> {
             return (*destination == Destination::Wait).then_some(dialplan::WAIT);
         }
         self.add_location();
-        let run = self.add_destination();
+        let mut run = self.add_destination();
+        // A conversation runs no step until the sidecar has long caught up.
+        let runs_steps = matches!(
+            self.redial.destination,
+            Destination::Application(_) | Destination::Fallback(_) | Destination::PartnerLost
+        );
+        if runs_steps && self.snapshot.remembers_names() {
+            let then = std::mem::replace(&mut run, dialplan::AWAIT_NAMES.to_string());
+            self.variables.set("PBXHA_THEN", then);
+        }
         self.variables.set("PBXHA_RUN", run);
         self.variables.set("PBXHA_LIST", self.lists + 1);
         let frames = &self.snapshot.frames;
@@ -201,6 +214,8 @@ impl Builder<'_> {
                 state.set("PBXHA_IS_MUTED", 1);
             }
             if !snapshot.channel.is_empty() {
+                let first = Some(&snapshot.first_channel).filter(|it| !it.is_empty());
+                state.set("PBXHA_FIRST_CHANNEL", first.unwrap_or(&snapshot.channel));
                 state.set("PBXHA_OLD_UNIQUEID", &snapshot.unique_id);
                 state.set(
                     "PBXHA_FIRST_UNIQUEID",
@@ -272,13 +287,16 @@ impl Builder<'_> {
         if may_lose_partner
             || matches!(
                 self.redial.destination,
-                Destination::Fallback | Destination::PartnerLost | Destination::Stasis(_)
+                Destination::Fallback(_) | Destination::PartnerLost | Destination::Stasis(_)
             )
         {
             variables.set("PBXHA_EXTEN", &step.extension);
             variables.set("PBXHA_PRIORITY", step.priority);
             variables.set("PBXHA_APPLICATION", &step.application);
             variables.set("PBXHA_ARGUMENTS", &step.data);
+        }
+        if let Destination::Fallback(reason) = self.redial.destination {
+            variables.set("PBXHA_REASON", reason.name());
         }
     }
 
@@ -292,7 +310,10 @@ impl Builder<'_> {
             }
             Destination::Application(application) => {
                 let step = self.snapshot.step.as_ref().filter(|it| {
-                    it.runs(&application.name) && needs_own_context(it) && self.is_dialplan_known()
+                    it.runs(&application.name)
+                        && needs_own_context(it)
+                        && self.is_dialplan_known()
+                        && !application.has_effect_in_arguments
                 });
                 match step.and_then(|it| it.target(0)) {
                     Some(target) if self.redial.held_channel_id.is_none() => return target.into(),
@@ -314,7 +335,7 @@ impl Builder<'_> {
             }
             Destination::PartnerLost => dialplan::PARTNER_LOST,
             Destination::Wait | Destination::Hangup => dialplan::HANGUP,
-            Destination::Fallback => match self.circumstances.fallback_context {
+            Destination::Fallback(_) => match self.circumstances.fallback_context {
                 Some(context) => return format!("{context},s,1"),
                 None => dialplan::HANGUP,
             },
@@ -370,7 +391,9 @@ impl Builder<'_> {
         }
         self.variables.set("PBXHA_DATA", data);
         self.set_next(goes_on.then_some(&application.next_step).map(|it| &**it));
-        self.keep_transfer_context(is_dial || application.queue().is_some());
+        if is_dial || application.queue().is_some() {
+            keep_transfer_context(&mut self.variables, self.circumstances, 0);
+        }
         if let Some(name) = application
             .conference()
             .filter(|_| application.member.is_some_and(|it| it.is_locked))
@@ -406,6 +429,9 @@ impl Builder<'_> {
             options.push('e');
             state.set("PBXHA_CONTEXT", &step.context);
         }
+        if own_step.is_some() && partner.snapshot.as_deref().is_some_and(may_transfer) {
+            keep_transfer_context(&mut state, self.circumstances, 1);
+        }
         state.set("PBXHA_RUN", dialplan::RETURN);
         let first_list = self.add_lists("_", &state, dialplan::RESTORED);
         // Each side has its connected line already, and an update would name the partner's endpoint.
@@ -431,13 +457,9 @@ impl Builder<'_> {
                 .set("PBXHA_RING", arguments(dial_string, RING_TIMEOUT));
         }
         self.set_next(next_step.as_deref());
-        self.keep_transfer_context(
-            self.redial.is_first_bridge
-                || self
-                    .snapshot
-                    .setting("CHANNEL(dtmf_features)")
-                    .is_some_and(|it| it.contains('T')),
-        );
+        if self.redial.is_first_bridge || may_transfer(self.snapshot) {
+            keep_transfer_context(&mut self.variables, self.circumstances, 0);
+        }
         if partner.replacement.is_some() {
             dialplan::NEW_DIALOG
         } else {
@@ -521,20 +543,6 @@ impl Builder<'_> {
         self.variables.set("PBXHA_NEXT", next);
     }
 
-    /// A transfer by DTMF looks its number up in the channel's context, unless a variable names another. That may be a global one.
-    fn keep_transfer_context(&mut self, may_transfer: bool) {
-        let is_set =
-            self.variables.has("TRANSFER_CONTEXT") || self.circumstances.has_transfer_context;
-        if let Some(step) = self
-            .snapshot
-            .step
-            .as_ref()
-            .filter(|_| may_transfer && !is_set)
-        {
-            self.variables.set("TRANSFER_CONTEXT", &step.context);
-        }
-    }
-
     /// What the first channel gets only once it has answered. Returns the priority at which it begins, in place of `then`.
     fn add_after_answer(&mut self, then: u32) -> u32 {
         // Asterisk takes these only while a channel runs the dialplan.
@@ -607,6 +615,21 @@ impl Builder<'_> {
         }
         self.lists = last;
         first
+    }
+}
+
+/// By keys.
+fn may_transfer(snapshot: &ChannelSnapshot) -> bool {
+    let features = snapshot.setting("CHANNEL(dtmf_features)");
+    features.is_some_and(|it| it.contains('T'))
+}
+
+/// For the channel at this place of the call. [`crate::transfer_contexts`] has the reason.
+fn keep_transfer_context(variables: &mut Assignments, circumstances: &Circumstances, place: usize) {
+    if !variables.has(TRANSFER_CONTEXT) && !circumstances.has_transfer_context {
+        for name in [TRANSFER_CONTEXT, ENDPOINT_CONTEXT] {
+            variables.set(name, &circumstances.endpoint_contexts[place]);
+        }
     }
 }
 

@@ -27,6 +27,7 @@
 //! Not here: what users send through the AMI hub or `pbxctl console`, and the extension of a test call, which users write in Asterisk's syntax.
 
 pub mod arguments;
+pub mod functions;
 pub mod last_log_lines;
 
 /// Makes a text one word of a CLI command.

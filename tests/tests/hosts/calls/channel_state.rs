@@ -15,6 +15,7 @@ use super::fixture::{Office, TIMEOUT, press};
 const DIALPLAN: &str = "[default]
 exten => 10,1,Set(TEXT=${URIDECODE(a%2C%22b%22%20%28c%5C%20%24%7BEPOCH%7D%20%24%5B1%2B1%5D%3B)})
  same => n,Set(__SHARED=both)
+ same => n,Set(NAME=${CHANNEL})
  same => n,Set(SHARED(ring)=group)
  same => n,Set(TIMEOUT(digit)=2)
  same => n,Set(GROUP(lines)=outside)
@@ -22,7 +23,7 @@ exten => 10,1,Set(TEXT=${URIDECODE(a%2C%22b%22%20%28c%5C%20%24%7BEPOCH%7D%20%24%
  same => n,Set(CHANNEL(musicclass)=jazz)
  same => n,Gosub(outer,s,1(one,two,three))
  same => n,Set(DB(seen/after)=${GOSUB_RETVAL}|${ARG1}|${OWN}|${CHANNEL(musicclass)}|${CALLERID(dnid)})
- same => n,Set(DB(seen/more)=${SHARED(ring)}|${TIMEOUT(digit)})
+ same => n,Set(DB(seen/more)=${SHARED(ring)}|${TIMEOUT(digit)}|$[\"${NAME}\"=\"${CHANNEL}\"])
  same => n,Set(DB(seen/text)=${URIENCODE(${TEXT})})
  same => n,Hangup()
 exten => 11,1,Set(CARD_NUMBER=4711)
@@ -37,8 +38,12 @@ exten => 14,1,Answer()
 exten => 15,1,ConfBridge(room,,chair)
 exten => 16,1,Set(CONFBRIDGE(user,wait_marked)=yes)
  same => n,ConfBridge(room)
+exten => 17,1,Goto(elsewhere,s,1)
 exten => _0X.,1,Dial(PJSIP/100,5)
 exten => h,1,Set(DB(seen/h)=${DB(seen/h)}x)
+[elsewhere]
+exten => s,1,Answer()
+ same => n,Wait(9)
 [outer]
 exten => s,1,Set(LOCAL(OWN)=outer)
  same => n,Gosub(inner,s,1(four))
@@ -81,6 +86,8 @@ fn dialplan_goes_on_with_its_variables_and_gosub_stack_after_two_failovers() {
         ..CallsSpec::default()
     };
     let office = Office::start("stack", calls, &FILES);
+    // Otherwise each Asterisk would give the caller's channel the same name.
+    office.call("17").hang_up().unwrap();
     let mut call = office.call("10");
     office.fail_over(&mut [&mut call], 1);
     office.fail_over(&mut [&mut call], 1);
@@ -103,7 +110,7 @@ fn dialplan_goes_on_with_its_variables_and_gosub_stack_after_two_failovers() {
         ": both|x,\"y(|yes ",
         ": both||yes ",
         ": x ",
-        ": group|2.000 ",
+        ": group|2.000|1 ",
     ];
     office.wait_printed("database show seen", &seen);
 }

@@ -14,6 +14,7 @@ mod parties;
 mod recovery;
 mod remote_phones;
 mod safety;
+mod same_effects;
 mod switchover;
 mod transports;
 mod trunks;

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
+use super::dialplan_effects::Effects;
 use super::error::ConfigError;
 use super::extconfig::RealtimeMappings;
 use super::parser::is_true;
@@ -25,6 +26,8 @@ pub struct Dialplan {
     pub has_new_matcher: bool,
     /// Whether it names the function `MUTEAUDIO`.
     pub mutes: bool,
+    /// The steps whose arguments have an outside effect.
+    pub effects: Effects,
     /// `None` if there may be others than those of extensions.conf.
     contexts: Option<BTreeSet<String>>,
 }
@@ -81,21 +84,23 @@ impl Dialplan {
         let mutes = steps
             .chain(others.map(Vec::as_slice))
             .any(|text| memchr::memmem::find(text, b"MUTEAUDIO").is_some());
+        let effects = Effects::of(&sections);
         let names = sections.into_iter().map(|section| section.name);
         Ok(Self {
             hash: hex(&hasher.finalize()[..6]).into(),
             has_new_matcher,
             mutes,
+            effects,
             contexts: (!has_others).then(|| names.collect()),
         })
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn dialplan(included: &str) -> Dialplan {
+    pub(in crate::config) fn dialplan(included: &str) -> Dialplan {
         let files = [
             (EXTENSIONS, "#include more.conf\n"),
             ("more.conf", included),

@@ -6,16 +6,19 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use super::conference::conference_led_by;
 use super::plan::{Call, Kind};
 use super::{
-    BRIDGE_DELAY, BUSY_PBX_TIMEOUT, DEFERRAL_TIMEOUT, Due, RECOVERY_TIMEOUT, RING_TIMEOUT, Recovery,
+    AGENT_DEFERRAL_TIMEOUT, BUSY_PBX_TIMEOUT, DEFERRAL_TIMEOUT, Due, RECOVERY_TIMEOUT,
+    RING_TIMEOUT, Recovery,
 };
 use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
+use crate::give_up::Unrecoverable;
 use crate::leg::{Leg, name};
 use crate::leg_store::{ChannelUpdate, LegStore};
 use crate::message::{Message, StartLine};
-use crate::redial::{Party, RING_AGAIN_HEADER, Redial, Unrecoverable};
+use crate::redial::{Party, RING_AGAIN_HEADER, Redial};
 use crate::relay::{OutgoingMessage, RelayDialog, route_token};
 
 /// The responses by which a phone declines `Replaces`: Asterisk takes them for no answer, or for the causes 17 and 21. After a 481 its call is over.
@@ -30,6 +33,8 @@ pub(super) struct Attempt {
     pub(super) call: Call,
     stage: Stage,
     deadline: BootTime,
+    /// Until then the calls that follow all others wait for this one.
+    pub(super) awaited_until: BootTime,
     /// The PBX has been late once. Other calls do not wait for this one: a single queue of the PBX may be blocked.
     is_late: bool,
     /// One for each leg of the call.
@@ -46,8 +51,8 @@ enum Stage {
     Invited(Option<Box<OutgoingMessage>>),
     /// A phone has sent an error.
     Refused,
-    /// The PBX was not asked to dial, for a reason that is reported already.
-    Abandoned,
+    /// The PBX was not asked to dial.
+    Abandoned(Unrecoverable),
 }
 
 #[derive(Debug, Default)]
@@ -127,28 +132,33 @@ impl Attempt {
         (self.stage, self.deadline) = (stage, now);
     }
 
-    /// Why it has failed, unless somebody has hung up.
-    fn failure(&self, store: &LegStore) -> Option<Unrecoverable> {
+    fn failure(&self, store: &LegStore) -> Unrecoverable {
         match self.stage {
-            Stage::Refused => Some(Unrecoverable::Refused),
-            _ if self.has_hangup(store) => None,
-            Stage::Dialling(_) => Some(Unrecoverable::NotDialled),
-            Stage::Invited(_) => Some(Unrecoverable::NoAnswer),
-            Stage::Abandoned => None,
+            Stage::Abandoned(reason) => reason,
+            Stage::Refused => Unrecoverable::Refused,
+            _ if self.has_hangup(store) => Unrecoverable::HungUp,
+            Stage::Dialling(_) => Unrecoverable::NotDialled,
+            Stage::Invited(_) => Unrecoverable::NoAnswer,
         }
     }
 }
 
 impl Recovery {
     pub(super) fn begin_attempt(&mut self, now: BootTime, call: Call, redial: Redial) {
-        if !call.kind.is_deferred() {
-            self.deferred_at = now.after(DEFERRAL_TIMEOUT);
-        }
         let parties = [&redial.first].into_iter().chain(redial.partner());
+        let has_agent = (parties.clone())
+            .filter_map(|it| it.snapshot.as_ref()?.queue_call.as_ref())
+            .any(|it| it.is_with_agent);
+        let awaited_until = match () {
+            () if call.kind.is_deferred() => BootTime::default(),
+            () if has_agent => now.after(AGENT_DEFERRAL_TIMEOUT),
+            () => now.after(DEFERRAL_TIMEOUT),
+        };
         let mut attempt = Attempt {
             call,
             stage: Stage::Dialling(now),
             deadline: now,
+            awaited_until,
             is_late: false,
             invites: parties.map(Invite::to).collect(),
             channel_id: redial.channel_id.clone(),
@@ -180,7 +190,7 @@ impl Recovery {
                 self.on_phone_lost(store, attempt.call, Some(&first), reason);
             } else {
                 // The PBX itself sees to a leg that has answered.
-                self.give_up(store, attempt.unanswered().cloned().collect(), reason);
+                self.give_up(store, attempt.unanswered().cloned().collect(), Some(reason));
             }
         }
     }
@@ -199,9 +209,11 @@ impl Recovery {
                 self.returned.push(name.clone());
             }
         }
-        if attempt.call.kind == Kind::Wait {
+        let led = store.get(&attempt.call.legs[0]).and_then(conference_led_by);
+        if attempt.call.kind == Kind::Wait || led.is_some() {
             self.review_at = now;
         }
+        self.deferred_at = self.deferred_at.max(attempt.awaited_until.min(now));
         self.is_unsettled = true;
         attempt
     }
@@ -255,108 +267,108 @@ impl Recovery {
     }
 
     /// The relay has got an INVITE for this leg from the PBX.
-    pub(crate) fn on_relayed_invite(
-        &mut self,
-        now: BootTime,
-        leg: &Leg,
-        invite: &Message,
-    ) -> Option<()> {
-        let call_id = invite.get("call-id")?;
-        let (at, place) = self.find(|_, it| it.call_id.as_deref() == Some(call_id))?;
-        let on_timeout = self.relayed(leg)?.build_no_answer(invite);
-        self.attempts[at].await_phone(now, place, Some(on_timeout));
-        Some(())
+    pub(crate) fn on_relayed_invite(&mut self, now: BootTime, leg: &Leg, invite: &Message) {
+        let call_id = invite.get("call-id");
+        if let Some((at, place)) = self.find(|_, it| it.call_id.as_deref() == call_id)
+            && let Some(relayed) = self.relayed(leg)
+        {
+            let on_timeout = relayed.build_no_answer(invite);
+            self.attempts[at].await_phone(now, place, Some(on_timeout));
+        }
     }
 
     /// Follows the INVITEs that the PBX sends to phones itself. `store` has the leg that the message begins.
-    pub fn on_captured(
-        &mut self,
-        now: BootTime,
-        store: &mut LegStore,
-        captured: &CapturedMessage,
-    ) -> Option<()> {
+    pub fn on_captured(&mut self, now: BootTime, store: &mut LegStore, captured: &CapturedMessage) {
         let message = &captured.message;
-        (!captured.is_udp && !self.attempts.is_empty()).then_some(())?;
-        let call_id = message.get("call-id")?;
-        let is_open =
-            |_: &str, it: &Invite| it.call_id.as_deref() == Some(call_id) && !it.is_answered;
-        match (&message.start, message.cseq()?.1, captured.is_outgoing) {
+        let Some((call_id, method)) = message.call_id_and_method().filter(|_| !captured.is_udp)
+        else {
+            return;
+        };
+        let open = self.find(|_, it| it.call_id.as_deref() == Some(call_id) && !it.is_answered);
+        match (&message.start, method, captured.is_outgoing, open) {
             // A JsSIP page that does not handle `Replaces` sends no final response.
-            (StartLine::Request(_), "CANCEL", true) => {
-                self.on_declined(now, store, self.find(is_open)?)?;
+            (StartLine::Request(_), "CANCEL", true, Some(open)) if self.may_ring_instead(open) => {
+                self.on_declined(now, store, open);
             }
-            (StartLine::Request(_), "INVITE", true) => {
-                let old = message
-                    .get("replaces")
-                    .or(message.get(RING_AGAIN_HEADER))?
-                    .split(';')
-                    .next();
-                let (at, place) = self.find(|name, _| name.split(' ').next() == old)?;
-                let Attempt { call, invites, .. } = &mut self.attempts[at];
-                invites[place].replaced = Some(Box::new(store.get(&call.legs[place])?.clone()));
-                invites[place].call_id = Some(call_id.into());
-                self.attempts[at].await_phone(now, place, None);
+            (StartLine::Request(_), "INVITE", true, _) => {
+                self.on_direct_invite(now, store, call_id, message);
             }
-            (&StartLine::Response(status @ 200..), "INVITE", false) => {
-                let (at, place) = self.find(is_open)?;
+            (&StartLine::Response(status @ 200..), "INVITE", false, Some(open @ (at, place))) => {
                 if status < 300 {
-                    let new = name(call_id, tag(message.get("from")?).unwrap_or_default());
-                    self.on_replaced(store, (at, place), &new.into());
+                    let pbx_tag = message.get("from").and_then(tag).unwrap_or_default();
+                    self.on_replaced(store, open, &name(call_id, pbx_tag).into());
                 }
                 let name = self.attempts[at].call.legs[place].clone();
                 // It may be another device that looks the same. The right one is then told when it is back.
                 if status == 481 {
                     store.update_connection(&name, |it| it.new_remote = None);
                 }
-                if !DECLINED.contains(&status)
-                    || self.on_declined(now, store, (at, place)).is_none()
-                {
+                if DECLINED.contains(&status) && self.may_ring_instead(open) {
+                    self.on_declined(now, store, open);
+                } else {
                     self.on_final_response(now, store, &name, status);
                 }
             }
             _ => {}
         }
-        Some(())
+    }
+
+    fn on_direct_invite(
+        &mut self,
+        now: BootTime,
+        store: &LegStore,
+        call_id: &str,
+        invite: &Message,
+    ) {
+        let header = invite.get("replaces").or(invite.get(RING_AGAIN_HEADER));
+        let old = header.and_then(|it| it.split(';').next());
+        let Some((at, place)) = self.find(|name, _| name.split(' ').next() == old) else {
+            return;
+        };
+        let attempt = &mut self.attempts[at];
+        if let Some(leg) = store.get(&attempt.call.legs[place]) {
+            attempt.invites[place].replaced = Some(Box::new(leg.clone()));
+            attempt.invites[place].call_id = Some(call_id.into());
+            attempt.await_phone(now, place, None);
+        }
     }
 
     /// The `new` leg takes the place of the old one, in its call too.
-    fn on_replaced(
-        &mut self,
-        store: &mut LegStore,
-        (at, place): (usize, usize),
-        new: &Arc<str>,
-    ) -> Option<()> {
+    fn on_replaced(&mut self, store: &mut LegStore, (at, place): (usize, usize), new: &Arc<str>) {
         let attempt = &self.attempts[at];
-        let old = &*attempt.invites[place].replaced.clone()?;
+        let Some(old) = attempt.invites[place].replaced.clone() else {
+            return;
+        };
         let old_name = attempt.call.legs[place].clone();
         store.end(&old_name);
         self.waiting.remove(&old_name);
         self.rename(&old_name, new);
-        let mut leg = store.get(new)?.clone();
+        let Some(mut leg) = store.get(new).cloned() else {
+            return;
+        };
         if leg.linkedid.is_none() {
-            ChannelUpdate::of(old).apply(&mut leg);
+            ChannelUpdate::of(&old).apply(&mut leg);
         }
-        let (connection, before) = (leg.connection.as_mut()?, old.connection?);
-        (connection.supports_replaces, connection.new_remote) =
-            (before.supports_replaces, before.new_remote);
+        if let (Some(connection), Some(before)) = (&mut leg.connection, old.connection) {
+            (connection.supports_replaces, connection.new_remote) =
+                (before.supports_replaces, before.new_remote);
+        }
         (leg.is_recovering, leg.first_answered_at) = (true, old.first_answered_at);
         store.upsert(leg, true);
-        Some(())
     }
 
-    /// `None` unless the phone rings instead. The PBX's dialplan does that for the second phone of a call.
-    fn on_declined(
-        &mut self,
-        now: BootTime,
-        store: &mut LegStore,
-        (at, place): (usize, usize),
-    ) -> Option<()> {
+    fn may_ring_instead(&self, (at, place): (usize, usize)) -> bool {
+        let attempt = &self.attempts[at];
+        attempt.call.kind == Kind::Wait || attempt.invites[place].rings_if_declined
+    }
+
+    /// The phone rings instead. The PBX's dialplan does that for the second phone of a call.
+    fn on_declined(&mut self, now: BootTime, store: &mut LegStore, (at, place): (usize, usize)) {
         let attempt = &mut self.attempts[at];
         let (name, is_wait) = (
             attempt.call.legs[place].clone(),
             attempt.call.kind == Kind::Wait,
         );
-        (is_wait || attempt.invites[place].rings_if_declined).then_some(())?;
         store.update_connection(&name, |it| it.supports_replaces = false);
         if place > 0 {
             attempt.invites[place] = Invite {
@@ -366,7 +378,7 @@ impl Recovery {
             };
             attempt.await_pbx(now);
             self.due.push_back(Due::EndOldDialog(name));
-            return Some(());
+            return;
         }
         let Attempt {
             call, channel_id, ..
@@ -383,7 +395,6 @@ impl Recovery {
                 },
             );
         }
-        Some(())
     }
 
     /// A phone has sent a final response to the PBX's INVITE.
@@ -398,11 +409,11 @@ impl Recovery {
             return;
         };
         let attempt = &mut self.attempts[at];
-        self.bridged_at = now.after(BRIDGE_DELAY);
+        self.responded_at = Some(now);
         match status {
             200..300 => attempt.invites[place].is_answered = true,
-            // The PBX retries with credentials.
-            401 | 407 => return attempt.await_pbx(now),
+            // The PBX retries with credentials, or with a longer session timer (RFC 4028, 7.3).
+            401 | 407 | 422 => return attempt.await_pbx(now),
             _ => return attempt.end_in(now, Stage::Refused),
         }
         if attempt.unanswered().next().is_some() {
@@ -413,8 +424,8 @@ impl Recovery {
             (self.recovered, self.recovered_at) = (self.recovered + 1, now);
         }
         self.connected += u32::from(call.was_unanswered);
-        if self.attempts.iter().all(|it| it.call.kind.is_deferred()) {
-            self.deferred_at = self.deferred_at.min(now);
+        if let Kind::Fallback(reason) = call.kind {
+            self.due.push_back(Due::InFallback(reason));
         }
     }
 
@@ -444,9 +455,9 @@ impl Recovery {
     }
 
     /// Gives up the call of this leg at the next step.
-    pub fn abandon(&mut self, now: BootTime, name: &str) {
+    pub fn abandon(&mut self, now: BootTime, name: &str, reason: Unrecoverable) {
         if let Some((at, _)) = self.find(|known, _| known == name) {
-            self.attempts[at].end_in(now, Stage::Abandoned);
+            self.attempts[at].end_in(now, Stage::Abandoned(reason));
         }
     }
 }

@@ -27,14 +27,14 @@ impl Recovery {
                 .is_some_and(|it| it.is_too_long())
     }
 
-    /// Makes the callee the partner of the answered caller with this unique ID. `None` unless that one is held back, and its Dial allows it.
+    /// Makes the callee the partner of the answered caller with this unique ID. Returns false unless that one is held back, and its Dial allows it.
     pub(crate) fn connect_answered(
         &mut self,
         now: BootTime,
         store: &mut LegStore,
         unique_id: &str,
         callee: &Leg,
-    ) -> Option<()> {
+    ) -> bool {
         let is_caller = |leg: &Leg| {
             let application = leg.application.as_deref();
             leg.snapshot
@@ -47,12 +47,13 @@ impl Recovery {
             call.kind == Kind::Application
                 && self.held_back.contains(first)
                 && store.get(first).is_some_and(is_caller)
-        })?;
+        });
+        let Some(call) = call else { return false };
         store.update(&call.legs[0], |leg| leg.application = None);
         call.legs.push(claim(store, callee, call.name.clone()));
         (call.kind, call.is_first_bridge) = (Kind::Conversation, true);
         self.review_at = now;
-        Some(())
+        true
     }
 
     /// The same for a caller whom the sidecar has just answered. It is held back until its ACK.

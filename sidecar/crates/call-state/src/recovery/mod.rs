@@ -7,6 +7,7 @@
 //! ```
 
 mod attempt;
+mod conference;
 mod late_answer;
 mod plan;
 mod search;
@@ -24,11 +25,10 @@ use self::plan::{Call, Kind};
 use crate::application::{Application, CONFBRIDGE, PARK};
 use crate::connection::ProbeOutcome;
 use crate::external_address::ExternalAddresses;
+use crate::give_up::Unrecoverable;
 use crate::leg::Leg;
 use crate::leg_store::{LegStore, Relayed};
-use crate::redial::{
-    Destination, Party, Redial, Unrecoverable, is_past_channel_id, unique_channel_id,
-};
+use crate::redial::{Destination, Party, Redial, is_past_channel_id, unique_channel_id};
 use crate::relay::{OutgoingMessage, RELAY_PORT, RelayedLeg};
 
 /// Concurrent recoveries. With more, a PBX on two processors falls behind SIP's retransmission timers, which slows it further.
@@ -44,7 +44,9 @@ pub const BUSY_PBX_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
 pub const BRIDGE_DELAY: Duration = Duration::from_millis(500);
 /// Queues and third parties wait no longer than this for another call, whose phone does not answer.
-const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(1);
+const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// For a call with a queue's agent they wait longer: an agent who refuses a second call may be paused.
+const AGENT_DEFERRAL_TIMEOUT: Duration = RECOVERY_TIMEOUT;
 
 /// Names of legs.
 type LegNames = Vec<Arc<str>>;
@@ -54,10 +56,10 @@ type LegNames = Vec<Arc<str>>;
 pub enum Due {
     /// Have the PBX take a call over.
     Dial(Box<Redial>),
-    /// These phones are not taken over.
-    GiveUp(Vec<Arc<str>>),
-    /// Nor are these, for this reason.
-    Refuse(Vec<Arc<str>>, Unrecoverable),
+    /// These phones are not taken over. Without a reason they are the rest of a call for which one has been given.
+    GiveUp(Vec<Arc<str>>, Option<Unrecoverable>),
+    /// A caller has arrived in the fallback context, for this reason.
+    InFallback(Unrecoverable),
     /// Send a message to the PBX.
     Send(Box<OutgoingMessage>),
     /// This leg's phone is about to ring again, and should not be busy with the old dialog.
@@ -119,8 +121,9 @@ pub struct Recovery {
     is_unsettled: bool,
     due: VecDeque<Due>,
     ready: VecDeque<Call>,
-    /// Calls that follow all others, from `deferred_at` on.
+    /// Calls that follow all others.
     deferred: VecDeque<Call>,
+    /// When the last of those others has ended its attempt, or was no longer waited for.
     deferred_at: BootTime,
     /// The channel IDs given out so far: the PBX refuses a second channel with the same one.
     used_channel_ids: BTreeSet<Box<str>>,
@@ -134,7 +137,8 @@ pub struct Recovery {
     held_back: BTreeSet<Arc<str>>,
     /// The legs that are back, until the tracker takes them.
     pub(crate) returned: LegNames,
-    bridged_at: BootTime,
+    /// When a phone has last sent a final response.
+    responded_at: Option<BootTime>,
     /// Legs by the Call-ID that the PBX has with the relay.
     legs: BTreeMap<Box<str>, Arc<str>>,
     /// By that Call-ID, the relay's own UPDATEs that wait for the PBX's ACK. One that overtakes the phone's answer is refused with 491.
@@ -252,6 +256,31 @@ impl Recovery {
         others
     }
 
+    /// A reason for each answered call among the legs that [`Self::begin`] has returned.
+    pub(crate) fn reasons<'a>(
+        &self,
+        store: &LegStore,
+        others: impl Iterator<Item = &'a Leg>,
+    ) -> Vec<Unrecoverable> {
+        let taken_over = store.iter().filter(|leg| leg.is_recovering && !leg.is_lost);
+        let taken_over: BTreeSet<_> = taken_over.filter_map(|it| it.linkedid.as_ref()).collect();
+        let mut reasons = BTreeMap::new();
+        let legs = others.filter(|it| !it.has_hung_up);
+        // A callee that is in no call yet is a part of its caller's.
+        for leg in legs.filter(|it| it.is_answered() && (it.linkedid.is_some() || it.is_caller)) {
+            let reason = if leg.endpoint.is_some() && !self.may_recover(leg) {
+                Unrecoverable::Unreachable
+            } else {
+                Unrecoverable::of_single(leg)
+            };
+            let call = leg.linkedid.as_ref().unwrap_or(&leg.call_id);
+            let known = reasons.entry(call).or_insert(reason);
+            *known = reason.min(*known);
+        }
+        reasons.retain(|call, _| self.is_enabled() && !taken_over.contains(call));
+        reasons.into_values().collect()
+    }
+
     /// The number of calls that a successor could take over, by a description that follows "3 calls".
     pub fn recoverable(&self, store: &LegStore) -> BTreeMap<(&'static str, Relayed), u32> {
         let (mut counts, relayed_calls) = (BTreeMap::new(), store.relayed_calls());
@@ -272,7 +301,7 @@ impl Recovery {
                 (Kind::Conversation, _) => "between two parties",
                 (Kind::Queued, _) => "waiting in a queue",
                 (Kind::Held, _) => "on hold for a consultation",
-                (Kind::Fallback, _) => "for the fallback context",
+                (Kind::Fallback(_), _) => "for the fallback context",
                 (Kind::Application, Some(CONFBRIDGE)) => "in a conference",
                 (Kind::Application, Some(PARK)) => "in a parking space",
                 (Kind::Application, _) => "in a menu, voicemail or another application",
@@ -337,13 +366,13 @@ impl Recovery {
                 }))
             }
             Kind::Queued | Kind::Application => {
-                leg.application.as_ref()?.is_valid().then_some(())?;
+                leg.application.as_ref().filter(|it| it.is_valid())?;
                 Destination::Application(Box::new(resumed_application(store, leg)?))
             }
             Kind::ThirdParty => Destination::Bridge(unique_channel_id(leg.linkedid.as_ref()?)),
             Kind::Stasis { .. } => Destination::Stasis(call.application.clone()?),
             Kind::Held => Destination::Held,
-            Kind::Fallback => Destination::Fallback,
+            Kind::Fallback(reason) => Destination::Fallback(reason),
             Kind::PartnerLost => Destination::PartnerLost,
             Kind::Wait => return Some(Redial::without_state(leg, first, Destination::Wait)),
         };
@@ -443,8 +472,15 @@ impl Recovery {
     /// From when on all recovered calls are in their bridges; `None` while calls are being dialled.
     pub fn bridged_at(&self) -> Option<BootTime> {
         let search = self.searching.first().map(|_| self.wait_at());
+        let bridged_at = self.responded_at.map(|at| at.after(BRIDGE_DELAY));
         self.is_settled()
-            .then(|| self.bridged_at.max(search.unwrap_or_default()))
+            .then(|| bridged_at.max(search).unwrap_or_default())
+    }
+
+    /// When the last phone has responded; `None` while there is anything left to take over.
+    pub(crate) fn finished_at(&self) -> Option<BootTime> {
+        self.is_finished()
+            .then(|| self.responded_at.unwrap_or_default())
     }
 
     /// Returns and resets the number of recovered calls.
@@ -481,7 +517,7 @@ impl Recovery {
             };
             match self.redial(store, &call) {
                 Some(redial) => self.begin_attempt(now, call, redial),
-                None => self.give_up(store, call.legs, None),
+                None => self.give_up(store, call.legs, Some(Unrecoverable::StateUnknown)),
             }
         }
         self.due.pop_front()
@@ -491,10 +527,7 @@ impl Recovery {
         for name in &legs {
             self.end_wait(store, name);
         }
-        self.due.push_back(match reason {
-            Some(reason) => Due::Refuse(legs, reason),
-            None => Due::GiveUp(legs),
-        });
+        self.due.push_back(Due::GiveUp(legs, reason));
     }
 
     /// When the next call that follows all others is dialled, unless it waits for something else than the time.
@@ -528,8 +561,9 @@ impl Recovery {
         let mut searching = self.searching.iter();
         let search =
             searching.find(|it| !it.kind.is_deferred() || self.held_back.contains(&it.legs[0]));
-        self.deferred_at
-            .max(search.map(|_| self.wait_at()).unwrap_or_default())
+        let dialled = self.attempts.iter().map(|it| it.awaited_until);
+        let times = dialled.chain(search.map(|_| self.wait_at()));
+        times.fold(self.deferred_at, BootTime::max)
     }
 
     /// When the next action is due.
@@ -563,12 +597,12 @@ impl Recovery {
     }
 
     /// Ends the PBX's side of a relayed leg.
-    pub fn hang_up_channel(&mut self, leg: &Leg) -> Option<()> {
-        let relayed = self.relayed(leg)?;
-        self.legs.remove(&relayed.relay_dialog.call_id);
-        self.due
-            .push_back(Due::Send(Box::new(relayed.build_bye()?)));
-        Some(())
+    pub fn hang_up_channel(&mut self, leg: &Leg) {
+        if let Some(relayed) = self.relayed(leg) {
+            self.legs.remove(&relayed.relay_dialog.call_id);
+            self.due
+                .extend(relayed.build_bye().map(Box::new).map(Due::Send));
+        }
     }
 
     /// Forgets legs that are no longer in `store`.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use pbx_core::BootTime;
 
+use crate::give_up::Unrecoverable;
 use crate::leg::Leg;
 
 /// What one order to the PBX recovers.
@@ -76,7 +77,7 @@ pub(super) enum Kind {
     /// A caller whose partner consults somebody.
     Held,
     /// A caller who cannot be put back.
-    Fallback,
+    Fallback(Unrecoverable),
     /// A party whose partner has not come back.
     PartnerLost,
     /// A party whose partner is not back yet. Its leg stays in that call too.
@@ -161,7 +162,10 @@ pub(super) fn group(legs: &[(Arc<str>, &Leg)], has_fallback: bool) -> (Vec<Call>
             calls[holder].holds.clone_from(&leg.linkedid);
             calls.push(call(Kind::Held, &[entry]));
         } else if has_fallback && snapshot.is_some_and(|it| it.step.is_some()) {
-            calls.push(call(Kind::Fallback, &[entry]));
+            calls.push(call(
+                Kind::Fallback(Unrecoverable::of_single(leg)),
+                &[entry],
+            ));
         } else {
             others.push(name.clone());
         }

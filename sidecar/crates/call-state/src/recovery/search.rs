@@ -15,15 +15,17 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use super::conference::{Leader, leader_for};
 use super::plan::{Call, Kind};
 use super::{Due, Recovery};
 use crate::address::{tag, uri, user};
 use crate::connection::{ProbeOutcome, Transport};
 use crate::dialog_tracker::CapturedMessage;
+use crate::give_up::Unrecoverable;
 use crate::leg::{Leg, name};
 use crate::leg_store::LegStore;
 use crate::message::StartLine;
-use crate::redial::{Party, Unrecoverable};
+use crate::redial::Party;
 use crate::tracker::Probe;
 
 /// Many phones are back sooner, and their partners are spared the tone.
@@ -97,7 +99,7 @@ impl Recovery {
     /// Pages and spies are among the callers who cannot be put back.
     fn may_ring(&self, leg: &Leg, kind: Kind) -> bool {
         (self.settings.rings_again || is_recalled(leg))
-            && !matches!(kind, Kind::Fallback | Kind::PartnerLost | Kind::Wait)
+            && !matches!(kind, Kind::Fallback(_) | Kind::PartnerLost | Kind::Wait)
             && is_extension(leg)
     }
 
@@ -196,18 +198,21 @@ impl Recovery {
         {
             return Some(call);
         }
-        let legs = call
-            .legs
-            .iter()
-            .map(|name| store.get(name).filter(|leg| !leg.is_lost));
-        let obstacle = self.obstacle(store, &call);
-        let Some(legs) = legs
-            .collect::<Option<Vec<_>>>()
-            .filter(|_| obstacle.is_none())
-        else {
-            self.give_up(store, call.legs, obstacle);
+        let legs: Vec<_> = call.legs.iter().filter_map(|it| store.get(it)).collect();
+        if legs.iter().any(|leg| leg.is_lost) {
+            // The dial for its wait has failed, and has given the reason.
+            self.give_up(store, call.legs, None);
             return None;
-        };
+        }
+        let leader = leader_for(store, &call);
+        let reason = (legs.len() < call.legs.len())
+            .then_some(Unrecoverable::HungUp)
+            .or_else(|| self.obstacle(store, &call))
+            .or((leader == Leader::Gone).then_some(Unrecoverable::LeaderLeft));
+        if reason.is_some() {
+            self.give_up(store, call.legs, reason);
+            return None;
+        }
         let has = |wanted| {
             legs.iter()
                 .any(|leg| self.reachability(leg, call.kind) == wanted)
@@ -215,10 +220,10 @@ impl Recovery {
         let is_pending = has(Reachability::Pending);
         let is_late = is_pending && now.since(self.began_at) >= self.settings.reconnect_timeout;
         if is_late || has(Reachability::Unreachable) {
-            self.on_phone_lost(store, call, None, Some(Unrecoverable::Unreachable));
+            self.on_phone_lost(store, call, None, Unrecoverable::Unreachable);
             return None;
         }
-        let must_wait = is_pending || is_blocked;
+        let must_wait = is_pending || is_blocked || leader == Leader::Pending;
         let is_long = if must_wait {
             now >= self.wait_at()
         } else {
@@ -284,7 +289,7 @@ impl Recovery {
         store: &LegStore,
         call: Call,
         refused: Option<&Arc<str>>,
-        reason: Option<Unrecoverable>,
+        reason: Unrecoverable,
     ) {
         let (kept, lost): (Vec<_>, _) = call.legs.into_iter().partition(|name| {
             let party = store
@@ -292,13 +297,11 @@ impl Recovery {
                 .and_then(|leg| self.party(leg, Kind::PartnerLost));
             self.settings.has_fallback && Some(name) != refused && party.is_some()
         });
-        // A call that goes on in that context does not count as lost.
-        let reason = reason.filter(|_| kept.is_empty());
         self.ready.extend(
             kept.into_iter()
                 .map(|leg| Call::new(Kind::PartnerLost, vec![leg])),
         );
-        self.give_up(store, lost, reason);
+        self.give_up(store, lost, Some(reason));
     }
 }
 

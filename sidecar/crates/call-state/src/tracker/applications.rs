@@ -58,7 +58,7 @@ impl Tracker {
 
     /// Has the peers acknowledge all changes so far. Returns the number for [`Self::is_acknowledged`].
     pub fn request_ack(&mut self) -> u64 {
-        self.replicate_at = None;
+        self.flush();
         self.store.request_ack()
     }
 

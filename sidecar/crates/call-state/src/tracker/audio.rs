@@ -155,22 +155,23 @@ impl Tracker {
     }
 
     /// A datagram has come to one of the ports of [`Step::WatchAudio`]. `payload` may be cut short.
-    pub fn on_audio_packet(
-        &mut self,
-        now: BootTime,
-        from: IpAddr,
-        port: u16,
-        payload: &[u8],
-    ) -> Option<()> {
+    pub fn on_audio_packet(&mut self, now: BootTime, from: IpAddr, port: u16, payload: &[u8]) {
         // RTCP may share the port (RFC 5761, 4).
-        matches!(payload, [first, second, ..] if first >> 6 == 2 && !(192..224).contains(second))
-            .then_some(())?;
-        let call_id = self.audio.ports.get(&port)?;
-        let check = self.audio.checks.get_mut(call_id)?;
-        let leg = self.store.get(&check.name).filter(|leg| !leg.is_held)?;
+        let is_rtp = matches!(payload, [first, second, ..] if first >> 6 == 2 && !(192..224).contains(second));
+        let Some(call_id) = self.audio.ports.get(&port).filter(|_| is_rtp) else {
+            return;
+        };
+        let Some(check) = self.audio.checks.get_mut(call_id) else {
+            return;
+        };
+        let Some(leg) = self.store.get(&check.name).filter(|leg| !leg.is_held) else {
+            return;
+        };
         let is_from_phone = leg.next_hop.ip() == from;
         // The old port may be another call's by now.
-        (is_from_phone || leg.audio_port == Some(port)).then_some(())?;
+        if !is_from_phone && leg.audio_port != Some(port) {
+            return;
+        }
         check.phase = match check.phase {
             Phase::Watching(count, since) if count == 0 || now.since(since) > WINDOW => {
                 Phase::Watching(1, now)
@@ -185,7 +186,6 @@ impl Tracker {
             }
             phase => phase,
         };
-        Some(())
     }
 
     /// Forgets the legs that have ended, and names the ports of those that are silent so far.

@@ -14,6 +14,7 @@ use crate::address::{socket_address, tag};
 use crate::connection::Transport;
 use crate::devices::Registration;
 use crate::dialog_tracker::{CapturedMessage, late_dialog};
+use crate::give_up::Unconnected;
 use crate::leg::{Leg, name};
 use crate::message::{Message, StartLine, to_bytes};
 use crate::relay::{OutgoingMessage, ack};
@@ -81,24 +82,18 @@ impl Callees {
     }
 
     /// Any one phone is enough for a caller to ring again.
-    fn release(&mut self, call_id: &str, is_for_all: bool) -> Option<()> {
-        let callee = self.ringing.get_mut(call_id)?;
+    fn release(&mut self, call_id: &str, is_for_all: bool) {
+        let Some(callee) = self.ringing.get_mut(call_id) else {
+            return;
+        };
         (callee.until, self.has_changed) = (None, true);
-        let linkedid = callee.leg.ringing_channel()?.linkedid.clone();
-        for other in self
-            .ringing
-            .values_mut()
-            .filter(|it| is_for_all && !it.leg.is_udp)
-        {
-            if other
-                .leg
-                .ringing_channel()
-                .is_some_and(|it| it.linkedid == linkedid)
-            {
+        let linkedid = |it: &Callee| it.leg.ringing_channel().map(|it| it.linkedid.clone());
+        let own = linkedid(callee).filter(|_| is_for_all);
+        for other in self.ringing.values_mut() {
+            if own.is_some() && !other.leg.is_udp && linkedid(other) == own {
                 other.until = None;
             }
         }
-        Some(())
     }
 
     /// Whether this 200 is the retransmission of one that the running PBX has not acknowledged.
@@ -192,148 +187,140 @@ impl Tracker {
         }
     }
 
-    /// `Some` if the message is a 200 for a dead PBX, and needs no other handling.
-    pub(super) fn on_callee_message(
-        &mut self,
-        now: BootTime,
-        captured: &CapturedMessage,
-    ) -> Option<()> {
+    /// Returns whether the message is a 200 for a dead PBX, and needs no other handling.
+    pub(super) fn on_callee_message(&mut self, now: BootTime, captured: &CapturedMessage) -> bool {
         let message = &captured.message;
-        let (call_id, method) = (message.get("call-id")?, message.cseq()?.1);
-        match (&message.start, method, captured.is_outgoing) {
-            (StartLine::Request(_), "ACK", true) => drop(self.callees.strays.remove(call_id)),
-            (StartLine::Response(200..), "CANCEL", false) => {
-                let callee = self.callees.ringing.get_mut(call_id)?;
+        let Some((call_id, method)) = message.call_id_and_method() else {
+            return false;
+        };
+        let callee = self.callees.ringing.get_mut(call_id);
+        match (&message.start, method, captured.is_outgoing, callee) {
+            (StartLine::Request(_), "ACK", true, _) => drop(self.callees.strays.remove(call_id)),
+            (StartLine::Response(200..), "CANCEL", false, Some(callee)) => {
                 callee.until = callee.until.map(|_| callee.since.after(FINAL_TIMEOUT));
-                self.end_unseen_answer(now, call_id, captured);
+                let leg = callee.leg.clone();
+                self.end_unseen_answer(now, &leg, captured);
             }
-            (StartLine::Response(300..), "INVITE", false) => {
-                let leg = self.callees.ringing.get(call_id)?.leg.clone();
-                self.acknowledge_refusal(&leg, captured);
+            (StartLine::Response(300..), "INVITE", false, Some(callee)) => {
+                let leg = callee.leg.clone();
+                let ack = self.ack_for_refusal(&leg, captured);
+                self.steps.extend(ack.map(Box::new).map(Step::Send));
                 self.callees.release(call_id, false);
             }
-            (StartLine::Response(200..), "INVITE", false) => {
+            (StartLine::Response(200..300), "INVITE", false, _) => {
                 return self.on_answer(now, call_id, captured);
             }
             _ => {}
         }
-        None
+        false
     }
 
     /// The final response goes to the address that the INVITE came from, which may be the dead node's own. So the phone is released as if it had
     /// answered. One that has not says 481.
-    fn end_unseen_answer(
-        &mut self,
-        now: BootTime,
-        call_id: &str,
-        response: &CapturedMessage,
-    ) -> Option<()> {
-        let callee = &self.callees.ringing.get(call_id)?.leg;
-        let ringing = callee.ringing.as_ref().filter(|_| callee.is_udp)?;
+    fn end_unseen_answer(&mut self, now: BootTime, callee: &Leg, response: &CapturedMessage) {
         // Asterisk's copy names the machine's own address also for a transport that is bound to another.
-        let (_, sent_by) = response
-            .message
-            .get("via")?
-            .split(';')
-            .next()?
-            .rsplit_once(' ')?;
-        let is_own = socket_address(&format!("sip:{sent_by}"))?.ip() == callee.local_address.ip();
-        (is_own && !self.recovery.is_relay_ip(callee.local_address)).then_some(())?;
-        let message = ringing.assumed_answer();
-        self.store.end(&name(call_id, ""));
-        if let Some(message) = message {
-            self.on_answer(
-                now,
-                call_id,
-                &CapturedMessage {
-                    message,
-                    ..*response
-                },
-            );
+        let is_unseen = callee.is_udp
+            && sent_by(&response.message).is_some_and(|it| it.ip() == callee.local_address.ip())
+            && !self.recovery.is_relay_ip(callee.local_address);
+        let Some(ringing) = callee.ringing.as_ref().filter(|_| is_unseen) else {
+            return;
+        };
+        self.store.end(&name(&callee.call_id, ""));
+        if let Some(message) = ringing.assumed_answer() {
+            let answer = CapturedMessage {
+                message,
+                ..*response
+            };
+            self.on_answer(now, &callee.call_id, &answer);
         }
-        self.callees.release(call_id, false)
+        self.callees.release(&callee.call_id, false);
     }
 
     /// RFC 3261, 17.1.1.3.
-    fn acknowledge_refusal(&mut self, callee: &Leg, refusal: &CapturedMessage) -> Option<()> {
-        let cancel = &callee
-            .ringing
-            .as_ref()
-            .filter(|_| refusal.is_udp)?
-            .teardown_message;
-        let mut message = Message::parse(&to_bytes(cancel)).ok()?;
+    fn ack_for_refusal(&self, callee: &Leg, refusal: &CapturedMessage) -> Option<OutgoingMessage> {
+        let ringing = callee.ringing.as_ref().filter(|_| refusal.is_udp)?;
+        let mut message = Message::parse(&to_bytes(&ringing.teardown_message)).ok()?;
         let target = message.uri()?.to_owned();
         message.set_request("ACK", &target);
         message.set("cseq", format!("{} ACK", callee.cseq));
         message.set("to", refusal.message.get("to")?.to_owned());
-        let from = SocketAddr::new(
-            self.recovery.relay_of(callee)?.ip(),
-            callee.local_address.port(),
-        );
-        self.steps.push_back(Step::Send(Box::new(OutgoingMessage {
-            from,
+        let relay = self.recovery.relay_of(callee)?;
+        Some(OutgoingMessage {
+            from: SocketAddr::new(relay.ip(), callee.local_address.port()),
             to: callee.next_hop,
             is_udp: true,
             tls: None,
             message,
-        })));
-        Some(())
+        })
     }
 
-    fn on_answer(&mut self, now: BootTime, call_id: &str, answer: &CapturedMessage) -> Option<()> {
-        let message = &answer.message;
-        let ringing_name = name(call_id, "");
+    /// Returns whether the 200 is for a dead PBX's INVITE.
+    fn on_answer(&mut self, now: BootTime, call_id: &str, answer: &CapturedMessage) -> bool {
+        let (message, ringing_name) = (&answer.message, name(call_id, ""));
         // Its turn comes with a later retransmission.
-        if self
-            .store
-            .get(&ringing_name)
-            .is_some_and(|leg| !leg.is_lost)
-        {
-            return (!self.store.is_local(&ringing_name)).then_some(());
+        if (self.store.get(&ringing_name)).is_some_and(|leg| !leg.is_lost) {
+            return !self.store.is_local(&ringing_name);
         }
-        let pbx_tag = tag(message.get("from")?)?;
-        let dialog = (name(call_id, pbx_tag), tag(message.get("to")?)?.into());
+        let [Some(pbx_tag), Some(phone_tag)] =
+            ["from", "to"].map(|it| message.get(it).and_then(tag))
+        else {
+            return false;
+        };
+        let dialog = (name(call_id, pbx_tag), phone_tag.into());
         let callee = self.callees.ringing.get(call_id).map(|it| it.leg.clone());
         let is_repeated = self.callees.acknowledged.contains(&dialog);
-        match &callee {
+        let is_for_dead_pbx = match &callee {
             // A recovery's re-INVITE has a higher number.
-            Some(leg) => (message.cseq()?.0 == leg.cseq).then_some(())?,
-            None if is_repeated => {}
-            None => {
-                let is_known =
-                    self.store.get(&dialog.0).is_some() || self.dialogs.has_request(&dialog.0);
-                (answer.is_udp && !is_known && self.callees.is_stray(now, call_id)).then_some(())?;
-                self.response_limiter.try_acquire(now).then_some(())?;
-            }
+            Some(leg) => message.cseq().is_some_and(|(number, _)| number == leg.cseq),
+            None => is_repeated || self.is_stray(now, call_id, &dialog.0, answer),
+        };
+        let leg = is_for_dead_pbx.then(|| self.dialog_of_callee(callee.as_ref(), answer));
+        let Some(leg) = leg.flatten() else {
+            return false;
+        };
+        self.steps.extend(self.ack_for_answer(&leg, answer));
+        if is_repeated || self.callees.acknowledged.len() >= MAX_STRAYS * 4 {
+            return true;
         }
-        let leg = self.dialog_of_callee(callee.as_ref(), answer)?;
-        self.acknowledge(&leg, answer);
-        if !is_repeated && self.callees.acknowledged.len() < MAX_STRAYS * 4 {
-            // A second fork has the name of the first.
-            let is_fork = self.store.get(&dialog.0).is_some();
-            self.callees.acknowledged.insert(dialog);
-            self.store.end(&ringing_name);
-            if is_fork {
-                self.steps.push_back(Step::Teardown(Box::new(leg)));
-            } else if callee
-                .filter(|_| !message.body.is_empty())
-                .and_then(|it| self.connect(now, &it, &leg))
-                .is_none()
-            {
-                let name = leg.name().into();
-                self.store.upsert(leg, false);
-                self.tear_down(now, vec![name]);
+        // A second fork has the name of the first.
+        let is_fork = self.store.get(&dialog.0).is_some();
+        self.callees.acknowledged.insert(dialog);
+        self.store.end(&ringing_name);
+        let callee = callee.filter(|_| !message.body.is_empty());
+        if is_fork {
+            self.steps.push_back(Step::Teardown(Box::new(leg)));
+        } else if let Err(reason) = self.connect(now, callee.as_ref(), &leg) {
+            if self.recovery.is_enabled() {
+                self.steps.push_back(Step::Unconnected(reason));
             }
-            self.callees.release(call_id, true);
-            self.schedule_replication(now);
+            let name = leg.name().into();
+            self.store.upsert(leg, false);
+            self.tear_down(now, vec![name]);
         }
-        Some(())
+        self.callees.release(call_id, true);
+        self.schedule_replication(now);
+        true
+    }
+
+    /// Whether a 200 is for an INVITE that no node has seen, and may be acknowledged now.
+    fn is_stray(
+        &mut self,
+        now: BootTime,
+        call_id: &str,
+        name: &str,
+        answer: &CapturedMessage,
+    ) -> bool {
+        answer.is_udp
+            && self.store.get(name).is_none()
+            && !self.dialogs.has_own_request(name)
+            && self.callees.is_stray(now, call_id)
+            && self.response_limiter.try_acquire(now)
     }
 
     fn dialog_of_callee(&self, callee: Option<&Leg>, answer: &CapturedMessage) -> Option<Leg> {
         let own = callee.and_then(|leg| leg.ringing.as_ref()?.own_invite.as_deref());
         let invite = Message::parse(&to_bytes(own.unwrap_or("INVITE sip:pbx SIP/2.0"))).ok()?;
-        let mut leg = late_dialog(&invite, answer, &self.local_ips)?;
+        let mut leg = late_dialog(&invite, answer, &self.addresses.local_ips)?;
         leg.endpoint = callee.and_then(|it| it.endpoint.clone());
         if let (Some(new), Some(old)) = (&mut leg.connection, callee.and_then(|it| it.connection)) {
             (new.is_trunk, new.device, new.new_remote) =
@@ -343,9 +330,11 @@ impl Tracker {
     }
 
     /// Only the PBX can send on a phone's TCP or TLS connection. Its INVITE with `Replaces` ends that dialog instead.
-    fn acknowledge(&mut self, leg: &Leg, answer: &CapturedMessage) -> Option<()> {
+    fn ack_for_answer(&self, leg: &Leg, answer: &CapturedMessage) -> Option<Step> {
         let is_websocket = leg.uses(Transport::Websocket) && answer.remote.ip().is_loopback();
-        (leg.is_udp || is_websocket).then_some(())?;
+        if !leg.is_udp && !is_websocket {
+            return None;
+        }
         let relay = self.recovery.relay_of(leg).map(|it| it.ip());
         let source = SocketAddr::new(relay.unwrap_or(answer.local.ip()), leg.local_address.port());
         let as_udp = Leg {
@@ -353,27 +342,41 @@ impl Tracker {
             ..leg.clone()
         };
         let ack = ack(&as_udp, source, &answer.message)?;
-        self.steps.push_back(if is_websocket {
+        Some(if is_websocket {
             Step::SendOnWebsocket(answer.remote, ack.message.bytes())
         } else {
             Step::Send(Box::new(ack))
-        });
-        Some(())
+        })
     }
 
-    /// `None` if that is not safe: only the Dial of a phone's own channel is known to do nothing between the answer and the bridge.
-    fn connect(&mut self, now: BootTime, callee: &Leg, leg: &Leg) -> Option<()> {
-        let channel = callee.ringing_channel()?;
-        let dialled_by = channel.dialled_by.as_deref()?;
+    /// Only the Dial of a phone's own channel is known to do nothing between the answer and the bridge.
+    fn connect(
+        &mut self,
+        now: BootTime,
+        callee: Option<&Leg>,
+        leg: &Leg,
+    ) -> Result<(), Unconnected> {
+        let channel = callee.and_then(Leg::ringing_channel);
+        let channel = channel.ok_or(Unconnected::CalleeUnreachable)?;
+        let dialled_by = channel.dialled_by.as_deref();
+        let dialled_by = dialled_by.ok_or(Unconnected::NoDirectCaller)?;
         let leg = &Leg {
             snapshot: channel.snapshot.clone(),
             ..leg.clone()
         };
-        (!leg.sdp_origin.is_empty() && self.recovery.can_connect(leg)).then_some(())?;
-        self.recovery
-            .connect_answered(now, &mut self.store, dialled_by, leg)
-            .or_else(|| self.answer_caller(now, dialled_by, leg))?;
+        if leg.sdp_origin.is_empty() || !self.recovery.can_connect(leg) {
+            return Err(Unconnected::CalleeUnreachable);
+        }
+        if !(self.recovery).connect_answered(now, &mut self.store, dialled_by, leg) {
+            self.answer_caller(now, dialled_by, leg)?;
+        }
         self.probe_recovering();
-        Some(())
+        Ok(())
     }
+}
+
+/// The address in a response's first Via.
+fn sent_by(response: &Message) -> Option<SocketAddr> {
+    let (_, sent_by) = response.get("via")?.split(';').next()?.rsplit_once(' ')?;
+    socket_address(&format!("sip:{sent_by}"))
 }

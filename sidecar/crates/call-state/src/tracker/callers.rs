@@ -8,7 +8,7 @@
 //! The INVITE names a `line` and a nonce of the dead PBX, and the new one knows neither. Both are renewed for the endpoint that had been accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use pbx_core::BootTime;
 use super::{Step, Tracker};
 use crate::admission::{self, Challenge, Lines};
 use crate::dialog_tracker::{CapturedMessage, late_dialog};
+use crate::give_up::Unconnected;
 use crate::leg::Leg;
 use crate::leg_store::ChannelUpdate;
 use crate::message::{Message, StartLine};
@@ -99,6 +100,30 @@ impl Caller {
             .then_some(Step::FindRegistrations { call_id, endpoint })
     }
 
+    /// The 200 for its INVITE, and the leg that this begins. `None` if the sidecar cannot answer its offer.
+    fn answered(
+        &self,
+        unique_id: &str,
+        partner: &Leg,
+        local_ips: &BTreeSet<IpAddr>,
+    ) -> Option<(Leg, Message)> {
+        let (ringing, channel) = (self.leg.ringing.as_ref()?, self.leg.ringing_channel()?);
+        let answer = CapturedMessage {
+            is_outgoing: true,
+            is_udp: true,
+            local: self.invite.to,
+            remote: self.invite.from,
+            message: ringing.answer(&format!("{}a", partner.local_tag), self.invite.to.ip())?,
+        };
+        let leg = Leg {
+            linkedid: Some(unique_id.into()),
+            endpoint: Some(channel.endpoint.clone()),
+            snapshot: channel.snapshot.clone(),
+            ..late_dialog(&self.invite.message, &answer, local_ips)?
+        };
+        Some((leg, answer.message))
+    }
+
     fn enter(&mut self, phase: Phase, deadline: BootTime) {
         (self.phase, self.deadline) = (phase, Some(deadline));
     }
@@ -154,6 +179,27 @@ impl Callers {
         }
     }
 
+    fn get_mut(&mut self, call_id: &str) -> Option<&mut Caller> {
+        let at = self.find(call_id)?;
+        self.pending.get_mut(at)
+    }
+
+    /// The step that gives a replayed caller its place, once it is in its queue again.
+    pub(super) fn take_place(&mut self, call_id: &str, update: &ChannelUpdate) -> Option<Step> {
+        let (queue, _) = self.places.get(call_id)?;
+        let entered = update.application.as_ref()?.queue()?;
+        let snapshot = update.snapshot.as_ref()?;
+        if snapshot.queue_call.is_none() || !entered.eq_ignore_ascii_case(queue) {
+            return None;
+        }
+        let (queue, priority) = self.places.remove(call_id)?;
+        Some(Step::SetQueuePriority {
+            channel: snapshot.channel.clone(),
+            queue,
+            priority,
+        })
+    }
+
     fn find(&self, call_id: &str) -> Option<usize> {
         let mut callers = self.pending.iter();
         callers.position(|it| *it.leg.call_id == *call_id)
@@ -183,11 +229,19 @@ impl Tracker {
                 return true;
             }
             self.callers.total += 1;
-            let message = ringing
-                .invite()
-                .filter(|_| is_confirmed && !ringing.was_replayed);
-            let Some((message, relay)) = message.zip(self.recovery.relay_of(leg)) else {
-                return true;
+            let kept = match ringing.invite().zip(self.recovery.relay_of(leg)) {
+                None => Err(Unconnected::NotReplayable),
+                Some(_) if ringing.was_replayed => Err(Unconnected::ReplayedBefore),
+                Some(_) if !is_confirmed => Err(Unconnected::Unconfirmed),
+                Some(kept) => Ok(kept),
+            };
+            let (message, relay) = match kept {
+                Ok(kept) => kept,
+                Err(reason) => {
+                    let reason = self.recovery.is_enabled().then_some(reason);
+                    self.steps.extend(reason.map(Step::Unconnected));
+                    return true;
+                }
             };
             self.callers.pending.push(Caller {
                 leg: leg.clone(),
@@ -259,7 +313,7 @@ impl Tracker {
                     || now < caller.not_before
                     || now < self.callers.queued_at.after(QUEUE_INTERVAL)
             });
-            let has_line = self.renew_line(&mut caller).is_some();
+            let has_line = self.renew_line(&mut caller);
             match &mut caller.phase {
                 Phase::Waiting if may_begin && !is_held && !is_behind => {
                     self.await_application(now, &mut caller, now.after(APPLICATION_TIMEOUT));
@@ -271,7 +325,11 @@ impl Tracker {
                     self.ask_for_challenge(now, &mut caller);
                 }
                 Phase::Challenge | Phase::Digest(_) if is_late => self.replay(now, &mut caller),
-                Phase::Replayed if is_late => continue,
+                Phase::Replayed if is_late => {
+                    self.steps
+                        .push_back(Step::Unconnected(Unconnected::ReplayFailed));
+                    continue;
+                }
                 Phase::Answered(_, _, 0) if is_late => {
                     self.on_caller_acknowledged();
                     continue;
@@ -309,10 +367,7 @@ impl Tracker {
 
     /// The ARI application of this caller is registered: the result of [`Step::FindApplication`].
     pub fn on_application(&mut self, now: BootTime, call_id: &str) {
-        let caller = self
-            .callers
-            .find(call_id)
-            .map(|at| &mut self.callers.pending[at]);
+        let caller = self.callers.get_mut(call_id);
         if let Some(caller) = caller.filter(|it| matches!(it.phase, Phase::Application(_))) {
             caller.enter(Phase::Application(now), now);
             self.callers.review_at(now);
@@ -331,24 +386,23 @@ impl Tracker {
 
     /// The result of [`Step::FindRegistrations`].
     pub fn on_registrations(&mut self, now: BootTime, call_id: &str, client_uris: Vec<Box<str>>) {
-        let caller = self
-            .callers
-            .find(call_id)
-            .map(|at| &mut self.callers.pending[at]);
+        let caller = self.callers.get_mut(call_id);
         if let Some(caller) = caller.filter(|it| matches!(it.phase, Phase::Line(_))) {
             caller.phase = Phase::Line(client_uris);
             self.callers.review_at(now);
         }
     }
 
-    fn renew_line(&self, caller: &mut Caller) -> Option<()> {
+    /// Returns whether the caller has waited for a line, and has it now.
+    fn renew_line(&self, caller: &mut Caller) -> bool {
         let Phase::Line(client_uris) = &caller.phase else {
-            return None;
+            return false;
         };
-        let line = client_uris
-            .iter()
-            .find_map(|it| self.callers.lines.of(it))?;
-        admission::set_line(&mut caller.invite.message, line)
+        let line = client_uris.iter().find_map(|it| self.callers.lines.of(it));
+        if let Some(line) = line {
+            admission::set_line(&mut caller.invite.message, line);
+        }
+        line.is_some()
     }
 
     fn ask_for_challenge(&mut self, now: BootTime, caller: &mut Caller) {
@@ -366,12 +420,15 @@ impl Tracker {
         }
     }
 
-    fn on_challenge(&mut self, now: BootTime, call_id: &str, response: &Message) -> Option<()> {
-        let at = self.callers.find(call_id)?;
-        let caller = &mut self.callers.pending[at];
-        matches!(caller.phase, Phase::Challenge).then_some(())?;
-        let endpoint = &caller.leg.ringing_channel()?.endpoint;
-        if let Some(challenge) = Challenge::of(response, &caller.invite.message, endpoint) {
+    fn on_challenge(&mut self, now: BootTime, call_id: &str, response: &Message) {
+        let caller = self.callers.get_mut(call_id);
+        let Some(caller) = caller.filter(|it| matches!(it.phase, Phase::Challenge)) else {
+            return;
+        };
+        let channel = caller.leg.ringing_channel();
+        if let Some(challenge) =
+            channel.and_then(|it| Challenge::of(response, &caller.invite.message, &it.endpoint))
+        {
             self.steps
                 .push_back(Step::Digest(Box::new(challenge.clone())));
             caller.enter(Phase::Digest(challenge), now.after(STEP_TIMEOUT));
@@ -379,15 +436,11 @@ impl Tracker {
             caller.deadline = Some(now);
         }
         self.callers.review_at(now);
-        Some(())
     }
 
     /// The result of [`Step::Digest`]. Without a `response` the INVITE is replayed as it is, and the caller is challenged.
     pub fn on_digest(&mut self, now: BootTime, call_id: &str, response: Option<&str>) {
-        if let Some(caller) = self
-            .callers
-            .find(call_id)
-            .map(|at| &mut self.callers.pending[at])
+        if let Some(caller) = self.callers.get_mut(call_id)
             && let Phase::Digest(challenge) = &caller.phase
         {
             if let Some(response) = response {
@@ -420,33 +473,10 @@ impl Tracker {
         caller.enter(Phase::Replayed, now.after(REPLAY_TIMEOUT));
     }
 
-    /// Gives a replayed caller its place once it is in its queue again.
-    pub(super) fn restore_place(&mut self, call_id: &str, update: &ChannelUpdate) -> Option<()> {
-        let (queue, _) = self.callers.places.get(call_id)?;
-        let entered = update.application.as_ref()?.queue()?;
-        let snapshot = update
-            .snapshot
-            .as_ref()
-            .filter(|it| it.queue_call.is_some())?;
-        entered.eq_ignore_ascii_case(queue).then_some(())?;
-        let (queue, priority) = self.callers.places.remove(call_id)?;
-        let channel = snapshot.channel.clone();
-        self.steps.push_back(Step::SetQueuePriority {
-            channel,
-            queue,
-            priority,
-        });
-        Some(())
-    }
-
     /// Follows the PBX's registrations, and its responses to these callers.
-    pub(super) fn on_caller_message(
-        &mut self,
-        now: BootTime,
-        captured: &CapturedMessage,
-    ) -> Option<()> {
+    pub(super) fn on_caller_message(&mut self, now: BootTime, captured: &CapturedMessage) {
         let message = &captured.message;
-        if captured.is_outgoing && self.callers.lines.on_request(message).is_some() {
+        if captured.is_outgoing && self.callers.lines.on_request(message) {
             // A standby has no registrations, so an earlier answer may have come before they were loaded.
             let callers = self.callers.pending.iter();
             let unknown =
@@ -455,35 +485,41 @@ impl Tracker {
                 .extend(unknown.filter_map(Caller::find_registrations));
             self.callers.review_at(now);
         }
-        (!self.callers.is_empty()).then_some(())?;
-        let call_id = message.get("call-id")?;
+        let Some((call_id, method)) = message.call_id_and_method() else {
+            return;
+        };
         if let Some(call_id) = admission::challenged_call(message).filter(|_| captured.is_outgoing)
         {
             return self.on_challenge(now, call_id, message);
         }
-        let at = self.callers.find(call_id)?;
+        let Some(at) = self.callers.find(call_id) else {
+            return;
+        };
         let caller = &self.callers.pending[at];
-        match (&message.start, message.cseq()?.1, &caller.phase) {
-            // The caller may try again with credentials.
-            (StartLine::Response(401 | 407), ..) => return None,
+        match (&message.start, method, &caller.phase) {
+            // The caller may try again with credentials, or with a longer session timer.
+            (StartLine::Response(401 | 407 | 422), ..) => return,
             (&StartLine::Response(status), "INVITE", _) if captured.is_outgoing => {
                 self.callers.accepted += u32::from(status < 300);
+                let failure = (status >= 300).then_some(Unconnected::ReplayFailed);
+                self.steps.extend(failure.map(Step::Unconnected));
             }
             (StartLine::Request(_), "ACK", Phase::Answered(..)) => self.on_caller_acknowledged(),
             (StartLine::Request(_), "CANCEL", phase) if !matches!(phase, Phase::Answered(..)) => {
-                if !matches!(phase, Phase::Replayed) {
-                    let terminated = refusal(&caller.invite.message, 487, "Request Terminated")?;
+                if !matches!(phase, Phase::Replayed)
+                    && let Some(terminated) =
+                        refusal(&caller.invite.message, 487, "Request Terminated")
+                {
                     let terminated = reply(&caller.invite, terminated);
                     self.respond(captured, 200, "OK");
                     self.steps.push_back(Step::Send(terminated));
                 }
                 self.callers.total = self.callers.total.saturating_sub(1);
             }
-            _ => return None,
+            _ => return,
         }
         self.callers.pending.remove(at);
         self.callers.review_at(now);
-        Some(())
     }
 
     /// Answers the waiting caller whose channel had this unique ID, and has it connected with `partner`.
@@ -492,7 +528,7 @@ impl Tracker {
         now: BootTime,
         unique_id: &str,
         partner: &Leg,
-    ) -> Option<()> {
+    ) -> Result<(), Unconnected> {
         let is_caller = |caller: &Caller| {
             let snapshot = caller
                 .leg
@@ -501,33 +537,23 @@ impl Tracker {
             matches!(caller.phase, Phase::Waiting)
                 && snapshot.is_some_and(|it| *it.unique_id == *unique_id)
         };
-        let caller = self.callers.pending.iter_mut().find(|it| is_caller(it))?;
-        let (ringing, channel) = (caller.leg.ringing.as_ref()?, caller.leg.ringing_channel()?);
-        let answer = CapturedMessage {
-            is_outgoing: true,
-            is_udp: true,
-            local: caller.invite.to,
-            remote: caller.invite.from,
-            message: ringing.answer(&format!("{}a", partner.local_tag), caller.invite.to.ip())?,
-        };
-        let leg = Leg {
-            linkedid: Some(unique_id.into()),
-            endpoint: Some(channel.endpoint.clone()),
-            snapshot: channel.snapshot.clone(),
-            ..late_dialog(&caller.invite.message, &answer, &self.local_ips)?
-        };
-        self.recovery.can_connect(&leg).then_some(())?;
+        let caller = self.callers.pending.iter_mut().find(|it| is_caller(it));
+        let caller = caller.ok_or(Unconnected::NoDirectCaller)?;
+        let answered = caller.answered(unique_id, partner, &self.addresses.local_ips);
+        let (leg, answer) = answered
+            .filter(|(leg, _)| self.recovery.can_connect(leg))
+            .ok_or(Unconnected::CallerUnreachable)?;
         self.store.end(&caller.leg.name());
         self.recovery
             .connect_unanswered(now, &mut self.store, [&leg, partner]);
-        let mut answer = reply(&caller.invite, answer.message);
+        let mut answer = reply(&caller.invite, answer);
         answer.from.set_port(leg.local_address.port());
         caller.enter(
             Phase::Answered(leg.name().into(), answer, ANSWER_ATTEMPTS),
             now,
         );
         self.callers.review_at(now);
-        Some(())
+        Ok(())
     }
 }
 

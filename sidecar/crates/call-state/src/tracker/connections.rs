@@ -34,7 +34,8 @@ pub struct Probe {
 impl Tracker {
     /// Whether the relay has a use for a TCP connection with this address.
     pub fn accepts_tcp_from(&self, remote: IpAddr) -> bool {
-        self.role.is_active && (self.local_ips.contains(&remote) || self.store.has_tcp_leg(remote))
+        self.role.is_active
+            && (self.addresses.local_ips.contains(&remote) || self.store.has_tcp_leg(remote))
     }
 
     /// For a connection that comes to the relay, if the relayed legs of that address have TLS.
@@ -52,7 +53,7 @@ impl Tracker {
 
     /// The connections that this node has at its service addresses.
     pub fn set_connections(&mut self, mut connections: Vec<SocketPair>) {
-        connections.retain(|(_, remote)| !self.local_ips.contains(&remote.ip()));
+        connections.retain(|(_, remote)| !self.addresses.local_ips.contains(&remote.ip()));
         if self.role.is_active && self.resets.set_connections(connections) {
             self.store.force_batch();
         }

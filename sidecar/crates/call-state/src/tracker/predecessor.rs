@@ -25,7 +25,7 @@ impl Tracker {
         self.succession = match (self.role.is_active, role.is_active) {
             (true, true) | (false, false) => return,
             (false, true) if self.legs() == 0 => Succession::Promoted { until },
-            (true, false) if !matches!(self.handover, Some((HandoverMode::Drain, _))) => {
+            (true, false) if self.outbox.handover() != Some(HandoverMode::Drain) => {
                 let epoch = self.role.epoch;
                 Succession::Demoted { epoch, until }
             }

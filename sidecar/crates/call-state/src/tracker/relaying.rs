@@ -13,10 +13,34 @@ use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
 use crate::message::{Message, StartLine};
+use crate::recovery::RECOVERY_TIMEOUT;
 use crate::relay::{
     HOLD_481_TIME, OutgoingMessage, RelayDialog, UNKNOWN_DIALOG, accepts_own_request,
 };
 use crate::{sdp, transfer};
+
+/// What the fence was asked for, since phones have dialogs that the PBX does not know.
+#[derive(Debug, Default)]
+pub(super) struct Gap {
+    /// Until this time, peers may still return calls that belong to this node.
+    pub(super) learning_until: Option<BootTime>,
+    /// When the fence last began to hold back the PBX's 481 responses.
+    held_481_at: Option<BootTime>,
+    /// The ports whose REFERs it turns to the relay.
+    turned_ports: BTreeSet<u16>,
+}
+
+impl Gap {
+    /// A fence begins to hold back 481s by itself when it opens.
+    pub(super) fn on_promoted(&mut self, now: BootTime, is_fenced: bool) {
+        self.learning_until = Some(now.after(RECOVERY_TIMEOUT));
+        self.held_481_at = is_fenced.then_some(now);
+    }
+
+    fn is_learning(&self, now: BootTime) -> bool {
+        self.learning_until.is_some_and(|until| now < until)
+    }
+}
 
 impl Tracker {
     /// Handles a datagram on the relay's port.
@@ -48,61 +72,58 @@ impl Tracker {
             message,
         };
         // A PBX bound to the wildcard address sends from the route's preferred source address.
-        let is_pbx = self.recovery.is_relay_ip(from) || self.local_ips.contains(&from.ip());
-        let handled = if is_pbx {
+        let is_pbx =
+            self.recovery.is_relay_ip(from) || self.addresses.local_ips.contains(&from.ip());
+        let is_handled = if is_pbx {
             self.on_pbx_message(now, from, &captured.message)
+        } else if let Some(pbx) = self.turned_from(now, &captured) {
+            self.on_turned_request(now, &captured, pbx);
+            true
         } else {
-            self.on_turned_refer(now, &captured)
-                .or_else(|| self.on_phone_message(now, &captured))
+            self.on_phone_message(now, &captured)
         };
-        if handled.is_none() {
+        if !is_handled {
             self.reject_unknown(now, &captured, is_pbx);
         }
     }
 
-    /// A REFER in a dialog that the PBX knows may name a recovered one, which it does not know. So the fence turns all REFERs here, and such a one
-    /// goes on to the PBX's port.
-    fn on_turned_refer(&mut self, now: BootTime, request: &CapturedMessage) -> Option<()> {
-        let is_refer =
-            matches!(&request.message.start, StartLine::Request(method) if **method == *"REFER");
-        (is_refer && request.is_udp && request.remote.is_ipv4() && self.recovery.is_fenced())
-            .then_some(())?;
-        let mut message = request.message.clone();
-        let leg = self.leg_of_phone(&message);
-        let port = self.turned_ports.first().copied().unwrap_or(SIP_PORT);
-        let pbx = leg.map_or(SocketAddr::new(request.local.ip(), port), |leg| {
-            leg.local_address
-        });
-        if self
-            .on_phone_message(
-                now,
-                &CapturedMessage {
-                    local: pbx,
-                    ..request.clone()
-                },
-            )
-            .is_some()
-        {
-            return Some(());
+    /// The PBX's address to which a request was sent, if the fence has turned it here. It turns all REFERs, since one in a dialog that the PBX knows
+    /// may name a recovered one. It turns INVITEs while new calls have to wait.
+    fn turned_from(&self, now: BootTime, request: &CapturedMessage) -> Option<SocketAddr> {
+        let message = &request.message;
+        if !request.is_udp || !request.remote.is_ipv4() || !self.recovery.is_fenced() {
+            return None;
         }
-        self.translate_replaces(&mut message);
-        self.steps.push_back(Step::Replay(Box::new(OutgoingMessage {
-            from: request.remote,
-            to: SocketAddr::new(
-                self.recovery.relay_near(pbx, request.remote)?.ip(),
-                pbx.port(),
-            ),
-            is_udp: true,
-            tls: None,
-            message,
-        })));
-        Some(())
+        let at_port = |port| SocketAddr::new(request.local.ip(), port);
+        if message.is_request("INVITE") {
+            return self.new_calls.port(now).map(at_port);
+        }
+        let port = self.gap.turned_ports.first().copied().unwrap_or(SIP_PORT);
+        let known = self.leg_of_phone(message).map(|leg| leg.local_address);
+        message
+            .is_request("REFER")
+            .then(|| known.unwrap_or(at_port(port)))
+    }
+
+    fn on_turned_request(&mut self, now: BootTime, request: &CapturedMessage, pbx: SocketAddr) {
+        let mut request = CapturedMessage {
+            local: pbx,
+            ..request.clone()
+        };
+        if !self.on_phone_message(now, &request)
+            && let Some(relay) = self.recovery.relay_near(pbx, request.remote)
+        {
+            self.translate_replaces(&mut request.message);
+            self.pass_on(now, request, SocketAddr::new(relay.ip(), pbx.port()));
+        }
     }
 
     /// The PBX refuses a transfer to a call that is not back yet, since it does not know that name.
-    fn translate_replaces(&self, message: &mut Message) -> Option<()> {
-        let name = transfer::replaced_leg(message).filter(|it| !self.recovery.is_pending(it))?;
-        transfer::translate_replaces(message, self.store.get(&name)?)
+    fn translate_replaces(&self, message: &mut Message) {
+        let name = transfer::replaced_leg(message).filter(|it| !self.recovery.is_pending(it));
+        if let Some(leg) = name.and_then(|it| self.store.get(&it)) {
+            transfer::translate_replaces(message, leg);
+        }
     }
 
     /// Returns whether a captured message belongs to a dialog that the PBX does not know. A phone responds to the PBX's port, and sends its requests there
@@ -122,38 +143,42 @@ impl Tracker {
             }
             return is_481;
         }
-        self.on_phone_message(now, captured).is_some()
+        self.on_phone_message(now, captured)
     }
 
     /// A peer may send its BYE on a connection with the PBX itself, whose 481 ends the call for that peer alone.
-    fn on_bye_past_relay(&mut self, captured: &CapturedMessage) -> Option<()> {
-        let is_bye =
-            matches!(&captured.message.start, StartLine::Request(method) if **method == *"BYE");
-        (is_bye && !captured.is_outgoing).then_some(())?;
-        let leg = self.leg_of_phone(&captured.message)?.clone();
-        self.recovery.hang_up_channel(&leg)
+    fn on_bye_past_relay(&mut self, captured: &CapturedMessage) {
+        if captured.message.is_request("BYE")
+            && !captured.is_outgoing
+            && let Some(leg) = self.leg_of_phone(&captured.message).cloned()
+        {
+            self.recovery.hang_up_channel(&leg);
+        }
     }
 
     /// Sends a 481 that the fence may have held back, unless its dialog goes on or may still become known.
-    fn on_pbx_481(&mut self, now: BootTime, captured: &CapturedMessage) -> Option<()> {
+    fn on_pbx_481(&mut self, now: BootTime, captured: &CapturedMessage) {
         // The kernel's timeout began a little later than this node's.
-        self.held_481_at
-            .filter(|at| now.since(*at) < HOLD_481_TIME * 2)?;
+        let may_be_held = |at| now.since(at) < HOLD_481_TIME * 2;
         let message = &captured.message;
-        let pbx_tag = tag(message.get("to")?).unwrap_or_default();
-        let name = name(message.get("call-id")?, pbx_tag);
+        let (Some(call_id), Some(to)) = (message.get("call-id"), message.get("to")) else {
+            return;
+        };
+        if !self.gap.held_481_at.is_some_and(may_be_held) {
+            return;
+        }
+        let name = name(call_id, tag(to).unwrap_or_default());
         let goes_on = match self.store.get(&name) {
             Some(leg) => {
                 leg.is_answered()
                     && !leg.is_lost
                     && (leg.relay_dialog.is_some() || !self.store.is_local(&name))
             }
-            None => self.learning_until.is_some_and(|until| now < until),
+            None => self.gap.is_learning(now),
         };
         if !goes_on {
             self.respond(captured, 481, UNKNOWN_DIALOG);
         }
-        Some(())
     }
 
     /// When the fence is asked again to hold back 481s. If the sidecar dies, they pass after [`HOLD_481_TIME`].
@@ -161,37 +186,42 @@ impl Tracker {
         let has_old_dialogs =
             self.recovery.has_old_dialogs() || self.traffic_wait.postponed.is_some();
         let is_needed = self.role.is_active && has_old_dialogs;
-        self.held_481_at
+        (self.gap.held_481_at)
             .filter(|_| is_needed)
             .map(|at| at.after(HOLD_481_TIME / 4))
     }
 
     pub(super) fn hold_481(&mut self, now: BootTime) {
-        self.held_481_at = Some(now);
+        self.gap.held_481_at = Some(now);
         self.steps.push_back(Step::Hold481);
         self.turn_refers();
     }
 
     pub(super) fn turn_refers(&mut self) {
         let ports: BTreeSet<u16> = self.store.iter().filter_map(turned_port).collect();
-        self.turned_ports.extend(&ports);
+        self.gap.turned_ports.extend(&ports);
         self.steps.extend(ports.into_iter().map(Step::TurnRefers));
     }
 
-    /// `None` unless the message's leg is being taken over, or has been.
-    fn on_phone_message(&mut self, now: BootTime, captured: &CapturedMessage) -> Option<()> {
-        if self.on_replacement_message(now, captured).is_some() {
-            return Some(());
+    /// Returns whether the message is handled: its leg is being taken over, or has been.
+    fn on_phone_message(&mut self, now: BootTime, captured: &CapturedMessage) -> bool {
+        if self.on_replacement_message(now, captured) {
+            return true;
         }
         let leg = self
             .leg_of_phone(&captured.message)
-            .filter(|leg| !leg.is_lost)?;
+            .filter(|it| !it.is_lost);
+        let (Some(leg), Some((_, method))) = (leg, captured.message.cseq()) else {
+            return false;
+        };
         let (name, has_relay_dialog) = (leg.name(), leg.relay_dialog.is_some());
         let is_pending = self.recovery.is_pending(&name)
             || (self.recovery.is_enabled() && leg.is_postponed && leg.is_answered());
         let is_awaited = is_pending && !self.recovery.is_waiting(&name);
-        (is_awaited || has_relay_dialog).then_some(())?;
-        match (&captured.message.start, captured.message.cseq()?.1) {
+        if !is_awaited && !has_relay_dialog {
+            return false;
+        }
+        match (&captured.message.start, method) {
             (StartLine::Request(_), "REFER") if !self.may_transfer(now) => {
                 self.transfers.insert(name, captured);
             }
@@ -211,40 +241,38 @@ impl Tracker {
             (&StartLine::Response(status), "INVITE") if is_awaited => {
                 self.on_reinvite_response(now, captured, status);
             }
-            _ => self.forward_to_pbx(now, captured)?,
+            _ => return self.forward_to_pbx(now, captured),
         }
-        Some(())
+        true
     }
 
     /// A phone refuses the re-INVITE with 491 while its own INVITE is unanswered, and with 500 while it waits for a dead PBX's ACK (RFC 3261, 14.2).
     /// The PBX would end the call. So over UDP neither is forwarded to the PBX, and its next retransmission goes out as a new request.
-    fn on_reinvite_response(
-        &mut self,
-        now: BootTime,
-        captured: &CapturedMessage,
-        status: u16,
-    ) -> Option<()> {
-        let mut leg = self.leg_of_phone(&captured.message)?.clone();
-        let relayed = self.recovery.relayed(&leg)?;
+    fn on_reinvite_response(&mut self, now: BootTime, captured: &CapturedMessage, status: u16) {
+        let Some(mut leg) = self.leg_of_phone(&captured.message).cloned() else {
+            return;
+        };
+        // Without a relay dialog the response is to a request of the dead PBX.
+        let Some(relayed) = self.recovery.relayed(&leg) else {
+            return;
+        };
         let is_current = relayed.is_current_attempt(&captured.message);
         let is_hidden = leg.is_udp && matches!(status, ..200 | 491 | 500);
         // A reliable provisional response needs the PBX's PRACK (RFC 3262).
         if is_current && (!is_hidden || captured.message.get("rseq").is_some()) {
-            self.forward_to_pbx(now, captured)?;
-            if status >= 200 {
+            if self.forward_to_pbx(now, captured) && status >= 200 {
                 self.recovery
                     .on_final_response(now, &mut self.store, &leg.name(), status);
                 self.report_loss();
             }
         } else if status >= 200 {
-            let ack = relayed.build_ack(&captured.message)?;
-            self.steps.push_back(Step::Send(Box::new(ack)));
-            if is_current {
-                leg.relay_dialog.as_mut()?.bump_cseq();
+            let ack = relayed.build_ack(&captured.message);
+            self.steps.extend(ack.map(Box::new).map(Step::Send));
+            if let Some(relay_dialog) = leg.relay_dialog.as_mut().filter(|_| is_current) {
+                relay_dialog.bump_cseq();
                 self.store.upsert(leg, true);
             }
         }
-        Some(())
     }
 
     /// An attended transfer names a second call, so all calls have to be back.
@@ -269,9 +297,8 @@ impl Tracker {
             .message
             .get("to")
             .is_some_and(|to| tag(to).is_some());
-        let is_learning = self.learning_until.is_some_and(|until| now < until);
         if is_answerable
-            && !(is_in_dialog && is_learning)
+            && !(is_in_dialog && self.gap.is_learning(now))
             && (is_pbx || self.response_limiter.try_acquire(now))
         {
             self.respond(captured, 481, UNKNOWN_DIALOG);
@@ -304,22 +331,26 @@ impl Tracker {
         (tag(message.get(remote)?) == Some(&leg.remote_tag)).then_some(leg)
     }
 
-    /// Relays a message from this node's PBX to a phone.
+    /// Relays a message from this node's PBX to a phone. Returns false if it belongs to no leg.
     pub(super) fn on_pbx_message(
         &mut self,
         now: BootTime,
         pbx: SocketAddr,
         message: &Message,
-    ) -> Option<()> {
+    ) -> bool {
         if accepts_own_request(message) {
-            return Some(());
+            return true;
         }
-        let mut leg = self.recovery.leg_of(&mut self.store, pbx, message)?;
-        if matches!(&message.start, StartLine::Request(method) if **method == *"INVITE") {
+        let Some(mut leg) = self.recovery.leg_of(&mut self.store, pbx, message) else {
+            return false;
+        };
+        if message.is_request("INVITE") {
             self.recovery.on_relayed_invite(now, &leg, message);
         }
-        let relayed = self.recovery.relayed(&leg)?;
-        let outgoing = relayed.from_pbx(message.clone())?;
+        let relayed = self.recovery.relayed(&leg);
+        let Some(outgoing) = relayed.and_then(|it| it.from_pbx(message.clone())) else {
+            return false;
+        };
         let is_changed = |dialog: &mut Box<RelayDialog>| dialog.on_pbx_message(message);
         if leg.relay_dialog.as_mut().is_some_and(is_changed) {
             self.store.upsert(leg.clone(), true);
@@ -336,21 +367,25 @@ impl Tracker {
         );
         let outgoing = self.replace_if_needed(now, &leg, (pbx, message), outgoing);
         self.steps.extend(outgoing.map(Box::new).map(Step::Send));
-        if message.cseq()?.1 == "ACK" {
-            let update = self.recovery.updates.remove(message.get("call-id")?);
+        if let Some((call_id, "ACK")) = message.call_id_and_method() {
+            let update = self.recovery.updates.remove(call_id);
             self.steps.extend(update.map(Box::new).map(Step::Send));
         }
-        Some(())
+        true
     }
 
-    /// Relays a message from a phone's old dialog to this node's PBX.
-    fn forward_to_pbx(&mut self, now: BootTime, captured: &CapturedMessage) -> Option<()> {
-        let relayed = self
-            .recovery
-            .relayed(self.leg_of_phone(&captured.message)?)?;
+    /// Relays a message from a phone's old dialog to this node's PBX. Returns false if the PBX has no dialog for it.
+    fn forward_to_pbx(&mut self, now: BootTime, captured: &CapturedMessage) -> bool {
+        let leg = self.leg_of_phone(&captured.message);
+        let Some(relayed) = leg.and_then(|it| self.recovery.relayed(it)) else {
+            return false;
+        };
         let mut message = captured.message.clone();
         self.translate_replaces(&mut message);
-        let mut outgoing = relayed.from_phone(captured.remote, captured.local.port(), message)?;
+        let (phone, port) = (captured.remote, captured.local.port());
+        let Some(mut outgoing) = relayed.from_phone(phone, port, message) else {
+            return false;
+        };
         let body = &outgoing.message.body;
         let is_answer =
             matches!(outgoing.message.start, StartLine::Response(200..300)) && !body.is_empty();
@@ -367,8 +402,9 @@ impl Tracker {
             outgoing.message.body = sdp::without_hold(body).into();
         }
         self.steps.push_back(Step::Send(Box::new(outgoing)));
-        if let Some((update, mut leg)) = update {
-            let relay_dialog = leg.relay_dialog.as_mut()?;
+        if let Some((update, mut leg)) = update
+            && let Some(relay_dialog) = &mut leg.relay_dialog
+        {
             relay_dialog.is_renumbered = false;
             let waiting = if is_early_hold {
                 &mut self.recovery.holds
@@ -379,7 +415,7 @@ impl Tracker {
             self.store.upsert(leg, true);
         }
         self.on_captured(now, captured);
-        Some(())
+        true
     }
 }
 

@@ -85,7 +85,7 @@ impl Tracker {
         (pbx, original): (SocketAddr, &Message),
         reinvite: OutgoingMessage,
     ) -> Option<OutgoingMessage> {
-        if !matches!(&original.start, StartLine::Request(method) if **method == *"INVITE") {
+        if !original.is_request("INVITE") {
             return Some(reinvite);
         }
         let name: Arc<str> = leg.name().into();
@@ -116,51 +116,59 @@ impl Tracker {
         Some(invite)
     }
 
-    /// `Some` if the phone's message needs no other handling.
+    /// Returns whether the phone's message needs no other handling.
     pub(super) fn on_replacement_message(
         &mut self,
         now: BootTime,
         captured: &CapturedMessage,
-    ) -> Option<()> {
-        (!self.replacements.0.is_empty()).then_some(())?;
+    ) -> bool {
         let message = &captured.message;
-        let (call_id, method) = (message.get("call-id")?, message.cseq()?.1);
+        let Some((call_id, method)) = message.call_id_and_method() else {
+            return false;
+        };
         let StartLine::Response(status) = message.start else {
             // The phone ends the old dialog, perhaps before its answer has come.
-            let old = name(call_id, tag(message.get("to")?)?);
-            let state = self.replacements.0.get(&*old).filter(|_| method == "BYE")?;
-            return matches!(state.0, State::Sent(_) | State::Replaced)
-                .then(|| self.respond(captured, 200, "OK"));
+            let pbx_tag = message.get("to").and_then(tag).filter(|_| method == "BYE");
+            let state = pbx_tag.and_then(|it| self.replacements.0.get(&*name(call_id, it)));
+            let is_replaced = matches!(state, Some((State::Sent(_) | State::Replaced, _)));
+            if is_replaced {
+                self.respond(captured, 200, "OK");
+            }
+            return is_replaced;
         };
-        let (name, attempt) = self
-            .replacements
-            .attempts()
-            .find(|(_, it)| it.invite.message.get("call-id") == Some(call_id))?;
-        let (name, invite) = (name.clone(), attempt.invite.clone());
+        let found = (self.replacements.attempts())
+            .find(|(_, it)| it.invite.message.get("call-id") == Some(call_id));
+        let Some((name, invite)) = found.map(|(name, it)| (name.clone(), it.invite.clone())) else {
+            return false;
+        };
         match (status, method) {
             (200..300, "INVITE") => {
                 self.on_replaced(now, &name, &invite.message, captured);
                 // It goes to the PBX as the answer to a re-INVITE does.
-                return None;
+                return false;
             }
             (300.., "INVITE") => {
-                let ack = ack(self.store.get(&name)?, invite.from, message)?;
-                self.steps.push_back(Step::Send(Box::new(ack)));
+                let ack = (self.store.get(&name)).and_then(|leg| ack(leg, invite.from, message));
+                self.steps.extend(ack.map(Box::new).map(Step::Send));
                 self.fall_back(now, &name);
             }
             _ => {}
         }
-        Some(())
+        true
     }
 
+    /// An answer that begins no dialog changes nothing, so the attempt runs into its timeout.
     fn on_replaced(
         &mut self,
         now: BootTime,
         old: &Arc<str>,
         invite: &Message,
         answer: &CapturedMessage,
-    ) -> Option<()> {
-        let dialog = late_dialog(&invite.with_only(&[]), answer, &self.local_ips)?;
+    ) {
+        let dialog = late_dialog(&invite.with_only(&[]), answer, &self.addresses.local_ips);
+        let Some((dialog, before)) = dialog.and_then(|it| Some((it, self.store.end(old)?))) else {
+            return;
+        };
         let leg = Leg {
             call_id: dialog.call_id,
             local: dialog.local,
@@ -169,22 +177,25 @@ impl Tracker {
             routes: dialog.routes,
             next_hop: dialog.next_hop,
             replaced_at: self.store.clock(),
-            ..self.store.end(old)?
+            ..before
         };
         let new = leg.name().into();
         self.store.upsert(leg, true);
         self.recovery.rename(old, &new);
         self.audio.rename(old, &new);
-        self.replacements.end(now, old, State::Replaced).map(drop)
+        self.replacements.end(now, old, State::Replaced);
     }
 
-    fn fall_back(&mut self, now: BootTime, name: &Arc<str>) -> Option<()> {
-        let (pbx, original) = self.replacements.end(now, name, State::Declined)?.original;
+    fn fall_back(&mut self, now: BootTime, name: &Arc<str>) {
+        let Some(attempt) = self.replacements.end(now, name, State::Declined) else {
+            return;
+        };
+        let (pbx, original) = attempt.original;
         // For a branch that the phone has not seen.
         self.store.update(name, |leg| {
             leg.relay_dialog.iter_mut().for_each(|it| it.bump_cseq());
         });
-        self.on_pbx_message(now, pbx, &original)
+        self.on_pbx_message(now, pbx, &original);
     }
 
     /// Cancels the INVITEs that a phone has not answered in time.
@@ -203,7 +214,7 @@ impl Tracker {
                     });
                     self.steps.extend(cancel.map(Box::new).map(Step::Send));
                 }
-                _ => drop(self.fall_back(now, &name)),
+                _ => self.fall_back(now, &name),
             }
         }
     }

@@ -43,7 +43,7 @@ impl Tracker {
     /// A node may have a public address of its own, to which scanners send, and responses to its requests come. A balancer may probe by SIP. So a
     /// response never counts, and while calls wait only media and their own peers do.
     pub fn proves_traffic(&self, from: IpAddr, payload: &[u8]) -> bool {
-        if self.local_ips.contains(&from) || payload.starts_with(b"SIP/2.0 ") {
+        if self.addresses.local_ips.contains(&from) || payload.starts_with(b"SIP/2.0 ") {
             return false;
         }
         let mut waiting = self

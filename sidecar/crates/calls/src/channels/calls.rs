@@ -14,6 +14,7 @@ use pbx_call_state::snapshot::{
 
 use super::channel::{Answer, Channel, History};
 use super::headers::Status;
+use super::progress::Progress;
 use super::variables::bare;
 use super::{BridgeKind, Channels};
 use crate::dialplan::GROUP_CATEGORIES;
@@ -63,7 +64,17 @@ impl Channels {
                 let linkedid = linkedid.clone();
                 Some((phone.call_id.clone()?, ChannelUpdate { linkedid, ..update }))
             });
-        Some(updates.collect())
+        // The proxy's two legs are in the call, and end when it is taken over.
+        let spirals = members.iter().filter(|it| is_spiral(it, members));
+        let spirals = spirals.filter_map(|(_, channel)| {
+            let update = ChannelUpdate {
+                linkedid: linkedid.clone(),
+                snapshot: Some(Arc::default()),
+                ..ChannelUpdate::default()
+            };
+            Some((channel.call_id.clone()?, update))
+        });
+        Some(updates.chain(spirals).collect())
     }
 
     /// The unique ID of the call's first phone, or of the channel that runs a single caller's application.
@@ -79,7 +90,7 @@ impl Channels {
     }
 
     /// The member that is in no conversation, and so talks to an application.
-    fn end_of<'a>(&self, members: &[Named<'a>]) -> Option<Named<'a>> {
+    pub(super) fn end_of<'a>(&self, members: &[Named<'a>]) -> Option<Named<'a>> {
         members
             .iter()
             .copied()
@@ -92,10 +103,11 @@ impl Channels {
         // A phone that was called for a click-to-call, or that consults, has its dialplan run by a Local channel.
         let dialplan = side.iter().find(|it| is_first && it.state.step.is_some());
         let mut snapshot = self.snapshot(phone.1, dialplan.unwrap_or(&phone.1), &side, is_first)?;
+        snapshot.local_channels = names_of(members, &side[1..]);
         // Local channels end with the party that they have dialled, while the caller may go on.
         let locals = members
             .iter()
-            .filter(|(name, _)| place == 1 && name.starts_with("Local/"));
+            .filter(|it| place == 1 && (it.0.starts_with("Local/") || is_spiral(it, members)));
         add_groups(
             &mut snapshot,
             [phone.1].into_iter().chain(locals.map(|(_, it)| *it)),
@@ -137,6 +149,7 @@ impl Channels {
             .chain(others.map(|(_, it)| *it))
             .collect();
         let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
+        snapshot.local_channels = names_of(members, &side[1..]);
         add_groups(&mut snapshot, side.iter().copied());
         let calls = || side.iter().filter_map(|it| it.state.queue_call.as_ref());
         let waiting = calls().find(|call| call.agent.is_none());
@@ -149,7 +162,8 @@ impl Channels {
             .or_else(|| calls().find_map(with_agent));
         let mut application = None;
         if end.is_some() {
-            application = dialplan.application();
+            application = dialplan.application().filter(|_| !self.is_paged(dialplan));
+            snapshot.has_outside_effect = application.is_none() && dialplan.has_outside_effect();
             // The second phone of a recovery is about to enter the bridge. Its leg still has the name of that call.
             if application.is_none() && dialplan.is_recovered && dialplan.awaits_bridge() {
                 return None;
@@ -158,7 +172,8 @@ impl Channels {
                 return Some(ChannelUpdate::default());
             }
             let is_elsewhere = snapshot.step.as_ref().is_some_and(|step| step.priority > 0)
-                && !dialplan.is_at_step();
+                && !dialplan.is_at_step()
+                && dialplan.progress != Progress::Effect;
             if application.is_none() && is_elsewhere && !dialplan.is_restored() {
                 return None;
             }
@@ -184,6 +199,19 @@ impl Channels {
             application: application.map(Box::new),
             ..self.update(phone, snapshot)
         })
+    }
+
+    /// Whether the application Page has called it. The speaker is not put back, and an older release would leave the phone in the conference.
+    fn is_paged(&self, channel: &Channel) -> bool {
+        let is_originated =
+            channel.state.step.is_none() && channel.member.is_some_and(|it| it.leaves_with_marked);
+        let bridge = channel.bridge.as_ref().filter(|_| is_originated);
+        let members = bridge
+            .and_then(|id| self.bridges.get(id))
+            .into_iter()
+            .flat_map(|it| &it.members);
+        let mut steps = members.filter_map(|name| self.by_name.get(name)?.state.step.as_ref());
+        steps.any(|step| step.runs("Page"))
     }
 
     fn update(&self, (name, phone): Named, mut snapshot: ChannelSnapshot) -> ChannelUpdate {
@@ -251,7 +279,10 @@ impl Channels {
             .find(|it| !it.is_empty())
             .cloned()
             .unwrap_or_default();
-        snapshot.dialplan.clone_from(&self.dialplan);
+        snapshot.dialplan.clone_from(&self.dialplan.hash);
+        snapshot
+            .first_channel
+            .clone_from(&phone.state.first_channel);
         snapshot.codecs.clone_from(&status.codecs);
         let omitted = [&dialplan.variables.omitted, &own.omitted, &status.omitted];
         snapshot.omitted = omitted.into_iter().find_map(Clone::clone);
@@ -315,7 +346,7 @@ pub(super) fn phones<'a>(members: &[Named<'a>]) -> Vec<Named<'a>> {
     let mut phones: Vec<Named> = members
         .iter()
         .copied()
-        .filter(|(name, _)| endpoint(name).is_some())
+        .filter(|it| endpoint(it.0).is_some() && !is_spiral(it, members))
         .collect();
     // Without `calls.recover` no steps are known.
     let is_dialled = |it: &Channel| it.status().is_some_and(Status::is_dialled);
@@ -328,6 +359,18 @@ pub(super) fn phones<'a>(members: &[Named<'a>]) -> Vec<Named<'a>> {
         )
     });
     phones
+}
+
+/// Whether it is one end of a call that a proxy has sent back. The two ends are like the halves of a Local channel.
+fn is_spiral((_, channel): &Named, members: &[Named]) -> bool {
+    let other = channel.same_call_id.as_deref();
+    other.is_some_and(|other| members.iter().any(|(name, _)| *name == other))
+}
+
+fn names_of(members: &[Named], channels: &[&Channel]) -> Vec<Box<str>> {
+    let is_among = |(_, it): &&Named| channels.iter().any(|other| std::ptr::eq(*other, *it));
+    let named = members.iter().filter(is_among);
+    named.map(|(name, _)| (*name).into()).collect()
 }
 
 /// `PJSIP/100-00000001` belongs to the endpoint `100`.
@@ -343,10 +386,13 @@ fn with_agent(call: &QueueCall) -> Option<QueueCall> {
     })
 }
 
-/// Adds a channel's mute, recordings and hangup handlers, the latter with the variables that they may read.
+/// Adds a channel's mute, recordings, keys of `AstDB` and hangup handlers, the latter with the variables that they may read.
 fn merge(snapshot: &mut ChannelSnapshot, channel: &Channel, has_variables: bool) {
     let state = &channel.state;
     snapshot.recordings.extend(state.recordings.iter().cloned());
+    snapshot
+        .database_keys
+        .extend(state.database_keys.iter().cloned());
     let (mute, bridge) = (&mut snapshot.mute, channel.bridge.as_deref());
     mute.is_in |= state.mute.is_in;
     mute.is_out |= state.mute.is_out;

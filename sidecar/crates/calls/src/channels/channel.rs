@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pbx_asterisk::ami_client::Message;
+use pbx_asterisk::config::{Effect, Effects};
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK, QUEUE, STASIS};
 use pbx_call_state::snapshot::{
@@ -11,12 +12,13 @@ use pbx_call_state::snapshot::{
 use pbx_syntax::arguments::{escape, fits, split};
 use pbx_syntax::expand_command;
 
-use super::headers::{DNID, Status};
-use super::steps;
-use super::variables::Variables;
+use super::headers::{DNID, PARKING, Status};
+use super::progress::Progress;
+use super::variables::{Variables, argument_of};
+use super::{renaming, steps};
 use crate::dialplan::CONTEXT;
 
-/// Further hangup handlers and recordings of a channel are not kept.
+/// Further hangup handlers, recordings and keys of `AstDB` of a channel are not kept.
 const MAX_LIST_LENGTH: usize = 8;
 
 /// Asterisk marks a channel that it dials this way. It is no step of the dialplan.
@@ -77,6 +79,19 @@ pub struct Channel {
     pub is_reported: bool,
     /// Its last step returns at once, so another event follows.
     pub is_running: bool,
+    pub progress: Progress,
+    /// The step after its present one may have an effect in its arguments.
+    may_precede_effect: bool,
+    /// Its application has set its result, or is one that sets none.
+    may_have_ended: bool,
+    /// The arguments of its present step have had an effect.
+    has_effect_in_arguments: bool,
+    /// Another channel with its Call-ID. A proxy may have sent the call of one of them back as the other.
+    pub same_call_id: Option<Box<str>>,
+    /// The variable that `MixMonitor` has just set, and the ID in it.
+    recording_id: Option<Assignment>,
+    /// Writes to `TRANSFER_CONTEXT` that the sidecar has asked for itself.
+    pub own_transfer_contexts: usize,
     /// Stasis has begun on it. If it was originated there, no step tells of that.
     pub may_be_in_stasis: bool,
     /// Starts of `MixMonitor` that the sidecar has asked for itself.
@@ -195,20 +210,32 @@ impl Channel {
             application: known.application,
         });
         (self.is_running, self.is_recovered) = (false, true);
+        // Releases before 0.5.0 send no IDs.
+        for recording in self
+            .state
+            .recordings
+            .iter_mut()
+            .filter(|it| it.id.is_empty())
+        {
+            let id = recording
+                .id_variable()
+                .and_then(|it| self.variables.visible(it));
+            recording.id = id.unwrap_or_default().into();
+        }
     }
 
-    /// A `Newexten`; `None` if it is no new step.
+    /// A `Newexten`. Returns whether it is a new step.
     ///
     /// Asterisk raises the event when context, extension or priority change (`channel_newexten`). A transfer or a redirect changes them while the old
     /// application still runs. Then the event names that one, none follows for the first step of the target, and `Status` has to tell its application.
-    pub fn on_newexten(&mut self, now: Duration, mut step: DialplanStep) -> Option<()> {
+    pub fn on_newexten(&mut self, now: Duration, mut step: DialplanStep) -> bool {
         if let Some(masquerade) = self
             .expected_masquerade
             .take()
             .filter(|it| it.announced == step)
         {
             self.on_masquerade(*masquerade);
-            return Some(());
+            return true;
         }
         let is_dialled = *step.data == *OUTGOING_LINE;
         self.is_callee |= step.runs("AppDial");
@@ -216,7 +243,7 @@ impl Channel {
             let old = std::mem::replace(&mut self.announced, step.clone());
             // The return from a handler.
             if step == old {
-                return None;
+                return false;
             }
             let has_talked = self.bridge.is_some() || self.previous_bridge.is_some();
             self.is_redirected = (&step.application, &step.data) == (&old.application, &old.data)
@@ -227,10 +254,56 @@ impl Channel {
                 self.is_leaving_bridge = self.bridge.is_some();
                 (step.application, step.data) = (UNKNOWN.into(), Box::default());
                 self.on_step(now, Some(step));
-                return Some(());
+                return true;
             }
         }
-        (!is_dialled).then(|| self.on_step(now, Some(steps::unwrapped(step))))
+        if !is_dialled {
+            self.on_step(now, Some(steps::unwrapped(step)));
+        }
+        !is_dialled
+    }
+
+    /// Judges the step that has just begun by the dialplan.
+    pub fn note_effects(&mut self, effects: &Effects) {
+        let step = &self.last_step;
+        self.progress
+            .on_step(|| steps::may_have_effect(effects, step));
+        if !self.is_running && self.state.step.as_ref() == Some(step) {
+            self.may_precede_effect = steps::may_precede_effect(effects, step);
+            self.may_have_ended = steps::result_variable(step).is_none();
+            self.has_effect_in_arguments =
+                steps::effect_of_arguments(effects, step) == Effect::Known;
+        }
+    }
+
+    /// Compares the place that `Status` has just named with the last one that was announced.
+    pub fn note_place(&mut self, effects: &Effects) {
+        if let Answer::Current(status) = &self.answer
+            && !status.step.is_at(&self.last_step)
+        {
+            self.progress.on_unannounced_step(|| {
+                steps::effect_of_arguments(effects, &status.step) != Effect::None
+            });
+        }
+    }
+
+    /// Whether it may begin a step with an effect, and no event would say so.
+    pub fn needs_watching(&self) -> bool {
+        let may_leave = self.may_precede_effect && self.may_have_ended && self.bridge.is_none();
+        self.progress == Progress::AtStep && may_leave
+    }
+
+    /// Whether an outside effect is the reason why [`Self::application`] has nothing.
+    pub fn has_outside_effect(&self) -> bool {
+        let has_left = self.progress == Progress::Effect && (self.is_running || !self.is_at_step());
+        let application = || Application::from_dialplan_step(self.state.step.as_ref()?, 0);
+        has_left
+            || (self.has_effect_in_arguments && application().is_some_and(|it| *it.name == *GOTO))
+    }
+
+    /// Whether Dial, Queue or Originate has made it.
+    pub fn is_outgoing(&self) -> bool {
+        self.dialled_extension.is_some() || self.status().is_some_and(Status::is_dialled)
     }
 
     pub fn masquerade(&self) -> Masquerade {
@@ -247,6 +320,7 @@ impl Channel {
     fn on_masquerade(&mut self, other: Masquerade) {
         let own = std::mem::replace(&mut self.state, other.state);
         self.state.hangup_handlers = own.hangup_handlers;
+        self.state.first_channel = own.first_channel;
         self.state.recordings.extend(own.recordings);
         self.state.is_complete &= own.is_complete;
         let own = std::mem::replace(&mut self.variables, other.variables);
@@ -296,6 +370,7 @@ impl Channel {
             self.state.extension.clone_from(&step.extension);
         }
         self.is_running = steps::is_instant(step);
+        (self.may_precede_effect, self.has_effect_in_arguments) = (false, false);
         let is_known = !step.context.is_empty();
         self.state.step = is_known.then(|| step.clone());
         if let Some(step) = self
@@ -312,12 +387,24 @@ impl Channel {
         self.state.queue_call.take_if(|call| !call.is_recovered);
     }
 
-    /// The writes to functions in the step that has just begun.
-    pub fn property_writes(&self) -> Vec<Assignment> {
+    /// The writes to properties in the step that has just begun. Notes its keys of `AstDB` that name a channel.
+    pub fn take_property_writes(&mut self) -> Vec<Assignment> {
         if *self.last_step.context == *CONTEXT {
             return Vec::new();
         }
-        steps::property_writes(&self.last_step)
+        let mut writes = steps::writes(&self.last_step);
+        let keys = &mut self.state.database_keys;
+        for (name, value) in &writes {
+            if let Some(key) = argument_of("DB", name).filter(|key| fits("", key))
+                && (renaming::has_name(key) || renaming::has_name(value))
+            {
+                keys.retain(|known| **known != *key);
+                keys.push(key.into());
+            }
+        }
+        keys.drain(..keys.len().saturating_sub(MAX_LIST_LENGTH));
+        writes.retain(|(name, _)| steps::is_property(name));
+        writes
     }
 
     /// Whether a dialled channel inherits a variable that it has already. After a pickup its parent has two of one name, and Asterisk passes both on
@@ -333,6 +420,15 @@ impl Channel {
 
     pub fn on_variable(&mut self, name: &str, value: Option<&str>) {
         self.may_be_in_stasis |= name == "STASISSTATUS";
+        // Dial clears its result when it begins, and Read sets it to ERROR.
+        if self.may_precede_effect
+            && value.is_some_and(|it| !["", "ERROR"].contains(&it))
+            && self.state.step.as_ref().and_then(steps::result_variable) == Some(name)
+        {
+            (self.may_have_ended, self.answer) = (true, Answer::Outdated);
+        }
+        let id = value.filter(|it| renaming::is_recording_id(it));
+        self.recording_id = id.map(|id| (name.into(), id.into()));
         let step = &self.last_step;
         let is_gosub = step.runs("Gosub")
             || step.runs("GosubIf")
@@ -408,8 +504,9 @@ impl Channel {
         }
     }
 
-    /// The event names no file. A recording that AMI, a queue or a feature has started goes on without options.
+    /// The event names no file. A recording that AMI, a queue or a feature has started goes on without other options than that of its ID.
     pub fn on_recording_start(&mut self) {
+        let (id_variable, id) = self.recording_id.take().unwrap_or_default();
         if let Some(rest) = self.own_recording_starts.checked_sub(1) {
             self.own_recording_starts = rest;
             return;
@@ -432,13 +529,17 @@ impl Channel {
             fits("", data).then(|| [file.into(), options.into(), command.unwrap_or_default()])
         } else {
             let file = self.variables.get(RECORDING_FILE);
-            file.map(|file| [escape(file), String::new(), String::new()])
+            let is_plain = |it: char| it.is_ascii_alphanumeric() || "_.-".contains(it);
+            let has_id = !id.is_empty() && id_variable.chars().all(is_plain);
+            let options = has_id.then(|| format!("i({id_variable})"));
+            file.map(|file| [escape(file), options.unwrap_or_default(), String::new()])
         };
         match recording.filter(|_| self.state.recordings.len() < MAX_LIST_LENGTH) {
             Some([file, options, command]) => self.state.recordings.push(Recording {
                 file: file.into(),
                 options: options.into(),
                 command: command.into(),
+                id,
                 ..Recording::default()
             }),
             None => self.state.is_complete = false,
@@ -448,11 +549,7 @@ impl Channel {
     /// The event does not say which one has stopped. In doubt none goes on: it may have been stopped for a caller's secret.
     pub fn on_recording_stop(&mut self) {
         let id = Some(&*self.last_step.data).filter(|_| self.last_step.runs("StopMixMonitor"));
-        let variables = &self.variables;
-        let is_named = |recording: &Recording| {
-            let mut options = pbx_syntax::arguments::options(&recording.options);
-            options.any(|option| matches!(option, ('i', Some(name)) if id.is_some() && variables.get(name) == id))
-        };
+        let is_named = |it: &Recording| !it.id.is_empty() && id == Some(&it.id);
         match self.state.recordings.iter().position(is_named) {
             Some(at) => drop(self.state.recordings.remove(at)),
             None => self.state.recordings.clear(),
@@ -472,8 +569,12 @@ impl Channel {
         }
     }
 
-    pub fn on_queue_join(&mut self, now: Duration, event: &Message) -> Option<()> {
-        let id = event.only("Uniqueid")?;
+    pub fn on_queue_join(&mut self, now: Duration, event: &Message) {
+        let [Some(id), Some(queue), Some(position)] =
+            ["Uniqueid", "Queue", "Position"].map(|it| event.only(it))
+        else {
+            return;
+        };
         // A recovered caller enters again.
         if self.restored.is_none()
             || self
@@ -483,49 +584,50 @@ impl Channel {
                 .is_none_or(|call| *call.id != *id)
         {
             self.state.queue_call = Some(QueueCall {
-                queue: event.only("Queue")?.into(),
+                queue: queue.into(),
                 id: id.into(),
-                position: event.only("Position")?.parse().ok()?,
+                position: position.parse().unwrap_or_default(),
                 entered_at: now.as_secs(),
                 ..QueueCall::default()
             });
         }
-        Some(())
     }
 
-    pub fn on_agent_connect(&mut self, now: Duration, event: &Message) -> Option<()> {
+    pub fn on_agent_connect(&mut self, now: Duration, event: &Message) {
         let names = ["Channel", "Linkedid", "DestChannel", "DestUniqueid"].into_iter();
-        self.state.queue_call.as_mut()?.agent = Some(Agent {
-            channel_headers: names
-                .filter_map(|name| Some((name.into(), event.only(name)?.into())))
-                .collect(),
-            name: event.only("MemberName")?.into(),
-            interface: event.only("Interface")?.into(),
-            connected_at: now.as_secs(),
-        });
-        Some(())
+        if let Some(call) = &mut self.state.queue_call
+            && let [Some(name), Some(interface)] =
+                ["MemberName", "Interface"].map(|it| event.only(it))
+        {
+            call.agent = Some(Agent {
+                channel_headers: names
+                    .filter_map(|name| Some((name.into(), event.only(name)?.into())))
+                    .collect(),
+                name: name.into(),
+                interface: interface.into(),
+                connected_at: now.as_secs(),
+            });
+        }
     }
 
-    pub fn on_parked(&mut self, now: Duration, event: &Message) -> Option<()> {
-        // Park takes the phone that is rung after the timeout from BLINDTRANSFER, the name of a channel.
-        let parker = format!("{}-0", event.get("ParkerDialString")?);
-        let seconds = event
-            .get("ParkingTimeout")?
-            .parse::<u32>()
-            .ok()
-            .filter(|it| *it > 0);
+    pub fn on_parked(&mut self, now: Duration, event: &Message) {
+        let [Some(parker), Some(lot), Some(space), Some(timeout)] = PARKING.map(|it| event.get(it))
+        else {
+            return;
+        };
+        let seconds = timeout.parse::<u32>().ok().filter(|it| *it > 0);
         self.parking = Some(Application {
             name: PARK.into(),
             // Without the announcement of the space, which the parked caller would hear.
-            data: format!("{},s", escape(event.get("Parkinglot")?)).into(),
+            data: format!("{},s", escape(lot)).into(),
             variables: vec![
-                ("PARKINGEXTEN".into(), event.get("ParkingSpace")?.into()),
-                ("BLINDTRANSFER".into(), parker.into()),
+                ("PARKINGEXTEN".into(), space.into()),
+                // Park takes the phone that is rung after the timeout from the name of a channel.
+                ("BLINDTRANSFER".into(), format!("{parker}-0").into()),
             ],
             expires_at: seconds.map(|seconds| now.as_secs() + u64::from(seconds)),
             ..Application::default()
         });
-        Some(())
     }
 
     /// Whether the channel is still in the step that its events name. If not, more events are on the way.
@@ -534,9 +636,7 @@ impl Channel {
             return false;
         };
         let now = &status.step;
-        (self.restored.is_some() && *now.context == *CONTEXT)
-            || (&now.context, &now.extension, now.priority)
-                == (&step.context, &step.extension, step.priority)
+        (self.restored.is_some() && *now.context == *CONTEXT) || now.is_at(step)
     }
 
     /// Whether it runs the application that a recovery has put it into.
@@ -549,10 +649,12 @@ impl Channel {
         self.is_callee && self.previous_bridge.is_none()
     }
 
-    /// Whether Originate has put it straight into a conference. Those whom Page has called leave with the caller, who is not put back.
+    /// Whether Originate has put it straight into a conference. One that would leave with a marked user needs that user, as the phones of a page do.
     fn is_originated(&self) -> bool {
         *self.announced.data == *OUTGOING_LINE
-            && self.member.is_some_and(|it| !it.leaves_with_marked)
+            && self
+                .member
+                .is_some_and(|it| !it.leaves_with_marked || it.has_marked_user)
     }
 
     /// What a new channel would run in its place.
@@ -567,6 +669,7 @@ impl Channel {
                 ..parking.clone()
             },
             (None, _) if self.has_left_bridge => return None,
+            (None, None) if self.has_outside_effect() => return None,
             (None, Some(Restored { application })) => {
                 let application = application.as_deref()?;
                 // After a restart of the sidecar, steps may have been missed.
@@ -591,6 +694,7 @@ impl Channel {
                     queue_priority: priority.unwrap_or(0),
                     since: self.step_at.as_nanos() as u64,
                     member: self.member,
+                    has_effect_in_arguments: self.has_effect_in_arguments,
                     ..Application::from_dialplan_step(step, self.step_at.as_secs())?
                 };
                 if self.state.step.is_none() {

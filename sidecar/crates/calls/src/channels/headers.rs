@@ -19,6 +19,13 @@ const STATUS: [&str; 16] = [
     "Type", "DNID", "EffectiveConnectedLineNum", "EffectiveConnectedLineName", "TimeToHangup", "BridgeID", "Application", "Data", "Nativeformats",
     "Readformat", "Readtrans", "Writeformat", "Writetrans", "Callgroup", "Pickupgroup", "Seconds",
 ];
+/// The further headers of `ParkedCall`.
+pub const PARKING: [&str; 4] = [
+    "ParkerDialString",
+    "Parkinglot",
+    "ParkingSpace",
+    "ParkingTimeout",
+];
 /// What no event tells. Asterisk reads these with the channel locked, so none may wait for another thread, as `CHANNEL(pjsip,…)` and `CDR()` do.
 pub const FUNCTIONS: &str = "CALLERID(pres),CONNECTEDLINE(pres),CALLERID(ani),CALLERID(rdnis),CHANNEL(musicclass),CHANNEL(peeraccount),CHANNEL(dtmf_features),GROUP_LIST()";
 
@@ -56,7 +63,9 @@ impl Status {
 
     /// `None` if a value has a line break.
     pub fn of(row: &Message) -> Option<Self> {
-        (is_intact(row, "", &STATUS) && row.ends_with("ActionID")).then_some(())?;
+        if !is_intact(row, "", &STATUS) || !row.ends_with("ActionID") {
+            return None;
+        }
         let header = |name| {
             row.get(name)
                 .filter(|value| !["", "<unknown>", "(null)"].contains(value))

@@ -1,7 +1,12 @@
 //! What a step of the dialplan does, as far as the event `Newexten` shows it.
 
+use pbx_asterisk::config::{Effect, Effects};
+use pbx_call_state::application::{Application, DIAL, QUEUE};
 use pbx_call_state::snapshot::{Assignment, DialplanStep};
 use pbx_syntax::arguments::{argument, escape, options, split, unquote};
+use pbx_syntax::functions::has_effect_when_written;
+
+use crate::dialplan::CONTEXT;
 
 /// Applications that return at once. A channel is recovered at the last step that took time, which the next such step replaces in a moment.
 #[rustfmt::skip]
@@ -10,6 +15,18 @@ const INSTANT: [&str; 29] = [
     "MSet", "NoOp", "Proceeding", "Progress", "QueueLog", "ResetCDR", "Return", "Ringing", "Set", "StackPop", "StopMixMonitor", "StopPlayTones",
     "UserEvent", "Verbose", "While",
 ];
+/// Those of them that write a record or a file, or tell a program.
+#[rustfmt::skip]
+const INSTANT_WITH_EFFECT: [&str; 6] = ["CELGenUserEvent", "ForkCDR", "MixMonitor", "QueueLog", "ResetCDR", "UserEvent"];
+/// Applications that set this variable when they end, or for Dial and Queue when the wait is over. No event tells the end of the others.
+#[rustfmt::skip]
+const RESULTS: [(&str, &str); 11] = [
+    ("BackGround", "BACKGROUNDSTATUS"), ("ConfBridge", "CONFBRIDGE_RESULT"), ("ControlPlayback", "CPLAYBACKSTATUS"), (DIAL, "DIALSTATUS"),
+    ("Playback", "PLAYBACKSTATUS"), (QUEUE, "QUEUEPOSITION"), ("Read", "READSTATUS"), ("ReadExten", "READEXTENSTATUS"), ("Record", "RECORD_STATUS"),
+    ("VoiceMail", "VMSTATUS"), ("WaitForSilence", "WAITSTATUS"),
+];
+/// Applications from which a key can lead to another context.
+const LEAVING: [&str; 5] = ["BackGround", DIAL, "Directory", QUEUE, "VoiceMail"];
 /// Functions that set a property of the channel and do nothing else, and that `Status` is not asked for.
 #[rustfmt::skip]
 const PROPERTIES: [&str; 21] = [
@@ -81,30 +98,71 @@ pub fn is_instant(step: &DialplanStep) -> bool {
     INSTANT.iter().any(|name| step.runs(name))
 }
 
-/// The step's writes to functions that a new channel needs too. Asterisk raises no `VarSet` for them.
-pub fn property_writes(step: &DialplanStep) -> Vec<Assignment> {
+/// Whether the step's arguments have an outside effect.
+pub fn effect_of_arguments(effects: &Effects, step: &DialplanStep) -> Effect {
+    if *step.context == *CONTEXT {
+        return Effect::None;
+    }
+    effects.at(&step.context, Some(&step.extension), step.priority)
+}
+
+/// Whether a step that has been announced may have had an outside effect. A Dial or Queue that runs again only rings again.
+pub fn may_have_effect(effects: &Effects, step: &DialplanStep) -> bool {
+    if *step.context == *CONTEXT {
+        return false;
+    }
+    let is_harmless = if is_instant(step) {
+        !INSTANT_WITH_EFFECT.iter().any(|name| step.runs(name))
+            && !writes(step)
+                .iter()
+                .any(|(name, _)| has_effect_when_written(name))
+    } else {
+        Application::from_dialplan_step(step, 0).is_some()
+    };
+    !is_harmless || effect_of_arguments(effects, step) != Effect::None
+}
+
+/// Whether a step that can follow this one at once may have an effect in its arguments.
+pub fn may_precede_effect(effects: &Effects, step: &DialplanStep) -> bool {
+    let may_have =
+        |extension, priority| effects.at(&step.context, extension, priority) != Effect::None;
+    *step.context != *CONTEXT
+        && (may_have(Some(&*step.extension), step.priority.saturating_add(1))
+            || (step.runs("WaitExten") && may_have(None, 1))
+            || (LEAVING.iter().any(|it| step.runs(it)) && effects.may_begin_with_one()))
+}
+
+/// The variable that the step's application sets when it ends.
+pub fn result_variable(step: &DialplanStep) -> Option<&'static str> {
+    let found = RESULTS.iter().find(|(name, _)| step.runs(name));
+    found.map(|(_, variable)| *variable)
+}
+
+/// The step's assignments, for which Asterisk raises no `VarSet` if they are to functions.
+pub fn writes(step: &DialplanStep) -> Vec<Assignment> {
     let of_set = |(name, value): (&str, &str)| (name.into(), value.into());
     let of_mset = |part: &str| {
         let text = unquote(part);
         let (name, value) = split_first(&text, '=');
         (name.len() < text.len()).then(|| (unquote(name).into(), value.into()))
     };
-    let mut assignments: Vec<Assignment> = match () {
+    match () {
         () if step.runs("Set") => Vec::from_iter(step.data.split_once('=').map(of_set)),
         () if step.runs("MSet") => split(&step.data, ',')
             .into_iter()
             .filter_map(of_mset)
             .collect(),
         () => Vec::new(),
+    }
+}
+
+/// Whether a new channel needs this write too.
+pub fn is_property(name: &str) -> bool {
+    let begins = |start: &&str| {
+        name.get(..start.len())
+            .is_some_and(|it| it.eq_ignore_ascii_case(start))
     };
-    assignments.retain(|(name, _)| {
-        let begins = |start: &&str| {
-            name.get(..start.len())
-                .is_some_and(|it| it.eq_ignore_ascii_case(start))
-        };
-        name.ends_with(')') && PROPERTIES.iter().any(begins)
-    });
-    assignments
+    name.ends_with(')') && PROPERTIES.iter().any(begins)
 }
 
 /// As `pbx_checkcondition`: a number counts by its value, other text unless it is empty.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pbx_asterisk::ami_client::read_messages;
 
 use super::*;
+use crate::dialplan::{RECOVERED, SEED};
 
 const ALICE: &str = "PJSIP/alice-00000001";
 const BOB: &str = "PJSIP/bob-00000002";
@@ -33,6 +34,31 @@ impl Pbx {
             pbx.event("Newchannel", name, "");
         }
         pbx
+    }
+
+    /// With these steps of `in,10`.
+    fn with_dialplan(steps: &[&str]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let lines = (1..)
+            .zip(steps)
+            .map(|(at, step)| format!("exten => 10,{at},{step}\n"));
+        let text = ["[in]\n".to_owned()].into_iter().chain(lines);
+        std::fs::write(
+            folder.path().join("extensions.conf"),
+            text.collect::<String>(),
+        )
+        .unwrap();
+        let mut pbx = Self::new(&[ALICE]);
+        pbx.channels
+            .set_dialplan(Dialplan::read(folder.path()).unwrap().into());
+        pbx
+    }
+
+    /// Whether Alice's next update withdraws her step for an outside effect.
+    fn is_withdrawn(&mut self) -> bool {
+        self.updates().get(ALICE).is_some_and(|it| {
+            it.application.is_none() && it.snapshot.as_ref().unwrap().has_outside_effect
+        })
     }
 
     fn headers(&self, name: &str) -> String {
@@ -88,7 +114,11 @@ impl Pbx {
     }
 
     fn updates(&mut self) -> BTreeMap<Box<str>, ChannelUpdate> {
-        for Question { channel, .. } in self.channels.questions() {
+        for Question {
+            channel,
+            needs_call_id,
+        } in self.channels.questions()
+        {
             let application = self.steps.get(&*channel).map_or("AppDial", |step| &step.1);
             let text = format!(
                 "Event: Status\r\n{}Type: PJSIP\r\nDNID: 10\r\nEffectiveConnectedLineNum: 2\r\nEffectiveConnectedLineName: B\r\nTimeToHangup: 0\r\n\
@@ -99,7 +129,7 @@ impl Pbx {
             self.channels.on_answer(
                 &channel,
                 Some(&read_messages(&text)[0]),
-                Some(channel.clone()),
+                needs_call_id.then(|| channel.clone()),
             );
         }
         self.channels.take_updates().into_iter().collect()
@@ -388,4 +418,98 @@ fn recovered_callee_stays_in_its_call_between_its_answer_and_the_bridge() {
     pbx.step(ALICE, "Dial", "PJSIP/bob");
     pbx.bridge("BridgeEnter", "a", &[BOB, ALICE]);
     assert_eq!(&*pbx.updates()[BOB].linkedid, ALICE);
+}
+
+#[test]
+fn a_step_is_withdrawn_as_soon_as_the_next_one_evaluates_an_effect() {
+    for (application, result) in [("Playback", Some("PLAYBACKSTATUS")), ("Wait", None)] {
+        let mut pbx = Pbx::with_dialplan(&["Wait(1)", "Set(R=${CURL(a)})"]);
+        pbx.step(ALICE, application, "1");
+        assert!(pbx.updates()[ALICE].application.is_some());
+        assert_eq!(pbx.channels.needs_recheck(), result.is_none());
+        pbx.steps.insert(ALICE.into(), (2, String::new()));
+        match result {
+            Some(variable) => pbx.set(ALICE, &[(variable, "SUCCESS")]),
+            None => pbx.channels.recheck(),
+        }
+        assert!(pbx.is_withdrawn(), "{application}");
+        pbx.step(ALICE, "Wait", "9");
+        assert!(pbx.updates()[ALICE].application.is_some());
+    }
+}
+
+#[test]
+fn harmless_steps_withdraw_nothing_until_the_channel_is_silent() {
+    for (application, data, is_harmless) in [
+        ("Set", "CDR(userfield)=1", true),
+        ("Goto", "pay,s,1", true),
+        ("Set", "DB(a/b)=1", false),
+        ("ExecIf", "1?UserEvent(Paid)", false),
+        ("System", "pay", false),
+    ] {
+        let mut pbx = Pbx::with_dialplan(&["Wait(1)"]);
+        pbx.step(ALICE, "Wait", "1");
+        pbx.updates();
+        assert!(!pbx.channels.needs_recheck());
+        pbx.step(ALICE, application, data);
+        pbx.step(ALICE, "NoOp", "");
+        pbx.channels.recheck();
+        assert_eq!(pbx.is_withdrawn(), !is_harmless, "{data}");
+        pbx.channels.recheck();
+        assert_eq!(pbx.is_withdrawn(), is_harmless, "{data}");
+    }
+}
+
+#[test]
+fn a_menu_whose_arguments_have_an_effect_is_not_entered_again() {
+    let mut pbx = Pbx::with_dialplan(&["BackGround(${SHELL(a)})"]);
+    pbx.step(ALICE, "BackGround", "a");
+    assert!(pbx.is_withdrawn());
+}
+
+#[test]
+fn a_recovered_channel_gets_its_new_name_where_it_had_its_own_or_its_local_channels() {
+    const LOCAL: [&str; 2] = ["Local/1@in-00000001;1", "Local/1@in-00000001;2"];
+    let mut pbx = Pbx::new(&[ALICE, LOCAL[0], LOCAL[1]]);
+    pbx.step(ALICE, "Dial", "Local/1@in/n");
+    pbx.step(LOCAL[1], "Set", &format!("DB(RG/{})=RINGING", LOCAL[1]));
+    pbx.set(LOCAL[1], &[("__WAITER", LOCAL[1]), ("ID", "1766650000.1")]);
+    pbx.step(LOCAL[1], "Queue", "help");
+    pbx.bridge("BridgeEnter", "a", &[LOCAL[0], ALICE]);
+    let known = pbx.updates().remove(ALICE).unwrap();
+    let mut pbx = Pbx::new(&[BOB]);
+    let seed = pbx.channels.add_seed(known).to_string();
+    pbx.set(BOB, &[(SEED, &seed), (RECOVERED, &seed)]);
+    let effects = pbx.channels.take_effects();
+    assert!(effects.contains(&Effect::RenameKey(format!("RG/{}", LOCAL[1]).into())));
+    assert!(effects.contains(&Effect::Release(BOB.into())));
+    let [write] = &pbx.channels.take_writes()[..] else {
+        panic!("one variable names a channel")
+    };
+    assert_eq!((&*write.variable, &*write.value), ("__WAITER", BOB));
+}
+
+#[test]
+fn phones_are_paired_through_a_proxy_that_sends_the_call_back() {
+    let (out, back) = ("PJSIP/edge-00000003", "PJSIP/edge-00000004");
+    let mut pbx = Pbx::new(&[ALICE, out, back, BOB]);
+    for name in [out, back] {
+        pbx.channels.on_answer(name, None, Some("spiral".into()));
+    }
+    pbx.step(ALICE, "Dial", "PJSIP/202@edge");
+    pbx.event(
+        "DialBegin",
+        ALICE,
+        &format!("DestChannel: {out}\r\nDestUniqueid: 3\r\n"),
+    );
+    pbx.step(back, "Dial", "PJSIP/bob");
+    pbx.bridge("BridgeEnter", "b", &[BOB, back]);
+    pbx.bridge("BridgeEnter", "a", &[out, ALICE]);
+    let updates = pbx.updates();
+    assert!(updates.values().all(|it| *it.linkedid == *ALICE));
+    let phones = updates.iter().filter(|(_, it)| it.endpoint.is_some());
+    assert_eq!(
+        phones.map(|(name, _)| &**name).collect::<Vec<_>>(),
+        [ALICE, BOB]
+    );
 }

@@ -130,6 +130,15 @@ impl Variables {
         local.map(|(_, value)| &**value).or_else(|| self.get(name))
     }
 
+    /// The variables that the present step can read, with those of `SHARED()` and without the writes to other functions.
+    pub fn all_visible(&self) -> impl Iterator<Item = &Assignment> {
+        let locals = self.frames.iter().flat_map(|frame| &frame.locals);
+        self.plain.iter().chain(locals).filter(|(name, value)| {
+            (!name.ends_with(')') || argument_of("SHARED", name).is_some())
+                && self.visible(bare(name)) == Some(value)
+        })
+    }
+
     pub fn plain(&self) -> &[Assignment] {
         &self.plain
     }

@@ -27,8 +27,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pbx_call_state::relay::{
-    HOLD_481_REQUEST, HOLD_481_TIME, PASS_481_REQUEST, RELAY_PORT, RELAY_USER, TURN_REFERS_REQUEST,
-    WILDCARD_PORT_REQUEST,
+    HOLD_481_REQUEST, HOLD_481_TIME, PASS_481_REQUEST, RELAY_PORT, RELAY_USER,
+    TURN_INVITES_REQUEST, TURN_INVITES_TIME, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
 };
 
 use pbx_crds::cluster::Protocol;
@@ -117,7 +117,7 @@ fn write_address_table(
     if plan.recovers_calls {
         write_481_filter(text, &table, plan, secrets);
         write_relay_redirect(text, &table, plan);
-        write_refer_redirect(text, &table, plan);
+        write_request_redirects(text, &table, plan);
     }
     line(
         text,
@@ -305,34 +305,52 @@ fn write_relay_redirect(text: &mut String, table: &str, plan: &VipPlan) {
     }
 }
 
-/// Turns incoming REFERs to the relay, at the ports that the tracker of calls names while recovered calls last. The relay passes them on over loopback,
-/// so it must get none that a firewall would have kept from Asterisk's port.
-fn write_refer_redirect(text: &mut String, table: &str, plan: &VipPlan) {
-    line(
-        text,
-        &format!("add set {table} refers {{ typeof udp dport; flags dynamic, timeout; }}"),
-    );
-    let (is_request, seconds) = (
-        payload_begins(&TURN_REFERS_REQUEST),
-        HOLD_481_TIME.as_secs(),
-    );
-    let renew = format!("update @refers {{ udp dport timeout {seconds}s }}");
-    line(
-        text,
-        &format!("add rule {table} out oifname \"lo\" meta l4proto udp {is_request} {renew} drop"),
-    );
+/// Turns incoming requests to the relay, at the ports that the tracker of calls names: REFERs while recovered calls last, and INVITEs while they are
+/// dialled. The relay passes them on over loopback, so it must get none that a firewall would have kept from Asterisk's port.
+fn write_request_redirects(text: &mut String, table: &str, plan: &VipPlan) {
     let hook = format!(" {{ type filter hook input priority {LATE_PRIORITY}; policy accept; }}");
     add_chain(text, &format!("{table} refer"), &hook);
-    let rule = format!(
-        "add rule {table} refer iifname != \"lo\" ip protocol udp {}",
-        payload_begins(b"REFER ")
-    );
-    line(text, &format!("{rule} udp dport {RELAY_PORT} drop"));
-    for ip in plan.service_addresses().iter().filter(|ip| ip.is_ipv4()) {
+    // The relay cannot tell to which address a new call was sent, and takes the first.
+    for (method, set, request, time, addresses) in [
+        (
+            "REFER ",
+            "refers",
+            TURN_REFERS_REQUEST,
+            HOLD_481_TIME,
+            usize::MAX,
+        ),
+        (
+            "INVITE ",
+            "invites",
+            TURN_INVITES_REQUEST,
+            TURN_INVITES_TIME,
+            1,
+        ),
+    ] {
         line(
             text,
-            &format!("{rule} ip daddr {ip} udp dport @refers udp dport set {RELAY_PORT}"),
+            &format!("add set {table} {set} {{ typeof udp dport; flags dynamic, timeout; }}"),
         );
+        let (is_request, seconds) = (payload_begins(&request), time.as_secs());
+        let renew = format!("update @{set} {{ udp dport timeout {seconds}s }}");
+        line(
+            text,
+            &format!(
+                "add rule {table} out oifname \"lo\" meta l4proto udp {is_request} {renew} drop"
+            ),
+        );
+        let rule = format!(
+            "add rule {table} refer iifname != \"lo\" ip protocol udp {}",
+            payload_begins(method.as_bytes())
+        );
+        line(text, &format!("{rule} udp dport {RELAY_PORT} drop"));
+        let ips = plan.service_addresses().into_iter().filter(IpAddr::is_ipv4);
+        for ip in ips.take(addresses) {
+            line(
+                text,
+                &format!("{rule} ip daddr {ip} udp dport @{set} udp dport set {RELAY_PORT}"),
+            );
+        }
     }
 }
 

@@ -133,7 +133,7 @@ fn a_challenged_bye_is_relayed_again() {
 #[test]
 fn only_other_dialogs_get_their_481_and_the_hold_ends_with_the_last_call() {
     let mut successor = recovered();
-    successor.learning_until = None;
+    successor.gap.learning_until = None;
     let refusal = |id| {
         let (from, to) = ("<sip:alice@h>;tag=a", "<sip:500@h>;tag=p1");
         message(

@@ -1,24 +1,33 @@
 //! Tracker tests: calls between phones and an Asterisk with two addresses, and their takeover by another node.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use proptest::prelude::*;
 
 use super::*;
 use crate::application::Application;
-use crate::hep;
+use crate::cdr::Cdr;
 use crate::hep::tests::packet;
-use crate::redial::{Destination, Party};
+use crate::hep::{self, HepPacket};
+use crate::leg_store::Batch;
+use crate::message::Message;
+use crate::redial::{Destination, Party, Redial};
 
 mod audio;
 mod billing;
 mod connections;
 mod dialog;
 mod external_address;
+mod gap;
 mod lag;
 mod mute;
 mod plan;
 mod predecessor;
 mod privacy;
 mod route;
+mod simulation;
 mod timeouts;
 mod traffic_wait;
 mod unanswered;
@@ -103,7 +112,13 @@ fn steps(tracker: &mut Tracker, now: BootTime) -> Vec<Step> {
             tracker.on_sent(*seat);
         }
         // The tests in `dialog` ask for these steps themselves.
-        steps.extend((!matches!(step, Step::Hold481 | Step::TurnRefers(_))).then_some(step));
+        steps.extend(
+            (!matches!(
+                step,
+                Step::Hold481 | Step::TurnRefers(_) | Step::TurnInvites(_)
+            ))
+            .then_some(step),
+        );
     }
     steps
 }
@@ -789,7 +804,8 @@ fn request_during_recovery_gets_no_481() {
     successor.on_role_change(at(15), active(2));
     steps(&mut successor, at(15));
     let (from, to, text) = sent(&phone_request(&mut successor, at(30), "INVITE", ""));
-    assert_eq!((&*from, &*to), (RELAY, "192.0.2.21:5099"));
+    // The fence has turned it from the PBX's port.
+    assert_eq!((&*from, &*to), (PBX, "192.0.2.21:5099"));
     assert!(text.starts_with("SIP/2.0 491 "), "{text}");
     assert_eq!(
         phone_request(&mut successor, at(30), "INFO", ""),

@@ -31,8 +31,8 @@ fn a_queue_gets_its_callers_after_the_conversations_and_under_their_ids() {
     let (mut successor, first) = promoted_at(100, with_waiting(&["99.20", "99.2", "100.1"]));
     successor.set_clock(101);
     assert_eq!(channel_ids(&first), ["x.1-pbxha"]);
-    assert_eq!(successor.next_deadline(), Some(at(1015)));
-    let later = steps(&mut successor, at(1015));
+    assert_eq!(successor.next_deadline(), Some(at(2015)));
+    let later = steps(&mut successor, at(2015));
     // Asterisk would refuse the second ID, and may have made one that begins with the third.
     assert_eq!(channel_ids(&later), ["99.20", "99.2-pbxha", "100.1-pbxha"]);
 }

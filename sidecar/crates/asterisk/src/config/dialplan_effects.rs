@@ -1,0 +1,173 @@
+//! The steps of extensions.conf whose arguments have an outside effect when they are evaluated. Asterisk raises no event until that is over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pbx_syntax::functions::has_effect_when_evaluated;
+
+use super::tree::Section;
+
+/// Whether the arguments of a step have an outside effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// They have none.
+    None,
+    /// The step may come from AEL, Lua or a switch.
+    Unknown,
+    /// They have one in an extension that matches, though Asterisk may prefer another.
+    Known,
+}
+
+/// By context.
+#[derive(Clone, Debug, Default)]
+pub struct Effects(BTreeMap<String, Context>);
+
+#[derive(Clone, Debug, Default)]
+struct Context {
+    /// Each such step's extension or pattern, and its priority unless that counts from a label.
+    steps: Vec<(String, Option<u32>)>,
+    includes: Vec<String>,
+    has_switch: bool,
+}
+
+impl Effects {
+    pub(super) fn of(sections: &[Section]) -> Self {
+        let mut contexts = BTreeMap::<_, Context>::new();
+        for section in sections.iter().filter(|it| !it.is_template) {
+            contexts
+                .entry(section.name.clone())
+                .or_default()
+                .add(section);
+        }
+        Self(contexts)
+    }
+
+    /// For the step at this place. Without an extension: for any of them.
+    pub fn at(&self, context: &str, extension: Option<&str>, priority: u32) -> Effect {
+        if !self.0.contains_key(context) {
+            return Effect::Unknown;
+        }
+        let (mut effect, mut seen, mut names) = (Effect::None, BTreeSet::new(), vec![context]);
+        while let Some(name) = names.pop() {
+            // Modules such as res_parking make contexts of their own.
+            if let Some(context) = self.0.get(name).filter(|_| seen.insert(name)) {
+                effect = effect.max(context.effect_at(extension, priority));
+                names.extend(context.includes.iter().map(String::as_str));
+            }
+        }
+        effect
+    }
+
+    /// Whether the first step of an extension may have one, in any context.
+    pub fn may_begin_with_one(&self) -> bool {
+        (self.0.values()).any(|it| it.effect_at(None, 1) != Effect::None)
+    }
+}
+
+impl Context {
+    /// As `pbx_load_config` numbers the steps.
+    fn add(&mut self, section: &Section) {
+        let (mut extension, mut priority) = ("", None::<u32>);
+        for (key, value) in &section.variables {
+            let (first, rest) = value.split_once(',').unwrap_or((value, ""));
+            let (given, arguments) = match &*key.to_ascii_lowercase() {
+                "exten" => {
+                    extension = first.split('/').next().unwrap_or(first).trim();
+                    rest.split_once(',').unwrap_or((rest, ""))
+                }
+                "same" => (first, rest),
+                "include" => {
+                    self.includes.push(first.trim().to_owned());
+                    continue;
+                }
+                other => {
+                    self.has_switch |= other.ends_with("switch");
+                    continue;
+                }
+            };
+            priority = match given.split('(').next().unwrap_or(given).trim() {
+                "hint" => continue,
+                "n" | "next" => priority.map(|it| it.saturating_add(1)),
+                "s" | "same" => priority,
+                number => number.parse().ok(),
+            };
+            if has_effect_when_evaluated(arguments) {
+                self.steps.push((extension.to_owned(), priority));
+            }
+        }
+    }
+
+    fn effect_at(&self, extension: Option<&str>, priority: u32) -> Effect {
+        let steps = self.steps.iter().filter(|(pattern, known)| {
+            known.is_none_or(|it| it == priority) && extension.is_none_or(|it| matches(pattern, it))
+        });
+        let effects = steps.map(|(_, known)| known.map_or(Effect::Unknown, |_| Effect::Known));
+        let of_switch = self.has_switch.then_some(Effect::Unknown);
+        effects.chain(of_switch).max().unwrap_or(Effect::None)
+    }
+}
+
+/// As `ast_extension_match`, which ignores dashes. An extension with a global variable may be any.
+fn matches(pattern: &str, extension: &str) -> bool {
+    let mut letters = extension.chars().filter(|it| *it != '-');
+    if pattern.contains("${") {
+        return true;
+    }
+    let Some(mut rest) = pattern.strip_prefix('_') else {
+        return pattern.chars().filter(|it| *it != '-').eq(letters);
+    };
+    while let Some(sign) = rest.chars().next() {
+        rest = &rest[sign.len_utf8()..];
+        let is_match = match sign.to_ascii_uppercase() {
+            '-' | ' ' => true,
+            '!' => return true,
+            '.' => return letters.next().is_some(),
+            'X' => matches!(letters.next(), Some('0'..='9')),
+            'Z' => matches!(letters.next(), Some('1'..='9')),
+            'N' => matches!(letters.next(), Some('2'..='9')),
+            '[' => {
+                let set;
+                (set, rest) = rest.split_once(']').unwrap_or((rest, ""));
+                letters.next().is_some_and(|it| is_in_set(set, it))
+            }
+            _ => letters.next() == Some(sign),
+        };
+        if !is_match {
+            return false;
+        }
+    }
+    letters.next().is_none()
+}
+
+fn is_in_set(set: &str, letter: char) -> bool {
+    let set: Vec<char> = set.chars().collect();
+    let is_range = |it: &[char]| it[1] == '-' && (it[0]..=it[2]).contains(&letter);
+    set.contains(&letter) || set.windows(3).any(is_range)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::dialplan::tests::dialplan;
+    use super::*;
+
+    #[test]
+    fn a_step_is_found_by_its_pattern_and_priority_through_includes() {
+        let effects = dialplan(
+            "[in]\ninclude => pay\ninclude => parkedcalls\n[rt]\nswitch => Realtime\n[pay]\ninclude => in\nexten => _8[0-2]X.,hint,PJSIP/1\n\
+             exten => _8[0-2]X.,1,Answer()\n same => n(book),Set(R=${CURL(a)})\n same => n,Wait(1)\nexten => 5/100,1,Set(R=${SHELL(a)})\n",
+        )
+        .effects;
+        for (context, extension, priority, expected) in [
+            ("in", Some("8123"), 2, Effect::Known),
+            ("in", Some("8123"), 3, Effect::None),
+            ("in", Some("8323"), 2, Effect::None),
+            ("in", Some("812"), 2, Effect::None),
+            ("in", Some("5"), 1, Effect::Known),
+            ("in", None, 1, Effect::Known),
+            ("rt", Some("1"), 1, Effect::Unknown),
+            ("of-ael", Some("1"), 1, Effect::Unknown),
+        ] {
+            let found = effects.at(context, extension, priority);
+            assert_eq!(found, expected, "{context},{extension:?},{priority}");
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! Which of Asterisk's events are wanted, and what each changes. An event that lacks a header, or names an unknown channel, changes nothing.
+
+use std::time::Duration;
+
+use pbx_ari_state::mute::Mute;
+use pbx_asterisk::ami_client::{Message, Subscription};
+use pbx_call_state::ChannelUpdate;
+use pbx_call_state::redial::original_channel_id;
+use pbx_call_state::snapshot::MAX_SNAPSHOT_BYTES;
+
+use super::channel::{Answer, Channel, History};
+use super::headers::{self, PARKING, is_intact};
+use super::variables::{argument_of, bare};
+use super::{Channels, bridge_kind, calls};
+use crate::dialplan::{LEFT_STASIS, RECOVERED, SEED, TRANSFER_CONTEXT};
+
+/// Limit on the variables of all channels together. The legs hold them once more.
+const MAX_VARIABLE_BYTES: usize = 24 << 20;
+
+/// The events to listen to. To count and end calls, bridges are enough.
+pub fn subscription(recovers: bool, capacity: usize) -> Subscription {
+    #[rustfmt::skip]
+    const ALL: [&str; 34] = [
+        "BridgeEnter", "BridgeLeave", "Hangup", "AgentComplete", "AgentConnect", "ConfbridgeJoin", "ConfbridgeLeave", "ConfbridgeMute",
+        "ConfbridgeRecord", "ConfbridgeStopRecord", "ConfbridgeUnmute", "HangupHandlerPop", "HangupHandlerPush", "HangupRequest", "MixMonitorMute",
+        "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
+        "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer", "DialBegin", "OriginateResponse",
+        "DTMFBegin", "DTMFEnd",
+    ];
+    const CLASSES: [&str; 5] = ["call", "dialplan", "agent", "agi", "dtmf"];
+    Subscription {
+        events: if recovers { &ALL } else { &ALL[..3] },
+        classes: if recovers { &CLASSES } else { &CLASSES[..1] },
+        excluded: recovers.then_some(IGNORED_VARIABLES),
+        capacity,
+    }
+}
+
+/// Variables that Asterisk sets anew in each Dial and each bridge, and that are half of a short call's events.
+const IGNORED_VARIABLES: &str = "Variable: ((BRIDGE(PEER|PVTCALLID)|DIALEDPEER(NAME|NUMBER)|(PROGRESS|RING)TIME(_MS)?|RTPAUDIOQOS[ABCDEFGHIJKLMNOPQRSTUVWXYZ]*|_?PBXHA_[0123456789]+)\r|(ANSWERED|DIALED)TIME(_MS)?\r.Value: \r)";
+
+impl Channels {
+    /// `now` is the Unix time.
+    pub fn on_event(&mut self, now: Duration, event: &Message) {
+        let kind = match event.event().unwrap_or_default() {
+            // After an attended transfer the caller takes the place of the phone that has dialled the lot.
+            "ParkedCallSwap" => "ParkedCall",
+            "AttendedTransfer" => return self.on_attended_transfer(event),
+            "DialBegin" => return self.on_dial(event),
+            kind => kind,
+        };
+        let name = match kind {
+            "ParkedCall" => event.get("ParkeeChannel"),
+            // The name of a bridge or a conference, which may be a caller's text, comes before the channel.
+            "BridgeEnter" | "BridgeLeave" | "ConfbridgeLeave" => event.only("Channel"),
+            _ if kind.starts_with("Confbridge") => None,
+            _ => event.get("Channel"),
+        };
+        let Some(name) = name else { return };
+        match kind {
+            "Newchannel" => {
+                self.count += 1;
+                self.remove(now, name);
+                let unique_id = event.only("Uniqueid").unwrap_or_default();
+                self.by_name
+                    .insert(name.into(), Channel::new(self.count, unique_id));
+            }
+            "Hangup" => self.remove(now, name),
+            "BridgeEnter" => {
+                if let Some(id) = event.get("BridgeUniqueid") {
+                    self.enter(now, name, id, bridge_kind(event));
+                    self.on_change(now, name, kind, event);
+                }
+            }
+            "BridgeLeave" => self.leave(now, name),
+            "DTMFBegin" | "DTMFEnd" if event.only("Direction") == Some("Received") => {
+                self.on_key(name);
+            }
+            "DTMFBegin" | "DTMFEnd" => {}
+            _ => self.on_change(now, name, kind, event),
+        }
+    }
+
+    /// An event of a channel that stays.
+    fn on_change(&mut self, now: Duration, name: &str, kind: &str, event: &Message) {
+        let Some(channel) = self.by_name.get_mut(name) else {
+            return;
+        };
+        match kind {
+            "ConfbridgeLeave" => return channel.member = None,
+            "HangupRequest" => return channel.has_hung_up = true,
+            // A script raises one for each of its commands.
+            "AGIExecStart" if !channel.on_agi_command() => return,
+            _ => {}
+        }
+        let size = channel.variables.size();
+        self.apply(now, name, kind, event);
+        if let Some(channel) = self.by_name.get_mut(name) {
+            self.variable_bytes =
+                (self.variable_bytes + channel.variables.size()).saturating_sub(size);
+            // A variable changes nothing that `Status` tells, but the end of a handler may, and so may the start of Stasis.
+            if kind != "VarSet" || matches!(event.get("Variable"), Some("ARGC" | "STASISSTATUS")) {
+                channel.answer = Answer::Outdated;
+            }
+        }
+        self.mark_changed(name);
+        self.watch(name);
+        // The connected line of one half of a Local channel becomes the other's caller ID, without an event (`unreal_colp_redirect_indicate`).
+        if kind == "NewConnectedLine"
+            && let Some(other) = self.other_half(name).map(|(name, _)| name.to_owned())
+        {
+            self.channel(&other).answer = Answer::Outdated;
+        }
+    }
+
+    fn apply(&mut self, now: Duration, name: &str, kind: &str, event: &Message) {
+        let is_whole = |last: &[&str]| {
+            is_intact(event, "", last) && last.last().is_none_or(|it| event.ends_with(it))
+        };
+        let is_clean = match kind {
+            "VarSet" => is_whole(&["Variable", "Value"]),
+            "Newexten" => is_whole(&["Application", "AppData"]),
+            "HangupHandlerPush" => is_whole(&["Handler"]),
+            "ParkedCall" => is_intact(event, "Parkee", &PARKING),
+            _ => true,
+        };
+        self.ambiguous += u64::from(!is_clean);
+        if kind == "VarSet" && is_clean {
+            return self.on_variable(name, event);
+        }
+        let channel = self.by_name.get_mut(name);
+        let Some(channel) = channel.filter(|it| it.history != History::Restoring) else {
+            return;
+        };
+        match kind {
+            "Newexten" if is_clean => self.on_step(now, name, event),
+            "Newexten" => {
+                channel.on_step(now, None);
+                channel.note_effects(&self.dialplan.effects);
+            }
+            _ if !is_clean => channel.state.is_complete = false,
+            "HangupHandlerPush" => channel.on_hangup_handler(event.get("Handler")),
+            "HangupHandlerPop" => channel.on_hangup_handler(None),
+            "MixMonitorStart" => channel.on_recording_start(),
+            "MixMonitorStop" => channel.on_recording_stop(),
+            "MixMonitorMute" => channel.on_recording_mute(event),
+            "QueueCallerJoin" => channel.on_queue_join(now, event),
+            "AgentConnect" => channel.on_agent_connect(now, event),
+            "AgentComplete" => channel.state.queue_call = None,
+            "ParkedCall" => channel.on_parked(now, event),
+            "Pickup" => {
+                let target = event
+                    .only("TargetChannel")
+                    .and_then(|it| self.by_name.get(it));
+                let variables = target.map(|it| it.variables.plain().to_vec());
+                self.channel(name).on_pickup(&variables.unwrap_or_default());
+            }
+            _ => {}
+        }
+    }
+
+    /// Originate raises the event without a caller.
+    fn on_dial(&mut self, event: &Message) {
+        let headers = [
+            "Channel",
+            "Uniqueid",
+            "Linkedid",
+            "DestChannel",
+            "DestUniqueid",
+        ];
+        let [
+            Some(caller),
+            Some(caller_id),
+            Some(linkedid),
+            Some(name),
+            Some(unique_id),
+        ] = headers.map(|it| event.only(it))
+        else {
+            return;
+        };
+        let extension = self
+            .by_name
+            .get(caller)
+            .map(|it| it.state.extension.clone());
+        let is_new = |it: &&mut Channel| it.history == History::Known && !it.is_recovered;
+        let (Some(dialled), Some(extension)) =
+            (self.by_name.get_mut(name).filter(is_new), extension)
+        else {
+            return;
+        };
+        dialled.dialled_extension = Some(extension);
+        let Some(endpoint) = calls::endpoint(name) else {
+            return;
+        };
+        let is_direct = self.settings.recover && calls::endpoint(caller).is_some();
+        let linkedid = original_channel_id(linkedid);
+        let update = ChannelUpdate {
+            snapshot: is_direct.then(|| {
+                let settings = headers::inherited_settings(event);
+                calls::ringing_snapshot((name, dialled), (linkedid, unique_id), settings)
+            }),
+            linkedid: linkedid.into(),
+            endpoint: Some(endpoint.into()),
+            dialled_by: Some(caller_id.into()),
+            ..ChannelUpdate::default()
+        };
+        self.callees.insert(name.into(), update);
+    }
+
+    /// After a transfer to an application, or to a phone that still rings, the transferee runs the dialplan of the transferer's channel.
+    fn on_attended_transfer(&mut self, event: &Message) {
+        let names = ["OrigTransfererChannel", "SecondTransfererChannel"].map(|it| event.only(it));
+        let mut transferers = names.into_iter().filter_map(|name| self.by_name.get(name?));
+        let transferee = event
+            .only("TransfereeChannel")
+            .or(event.only("TransferTargetChannel"));
+        if event.only("DestType") == Some("App")
+            && let Some(masquerade) = transferers
+                .find(|it| self.conversation_of(it).is_none() && it.previous_bridge.is_none())
+                .map(Channel::masquerade)
+            && let Some(transferee) = transferee.and_then(|it| self.by_name.get_mut(it))
+        {
+            transferee.expected_masquerade = Some(Box::new(masquerade));
+        }
+    }
+
+    /// That event can come after the transferee's next step. `ATTENDEDTRANSFER` comes before, but names only the transferer's first channel.
+    fn on_transferer_named(&mut self, transferee: &str, first_channel: &str) {
+        let endpoint = calls::endpoint(first_channel);
+        let own = self.by_name.iter().filter(|(name, it)| {
+            endpoint.is_some()
+                && calls::endpoint(name) == endpoint
+                && self.conversation_of(it).is_none()
+        });
+        if let Some((_, newest)) = own.max_by_key(|(_, it)| it.number) {
+            self.channel(transferee).expected_masquerade = Some(Box::new(newest.masquerade()));
+        }
+    }
+
+    fn on_step(&mut self, now: Duration, name: &str, event: &Message) {
+        let application = event.get("Application").filter(|it| !it.is_empty());
+        let step = application.and_then(|it| headers::step(event, it, event.get("AppData")?));
+        let (Some(step), Some(channel)) = (step, self.by_name.get_mut(name)) else {
+            return;
+        };
+        if !channel.on_newexten(now, step) {
+            return;
+        }
+        channel.note_effects(&self.dialplan.effects);
+        if channel.awaits_step() {
+            self.redirected.insert(name.into(), 0);
+        }
+        for (function, value) in channel.take_property_writes() {
+            let is_kept = self.may_keep(name, &function, &value);
+            (self.channel(name).variables).put(&function, is_kept.then_some(&value));
+        }
+    }
+
+    fn on_variable(&mut self, name: &str, event: &Message) {
+        let (Some(variable), Some(value)) = (event.get("Variable"), event.get("Value")) else {
+            return;
+        };
+        let value = &*headers::unescape(value);
+        if variable == "ATTENDEDTRANSFER" {
+            self.on_transferer_named(name, value);
+        }
+        let is_kept = self.may_keep(name, variable, value);
+        let Some(channel) = self.by_name.get_mut(name) else {
+            return;
+        };
+        match variable {
+            SEED => channel.history = History::Restoring,
+            LEFT_STASIS => channel.state.mute = Mute::default(),
+            RECOVERED => self.on_restored(name, event.get("Uniqueid").unwrap_or_default(), value),
+            TRANSFER_CONTEXT if channel.own_transfer_contexts > 0 => {
+                channel.own_transfer_contexts -= 1;
+            }
+            _ if channel.history == History::Restoring || variable.contains("PBXHA_") => {}
+            _ if event.get("Linkedid") != event.get("Uniqueid")
+                && channel.inherits_again(variable) => {}
+            _ => channel.on_variable(variable, is_kept.then_some(value)),
+        }
+    }
+
+    /// Whether a variable is not excluded, and there is room for it.
+    fn may_keep(&self, channel: &str, variable: &str, value: &str) -> bool {
+        let scoped = ["LOCAL", "SHARED"]
+            .iter()
+            .find_map(|it| argument_of(it, variable));
+        let name = bare(scoped.unwrap_or(variable));
+        let size = self
+            .by_name
+            .get(channel)
+            .map_or(0, |it| it.variables.size());
+        let has_room = size < MAX_SNAPSHOT_BYTES / 2 && self.variable_bytes < MAX_VARIABLE_BYTES;
+        value.is_empty() || name == "ARGC" || (has_room && !self.settings.excludes(name))
+    }
+}

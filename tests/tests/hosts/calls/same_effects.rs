@@ -1,0 +1,186 @@
+//! A recovered call does what it would have done, or ends in plain sight: nothing outside the call happens twice, and what the dialplan has remembered
+//! still works.
+
+mod extended {
+    use std::time::Duration;
+
+    use pbx_crds::calls::{CallOutcomes, CallsSpec};
+    use pbx_tests::bare_hosts::PBX;
+    use pbx_tests::call::refused_status;
+    use pbx_tests::cluster::wait_until;
+    use pbx_tests::maintenance::wait_for_other;
+
+    use super::super::fixture::{Office, TIMEOUT, press};
+
+    const DIALPLAN: &str = r#"[default]
+exten => 10,1,Answer()
+ same => n,Read(AMOUNT,,1,,1,60)
+ same => n,Set(RESULT=${SHELL(sleep 20)})
+exten => 11,1,Answer()
+ same => n,Wait(1)
+ same => n,Set(RESULT=${SHELL(sleep 20)})
+exten => 12,1,Answer()
+ same => n,Wait(1)
+ same => n,Goto(pay,s,1)
+exten => 20,1,Answer()
+ same => n,Set(__OWN=${CHANNEL})
+ same => n,Set(FIRST=${FILTER(0-9a-f,${CHANNEL:-8})})
+ same => n,Set(DB(ringing/${CHANNEL})=yes)
+ same => n,MixMonitor(card.sln,i(ID))
+ same => n,Set(COPY=${ID})
+ same => n,Read(KEY,,1,,1,60)
+ same => n,StopMixMonitor(${COPY})
+ same => n,Set(DB(seen/names)=$["${OWN}"="${CHANNEL}"]|${DB(ringing/${CHANNEL})}|$["${PBXHA_FIRST_CHANNEL:-8}"="${FIRST}"]|$["${CHANNEL:-8}"="${FIRST}"])
+ same => n,Wait(60)
+exten => 30,1,Gosub(out,s,1)
+exten => 31,1,Answer()
+ same => n,Set(DB(seen/transfer)=by-refer)
+ same => n,Wait(60)
+exten => 40,1,GotoIf($[${GROUP_COUNT(lines)} > 0]?full)
+ same => n,Set(OUTBOUND_GROUP=lines)
+ same => n,Dial(PJSIP/100,5)
+ same => n(full),Hangup(17)
+exten => 50,1,ConfBridge(page,,speaker)
+exten => _10X,1,Dial(PJSIP/${EXTEN},5)
+[pay]
+exten => s,1,Set(RESULT=${SHELL(sleep 20)})
+[out]
+exten => s,1,Dial(PJSIP/100,5,T)
+exten => 31,1,Set(DB(seen/transfer)=by-keys)
+ same => n,Wait(60)
+[failed]
+exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
+ same => n,Wait(60)
+"#;
+    const FILES: [(&str, &str); 3] = [
+        ("extensions.conf", DIALPLAN),
+        ("features.conf", "[featuremap]\nblindxfer=##\n"),
+        (
+            "confbridge.conf",
+            "[speaker]\ntype=user\nquiet=yes\nmarked=yes\n[paged]\ntype=user\nquiet=yes\nend_marked=yes\nstartmuted=yes\n",
+        ),
+    ];
+
+    fn wait_outcomes(office: &Office, are_right: impl Fn(&CallOutcomes) -> bool) {
+        let mut last = None;
+        let waited = wait_until("the history's word", TIMEOUT / 4, || {
+            let history = office
+                .hosts
+                .report(office.hosts.actives()[0])?
+                .ledger
+                .history();
+            last = history.first().and_then(|it| it.call_outcomes.clone());
+            Ok(last.as_ref().is_some_and(&are_right))
+        });
+        assert!(waited.is_ok(), "{last:?}");
+    }
+
+    #[test]
+    fn a_command_that_has_begun_is_not_run_again_and_a_caller_before_it_goes_on() {
+        let calls = CallsSpec {
+            fallback_context: Some("failed".into()),
+            ..CallsSpec::default()
+        };
+        let office = Office::start("effect", calls, &FILES);
+        let mut calls = ["10", "10", "11", "12"].map(|it| office.call(it));
+        office.wait_printed("core show channels concise", &["!pay!", "!11!3!"]);
+        press(&calls[0], "1");
+        office.wait_printed("core show channels concise", &["!10!3!"]);
+        office.fail_over(&mut calls.each_mut(), 4);
+        wait_outcomes(&office, |it| {
+            it.in_fallback == 3 && it.fallback_reasons == ["OutsideEffect"]
+        });
+        let channels = office.wait_printed("core show channels concise", &["!Read!", "!failed!"]);
+        assert!(
+            !channels.contains("!default!") && !channels.contains("!pay!"),
+            "{channels}"
+        );
+        office.wait_printed("database show seen", &["/seen/OutsideEffect-"]);
+    }
+
+    fn names_and_a_recordings_id_still_work(office: &Office) {
+        let mut call = office.call("20");
+        office.fail_over(&mut [&mut call], 1);
+        office.fail_over(&mut [&mut call], 1);
+        office.wait_printed("core show channels concise", &["!Read!"]);
+        let list = format!("mixmonitor list {}", office.channel("PJSIP/anonymous-"));
+        office.wait_printed(&list, &["card.part3"]);
+        press(&call, "1");
+        office.wait_printed("database show seen", &[": 1|yes|1|0 "]);
+        assert!(!office.console(&list).contains("card"));
+        call.hang_up().unwrap();
+    }
+
+    fn transfers_are_looked_up_where_they_would_have_been(office: &Office) {
+        for expected in ["by-refer", "by-keys"] {
+            let mut call = office.call("30");
+            office.fail_over(&mut [&mut call], 1);
+            office.wait_printed("bridge show all", &[" 2 basic "]);
+            if expected == "by-refer" {
+                call.transfer("31").unwrap();
+            } else {
+                press(&call, "##");
+                std::thread::sleep(Duration::from_secs(1));
+                press(&call, "31#");
+                call.wait_end(TIMEOUT / 4).unwrap();
+            }
+            office.wait_printed("database show seen", &[expected]);
+            office.phones[0].hang_up().unwrap();
+            office.wait_idle();
+        }
+    }
+
+    #[test]
+    fn what_the_dialplan_has_remembered_still_works() {
+        let office = Office::start("names", CallsSpec::default(), &FILES);
+        transfers_are_looked_up_where_they_would_have_been(&office);
+        // The next Asterisk must not give the next caller's channel the same name.
+        office.call("31").hang_up().unwrap();
+        names_and_a_recordings_id_still_work(&office);
+    }
+
+    #[test]
+    fn a_page_goes_on_with_its_speaker_and_ends_with_her() {
+        let office = Office::start("page", CallsSpec::default(), &FILES);
+        let mut speaker = office.call("50");
+        office.console("channel originate Local/100@default/n application ConfBridge page,,paged");
+        office.wait_printed("confbridge list page", &[" Em ", " M "]);
+        office.fail_over(&mut [&mut speaker], 2);
+        office.wait_printed("confbridge list page", &[" Em ", " M "]);
+        // Her phone does not answer again.
+        let active = office.wait_replicated();
+        office.hosts.kill_asterisk(active).unwrap();
+        wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
+        wait_outcomes(&office, |it| it.loss_reasons == ["NoAnswer", "LeaderLeft"]);
+        wait_until("the paged phone's BYE", TIMEOUT, || {
+            Ok(office.phones[0].ended() == 1)
+        })
+        .unwrap();
+    }
+
+    /// The new call waits for two seconds at most.
+    mod timing {
+        use super::*;
+
+        #[test]
+        fn a_new_call_does_not_pass_a_limit_while_the_old_one_is_dialled() {
+            let office = Office::start("limit", CallsSpec::default(), &FILES);
+            let mut call = office.call("40");
+            let active = office.wait_replicated();
+            office.hosts.kill_asterisk(active).unwrap();
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    std::thread::sleep(Duration::from_millis(1200));
+                    call.wait_reinvite(TIMEOUT).unwrap();
+                });
+                std::thread::sleep(Duration::from_millis(300));
+                let caller = office.hosts.host(office.hosts.count() + 1);
+                assert_eq!(
+                    refused_status(&caller.path(), caller.address, PBX, "40").unwrap(),
+                    486
+                );
+            });
+            office.hosts.wait_recovered(active, 1).unwrap();
+        }
+    }
+}
