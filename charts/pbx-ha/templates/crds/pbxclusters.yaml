@@ -4726,6 +4726,21 @@ spec:
                       description: Unanswered calls, and recovered ones with one-way audio. Omitted if there were none.
                       nullable: true
                       properties:
+                        directMedia:
+                          description: 'Without `calls.recover`: answered calls that were left alone, since their audio goes directly between the phones. They are neither recovered nor lost.'
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
+                        fallbackReasons:
+                          description: Up to three reasons for that, such as `OutsideEffect`.
+                          items:
+                            type: string
+                          type: array
+                        inFallback:
+                          description: Recovered calls whose caller is in `calls.fallbackContext`, and not where it was.
+                          format: uint32
+                          minimum: 0.0
+                          type: integer
                         lossReasons:
                           description: Up to three reasons for which answered calls were lost, such as `NoAnswer`.
                           items:
@@ -4753,6 +4768,11 @@ spec:
                           format: uint32
                           minimum: 0.0
                           type: integer
+                        unansweredReasons:
+                          description: Up to three reasons for which unanswered callers were refused, or phones that answered during the pause were released.
+                          items:
+                            type: string
+                          type: array
                         unansweredRecovered:
                           default: 0
                           description: Calls that were not answered yet, and that ring, wait or are connected on the new active.

@@ -15,10 +15,10 @@ mod extended {
     const DIALPLAN: &str = r#"[default]
 exten => 10,1,Answer()
  same => n,Read(AMOUNT,,1,,1,60)
- same => n,Set(RESULT=${SHELL(sleep 20)})
+ same => n,Set(RESULT=${SET(DB(begun/${EXTEN})=yes)}${SHELL(sleep 20)})
 exten => 11,1,Answer()
  same => n,Wait(1)
- same => n,Set(RESULT=${SHELL(sleep 20)})
+ same => n,Set(RESULT=${SET(DB(begun/${EXTEN})=yes)}${SHELL(sleep 20)})
 exten => 12,1,Answer()
  same => n,Wait(1)
  same => n,Goto(pay,s,1)
@@ -35,7 +35,7 @@ exten => 20,1,Answer()
 exten => 30,1,Gosub(out,s,1)
 exten => 31,1,Answer()
  same => n,Set(DB(seen/transfer)=by-refer)
- same => n,Wait(60)
+ same => n,Milliwatt()
 exten => 40,1,GotoIf($[${GROUP_COUNT(lines)} > 0]?full)
  same => n,Set(OUTBOUND_GROUP=lines)
  same => n,Dial(PJSIP/100,5)
@@ -43,7 +43,7 @@ exten => 40,1,GotoIf($[${GROUP_COUNT(lines)} > 0]?full)
 exten => 50,1,ConfBridge(page,,speaker)
 exten => _10X,1,Dial(PJSIP/${EXTEN},5)
 [pay]
-exten => s,1,Set(RESULT=${SHELL(sleep 20)})
+exten => s,1,Set(RESULT=${SET(DB(begun/${EXTEN})=yes)}${SHELL(sleep 20)})
 [out]
 exten => s,1,Dial(PJSIP/100,5,T)
 exten => 31,1,Set(DB(seen/transfer)=by-keys)
@@ -83,9 +83,9 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
         };
         let office = Office::start("effect", calls, &FILES);
         let mut calls = ["10", "10", "11", "12"].map(|it| office.call(it));
-        office.wait_printed("core show channels concise", &["!pay!", "!11!3!"]);
+        office.wait_printed("database show begun", &["/begun/s ", "/begun/11 "]);
         press(&calls[0], "1");
-        office.wait_printed("core show channels concise", &["!10!3!"]);
+        office.wait_printed("database show begun", &["/begun/10 "]);
         office.fail_over(&mut calls.each_mut(), 4);
         wait_outcomes(&office, |it| {
             it.in_fallback == 3 && it.fallback_reasons == ["OutsideEffect"]
@@ -121,7 +121,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
             } else {
                 press(&call, "##");
                 std::thread::sleep(Duration::from_secs(1));
-                press(&call, "31#");
+                press(&call, "31");
                 call.wait_end(TIMEOUT / 4).unwrap();
             }
             office.wait_printed("database show seen", &[expected]);

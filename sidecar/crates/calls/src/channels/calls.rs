@@ -14,7 +14,6 @@ use pbx_call_state::snapshot::{
 
 use super::channel::{Answer, Channel, History};
 use super::headers::Status;
-use super::progress::Progress;
 use super::variables::bare;
 use super::{BridgeKind, Channels};
 use crate::dialplan::GROUP_CATEGORIES;
@@ -173,7 +172,7 @@ impl Channels {
             }
             let is_elsewhere = snapshot.step.as_ref().is_some_and(|step| step.priority > 0)
                 && !dialplan.is_at_step()
-                && dialplan.progress != Progress::Effect;
+                && !snapshot.has_outside_effect;
             if application.is_none() && is_elsewhere && !dialplan.is_restored() {
                 return None;
             }

@@ -86,6 +86,8 @@ pub struct Channel {
     may_have_ended: bool,
     /// The arguments of its present step have had an effect.
     has_effect_in_arguments: bool,
+    /// By the last `Status`, it is at a step whose arguments have an effect, and which is not announced yet.
+    evaluates_effect: bool,
     /// Another channel with its Call-ID. A proxy may have sent the call of one of them back as the other.
     pub same_call_id: Option<Box<str>>,
     /// The variable that `MixMonitor` has just set, and the ID in it.
@@ -276,15 +278,20 @@ impl Channel {
         }
     }
 
-    /// Compares the place that `Status` has just named with the last one that was announced.
+    /// Judges the place that `Status` has just named. Between two applications a channel has none, or that by which it was dialled.
     pub fn note_place(&mut self, effects: &Effects) {
-        if let Answer::Current(status) = &self.answer
-            && !status.step.is_at(&self.last_step)
-        {
-            self.progress.on_unannounced_step(|| {
-                steps::effect_of_arguments(effects, &status.step) != Effect::None
-            });
-        }
+        let is_between = |it: &&Status| it.step.application.is_empty() || it.is_dialled();
+        let status = self.status().filter(is_between);
+        let place = status.and_then(|it| it.place.as_ref());
+        self.evaluates_effect =
+            place
+                .zip(self.state.step.as_ref())
+                .is_some_and(|((context, priority), step)| {
+                    let is_next = *context == step.context && *priority > 1;
+                    let extension = is_next.then_some(&*step.extension);
+                    **context != *CONTEXT
+                        && effects.at(context, extension, *priority) != Effect::None
+                });
     }
 
     /// Whether it may begin a step with an effect, and no event would say so.
@@ -298,6 +305,7 @@ impl Channel {
         let has_left = self.progress == Progress::Effect && (self.is_running || !self.is_at_step());
         let application = || Application::from_dialplan_step(self.state.step.as_ref()?, 0);
         has_left
+            || self.evaluates_effect
             || (self.has_effect_in_arguments && application().is_some_and(|it| *it.name == *GOTO))
     }
 
@@ -363,6 +371,8 @@ impl Channel {
         if step.runs("ClearHash") {
             self.variables.clear_hash(&step.data);
         }
+        // The sidecar's dialplan hands the channel back.
+        self.is_running |= is_own && step.runs(GOTO) && step.data.contains(',');
         if is_own || self.variables.is_in_handler() {
             return;
         }
@@ -669,7 +679,7 @@ impl Channel {
                 ..parking.clone()
             },
             (None, _) if self.has_left_bridge => return None,
-            (None, None) if self.has_outside_effect() => return None,
+            (None, _) if self.has_outside_effect() => return None,
             (None, Some(Restored { application })) => {
                 let application = application.as_deref()?;
                 // After a restart of the sidecar, steps may have been missed.

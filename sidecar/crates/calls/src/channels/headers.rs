@@ -27,7 +27,7 @@ pub const PARKING: [&str; 4] = [
     "ParkingTimeout",
 ];
 /// What no event tells. Asterisk reads these with the channel locked, so none may wait for another thread, as `CHANNEL(pjsip,…)` and `CDR()` do.
-pub const FUNCTIONS: &str = "CALLERID(pres),CONNECTEDLINE(pres),CALLERID(ani),CALLERID(rdnis),CHANNEL(musicclass),CHANNEL(peeraccount),CHANNEL(dtmf_features),GROUP_LIST()";
+pub const FUNCTIONS: &str = "CALLERID(pres),CONNECTEDLINE(pres),CALLERID(ani),CALLERID(rdnis),CHANNEL(musicclass),CHANNEL(peeraccount),CHANNEL(dtmf_features),GROUP_LIST(),CONTEXT,PRIORITY";
 
 /// The number that the caller has dialled.
 pub const DNID: &str = "CALLERID(dnid)";
@@ -37,8 +37,10 @@ pub const DNID: &str = "CALLERID(dnid)";
 pub struct Status {
     pub unique_id: Box<str>,
     pub linkedid: Box<str>,
-    /// Its place in the dialplan, with the innermost application.
+    /// Its place in the dialplan as it was last published, with the innermost application that runs now.
     pub step: DialplanStep,
+    /// Its present context and priority. They are published only after the step's arguments are evaluated.
+    pub place: Option<(Box<str>, u32)>,
     pub is_in_bridge: bool,
     /// Caller ID, language, account code and music class.
     pub own: Vec<Assignment>,
@@ -100,6 +102,9 @@ impl Status {
                 header("Application").unwrap_or_default(),
                 header("Data").unwrap_or_default(),
             )?,
+            place: function("CONTEXT")
+                .map(Into::into)
+                .zip(function("PRIORITY").and_then(|it| it.parse().ok())),
             is_in_bridge: header("BridgeID").is_some(),
             own: assignments(
                 &mut omitted,

@@ -251,7 +251,6 @@ impl Channels {
             Some(Some(status)) => {
                 channel.on_status(status);
                 channel.note_place(&self.dialplan.effects);
-                self.watch(name);
             }
             Some(None) => {
                 channel.answer = Answer::Ambiguous;

@@ -39,17 +39,11 @@ impl Progress {
     /// A step has been announced.
     pub fn on_step(&mut self, has_effect: impl FnOnce() -> bool) {
         if self.is_repeatable() {
-            *self = Self::Left { is_stalled: false };
-            self.on_unannounced_step(has_effect);
-        }
-    }
-
-    /// `Status` shows the channel at a step that has not been announced.
-    pub fn on_unannounced_step(&mut self, has_effect: impl FnOnce() -> bool) {
-        if self.is_repeatable() && has_effect() {
-            *self = Self::Effect;
-        } else if *self == Self::AtStep {
-            *self = Self::Left { is_stalled: false };
+            *self = if has_effect() {
+                Self::Effect
+            } else {
+                Self::Left { is_stalled: false }
+            };
         }
     }
 

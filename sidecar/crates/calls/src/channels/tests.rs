@@ -15,6 +15,8 @@ struct Pbx {
     channels: Channels,
     /// Each channel's priority and application.
     steps: BTreeMap<String, (u32, String)>,
+    /// The priority whose arguments are being evaluated.
+    evaluated: Option<u32>,
     number: String,
 }
 
@@ -28,6 +30,7 @@ impl Pbx {
         let mut pbx = Self {
             channels: Channels::new(settings),
             steps: BTreeMap::new(),
+            evaluated: None,
             number: "1".into(),
         };
         for name in names {
@@ -83,6 +86,7 @@ impl Pbx {
     }
 
     fn step(&mut self, name: &str, application: &str, data: &str) {
+        self.evaluated = None;
         let step = self.steps.entry(name.into()).or_default();
         *step = (step.0 + 1, application.into());
         self.event(
@@ -120,10 +124,11 @@ impl Pbx {
         } in self.channels.questions()
         {
             let application = self.steps.get(&*channel).map_or("AppDial", |step| &step.1);
+            let (application, priority) = self.evaluated.map_or((application, 0), |it| ("", it));
             let text = format!(
                 "Event: Status\r\n{}Type: PJSIP\r\nDNID: 10\r\nEffectiveConnectedLineNum: 2\r\nEffectiveConnectedLineName: B\r\nTimeToHangup: 0\r\n\
                  BridgeID: \r\nApplication: {application}\r\nData: \r\nNativeformats: (alaw)\r\nReadformat: alaw\r\nReadtrans: \r\nWriteformat: alaw\r\n\
-                 Writetrans: \r\nCallgroup: 0\r\nPickupgroup: 0\r\nSeconds: 1\r\nVariable: GROUP_LIST()=\r\nActionID: 1\r\n\r\n",
+                 Writetrans: \r\nCallgroup: 0\r\nPickupgroup: 0\r\nSeconds: 1\r\nVariable: GROUP_LIST()=\r\nVariable: CONTEXT=in\r\nVariable: PRIORITY={priority}\r\nActionID: 1\r\n\r\n",
                 self.headers(&channel)
             );
             self.channels.on_answer(
@@ -427,7 +432,7 @@ fn a_step_is_withdrawn_as_soon_as_the_next_one_evaluates_an_effect() {
         pbx.step(ALICE, application, "1");
         assert!(pbx.updates()[ALICE].application.is_some());
         assert_eq!(pbx.channels.needs_recheck(), result.is_none());
-        pbx.steps.insert(ALICE.into(), (2, String::new()));
+        pbx.evaluated = Some(2);
         match result {
             Some(variable) => pbx.set(ALICE, &[(variable, "SUCCESS")]),
             None => pbx.channels.recheck(),
@@ -436,6 +441,14 @@ fn a_step_is_withdrawn_as_soon_as_the_next_one_evaluates_an_effect() {
         pbx.step(ALICE, "Wait", "9");
         assert!(pbx.updates()[ALICE].application.is_some());
     }
+}
+
+#[test]
+fn a_step_that_is_over_before_its_report_is_not_repeated() {
+    let mut pbx = Pbx::with_dialplan(&["Answer()", "Set(R=${CURL(a)})"]);
+    pbx.step(ALICE, "Answer", "");
+    pbx.evaluated = Some(2);
+    assert!(pbx.is_withdrawn());
 }
 
 #[test]
