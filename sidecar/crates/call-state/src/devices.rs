@@ -63,7 +63,9 @@ impl Registration {
             |contact: &&str| parameter(contact, "expires").or(message.get("expires")) != Some("0");
         let contact = entries(message.all("contact")).find(is_lasting)?;
         let contact_user = user(uri(contact)).unwrap_or_default();
-        (aor.len().max(contact_user.len()) <= MAX_USER_BYTES).then_some(())?;
+        if aor.len().max(contact_user.len()) > MAX_USER_BYTES {
+            return None;
+        }
         Some(Self {
             remote: request.remote,
             fingerprint: Fingerprint {
@@ -92,7 +94,9 @@ impl Devices {
     /// Returns the registration that the PBX accepts by this message.
     pub fn on_message(&mut self, captured: &CapturedMessage) -> Option<Registration> {
         let message = &captured.message;
-        (!captured.is_udp && message.cseq()?.1 == "REGISTER").then_some(())?;
+        if captured.is_udp || message.cseq()?.1 != "REGISTER" {
+            return None;
+        }
         let aor = user(uri(message.get("to")?))?;
         let key = (captured.remote, aor.into());
         match (&message.start, captured.is_outgoing) {

@@ -163,7 +163,7 @@ impl DialogTracker {
             {
                 self.invites.remove(&request_key);
             }
-            _ => return on_in_dialog(store, captured, &sides, (cseq, method)),
+            _ => return on_in_dialog(store, captured, &sides, (cseq, method), local_ips),
         }
         None
     }
@@ -450,12 +450,28 @@ fn sent_identity(captured: &CapturedMessage) -> Option<Identity> {
         .flatten()
 }
 
+/// After this message of the leg's dialog. The origin says nothing: in an answer Asterisk puts the other phone's address there too.
+fn has_direct_media(leg: &Leg, captured: &CapturedMessage, local_ips: &BTreeSet<IpAddr>) -> bool {
+    let message = &captured.message;
+    let is_refusal = matches!(message.start, StartLine::Response(300..))
+        && matches!(message.cseq(), Some((_, "INVITE" | "UPDATE")));
+    match sdp::connection_address(&message.body).filter(|_| captured.is_outgoing) {
+        Some(ip) => {
+            !local_ips.contains(&ip)
+                && Some(ip) != leg.external_media_address
+                && !ip.is_unspecified()
+        }
+        None => leg.has_direct_media && (captured.is_outgoing || !is_refusal),
+    }
+}
+
 /// Handles an in-dialog message.
 fn on_in_dialog(
     store: &mut LegStore,
     captured: &CapturedMessage,
     sides: &DialogSides,
     (cseq, method): (u32, &str),
+    local_ips: &BTreeSet<IpAddr>,
 ) -> Option<Leg> {
     let name = name(sides.call_id, tag(sides.local)?);
     let known = store.get(&name)?;
@@ -506,12 +522,11 @@ fn on_in_dialog(
     if let Some(sdp) = pbx_sdp(captured) {
         (leg.sdp_origin, leg.sdp_media) = (sdp.origin, sdp.media);
         (leg.payload_types, leg.is_fax) = (sdp.payload_types, sdp.is_fax);
-        let had_media = leg.audio_port.is_some() || leg.has_direct_media;
-        leg.has_direct_media = had_media && sdp.address.is_none();
         leg.audio_port = sdp.audio_port;
     } else if !captured.is_outgoing {
         leg.is_held = sdp::is_any_hold(&captured.message.body).unwrap_or(leg.is_held);
     }
+    leg.has_direct_media = has_direct_media(known, captured, local_ips);
     if let Some(identity) = sent_identity(captured) {
         leg.identity = Some(identity);
     }

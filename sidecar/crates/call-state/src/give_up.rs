@@ -24,7 +24,7 @@ pub enum Unrecoverable {
     Refused,
     /// A party has lost its connection, and there is no way to call it.
     Unreachable,
-    /// The party leaves its conference with the last marked user, and none has come back.
+    /// Originate has put the party into a conference that it leaves with the last marked user, and none has come back.
     LeaderLeft,
     /// A step with an outside effect may have begun, and would run again.
     OutsideEffect,

@@ -58,7 +58,9 @@ pub fn renumber(body: &str, known: &[PayloadType]) -> Option<String> {
             .map(|old| old.number)
     };
     let differs = |new: &PayloadType| old_number(new).is_some_and(|old| old != new.number);
-    offered.iter().any(differs).then_some(())?;
+    if !offered.iter().any(differs) {
+        return None;
+    }
     let translate = |media: Option<usize>, format: &str| {
         let mut found = offered.iter();
         match found.find(|it| Some(it.media) == media && format.parse() == Ok(it.number)) {
@@ -87,16 +89,17 @@ pub fn renumber(body: &str, known: &[PayloadType]) -> Option<String> {
 
 /// The address of the SDP's origin, if its media go there too.
 pub fn own_address(body: &str) -> Option<IpAddr> {
-    let address = |name| {
-        body.lines()
-            .find_map(|line| line.strip_prefix(name))?
-            .rsplit(' ')
-            .next()
-    };
-    address("c=")
-        .filter(|it| address("o=") == Some(it))?
-        .parse()
-        .ok()
+    connection_address(body).filter(|it| address_in(body, "o=") == Some(*it))
+}
+
+/// Where the SDP has media sent.
+pub fn connection_address(body: &str) -> Option<IpAddr> {
+    address_in(body, "c=")
+}
+
+fn address_in(body: &str, name: &str) -> Option<IpAddr> {
+    let line = body.lines().find_map(|line| line.strip_prefix(name))?;
+    line.rsplit(' ').next()?.parse().ok()
 }
 
 /// Has media go to `external` that would go to one of the addresses `own`.

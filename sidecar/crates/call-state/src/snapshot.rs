@@ -200,7 +200,8 @@ impl ChannelSnapshot {
     /// Whether its dialplan may use a name or an ID that changes with the recovery.
     pub fn remembers_names(&self) -> bool {
         let locals = self.frames.iter().flat_map(|frame| &frame.locals);
-        let mut values = self.variables.iter().chain(locals).map(|(_, it)| it);
+        let values = self.variables.iter().chain(locals).map(|(_, it)| it);
+        let mut values = values.chain(&self.hangup_handlers);
         let names = || {
             self.local_channels
                 .iter()

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::channels::{self, Channels, Continuation, Effect, LateChannels, Question, Write};
 use super::conferences::{Conferences, ENTRY_DELAY, list};
+use super::database_keys::DatabaseKeys;
 use super::originate::{self, Originator};
 use super::record_writer::{Record, RecordWriter};
 use super::transfer_contexts::TransferContexts;
@@ -132,6 +133,7 @@ pub async fn listen(
         settings,
         conferences: Conferences::new(),
         originator: Originator::default(),
+        database_keys: DatabaseKeys::default(),
         transfer_contexts: TransferContexts::default(),
         dialplan: None,
         has_recovered_calls: false,
@@ -160,6 +162,7 @@ struct AsteriskClient<'a> {
     reported_at: Instant,
     conferences: Conferences,
     originator: Originator,
+    database_keys: DatabaseKeys,
     transfer_contexts: TransferContexts,
     /// The snapshot of the configuration that Asterisk reads, and its dialplan.
     dialplan: Option<(PathBuf, Arc<Dialplan>)>,
@@ -461,7 +464,12 @@ impl AsteriskClient<'_> {
                         self.channels.on_recording_id(&channel, &recording.id, &id);
                     }
                 }
-                Effect::RenameKey(key) => originate::rename_key(ami, &self.channels, &key).await?,
+                Effect::RenameKey(key) => {
+                    self.database_keys.rename(ami, &self.channels, &key).await?
+                }
+                Effect::ReplaceHandlers(channel, handlers) => {
+                    originate::replace_handlers(ami, &channel, &handlers).await?;
+                }
                 Effect::Release(channel) => releases.push(Write {
                     channel,
                     variable: dialplan::RENAMED.into(),

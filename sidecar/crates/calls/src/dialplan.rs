@@ -102,6 +102,15 @@ pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
         ];
         add_steps(ami, CONTEXT, extension, 1, &steps).await?;
     }
+    // And for these after the keys `*` and `0` in voicemail.
+    for extension in ["a", "o"] {
+        let own = format!("${{PBXHA_CONTEXT}},{extension},1");
+        let run_own = format!("${{DIALPLAN_EXISTS({own})}}?{own}");
+        let voicemail = application_priority("VoiceMail").unwrap_or(HANGUP);
+        let again = format!("${{{RECOVERED}}}?s,{voicemail}");
+        let steps = [("GotoIf", &*run_own), ("GotoIf", &*again), ("Hangup", "")];
+        add_steps(ami, CONTEXT, extension, 1, &steps).await?;
+    }
     // From the end: Originate finds its first step only once all others are there.
     for (priority, steps) in sections(settings).iter().rev() {
         let steps: Vec<_> = steps.iter().map(|(name, data)| (*name, &**data)).collect();

@@ -9,7 +9,7 @@
 //! - From Asterisk: `capture` (HEP packets), `asterisk_client` and `channels` (which legs form a call, and what their channels
 //!   carry), `conferences` (their members' state), `batching` (fewer wake-ups under load).
 //! - Replication: `replication_stream` (to the peers), `journal` (to a file), [`hub_link`] (from and to the ARI door).
-//! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over), `inquiries` (what it is asked meanwhile), `transfer_contexts`,
+//! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over), `inquiries` (what it is asked meanwhile), `database_keys`, `transfer_contexts`,
 //!   `sip_sender` (messages to phones), `relay_socket`, `relay_tcp` and `relay_tls` (the relay's
 //!   transports), `websockets` (requests to browsers), `record_writer` (CDRs and `queue_log`).
 //! - From the network: `traffic_watch` (when the address has arrived), `connection_watch` (what a successor resets) and `audio_watch` (who is not
@@ -27,6 +27,7 @@ mod capture;
 mod channels;
 mod conferences;
 mod connection_watch;
+mod database_keys;
 mod dialplan;
 pub mod hub_link;
 mod inquiries;

@@ -15,7 +15,6 @@ use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
 
 use crate::channels::Channels;
-use crate::conferences::list;
 use crate::dialplan::{self, AGENT_CATEGORY, CONTEXT, add_steps, is_accepted};
 use crate::restore::{self, Circumstances};
 
@@ -281,34 +280,20 @@ pub async fn record(
     muted.map(|_| id)
 }
 
-/// Writes a key of `AstDB` with the new names in it and in its value. The old key stays if it is a new channel's by now.
-pub async fn rename_key(ami: &Ami, channels: &Channels, old: &str) -> Result<(), AmiError> {
-    let new = channels.renamed(old);
-    let (Some((family, key)), Some((new_family, new_key))) =
-        (old.split_once('/'), new.split_once('/'))
-    else {
-        return Ok(());
-    };
-    let rows = list(ami, "DBGet", &[("Family", family), ("Key", key)]).await?;
-    let Some(value) = rows.first().and_then(|it| it.only("Val")) else {
-        return Ok(());
-    };
-    let new_value = channels.renamed(value);
-    if (&*new, &*new_value) != (old, value) {
-        let headers = [
-            ("Family", new_family),
-            ("Key", new_key),
-            ("Val", &new_value),
-        ];
-        let is_written = is_accepted(ami.action("DBPut", &headers).await)?;
-        if is_written && new != old && !channels.is_any_named(old) {
-            is_accepted(
-                ami.action("DBDel", &[("Family", family), ("Key", key)])
-                    .await,
-            )?;
-        }
-    }
-    Ok(())
+/// Replaces the channel's newest hangup handlers. Asterisk handles the actions of a session in order.
+pub async fn replace_handlers(
+    ami: &Ami,
+    channel: &str,
+    handlers: &[String],
+) -> Result<(), AmiError> {
+    let pops = handlers.iter().map(|_| ("CHANNEL(hangup_handler_pop)", ""));
+    let pushes = handlers
+        .iter()
+        .map(|it| ("CHANNEL(hangup_handler_push)", &**it));
+    let writes = pops
+        .chain(pushes)
+        .map(|(name, value)| set_variable(ami, channel, name, value));
+    futures::future::try_join_all(writes).await.map(drop)
 }
 
 /// Does nothing if the channel has ended.

@@ -128,7 +128,8 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
     ];
     match builder.add_steps() {
         Some(priority) => {
-            let extension = Some(&*snapshot.extension).filter(|it| !["", "h", "T"].contains(it));
+            let extension =
+                Some(&*snapshot.extension).filter(|it| !["", "a", "h", "o", "T"].contains(it));
             headers.extend([
                 ("Context", CONTEXT.to_owned()),
                 ("Exten", extension.unwrap_or("s").to_owned()),
@@ -378,6 +379,13 @@ impl Builder<'_> {
             self.variables.set("PBXHA_UNTIL", until.as_secs());
         }
         let mut data = application.data.to_string();
+        let step = self.snapshot.step.as_ref().filter(|it| it.runs(DIAL));
+        if let Some(step) = step.filter(|it| needs_own_context(it) && self.is_dialplan_known()) {
+            data = with_whole_targets(step, &data);
+            if !self.variables.has("EXITCONTEXT") {
+                self.variables.set("EXITCONTEXT", &step.context);
+            }
+        }
         if is_dial && self.redial.held_channel_id.is_some() {
             let mut arguments: Vec<String> =
                 split(&data, ',').into_iter().map(Into::into).collect();
@@ -642,6 +650,26 @@ fn needs_own_context(step: &DialplanStep) -> bool {
     };
     let dial_options = argument(&step.data, 2);
     step.runs("VoiceMail") || (step.runs(DIAL) && options(&dial_options).any(is_relative))
+}
+
+/// Dial's arguments, with the step's context and extension in each target that lacks them.
+fn with_whole_targets(step: &DialplanStep, data: &str) -> String {
+    let mut arguments: Vec<String> = split(data, ',').into_iter().map(Into::into).collect();
+    if let Some(text) = arguments.get_mut(2) {
+        let whole = options(text).map(|(letter, argument)| {
+            let given = argument.unwrap_or_default();
+            let (target, rest) = given.split_at(given.find('(').unwrap_or(given.len()));
+            match (callee_target(step, Some(target)), argument) {
+                (Some(whole), _) if "bBFG".contains(letter) => {
+                    format!("{letter}({}{rest})", escape(&whole))
+                }
+                (_, Some(argument)) => format!("{letter}({argument})"),
+                (_, None) => letter.into(),
+            }
+        });
+        *text = whole.collect();
+    }
+    arguments.join(",")
 }
 
 /// Whichever party of a consultation stays gets the caller who waits.

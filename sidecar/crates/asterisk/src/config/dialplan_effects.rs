@@ -23,10 +23,18 @@ pub struct Effects(BTreeMap<String, Context>);
 
 #[derive(Clone, Debug, Default)]
 struct Context {
-    /// Each such step's extension or pattern, and its priority unless that counts from a label.
-    steps: Vec<(String, Option<u32>)>,
+    steps: Vec<Step>,
     includes: Vec<String>,
     has_switch: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Step {
+    pattern: String,
+    /// `None` if it counts from a label.
+    priority: Option<u32>,
+    /// `None` for those that run another.
+    application: Option<String>,
 }
 
 impl Effects {
@@ -41,8 +49,14 @@ impl Effects {
         Self(contexts)
     }
 
-    /// For the step at this place. Without an extension: for any of them.
-    pub fn at(&self, context: &str, extension: Option<&str>, priority: u32) -> Effect {
+    /// For the step at this place. Without an extension or an application: for any of them.
+    pub fn at(
+        &self,
+        context: &str,
+        extension: Option<&str>,
+        priority: u32,
+        application: Option<&str>,
+    ) -> Effect {
         if !self.0.contains_key(context) {
             return Effect::Unknown;
         }
@@ -50,7 +64,7 @@ impl Effects {
         while let Some(name) = names.pop() {
             // Modules such as res_parking make contexts of their own.
             if let Some(context) = self.0.get(name).filter(|_| seen.insert(name)) {
-                effect = effect.max(context.effect_at(extension, priority));
+                effect = effect.max(context.effect_at(extension, priority, application));
                 names.extend(context.includes.iter().map(String::as_str));
             }
         }
@@ -59,7 +73,7 @@ impl Effects {
 
     /// Whether the first step of an extension may have one, in any context.
     pub fn may_begin_with_one(&self) -> bool {
-        (self.0.values()).any(|it| it.effect_at(None, 1) != Effect::None)
+        (self.0.values()).any(|it| it.effect_at(None, 1, None) != Effect::None)
     }
 }
 
@@ -91,16 +105,36 @@ impl Context {
                 number => number.parse().ok(),
             };
             if has_effect_when_evaluated(arguments) {
-                self.steps.push((extension.to_owned(), priority));
+                let name = arguments
+                    .split(['(', ','])
+                    .next()
+                    .unwrap_or_default()
+                    .trim();
+                let runs_another = ["Exec", "ExecIf", "TryExec"]
+                    .iter()
+                    .any(|it| it.eq_ignore_ascii_case(name));
+                self.steps.push(Step {
+                    pattern: extension.to_owned(),
+                    priority,
+                    application: (!runs_another).then(|| name.to_owned()),
+                });
             }
         }
     }
 
-    fn effect_at(&self, extension: Option<&str>, priority: u32) -> Effect {
-        let steps = self.steps.iter().filter(|(pattern, known)| {
-            known.is_none_or(|it| it == priority) && extension.is_none_or(|it| matches(pattern, it))
+    fn effect_at(
+        &self,
+        extension: Option<&str>,
+        priority: u32,
+        application: Option<&str>,
+    ) -> Effect {
+        let steps = self.steps.iter().filter(|step| {
+            let names = step.application.as_ref().zip(application);
+            step.priority.is_none_or(|it| it == priority)
+                && names.is_none_or(|(own, name)| own.eq_ignore_ascii_case(name))
+                && extension.is_none_or(|it| matches(&step.pattern, it))
         });
-        let effects = steps.map(|(_, known)| known.map_or(Effect::Unknown, |_| Effect::Known));
+        let effects = steps.map(|it| it.priority.map_or(Effect::Unknown, |_| Effect::Known));
         let of_switch = self.has_switch.then_some(Effect::Unknown);
         effects.chain(of_switch).max().unwrap_or(Effect::None)
     }
@@ -166,8 +200,10 @@ mod tests {
             ("rt", Some("1"), 1, Effect::Unknown),
             ("of-ael", Some("1"), 1, Effect::Unknown),
         ] {
-            let found = effects.at(context, extension, priority);
+            let found = effects.at(context, extension, priority, None);
             assert_eq!(found, expected, "{context},{extension:?},{priority}");
         }
+        let found = ["set", "BackGround"].map(|it| effects.at("in", Some("8123"), 2, Some(it)));
+        assert_eq!(found, [Effect::Known, Effect::None]);
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct Attempt {
     deadline: BootTime,
     /// Until then the calls that follow all others wait for this one.
     pub(super) awaited_until: BootTime,
+    /// The queue whose agent is in this call, in lower case, and until when its callers wait.
+    pub(super) agent: Option<(String, BootTime)>,
     /// The PBX has been late once. Other calls do not wait for this one: a single queue of the PBX may be blocked.
     is_late: bool,
     /// One for each leg of the call.
@@ -49,10 +51,8 @@ enum Stage {
     Dialling(BootTime),
     /// A phone is to answer. For a relayed INVITE, this response ends the PBX's own wait.
     Invited(Option<Box<OutgoingMessage>>),
-    /// A phone has sent an error.
-    Refused,
-    /// The PBX was not asked to dial.
-    Abandoned(Unrecoverable),
+    /// A phone has sent an error, or the PBX was not asked to dial.
+    Failed(Unrecoverable),
 }
 
 #[derive(Debug, Default)]
@@ -134,8 +134,7 @@ impl Attempt {
 
     fn failure(&self, store: &LegStore) -> Unrecoverable {
         match self.stage {
-            Stage::Abandoned(reason) => reason,
-            Stage::Refused => Unrecoverable::Refused,
+            Stage::Failed(reason) => reason,
             _ if self.has_hangup(store) => Unrecoverable::HungUp,
             Stage::Dialling(_) => Unrecoverable::NotDialled,
             Stage::Invited(_) => Unrecoverable::NoAnswer,
@@ -146,19 +145,21 @@ impl Attempt {
 impl Recovery {
     pub(super) fn begin_attempt(&mut self, now: BootTime, call: Call, redial: Redial) {
         let parties = [&redial.first].into_iter().chain(redial.partner());
-        let has_agent = (parties.clone())
+        let agent = (parties.clone())
             .filter_map(|it| it.snapshot.as_ref()?.queue_call.as_ref())
-            .any(|it| it.is_with_agent);
-        let awaited_until = match () {
-            () if call.kind.is_deferred() => BootTime::default(),
-            () if has_agent => now.after(AGENT_DEFERRAL_TIMEOUT),
-            () => now.after(DEFERRAL_TIMEOUT),
+            .find(|it| it.is_with_agent && !call.kind.is_deferred())
+            .map(|it| (it.queue.to_lowercase(), now.after(AGENT_DEFERRAL_TIMEOUT)));
+        let awaited_until = if call.kind.is_deferred() {
+            BootTime::default()
+        } else {
+            now.after(DEFERRAL_TIMEOUT)
         };
         let mut attempt = Attempt {
             call,
             stage: Stage::Dialling(now),
             deadline: now,
             awaited_until,
+            agent,
             is_late: false,
             invites: parties.map(Invite::to).collect(),
             channel_id: redial.channel_id.clone(),
@@ -414,7 +415,11 @@ impl Recovery {
             200..300 => attempt.invites[place].is_answered = true,
             // The PBX retries with credentials, or with a longer session timer (RFC 4028, 7.3).
             401 | 407 | 422 => return attempt.await_pbx(now),
-            _ => return attempt.end_in(now, Stage::Refused),
+            // The phone's BYE may still be on its way. To `Replaces` another device may respond so.
+            481 if attempt.invites[place].replaced.is_none() => {
+                return attempt.end_in(now, Stage::Failed(Unrecoverable::HungUp));
+            }
+            _ => return attempt.end_in(now, Stage::Failed(Unrecoverable::Refused)),
         }
         if attempt.unanswered().next().is_some() {
             return attempt.await_pbx(now);
@@ -457,7 +462,7 @@ impl Recovery {
     /// Gives up the call of this leg at the next step.
     pub fn abandon(&mut self, now: BootTime, name: &str, reason: Unrecoverable) {
         if let Some((at, _)) = self.find(|known, _| known == name) {
-            self.attempts[at].end_in(now, Stage::Abandoned(reason));
+            self.attempts[at].end_in(now, Stage::Failed(reason));
         }
     }
 }

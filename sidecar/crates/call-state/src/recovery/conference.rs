@@ -1,8 +1,10 @@
 //! Members who leave their conference with its last marked user, as the phones of a page do. That user may have hung up in the gap, so they are
 //! dialled only once a marked user is back.
 
+use std::collections::BTreeSet;
+
 use super::plan::{Call, Kind};
-use crate::application::Member;
+use crate::application::{Application, GOTO, Member};
 use crate::leg::Leg;
 use crate::leg_store::LegStore;
 
@@ -15,31 +17,60 @@ pub(super) enum Leader {
     Present,
 }
 
-pub(super) fn leader_for(store: &LegStore, call: &Call) -> Leader {
-    let member = store
-        .get(&call.legs[0])
-        .and_then(|it| it.application.as_ref());
-    let member = member.filter(|it| it.member.is_some_and(Member::depends_on_leader));
-    let name = member.filter(|_| call.kind == Kind::Application);
-    let Some(name) = name.and_then(|it| it.conference()) else {
-        return Leader::Present;
-    };
-    let is_leader = |leg: &&Leg| {
-        !leg.is_lost && conference_led_by(leg).is_some_and(|it| it.eq_ignore_ascii_case(&name))
-    };
-    let leaders = store.iter().filter(is_leader).map(|leg| {
-        if leg.is_recovering {
-            Leader::Pending
-        } else {
-            Leader::Present
+/// The conferences that had a marked user among the legs when the takeover began, in lower case.
+#[derive(Debug, Default)]
+pub(super) struct LedConferences(BTreeSet<String>);
+
+impl LedConferences {
+    pub(super) fn of(store: &LegStore) -> Self {
+        Self(store.iter().filter_map(conference_led_by).collect())
+    }
+
+    pub(super) fn leader_for(&self, store: &LegStore, call: &Call) -> Leader {
+        let member = store
+            .get(&call.legs[0])
+            .and_then(|it| it.application.as_ref());
+        let member = member.filter(|it| {
+            call.kind == Kind::Application && it.member.is_some_and(Member::depends_on_leader)
+        });
+        let Some((member, name)) =
+            member.and_then(|it| Some((it, it.conference()?.to_lowercase())))
+        else {
+            return Leader::Present;
+        };
+        // The marked user may be in a menu's `dialplan_exec`, or be no PJSIP phone. A paged phone would never leave without one.
+        if !self.0.contains(&name) && !member.next_step.is_empty() {
+            return Leader::Present;
         }
-    });
-    leaders.max().unwrap_or(Leader::Gone)
+        let is_leader = |leg: &&Leg| !leg.is_lost && conference_led_by(leg).as_ref() == Some(&name);
+        let leaders = store.iter().filter(is_leader).map(|leg| {
+            if leg.is_recovering {
+                Leader::Pending
+            } else {
+                Leader::Present
+            }
+        });
+        leaders.max().unwrap_or(Leader::Gone)
+    }
 }
 
-/// The conference in which the leg is a marked user.
+/// The conference in which the leg is a marked user, in lower case.
 pub(super) fn conference_led_by(leg: &Leg) -> Option<String> {
     let application = leg.application.as_ref()?;
     application.member.filter(|it| it.is_marked)?;
-    application.conference()
+    Some(application.conference()?.to_lowercase())
+}
+
+/// Where a member goes on whose conference has ended; `None` if it runs no dialplan.
+pub(super) fn after_conference(leg: &Leg) -> Option<Box<Application>> {
+    let member = leg
+        .application
+        .as_ref()
+        .filter(|it| !it.next_step.is_empty())?;
+    Some(Box::new(Application {
+        name: GOTO.into(),
+        data: member.next_step.clone(),
+        variables: vec![("CONFBRIDGE_RESULT".into(), "ENDMARKED".into())],
+        ..Application::default()
+    }))
 }

@@ -21,6 +21,7 @@ use std::time::Duration;
 use pbx_core::BootTime;
 
 use self::attempt::Attempt;
+use self::conference::LedConferences;
 use self::plan::{Call, Kind};
 use crate::application::{Application, CONFBRIDGE, PARK};
 use crate::connection::ProbeOutcome;
@@ -45,7 +46,7 @@ pub const BUSY_PBX_TIMEOUT: Duration = Duration::from_secs(30);
 pub const BRIDGE_DELAY: Duration = Duration::from_millis(500);
 /// Queues and third parties wait no longer than this for another call, whose phone does not answer.
 const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// For a call with a queue's agent they wait longer: an agent who refuses a second call may be paused.
+/// For a conversation of their own queue they wait longer: an agent who refuses a second call may be paused.
 const AGENT_DEFERRAL_TIMEOUT: Duration = RECOVERY_TIMEOUT;
 
 /// Names of legs.
@@ -108,6 +109,7 @@ pub struct Recovery {
     probes: BTreeMap<SocketAddr, ProbeOutcome>,
     /// Calls with a phone that is not found yet.
     searching: Vec<Call>,
+    led_conferences: LedConferences,
     began_at: BootTime,
     /// The Unix time of the takeover. The PBX has been making channel IDs since then.
     takeover_second: u64,
@@ -248,6 +250,7 @@ impl Recovery {
         if !calls.is_empty() {
             (self.began_at, self.review_at, self.is_unsettled) = (now, now, true);
             self.takeover_second = store.clock();
+            self.led_conferences = LedConferences::of(store);
         }
         for name in calls.iter().flat_map(|call| &call.legs) {
             store.claim(name);
@@ -510,10 +513,10 @@ impl Recovery {
         while self.due.is_empty() && self.concurrent() < MAX_CONCURRENT {
             let call = match self.ready.pop_front() {
                 Some(call) => call,
-                None if self.deferred_due().is_some_and(|at| at <= now) => {
-                    self.deferred.pop_front()?
-                }
-                None => break,
+                None => match self.next_deferred().filter(|(at, _)| *at <= now) {
+                    Some((_, place)) => self.deferred.remove(place)?,
+                    None => break,
+                },
             };
             match self.redial(store, &call) {
                 Some(redial) => self.begin_attempt(now, call, redial),
@@ -530,12 +533,24 @@ impl Recovery {
         self.due.push_back(Due::GiveUp(legs, reason));
     }
 
-    /// When the next call that follows all others is dialled, unless it waits for something else than the time.
-    fn deferred_due(&self) -> Option<BootTime> {
+    /// The time and the place of the next call that follows all others, unless it waits for something else than the time.
+    fn next_deferred(&self) -> Option<(BootTime, usize)> {
         if self.deferred.is_empty() || self.concurrent() >= MAX_CONCURRENT {
             return None;
         }
-        Some(self.agents_busy_at())
+        let busy_at = self.agents_busy_at();
+        let agents: Vec<_> = self
+            .attempts
+            .iter()
+            .filter_map(|it| it.agent.as_ref())
+            .collect();
+        let times = self.deferred.iter().map(|call| {
+            let own = agents
+                .iter()
+                .filter(|(queue, _)| call.queue.as_ref() == Some(queue));
+            own.map(|(_, until)| *until).fold(busy_at, BootTime::max)
+        });
+        times.zip(0..).min()
     }
 
     /// From when on no call that is in a conversation is waited for; `None` while some are not dialled yet.
@@ -572,7 +587,7 @@ impl Recovery {
         let attempts = self.attempts.iter().map(Attempt::next_deadline);
         attempts
             .chain(has_review.then_some(self.review_at))
-            .chain(self.deferred_due())
+            .chain(self.next_deferred().map(|(at, _)| at))
             .min()
     }
 

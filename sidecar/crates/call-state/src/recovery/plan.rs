@@ -29,6 +29,8 @@ pub(super) struct Call {
     pub(super) is_first_bridge: bool,
     /// Its caller was not answered before that.
     pub(super) was_unanswered: bool,
+    /// For [`Kind::Queued`], in lower case.
+    pub(super) queue: Option<String>,
     /// For [`Kind::Stasis`].
     pub(super) application: Option<Box<str>>,
 }
@@ -45,6 +47,7 @@ impl Call {
             ack: None,
             is_first_bridge: false,
             was_unanswered: false,
+            queue: None,
             application: None,
         }
     }
@@ -153,7 +156,10 @@ pub(super) fn group(legs: &[(Arc<str>, &Leg)], has_fallback: bool) -> (Vec<Call>
             .queue()
             .map_or(Kind::Application, |_| Kind::Queued);
         indices.extend(leg.linkedid.as_ref().map(|name| (name, calls.len())));
-        calls.push(call(kind, &[entry]));
+        calls.push(Call {
+            queue: application.queue().map(str::to_lowercase),
+            ..call(kind, &[entry])
+        });
     }
     let mut others = Vec::new();
     for entry @ (name, leg) in unpaired {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
-use super::conference::{Leader, leader_for};
+use super::conference::{Leader, after_conference};
 use super::plan::{Call, Kind};
 use super::{Due, Recovery};
 use crate::address::{tag, uri, user};
@@ -198,13 +198,19 @@ impl Recovery {
         {
             return Some(call);
         }
+        let mut leader = self.led_conferences.leader_for(store, &call);
+        if leader == Leader::Gone
+            && let Some(next) = store.get(&call.legs[0]).and_then(after_conference)
+        {
+            store.update(&call.legs[0], |leg| leg.application = Some(next));
+            leader = Leader::Present;
+        }
         let legs: Vec<_> = call.legs.iter().filter_map(|it| store.get(it)).collect();
         if legs.iter().any(|leg| leg.is_lost) {
             // The dial for its wait has failed, and has given the reason.
             self.give_up(store, call.legs, None);
             return None;
         }
-        let leader = leader_for(store, &call);
         let reason = (legs.len() < call.legs.len())
             .then_some(Unrecoverable::HungUp)
             .or_else(|| self.obstacle(store, &call))

@@ -270,6 +270,12 @@ impl Channel {
         let step = &self.last_step;
         self.progress
             .on_step(|| steps::may_have_effect(effects, step));
+        self.note_application(effects);
+    }
+
+    /// Judges the application in which the channel has come to rest.
+    pub fn note_application(&mut self, effects: &Effects) {
+        let step = &self.last_step;
         if !self.is_running && self.state.step.as_ref() == Some(step) {
             self.may_precede_effect = steps::may_precede_effect(effects, step);
             self.may_have_ended = steps::result_variable(step).is_none();
@@ -290,7 +296,7 @@ impl Channel {
                     let is_next = *context == step.context && *priority > 1;
                     let extension = is_next.then_some(&*step.extension);
                     **context != *CONTEXT
-                        && effects.at(context, extension, *priority) != Effect::None
+                        && effects.at(context, extension, *priority, None) != Effect::None
                 });
     }
 
@@ -372,7 +378,7 @@ impl Channel {
             self.variables.clear_hash(&step.data);
         }
         // The sidecar's dialplan hands the channel back.
-        self.is_running |= is_own && step.runs(GOTO) && step.data.contains(',');
+        self.is_running |= is_own && step.runs(GOTO) && split(&step.data, ',').len() == 3;
         if is_own || self.variables.is_in_handler() {
             return;
         }

@@ -249,7 +249,11 @@ impl Channels {
         channel.call_id = call_id.or(channel.call_id.take());
         match status.map(Status::of) {
             Some(Some(status)) => {
+                let was_unknown = channel.awaits_step();
                 channel.on_status(status);
+                if was_unknown {
+                    channel.note_application(&self.dialplan.effects);
+                }
                 channel.note_place(&self.dialplan.effects);
             }
             Some(None) => {

@@ -15,7 +15,9 @@ pub enum Effect {
     Record(Box<str>, Recording),
     /// Write this key of `AstDB` again, with the [new names](Channels::renamed).
     RenameKey(Box<str>),
-    /// Let the channel go on, once the two above and [`Channels::take_writes`] are done.
+    /// Put these in the place of as many of the channel's newest hangup handlers.
+    ReplaceHandlers(Box<str>, Vec<String>),
+    /// Let the channel go on, once those above and [`Channels::take_writes`] are done.
     Release(Box<str>),
     /// The channel's phone has pressed a key, which may begin a transfer to this context.
     KeyPressed(Box<str>, Box<str>),
@@ -68,7 +70,19 @@ impl Channels {
             self.renaming.rename(old, name);
         }
         for (variable, value) in channel.variables.all_visible() {
-            self.renaming.add_variable(name, variable, value);
+            // The file keeps its name.
+            let is_of_file = |it: &Recording| it.file.contains(&**value) && *value != state.channel;
+            if !state.recordings.iter().any(is_of_file) {
+                self.renaming.add_variable(name, variable, value);
+            }
+        }
+        let handlers = state.hangup_handlers.iter();
+        let handlers = handlers.map(|it| (it, self.renaming.renamed(it)));
+        let changed = handlers.skip_while(|(old, new)| ***old == **new);
+        let changed: Vec<_> = changed.map(|(_, new)| new).collect();
+        if !changed.is_empty() {
+            self.effects
+                .push(Effect::ReplaceHandlers(name.into(), changed));
         }
         for key in &mut state.database_keys {
             let new = self.renaming.renamed(key).into();

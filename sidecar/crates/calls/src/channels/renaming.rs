@@ -111,16 +111,18 @@ pub fn is_recording_id(text: &str) -> bool {
 }
 
 /// The places of names such as `PJSIP/100-0000002a`, `Local/100@in-0000002a;1` and `0x7f00aa001020`.
+///
+/// A file keeps its name. So a path has none, and neither has a longer word such as `PJSIP/100-0000002a.wav`.
 fn names_in(text: &str) -> Vec<Range<usize>> {
     let (mut names, mut from) = (Vec::new(), 0);
     for (at, _) in text.match_indices(['P', 'L', '0']) {
         let rest = &text[at..];
         let length = match () {
-            () if at < from => None,
+            () if at < from || text.starts_with('/') => None,
             () if rest.starts_with("PJSIP/") || rest.starts_with("Local/") => name_length(rest),
             () => id_length(rest),
         };
-        if let Some(length) = length {
+        if let Some(length) = length.filter(|it| !rest[*it..].starts_with(['.', '-', '_'])) {
             from = at + length;
             names.push(at..from);
         }
@@ -166,6 +168,8 @@ mod tests {
         );
         for text in [
             "1766650000.12",
+            "PJSIP/trunk-00000000.wav",
+            "/records/PJSIP/trunk-00000000",
             "PJSIP/trunk/sip:1@a-00000000",
             "Local/1-00000000",
         ] {

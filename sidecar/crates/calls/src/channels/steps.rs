@@ -103,7 +103,12 @@ pub fn effect_of_arguments(effects: &Effects, step: &DialplanStep) -> Effect {
     if *step.context == *CONTEXT {
         return Effect::None;
     }
-    effects.at(&step.context, Some(&step.extension), step.priority)
+    effects.at(
+        &step.context,
+        Some(&step.extension),
+        step.priority,
+        Some(&step.application),
+    )
 }
 
 /// Whether a step that has been announced may have had an outside effect. A Dial or Queue that runs again only rings again.
@@ -125,7 +130,7 @@ pub fn may_have_effect(effects: &Effects, step: &DialplanStep) -> bool {
 /// Whether a step that can follow this one at once may have an effect in its arguments.
 pub fn may_precede_effect(effects: &Effects, step: &DialplanStep) -> bool {
     let may_have =
-        |extension, priority| effects.at(&step.context, extension, priority) != Effect::None;
+        |extension, priority| effects.at(&step.context, extension, priority, None) != Effect::None;
     *step.context != *CONTEXT
         && (may_have(Some(&*step.extension), step.priority.saturating_add(1))
             || (step.runs("WaitExten") && may_have(None, 1))

@@ -48,6 +48,9 @@ const LATE_PRIORITY: i32 = 250;
 /// Longer than Asterisk takes to start.
 const REFUSAL_DELAY: Duration = Duration::from_secs(30);
 
+/// Longer than the tracker of calls takes to hear of a promotion.
+const OPENING_TIME: Duration = Duration::from_millis(50);
+
 /// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
 const KEY: &str = "meta mark & 0x0";
 /// Declares such a set. One that nft 1.1.3 or later makes of `type mark` crashes every nft 1.0.6 on the host, such as that of an older kube-proxy
@@ -118,6 +121,7 @@ fn write_address_table(
         write_481_filter(text, &table, plan, secrets);
         write_relay_redirect(text, &table, plan);
         write_request_redirects(text, &table, plan);
+        write_opening_filter(text, &table, plan, secrets);
     }
     line(
         text,
@@ -224,10 +228,7 @@ fn write_port_rules(text: &mut String, table: &str, plan: &VipPlan) {
 /// In `wildcard` it names those from which Asterisk sends with the machine's own address. These rules let nothing pass.
 fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
     line(text, &format!("add set {table} gap {SET}"));
-    let is_closed = format!(
-        "oifname \"lo\" @th,64,64 {:#x} {KEY} != @lease",
-        secrets.request
-    );
+    let is_closed = asks_shut_fence(secrets);
     let renew = format!(
         "update @gap {{ {KEY} timeout {}s }}",
         HOLD_481_TIME.as_secs()
@@ -352,6 +353,36 @@ fn write_request_redirects(text: &mut String, table: &str, plan: &VipPlan) {
             );
         }
     }
+}
+
+/// Drops the INVITEs that come just after the fence has opened, unless the tracker of calls has had them turned already. They would overtake the calls
+/// that it is about to recover, and their senders repeat them. As with `gap`, the last request to a shut fence is the one that opens it.
+fn write_opening_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
+    line(text, &format!("add set {table} opening {SET}"));
+    let renew = format!(
+        "update @opening {{ {KEY} timeout {}ms }}",
+        OPENING_TIME.as_millis()
+    );
+    line(
+        text,
+        &format!("add rule {table} out {} {renew}", asks_shut_fence(secrets)),
+    );
+    let is_invite = payload_begins(b"INVITE ");
+    if let Some(ip) = plan.service_addresses().iter().find(|ip| ip.is_ipv4()) {
+        let is_early =
+            format!("ip daddr {ip} udp dport != {RELAY_PORT} {is_invite} {KEY} @opening");
+        line(
+            text,
+            &format!("add rule {table} refer iifname != \"lo\" {is_early} drop"),
+        );
+    }
+}
+
+fn asks_shut_fence(secrets: Secrets) -> String {
+    format!(
+        "oifname \"lo\" @th,64,64 {:#x} {KEY} != @lease",
+        secrets.request
+    )
 }
 
 /// Matches the first bytes of a datagram; nftables compares at most 16.

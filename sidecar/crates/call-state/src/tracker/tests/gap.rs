@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::application::Member;
-use crate::snapshot::{ChannelSnapshot, DialplanStep};
+use crate::snapshot::{ChannelSnapshot, DialplanStep, QueueCall};
 
 fn reasons(steps: &[Step]) -> Vec<Unrecoverable> {
     let reasons = steps.iter().filter_map(|step| match step {
@@ -21,7 +21,7 @@ fn dialled(steps: &[Step]) -> Vec<String> {
 }
 
 /// Alice leads a conference, and Bob leaves with her.
-fn led_conference() -> (Tracker, Vec<Step>) {
+fn led_conference(next_step: &str, has_leader: bool) -> (Tracker, Vec<Step>) {
     let mut legs = legs_of_call();
     for (leg, is_marked) in legs.iter_mut().zip([true, false]) {
         leg.linkedid = Some(leg.call_id.clone());
@@ -32,29 +32,112 @@ fn led_conference() -> (Tracker, Vec<Step>) {
                 has_marked_user: true,
                 ..Member::default()
             }),
+            next_step: next_step.into(),
             ..Application::example("ConfBridge", "room").unwrap()
         }));
     }
+    legs.drain(..usize::from(!has_leader));
     promoted_with(legs)
 }
 
+/// The applications to which callers are sent.
+fn applications(steps: &[Step]) -> Vec<&str> {
+    let names = steps.iter().filter_map(|step| match step {
+        Step::Dial(redial) => Some(&*redial.first.application.as_ref()?.name),
+        _ => None,
+    });
+    names.collect()
+}
+
 #[test]
-fn a_guest_follows_its_leader_back_or_ends_with_her() {
-    for (status, guests, expected) in [
-        ("200 OK", 1, vec![]),
-        (
-            "481 Gone",
-            0,
-            vec![Unrecoverable::Refused, Unrecoverable::LeaderLeft],
-        ),
+fn a_guest_follows_its_leader_back_or_leaves_with_her() {
+    use Unrecoverable::{HungUp, LeaderLeft};
+    for (status, next_step, guest, expected) in [
+        ("200 OK", "", &["ConfBridge"][..], &[][..]),
+        ("481 Gone", "in,5,2", &["Goto"], &[HungUp]),
+        ("481 Gone", "", &[], &[HungUp, LeaderLeft]),
     ] {
-        let (mut successor, first) = led_conference();
+        let (mut successor, first) = led_conference(next_step, true);
         let [leader] = &dialled(&first)[..] else {
             panic!("{first:?}")
         };
         respond_to_reinvite(&mut successor, "192.0.2.21:5099", leader, "1", status);
         let later = run(&mut successor, at(400));
-        assert_eq!((dialled(&later).len(), reasons(&later)), (guests, expected));
+        assert_eq!(
+            (&*applications(&later), &*reasons(&later)),
+            (guest, expected)
+        );
+    }
+}
+
+#[test]
+fn a_guest_whose_leader_is_not_known_stays_in_the_conference() {
+    assert_eq!(
+        applications(&led_conference("in,5,2", false).1),
+        ["ConfBridge"]
+    );
+}
+
+#[test]
+fn only_the_callers_of_its_own_queue_wait_longer_for_an_agent() {
+    let mut legs = legs_of_call();
+    for queue in ["Help", "sales"] {
+        legs.push(Leg {
+            call_id: queue.into(),
+            linkedid: Some(queue.into()),
+            application: Application::example("Queue", queue).map(Box::new),
+            ..legs[0].clone()
+        });
+    }
+    legs[1].snapshot = Some(Arc::new(ChannelSnapshot {
+        queue_call: Some(QueueCall {
+            queue: "help".into(),
+            is_with_agent: true,
+            ..QueueCall::default()
+        }),
+        ..ChannelSnapshot::default()
+    }));
+    let (mut successor, _) = promoted_with(legs);
+    let counts = [2014, 2015, 5014, 5015].map(|ms| dialled(&steps(&mut successor, at(ms))).len());
+    assert_eq!(counts, [0, 1, 0, 1]);
+}
+
+#[test]
+fn media_are_direct_while_the_last_accepted_sdp_names_another_host() {
+    let mut tracker = tracker(active(1));
+    let (alice, pbx) = ("<sip:a@h>;tag=a", "<sip:5@h>;tag=p");
+    let with_sdp = |text: String, ip: &str| text + &SDP.replace("192.0.2.50", ip);
+    let invite = message(
+        "INVITE sip:5@h SIP/2.0",
+        alice,
+        "<sip:5@h>",
+        "1",
+        "CSeq: 1 INVITE",
+    );
+    capture(&mut tracker, ALICE, PBX, &invite);
+    let ok = |cseq| {
+        message(
+            "SIP/2.0 200 OK",
+            alice,
+            pbx,
+            "1",
+            &format!("CSeq: {cseq} INVITE"),
+        )
+    };
+    let refusal = message("SIP/2.0 488 No", pbx, alice, "1", "CSeq: 9 INVITE");
+    for (from, to, text, is_direct) in [
+        (PBX, ALICE, with_sdp(ok(1), "192.0.2.50"), false),
+        (PBX, ALICE, with_sdp(ok(2), "192.0.2.22"), true),
+        (ALICE, PBX, refusal, false),
+        (PBX, ALICE, with_sdp(ok(3), "192.0.2.22"), true),
+        (PBX, ALICE, with_sdp(ok(4), "192.0.2.50"), false),
+    ] {
+        capture(&mut tracker, from, to, &text);
+        assert_eq!(
+            tracker.store.get("1 p").unwrap().has_direct_media,
+            is_direct,
+            "{text}"
+        );
     }
 }
 
