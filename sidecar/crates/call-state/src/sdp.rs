@@ -172,10 +172,9 @@ pub fn is_valid_offer(answer: &str) -> bool {
 /// An answer that accepts the offer's first audio stream at the discard port (RFC 863). `None` if that stream is missing or encrypted.
 pub fn discarding_answer(offer: &str, ip: IpAddr) -> Option<String> {
     let (audio, line) = sections(offer).find(|(_, line)| line.starts_with("m=audio "))?;
-    line.split(' ')
-        .nth(2)?
-        .starts_with("RTP/AVP")
-        .then_some(())?;
+    if !line.split(' ').nth(2)?.starts_with("RTP/AVP") {
+        return None;
+    }
     let address = network_address(ip);
     let mut text = format!("v=0\r\no=- 1 1 {address}\r\ns=-\r\nc={address}\r\nt=0 0\r\n");
     for (media, line) in sections(offer) {

@@ -73,7 +73,11 @@ impl ConnectionWatch {
             self.addresses.contains(&local.ip())
                 && self.ports.iter().any(|it| it.contains(&local.port()))
         };
-        tcp_table::connections().filter(is_served).collect()
+        let mut connections: Vec<_> = tcp_table::connections().filter(is_served).collect();
+        // The kernel can list one twice while others come and go.
+        connections.sort_unstable();
+        connections.dedup();
+        connections
     }
 }
 

@@ -106,8 +106,8 @@ pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
     for extension in ["a", "o"] {
         let own = format!("${{PBXHA_CONTEXT}},{extension},1");
         let run_own = format!("${{DIALPLAN_EXISTS({own})}}?{own}");
-        let voicemail = application_priority("VoiceMail").unwrap_or(HANGUP);
-        let again = format!("${{{RECOVERED}}}?s,{voicemail}");
+        // Without that extension the application starts again.
+        let again = format!("${{{RECOVERED}}}?s,${{PBXHA_RUN}}");
         let steps = [("GotoIf", &*run_own), ("GotoIf", &*again), ("Hangup", "")];
         add_steps(ami, CONTEXT, extension, 1, &steps).await?;
     }

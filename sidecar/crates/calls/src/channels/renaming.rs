@@ -112,7 +112,7 @@ pub fn is_recording_id(text: &str) -> bool {
 
 /// The places of names such as `PJSIP/100-0000002a`, `Local/100@in-0000002a;1` and `0x7f00aa001020`.
 ///
-/// A file keeps its name. So a path has none, and neither has a longer word such as `PJSIP/100-0000002a.wav`.
+/// A file keeps its name. So a path has none, and neither has a word such as `PJSIP/100-0000002a-in.wav`.
 fn names_in(text: &str) -> Vec<Range<usize>> {
     let (mut names, mut from) = (Vec::new(), 0);
     for (at, _) in text.match_indices(['P', 'L', '0']) {
@@ -122,12 +122,20 @@ fn names_in(text: &str) -> Vec<Range<usize>> {
             () if rest.starts_with("PJSIP/") || rest.starts_with("Local/") => name_length(rest),
             () => id_length(rest),
         };
-        if let Some(length) = length.filter(|it| !rest[*it..].starts_with(['.', '-', '_'])) {
+        if let Some(length) = length.filter(|it| !ends_as_file(&rest[*it..])) {
             from = at + length;
             names.push(at..from);
         }
     }
     names
+}
+
+/// Whether the word at the start of `text` ends in a file's suffix.
+fn ends_as_file(text: &str) -> bool {
+    let is_in_word = |it: char| it.is_ascii_alphanumeric() || ".-_".contains(it);
+    let word = &text[..text.len() - text.trim_start_matches(is_in_word).len()];
+    let suffix = word.rsplit_once('.').map(|(_, suffix)| suffix);
+    suffix.is_some_and(|it| it.starts_with(char::is_alphabetic))
 }
 
 fn name_length(text: &str) -> Option<usize> {
@@ -166,9 +174,10 @@ mod tests {
             renaming.renamed("RG/600/PJSIP/trunk-00000000,Local/1@from-queue-0000000a;2^0x7f0012345678&PJSIP/trunk"),
             "RG/600/PJSIP/trunk-00000001,PJSIP/trunk-00000000^0x55aa00112233&PJSIP/trunk"
         );
+        assert!(has_name("PJSIP/trunk-00000000_1766650000.12"));
         for text in [
             "1766650000.12",
-            "PJSIP/trunk-00000000.wav",
+            "PJSIP/trunk-00000000-in.wav",
             "/records/PJSIP/trunk-00000000",
             "PJSIP/trunk/sip:1@a-00000000",
             "Local/1-00000000",
