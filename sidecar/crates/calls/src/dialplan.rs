@@ -37,6 +37,8 @@ pub const ENTER_STASIS: u32 = 80;
 pub const LEAVE_STASIS: u32 = 85;
 /// Waits for [`RENAMED`], but no longer than two seconds, and then goes to `PBXHA_THEN`.
 pub const AWAIT_NAMES: u32 = 90;
+/// The same after the wait that precedes a queue. The callers of a queue enter it in their order only if all wait equally long.
+pub const SETTLE_AND_AWAIT_NAMES: u32 = 96;
 /// Pushes a frame of the Gosub stack, then goes on as [`ASSIGN`].
 pub const PUSH_FRAME: u32 = 100;
 /// Where a dialled channel begins, with the number of its first list.
@@ -83,6 +85,11 @@ pub fn application_priority(name: &str) -> Option<u32> {
     numbered
         .find(|(_, it)| *it == name)
         .map(|(priority, _)| priority)
+}
+
+/// The priority of Queue itself, after its wait.
+pub fn settled_queue_priority() -> u32 {
+    application_priority(QUEUE).map_or(HANGUP, |it| it + 1)
 }
 
 /// Writes it into the running dialplan. Asterisk forgets it at each reload of the dialplan.
@@ -321,6 +328,10 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
     };
     let mut sections = vec![
         (AWAIT_NAMES, await_names_steps()),
+        (
+            SETTLE_AND_AWAIT_NAMES,
+            vec![step("Wait", SETTLE_TIME), ("Goto", AWAIT_NAMES.to_string())],
+        ),
         (PUSH_FRAME, restore),
         (RETURN, vec![step("Return", ""), hangup.clone()]),
         (

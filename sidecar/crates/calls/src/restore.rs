@@ -174,16 +174,8 @@ impl Builder<'_> {
             return (*destination == Destination::Wait).then_some(dialplan::WAIT);
         }
         self.add_location();
-        let mut run = self.add_destination();
-        // A conversation runs no step until the sidecar has long caught up.
-        let runs_steps = matches!(
-            self.redial.destination,
-            Destination::Application(_) | Destination::Fallback(_) | Destination::PartnerLost
-        );
-        if runs_steps && self.snapshot.remembers_names() {
-            let then = std::mem::replace(&mut run, dialplan::AWAIT_NAMES.to_string());
-            self.variables.set("PBXHA_THEN", then);
-        }
+        let destination = self.add_destination();
+        let run = self.add_wait_for_names(destination);
         self.variables.set("PBXHA_RUN", run);
         self.variables.set("PBXHA_LIST", self.lists + 1);
         let frames = &self.snapshot.frames;
@@ -194,6 +186,23 @@ impl Builder<'_> {
         });
         self.add_frames(frames);
         Some(priority)
+    }
+
+    /// Returns where the restored channel goes first. A conversation runs no step until the sidecar has long caught up.
+    fn add_wait_for_names(&mut self, destination: String) -> String {
+        let (first, then) = match &self.redial.destination {
+            _ if !self.snapshot.remembers_names() => return destination,
+            Destination::Application(it) if it.queue().is_some() => (
+                dialplan::SETTLE_AND_AWAIT_NAMES,
+                dialplan::settled_queue_priority().to_string(),
+            ),
+            Destination::Application(_) | Destination::Fallback(_) | Destination::PartnerLost => {
+                (dialplan::AWAIT_NAMES, destination)
+            }
+            _ => return destination,
+        };
+        self.variables.set("PBXHA_THEN", then);
+        first.to_string()
     }
 
     /// What a phone's channel gets before it is dialled.

@@ -296,8 +296,9 @@ mod extended {
 
     #[test]
     fn relay_flood_is_counted_logged_once_and_spares_the_recovered_call() {
-        const INVITE: &str = "INVITE sip:5@h SIP/2.0\r\nVia: SIP/2.0/UDP h;branch=z9hG4bK1\r\nFrom: <sip:x@h>;tag=x\r\nTo: <sip:5@h>\r\n\
-                              Call-ID: x\r\nCSeq: 1 INVITE\r\n\r\n";
+        // The fence drops an INVITE for the relay's port.
+        const OPTIONS: &str = "OPTIONS sip:5@h SIP/2.0\r\nVia: SIP/2.0/UDP h;branch=z9hG4bK1\r\nFrom: <sip:x@h>;tag=x\r\nTo: <sip:5@h>\r\n\
+                              Call-ID: x\r\nCSeq: 1 OPTIONS\r\n\r\n";
         const FLOOD: Duration = Duration::from_secs(3);
         let fixture = Fixture::start("flood", "");
         let ([alice, bob, _], hosts) = (&fixture.phones, &fixture.hosts);
@@ -310,7 +311,7 @@ mod extended {
             let flood = scope.spawn(|| {
                 let (began, mut responses) = (Instant::now(), 0);
                 while began.elapsed() < FLOOD {
-                    for text in [INVITE, "\u{7}no SIP"].repeat(10) {
+                    for text in [OPTIONS, "\u{7}no SIP"].repeat(10) {
                         flooder.send_to(text.as_bytes(), (VIP, 15061)).unwrap();
                     }
                     responses += std::iter::from_fn(|| flooder.recv(&mut [0; 512]).ok()).count();
