@@ -25,12 +25,12 @@
 //! | phones and the PBX, at the relay | `on_datagram`, `on_tcp_message`, `on_response` | any; may be lost or repeated |
 //! | peers | `on_opened`, `on_sent`, `on_closed`, `on_batch` | those of one stream as sent |
 //!
-//! Whatever the inputs are, these hold. `tests/simulation.rs` checks them with phones, lost packets and failovers:
+//! For answered calls over UDP these hold. `tests/simulation.rs` checks them with phones, lost packets and failovers:
 //!
 //! - Only the active sends to phones: another node may own their calls by now.
 //! - A phone is connected with no other party than the one that it talked to, and is never called anew.
 //! - Each leg of a dead PBX is recovered, or its phone is sent a BYE. Only a call with direct media is left alone, and only without recovery.
-//! - A takeover ends with one [`Step::Lost`], whose counts add up. With recovery, each call that is lost has a [`Step::Unrecoverable`] before it.
+//! - A takeover of calls ends with one [`Step::Lost`], which counts as recovered what the PBX has connected. With recovery, each call that is lost has a [`Step::Unrecoverable`] before it.
 //! - No time of a call is in two records of [`Step::WriteCdrs`].
 //! - A new call is held for at most [`TURN_INVITES_TIME`](crate::relay::TURN_INVITES_TIME).
 //!

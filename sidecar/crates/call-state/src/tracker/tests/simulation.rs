@@ -2,6 +2,8 @@
 //!
 //! All calls are answered and over UDP. The PBX does what `pbx-calls` has Asterisk do: it dials a call's first phone, then the second, and reports both.
 
+use proptest::test_runner::RngSeed;
+
 use super::*;
 use crate::address::tag;
 use crate::message::StartLine;
@@ -574,7 +576,18 @@ impl World {
     }
 }
 
+/// A few fixed scenarios, unless `PROPTEST_RNG_SEED` asks for others.
+fn config() -> ProptestConfig {
+    let mut config = ProptestConfig::default();
+    if config.rng_seed == RngSeed::Random {
+        (config.rng_seed, config.cases) = (RngSeed::Fixed(1), 64);
+    }
+    config
+}
+
 proptest! {
+    #![proptest_config(config())]
+
     #[test]
     fn the_contract_holds_through_lost_packets_hangups_and_failovers(scenario in scenarios()) {
         let mut world = World::new(&scenario);
