@@ -465,7 +465,7 @@ impl AsteriskClient<'_> {
                     }
                 }
                 Effect::RenameKey(key) => {
-                    self.database_keys.rename(ami, &self.channels, &key).await?
+                    self.database_keys.rename(ami, &self.channels, &key).await?;
                 }
                 Effect::ReplaceHandlers(channel, handlers) => {
                     originate::replace_handlers(ami, &channel, &handlers).await?;
