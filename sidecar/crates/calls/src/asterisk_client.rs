@@ -449,13 +449,9 @@ impl AsteriskClient<'_> {
 
     /// Does what recovered channels need.
     async fn carry_out_effects(&mut self, ami: &Ami) -> Result<(), AmiError> {
-        // No line may be lost with the connection, so they all go first.
         let mut effects = self.channels.take_effects();
-        for effect in effects.extract_if(.., |it| matches!(it, Effect::QueueLog(_))) {
-            if let Effect::QueueLog(entry) = effect {
-                self.records.push(Record::QueueLog(entry));
-            }
-        }
+        // No line of `queue_log` may be lost with the connection, so they all go first.
+        effects.sort_by_key(|it| !matches!(it, Effect::QueueLog(_)));
         let mut releases = Vec::new();
         for effect in effects {
             match effect {
@@ -484,7 +480,7 @@ impl AsteriskClient<'_> {
                     self.recovered.push(continuation);
                     self.announce_at = Instant::now() + ANNOUNCE_DELAY;
                 }
-                Effect::QueueLog(_) => {}
+                Effect::QueueLog(entry) => self.records.push(Record::QueueLog(entry)),
             }
         }
         for writes in [self.channels.take_writes(), releases] {

@@ -96,8 +96,7 @@ pub fn settled_queue_priority() -> u32 {
 pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
     // Asterisk looks for these in the channel's context: after a hangup, and after `TIMEOUT(absolute)`.
     for extension in ["h", "T"] {
-        let own = format!("${{PBXHA_CONTEXT}},{extension},1");
-        let run_own = format!("${{DIALPLAN_EXISTS({own})}}?{own}");
+        let run_own = if_in_own_context(extension);
         let has_talked =
             format!(r#"$["${{PBXHA_RUN}}"="{CONVERSATION}" | "${{PBXHA_RUN}}"="{NEW_DIALOG}"]"#);
         let is_corrected = format!("$[{has_talked} & {HAS_ANSWER_TIME}]?2:3");
@@ -111,8 +110,7 @@ pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
     }
     // And for these after the keys `*` and `0` in voicemail.
     for extension in ["a", "o"] {
-        let own = format!("${{PBXHA_CONTEXT}},{extension},1");
-        let run_own = format!("${{DIALPLAN_EXISTS({own})}}?{own}");
+        let run_own = if_in_own_context(extension);
         // Without that extension the application starts again.
         let again = format!("${{{RECOVERED}}}?s,${{PBXHA_RUN}}");
         let steps = [("GotoIf", &*run_own), ("GotoIf", &*again), ("Hangup", "")];
@@ -152,6 +150,12 @@ fn if_answered() -> (&'static str, String) {
 
 fn step(name: &'static str, data: &str) -> (&'static str, String) {
     (name, data.to_owned())
+}
+
+/// The arguments of a `GotoIf` to this extension of the context in which the channel was.
+fn if_in_own_context(extension: &str) -> String {
+    let own = format!("${{PBXHA_CONTEXT}},{extension},1");
+    format!("${{DIALPLAN_EXISTS({own})}}?{own}")
 }
 
 /// A `GotoIf` or `GosubIf` to one of the owner's contexts.
