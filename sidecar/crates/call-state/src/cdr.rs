@@ -16,7 +16,7 @@ pub struct Cdr {
     pub to: Box<str>,
     /// The account code.
     pub account_code: Box<str>,
-    /// The Unix time of the answer, in seconds.
+    /// The Unix time of the answer, in seconds. If the caller has left by a transfer, the time at which it did: its own record has the time before.
     pub answered_at: u64,
     /// Seconds from the answer until the takeover.
     pub billsec: u64,
@@ -48,13 +48,14 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
         let setting = |name| snapshot.and_then(|snapshot| snapshot.setting(name));
         let extension = snapshot.map(|snapshot| &*snapshot.extension);
         let linkedid = snapshot.map(|snapshot| snapshot.linkedid.clone());
+        let answered_at = leg.answered_at.max(leg.billed_until);
         Cdr {
             linkedid: linkedid.or(leg.linkedid.clone()),
             from: setting("CALLERID(num)").unwrap_or(from).into(),
             to: extension.filter(|it| !it.is_empty()).unwrap_or(to).into(),
             account_code: setting("CHANNEL(accountcode)").unwrap_or_default().into(),
-            answered_at: leg.answered_at,
-            billsec: now.saturating_sub(leg.answered_at),
+            answered_at,
+            billsec: now.saturating_sub(answered_at),
         }
     };
     let recorded = calls.into_values().filter(|leg| !is_cdr_disabled(leg));

@@ -67,6 +67,9 @@ pub struct Leg {
     /// The Unix time of the first answer, once the leg has been claimed for a recovery.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub first_answered_at: u64,
+    /// The Unix time until which the leg was the called party in another channel's record; zero if it still is, or never was.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub billed_until: u64,
     /// The Unix time at which the relay has replaced the dialog; zero if it has not.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub replaced_at: u64,
@@ -173,6 +176,7 @@ impl Leg {
             is_caller: false,
             answered_at: 0,
             first_answered_at: 0,
+            billed_until: 0,
             replaced_at: 0,
             supports_replaces: false,
             user_agent: None,

@@ -461,6 +461,10 @@ impl LegStore {
                 continue;
             }
             self.calls.remove(&entry.leg);
+            let places = [&entry.leg.snapshot, &update.snapshot];
+            if places.map(|it| it.as_ref().map(|it| it.is_first)) == [Some(false), Some(true)] {
+                entry.leg.billed_until = self.clock;
+            }
             if update.apply(&mut entry.leg) {
                 changed.push(name.clone());
             }

@@ -35,6 +35,8 @@ pub struct Redial {
     pub held_channel_id: Option<Box<str>>,
     /// The partner has answered in the gap, so the options of the caller's Dial have not taken effect yet.
     pub is_first_bridge: bool,
+    /// The first phone leaves its conference with the marked users, one of whom has come back. That one may hang up before the phone has entered.
+    pub needs_marked_user: bool,
     /// The first phone is the agent of this call, and waits for its caller. It has to stay in use meanwhile.
     pub waiting_agent: Option<QueueCall>,
 }
@@ -117,6 +119,7 @@ impl Redial {
             channel_id: None,
             held_channel_id: None,
             is_first_bridge: false,
+            needs_marked_user: false,
             waiting_agent,
         }
     }

@@ -49,6 +49,8 @@ pub const ASSIGN: u32 = 103;
 pub const RESTORED: u32 = 105;
 pub const RETURN: u32 = 110;
 pub const HANGUP: u32 = 111;
+/// Goes to `PBXHA_ENTRY` once `PBXHA_CONFERENCE` has a marked user. If none is there within five seconds, that user has left, and it goes to `PBXHA_NEXT`.
+pub const AWAIT_MARKED_USER: u32 = 113;
 /// Dials the partner, and after the conversation goes to `PBXHA_NEXT`.
 pub const CONVERSATION: u32 = 120;
 /// Where it goes after that conversation.
@@ -282,6 +284,19 @@ fn await_names_steps() -> Steps {
     ]
 }
 
+fn await_marked_user_steps() -> Steps {
+    let has_marked_user = "$[0${CONFBRIDGE_INFO(marked,${PBXHA_CONFERENCE})}>0]";
+    let again = format!("$[${{EPOCH}}<=${{PBXHA_UNTIL}}]?{}", AWAIT_MARKED_USER + 1);
+    vec![
+        step("Set", "PBXHA_UNTIL=$[${EPOCH}+5]"),
+        ("GotoIf", format!("{has_marked_user}?${{PBXHA_ENTRY}}")),
+        step("Wait", "0.1"),
+        ("GotoIf", again),
+        step("Set", "CONFBRIDGE_RESULT=ENDMARKED"),
+        step("Goto", "${PBXHA_NEXT}"),
+    ]
+}
+
 fn third_party_steps() -> Steps {
     let add = step("BridgeAdd", "${PBXHA_DATA}");
     let if_added = (
@@ -347,6 +362,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
                 hangup.clone(),
             ],
         ),
+        (AWAIT_MARKED_USER, await_marked_user_steps()),
         (THIRD_PARTY, third_party_steps()),
         (
             END_CONSULTATION,

@@ -411,14 +411,22 @@ impl Builder<'_> {
         if is_dial || application.queue().is_some() {
             keep_transfer_context(&mut self.variables, self.circumstances, 0);
         }
-        if let Some(name) = application
-            .conference()
-            .filter(|_| application.member.is_some_and(|it| it.is_locked))
-        {
+        let is_locked = application.member.is_some_and(|it| it.is_locked);
+        let entry = if is_locked {
+            Some(dialplan::LOCKED_CONFERENCE)
+        } else {
+            dialplan::application_priority(&application.name)
+        };
+        let entry = entry.unwrap_or(dialplan::HANGUP);
+        let needs_name = is_locked || self.redial.needs_marked_user;
+        if let Some(name) = application.conference().filter(|_| needs_name) {
             self.variables.set("PBXHA_CONFERENCE", name);
-            return dialplan::LOCKED_CONFERENCE;
         }
-        dialplan::application_priority(&application.name).unwrap_or(dialplan::HANGUP)
+        if self.redial.needs_marked_user {
+            self.variables.set("PBXHA_ENTRY", entry);
+            return dialplan::AWAIT_MARKED_USER;
+        }
+        entry
     }
 
     fn add_partner(&mut self, partner: &Party) -> u32 {

@@ -26,22 +26,20 @@ impl LedConferences {
         Self(store.iter().filter_map(conference_led_by).collect())
     }
 
+    /// The conference whose marked user has to be back before this call, in lower case.
+    pub(super) fn awaited_by(&self, store: &LegStore, call: &Call) -> Option<String> {
+        let member = store.get(&call.legs[0])?.application.as_ref()?;
+        let name = member.conference()?.to_lowercase();
+        let depends =
+            call.kind == Kind::Application && member.member.is_some_and(Member::depends_on_leader);
+        // The marked user may be in a menu's `dialplan_exec`, or be no PJSIP phone. A paged phone would never leave without one.
+        (depends && (self.0.contains(&name) || member.next_step.is_empty())).then_some(name)
+    }
+
     pub(super) fn leader_for(&self, store: &LegStore, call: &Call) -> Leader {
-        let member = store
-            .get(&call.legs[0])
-            .and_then(|it| it.application.as_ref());
-        let member = member.filter(|it| {
-            call.kind == Kind::Application && it.member.is_some_and(Member::depends_on_leader)
-        });
-        let Some((member, name)) =
-            member.and_then(|it| Some((it, it.conference()?.to_lowercase())))
-        else {
+        let Some(name) = self.awaited_by(store, call) else {
             return Leader::Present;
         };
-        // The marked user may be in a menu's `dialplan_exec`, or be no PJSIP phone. A paged phone would never leave without one.
-        if !self.0.contains(&name) && !member.next_step.is_empty() {
-            return Leader::Present;
-        }
         let is_leader = |leg: &&Leg| !leg.is_lost && conference_led_by(leg).as_ref() == Some(&name);
         let leaders = store.iter().filter(is_leader).map(|leg| {
             if leg.is_recovering {

@@ -391,6 +391,7 @@ impl Recovery {
             channel_id: name.and_then(|name| self.channel_id(name, call.kind)),
             held_channel_id: call.holds.as_deref().map(unique_channel_id),
             is_first_bridge: call.is_first_bridge,
+            needs_marked_user: self.led_conferences.awaited_by(store, call).is_some(),
             waiting_agent: None,
         })
     }
@@ -520,6 +521,9 @@ impl Recovery {
             };
             match self.redial(store, &call) {
                 Some(redial) => self.begin_attempt(now, call, redial),
+                None if call.legs.iter().any(|name| store.get(name).is_none()) => {
+                    self.give_up(store, call.legs, Some(Unrecoverable::HungUp));
+                }
                 None => self.give_up(store, call.legs, Some(Unrecoverable::StateUnknown)),
             }
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::application::DIAL;
+use pbx_call_state::application::{DIAL, PRESENTATION};
 use pbx_call_state::redial::original_channel_id;
 use pbx_call_state::snapshot::{
     Assignment, ChannelSnapshot, DialplanStep, MAX_SNAPSHOT_BYTES, QueueCall,
@@ -103,6 +103,7 @@ impl Channels {
         let dialplan = side.iter().find(|it| is_first && it.state.step.is_some());
         let mut snapshot = self.snapshot(phone.1, dialplan.unwrap_or(&phone.1), &side, is_first)?;
         snapshot.local_channels = names_of(members, &side[1..]);
+        keep_withheld(&mut snapshot, side.last()?);
         // Local channels end with the party that they have dialled, while the caller may go on.
         let locals = members
             .iter()
@@ -417,6 +418,18 @@ fn keep_account_code(snapshot: &mut ChannelSnapshot, phone: &Channel) {
     if let Some(own) = settings.find(|(name, _)| &**name == "CHANNEL(accountcode)") {
         snapshot.settings.retain(|(name, _)| *name != own.0);
         snapshot.settings.push(own.clone());
+    }
+}
+
+/// A transfer's target sees the caller ID of the channel that faces the transferer. The dialplan may have withheld it only on that Local channel.
+fn keep_withheld(snapshot: &mut ChannelSnapshot, facing: &Channel) {
+    let mut settings = facing.status().into_iter().flat_map(|it| &it.own);
+    if let Some(withheld) =
+        settings.find(|(name, value)| **name == *PRESENTATION && value.starts_with("prohib"))
+    {
+        let own = snapshot.settings.iter_mut();
+        own.filter(|(name, _)| *name == withheld.0)
+            .for_each(|it| it.clone_from(withheld));
     }
 }
 

@@ -330,10 +330,11 @@ impl Channel {
         }
     }
 
-    /// The channel keeps its hangup handlers and recordings, and those of its variables that the other one lacks.
+    /// The channel keeps its hangup handlers, its keys of `AstDB` and its recordings, and those of its variables that the other one lacks.
     fn on_masquerade(&mut self, other: Masquerade) {
         let own = std::mem::replace(&mut self.state, other.state);
         self.state.hangup_handlers = own.hangup_handlers;
+        self.state.database_keys = own.database_keys;
         self.state.first_channel = own.first_channel;
         self.state.recordings.extend(own.recordings);
         self.state.is_complete &= own.is_complete;
