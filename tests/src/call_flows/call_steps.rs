@@ -3,54 +3,84 @@
 use std::collections::BTreeMap;
 
 use super::flow::Flow;
-use super::model::Model;
+use super::model::{CallCounts, Model};
 use super::step::{Phone, Step, Target};
 
 /// The steps of one call, with its transfers, consultations, pickups and parking.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct CallSteps {
     pub(super) before: Vec<Step>,
     pub(super) after: Vec<Step>,
+    /// The place of each of these among the flow's steps.
+    pub(super) places: Vec<usize>,
+    pub(super) at_kill: CallCounts,
+    /// After each step of the flow, also of other calls.
+    pub(super) counts: Vec<CallCounts>,
+    /// A party hangs up while no Asterisk answers, or the takeover has to end it.
+    pub(super) ends_at_kill: bool,
 }
 
 impl CallSteps {
+    /// In the order in which the calls begin. A call's place is its number in the dialplan's variable `CALL`.
     pub(super) fn of(flow: &Flow) -> Vec<Self> {
-        let (mut model, mut calls) = (Model::default(), Vec::<Self>::new());
-        let mut call_of = BTreeMap::<Phone, usize>::new();
-        for (at, &step) in flow.steps().enumerate() {
-            let caller_of = |rung| model.caller_of(rung).map(|(caller, _)| caller);
-            let member = match step {
-                Step::Answer(rung) | Step::Dial(_, Target::Pickup(rung)) => caller_of(rung),
-                Step::Dial(_, Target::Unpark) => model.parked_phone(),
-                Step::Dial(..) => None,
-                _ => Some(step.phone()),
-            };
-            let call = member.map_or(calls.len(), |it| call_of[&it]);
-            if call == calls.len() {
-                calls.push(Self::default());
-            }
-            call_of.insert(step.phone(), call);
-            let Self { before, after } = &mut calls[call];
-            if at < flow.before.len() {
-                before
+        let numbers = call_numbers(flow);
+        let count = numbers.iter().max().map_or(0, |last| last + 1);
+        let mut calls: Vec<_> = (0..count).map(|_| Self::default()).collect();
+        let (mut model, mut call_of) = (Model::default(), BTreeMap::<Phone, usize>::new());
+        for (at, (&step, number)) in flow.steps().zip(numbers).enumerate() {
+            let (call, is_before) = (&mut calls[number], at < flow.before.len());
+            if is_before {
+                call.before.push(step);
             } else {
-                after
+                call.after.push(step);
             }
-            .push(step);
+            call.places.push(at);
+            call.ends_at_kill |= at == flow.before.len()
+                && matches!(step, Step::HangUp(_))
+                && (flow.acts_in_gap || flow.phone_in_booking().is_some());
+            call_of.insert(step.phone(), number);
             model.apply(step);
+            for (number, call) in calls.iter_mut().enumerate() {
+                let counts = model.counts(|caller| call_of[&caller] == number);
+                call.counts.push(counts);
+                if is_before {
+                    call.at_kill = counts;
+                }
+            }
         }
         calls
     }
 
-    pub(super) fn steps(&self) -> impl Iterator<Item = &Step> {
-        self.before.iter().chain(&self.after)
+    pub(super) fn steps(&self) -> impl Iterator<Item = Step> {
+        self.before.iter().chain(&self.after).copied()
     }
 
-    /// Whether a step of this call has dialled `number`.
-    pub(super) fn has_dialled(&self, number: &str) -> bool {
-        let mut targets = self.steps().filter_map(|it| it.target());
-        targets.any(|it| it.number().to_string() == number)
+    /// Whether a step before the kill has made Local channels that stay.
+    pub(super) fn had_local_channels(&self) -> bool {
+        let mut targets = self.before.iter().filter_map(|step| step.target());
+        targets.any(Target::has_local_channels)
     }
+}
+
+/// For each step of the flow, the number of its call.
+pub(super) fn call_numbers(flow: &Flow) -> Vec<usize> {
+    let (mut model, mut count) = (Model::default(), 0);
+    let mut call_of = BTreeMap::<Phone, usize>::new();
+    let number_of = |step: &Step| {
+        let caller_of = |rung| model.caller_of(rung).map(|(caller, _)| caller);
+        let member = match *step {
+            Step::Answer(rung) | Step::Dial(_, Target::Pickup(rung)) => caller_of(rung),
+            Step::Dial(_, Target::Unpark) => model.parked_phone(),
+            Step::Dial(..) => None,
+            _ => Some(step.phone()),
+        };
+        let number = member.map_or(count, |it| call_of[&it]);
+        count = count.max(number + 1);
+        call_of.insert(step.phone(), number);
+        model.apply(*step);
+        number
+    };
+    flow.steps().map(number_of).collect()
 }
 
 #[cfg(test)]
@@ -77,13 +107,12 @@ mod tests {
             after: [&fetched[..], &[Step::HangUp(2)]].concat(),
             acts_in_gap: false,
         };
-        let call = |before: &[Step], after: &[Step]| CallSteps {
-            before: before.to_vec(),
-            after: after.to_vec(),
-        };
+        let calls = CallSteps::of(&flow);
+        let steps: Vec<_> = calls.iter().map(|it| [&*it.before, &*it.after]).collect();
         assert_eq!(
-            CallSteps::of(&flow),
-            [call(&parked, &fetched), call(&other, &[Step::HangUp(2)])]
+            steps,
+            [[&parked[..], &fetched], [&other, &[Step::HangUp(2)]]]
         );
+        assert!(calls.iter().all(|it| it.at_kill.answered == 1));
     }
 }

@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::exemptions;
 use super::model::Model;
-use super::step::{Entry, Step, Target, Transport};
+use super::step::{Entry, Phone, Step, Target, Transport};
 
 /// The steps of a generated flow before it begins to end its calls.
 const FREE_STEPS: usize = 7;
@@ -73,10 +73,7 @@ impl Flow {
             };
             model.apply(step);
             steps.push(step);
-            let is_exempt = exemptions::either_caller_gets_the_free_agent(&model)
-                || exemptions::second_ring_names_the_transferee(&model)
-                || exemptions::transferee_keeps_its_display(&steps)
-                || exemptions::ringing_call_needs_udp(&model, transport);
+            let is_exempt = exemptions::has_no_kill(&model, transport);
             if (is_free || moments.is_empty()) && !model.is_idle() && !is_exempt {
                 moments.push(steps.len());
             }
@@ -87,6 +84,7 @@ impl Flow {
         // The later of two draws: the first moments of all flows are much alike.
         let moment = moments[below(moments.len()).max(below(moments.len()))];
         let acts_in_gap = match steps[moment] {
+            _ if matches!(steps[..moment], [.., Step::PayAndWait(_)]) => false,
             step @ (Step::Answer(phone) | Step::HangUp(phone)) => {
                 let is_exempt = exemptions::queue_may_ring_a_released_phone(&steps[..moment], step);
                 transport.of(phone) == Transport::Udp && !is_exempt && below(2) == 0
@@ -109,6 +107,14 @@ impl Flow {
     /// The step that is taken while no Asterisk answers.
     pub(super) fn step_in_gap(&self) -> Option<Step> {
         self.after.first().copied().filter(|_| self.acts_in_gap)
+    }
+
+    /// The phone whose booking has not returned at the kill. The takeover has to end its call, which the phone ends in the control.
+    pub(super) fn phone_in_booking(&self) -> Option<Phone> {
+        match self.before[..] {
+            [.., Step::PayAndWait(phone)] => Some(phone),
+            _ => None,
+        }
     }
 
     /// The calls at the kill.
@@ -142,13 +148,18 @@ fn kind(step: Step) -> (&'static str, usize) {
         Step::Dial(_, Target::Conference(..)) => ("conference", 2),
         Step::Dial(_, Target::Pickup(_)) => ("pickup", 5),
         Step::Dial(_, Target::Unpark) => ("unpark", 10),
-        Step::Dial(..) => ("dial", 4),
+        Step::Dial(_, Target::Payment) => ("payment menu", 1),
+        Step::Dial(_, Target::Page(_)) => ("page", 1),
+        Step::Dial(..) => ("dial", 5),
+        Step::Pay(_) => ("pay", 6),
+        Step::PayAndWait(_) => ("pay and wait", 6),
         Step::Answer(_) => ("answer", 14),
         Step::Hold(_) => ("hold", 7),
         Step::Resume(_) => ("resume", 4),
         Step::Consult(..) => ("consult", 14),
         Step::AttendedTransfer(_) | Step::TransferInConsultation(_) => ("attended transfer", 20),
         Step::BlindTransfer(_, Target::Park | Target::ParkingExtension) => ("park", 3),
+        Step::BlindTransfer(_, Target::Payment) => ("transfer to the payment menu", 1),
         Step::BlindTransfer(..) => ("blind transfer", 5),
         Step::ToggleMute(_) => ("mute", 10),
         Step::HangUp(_) => ("hang up", 1),

@@ -1,6 +1,15 @@
-//! Flows of calls between baresip phones, each run with a kill of the active Asterisk and, as the control, without. The two runs must agree in who
-//! hears whom, the identities that phones are told, recordings, call records, `queue_log` and hangup handlers, and must leave no channel and no leg.
-//! `exemptions.rs` has the differences that the manual states.
+//! Flows of calls between baresip phones, each run with a kill of the active Asterisk and, as the control, without. Each call is judged by itself:
+//!
+//! | invariant | where |
+//! |---|---|
+//! | The same parties talk after each step, and no phone is called more often. No channel and no leg is left. | `comparison.rs` |
+//! | No withheld number and no muted voice appears, however briefly. | `comparison.rs` |
+//! | No request, payment or hangup handler happens more often than in the control, and no handler is missing. | `invariants.rs` |
+//! | The call is billed once, for its seconds. It is recorded when the control's is, and only then. | `invariants.rs` |
+//! | The history's word for the call is true. | `history.rs` |
+//!
+//! `exemptions.rs` has the exceptions, which the manual states, and `exemption_tests.rs` their edges.
+//! Smaller differences, such as a display's text, are printed (`differences.rs`).
 //!
 //! `PBX_SEED=7` runs that seed instead of a test's own, and `PBX_SEED=7-20,31` those. `PBX_NO_KILL=1` compares the control with a second control, which checks a change of the
 //! generator or the dialplan.
@@ -14,8 +23,12 @@ use anyhow::{Context, Result, ensure};
 mod call_steps;
 mod comparison;
 mod differences;
+#[cfg(test)]
+mod exemption_tests;
 mod exemptions;
 mod flow;
+mod history;
+mod invariants;
 mod model;
 mod office;
 mod reception;
@@ -46,7 +59,7 @@ pub fn seeds(own: Range<u64>) -> Result<Vec<u64>> {
     Ok(seeds)
 }
 
-/// Runs the flows one after the other. The error has each flow that differs from its control, and the difference. `name` (at most 7 bytes) must be
+/// Runs the flows one after the other. The error has each flow that breaks an invariant. `name` (at most 7 bytes) must be
 /// unique to the test.
 pub fn compare(name: &str, flows: &[Flow]) -> Result<()> {
     let has_kill = env::var_os("PBX_NO_KILL").is_none();
@@ -61,12 +74,19 @@ pub fn compare(name: &str, flows: &[Flow]) -> Result<()> {
             running.map_or_else(|| Comparison::start(name, flow.transport), |(_, it)| Ok(it))?;
         let began = Instant::now();
         match comparison.run(flow, has_kill) {
-            Ok(()) => {
-                eprintln!("{flow}\n  agrees, in {:.0?}", began.elapsed());
+            Ok(verdict) => {
+                eprintln!("{flow}\n  judged in {:.0?}", began.elapsed());
+                for difference in &verdict.differences {
+                    eprintln!("  differs in {difference}");
+                }
+                for violation in &verdict.violations {
+                    eprintln!("  violates {violation}");
+                    failures.push(format!("{flow}\n  {violation}"));
+                }
                 offices = Some((flow.transport, comparison));
             }
             Err(error) => {
-                eprintln!("{flow}\n  differs {error:#}");
+                eprintln!("{flow}\n  fails {error:#}");
                 comparison.print_messages()?;
                 failures.push(format!("{flow}\n  {error:#}"));
             }

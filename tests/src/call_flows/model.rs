@@ -14,10 +14,6 @@ pub(super) struct Model {
 struct Call {
     caller: Phone,
     state: State,
-    /// The agent whose queue the caller has entered behind Local channels.
-    local_queue: Option<Phone>,
-    /// The caller has taken the place of the phone that dialled.
-    is_handed_over: bool,
     /// What the caller has dialled, or was sent to.
     target: Option<Target>,
 }
@@ -41,6 +37,26 @@ enum State {
         is_muted: bool,
     },
     Parked,
+    /// In the payment menu, or in a booking that does not return.
+    Paying {
+        is_waiting: bool,
+    },
+    Paging {
+        callee: Phone,
+        is_ringing: bool,
+    },
+}
+
+/// Calls as a takeover counts them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct CallCounts {
+    /// A consultation counts by itself, and so does a paged phone.
+    pub(super) answered: usize,
+    pub(super) unanswered: usize,
+    pub(super) ringing_phones: usize,
+    /// Those of the answered ones that are in the conference or a page.
+    pub(super) members: usize,
+    pub(super) parked: usize,
 }
 
 /// What a phone shows and hears.
@@ -57,7 +73,11 @@ impl Call {
     /// The caller, and the phone that has answered.
     fn parties(&self) -> Vec<Phone> {
         match self.state {
-            State::Talking { callee, .. } => vec![self.caller, callee],
+            State::Talking { callee, .. }
+            | State::Paging {
+                callee,
+                is_ringing: false,
+            } => vec![self.caller, callee],
             _ => vec![self.caller],
         }
     }
@@ -66,9 +86,13 @@ impl Call {
         match &self.state {
             State::Ringing { callees, .. } => callees.clone(),
             State::Queued {
-                agent,
+                agent: phone,
                 is_ringing: true,
-            } => vec![*agent],
+            }
+            | State::Paging {
+                callee: phone,
+                is_ringing: true,
+            } => vec![*phone],
             _ => Vec::new(),
         }
     }
@@ -112,16 +136,43 @@ impl Model {
         self.calls.is_empty()
     }
 
-    pub(super) fn answered_calls(&self) -> usize {
-        self.calls.iter().filter(|call| call.is_answered()).count()
+    /// The counts of the calls whose caller is one for which `is_counted` holds.
+    pub(super) fn counts(&self, is_counted: impl Fn(Phone) -> bool) -> CallCounts {
+        let mut counts = CallCounts::default();
+        for call in self.calls.iter().filter(|call| is_counted(call.caller)) {
+            let members = match call.state {
+                State::Conference { .. } | State::Paging { .. } => call.parties().len(),
+                _ => 0,
+            };
+            counts.members += members;
+            counts.parked += usize::from(call.state == State::Parked);
+            counts.answered += members.max(usize::from(call.is_answered()));
+            counts.unanswered += usize::from(!call.is_answered());
+            counts.ringing_phones += call.ringing().len();
+        }
+        counts
     }
 
-    /// The agent whose queue `phone` has called behind Local channels.
-    pub(super) fn local_queue_of(&self, phone: Phone) -> Option<Phone> {
-        self.calls
-            .iter()
-            .filter(|call| call.caller == phone)
-            .find_map(|call| call.local_queue)
+    /// The phones that are muted in a conference or a page.
+    pub(super) fn muted_phones(&self) -> BTreeSet<Phone> {
+        let muted = self.calls.iter().filter_map(|call| match call.state {
+            State::Conference { is_muted: true, .. } => Some(call.caller),
+            State::Paging { callee, .. } => Some(callee),
+            _ => None,
+        });
+        muted.collect()
+    }
+
+    /// The only step that can follow: a paged phone answers, and a caller whose booking does not return gives up.
+    pub(super) fn forced_step(&self) -> Option<Step> {
+        self.calls.iter().find_map(|call| match call.state {
+            State::Paying { is_waiting: true } => Some(Step::HangUp(call.caller)),
+            State::Paging {
+                callee,
+                is_ringing: true,
+            } => Some(Step::Answer(callee)),
+            _ => None,
+        })
     }
 
     /// Whether an agent's phone rings while a further caller waits in that queue.
@@ -133,13 +184,6 @@ impl Model {
                 .all(|is_ringing| has(State::Queued { agent, is_ringing }))
         };
         AGENTS.into_iter().any(has_both)
-    }
-
-    /// Whether a phone rings for a caller who has taken the place of the one that dialled.
-    pub(super) fn rings_for_transferee(&self) -> bool {
-        self.calls
-            .iter()
-            .any(|call| call.is_handed_over && !call.ringing().is_empty())
     }
 
     /// The agents for whom callers wait.
@@ -156,21 +200,9 @@ impl Model {
         Some((call.caller, call.target?))
     }
 
-    /// The agents for whom callers wait unanswered.
-    pub(super) fn free_queues_with_callers(&self) -> impl Iterator<Item = Phone> {
-        self.calls.iter().filter_map(|call| match call.state {
-            State::Queued { agent, .. } if !call.is_answered() => Some(agent),
-            _ => None,
-        })
-    }
-
     pub(super) fn parked_phone(&self) -> Option<Phone> {
         let parked = self.calls.iter().find(|call| call.state == State::Parked);
         parked.map(|call| call.caller)
-    }
-
-    pub(super) fn unanswered_calls(&self) -> usize {
-        self.calls.len() - self.answered_calls()
     }
 
     /// The number of the conference's members, if one of them is alone or waits, so that no audio shows it to be there.
@@ -192,6 +224,12 @@ impl Model {
             state.outgoing += usize::from(!call.is_answered());
             match call.state {
                 State::Ringing { .. } => {}
+                State::Paying { is_waiting } => state.has_music = !is_waiting,
+                State::Paging { callee, .. } => {
+                    state
+                        .voices
+                        .extend((phone == callee).then_some(call.caller));
+                }
                 State::Talking { holder: None, .. } => state.voices = [call.other(phone)].into(),
                 State::Talking { holder, .. } => state.has_music = holder != Some(phone),
                 // Also one who waits for a marked user.
@@ -207,6 +245,9 @@ impl Model {
     }
 
     pub(super) fn possible_steps(&self) -> Vec<Step> {
+        if let Some(step) = self.forced_step() {
+            return vec![step];
+        }
         let mut steps = Vec::new();
         let mut targets = Vec::new();
         for call in &self.calls {
@@ -219,7 +260,9 @@ impl Model {
             }
         }
         for phone in self.idle_phones() {
+            let others = self.idle_phones().into_iter().filter(|it| *it != phone);
             let all = [
+                others.map(Target::Page).collect(),
                 self.phone_targets(phone),
                 application_targets(&[phone]),
                 targets.clone(),
@@ -236,10 +279,20 @@ impl Model {
             }
             Step::Answer(phone) => {
                 let at = self.position(phone);
-                self.calls[at].state = State::Talking {
-                    callee: phone,
-                    holder: None,
-                };
+                match &mut self.calls[at].state {
+                    State::Paging { is_ringing, .. } => *is_ringing = false,
+                    state => {
+                        *state = State::Talking {
+                            callee: phone,
+                            holder: None,
+                        };
+                    }
+                }
+            }
+            Step::Pay(_) => {}
+            Step::PayAndWait(phone) => {
+                let at = self.position(phone);
+                self.calls[at].state = State::Paying { is_waiting: true };
             }
             Step::Hold(phone) | Step::Resume(phone) | Step::ToggleMute(phone) => {
                 let at = self.position(phone);
@@ -255,7 +308,7 @@ impl Model {
                     let consulted = self.remove(phone).other(phone);
                     self.connect(held, consulted);
                 } else {
-                    (self.calls[at].caller, self.calls[at].is_handed_over) = (held, true);
+                    self.calls[at].caller = held;
                 }
             }
             Step::BlindTransfer(phone, target) => {
@@ -294,6 +347,13 @@ impl Model {
             return transfers.into_iter().filter(|_| is_consulting).collect();
         }
         let mut steps = Vec::new();
+        match call.state {
+            State::Paging { .. } => return vec![Step::HangUp(call.caller)],
+            State::Paying { .. } => {
+                steps.extend([Step::Pay(call.caller), Step::PayAndWait(call.caller)]);
+            }
+            _ => {}
+        }
         for &phone in &parties {
             steps.push(Step::HangUp(phone));
             let mut targets = [self.phone_targets(phone), application_targets(&parties)].concat();
@@ -352,6 +412,11 @@ impl Model {
                 is_muted: role == Role::StartsMuted,
             },
             Target::Park | Target::ParkingExtension => State::Parked,
+            Target::Payment => State::Paying { is_waiting: false },
+            Target::Page(phone) => State::Paging {
+                callee: phone,
+                is_ringing: true,
+            },
             Target::Pickup(phone) => {
                 let other = self.remove(phone).caller;
                 return self.connect(other, caller);
@@ -365,15 +430,9 @@ impl Model {
                 return self.connect(other, caller);
             }
         };
-        let local_queue = match target {
-            Target::Queue(agent, Entry::Local) => Some(agent),
-            _ => None,
-        };
         self.calls.push(Call {
             caller,
             state,
-            local_queue,
-            is_handed_over: false,
             target: Some(target),
         });
     }
@@ -386,8 +445,6 @@ impl Model {
         self.calls.push(Call {
             caller,
             state,
-            local_queue: None,
-            is_handed_over: false,
             target: None,
         });
     }
@@ -430,7 +487,7 @@ impl Model {
     }
 }
 
-/// The conference, and the queues of agents other than `parties`.
+/// The payment menu, the conference, and the queues of agents other than `parties`.
 fn application_targets(parties: &[Phone]) -> Vec<Target> {
     let roles = [
         Role::Member,
@@ -438,7 +495,7 @@ fn application_targets(parties: &[Phone]) -> Vec<Target> {
         Role::Marked,
         Role::WaitsForMarked,
     ];
-    let mut targets = Vec::new();
+    let mut targets = vec![Target::Payment];
     for entry in [Entry::Direct, Entry::Local] {
         let agents = AGENTS.into_iter().filter(|agent| !parties.contains(agent));
         targets.extend(agents.map(|agent| Target::Queue(agent, entry)));

@@ -1,5 +1,6 @@
 //! Hosts with the configuration in `asterisk/`, and four baresip phones that carry out steps. It judges nothing.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, mem};
@@ -21,6 +22,8 @@ const PHONE_SETTINGS: &str =
     "module aufile.so\nmodule l16.so\nausrc_srate 8000\nausrc_channels 1\n";
 /// A tone is heard if it fills this many frames.
 const HEARD_FRAMES: usize = 2;
+/// The dialplan's request to a payment provider. It logs its first argument, and waits for up to a minute while the file in its second exists.
+const BOOKING: &str = "echo \"$1\" >> /var/log/asterisk/effects\nfor _ in $(seq 600); do [ -e \"$2\" ] && sleep 0.1; done\n";
 
 #[derive(Debug)]
 pub(super) struct Office {
@@ -28,6 +31,8 @@ pub(super) struct Office {
     receptions: Vec<Reception>,
     /// Each phone's established calls when it was last observed.
     established: [usize; PHONES.len()],
+    /// The voices that each phone has heard since [`Self::take_heard`], of either period.
+    heard: [BTreeSet<Phone>; PHONES.len()],
     period: Period,
     transport: Transport,
     pub(super) hosts: BareHosts,
@@ -61,6 +66,7 @@ impl Office {
             phones: Vec::new(),
             receptions: Vec::new(),
             established: [0; PHONES.len()],
+            heard: Default::default(),
             period: Period::BeforeKill,
             transport,
             hosts,
@@ -73,6 +79,7 @@ impl Office {
             fs::write(root.join("tmp/music.sln"), tones::second_of(MUSIC_HERTZ))
                 .context("write the music")?;
             fs::write(root.join("tmp/click.sln"), [0; 320]).context("write a prompt")?;
+            fs::write(root.join("tmp/booking.sh"), BOOKING).context("write a script")?;
         }
         office.hosts.wait_healthy(HEALTHY_TIMEOUT)?;
         for phone in PHONES {
@@ -135,7 +142,9 @@ impl Office {
             .join(format!("voice-{phone}-{period:?}.wav"))
     }
 
-    pub(super) fn perform(&self, step: Step) -> Result<()> {
+    /// `call` is the number of the step's call.
+    pub(super) fn perform(&self, step: Step, call: usize) -> Result<()> {
+        self.tell_dialplan(step, call)?;
         let (phone, command) = match step {
             Step::Dial(phone, to) | Step::Consult(phone, to) => (
                 phone,
@@ -161,10 +170,28 @@ impl Office {
                 );
                 (phone, format!("transfer sip:{PBX}?Replaces={dialog}"))
             }
-            Step::ToggleMute(phone) => (phone, "sndcode 1".into()),
+            Step::ToggleMute(phone) | Step::Pay(phone) => (phone, "sndcode 1".into()),
+            Step::PayAndWait(phone) => (phone, "sndcode 2".into()),
             Step::HangUp(phone) => (phone, "hangup".into()),
         };
         self.phones[index(phone)].ask(&command).map(drop)
+    }
+
+    /// Writes the files from which the dialplan learns a new call's number, and whether a booking returns.
+    pub(super) fn tell_dialplan(&self, step: Step, call: usize) -> Result<()> {
+        for root in self.roots() {
+            let waiting = root.join(format!("tmp/waiting-{call}"));
+            let written = match step {
+                Step::Dial(phone, _) | Step::Consult(phone, _) => {
+                    fs::write(root.join(format!("tmp/call-10{phone}")), call.to_string())
+                }
+                Step::PayAndWait(_) => fs::write(waiting, ""),
+                Step::HangUp(_) if waiting.exists() => fs::remove_file(waiting),
+                _ => Ok(()),
+            };
+            written.context("write a file for the dialplan")?;
+        }
+        Ok(())
     }
 
     /// The calls that a phone shows, and what it has received since it was last observed.
@@ -176,6 +203,9 @@ impl Office {
             self.set_tone(phone)?;
         }
         let samples = self.receptions[index(phone)].receive(&self.phones[index(phone)])?;
+        for period in [Period::BeforeKill, Period::AfterKill] {
+            self.heard[index(phone)].extend(tones::voices(&samples, period, HEARD_FRAMES));
+        }
         Ok(PhoneState {
             established,
             incoming,
@@ -183,6 +213,11 @@ impl Office {
             voices: tones::voices(&samples, self.period, HEARD_FRAMES),
             has_music: tones::has_tone(&samples, MUSIC_HERTZ, HEARD_FRAMES),
         })
+    }
+
+    /// All voices that a phone has heard since the last call, however briefly.
+    pub(super) fn take_heard(&mut self, phone: Phone) -> BTreeSet<Phone> {
+        mem::take(&mut self.heard[index(phone)])
     }
 
     /// What a phone had received when it was last observed.

@@ -1,5 +1,6 @@
 //! What reaches a phone: the audio on its host's link, and from its log the other party's identity in each dialog.
 
+use std::collections::BTreeSet;
 use std::io::Read as _;
 
 use anyhow::{Context, Result};
@@ -34,6 +35,8 @@ pub(super) struct Dialog {
     pub(super) remote_tag: String,
     pub(super) has_ended: bool,
     pub(super) identity: Identity,
+    /// The numbers that any of its messages has named without asking for privacy.
+    pub(super) shown_numbers: BTreeSet<String>,
 }
 
 /// The other party as a phone was last told. Addresses are cut off before their host.
@@ -46,14 +49,18 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    pub(super) fn is_anonymous(&self) -> bool {
-        self.remote.ends_with(":anonymous")
+    pub(super) fn is_withheld(&self) -> bool {
+        match &self.asserted {
+            Some((_, privacy)) => privacy.as_deref().is_some_and(|it| it != "none"),
+            None => self.remote.ends_with(":anonymous"),
+        }
     }
 
-    /// Whether the asserted identity has this number.
-    pub(super) fn names(&self, number: &str) -> bool {
-        let asserted = self.asserted.as_ref();
-        asserted.is_some_and(|(address, _)| address.ends_with(&format!(":{number}")))
+    fn shown_numbers(&self) -> impl Iterator<Item = String> {
+        let asserted = self.asserted.as_ref().filter(|_| !self.is_withheld());
+        let addresses = [Some(&self.remote), asserted.map(|(address, _)| address)];
+        let users = addresses.into_iter().flatten();
+        users.filter_map(|it| Some(it.rsplit_once(':')?.1.to_owned()))
     }
 }
 
@@ -93,41 +100,42 @@ impl Reception {
         self.dialogs.iter().filter(|dialog| !dialog.has_ended)
     }
 
-    fn read_sip(&mut self, message: &str) -> Option<()> {
+    fn read_sip(&mut self, message: &str) {
         let header = |name: &str| {
             message
                 .lines()
                 .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
         };
         let address = |name| Some(header(name)?.split(['@', '>']).next()?.to_owned());
-        let (call_id, (_, method)) = (header("Call-ID")?, header("CSeq")?.split_once(' ')?);
+        let tag = |name| Some(header(name)?.split(";tag=").nth(1)?.to_owned());
+        let cseq = header("CSeq").and_then(|it| it.split_once(' '));
+        let (Some(call_id), Some((_, method))) = (header("Call-ID"), cseq) else {
+            return;
+        };
         if method == "INVITE" && self.dialogs.iter().all(|known| known.call_id != call_id) {
             self.dialogs.push(Dialog {
                 call_id: call_id.into(),
                 ..Dialog::default()
             });
         }
-        let dialog = self
-            .dialogs
-            .iter_mut()
-            .find(|known| known.call_id == call_id)?;
+        let Some(dialog) = self.dialogs.iter_mut().find(|it| it.call_id == call_id) else {
+            return;
+        };
         dialog.has_ended |= matches!(method, "BYE" | "CANCEL");
         // A CANCEL that comes after the answer has no effect (RFC 3261, 9.2).
-        dialog.has_ended &= !(message.starts_with("INVITE") && header("To")?.contains(";tag="));
+        dialog.has_ended &= !(message.starts_with("INVITE") && tag("To").is_some());
         let (own, remote) = if message.starts_with("SIP/") {
             ("From", "To")
         } else {
             ("To", "From")
         };
-        let tag = |name| Some(header(name)?.split(";tag=").nth(1)?.to_owned());
         if let Some(tags) = tag(own).zip(tag(remote)) {
             (dialog.own_tag, dialog.remote_tag) = tags;
         }
-        dialog.identity.remote = address(remote)?;
-        dialog.identity.asserted = Some((
-            address("P-Asserted-Identity")?,
-            header("Privacy").map(str::to_owned),
-        ));
-        Some(())
+        dialog.identity.remote = address(remote).unwrap_or_default();
+        if let Some(asserted) = address("P-Asserted-Identity") {
+            dialog.identity.asserted = Some((asserted, header("Privacy").map(str::to_owned)));
+        }
+        dialog.shown_numbers.extend(dialog.identity.shown_numbers());
     }
 }

@@ -54,6 +54,10 @@ pub enum Step {
     BlindTransfer(Phone, Target),
     /// Presses the conference's key for mute.
     ToggleMute(Phone),
+    /// Presses the key at which the payment menu stops its recording, books a payment, and returns to the menu.
+    Pay(Phone),
+    /// The same, but the booking does not return before the phone has hung up.
+    PayAndWait(Phone),
     /// Ends its call.
     HangUp(Phone),
 }
@@ -70,8 +74,21 @@ impl Step {
             | Self::TransferInConsultation(phone)
             | Self::BlindTransfer(phone, _)
             | Self::ToggleMute(phone)
+            | Self::Pay(phone)
+            | Self::PayAndWait(phone)
             | Self::HangUp(phone) => phone,
         }
+    }
+
+    pub(super) fn is_attended_transfer(self) -> bool {
+        matches!(
+            self,
+            Self::AttendedTransfer(_) | Self::TransferInConsultation(_)
+        )
+    }
+
+    pub(super) fn is_transfer(self) -> bool {
+        matches!(self, Self::BlindTransfer(..)) || self.is_attended_transfer()
     }
 
     /// What the step dials.
@@ -104,6 +121,10 @@ pub enum Target {
     ParkingExtension,
     /// The parked call.
     Unpark,
+    /// The payment menu. Recorded until the first payment.
+    Payment,
+    /// A conference to which this phone is called, muted, and which ends with the caller.
+    Page(Phone),
 }
 
 /// How the dialplan reaches a phone.
@@ -156,6 +177,20 @@ impl Target {
             Self::Park => 600,
             Self::ParkingExtension => 700,
             Self::Unpark => 701,
+            Self::Payment => 800,
+            Self::Page(phone) => 160 + u16::from(phone),
+        }
+    }
+
+    /// Whether it makes Local channels that stay.
+    pub(super) fn has_local_channels(self) -> bool {
+        match self {
+            Self::Extension(_, Route::FollowMe)
+            | Self::RingGroup(..)
+            | Self::Queue(_, Entry::Local)
+            | Self::Conference(_, Entry::Local) => true,
+            Self::Queue(agent, _) | Self::FreeQueue(agent) => agent == AGENTS[1],
+            _ => false,
         }
     }
 }

@@ -32,22 +32,27 @@ pub(super) fn voices(samples: &[i16], period: Period, frames: usize) -> BTreeSet
     PHONES.into_iter().filter(is_heard).collect()
 }
 
-/// Whether a tone fills at least `frames` frames, by Goertzel's algorithm.
+/// The number of frames that a phone's tone fills.
+pub(super) fn voice_frames(samples: &[i16], phone: Phone, period: Period) -> usize {
+    filled_frames(samples, voice_hertz(phone, period)).count()
+}
+
+/// Whether a tone fills at least `frames` frames.
 pub(crate) fn has_tone(samples: &[i16], hertz: u16, frames: usize) -> bool {
+    filled_frames(samples, hertz).take(frames).count() == frames
+}
+
+/// By Goertzel's algorithm.
+fn filled_frames(samples: &[i16], hertz: u16) -> impl Iterator<Item = &[i16]> {
     let factor = 2.0 * radians_per_sample(hertz).cos();
-    let is_filled = |frame: &&[i16]| {
+    let is_filled = move |frame: &&[i16]| {
         let (last, before) = frame.iter().fold((0.0, 0.0), |(last, before), sample| {
             (f32::from(*sample) + factor * last - before, last)
         });
         let power: f32 = last * last + before * before - factor * last * before;
         2.0 * power.sqrt() / f32::from(FRAME_SAMPLES as u16) > AMPLITUDE / 3.0
     };
-    samples
-        .chunks_exact(FRAME_SAMPLES)
-        .filter(is_filled)
-        .take(frames)
-        .count()
-        == frames
+    samples.chunks_exact(FRAME_SAMPLES).filter(is_filled)
 }
 
 /// A phone's tone as a WAV file.

@@ -8,7 +8,10 @@ use pbx_tests::call_flows::{Entry, Flow, Route, Transport, compare, generate};
 
 mod extended {
     use pbx_tests::call_flows::Role;
-    use pbx_tests::call_flows::Target::{Conference, FreeQueue, ParkingExtension, Unpark};
+    use pbx_tests::call_flows::Step::{Pay, PayAndWait, Resume};
+    use pbx_tests::call_flows::Target::{
+        Conference, FreeQueue, Page, ParkingExtension, Payment, Pickup, Unpark,
+    };
 
     use super::*;
 
@@ -87,12 +90,78 @@ mod extended {
 
     /// The order of a queue, an account code after an answer in the gap and after a transfer, variables after a pickup, and busy agents whose calls are back late.
     #[test]
-    fn seeds_that_have_found_faults_are_the_same_after_a_kill() {
-        compare(
-            "seeds",
-            &[2007, 2030, 2064, 3021, 4060, 4182, 5096].map(Flow::generate),
-        )
-        .unwrap();
+    fn flows_that_have_found_faults_are_the_same_after_a_kill() {
+        let waits_for_marked = Conference(Role::WaitsForMarked, Entry::Local);
+        let muted = Conference(Role::StartsMuted, Entry::Direct);
+        #[rustfmt::skip]
+        let flows = [
+            (Transport::Udp, true,
+             vec![Dial(2, waits_for_marked), Dial(4, muted), Dial(3, Queue(2, Entry::Local)), Dial(1, FreeQueue(2))],
+             vec![HangUp(2), Answer(2), HangUp(1), HangUp(4), HangUp(3)]),
+            (Transport::Udp, true,
+             vec![Dial(1, RingGroup(3, 4)), Answer(4), Dial(2, Extension(3, Route::AnsweredFirst)), Hold(4)],
+             vec![Answer(3), BlindTransfer(2, muted), Consult(4, Extension(2, Route::Plain)), Answer(2), AttendedTransfer(4), HangUp(3), HangUp(1)]),
+            (Transport::Udp, false,
+             vec![Dial(1, Extension(3, Route::AnsweredFirst)), Dial(4, Pickup(3)), Dial(3, Extension(2, Route::Forwarded)), Answer(2), Hold(2),
+                  Consult(2, Queue(1, Entry::Local)), TransferInConsultation(2)],
+             vec![HangUp(3), HangUp(4)]),
+            (Transport::Udp, false,
+             vec![Dial(1, Extension(3, Route::Plain)), Dial(4, Pickup(3)), Dial(2, Extension(3, Route::FollowMe)), BlindTransfer(1, waits_for_marked)],
+             vec![Answer(3), Hold(3), Resume(3), HangUp(2), HangUp(4)]),
+            (Transport::Udp, true,
+             vec![Dial(1, Extension(3, Route::FollowMe)), Answer(3), Dial(2, Queue(1, Entry::Local)), BlindTransfer(3, Extension(4, Route::Recorded))],
+             vec![Answer(4), HangUp(2), BlindTransfer(1, Conference(Role::WaitsForMarked, Entry::Direct)), HangUp(4)]),
+            (Transport::Udp, true,
+             vec![Dial(2, Extension(4, Route::Plain)), Answer(4), Dial(1, Queue(2, Entry::Local)), Dial(3, Queue(1, Entry::Local)), Hold(2),
+                  Consult(2, waits_for_marked), AttendedTransfer(2)],
+             vec![Answer(2), HangUp(2), Answer(1), HangUp(1), HangUp(4)]),
+            (Transport::Tcp, false,
+             vec![Dial(1, Extension(3, Route::Plain)), Dial(2, FreeQueue(1)), Dial(4, Pickup(3))],
+             vec![BlindTransfer(1, ParkingExtension), Dial(3, Unpark), Answer(1), BlindTransfer(3, Queue(2, Entry::Direct)), HangUp(1), Answer(2), HangUp(4)]),
+        ];
+        let flows = flows.map(|(transport, acts_in_gap, before, after)| Flow {
+            name: "once wrong".into(),
+            transport,
+            before,
+            after,
+            acts_in_gap,
+        });
+        compare("seeds", &flows).unwrap();
+    }
+
+    #[test]
+    fn payments_pages_and_withheld_numbers_are_the_same_after_a_kill() {
+        let flows = [
+            (vec![Dial(4, Payment)], vec![Pay(4), HangUp(4)]),
+            (vec![Dial(4, Payment), Pay(4)], vec![Pay(4), HangUp(4)]),
+            (vec![Dial(4, Payment), PayAndWait(4)], vec![HangUp(4)]),
+            (vec![Dial(1, Page(2)), Answer(2)], vec![HangUp(1)]),
+            (
+                vec![Dial(3, Extension(4, Route::FollowMe)), Answer(4)],
+                vec![
+                    BlindTransfer(4, Extension(1, Route::Plain)),
+                    Answer(1),
+                    HangUp(1),
+                ],
+            ),
+            (
+                vec![
+                    Dial(1, Extension(2, Route::Plain)),
+                    Answer(2),
+                    BlindTransfer(1, Extension(3, Route::Plain)),
+                    Answer(3),
+                ],
+                vec![HangUp(3)],
+            ),
+        ];
+        let flows = flows.map(|(before, after)| Flow {
+            name: "effects".into(),
+            transport: Transport::Udp,
+            before,
+            after,
+            acts_in_gap: false,
+        });
+        compare("effects", &flows).unwrap();
     }
 
     #[test]
