@@ -41,6 +41,8 @@ exten => 40,1,GotoIf($[${GROUP_COUNT(lines)} > 0]?full)
  same => n,Dial(PJSIP/100,5)
  same => n(full),Hangup(17)
 exten => 50,1,ConfBridge(page,,speaker)
+exten => 51,1,ConfBridge(page,,paged)
+ same => n,Set(DB(seen/result)=${CONFBRIDGE_RESULT})
 exten => _10X,1,Dial(PJSIP/${EXTEN},5)
 [pay]
 exten => s,1,Set(RESULT=${SET(DB(begun/${EXTEN})=yes)}${SHELL(sleep 20)})
@@ -156,6 +158,21 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
             Ok(office.phones[0].ended() == 1)
         })
         .unwrap();
+    }
+
+    #[test]
+    fn a_guest_leaves_if_the_leader_hangs_up_before_the_guest_is_back() {
+        let office = Office::start("leader", CallsSpec::default(), &FILES);
+        let [mut leader, mut guest] = ["50", "51"].map(|it| office.call(it));
+        office.wait_printed("confbridge list page", &[" Em ", " M "]);
+        let active = office.wait_replicated();
+        office.hosts.kill_asterisk(active).unwrap();
+        leader.wait_reinvite(TIMEOUT).unwrap();
+        wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
+        office.wait_printed("core show channels concise", &["!ConfBridge!", "!Down!"]);
+        leader.hang_up().unwrap();
+        guest.wait_reinvite(TIMEOUT).unwrap();
+        office.wait_printed("database show seen", &[": ENDMARKED "]);
     }
 
     /// The new call waits for two seconds at most.
