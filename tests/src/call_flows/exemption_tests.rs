@@ -272,6 +272,14 @@ fn the_records_of_a_pair_of_local_channels_are_one_bill() {
     let killed = [of_takeover(10), cdr(101..110), cdr(101..110)];
     assert!(!breaks_billing(&talks, &control, &killed[..2]));
     assert!(breaks_billing(&talks, &control, &killed));
+
+    let has_left = |dstchannel| Cdr {
+        seconds: 10..20,
+        ..between("PJSIP/101", dstchannel)
+    };
+    let killed = |dstchannel| [has_left(dstchannel), of_takeover(10), cdr(101..110)];
+    assert!(!breaks_billing(&talks, &control, &killed("Local/1;1")));
+    assert!(breaks_billing(&talks, &control, &killed("PJSIP/102")));
 }
 
 #[test]
@@ -397,6 +405,11 @@ fn only_a_member_behind_local_channels_may_be_missing_from_its_recording() {
     assert!(!breaks_recording(&behind_locals, "PJSIP", 200, 0));
     assert!(breaks_recording(&behind_locals, "PJSIP", 0, 200));
     assert!(breaks_recording(&flow(&TALKS, &enters), "PJSIP", 200, 0));
+    let of_others = flow(
+        &[Dial(3, Extension(2, Route::FollowMe)), Answer(2)],
+        &enters,
+    );
+    assert!(breaks_recording(&of_others, "PJSIP", 200, 0));
 }
 
 #[test]

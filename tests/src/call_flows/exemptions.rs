@@ -71,9 +71,10 @@ pub(super) fn may_end_early(call: &Call, recording: &str) -> bool {
 }
 
 /// Asterisk does not record a member of a conference who is muted or alone. Without the kill that member is a Local channel, and the phone is recorded.
-pub(super) fn may_lack_voice_of_member(call: &Call) -> bool {
+pub(super) fn may_lack_voice_of_member(call: &Call, phone: Phone) -> bool {
     let since_kill = call.times.gap.start..=call.times.steps.last().copied().unwrap_or_default();
     call.steps.had_local_channels()
+        && call.steps.steps().any(|it| it.phone() == phone)
         && since_kill
             .into_iter()
             .any(|it| call.counts_in(it).members > 0)

@@ -181,21 +181,27 @@ impl Call<'_> {
 
     fn wrong_recordings(&self) -> Vec<String> {
         let mut found = Vec::new();
-        for phone in PHONES {
-            let [control, killed] =
-                [self.control, self.killed].map(|it| recorded_frames(it, phone, |_| true));
-            let is_due = |file: &str| {
-                !exemptions::may_end_early(self, file)
-                    && !exemptions::may_lack_voice_of_member(self)
-            };
-            let due = recorded_frames(self.control, phone, is_due);
-            let exceeds = |one: usize, other: usize| {
-                one > other + RECORDING_TOLERANCE || (one >= RECORDED_FRAMES && other == 0)
-            };
-            if exceeds(killed, control) || exceeds(due, killed) {
-                found.push(format!(
-                    "{killed} frames of phone {phone}, instead of {control}"
-                ));
+        let files = self.control.recordings.keys();
+        let files = files.chain(self.killed.recordings.keys());
+        for kind in files.map(|it| kind_of(it)).collect::<BTreeSet<_>>() {
+            for phone in PHONES {
+                let is_such = |file: &str| kind_of(file) == kind;
+                let [control, killed] =
+                    [self.control, self.killed].map(|it| recorded_frames(it, phone, is_such));
+                let is_due = |file: &str| {
+                    is_such(file)
+                        && !exemptions::may_end_early(self, file)
+                        && !exemptions::may_lack_voice_of_member(self, phone)
+                };
+                let due = recorded_frames(self.control, phone, is_due);
+                let exceeds = |one: usize, other: usize| {
+                    one > other + RECORDING_TOLERANCE || (one >= RECORDED_FRAMES && other == 0)
+                };
+                if exceeds(killed, control) || exceeds(due, killed) {
+                    found.push(format!(
+                        "{killed} frames of phone {phone} in {kind}, instead of {control}"
+                    ));
+                }
             }
         }
         let files = &self.killed.recordings;
@@ -232,9 +238,25 @@ fn are_one_bill(one: &Cdr, other: &Cdr) -> bool {
     let is_of_same_channel = one.channel == other.channel
         && one.dstchannel != other.dstchannel
         && !(has_own_partner(one) && has_own_partner(other));
-    let is_ordinary = !one.is_of_takeover && !other.is_of_takeover;
-    is_ordinary
-        && (is_of_same_channel || has_other_half(&one.channel) || has_other_half(&one.dstchannel))
+    match (one.is_of_takeover, other.is_of_takeover) {
+        (false, false) => {
+            is_of_same_channel || has_other_half(&one.channel) || has_other_half(&one.dstchannel)
+        }
+        (true, true) => false,
+        (true, false) => has_left_local(other, one),
+        (false, true) => has_left_local(one, other),
+    }
+}
+
+/// Whether `cdr` is of a caller who has left a Local channel before the kill. The takeover's record stands for that of the other half.
+fn has_left_local(cdr: &Cdr, of_takeover: &Cdr) -> bool {
+    cdr.dstchannel.starts_with("Local/") && cdr.seconds.end < of_takeover.seconds.end
+}
+
+/// A recording's name without its channel's type and unique ID.
+fn kind_of(file: &str) -> &str {
+    let name = file.split('_').next().unwrap_or(file);
+    name.rsplit_once('-').map_or(name, |(kind, _)| kind)
 }
 
 /// The frames of a phone's voice in the recording that has the most.

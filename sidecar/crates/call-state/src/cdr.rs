@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::address::{uri, user};
 use crate::leg::Leg;
+use crate::snapshot::is_cdr_disabled;
 
 /// The record of a call, for the time that a dead PBX carried it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +17,7 @@ pub struct Cdr {
     pub to: Box<str>,
     /// The account code.
     pub account_code: Box<str>,
-    /// The Unix time of the answer, in seconds. If the caller has left by a transfer, the time at which it did: its own record has the time before.
+    /// The Unix time of the answer, in seconds. If the caller has left by a transfer, and its own record has the time until then, the time at which it did.
     pub answered_at: u64,
     /// Seconds from the answer until the takeover.
     pub billsec: u64,
@@ -58,15 +59,10 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
             billsec: now.saturating_sub(answered_at),
         }
     };
-    let recorded = calls.into_values().filter(|leg| !is_cdr_disabled(leg));
+    let recorded = calls.into_values().filter(|leg| {
+        !leg.snapshot
+            .as_ref()
+            .is_some_and(|it| is_cdr_disabled(&it.variables))
+    });
     recorded.map(cdr).collect()
-}
-
-/// By the dialplan, with a value that `ast_true` takes.
-fn is_cdr_disabled(leg: &Leg) -> bool {
-    let mut variables = leg.snapshot.iter().flat_map(|it| &it.variables);
-    variables.any(|(name, value)| {
-        name.eq_ignore_ascii_case("CDR_PROP(disable)")
-            && ["yes", "true", "y", "t", "1", "on"].contains(&&*value.to_ascii_lowercase())
-    })
 }

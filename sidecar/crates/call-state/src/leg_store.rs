@@ -461,8 +461,10 @@ impl LegStore {
                 continue;
             }
             self.calls.remove(&entry.leg);
-            let places = [&entry.leg.snapshot, &update.snapshot];
-            if places.map(|it| it.as_ref().map(|it| it.is_first)) == [Some(false), Some(true)] {
+            let was_called = entry.leg.snapshot.as_ref();
+            if was_called.is_some_and(|it| it.is_in_record_of_first)
+                && update.snapshot.as_ref().is_some_and(|it| it.is_first)
+            {
                 entry.leg.billed_until = self.clock;
             }
             if update.apply(&mut entry.leg) {

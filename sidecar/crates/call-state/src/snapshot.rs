@@ -18,6 +18,7 @@ pub type Assignment = (Box<str>, Box<str>);
 /// The state of a phone's channel, together with that of the Local channels that stand for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct ChannelSnapshot {
     /// Asterisk's linkedid.
     pub linkedid: Box<str>,
@@ -38,6 +39,12 @@ pub struct ChannelSnapshot {
     pub unique_id: Box<str>,
     /// This party is dialled first, and runs the dialplan.
     pub is_first: bool,
+    /// It is the called party in the first one's call record, which Asterisk writes when that one leaves.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_record_of_first: bool,
+    /// The dialplan has withheld its number on the Local channel that faces its partner, and that a transfer would send on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_withheld_in_transfers: bool,
     /// What Asterisk was asked for: caller ID, connected line, account code, language, music class, DTMF features, groups.
     pub settings: Vec<Assignment>,
     /// Variables with their leading underscores, and writes to dialplan functions, in the order of their setting.
@@ -74,6 +81,14 @@ pub struct ChannelSnapshot {
     /// What ARI has muted, as far as the door has seen it.
     #[serde(skip_serializing_if = "Mute::is_none")]
     pub mute: Mute,
+}
+
+/// Whether a channel's dialplan has turned its call record off, with a value that `ast_true` takes.
+pub fn is_cdr_disabled(variables: &[Assignment]) -> bool {
+    variables.iter().any(|(name, value)| {
+        name.eq_ignore_ascii_case("CDR_PROP(disable)")
+            && ["yes", "true", "y", "t", "1", "on"].contains(&&*value.to_ascii_lowercase())
+    })
 }
 
 /// A step of the dialplan.

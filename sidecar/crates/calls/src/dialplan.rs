@@ -5,7 +5,7 @@
 //! text stands only in variables, whose values Asterisk does not expand again.
 
 use pbx_asterisk::ami_client::{Ami, AmiError, Response};
-use pbx_call_state::application::{CONFBRIDGE, QUEUE, REPEATABLE};
+use pbx_call_state::application::{CONFBRIDGE, PRESENTATION, QUEUE, REPEATABLE};
 use pbx_call_state::recovery::RECOVERY_TIMEOUT;
 use pbx_crds::calls::CallsSpec;
 
@@ -21,6 +21,8 @@ pub const RENAMED: &str = "PBXHA_RENAMED";
 pub const TRANSFER_CONTEXT: &str = "TRANSFER_CONTEXT";
 /// The context of the channel's endpoint, if the sidecar has set [`TRANSFER_CONTEXT`].
 pub const ENDPOINT_CONTEXT: &str = "PBXHA_ENDPOINT_CONTEXT";
+/// The presentation that a caller gets back after its conversation, if its number is withheld only for a transfer.
+pub const OWN_PRESENTATION: &str = "PBXHA_OWN_PRESENTATION";
 /// Set to the name of a locked conference by a member who is about to enter it again.
 pub const UNLOCK: &str = "PBXHA_UNLOCK";
 /// Set when a channel is taken from its ARI application.
@@ -229,10 +231,16 @@ fn sections_for_connections(settings: &CallsSpec) -> [(u32, Steps); 5] {
 }
 
 fn sections_after_conversation() -> [(u32, Steps); 2] {
+    let own = format!("${{{OWN_PRESENTATION}}}");
     let after = vec![
         (
             "GotoIf",
-            format!("{HAS_ANSWER_TIME}?:{}", AFTER_CONVERSATION + 2),
+            format!(r#"$["{own}"=""]?{}"#, AFTER_CONVERSATION + 2),
+        ),
+        ("Set", format!("{PRESENTATION}={own}")),
+        (
+            "GotoIf",
+            format!("{HAS_ANSWER_TIME}?:{}", AFTER_CONVERSATION + 4),
         ),
         step("MSet", WHOLE_TIMES),
         step("Goto", "${PBXHA_NEXT}"),

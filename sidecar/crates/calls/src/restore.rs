@@ -219,6 +219,14 @@ impl Builder<'_> {
         }
         if let Some(snapshot) = &party.snapshot {
             state.extend(snapshot.variables.iter().chain(&snapshot.settings));
+            if snapshot.is_withheld_in_transfers {
+                let own = snapshot.setting(PRESENTATION);
+                state.set(
+                    dialplan::OWN_PRESENTATION,
+                    own.unwrap_or("allowed_not_screened"),
+                );
+                state.set(PRESENTATION, "prohib");
+            }
             if let Some(direction) = snapshot.mute.function_argument() {
                 state.set(&format!("MUTEAUDIO({direction})"), "on");
                 state.set("PBXHA_IS_MUTED", 1);

@@ -137,6 +137,14 @@ mod extended {
             (vec![Dial(4, Payment), PayAndWait(4)], vec![HangUp(4)]),
             (vec![Dial(1, Page(2)), Answer(2)], vec![HangUp(1)]),
             (
+                vec![Dial(2, Extension(4, Route::FollowMe)), Answer(4)],
+                vec![
+                    BlindTransfer(4, Extension(1, Route::Plain)),
+                    Answer(1),
+                    HangUp(1),
+                ],
+            ),
+            (
                 vec![Dial(3, Extension(4, Route::FollowMe)), Answer(4)],
                 vec![
                     BlindTransfer(4, Extension(1, Route::Plain)),

@@ -9,7 +9,7 @@ use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::{DIAL, PRESENTATION};
 use pbx_call_state::redial::original_channel_id;
 use pbx_call_state::snapshot::{
-    Assignment, ChannelSnapshot, DialplanStep, MAX_SNAPSHOT_BYTES, QueueCall,
+    Assignment, ChannelSnapshot, DialplanStep, MAX_SNAPSHOT_BYTES, QueueCall, is_cdr_disabled,
 };
 
 use super::channel::{Answer, Channel, History};
@@ -17,6 +17,8 @@ use super::headers::Status;
 use super::variables::bare;
 use super::{BridgeKind, Channels};
 use crate::dialplan::GROUP_CATEGORIES;
+
+const ACCOUNT_CODE: &str = "CHANNEL(accountcode)";
 
 /// A channel with its name.
 pub type Named<'a> = (&'a str, &'a Channel);
@@ -103,7 +105,15 @@ impl Channels {
         let dialplan = side.iter().find(|it| is_first && it.state.step.is_some());
         let mut snapshot = self.snapshot(phone.1, dialplan.unwrap_or(&phone.1), &side, is_first)?;
         snapshot.local_channels = names_of(members, &side[1..]);
-        keep_withheld(&mut snapshot, side.last()?);
+        let facing = side[1..].last().and_then(|it| it.status());
+        snapshot.is_withheld_in_transfers = facing.is_some_and(is_withheld);
+        // The record of a Local channel that stays with this phone is not written when the first one leaves.
+        let first = phones(members).first()?.1;
+        snapshot.is_in_record_of_first =
+            !is_first && side.len() == 1 && !is_cdr_disabled(first.variables.plain());
+        if is_first {
+            add_account_code(&mut snapshot, members);
+        }
         // Local channels end with the party that they have dialled, while the caller may go on.
         let locals = members
             .iter()
@@ -151,6 +161,7 @@ impl Channels {
         let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
         snapshot.local_channels = names_of(members, &side[1..]);
         add_groups(&mut snapshot, side.iter().copied());
+        add_account_code(&mut snapshot, members);
         let calls = || side.iter().filter_map(|it| it.state.queue_call.as_ref());
         let waiting = calls().find(|call| call.agent.is_none());
         // Either party of an answered one may have sent the other into an application.
@@ -415,22 +426,29 @@ fn merge(snapshot: &mut ChannelSnapshot, channel: &Channel, has_variables: bool)
 /// Puts the phone's account code, if it has one, in the place of that of the Local channel which runs its application.
 fn keep_account_code(snapshot: &mut ChannelSnapshot, phone: &Channel) {
     let mut settings = phone.status().into_iter().flat_map(|it| &it.own);
-    if let Some(own) = settings.find(|(name, _)| &**name == "CHANNEL(accountcode)") {
+    if let Some(own) = settings.find(|(name, _)| **name == *ACCOUNT_CODE) {
         snapshot.settings.retain(|(name, _)| *name != own.0);
         snapshot.settings.push(own.clone());
     }
 }
 
-/// A transfer's target sees the caller ID of the channel that faces the transferer. The dialplan may have withheld it only on that Local channel.
-fn keep_withheld(snapshot: &mut ChannelSnapshot, facing: &Channel) {
-    let mut settings = facing.status().into_iter().flat_map(|it| &it.own);
-    if let Some(withheld) =
-        settings.find(|(name, value)| **name == *PRESENTATION && value.starts_with("prohib"))
-    {
-        let own = snapshot.settings.iter_mut();
-        own.filter(|(name, _)| *name == withheld.0)
-            .for_each(|it| it.clone_from(withheld));
-    }
+/// A route on a Local channel may be the only one with an account code. That channel's record ends with its Asterisk.
+fn add_account_code(snapshot: &mut ChannelSnapshot, members: &[Named]) {
+    let locals = members
+        .iter()
+        .filter(|(name, _)| name.starts_with("Local/"));
+    let settings = locals
+        .filter_map(|(_, it)| it.status())
+        .flat_map(|it| &it.own);
+    let codes = settings.filter(|(name, _)| **name == *ACCOUNT_CODE);
+    add_missing(&mut snapshot.settings, codes.cloned());
+}
+
+/// By its presentation, or by a caller ID that is empty or says so.
+fn is_withheld(status: &Status) -> bool {
+    let setting = |wanted: &str| status.own.iter().find(|(name, _)| **name == *wanted);
+    setting("CALLERID(num)").is_none_or(|(_, it)| it.eq_ignore_ascii_case("anonymous"))
+        || setting(PRESENTATION).is_some_and(|(_, it)| !it.starts_with("allowed"))
 }
 
 /// A channel has one group of each category, so the first stays.

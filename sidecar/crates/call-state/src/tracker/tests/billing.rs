@@ -46,26 +46,29 @@ fn a_channel_that_has_hung_up_gets_no_second_record_while_its_bye_waits_for_the_
 }
 
 #[test]
-fn the_time_before_a_transfer_by_the_caller_is_not_billed_again() {
-    let mut primary = tracker(active(1));
-    primary.set_clock(100);
-    call(&mut primary, "1");
-    for (clock, is_first) in [(100, false), (160, true), (170, true)] {
-        primary.set_clock(clock);
-        let update = ChannelUpdate {
-            linkedid: "x.1".into(),
-            snapshot: Some(Arc::new(ChannelSnapshot {
-                is_first,
-                ..ChannelSnapshot::default()
-            })),
-            ..ChannelUpdate::default()
-        };
-        primary.on_channel_update(at(0), "1-out", &update);
+fn the_time_before_a_transfer_is_billed_again_only_if_no_record_has_it() {
+    for (has_record, expected) in [(true, (160, 40)), (false, (100, 100))] {
+        let mut primary = tracker(active(1));
+        primary.set_clock(100);
+        call(&mut primary, "1");
+        for (clock, is_first) in [(100, false), (160, true), (170, true)] {
+            primary.set_clock(clock);
+            let update = ChannelUpdate {
+                linkedid: "x.1".into(),
+                snapshot: Some(Arc::new(ChannelSnapshot {
+                    is_first,
+                    is_in_record_of_first: has_record && !is_first,
+                    ..ChannelSnapshot::default()
+                })),
+                ..ChannelUpdate::default()
+            };
+            primary.on_channel_update(at(0), "1-out", &update);
+        }
+        hang_up(&mut primary);
+        let cdrs = crate::cdr::build_cdrs(primary.greeting()[0].legs.iter(), 200);
+        let seconds: Vec<_> = cdrs.iter().map(|it| (it.answered_at, it.billsec)).collect();
+        assert_eq!(seconds, [expected]);
     }
-    hang_up(&mut primary);
-    let cdrs = crate::cdr::build_cdrs(primary.greeting()[0].legs.iter(), 200);
-    let seconds: Vec<_> = cdrs.iter().map(|it| (it.answered_at, it.billsec)).collect();
-    assert_eq!(seconds, [(160, 40)]);
 }
 
 /// Alice hangs up; Bob's leg stays.
