@@ -186,7 +186,9 @@ impl Comparison {
     fn judge_phones(&mut self, before: &[BTreeSet<Phone>], unheard: &BTreeSet<Phone>) {
         let mut found = Vec::new();
         for ((phone, before), now) in PHONES.into_iter().zip(before).zip(self.voices()) {
-            let allowed = &(before | &now) | &self.control.take_heard(phone);
+            let mut allowed = &(before | &now) | &self.control.take_heard(phone);
+            // Until Asterisk has the answer to its re-INVITE it may send the audio of a call on hold, which the phone does not play.
+            allowed.extend(self.model.held_by(phone));
             let heard = &(&self.killed.take_heard(phone) & unheard) - &allowed;
             found.extend((!heard.is_empty()).then(|| format!("phone {phone} has heard {heard:?}")));
             let [control, killed] = [&self.control, &self.killed].map(|it| it.reception(phone));

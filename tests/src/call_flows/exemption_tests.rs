@@ -237,6 +237,27 @@ fn a_phone_that_has_picked_up_may_get_one_record_where_the_control_has_none() {
     assert!(breaks_billing(&picked_up, &[cdr(10..120)], &killed));
     let answered = flow(&[Dial(1, Extension(3, Route::Plain)), Answer(3)], &after);
     assert!(breaks_billing(&answered, &[cdr(10..110)], &killed[..3]));
+
+    let own = Cdr {
+        account: "0-account-103".into(),
+        ..cdr(101..110)
+    };
+    let breaks = |flow| breaks_billing(flow, &[cdr(10..110)], &[of_takeover(10), own.clone()]);
+    let stays = flow(&picked_up.before, &[HangUp(3)]);
+    assert!(!breaks(&picked_up));
+    assert!(breaks(&stays));
+}
+
+#[test]
+fn only_the_ringing_before_a_pickup_may_be_unbilled() {
+    let rings = [Dial(1, Extension(2, Route::AnsweredFirst))];
+    let breaks = |step, answer| {
+        let killed = [of_takeover(0), cdr(answer..120)];
+        breaks_billing(&flow(&rings, &[step, HangUp(1)]), &[cdr(0..120)], &killed)
+    };
+    assert!(!breaks(Dial(3, Pickup(2)), 110));
+    assert!(breaks(Dial(3, Pickup(2)), 113));
+    assert!(breaks(Answer(2), 110));
 }
 
 #[test]
@@ -295,6 +316,22 @@ fn a_caller_who_waits_in_vain_is_billed_only_up_to_the_kill() {
         &control,
         &[of_takeover(0), cdr(101..110)]
     ));
+}
+
+#[test]
+fn only_a_caller_who_waited_behind_local_channels_may_have_no_answer() {
+    let breaks = |entry, lastapp: &str| {
+        let unanswered = Cdr {
+            is_answered: false,
+            lastapp: lastapp.into(),
+            ..cdr(101..110)
+        };
+        let waits = flow(&[Dial(3, Queue(1, entry))], &[HangUp(3)]);
+        breaks_billing(&waits, &[cdr(0..110)], &[of_takeover(0), unanswered])
+    };
+    assert!(!breaks(Entry::Local, "Queue"));
+    assert!(breaks(Entry::Local, "Dial"));
+    assert!(breaks(Entry::Direct, "Queue"));
 }
 
 #[test]
@@ -460,11 +497,14 @@ fn the_generator_avoids_only_the_stated_moments() {
     assert!(has_no_kill(&[Dial(1, Page(2))], Transport::Udp));
     assert!(!has_no_kill(&[Dial(1, Page(2)), Answer(2)], Transport::Udp));
 
-    let may_ring = |steps: &[Step]| exemptions::queue_may_ring_a_released_phone(steps, Answer(1));
+    let may_ring = |steps: &[Step]| exemptions::leaves_queue_to_chance(steps, Answer(1));
     let rings_agent = Dial(2, Extension(1, Route::FollowMe));
     assert!(may_ring(&[rings_agent, waits(4)]));
     assert!(!may_ring(&[rings_agent]));
     assert!(!may_ring(&[waits(4)]));
+    let frees_agent = |steps: &[Step]| exemptions::leaves_queue_to_chance(steps, HangUp(2));
+    assert!(frees_agent(&[RINGS, Answer(2), waits(3), waits(4)]));
+    assert!(!frees_agent(&[RINGS, Answer(2), waits(3)]));
 
     let needs_udp = |step| exemptions::refer_in_new_call_needs_udp(step, Transport::Tls);
     assert!(needs_udp(TransferInConsultation(1)));

@@ -104,15 +104,39 @@ fn is_fetch(step: Step) -> bool {
     step.target() == Some(Target::Unpark)
 }
 
-/// Asterisk writes no record for a phone that has picked a call up, also after a transfer. A recovered one then gets a record. Returns the further bills.
-pub(super) fn bills_of_pickup(call: &Call, second: i64) -> usize {
+/// A phone that has picked a call up gets no record of its own from an attended transfer, nor from one that sends a Local channel on. A recovered one does.
+pub(super) fn may_bill_pickup(call: &Call) -> bool {
     let is_pickup = |it: &Step| matches!(it.target(), Some(Target::Pickup(_)));
+    let CallSteps { before, after, .. } = call.steps;
+    before.iter().any(is_pickup)
+        && (after.iter().any(|it| it.is_transfer())
+            || before.iter().any(|it| it.is_attended_transfer()))
+}
+
+/// The further bills for that, in a second for which the control has none.
+pub(super) fn bills_of_pickup(call: &Call, second: i64) -> usize {
     usize::from(
-        call.steps.before.iter().any(is_pickup)
-            && call.steps.after.iter().any(|it| it.is_transfer())
+        may_bill_pickup(call)
             && call.counts_in(second).answered > 0
             && bills(call.control.cdrs.iter(), second) == 0,
     )
+}
+
+/// A caller who waited behind Local channels is in the queue itself afterwards. If it gives up there, its record says `NO ANSWER`.
+pub(super) fn may_say_no_answer(call: &Call, cdr: &Cdr) -> bool {
+    call.steps.had_local_channels() && cdr.lastapp == "Queue"
+}
+
+/// If an answered caller's Dial rings again and is picked up, Asterisk's record for that ringing has no seconds.
+pub(super) fn may_lack_ringing_time(call: &Call, second: i64) -> bool {
+    let is_picked_up = matches!(
+        call.steps.after.first(),
+        Some(Step::Dial(_, Target::Pickup(_)))
+    );
+    let picked_up_at = call.steps.places.get(call.steps.before.len());
+    is_picked_up
+        && second >= call.times.gap.start
+        && picked_up_at.is_some_and(|at| second <= call.times.steps[*at])
 }
 
 /// Asterisk's record says `NO ANSWER` for an answered caller who hangs up while a phone rings for it. The takeover's record cannot know that yet.
@@ -178,10 +202,12 @@ pub(super) fn has_no_kill(model: &Model, transport: Transport) -> bool {
         || matches!(model.forced_step(), Some(Step::Answer(_)))
 }
 
-/// A queue may offer a caller to an agent who has been released, before that agent's own caller has started again. The generator puts no such step in the gap.
-pub(super) fn queue_may_ring_a_released_phone(before: &[Step], in_gap: Step) -> bool {
+/// The generator puts no such step in the gap. A queue may offer a caller to an agent who has been released, before that agent's own caller has started
+/// again. And a step may free an agent for whom two callers wait.
+pub(super) fn leaves_queue_to_chance(before: &[Step], in_gap: Step) -> bool {
     let model = Model::after(before);
-    matches!(in_gap, Step::Answer(phone) if model.queues_with_callers().any(|agent| agent == phone)
+    Model::after(&[before, &[in_gap]].concat()).has_free_agent_and_two_callers()
+        || matches!(in_gap, Step::Answer(phone) if model.queues_with_callers().any(|agent| agent == phone)
         && !matches!(model.caller_of(phone), Some((_, Target::Queue(..) | Target::FreeQueue(_)))))
 }
 

@@ -86,7 +86,7 @@ impl Flow {
         let acts_in_gap = match steps[moment] {
             _ if matches!(steps[..moment], [.., Step::PayAndWait(_)]) => false,
             step @ (Step::Answer(phone) | Step::HangUp(phone)) => {
-                let is_exempt = exemptions::queue_may_ring_a_released_phone(&steps[..moment], step);
+                let is_exempt = exemptions::leaves_queue_to_chance(&steps[..moment], step);
                 transport.of(phone) == Transport::Udp && !is_exempt && below(2) == 0
             }
             _ => false,

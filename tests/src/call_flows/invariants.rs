@@ -141,11 +141,9 @@ impl Call<'_> {
             let mut seconds = cdr.seconds.clone();
             control.iter().all(|it| it.account != cdr.account)
                 && seconds.clone().count() >= BILLED_SECONDS
+                && !exemptions::may_bill_pickup(self)
                 && !exemptions::keeps_account_of_transferer(self, cdr)
-                && seconds.all(|it| {
-                    exemptions::bills_of_members(self, it) + exemptions::bills_of_pickup(self, it)
-                        == 0
-                })
+                && seconds.all(|it| exemptions::bills_of_members(self, it) == 0)
         };
         let strangers = killed.iter().filter(is_stranger);
         found.extend(strangers.map(|it| format!("the account {:?} is billed", it.account)));
@@ -162,13 +160,20 @@ impl Call<'_> {
             bills(killed.iter().filter(is_answered), second) > due
         };
         let is_unbilled = |second| {
-            let [control, killed] =
-                [control, killed].map(|it| bills(it.iter().filter(is_answered), second));
+            let control = bills(control.iter().filter(is_answered), second);
+            let counts = |it: &&Cdr| it.is_answered || exemptions::may_say_no_answer(self, it);
+            // The takeover's record may stand for the other half of several Local channels.
+            let [of_takeover, ordinary] = [true, false].map(|kind| {
+                let of_kind = killed.iter().filter(|it| it.is_of_takeover == kind);
+                bills(of_kind.filter(counts), second)
+            });
+            let killed = of_takeover + ordinary;
             // After some transfers Asterisk writes a conversation twice.
             let due = control.min(self.counts_in(second).answered);
             killed + exemptions::bills_of_members(self, second) < due
                 && !self.times.gap.contains(&second)
                 && !exemptions::may_lack_parked_time(self, second)
+                && !exemptions::may_lack_ringing_time(self, second)
         };
         let lasting = |is_wrong: &dyn Fn(i64) -> bool| {
             let mut starts = seconds.iter().copied();

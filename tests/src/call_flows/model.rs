@@ -153,6 +153,12 @@ impl Model {
         counts
     }
 
+    /// The party that `phone` has put on hold.
+    pub(super) fn held_by(&self, phone: Phone) -> Option<Phone> {
+        let held = self.calls.iter().find(|it| it.holder() == Some(phone));
+        held.map(|call| call.other(phone))
+    }
+
     /// The phones that are muted in a conference or a page.
     pub(super) fn muted_phones(&self) -> BTreeSet<Phone> {
         let muted = self.calls.iter().filter_map(|call| match call.state {

@@ -203,7 +203,8 @@ impl Channels {
         }
         // A record with the number that the phone has dialled is the phone's. A Dial that starts again is paid by whoever has made it.
         let is_dial = application.as_ref().is_some_and(|it| *it.name == *DIAL);
-        if !phone.1.state.extension.is_empty() && !is_dial {
+        // A phone that has picked a call up has left its dialplan, and is the called party.
+        if phone.1.state.step.is_some() && !phone.1.state.extension.is_empty() && !is_dial {
             keep_account_code(&mut snapshot, phone.1);
         }
         Some(ChannelUpdate {
