@@ -13,6 +13,23 @@ pub const BACKUP_FAILED: &str = "BackupFailed";
 pub const BACKUP_OVERDUE: &str = "BackupOverdue";
 /// Problem reason, a warning: the last backup lacks a service's data, or files that could not be read.
 pub const BACKUP_INCOMPLETE: &str = "BackupIncomplete";
+/// Problem reason, a warning: a stored archive has another size than was sent, or could not be restored whole.
+pub const BACKUP_DAMAGED: &str = "BackupDamaged";
+/// Problem reason, a warning: the archives have lost most of their data, and the last full one is kept.
+pub const BACKUP_SHRUNK: &str = "BackupShrunk";
+/// Problem reason, a warning: another cluster of this name writes to the same destination.
+pub const BACKUP_NAMESAKE: &str = "BackupNamesake";
+/// Problem reason, a warning: the schedule has six fields, so its first is the second.
+pub const BACKUP_SCHEDULE: &str = "BackupSchedule";
+/// Problem reason, a warning: the cluster serves, and still restores the recordings of the archive that it has started from.
+pub const RESTORING_RECORDINGS: &str = "RestoringRecordings";
+/// The warnings that end by `POST /v1/backups/acknowledge/REASON`.
+pub const ACKNOWLEDGED_IN_STORE: [&str; 4] = [
+    BACKUP_DAMAGED,
+    BACKUP_SHRUNK,
+    BACKUP_SCHEDULE,
+    RESTORING_RECORDINGS,
+];
 /// Problem reason: a new node does not serve, because it cannot get the archive of `startFrom`.
 pub const AWAITING_BACKUP: &str = "AwaitingBackup";
 /// Reason, no fault: a new node does not serve yet, because it restores the archive of `startFrom`.
@@ -43,14 +60,14 @@ pub const IDENTITY_ENTRY: &str = "identity.agekey";
     validation = Rule::new("!has(self.s3) || has(self.secretName)").message("s3 needs credentials: set secretName to a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 )]
 pub struct BackupsSpec {
-    /// When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2), in UTC. The first is made at once. Default: only on request.
+    /// When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2) or `@daily`, in UTC. The first is made at once. Default: only on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 9, max = 100))]
+    #[schemars(length(min = 1, max = 100))]
     pub schedule: Option<String>,
     /// An S3-compatible store for the archives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Spec>,
-    /// Instead of s3: a PersistentVolumeClaim for the archives. All pods mount it, so it must be ReadWriteMany. A change replaces the pods.
+    /// Instead of s3: a PersistentVolumeClaim for the archives. All pods mount it, so it must be ReadWriteMany, and none starts while it is down. A change replaces the pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), pattern(r"^[a-z0-9][a-z0-9.-]*$"))]
     pub claim_name: Option<String>,
@@ -63,7 +80,7 @@ pub struct BackupsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub folder: Option<PathBuf>,
-    /// Which of this cluster's archives are kept. The newest always is. Default: all.
+    /// Which of this cluster's archives are kept. The newest good one always is. Default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<RetentionSpec>,
     /// Further folders in each archive, such as monitor and recording, or all. Default: none.
@@ -113,6 +130,11 @@ pub struct S3Spec {
     /// Path: the bucket follows the endpoint in the URL. VirtualHost: it precedes the endpoint's host name. Default: Path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addressing: Option<Addressing>,
+    /// An HTTP proxy for the store, such as http://proxy.example.com:3128. Default: none; on servers that of the sidecar's environment.
+    #[allow(rustdoc::bare_urls, reason = "read by people, who see no markdown")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), pattern(r"^http://[^@?#\s]+$"))]
+    pub proxy: Option<String>,
     /// On servers: a file with the lines `AWS_ACCESS_KEY_ID=...` and `AWS_SECRET_ACCESS_KEY=...`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
@@ -172,7 +194,7 @@ pub struct StartFromSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupsStatus {
-    /// When this cluster's newest archive in the destination was completed.
+    /// When this cluster's newest good archive was completed: one that lacks nothing, and of which the destination holds all bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_good_at: Option<Time>,
     /// The name of that archive.
@@ -187,7 +209,7 @@ pub struct BackupsStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupProblem {
-    /// AwaitingBackup, RestoringBackup, BackupOverdue, BackupFailed, BackupIncomplete or StartedFromBackup.
+    /// Such as BackupFailed, BackupShrunk or AwaitingBackup.
     pub reason: String,
     /// The fault and the remedy.
     pub message: String,

@@ -43,6 +43,7 @@ pub fn in_verbs(advice: &str) -> String {
     advice
         .replace("?include=", "--include ")
         .replace("?replace=true", "--replace")
+        .replace("?salvage=true", "--salvage")
         .replace("GET /v1/trash", &trash)
 }
 

@@ -124,6 +124,7 @@ impl ObjectStore {
         let files = entries.filter(|entry| entry["FileSize"].as_u64() > Some(0));
         let mut names: Vec<String> = files
             .filter_map(|entry| Some(entry["FullPath"].as_str()?.rsplit('/').next()?.to_owned()))
+            .filter(|name| !name.starts_with('.'))
             .collect();
         names.sort();
         Ok(names)

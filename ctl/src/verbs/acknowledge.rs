@@ -1,4 +1,4 @@
-//! `acknowledge REASON`: accepts the present warnings of that reason, by adding them to a file among Asterisk's.
+//! `acknowledge REASON`: accepts the present warnings of that reason, by adding them to a file among Asterisk's. Those about backups are noted in their destination.
 
 use std::io::Write as _;
 
@@ -8,10 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use pbx_crds::acknowledged::{Acknowledged, FILE, REASONS, line_of};
+use pbx_crds::backups::ACKNOWLEDGED_IN_STORE;
 use pbx_crds::report::Problem;
 use serde_json::{Value, json};
 
 use super::apply::holder_of_files;
+use super::backup_store;
 use super::history::reached;
 use crate::action::Done;
 use crate::cluster::Cluster;
@@ -23,12 +25,15 @@ use crate::{Outcome, asterisk_user};
 #[derive(Args)]
 pub struct Arguments {
     /// As `status` shows it
-    #[arg(value_parser = PossibleValuesParser::new(REASONS))]
+    #[arg(value_parser = PossibleValuesParser::new(REASONS.into_iter().chain(ACKNOWLEDGED_IN_STORE)))]
     reason: String,
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let (cluster, reason) = (Cluster::one(options, None)?, &arguments.reason);
+    if ACKNOWLEDGED_IN_STORE.contains(&&**reason) {
+        return Done::print(options, backup_store::acknowledge(&cluster, reason)?);
+    }
     let (statuses, mut lines) = (cluster.statuses(), String::new());
     for report in reached(&statuses).map(|it| &it.report) {
         let of_data = report

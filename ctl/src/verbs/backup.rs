@@ -198,7 +198,7 @@ fn warn_of_omissions(cluster: &Cluster, node: &str) {
 }
 
 /// The active; while there is none, which is when a backup is wanted most, any node with data.
-fn source(cluster: &Cluster) -> Result<String> {
+pub fn source(cluster: &Cluster) -> Result<String> {
     let statuses = cluster.statuses();
     let with_data = statuses
         .iter()
@@ -221,7 +221,9 @@ fn read(archive: impl Read) -> Result<Contents> {
         match &*entry.path_bytes().into_owned() {
             b"manifest.json" => contents.manifest = serde_json::from_reader(entry)?,
             b"services/mariadb" => contents.has_mariadb = true,
+            // Of several the last has all lines.
             b"left-out.jsonl" => {
+                contents.unreadable.clear();
                 for line in BufReader::new(entry).lines() {
                     contents.unreadable.push(serde_json::from_str(&line?)?);
                 }
@@ -234,7 +236,8 @@ fn read(archive: impl Read) -> Result<Contents> {
     Ok(contents)
 }
 
-fn describe(contents: &Contents) -> String {
+/// The `counts` of a manifest, as a sentence without its end.
+pub fn describe_counts(counts: &Value) -> String {
     let kinds = [
         ("configurationFiles", "configuration file"),
         ("keys", "AstDB key"),
@@ -242,13 +245,13 @@ fn describe(contents: &Contents) -> String {
         ("messages", "voicemail message"),
         ("files", "other file"),
     ];
-    let counts = kinds.map(|(field, noun)| {
-        counted(
-            contents.manifest["counts"][field].as_u64().unwrap_or(0),
-            noun,
-        )
-    });
-    let mut text = counts.join(", ") + ".\nIt holds passwords: keep it safe.\n";
+    let counts = kinds.map(|(field, noun)| counted(counts[field].as_u64().unwrap_or(0), noun));
+    counts.join(", ")
+}
+
+fn describe(contents: &Contents) -> String {
+    let mut text =
+        describe_counts(&contents.manifest["counts"]) + ".\nIt holds passwords: keep it safe.\n";
     let left_out = contents.manifest["leftOut"]
         .as_array()
         .into_iter()

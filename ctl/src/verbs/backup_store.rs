@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use indicatif::HumanBytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -19,15 +19,32 @@ const ROUTE: &str = "/v1/backups";
 const LATEST: &str = "latest";
 
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Listing {
     /// The oldest first.
     archives: Vec<Stored>,
     /// The name that [`LATEST`] stands for.
     latest: Option<String>,
+    /// The newer archives have lost most of that one's data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    latest_is_last_full: bool,
+    /// If several clusters have used the name at the same time: the latest of each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    choices: Vec<String>,
+}
+
+/// An archive that is being downloaded.
+pub struct Download {
+    pub name: String,
+    /// As it is stored.
+    pub bytes: Box<dyn Read>,
+    /// It stands in for a newer one that is damaged.
+    pub replaces_damaged: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 struct Stored {
     name: String,
     cluster: String,
@@ -38,6 +55,8 @@ struct Stored {
     bytes: u64,
     encrypted: bool,
     incomplete: bool,
+    #[serde(default)]
+    damaged: bool,
     /// Only of one that was just made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     lacks: Vec<String>,
@@ -56,6 +75,12 @@ pub fn list(sidecar: &Sidecar, options: &Options) -> Result<Outcome> {
             local_time(it.completed_at),
             HumanBytes(it.bytes).to_string(),
             if it.own { "this cluster" } else { "another" }.into(),
+            match (it.damaged, it.incomplete) {
+                (true, _) => "damaged",
+                (false, true) => "incomplete",
+                (false, false) => "good",
+            }
+            .into(),
         ]
     };
     let rows: Vec<_> = listing.archives.iter().map(row).collect();
@@ -63,7 +88,7 @@ pub fn list(sidecar: &Sidecar, options: &Options) -> Result<Outcome> {
         if rows.is_empty() {
             return "The destination has no archives.".into();
         }
-        terminal::table(&["NAME", "COMPLETED", "SIZE", "MADE BY"], &rows)
+        terminal::table(&["NAME", "COMPLETED", "SIZE", "MADE BY", "STATE"], &rows)
     })?;
     Ok(Outcome::Done)
 }
@@ -92,9 +117,35 @@ pub fn make(cluster: &Cluster, options: &Options) -> Result<Outcome> {
     })
 }
 
-/// The name and the bytes of the archive `wanted`, as it is stored.
-pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<(String, impl Read + use<>)> {
-    let Listing { archives, latest } = listing(sidecar)?;
+/// Ends the warning `reason`, and says what follows from that.
+pub fn acknowledge(cluster: &Cluster, reason: &str) -> Result<String> {
+    let active = cluster.active()?.report;
+    let mut problems = active.backups.iter().flat_map(|it| &it.problems);
+    let problem = problems.find(|it| it.reason == reason);
+    let problem = problem.with_context(|| format!("{} does not report {reason}", active.node))?;
+    let route = format!("{ROUTE}/acknowledge/{reason}");
+    let sidecar = cluster.authorized(&active.node)?;
+    sidecar.transfer(Method::POST, &route, &b""[..])?;
+    Ok(format!(
+        "{reason}: {}\nThis is acknowledged.",
+        problem.message
+    ))
+}
+
+/// Begins to download the archive `wanted`.
+pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<Download> {
+    let Listing {
+        archives,
+        latest,
+        latest_is_last_full,
+        choices,
+    } = listing(sidecar)?;
+    if wanted == LATEST && !choices.is_empty() {
+        bail!(
+            "several clusters named {cluster} have stored archives at the same time: give --stored one of {}",
+            plain(&choices.join(", "))
+        );
+    }
     let name = if wanted == LATEST {
         latest.as_deref()
     } else {
@@ -102,7 +153,16 @@ pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<(String, i
     };
     let found = archives.iter().find(|it| Some(&*it.name) == name);
     let chosen = found.filter(|_| wanted == LATEST);
-    if let Some(warning) = chosen.and_then(|it| other_choice(&archives, it)) {
+    let damaged = chosen.and_then(|chosen| {
+        let is_newer = |it: &&Stored| it.identity == chosen.identity && it.time > chosen.time;
+        archives.iter().filter(is_newer).rfind(|it| it.damaged)
+    });
+    let warning = match damaged {
+        Some(it) => Some(format!("the newer {0} is damaged. For what is still whole in it, use --stored {0} --salvage", it.name)),
+        None if latest_is_last_full => chosen.map(|_| "this takes the last full archive, since the newer ones have lost most of its data. `backup --list` shows them".into()),
+        None => chosen.and_then(|it| other_choice(&archives, it)),
+    };
+    if let Some(warning) = warning {
         terminal::warn(&plain(&warning));
     }
     let what = if wanted == LATEST {
@@ -118,7 +178,11 @@ pub fn open(sidecar: &Sidecar, cluster: &str, wanted: &str) -> Result<(String, i
         })?
         .name;
     let response = sidecar.transfer(Method::GET, &format!("{ROUTE}/{name}"), ())?;
-    Ok((plain(name), response.into_body().into_reader()))
+    Ok(Download {
+        name: plain(name),
+        bytes: Box::new(response.into_body().into_reader()),
+        replaces_damaged: damaged.is_some(),
+    })
 }
 
 /// The warning of an archive that may be wanted instead of `chosen`.
@@ -160,6 +224,7 @@ mod tests {
             bytes: 1,
             encrypted: false,
             incomplete: false,
+            damaged: false,
             lacks: Vec::new(),
         };
         let archives: Vec<_> = identities.chars().enumerate().map(stored).collect();

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 use std::fs::File;
-use std::io::{BufReader, Cursor, Read, stdin};
+use std::io::{self, BufReader, Cursor, ErrorKind, Read, stdin};
 use std::path::{Path, PathBuf};
 
 use age::{Decryptor, Identity, IdentityFile};
@@ -12,7 +12,8 @@ use serde_json::Value;
 use ureq::SendBody;
 use ureq::http::Method;
 
-use super::backup_store;
+use super::backup;
+use super::backup_store::{self, Download};
 use super::restore_database::{Restore, SAVED_IN};
 use crate::Outcome;
 use crate::cluster::Cluster;
@@ -32,6 +33,7 @@ const KINDS: [(&str, &str); 5] = [
 ];
 
 #[derive(Args)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Arguments {
     /// An archive of `backup`, or - for standard input
     #[arg(required_unless_present = "stored")]
@@ -48,10 +50,35 @@ pub struct Arguments {
     /// On the active server: like --replace, and also put back MariaDB and Asterisk's files, as a GUI needs it. The present ones are saved first
     #[arg(long)]
     with_database: bool,
+    /// Restore what is still whole of a damaged archive
+    #[arg(long, conflicts_with = "with_database")]
+    salvage: bool,
+    /// Only read the archive through, and say whether it would restore
+    #[arg(long, conflicts_with_all = ["replace", "with_database", "salvage"])]
+    dry_run: bool,
 }
 
-/// With its name, for messages.
-fn open_file(path: &Path) -> Result<(String, Box<dyn Read>)> {
+/// An encrypted archive that ends where age finds damage. The sidecar then says what can be done.
+struct UpToDamage<R>(Option<R>);
+
+impl<R: Read> Read for UpToDamage<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.0.as_mut().map_or(Ok(0), |it| it.read(buffer)) {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+                ) =>
+            {
+                self.0 = None;
+                Ok(0)
+            }
+            read => read,
+        }
+    }
+}
+
+fn open_file(path: &Path) -> Result<Download> {
     let shown = path.display().to_string();
     ensure!(
         !path.is_dir(),
@@ -62,7 +89,11 @@ fn open_file(path: &Path) -> Result<(String, Box<dyn Read>)> {
     } else {
         Box::new(File::open(path).with_context(|| format!("cannot read {shown}"))?)
     };
-    Ok((shown, file))
+    Ok(Download {
+        name: shown,
+        bytes: file,
+        replaces_damaged: false,
+    })
 }
 
 /// The archive itself, whether or not it is encrypted.
@@ -83,14 +114,70 @@ fn decrypted(mut archive: Box<dyn Read>, identity: Option<&Path>) -> Result<Box<
     let identities = identities.into_identities().with_context(unreadable)?;
     let identities = identities.iter().map(|it| &**it as &dyn Identity);
     let content = Decryptor::new(archive)?.decrypt(identities);
-    Ok(Box::new(content.with_context(|| {
-        format!("{} does not decrypt it", path.display())
-    })?))
+    let content = content.with_context(|| format!("{} does not decrypt it", path.display()))?;
+    Ok(Box::new(UpToDamage(Some(content))))
+}
+
+/// `local`, or else the stored archive by way of `node`. The download needs the cluster that is returned.
+fn open(
+    local: Option<Download>,
+    arguments: &Arguments,
+    options: &Options,
+    node: &str,
+) -> Result<(Download, Option<Cluster>)> {
+    if let Some(local) = local {
+        return Ok((local, None));
+    }
+    // A port-forward carries its connections in one stream, where a download that waits to be read would block the upload.
+    let cluster = Cluster::one(options, None)?;
+    let wanted = arguments.stored.as_deref().unwrap_or_default();
+    let download = backup_store::open(&cluster.authorized(node)?, cluster.name(), wanted)?;
+    Ok((download, Some(cluster)))
+}
+
+fn dry_run(
+    local: Option<Download>,
+    cluster: &Cluster,
+    arguments: &Arguments,
+    options: &Options,
+) -> Result<Outcome> {
+    let sidecar = cluster.authorized(&backup::source(cluster)?)?;
+    let (
+        Download {
+            name,
+            bytes,
+            replaces_damaged,
+        },
+        _source,
+    ) = open(local, arguments, options, &sidecar.node)?;
+    let failed = || format!("{name} would not restore");
+    let file = decrypted(bytes, arguments.identity.as_deref()).with_context(failed)?;
+    let spinner = terminal::spinner(&format!("reading {name} at {}", sidecar.node));
+    let route = "/v1/restore?dryRun=true";
+    let response = sidecar.transfer(Method::POST, route, SendBody::from_owned_reader(file));
+    let checked: Value = sidecar.parse(route, &sidecar.read(response.with_context(failed)?)?)?;
+    spinner.finish_and_clear();
+    let lacks = checked["lacks"].as_array().into_iter().flatten();
+    let lacks = lacks.map(|it| format!("Not in it: {}", plain(it.as_str().unwrap_or_default())));
+    let counts = backup::describe_counts(&checked["counts"]);
+    let lines = [format!(
+        "{name} would restore: {counts}. Nothing was changed."
+    )];
+    let lines: Vec<_> = lines.into_iter().chain(lacks).collect();
+    options.print(&checked, || lines.join("\n"))?;
+    Ok(if replaces_damaged {
+        Outcome::Problem
+    } else {
+        Outcome::Done
+    })
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let local = arguments.file.as_deref().map(open_file).transpose()?;
     let cluster = Cluster::one(options, None)?;
+    if arguments.dry_run {
+        return dry_run(local, &cluster, arguments, options);
+    }
     let sidecar = cluster.authorized(&cluster.active()?.report.node)?;
     let database = arguments
         .with_database
@@ -113,25 +200,18 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             ),
         )?;
     }
-    // A port-forward carries its connections in one stream, where a download that waits to be read would block the upload.
-    let for_download;
     // After the question: a download that nobody reads is cut off.
-    let (shown, file) = if let Some(local) = local {
-        local
-    } else {
-        let wanted = arguments.stored.as_deref().unwrap_or_default();
-        for_download = Cluster::one(options, None)?;
-        let source = for_download.authorized(&sidecar.node)?;
-        let (name, stored) = backup_store::open(&source, cluster.name(), wanted)?;
-        terminal::note(&format!("Restoring {name}."));
-        (name, Box::new(stored) as Box<dyn Read>)
-    };
+    let (download, source) = open(local, arguments, options, &sidecar.node)?;
+    let (shown, file) = (download.name, download.bytes);
+    if source.is_some() {
+        terminal::note(&format!("Restoring {shown}."));
+    }
     let failed = || format!("cannot restore {shown}");
     let mut file = decrypted(file, arguments.identity.as_deref()).with_context(failed)?;
     let mut begun = None;
     if let Some(database) = &database {
         let (copy, parts) = database.read(file).with_context(failed)?;
-        database.begin(&parts).with_context(failed)?;
+        database.begin(&parts, options).with_context(failed)?;
         (file, begun) = (Box::new(copy), Some((database, parts)));
     }
     let failed = || match database {
@@ -147,6 +227,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
                 (arguments.replace || arguments.with_database).then_some("true"),
             ),
             ("deleteKeys", arguments.with_database.then_some("true")),
+            ("salvage", arguments.salvage.then_some("true")),
         ],
     );
     let response = sidecar.transfer(Method::POST, &route, SendBody::from_owned_reader(file));
@@ -159,16 +240,18 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             .finish(parts)
             .context("all is restored, but Asterisk may not run with it yet")?;
         if let Some(left) = report["left"].as_array_mut() {
-            let is_restored =
-                |what: &str| what == "services/mariadb" || what.starts_with("configuration (");
-            left.retain(|it| !it["what"].as_str().is_some_and(is_restored));
+            left.retain(|it| it["part"] != "configuration" && it["what"] != "services/mariadb");
         }
         last_line = format!(
             "The database and Asterisk's files are restored and applied. The former ones are in the newest archive of {SAVED_IN}."
         );
     }
     options.print(&report, || describe(&report) + &last_line)?;
-    Ok(outcome(&report))
+    Ok(if download.replaces_damaged {
+        Outcome::Problem
+    } else {
+        outcome(&report)
+    })
 }
 
 /// The report of a restore, from an archive or from the trash.
@@ -182,6 +265,9 @@ pub fn describe(report: &Value) -> String {
         &["DATA", "RESTORED", "ALREADY THERE", "NOT RESTORED"],
         &KINDS.iter().map(row).collect::<Vec<_>>(),
     );
+    if let Some(damage) = report["damage"].as_str() {
+        let _ = writeln!(text, "The archive is damaged: {}.", plain(damage));
+    }
     if let Some(count) = report["deletedKeys"].as_u64() {
         let _ = writeln!(
             text,
@@ -203,7 +289,9 @@ pub fn describe(report: &Value) -> String {
 /// A problem if anything was not restored. Registrations do not count: those of any older backup have expired.
 pub fn outcome(report: &Value) -> Outcome {
     let mut kinds = KINDS.iter().filter(|(field, _)| *field != "registrations");
-    if kinds.any(|(field, _)| report[field]["left"].as_u64().unwrap_or(0) > 0) {
+    if report["damage"].is_string()
+        || kinds.any(|(field, _)| report[field]["left"].as_u64().unwrap_or(0) > 0)
+    {
         Outcome::Problem
     } else {
         Outcome::Done

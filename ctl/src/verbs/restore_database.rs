@@ -17,11 +17,13 @@ use super::apply::managed_server;
 use super::backup_services::command_of;
 use crate::cluster::Cluster;
 use crate::cluster::server::Server;
+use crate::options::Options;
 use crate::relative_path::stays_inside;
 use crate::{asterisk_user, terminal};
 
 /// Where the present state is saved first.
 pub const SAVED_IN: &str = "/var/backups/pbx-ha";
+const MANIFEST: &str = "manifest.json";
 const CONFIGURATION: &str = "configuration";
 const MARIADB: &str = "mariadb";
 const GUI: &str = "gui";
@@ -118,20 +120,27 @@ impl<'a> Restore<'a> {
         let mut lacking = self.server.config.asterisk.copied_folders.clone();
         lacking.retain(|it| it.starts_with("/var/www"));
         let (mut dump, mut files) = (None, Builder::new(scratch_file()?));
-        let mut archive = Archive::new(GzDecoder::new(&copy));
+        let (mut archive, mut has_modes) = (Archive::new(GzDecoder::new(&copy)), false);
         for entry in archive.entries()? {
             let mut entry = entry.context("it is damaged, or no archive of pbxctl backup")?;
             let path = entry.path()?.into_owned();
             if !entry.header().entry_type().is_file() {
                 continue;
             }
-            if below(&path, BACKUP_FOLDER) == Some(Path::new(MARIADB)) {
+            if path.ends_with(MANIFEST)
+                && path.iter().count() <= 2
+                && below(&path, CONFIGURATION).is_none()
+            {
+                let manifest = serde_json::from_reader::<_, serde_json::Value>(entry);
+                has_modes |= manifest.is_ok_and(|it| it["hasModes"] == true);
+            } else if below(&path, BACKUP_FOLDER) == Some(Path::new(MARIADB)) {
                 io::copy(&mut entry, dump.insert(scratch_file()?))?;
             } else if let Some(name) = below(&path, CONFIGURATION).filter(|it| !self.is_linked(it))
             {
                 let mut header = Header::new_gnu();
                 header.set_size(entry.size());
-                header.set_mode(self.mode_of(name));
+                let saved = entry.header().mode().ok().filter(|_| has_modes);
+                header.set_mode(saved.map_or_else(|| self.mode_of(name), |it| it & 0o777));
                 files.append_data(&mut header, name, entry)?;
             } else if let Some(name) = below(&path, "folders") {
                 lacking.retain(|it| !Path::new("/").join(name).starts_with(it));
@@ -160,7 +169,7 @@ impl<'a> Restore<'a> {
         parts.any(|it| self.managed_dir.join(it).is_symlink())
     }
 
-    /// An archive does not have the modes of Asterisk's files.
+    /// An archive from before 0.5.0 does not have the modes of Asterisk's files.
     fn mode_of(&self, name: &Path) -> u32 {
         match fs::metadata(self.managed_dir.join(name)) {
             #[cfg(unix)]
@@ -169,8 +178,8 @@ impl<'a> Restore<'a> {
         }
     }
 
-    /// Saves all that is going to be replaced, and then restores the database.
-    pub fn begin(&self, parts: &Parts) -> Result<()> {
+    /// Saves what it can of all that is going to be replaced, and then restores the database.
+    pub fn begin(&self, parts: &Parts, options: &Options) -> Result<()> {
         for folder in &parts.lacking {
             terminal::warn(&format!(
                 "{} is not in the archive, and stays as it is. If modules were upgraded since the backup, run fwconsole ma installlocal afterwards",
@@ -191,8 +200,12 @@ impl<'a> Restore<'a> {
         if !folders.is_empty() {
             backup.args(["--include", &folders.join(",")]);
         }
-        run(&mut backup, Stdio::null())
-            .context("the present state cannot be saved whole, so nothing was restored")?;
+        // A crashed table is the usual reason for a restore, and fails the dump.
+        if run(&mut backup, Stdio::null()).is_err() {
+            let consequence = "The present state could not be saved whole, as it says above. The restore replaces that part for good";
+            terminal::confirm(options, consequence)?;
+            terminal::warn("the restore goes on without a whole copy of the present state");
+        }
         let mut database = self.service(MARIADB)?.context("it was checked")?;
         run(database.arg("restore"), parts.dump.try_clone()?.into())
     }

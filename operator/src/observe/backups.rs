@@ -2,22 +2,28 @@
 
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::backups::{
-    AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupProblem,
-    BackupsStatus, RESTORING_BACKUP, STARTED_FROM_BACKUP,
+    AWAITING_BACKUP, BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_NAMESAKE,
+    BACKUP_OVERDUE, BACKUP_SCHEDULE, BACKUP_SHRUNK, BackupProblem, BackupsStatus, RESTORING_BACKUP,
+    RESTORING_RECORDINGS, STARTED_FROM_BACKUP,
 };
 
 use super::facts::Observed;
 use super::rollout;
 
 /// Each is a condition of its own while it is True, and leaves Ready as it is.
-pub const WARNINGS: [&str; 4] = [
+pub const WARNINGS: [&str; 9] = [
     BACKUP_OVERDUE,
     BACKUP_FAILED,
+    BACKUP_DAMAGED,
+    BACKUP_SHRUNK,
     BACKUP_INCOMPLETE,
+    BACKUP_NAMESAKE,
+    RESTORING_RECORDINGS,
     STARTED_FROM_BACKUP,
+    BACKUP_SCHEDULE,
 ];
-/// Only an active can tell that these have ended.
-const OF_THE_ACTIVE: [&str; 3] = [BACKUP_OVERDUE, BACKUP_FAILED, BACKUP_INCOMPLETE];
+/// Any node tells of these. Only an active can tell that the others have ended.
+const OF_A_START: [&str; 3] = [AWAITING_BACKUP, RESTORING_BACKUP, STARTED_FROM_BACKUP];
 
 /// The next `status.backups`. What the active does not know yet, as after a failover, is kept.
 pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsStatus> {
@@ -27,7 +33,8 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
     let mut status = observed.status.backups.clone().unwrap_or_default();
     let serving = active.and_then(|name| observed.connected(name));
     if let Some(told) = serving.and_then(|report| report.backups.as_ref()) {
-        if told.last_good_at.is_some() {
+        let has_damage = told.problems.iter().any(|it| it.reason == BACKUP_DAMAGED);
+        if told.last_good_at.is_some() || has_damage {
             status.last_good_at.clone_from(&told.last_good_at);
             status.last_archive.clone_from(&told.last_archive);
         }
@@ -45,7 +52,7 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
     } else {
         status
             .problems
-            .retain(|one| OF_THE_ACTIVE.contains(&&*one.reason));
+            .retain(|one| !OF_A_START.contains(&&*one.reason));
     }
     let reported = observed
         .all_connected()

@@ -1,10 +1,12 @@
 //! Backups by schedule, and a new cluster's start from one: tasks of the network thread.
 //!
-//! Reading order: this file (settings and state), [`schedule`] (the active's loop), [`start`] (a new node), [`transfer`] (the threads that wait for
+//! Reading order: this file (settings and state), [`schedule`] and [`status`] (the active's loop), [`standby`], [`start`] (a new node), [`transfer`] (the threads that wait for
 //! the store). What is due and what may go is decided in `pbx-backup-store`; the archive's content is `pbx-replication`'s.
 
 mod schedule;
+mod standby;
 mod start;
+mod status;
 mod transfer;
 
 use std::path::Path;
@@ -12,12 +14,14 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use pbx_api::View;
+use pbx_backup_store::listing::Listing;
 use pbx_backup_store::name::IDENTITY_LENGTH;
-use pbx_backup_store::{Store, StoreError, StoredArchive};
+use pbx_backup_store::series::Archive;
+use pbx_backup_store::{Store, StoreError};
 use pbx_crds::backups::{BackupProblem, BackupsSpec, BackupsStatus, CLAIM_MOUNTS, SECRET_MOUNTS};
 use pbx_crds::copies::DATA_MAY_BE_OLD;
 use pbx_crds::report::Report;
-use pbx_replication::backup::{BackupError, Backups};
+use pbx_replication::backup::{BackupError, Backups, RestoreError};
 use pbx_support::role::RoleState;
 use pbx_support::watch::Latest as _;
 use sha2::{Digest as _, Sha256};
@@ -112,18 +116,31 @@ pub enum Failure {
     NoArchive,
     #[error("the destination or this node's disk does not go on: check both")]
     Stalled,
+    #[error(
+        "the recordings of the archive that the cluster has started from are not back yet: ask again when RestoringRecordings has ended"
+    )]
+    Restoring,
+    #[error(transparent)]
+    Restore(#[from] Box<RestoreError>),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
     Save(#[from] BackupError),
 }
 
-type Reply = oneshot::Sender<Result<Made, Failure>>;
+type Reply<T> = oneshot::Sender<Result<T, Failure>>;
+
+/// What only the active's loop does.
+enum Request {
+    Make(Reply<Made>),
+    /// With the problem's reason.
+    Acknowledge(&'static str, Reply<()>),
+}
 
 /// A backup that has reached the store.
 #[derive(Debug)]
 pub struct Made {
-    pub archive: StoredArchive,
+    pub archive: Archive,
     /// What it should hold and does not.
     pub gaps: Vec<String>,
 }
@@ -148,7 +165,7 @@ pub struct StoredBackups {
     data: Backups,
     /// Not those of the schedule, so no client keeps a backup from being made.
     threads: Threads,
-    requests: mpsc::Sender<Reply>,
+    requests: mpsc::Sender<Request>,
 }
 
 /// Starts the tasks, on the current runtime.
@@ -174,8 +191,8 @@ impl StoredBackups {
         &self.config.file.cluster
     }
 
-    /// All archives, the oldest first, and this cluster's identity if it has one.
-    pub async fn list(&self) -> Result<(Vec<StoredArchive>, Option<String>), Failure> {
+    /// All archives, and this cluster's identity if it has one.
+    pub async fn list(&self) -> Result<(Listing, Option<String>), Failure> {
         let archives = self.threads.call(&self.spec()?, Store::list).await?;
         let settings = self.settings.latest().unwrap_or_default();
         let identity = self.data.identity().await;
@@ -184,9 +201,8 @@ impl StoredBackups {
 
     /// An archive as it is stored, and its size.
     pub async fn read(&self, name: &str) -> Result<(Body, u64), Failure> {
-        let (archives, _) = self.list().await?;
-        let archive = archives.into_iter().find(|it| it.name.to_string() == name);
-        let archive = archive.ok_or(Failure::NoArchive)?;
+        let (listing, _) = self.list().await?;
+        let archive = listing.find(name).ok_or(Failure::NoArchive)?.stored.clone();
         let bytes = archive.bytes;
         let body = self.threads.download(&self.spec()?, archive, false).await?;
         Ok((body, bytes))
@@ -194,12 +210,23 @@ impl StoredBackups {
 
     /// Makes a backup besides those of the schedule. It goes on if the future is dropped.
     pub async fn make(&self) -> Result<Made, Failure> {
+        self.ask(Request::Make).await
+    }
+
+    /// Ends the warning with this reason.
+    pub async fn acknowledge(&self, reason: &'static str) -> Result<(), Failure> {
+        self.ask(|reply| Request::Acknowledge(reason, reply)).await
+    }
+
+    async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, Failure> {
         self.spec()?;
         if !self.role.latest().is_active {
             return Err(Failure::NotActive);
         }
         let (reply, answer) = oneshot::channel();
-        self.requests.try_send(reply).map_err(|_| Failure::Busy)?;
+        self.requests
+            .try_send(request(reply))
+            .map_err(|_| Failure::Busy)?;
         answer.await.unwrap_or(Err(Failure::NotActive))
     }
 
@@ -229,6 +256,11 @@ fn problem(reason: &str, message: String) -> BackupProblem {
 }
 
 impl Inputs {
+    fn publish(&self, status: Option<BackupsStatus>) {
+        self.metrics.set(status.as_ref());
+        self.update(|state| state.scheduled = status);
+    }
+
     fn update(&self, change: impl FnOnce(&mut BackupState)) {
         self.state.send_if_modified(|state| {
             let before = state.clone();

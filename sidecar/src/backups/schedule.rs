@@ -1,85 +1,46 @@
-//! The active's loop: list the store, make the backup that it lacks, remove those that have expired.
+//! The active's loop: list the store, remove what has expired, and make the backup that it lacks.
 //!
-//! Nothing is remembered that the store does not show, so a new active goes on where the last one stopped. A demotion or a changed setting drops
-//! the loop, and with it an upload.
+//! Nothing is remembered that the store or AstDB does not show, so a new active goes on where the last one stopped. A demotion or a changed setting
+//! drops the loop, and with it an upload.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use pbx_backup_store::name::{ArchiveName, cluster_in_names};
-use pbx_backup_store::plan::{self, Schedule};
-use pbx_backup_store::{Store, StoreError, StoredArchive};
+use pbx_backup_store::Store;
+use pbx_backup_store::catalog::{Contents, Entry};
+use pbx_backup_store::listing::Listing;
+use pbx_backup_store::name::ArchiveName;
+use pbx_backup_store::schedule::{self, Schedule};
+use pbx_backup_store::series::{self, Series};
 use pbx_crds::backups::{
-    BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsSpec, BackupsStatus,
+    BACKUP_DAMAGED, BACKUP_SCHEDULE, BACKUP_SHRUNK, BackupsSpec, BackupsStatus,
+    RESTORING_RECORDINGS,
 };
 use pbx_crds::error_chain::chain;
-use pbx_replication::backup::{BackupError, Unattended};
+use pbx_replication::backup::{
+    Archive, BYTES_PER_SECOND, BackupError, Limit, Lineage, RestoreError, Unattended,
+};
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
+use super::status::Known;
 use super::transfer::Threads;
-use super::{Failure, Inputs, Made, Reply, problem, spec_of, why_data_may_be_old};
+use super::{Failure, Inputs, Made, Request, spec_of, standby, why_data_may_be_old};
 
 /// A new active has calls to recover first.
 const PROMOTION_DELAY: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(5));
-/// How often a standby looks whether the active makes backups.
-const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Between two backups the store is listed this often, to find damage and namesakes.
+const LISTING_INTERVAL: Duration = Duration::from_hours(1);
 /// The wall clock may be set meanwhile.
 const LONGEST_SLEEP: Duration = Duration::from_mins(1);
-
-/// What this active has learned.
-#[derive(Clone, Debug, Default)]
-struct Known {
-    last: Option<StoredArchive>,
-    /// The first gap of `last`, if this node has made it.
-    gap: Option<String>,
-    failure: Option<String>,
-}
-
-impl Known {
-    /// `since`: when this node began to want backups.
-    fn overdue_at(&self, schedule: Option<&Schedule>, since: Timestamp) -> Option<Timestamp> {
-        match &self.last {
-            // The store's clock may be behind.
-            Some(last) => schedule?.overdue_at(last.completed_at.max(last.name.time)),
-            None => schedule?.first_overdue_at(since),
-        }
-    }
-
-    fn status(&self, node: &str, is_overdue: bool) -> BackupsStatus {
-        let last = self.last.as_ref();
-        let overdue = is_overdue.then(|| {
-            let since = last.map(|it| format!(" since {}", it.completed_at));
-            let remedy = match self.failure {
-                Some(_) => "see BackupFailed",
-                None => "one is under way, or waits for another backup or restore; if that takes too long, lengthen backups.schedule or shorten backups.include",
-            };
-            let message = format!("no backup is known{}, though the schedule asks for one: {remedy}", since.unwrap_or_default());
-            problem(BACKUP_OVERDUE, message)
-        });
-        let failure = self.failure.as_ref();
-        let failed = failure.map(|why| problem(BACKUP_FAILED, format!("{node} {why}")));
-        let incomplete = last.filter(|it| it.name.is_incomplete).map(|_| {
-            let gap = self.gap.as_deref();
-            let gap = gap.unwrap_or("data: leftOut in its manifest.json says which, and why");
-            let message = format!("the last backup lacks {gap}; mend that, and run `backup --now`");
-            problem(BACKUP_INCOMPLETE, message)
-        });
-        BackupsStatus {
-            last_good_at: last.map(|it| Time(it.completed_at)),
-            last_archive: last.map(|it| it.name.to_string()),
-            problems: [overdue, failed, incomplete]
-                .into_iter()
-                .flatten()
-                .collect(),
-        }
-    }
-}
+/// For a key to be committed and replicated. A later archive also gets a name of another second.
+const NOTE_DELAY: Duration = Duration::from_millis(1500);
+const NO_ROOM: &str = "would not fit into the destination: make room there, lower the retention, or save this folder by another tool";
+const NO_TIME: &str = "could not be saved before the next backup is due: lengthen backups.schedule, or save this folder by another tool";
 
 /// The active's work for one setting.
 struct Scheduler<'a> {
@@ -91,8 +52,15 @@ struct Scheduler<'a> {
     known: watch::Sender<Known>,
 }
 
+/// The store and the cluster at one moment.
+struct Listed {
+    listing: Listing,
+    own: Series,
+    lineage: Lineage,
+}
+
 /// Runs as long as the sidecar.
-pub async fn run(inputs: Arc<Inputs>, mut requests: mpsc::Receiver<Reply>) {
+pub(super) async fn run(inputs: Arc<Inputs>, mut requests: mpsc::Receiver<Request>) {
     let (threads, mut role) = (Threads::default(), inputs.role.clone());
     loop {
         let spec = spec_of(inputs.settings.latest().as_ref()).cloned();
@@ -102,10 +70,16 @@ pub async fn run(inputs: Arc<Inputs>, mut requests: mpsc::Receiver<Reply>) {
                 let scheduler = Scheduler::new(&inputs, &threads, spec);
                 tokio::join!(scheduler.work(&mut requests), scheduler.report());
             }
-            publish(&inputs, spec.as_ref().map(|_| BackupsStatus::default()));
+            inputs.publish(spec.as_ref().map(|_| BackupsStatus::default()));
             // A request that is dropped learns that this node is not active.
             let refuse = async { while requests.recv().await.is_some() {} };
-            tokio::join!(refuse, watch_the_active(&inputs, spec.is_some()));
+            let watch = async {
+                match &spec {
+                    Some(spec) => standby::watch(&inputs, &threads, spec).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::join!(refuse, watch);
         };
         let role_differs = async { role.wait_for(|it| it.is_active != is_active).await.is_ok() };
         tokio::select! {
@@ -115,36 +89,6 @@ pub async fn run(inputs: Arc<Inputs>, mut requests: mpsc::Receiver<Reply>) {
             () = work => {}
         }
     }
-}
-
-/// Reports an active that lacks the section which this standby has, and so makes no backups. Never ends.
-async fn watch_the_active(inputs: &Inputs, has_spec: bool) {
-    if !has_spec {
-        return std::future::pending().await;
-    }
-    let mut before = None;
-    loop {
-        sleep(ACTIVE_CHECK_INTERVAL).await;
-        let view = inputs.view.latest();
-        let active = view.active.and_then(|seat| view.nodes.get(seat));
-        let lacking = active.filter(|it| it.report.as_ref().is_some_and(|it| it.backups.is_none()));
-        let name = lacking.map(|it| it.name.clone());
-        // The nodes get a new section one after the other.
-        let is_lasting = std::mem::replace(&mut before, name.clone()) == name;
-        let message = name.filter(|_| is_lasting).map(|name| {
-            format!("{name} is active, and makes no backups: add the section backups to its file too, or upgrade it")
-        });
-        let status = BackupsStatus {
-            problems: Vec::from_iter(message.map(|it| problem(BACKUP_FAILED, it))),
-            ..BackupsStatus::default()
-        };
-        publish(inputs, Some(status));
-    }
-}
-
-fn publish(inputs: &Inputs, status: Option<BackupsStatus>) {
-    inputs.metrics.set(status.as_ref());
-    inputs.update(|state| state.scheduled = status);
 }
 
 /// `None` is never.
@@ -157,16 +101,35 @@ async fn sleep_until(time: Option<Timestamp>) {
     }
 }
 
+/// The text of the problem; `None` for a failure that passes by itself, or ends in `BackupOverdue`.
+fn problem_text(action: &str, failure: &Failure) -> Option<String> {
+    let is_passing = match failure {
+        Failure::Save(error) => matches!(error, BackupError::Busy | BackupError::AstDbNotLoaded),
+        Failure::Restore(error) => {
+            matches!(**error, RestoreError::Busy | RestoreError::AstDbNotLoaded)
+        }
+        _ => false,
+    };
+    (!is_passing).then(|| format!("cannot {action}: {}", chain(failure)))
+}
+
 impl<'a> Scheduler<'a> {
     fn new(inputs: &'a Inputs, threads: &'a Threads, spec: &'a BackupsSpec) -> Self {
-        let text = spec.schedule.as_deref();
-        let schedule = text.map(|text| Schedule::parse(text, Timestamp::now()));
+        let (text, now) = (spec.schedule.as_deref(), Timestamp::now());
+        let parsed = text.map(|text| Schedule::parse(text, now)).transpose();
+        let times = parsed.iter().flatten().flat_map(|parsed| {
+            std::iter::successors(parsed.next(now), |time| parsed.next(*time)).take(3)
+        });
+        let with_seconds = text.filter(|text| schedule::has_seconds(text) && parsed.is_ok());
         Self {
             inputs,
             threads,
             spec,
-            schedule: schedule.transpose().map_err(|error| error.to_string()),
-            known: watch::Sender::default(),
+            known: watch::Sender::new(Known {
+                with_seconds: with_seconds.map(|text| (text.to_owned(), times.collect())),
+                ..Known::default()
+            }),
+            schedule: parsed.map_err(|error| error.to_string()),
         }
     }
 
@@ -181,7 +144,7 @@ impl<'a> Scheduler<'a> {
             let overdue_at = known.overdue_at(self.schedule(), since);
             let is_overdue = overdue_at.is_some_and(|at| at <= Timestamp::now());
             let status = known.status(&self.inputs.config.node, is_overdue);
-            publish(self.inputs, Some(status));
+            self.inputs.publish(Some(status));
             tokio::select! {
                 _ = changes.changed() => {}
                 () = sleep_until(overdue_at.filter(|_| !is_overdue)) => {}
@@ -189,158 +152,283 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    async fn work(&self, requests: &mut mpsc::Receiver<Reply>) {
+    async fn work(&self, requests: &mut mpsc::Receiver<Request>) {
         let mut pause = RETRY.0;
         sleep(PROMOTION_DELAY).await;
         let mut request = requests.try_recv().ok();
         loop {
             // A slot that passes during this round is the next round's.
             let next_slot = self.schedule().and_then(|it| it.next(Timestamp::now()));
-            let mut wait = None;
+            let (mut wait, mut retry_at) = (LISTING_INTERVAL, None);
             match self.round(request).await {
-                Ok(()) => {
-                    pause = RETRY.0;
+                Ok(at) => {
+                    (pause, retry_at) = (RETRY.0, at);
                     self.known.send_modify(|it| it.failure = None);
                 }
-                // These pass by themselves, or end in BackupOverdue.
-                Err(None) => wait = Some(RETRY.0),
+                Err(None) => wait = RETRY.0,
                 Err(Some(why)) => {
                     tracing::warn!(why, "a backup has failed");
                     self.known.send_modify(|it| it.failure = Some(why));
-                    wait = Some(pause);
+                    wait = pause;
                     pause = (pause * 2).min(RETRY.1);
                 }
             }
             request = tokio::select! {
                 Some(request) = requests.recv() => Some(request),
-                () = sleep_until(next_slot) => None,
-                () = sleep(wait.unwrap_or_default()), if wait.is_some() => None,
+                () = sleep_until(next_slot.into_iter().chain(retry_at).min()) => None,
+                () = sleep(wait) => None,
             };
         }
     }
 
-    /// The error is the text of the problem, if it is one.
-    async fn round(&self, request: Option<Reply>) -> Result<(), Option<String>> {
-        let backed_up = self.back_up(request.is_some()).await;
-        let (own, made) = match backed_up {
+    /// Returns when an incomplete backup is tried again. The error is the text of the problem, if it is one.
+    async fn round(&self, request: Option<Request>) -> Result<Option<Timestamp>, Option<String>> {
+        let mut reply = None;
+        match request {
+            Some(Request::Acknowledge(reason, done)) => {
+                drop(done.send(self.acknowledge(reason).await));
+            }
+            Some(Request::Make(made)) => reply = Some(made),
+            None => {}
+        }
+        let lineage = self.inputs.data.lineage(false).await;
+        if let Some(name) = lineage.ok().and_then(|it| it.restoring) {
+            drop(reply.take().map(|it| it.send(Err(Failure::Restoring))));
+            let restored = self.restore_large_folders(name).await;
+            restored.map_err(|it| problem_text("restore the recordings", &it))?;
+        }
+        let (mut listed, made) = match self.back_up(reply.is_some()).await {
             Ok(done) => done,
             Err(failure) => {
-                let is_passing = matches!(
-                    failure,
-                    Failure::Save(BackupError::Busy | BackupError::AstDbNotLoaded)
-                );
-                let why = format!("cannot make a backup: {}", chain(&failure));
-                drop(request.map(|reply| reply.send(Err(failure))));
-                return Err((!is_passing).then_some(why));
+                let why = problem_text("make a backup", &failure);
+                drop(reply.map(|it| it.send(Err(failure))));
+                return Err(why);
             }
         };
-        let removed = self.remove_expired(&own).await;
-        drop(request.zip(made).map(|(reply, made)| reply.send(Ok(made))));
-        removed.map_err(|failure| format!("cannot remove old backups: {}", chain(&failure)))?;
-        let wrong = self.schedule.as_ref().err();
-        wrong.map_or(Ok(()), |why| Err(Some(format!("makes no backups: {why}"))))
+        let removed = self.remove_expired(&mut listed).await;
+        drop(reply.zip(made).map(|(reply, made)| reply.send(Ok(made))));
+        removed.map_err(|it| problem_text("remove old backups", &it))?;
+        match &self.schedule {
+            Ok(schedule) => Ok(schedule.as_ref().and(listed.own.retry()).map(|(_, at)| at)),
+            Err(why) => Err(Some(format!("makes no backups: {why}"))),
+        }
     }
 
-    /// Makes a backup if one is due or requested. Returns this cluster's archives.
-    async fn back_up(
-        &self,
-        is_requested: bool,
-    ) -> Result<(Vec<StoredArchive>, Option<Made>), Failure> {
-        let number = self.inputs.data.ensure_identity().await?;
+    /// Makes a backup if one is due or requested.
+    async fn back_up(&self, is_requested: bool) -> Result<(Listed, Option<Made>), Failure> {
+        let mut listed = self.list().await?;
+        let now = Timestamp::now();
+        let due = self.schedule().and_then(|schedule| {
+            let retry = listed.own.retry().filter(|(_, at)| *at <= now);
+            let due = schedule.due(&listed.listing, &listed.own, now);
+            due.map(|time| (time, 0))
+                .or(retry.map(|(retries, _)| (schedule::whole(now), retries)))
+        });
+        let requested = is_requested.then_some((schedule::whole(now), 0));
+        let Some((time, retries)) = requested.or(due) else {
+            return Ok((listed, None));
+        };
+        // A lowered retention frees a full store. One that refuses to remove still gets its backup.
+        let _ = self.remove_expired(&mut listed).await;
+        let (listed, made) = self.make(listed, time, retries).await?;
+        Ok((listed, Some(made)))
+    }
+
+    async fn list(&self) -> Result<Listed, Failure> {
+        let lineage = self.inputs.data.lineage(false).await?;
+        let listing = self.threads.call(self.spec, Store::list).await?;
+        let listed = self.note(listing, lineage);
+        let (serial, name) = &listed.lineage.last_begun;
+        if !listed.own.has_archive_of_clone((*serial, name)) {
+            return Ok(listed);
+        }
+        tracing::warn!(
+            listed.own.identity,
+            "a copy of this cluster's data has stored archives under its identity, so it takes another"
+        );
+        Ok(self.note(listed.listing, self.inputs.data.lineage(true).await?))
+    }
+
+    fn note(&self, listing: Listing, lineage: Lineage) -> Listed {
         let settings = self.inputs.settings.latest().unwrap_or_default();
-        let identity = settings.identity(&number);
-        let (own, namesakes) = self.list(&identity).await?;
-        let time = if is_requested {
-            // The last archive may have this second's name.
-            sleep(Duration::from_secs(1)).await;
-            Some(plan::whole(Timestamp::now()))
-        } else {
-            let schedule = self.schedule();
-            schedule.and_then(|it| it.due(&own, &namesakes, Timestamp::now()))
-        };
-        let Some(time) = time else {
-            return Ok((own, None));
-        };
-        let (name, gaps) = self.make(identity.clone(), time).await?;
-        self.known.send_modify(|it| it.gap = gaps.first().cloned());
-        let (own, _) = self.list(&identity).await?;
-        let archive = own.iter().find(|it| it.name == name).cloned();
-        let archive = archive.ok_or_else(|| {
-            let why = "the destination took the archive, and does not list it: check its rules for listing and expiry";
-            StoreError::Settings(why.into())
-        })?;
-        tracing::info!(%name, archive.bytes, ?gaps, "a backup was stored");
-        Ok((own, Some(Made { archive, gaps })))
-    }
-
-    /// This cluster's archives, and all with its name.
-    async fn list(
-        &self,
-        identity: &str,
-    ) -> Result<(Vec<StoredArchive>, Vec<StoredArchive>), Failure> {
-        let cluster = cluster_in_names(&self.inputs.config.file.cluster);
-        let mut namesakes = self.threads.call(self.spec, Store::list).await?;
-        namesakes.retain(|it| it.name.cluster == cluster);
-        let mut own = namesakes.clone();
-        own.retain(|it| it.name.identity == identity);
-        let last = plan::newest(&own, Timestamp::now()).cloned();
-        self.known.send_modify(|it| it.last = last);
-        Ok((own, namesakes))
+        let identity = settings.identity(&lineage.number);
+        let own = listing.own(&self.inputs.config.file.cluster, &identity);
+        let known = (listing.clone(), own.clone());
+        self.known.send_modify(|it| it.listed = Some(known));
+        Listed {
+            listing,
+            own,
+            lineage,
+        }
     }
 
     async fn make(
         &self,
-        identity: String,
+        listed: Listed,
         time: Timestamp,
-    ) -> Result<(ArchiveName, Vec<String>), Failure> {
-        let file = &self.inputs.config.file;
-        let with_command = file.services.iter().filter(|it| !it.command.is_empty());
-        let view = self.inputs.view.latest();
-        let is_data_lost = self
-            .inputs
-            .settings
-            .latest()
-            .iter()
-            .any(|it| it.is_data_lost);
-        let loss = is_data_lost.then(|| {
+        retries: usize,
+    ) -> Result<(Listed, Made), Failure> {
+        let Listed {
+            listing,
+            own,
+            mut lineage,
+        } = listed;
+        let Archive {
+            manifest,
+            chunks,
+            mut gaps,
+            mut later_gaps,
+            amounts,
+        } = self.begin(&own).await?;
+        let name = ArchiveName {
+            cluster: own.cluster.clone(),
+            time,
+            identity: own.identity.clone(),
+            is_incomplete: !gaps.is_empty(),
+            is_encrypted: !self.spec.encrypt_to.is_empty(),
+        };
+        lineage.last_begun = (lineage.last_begun.0 + 1, name.to_string());
+        let (serial, text) = lineage.last_begun.clone();
+        self.inputs.data.note_backup(serial, &text).await?;
+        sleep(NOTE_DELAY).await;
+        tracing::info!(%name, "a backup begins");
+        let contents = Contents {
+            mailboxes: amounts.mailboxes,
+            used_mailboxes: amounts.used_mailboxes,
+            messages: manifest.counts.messages,
+            keys: manifest.counts.keys,
+            files: manifest.counts.files,
+            file_bytes: amounts.file_bytes,
+        };
+        let ((gaps_tx, all_gaps), is_restored) = (oneshot::channel(), lineage.is_restored);
+        let catalog = move |bytes| {
+            let mut later = later_gaps.try_recv().unwrap_or_default();
+            later.retain(|it| !gaps.contains(it));
+            gaps.extend(later);
+            let is_incomplete = !gaps.is_empty();
+            drop(gaps_tx.send(gaps));
+            let entry = Entry {
+                name: text,
+                serial,
+                retries,
+                bytes,
+                is_incomplete,
+                contents,
+            };
+            listing.catalog_with(&own, entry, time, is_restored)
+        };
+        let listing = self
+            .threads
+            .upload(self.spec, name.clone(), chunks, catalog)
+            .await?;
+        let archive = listing
+            .find(&name.to_string())
+            .ok_or(Failure::NoArchive)?
+            .clone();
+        let gaps = all_gaps.await.unwrap_or_default();
+        tracing::info!(%name, archive.stored.bytes, ?gaps, "a backup was stored");
+        self.known.send_modify(|it| it.gap = gaps.first().cloned());
+        Ok((self.note(listing, lineage), Made { archive, gaps }))
+    }
+
+    async fn begin(&self, own: &Series) -> Result<Archive, Failure> {
+        let room = self.threads.call(self.spec, |it| Ok(it.room())).await?;
+        let interval = self.schedule().and_then(|it| it.interval(Timestamp::now()));
+        let by_time = interval.map(|it| Limit {
+            file_bytes: it.as_secs().unsigned_abs().saturating_mul(BYTES_PER_SECOND),
+            why: NO_TIME,
+        });
+        let by_room = Limit {
+            file_bytes: own.fitting_file_bytes(room),
+            why: NO_ROOM,
+        };
+        let services = self.inputs.config.file.services.iter();
+        let with_command = services.filter(|it| !it.command.is_empty());
+        let loss = self.is_data_lost().then(|| {
             "the cluster serves without the data that it had, as DataLost or DataAway says".into()
         });
         let unattended = Unattended {
-            doubt: loss.or_else(|| why_data_may_be_old(view.own_report())),
-            identity: identity.clone(),
+            doubt: loss.or_else(|| why_data_may_be_old(self.inputs.view.latest().own_report())),
+            identity: own.identity.clone(),
             services: with_command.map(|it| it.name.clone()).collect(),
+            limits: [by_room].into_iter().chain(by_time).collect(),
         };
-        let data = &self.inputs.data;
-        let archive = data
-            .save_unattended(self.spec.include.clone(), unattended)
-            .await?;
-        let name = ArchiveName {
-            cluster: cluster_in_names(&file.cluster),
-            time,
-            identity,
-            is_incomplete: !archive.gaps.is_empty(),
-            is_encrypted: !self.spec.encrypt_to.is_empty(),
-        };
-        tracing::info!(%name, "a backup begins");
-        self.threads
-            .upload(self.spec, name.clone(), archive.chunks)
-            .await?;
-        Ok((name, archive.gaps))
+        let include = self.spec.include.clone();
+        Ok(self
+            .inputs
+            .data
+            .save_unattended(include, unattended)
+            .await?)
     }
 
-    async fn remove_expired(&self, own: &[StoredArchive]) -> Result<(), Failure> {
-        let retention = self.spec.retention.unwrap_or_default();
-        for archive in plan::expired(own, retention, Timestamp::now()) {
-            let settings = self.inputs.settings.latest();
-            if settings.is_some_and(|it| it.is_data_lost) {
-                break;
-            }
-            let name = archive.name.clone();
+    fn is_data_lost(&self) -> bool {
+        let settings = self.inputs.settings.latest();
+        settings.is_some_and(|it| it.is_data_lost)
+    }
+
+    async fn remove_expired(&self, listed: &mut Listed) -> Result<(), Failure> {
+        let expired = listed.own.expired(self.spec.retention.unwrap_or_default());
+        if expired.is_empty() || self.is_data_lost() {
+            return Ok(());
+        }
+        for archive in expired {
+            let name = archive.stored.name.clone();
             self.threads
                 .call(self.spec, move |store| store.remove(&name))
                 .await?;
-            tracing::info!(name = %archive.name, "an expired backup was removed");
+            tracing::info!(name = archive.name(), ?archive.condition, "an expired backup was removed");
         }
+        *listed = self.list().await?;
         Ok(())
+    }
+
+    /// The second part of a start from a backup.
+    async fn restore_large_folders(&self, name: Box<str>) -> Result<(), Failure> {
+        self.known
+            .send_modify(|it| it.restoring = Some(name.clone()));
+        let listing = self.threads.call(self.spec, Store::list).await?;
+        let archive = listing.find(&name).ok_or(Failure::NoArchive)?;
+        let body = self
+            .threads
+            .download(self.spec, archive.stored.clone(), true)
+            .await?;
+        let report = self
+            .inputs
+            .data
+            .restore_large_folders(body)
+            .await
+            .map_err(Box::new)?;
+        tracing::info!(name, ?report.files, "the recordings of the backup were restored");
+        self.inputs.data.end_restoring().await?;
+        let unrestored = report
+            .damage
+            .map(|why| format!("{name} is damaged ({why}), so recordings are missing"));
+        self.known
+            .send_modify(|it| (it.restoring, it.unrestored) = (None, unrestored));
+        Ok(())
+    }
+
+    async fn acknowledge(&self, reason: &str) -> Result<(), Failure> {
+        tracing::info!(reason, "audit: a warning about backups is acknowledged");
+        if reason == RESTORING_RECORDINGS {
+            self.inputs.data.end_restoring().await?;
+            self.known.send_modify(|it| it.restoring = None);
+            return Ok(());
+        }
+        let Listed { own, .. } = self.list().await?;
+        let mut catalog = own.catalog.clone();
+        match reason {
+            BACKUP_SHRUNK => catalog.kept.clear(),
+            BACKUP_DAMAGED => catalog
+                .acknowledged
+                .extend(own.damaged().map(series::Archive::name)),
+            BACKUP_SCHEDULE => catalog.acknowledged.extend(self.spec.schedule.clone()),
+            _ => {}
+        }
+        let write = move |store: &Store| store.write_catalog(&own.cluster, &own.identity, &catalog);
+        self.threads.call(self.spec, write).await?;
+        self.known
+            .send_modify(|it| drop(it.unrestored.take_if(|_| reason == BACKUP_DAMAGED)));
+        self.list().await.map(drop)
     }
 }

@@ -6,16 +6,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use pbx_api::{NodeView, View};
-use pbx_backup_store::{Store, plan};
+use pbx_backup_store::Store;
+use pbx_backup_store::listing::Choice;
+use pbx_backup_store::series::{Archive, Series};
 use pbx_crds::backups::{
     AWAITING_BACKUP, BackupsSpec, BackupsStatus, RESTORING_BACKUP, STARTED_FROM_BACKUP,
     StartFromSpec,
 };
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::VOTER;
-use pbx_replication::backup::RestoreReport;
+use pbx_replication::backup::{Part, RestoreReport};
 use pbx_support::watch::Latest as _;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -194,25 +195,45 @@ async fn attempt(
     let all = threads.call(spec, Store::list).await;
     let all = all.map_err(|failure| chain(&failure))?;
     let cluster = &inputs.config.file.cluster;
-    let Some(archive) = plan::start_archive(&all, from, cluster, Timestamp::now()) else {
+    let (choice, source) = (
+        all.for_start(from, cluster),
+        from.cluster.as_ref().unwrap_or(cluster),
+    );
+    if let Choice::Ambiguous(archives) = &choice {
+        let names: Vec<_> = archives.iter().map(|it| it.name()).collect();
+        return Err(format!(
+            "several clusters named {source} have stored archives at the same time, and these are their latest: {}",
+            names.join(", ")
+        ));
+    }
+    let damaged = all.of_name(source).flat_map(Series::damaged);
+    let damaged = damaged
+        .max_by_key(|it| it.stored.name.time)
+        .filter(|_| from.archive.is_none());
+    let Some(archive) = choice.archive() else {
+        if let Some(damaged) = damaged {
+            return Err(format!(
+                "{} is damaged, and there is no other",
+                damaged.name()
+            ));
+        }
         if from.optional {
             tracing::info!("the destination has no archive to start from: this node starts empty");
             return Ok(None);
         }
-        let cluster = from.cluster.as_ref().unwrap_or(cluster);
         let wanted = from
             .archive
             .clone()
-            .unwrap_or_else(|| format!("of {cluster}"));
+            .unwrap_or_else(|| format!("of {source}"));
         return Err(format!(
             "the destination has no archive {wanted}: correct the destination or startFrom"
         ));
     };
-    let name = archive.name.to_string();
-    let body = threads.download(spec, archive.clone(), true).await;
+    let name = archive.name();
+    let body = threads.download(spec, archive.stored.clone(), true).await;
     let body = body.map_err(|failure| format!("{name}: {}", chain(&failure)))?;
     tracing::info!(name, "audit: a start from a backup");
-    let restored = inputs.data.start_from(body);
+    let restored = inputs.data.start_from(&name, body);
     let progress = async {
         // An archive that is refused at once does not change the status at each attempt.
         sleep(RETRY.0).await;
@@ -230,15 +251,23 @@ async fn attempt(
     let restored = restored.map_err(|error| format!("{name}: {}", chain(&error)))?;
     tracing::info!(name, ?restored, "this node has started from a backup");
     let rest = remainder(&restored, &name);
+    let is_newer = |it: &&Archive| it.stored.name.time > archive.stored.name.time;
+    let which = match (&choice, damaged.filter(is_newer)) {
+        (Choice::LastFull(_), _) => {
+            ", the last full archive, since the newer ones have lost most of its data".into()
+        }
+        (_, Some(damaged)) => format!(", since {} is damaged", damaged.name()),
+        _ => String::new(),
+    };
     Ok(Some(format!(
-        "{cluster} has started from {name}: {STOP_THE_ORIGINAL}, and then remove backups.startFrom or wait an hour{rest}"
+        "{cluster} has started from {name}{which}: {STOP_THE_ORIGINAL}, and then remove backups.startFrom or wait an hour{rest}"
     )))
 }
 
 /// What the owner has still to restore. The configuration never is, and the cluster has its own.
 fn remainder(report: &RestoreReport, name: &str) -> String {
     let mut left = report.left.iter();
-    let first = left.find(|it| !it.what.starts_with("configuration ("));
+    let first = left.find(|it| it.part != Some(Part::Configuration));
     first.map_or_else(String::new, |it| {
         format!(
             ". Not restored: {}: {}; `restore --stored {name}` lists all",

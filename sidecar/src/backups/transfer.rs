@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use futures::StreamExt as _;
+use pbx_backup_store::catalog::Catalog;
+use pbx_backup_store::listing::Listing;
 use pbx_backup_store::name::ArchiveName;
 use pbx_backup_store::{Store, StoreError, StoredArchive, encryption};
 use pbx_crds::backups::BackupsSpec;
@@ -50,17 +52,18 @@ impl Threads {
         outcome(self.spawn(spec, job)?).await
     }
 
-    /// Stores an archive. If the future is dropped before its last chunk, the upload is aborted.
+    /// Stores an archive, and the `catalog` that follows from its size. If the future is dropped before its last chunk, the upload is aborted.
     pub async fn upload(
         &self,
         spec: &BackupsSpec,
         name: ArchiveName,
         chunks: Chunks,
-    ) -> Result<(), Failure> {
+        catalog: impl FnOnce(u64) -> Catalog + Send + 'static,
+    ) -> Result<Listing, Failure> {
         // `None` is the archive's end. A queue that closes without it is an abort.
         let (queue, mut queued) = mpsc::channel::<io::Result<Option<Bytes>>>(QUEUED_CHUNKS);
         let stored = self.spawn(spec, move |store| {
-            store.write(&name, |archive| {
+            let fill = |archive: &mut dyn io::Write| {
                 while let Some(chunk) = queued
                     .blocking_recv()
                     .ok_or(ErrorKind::ConnectionAborted)??
@@ -68,7 +71,8 @@ impl Threads {
                     archive.write_all(&chunk)?;
                 }
                 Ok(())
-            })
+            };
+            store.write(&name, fill, catalog)
         })?;
         let mut chunks = chunks.into_stream();
         loop {
@@ -140,6 +144,15 @@ fn send_all(mut source: impl Read, queue: &mpsc::Sender<io::Result<Bytes>>) {
     loop {
         let chunk = match source.read(&mut buffer) {
             Ok(0) => return,
+            // age has found damage. For the reader the archive ends here.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+                ) =>
+            {
+                return;
+            }
             read => read.map(|length| Bytes::copy_from_slice(&buffer[..length])),
         };
         let has_failed = chunk.is_err();

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use pbx_backup_store::plan::Schedule;
+use pbx_backup_store::schedule::Schedule;
 use pbx_backup_store::{check_endpoint, encryption};
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_replication::backup::folders::parse_include;

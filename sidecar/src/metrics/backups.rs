@@ -1,6 +1,8 @@
-//! The gauges of backups by schedule. On a standby all are 0.
+//! The gauges of backups by schedule. On a standby all are 0, unless it cannot use the destination.
 
-use pbx_crds::backups::{BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsStatus};
+use pbx_crds::backups::{
+    BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsStatus,
+};
 use pbx_support::metrics::register;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -18,12 +20,12 @@ impl BackupMetrics {
             last_success: register(
                 registry,
                 "backup_last_success_timestamp_seconds",
-                "When the newest stored backup was completed",
+                "When the newest good backup was completed",
             ),
             failed: register(
                 registry,
                 "backup_failed",
-                "1 while the last backup has failed or is incomplete",
+                "1 while the last backup has failed or is incomplete, or one is damaged",
             ),
             overdue: register(registry, "backup_overdue", "1 while a backup is overdue"),
         }
@@ -36,7 +38,7 @@ impl BackupMetrics {
         self.last_success
             .set(last.map_or(0, |time| time.0.as_second()));
         self.failed
-            .set((has(BACKUP_FAILED) || has(BACKUP_INCOMPLETE)).into());
+            .set((has(BACKUP_FAILED) || has(BACKUP_INCOMPLETE) || has(BACKUP_DAMAGED)).into());
         self.overdue.set(has(BACKUP_OVERDUE).into());
     }
 }

@@ -1,19 +1,20 @@
 //! Archives in a folder that all nodes share. It is never made here: a missing one may be a disk that is not mounted.
 
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::PathBuf;
 
 use jiff::Timestamp;
-use pbx_support::fs::{self, File, OpenConfined as _};
+use pbx_support::fs::{self, File, OpenConfined as _, Permissions};
 
-use crate::name::ArchiveName;
-use crate::{Backend, StoreError, StoredArchive, Upload};
+use crate::{Backend, Object, StoreError, StoredArchive, Upload};
 
 /// An unfinished archive is `.NAME.NUMBER.part`.
 const UNFINISHED: &str = ".part";
 /// Without flushes on the way, the kernel would write gigabytes at once, and count them as the container's memory until then.
 const FLUSH_BYTES: usize = 16 << 20;
+/// Ten times the largest catalog.
+const MAX_TEXT_BYTES: u64 = 4 << 20;
 
 pub struct Folder(pub PathBuf);
 
@@ -41,10 +42,10 @@ impl Folder {
 }
 
 impl Backend for Folder {
-    fn list(&self) -> Result<Vec<StoredArchive>, StoreError> {
-        let mut archives = Vec::new();
+    fn list(&self) -> Result<Vec<Object>, StoreError> {
+        let mut objects = Vec::new();
         for entry in self.entries()? {
-            let Some(name) = entry.file_name().to_str().and_then(ArchiveName::parse) else {
+            let Ok(name) = entry.file_name().into_string() else {
                 continue;
             };
             let metadata = match entry.metadata() {
@@ -55,29 +56,33 @@ impl Backend for Folder {
                 _ => continue,
             };
             let modified = metadata.modified().ok();
-            let modified = modified.and_then(|time| Timestamp::try_from(time).ok());
-            archives.push(StoredArchive {
-                bytes: metadata.len(),
-                completed_at: crate::plan::whole(modified.unwrap_or(name.time)),
+            objects.push(Object {
                 name,
+                bytes: metadata.len(),
+                modified: modified.and_then(|time| Timestamp::try_from(time).ok()),
             });
         }
-        Ok(archives)
+        Ok(objects)
     }
 
-    fn begin(&self, name: &ArchiveName) -> Result<Box<dyn Upload + '_>, StoreError> {
+    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StoreError> {
         // A former active that goes on writing must not rename or remove its successor's file.
         let number = Timestamp::now().as_nanosecond();
         let temporary = self.0.join(format!(".{name}.{number}{UNFINISHED}"));
         let mut options = File::options();
         let options = options.write(true).create_new(true).mode(0o600);
         let file = options.open_no_follow(&temporary);
+        let file = file.map_err(self.failed("write"))?;
+        // Each server has its own number for the sidecar's user, so they share the files by the folder's group. Not every share knows groups.
+        let _ = fs::metadata(self.0.join("."))
+            .and_then(|folder| fchown(&file, None, Some(folder.gid())))
+            .and_then(|()| file.set_permissions(Permissions::from_mode(0o640)));
         Ok(Box::new(FileUpload {
             folder: self,
-            file: BufWriter::new(file.map_err(self.failed("write"))?),
+            file: BufWriter::new(file),
             unflushed: 0,
             temporary,
-            path: self.0.join(name.to_string()),
+            path: self.0.join(name),
         }))
     }
 
@@ -87,21 +92,37 @@ impl Backend for Folder {
         Ok(Box::new(file.map_err(self.failed("read the archive"))?))
     }
 
-    fn remove(&self, name: &ArchiveName) -> Result<(), StoreError> {
-        match fs::remove_file(self.0.join(name.to_string())) {
+    fn read_text(&self, name: &str) -> Result<String, StoreError> {
+        let mut bytes = Vec::new();
+        let file = File::options().read(true).open_no_follow(self.0.join(name));
+        let read = file.and_then(|it| it.take(MAX_TEXT_BYTES).read_to_end(&mut bytes));
+        read.map_err(self.failed("read the catalog"))?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    fn room(&self) -> u64 {
+        // Some file systems tell no size.
+        let disk = rustix::fs::statvfs(&self.0)
+            .ok()
+            .filter(|it| it.f_blocks > 0);
+        disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
+    fn remove(&self, name: &str) -> Result<(), StoreError> {
+        match fs::remove_file(self.0.join(name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(self.failed("remove an archive")),
         }
     }
 
     fn remove_unfinished(&self, identity: &str) -> Result<(), StoreError> {
-        let name_of = |file: &str| {
-            let numbered = file.strip_prefix('.')?.strip_suffix(UNFINISHED)?;
-            ArchiveName::parse(numbered.rsplit_once('.')?.0)
+        let is_own = |file: &str| {
+            file.starts_with('.')
+                && file.ends_with(UNFINISHED)
+                && file.contains(&format!("-{identity}"))
         };
         for entry in self.entries()? {
-            let name = entry.file_name().to_str().and_then(name_of);
-            if name.is_some_and(|name| name.identity == identity) {
+            if entry.file_name().to_str().is_some_and(is_own) {
                 fs::remove_file(entry.path()).map_err(self.failed("remove a file"))?;
             }
         }
@@ -156,6 +177,8 @@ mod tests {
     use pbx_crds::backups::{BackupsSpec, StartFromSpec};
 
     use super::*;
+    use crate::catalog::Catalog;
+    use crate::name::ArchiveName;
     use crate::{Store, encryption};
 
     const NAME: &str = "office-2026-12-01T02-00-00Z-0123456789abcdef.tar.gz";
@@ -167,6 +190,10 @@ mod tests {
         }
     }
 
+    fn no_catalog(_bytes: u64) -> Catalog {
+        Catalog::default()
+    }
+
     #[test]
     fn a_broken_upload_leaves_nothing_and_only_own_leftovers_are_removed() {
         let folder = tempfile::tempdir().unwrap();
@@ -175,11 +202,12 @@ mod tests {
             std::fs::write(folder.path().join(file), "half").unwrap();
         }
         let store = Store::open(&spec(&folder)).unwrap();
-        let written = store.write(&ArchiveName::parse(NAME).unwrap(), |archive| {
+        let fill = |archive: &mut dyn Write| {
             archive.write_all(b"half")?;
-            assert_eq!(store.list().unwrap(), []);
+            assert_eq!(store.list().unwrap().0, []);
             Err(ErrorKind::Interrupted.into())
-        });
+        };
+        let written = store.write(&ArchiveName::parse(NAME).unwrap(), fill, no_catalog);
         assert!(written.is_err());
         let left = std::fs::read_dir(folder.path()).unwrap();
         let left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
@@ -201,10 +229,14 @@ mod tests {
         };
         let (store, name) = (Store::open(&spec).unwrap(), format!("{NAME}.age"));
         let name = ArchiveName::parse(&name).unwrap();
-        store.write(&name, |it| it.write_all(b"voicemail")).unwrap();
+        store
+            .write(&name, |it| it.write_all(b"voicemail"), no_catalog)
+            .unwrap();
+        let stored = std::fs::metadata(folder.path().join(name.to_string()));
+        assert_eq!(stored.unwrap().mode() & 0o777, 0o640);
         let open = |identity: &age::pq::Identity| {
             std::fs::write(&key_file, identity.to_string().expose_secret()).unwrap();
-            let stored = store.read(&store.list()?[0])?;
+            let stored = store.read(&store.list()?.archives()[0].stored)?;
             Ok::<_, StoreError>(io::read_to_string(encryption::decrypt(&spec, stored)?)?)
         };
         assert_eq!(open(&right).unwrap(), "voicemail");

@@ -1,21 +1,30 @@
 //! Where backups by schedule are kept, and which of them should be there.
 //!
-//! The store is the only record of the backups, so any node that lists it knows what is due and what may go.
+//! The store is the record of the backups, so any node that lists it knows what is due and what may go.
 //!
-//! Reading order: [`name`] and [`plan`] (pure), [`Store`] with `s3` and `folder`, [`encryption`]. All IO here blocks.
+//! Reading order: [`name`], [`catalog`], [`series`], [`listing`] and [`schedule`] (pure); [`Store`] with `s3`, `tls` and `folder`; [`encryption`]. All IO here blocks.
 //! Not here: the archive's content (`pbx-replication`), roles and timers (the sidecar).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod catalog;
 mod credentials;
 pub mod encryption;
 mod folder;
+pub mod listing;
 pub mod name;
-pub mod plan;
+#[cfg(test)]
+mod rule_tests;
 mod s3;
 #[cfg(test)]
 mod sample_tests;
+pub mod schedule;
+pub mod series;
+#[cfg(test)]
+mod simulation;
+mod tls;
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -23,9 +32,12 @@ use jiff::Timestamp;
 use pbx_crds::backups::{BackupsSpec, CLAIM_MOUNTS};
 use thiserror::Error;
 
+use self::catalog::Catalog;
 use self::folder::Folder;
+use self::listing::Listing;
 use self::name::ArchiveName;
 use self::s3::S3;
+use self::series::Series;
 
 /// Why a store cannot be used. The text is the same each time, and has no signature or other secret.
 #[derive(Debug, Error)]
@@ -41,6 +53,9 @@ pub enum StoreError {
         /// What the connection ended with.
         why: String,
     },
+    /// The store at this URL has taken the connection, and has not answered in time.
+    #[error("{0} does not answer (timeout): check the store, and the way to it from this node")]
+    TimedOut(String),
     /// The answer is an error.
     #[error(
         "{endpoint} refuses to {action} with {status} {code}: {}",
@@ -72,8 +87,8 @@ pub enum StoreError {
 }
 
 fn unreachable_remedy(why: &str) -> &'static str {
-    if why.contains("UnknownIssuer") {
-        "give the certificate of its authority, as ca.crt in the Secret or as s3.caFile on servers"
+    if why.contains("UnknownIssuer") || why.contains("CaUsedAsEndEntity") {
+        "give its certificate, or that of its authority, as ca.crt in the Secret or as s3.caFile on servers"
     } else {
         "check the store, and the way to it from this node"
     }
@@ -82,10 +97,10 @@ fn unreachable_remedy(why: &str) -> &'static str {
 fn folder_remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "make room there for one archive more than the retention keeps"
+            "make room there for one archive more than the retention keeps, or lower the retention"
         }
         io::ErrorKind::PermissionDenied => {
-            "let the sidecar write there: on servers the group pbx-ha, in a pod the user of Asterisk (101 in the supplied image)"
+            "let the sidecar write there: on servers the group pbx-ha, whose number must be the same on all; in a pod the user of Asterisk (101 in the supplied image)"
         }
         _ => "mount that folder, and let the sidecar write there",
     }
@@ -118,19 +133,46 @@ pub struct StoredArchive {
     pub completed_at: Timestamp,
 }
 
-/// An archive that is being written. Nothing has its name before [`Upload::complete`]; what was written is removed on drop.
+/// A file in a store.
+struct Object {
+    name: String,
+    bytes: u64,
+    modified: Option<Timestamp>,
+}
+
+/// A file that is being written. Nothing has its name before [`Upload::complete`]; what was written is removed on drop.
 trait Upload: Write {
     fn complete(&mut self) -> Result<(), StoreError>;
 }
 
 /// What a kind of store does.
 trait Backend {
-    fn list(&self) -> Result<Vec<StoredArchive>, StoreError>;
-    fn begin(&self, name: &ArchiveName) -> Result<Box<dyn Upload + '_>, StoreError>;
+    fn list(&self) -> Result<Vec<Object>, StoreError>;
+    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StoreError>;
     fn read(&self, archive: &StoredArchive) -> Result<Box<dyn Read + '_>, StoreError>;
-    fn remove(&self, name: &ArchiveName) -> Result<(), StoreError>;
+    fn read_text(&self, name: &str) -> Result<String, StoreError>;
+    fn remove(&self, name: &str) -> Result<(), StoreError>;
     /// Removes what the uploads of this identity have left when their node died.
     fn remove_unfinished(&self, identity: &str) -> Result<(), StoreError>;
+    /// The size of the largest archive that it would take now.
+    fn room(&self) -> u64;
+    /// From now on a failing store is waited for, since work would be lost.
+    fn be_patient(&self) {}
+}
+
+/// Counts the bytes that pass.
+struct Counted<W>(W, u64);
+
+impl<W: Write> Write for Counted<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = self.0.write(bytes)?;
+        self.1 += length as u64;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// The destination of the backups.
@@ -158,24 +200,73 @@ impl Store {
         })
     }
 
-    /// The archives of all clusters, the oldest first. Other files are not listed.
-    pub fn list(&self) -> Result<Vec<StoredArchive>, StoreError> {
-        let mut archives = self.backend.list()?;
-        archives.sort_by_key(|it| (it.name.time, it.completed_at));
-        Ok(archives)
+    /// The archives of all clusters, with their catalogs. Other files are not listed.
+    pub fn list(&self) -> Result<Listing, StoreError> {
+        let objects = self.backend.list()?;
+        let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+        for object in &objects {
+            if let Some(name) = ArchiveName::parse(&object.name) {
+                let owner = (name.cluster.clone(), name.identity.clone());
+                by_owner.entry(owner).or_default().push(StoredArchive {
+                    bytes: object.bytes,
+                    completed_at: schedule::whole(object.modified.unwrap_or(name.time)),
+                    name,
+                });
+            }
+        }
+        let mut listing = Listing::default();
+        for ((cluster, identity), archives) in by_owner {
+            let file = catalog::file_name(&cluster, &identity);
+            let exists = objects.iter().any(|it| it.name == file);
+            let catalog = exists.then(|| self.read_catalog(&file)).transpose()?;
+            let catalog = catalog.unwrap_or_default();
+            listing
+                .0
+                .push(Series::new(&cluster, &identity, archives, catalog));
+        }
+        Ok(listing)
     }
 
-    /// Stores what `fill` writes, encrypted if the name says so. If anything fails, there is no archive.
+    /// A damaged catalog must stop neither the backups nor a restore.
+    fn read_catalog(&self, file: &str) -> Result<Catalog, StoreError> {
+        let catalog = serde_json::from_str(&self.backend.read_text(file)?);
+        Ok(catalog.unwrap_or_else(|error| {
+            tracing::warn!(file, %error, "a catalog of backups is damaged: its archives are judged by their names");
+            Catalog::default()
+        }))
+    }
+
+    /// Replaces the catalog of that cluster and identity.
+    pub fn write_catalog(
+        &self,
+        cluster: &str,
+        identity: &str,
+        catalog: &Catalog,
+    ) -> Result<(), StoreError> {
+        let text = serde_json::to_vec_pretty(catalog).expect("a catalog is JSON");
+        self.write_small(&catalog::file_name(cluster, identity), &text)
+    }
+
+    fn write_small(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+        let mut upload = self.backend.begin(name)?;
+        upload.write_all(bytes)?;
+        upload.complete()
+    }
+
+    /// Stores what `fill` writes, encrypted if the name says so, and returns the listing that has it. `catalog` gets the number of bytes.
+    /// If anything fails before the archive is completed, there is none.
     pub fn write(
         &self,
         name: &ArchiveName,
         fill: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> Result<(), StoreError> {
+        catalog: impl FnOnce(u64) -> Catalog,
+    ) -> Result<Listing, StoreError> {
         // Not every store lets its client list uploads.
         if let Err(error) = self.backend.remove_unfinished(&name.identity) {
             tracing::info!(%error, "the parts of interrupted backups stay in the store");
         }
-        let mut upload = self.backend.begin(name)?;
+        self.backend.be_patient();
+        let mut upload = Counted(self.backend.begin(&name.to_string())?, 0);
         if name.is_encrypted {
             let mut encrypted =
                 encryption::encryptor(&self.recipients)?.wrap_output(&mut upload)?;
@@ -184,7 +275,16 @@ impl Store {
         } else {
             fill(&mut upload)?;
         }
-        upload.complete()
+        let Counted(mut upload, sent) = upload;
+        self.write_catalog(&name.cluster, &name.identity, &catalog(sent))?;
+        upload.complete()?;
+        let listing = self.list()?;
+        let why = match listing.find(&name.to_string()).map(|it| it.stored.bytes) {
+            Some(bytes) if bytes == sent => return Ok(listing),
+            Some(bytes) => format!("the destination has {bytes} of the archive's {sent} bytes: check its disk and its quota"),
+            None => "the destination took the archive, and does not list it: check its rules for listing and expiry".into(),
+        };
+        Err(StoreError::Settings(why))
     }
 
     /// An archive as it is stored.
@@ -194,7 +294,20 @@ impl Store {
 
     /// Removes an archive.
     pub fn remove(&self, name: &ArchiveName) -> Result<(), StoreError> {
-        self.backend.remove(name)
+        self.backend.remove(&name.to_string())
+    }
+
+    /// The size of the largest archive that it would take now.
+    pub fn room(&self) -> u64 {
+        self.backend.room()
+    }
+
+    /// Does all that a backup does, with an empty file: lists, reads the catalogs, writes and removes. `node` makes the file's name unique.
+    pub fn probe(&self, node: &str) -> Result<(), StoreError> {
+        self.list()?;
+        let name = format!(".{}.probe", name::cluster_in_names(node));
+        self.write_small(&name, b"")?;
+        self.backend.remove(&name)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Archives in a bucket. `rusty-s3` signs the requests, and `ureq` sends them. A signed URL is as good as the credentials, so none is logged.
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind, Read, Write};
 use std::time::Duration;
 
@@ -10,12 +11,14 @@ use pbx_crds::backups::{Addressing, S3Spec};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use ureq::http::{Request, Response, StatusCode};
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
-use ureq::{Agent, Body, BodyReader};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{ConnectProxyConnector, Connector as _, TcpConnector};
+use ureq::{Agent, Body, BodyReader, Proxy};
 
 use crate::credentials::Access;
 use crate::name::ArchiveName;
-use crate::{Backend, StoreError, StoredArchive, Upload};
+use crate::tls::GivenCertificates;
+use crate::{Backend, Object, StoreError, StoredArchive, Upload};
 
 /// One part is in memory. All but the last have this size, as some stores demand.
 const PART_BYTES: usize = 16 << 20;
@@ -25,8 +28,13 @@ const MAX_PARTS: usize = 10_000;
 const RANGE_BYTES: u64 = 16 << 20;
 /// Of 1,000 objects each.
 const MAX_PAGES: usize = 200;
-const ATTEMPTS: u32 = 3;
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The seconds between the attempts at a request.
+const QUICK_PAUSES: &[u64] = &[1, 2];
+/// The same during a transfer: two minutes in all.
+const PATIENT_PAUSES: &[u64] = &[1, 2, 4, 8, 15, 15, 15, 15, 15, 15, 15];
+/// So many attempts at a request may take all of their time.
+const MAX_TIMEOUTS: usize = 3;
+const AWS_NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// For a part or a range, at 450 kbit/s; and for joining the parts.
@@ -40,6 +48,7 @@ pub struct S3 {
     endpoint: String,
     /// Empty, or with `/` at its end.
     prefix: String,
+    pauses: Cell<&'static [u64]>,
 }
 
 /// A request, but for its signature.
@@ -81,20 +90,34 @@ pub fn bucket(spec: &S3Spec) -> Result<Bucket, StoreError> {
     })
 }
 
-fn root_certificates(authorities: Option<&str>) -> Result<RootCerts, StoreError> {
-    let Some(text) = authorities else {
-        return Ok(RootCerts::WebPki);
-    };
-    let certificates = parse_pem(text.as_bytes()).filter_map(|item| match item {
-        Ok(PemItem::Certificate(certificate)) => Some(certificate),
-        _ => None,
-    });
-    let certificates: Vec<_> = certificates.collect();
-    if certificates.is_empty() {
-        let why = "ca.crt or caFile of the backups holds no certificate: give it in PEM";
-        return Err(StoreError::Settings(why.into()));
+/// That of the settings, or else that of the environment for the endpoint's scheme. `ureq` would take any of them for any scheme.
+fn proxy(spec: &S3Spec) -> Result<Option<Proxy>, StoreError> {
+    let scheme = spec.endpoint.split(':').next().unwrap_or_default();
+    let names = [scheme, "all"].map(|it| format!("{it}_proxy"));
+    let mut names = names.into_iter().flat_map(|it| [it.to_uppercase(), it]);
+    let is_excluded = Proxy::try_from_env()
+        .zip(spec.endpoint.parse().ok())
+        .is_some_and(|(proxy, uri)| proxy.is_no_proxy(&uri));
+    let of_environment =
+        names.find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()));
+    let url = spec
+        .proxy
+        .clone()
+        .or(of_environment.filter(|_| !is_excluded));
+    // The URL may hold a password, so it is not quoted.
+    url.map(|it| Proxy::new(&it)).transpose().map_err(|_| {
+        let why = "the proxy for backups.s3 cannot be read: write its URL, such as http://proxy.example.com:3128";
+        StoreError::Settings(why.into())
+    })
+}
+
+/// The library reads only AWS's namespace. Google Cloud Storage answers in another, and some stores in none.
+fn in_aws_namespace(xml: &str, root: &str) -> String {
+    let after_name = xml.split_once(&format!("<{root}")).map(|(_, rest)| rest);
+    match after_name.and_then(|rest| rest.split_once('>')) {
+        Some((_, content)) => format!("<{root} xmlns=\"{AWS_NAMESPACE}\">{content}"),
+        None => xml.to_owned(),
     }
-    Ok(RootCerts::new_with_certs(&certificates))
 }
 
 /// The texts of the elements `name`. The library reads neither errors nor lists of uploads.
@@ -115,28 +138,29 @@ fn is_transient(error: &StoreError) -> bool {
     }
 }
 
-fn with_retries<T>(mut attempt: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
-    for number in 1..ATTEMPTS {
-        match attempt() {
-            Err(error) if is_transient(&error) => std::thread::sleep(RETRY_PAUSE * number),
-            ended => return ended,
-        }
-    }
-    attempt()
-}
-
 impl S3 {
     pub fn new(spec: &S3Spec, access: &Access) -> Result<Self, StoreError> {
-        let roots = root_certificates(access.authorities.as_deref())?;
         let config = Agent::config_builder()
-            .tls_config(TlsConfig::builder().root_certs(roots).build())
+            .proxy(proxy(spec)?)
             .max_redirects(0)
             .http_status_as_error(false)
-            .timeout_connect(Some(CONNECT_TIMEOUT));
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .build();
+        let agent = match &access.authorities {
+            Some(pem) => {
+                let plain =
+                    ().chain(ConnectProxyConnector::default())
+                        .chain(TcpConnector::default());
+                let connector = plain.chain(GivenCertificates::parse(pem)?);
+                Agent::with_parts(config, connector, DefaultResolver::default())
+            }
+            None => config.into(),
+        };
         let folders = spec.prefix.iter().flat_map(|it| it.split('/'));
         let folders = folders.filter(|folder| !folder.is_empty());
         Ok(Self {
-            agent: config.build().into(),
+            agent,
+            pauses: Cell::new(QUICK_PAUSES),
             bucket: bucket(spec)?,
             credentials: access.credentials.clone(),
             endpoint: spec.endpoint.clone(),
@@ -144,19 +168,32 @@ impl S3 {
         })
     }
 
-    fn key(&self, name: &ArchiveName) -> String {
+    fn key(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
 
-    fn name(&self, key: &str) -> Option<ArchiveName> {
-        ArchiveName::parse(key.strip_prefix(&self.prefix)?)
+    fn with_retries<T>(
+        &self,
+        mut attempt: impl FnMut() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut timeouts = 0;
+        for pause in self.pauses.get() {
+            let ended = attempt();
+            timeouts += usize::from(matches!(&ended, Err(StoreError::TimedOut(_))));
+            if !ended.as_ref().is_err_and(is_transient) || timeouts == MAX_TIMEOUTS {
+                return ended;
+            }
+            std::thread::sleep(Duration::from_secs(*pause));
+        }
+        attempt()
     }
 
     fn unreachable(&self, error: &ureq::Error) -> StoreError {
         let why = match error {
             // These two quote the URL.
             ureq::Error::BadUri(_) | ureq::Error::RequireHttpsOnly(_) => "the URL is wrong".into(),
-            ureq::Error::Timeout(_) => "timeout".into(),
+            ureq::Error::Timeout(ureq::Timeout::Connect) => "timeout".into(),
+            ureq::Error::Timeout(_) => return StoreError::TimedOut(self.endpoint.clone()),
             ureq::Error::Io(error) => error.to_string(),
             other => other.to_string(),
         };
@@ -177,9 +214,9 @@ impl S3 {
         }
     }
 
-    fn not_understood(&self) -> StoreError {
+    fn not_understood(&self, why: &dyn std::fmt::Display) -> StoreError {
         StoreError::Settings(format!(
-            "{} does not answer as S3 does: correct backups.s3.endpoint, which must not name the bucket",
+            "{} does not answer as S3 does ({why}): correct backups.s3.endpoint, which must not name the bucket",
             self.endpoint
         ))
     }
@@ -221,7 +258,7 @@ impl S3 {
         action: &(impl S3Action<'a> + Clone),
         call: Call<'_>,
     ) -> Result<(String, String), StoreError> {
-        with_retries(|| {
+        self.with_retries(|| {
             let mut response = self.send(action.clone(), call)?;
             let text = response.body_mut().read_to_string();
             let text = text.map_err(|error| self.unreachable(&error))?;
@@ -259,8 +296,8 @@ impl S3 {
 }
 
 impl Backend for S3 {
-    fn list(&self) -> Result<Vec<StoredArchive>, StoreError> {
-        let (mut archives, mut token) = (Vec::new(), None::<String>);
+    fn list(&self) -> Result<Vec<Object>, StoreError> {
+        let (mut objects, mut token) = (Vec::new(), None::<String>);
         for _ in 0..MAX_PAGES {
             let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
             action.with_prefix(&self.prefix);
@@ -269,19 +306,19 @@ impl Backend for S3 {
                 action.with_continuation_token(token);
             }
             let (_, text) = self.ask(&action, Call::short("list the bucket"))?;
-            let page = ListObjectsV2::parse_response(&text).map_err(|_| self.not_understood())?;
-            archives.extend(page.contents.iter().filter_map(|object| {
-                let name = self.name(&object.key)?;
-                let modified = object.last_modified.as_ref().and_then(|it| it.parse().ok());
-                Some(StoredArchive {
+            let page =
+                ListObjectsV2::parse_response(in_aws_namespace(&text, "ListBucketResult").as_str());
+            let page = page.map_err(|error| self.not_understood(&error))?;
+            objects.extend(page.contents.iter().filter_map(|object| {
+                Some(Object {
+                    name: object.key.strip_prefix(&self.prefix)?.to_owned(),
                     bytes: object.size?,
-                    completed_at: crate::plan::whole(modified.unwrap_or(name.time)),
-                    name,
+                    modified: object.last_modified.as_ref().and_then(|it| it.parse().ok()),
                 })
             }));
             token = page.next_continuation_token;
             if token.is_none() {
-                return Ok(archives);
+                return Ok(objects);
             }
         }
         Err(StoreError::Settings(
@@ -289,7 +326,7 @@ impl Backend for S3 {
         ))
     }
 
-    fn begin(&self, name: &ArchiveName) -> Result<Box<dyn Upload + '_>, StoreError> {
+    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StoreError> {
         Ok(Box::new(ObjectUpload {
             store: self,
             key: self.key(name),
@@ -300,16 +337,31 @@ impl Backend for S3 {
     }
 
     fn read(&self, archive: &StoredArchive) -> Result<Box<dyn Read + '_>, StoreError> {
+        self.be_patient();
         Ok(Box::new(Download {
             store: self,
-            key: self.key(&archive.name),
+            key: self.key(&archive.name.to_string()),
             bytes: archive.bytes,
             position: 0,
             range: None,
         }))
     }
 
-    fn remove(&self, name: &ArchiveName) -> Result<(), StoreError> {
+    fn read_text(&self, name: &str) -> Result<String, StoreError> {
+        let key = self.key(name);
+        let action = self.bucket.get_object(Some(&self.credentials), &key);
+        Ok(self.ask(&action, Call::short("read"))?.1)
+    }
+
+    fn room(&self) -> u64 {
+        (MAX_PARTS * PART_BYTES) as u64
+    }
+
+    fn be_patient(&self) {
+        self.pauses.set(PATIENT_PAUSES);
+    }
+
+    fn remove(&self, name: &str) -> Result<(), StoreError> {
         let key = self.key(name);
         let action = self.bucket.delete_object(Some(&self.credentials), &key);
         self.ask(&action, Call::short("delete")).map(drop)
@@ -323,7 +375,8 @@ impl Backend for S3 {
         let (_, text) = self.ask(&action, Call::short("list the uploads"))?;
         for upload in elements(&text, "Upload") {
             if let ([key], [id]) = (&*elements(upload, "Key"), &*elements(upload, "UploadId"))
-                && self.name(key).is_some_and(|name| name.identity == identity)
+                && let Some(name) = key.strip_prefix(&self.prefix).and_then(ArchiveName::parse)
+                && name.identity == identity
             {
                 self.abort(key, id)?;
             }
@@ -357,8 +410,10 @@ impl ObjectUpload<'_> {
         } else {
             let action = bucket.create_multipart_upload(credentials, key);
             let (_, text) = store.ask(&action, Call::short("write"))?;
-            let created = CreateMultipartUpload::parse_response(&text);
-            let created = created.map_err(|_| store.not_understood())?;
+            let created = CreateMultipartUpload::parse_response(
+                in_aws_namespace(&text, "InitiateMultipartUploadResult").as_str(),
+            );
+            let created = created.map_err(|error| store.not_understood(&error))?;
             &*self.id.insert(created.upload_id().to_owned())
         };
         let action = bucket.upload_part(credentials, key, self.tags.len() as u16 + 1, id);
@@ -438,7 +493,7 @@ impl Download<'_> {
         let action = store.bucket.get_object(Some(&store.credentials), &self.key);
         let response = store.send(action, call)?;
         if self.position > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
-            return Err(store.not_understood());
+            return Err(store.not_understood(&"it ignores Range"));
         }
         Ok(response.into_body().into_reader().take(length))
     }
@@ -462,6 +517,27 @@ impl Read for Download<'_> {
         if self.position == self.bytes || buffer.is_empty() {
             return Ok(0);
         }
-        with_retries(|| self.read_once(buffer)).map_err(io::Error::other)
+        self.store
+            .with_retries(|| self.read_once(buffer))
+            .map_err(io::Error::other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_is_read_in_any_namespace() {
+        for namespace in [" xmlns='http://doc.s3.amazonaws.com/2006-03-01'", ""] {
+            let text = format!(
+                "<?xml version='1.0' encoding='UTF-8'?><ListBucketResult{namespace}><IsTruncated>false</IsTruncated><Contents><Key>a</Key>\
+                 <Generation>7</Generation><Size>3</Size></Contents></ListBucketResult>"
+            );
+            assert!(ListObjectsV2::parse_response(text.as_str()).is_err());
+            let page =
+                ListObjectsV2::parse_response(in_aws_namespace(&text, "ListBucketResult").as_str());
+            assert_eq!(page.unwrap().contents[0].size, Some(3));
+        }
     }
 }

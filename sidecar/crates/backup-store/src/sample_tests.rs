@@ -6,6 +6,7 @@ use std::process::Command;
 
 use pbx_crds::backups::{BackupsSpec, StartFromSpec};
 
+use crate::series::Condition;
 use crate::{Store, encryption};
 
 fn spec() -> BackupsSpec {
@@ -34,9 +35,12 @@ fn keys(mut archive: impl Read) -> String {
 #[test]
 fn archives_are_listed_by_their_names_and_open() {
     let store = Store::open(&spec()).unwrap();
-    let [plain, encrypted] = &store.list().unwrap()[..] else {
-        panic!("{:?}", store.list());
+    let listing = store.list().unwrap();
+    let [plain, encrypted] = listing.archives()[..] else {
+        panic!("{listing:?}");
     };
+    assert_eq!([plain.condition, encrypted.condition], [Condition::Good; 2]);
+    let [plain, encrypted] = [&plain.stored, &encrypted.stored];
     for (archive, time, is_encrypted) in [
         (plain, "2027-01-02T11:02:14Z", false),
         (encrypted, "2027-01-02T11:02:24Z", true),

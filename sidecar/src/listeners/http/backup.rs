@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt as _};
 use pbx_crds::copies::CopyLevel;
 use pbx_crds::error_chain::chain;
 use pbx_replication::backup::{
-    Archive, BackupError, Manifest, RestoreError, RestoreReport, folders,
+    Archive, BackupError, Manifest, RestoreError, RestoreOptions, RestoreReport, folders,
 };
 use pbx_support::metrics::count_reason;
 use pbx_support::watch::Latest as _;
@@ -28,8 +28,6 @@ use super::server::OverTls;
 
 /// Lists what the archive lacks, for scripts that do not unpack it.
 const LEFT_OUT: HeaderName = HeaderName::from_static("pbx-ha-left-out");
-const REPLACE: &str = "replace=true";
-const REVERT: &str = "replace=true&deleteKeys=true";
 /// For each chunk of an archive that was refused.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -78,34 +76,50 @@ pub async fn restore(
     RawQuery(query): RawQuery,
     body: Body,
 ) -> Response {
-    let restored = match authorize_encrypted(&shared, &headers, from, over_tls) {
-        Ok(()) => match query.as_deref() {
-            None | Some("" | REPLACE | REVERT | "replace=false") => {
-                let deletes_keys = query.as_deref() == Some(REVERT);
-                let replaces = deletes_keys || query.as_deref() == Some(REPLACE);
-                tracing::info!(%from, replaces, deletes_keys, "audit: a restore by HTTP");
-                let body = Arc::new(Mutex::new(body.into_data_stream().fuse()));
-                let lent = futures::stream::unfold(body.clone(), async |body| {
-                    let chunk = body.lock().await.next().await?;
-                    Some((chunk, body))
-                });
-                let lent = Body::from_stream(lent.fuse());
-                let restored = if deletes_keys {
-                    shared.backups.revert(lent).await
-                } else {
-                    shared.backups.restore(lent, replaces).await
-                };
-                tokio::spawn(async move { discard(&mut *body.lock().await).await });
-                restored.map_err(|refusal| restore_error(&shared, &refusal))
-            }
-            Some(other) => Err(bad_query(
-                other,
-                "the only options are ?replace=true and ?replace=true&deleteKeys=true",
-            )),
-        },
-        Err(refused) => Err(refused),
+    let asked = authorize_encrypted(&shared, &headers, from, over_tls)
+        .and_then(|()| parse_restore(query.as_deref().unwrap_or_default()));
+    let options = match asked {
+        Ok(options) => options,
+        Err(refused) => return error_response(&shared, refused),
     };
-    report_response(&shared, from, restored)
+    let body = Arc::new(Mutex::new(body.into_data_stream().fuse()));
+    let lent = futures::stream::unfold(body.clone(), async |body| {
+        let chunk = body.lock().await.next().await?;
+        Some((chunk, body))
+    });
+    let lent = Body::from_stream(lent.fuse());
+    let refuse = |refusal| restore_error(&shared, &refusal);
+    let response = if let Some(options) = options {
+        tracing::info!(%from, ?options, "audit: a restore by HTTP");
+        let restored = shared.backups.restore(lent, options).await;
+        report_response(&shared, from, restored.map_err(refuse))
+    } else {
+        match shared.backups.check(lent).await {
+            Ok(checked) => pretty_json(&checked),
+            Err(refusal) => error_response(&shared, refuse(refusal)),
+        }
+    };
+    tokio::spawn(async move { discard(&mut *body.lock().await).await });
+    response
+}
+
+/// `None` for a dry run.
+fn parse_restore(query: &str) -> Result<Option<RestoreOptions>, ErrorResponse> {
+    let known = "the options are replace=true, with it deleteKeys=true, and salvage=true; or dryRun=true alone";
+    let mut options = RestoreOptions::default();
+    if query == "dryRun=true" {
+        return Ok(None);
+    }
+    for option in query.split('&') {
+        match option {
+            "" | "replace=false" => {}
+            "replace=true" => options.replaces = true,
+            "deleteKeys=true" if options.replaces => options.deletes_keys = true,
+            "salvage=true" => options.salvages = true,
+            _ => return Err(bad_query(query, known)),
+        }
+    }
+    Ok(Some(options))
 }
 
 /// Most clients read the answer only when they have sent all, and would see a refusal as a broken connection.

@@ -179,6 +179,10 @@ pub fn router(inputs: HttpInputs) -> Router {
             get(stored_backups::list).post(stored_backups::make),
         )
         .route("/v1/backups/{name}", get(stored_backups::read))
+        .route(
+            "/v1/backups/acknowledge/{reason}",
+            post(stored_backups::acknowledge),
+        )
         .route("/v1/call-records/{*file}", get(call_records::read))
         .route("/v1/configurations", get(backup::configurations))
         .route("/v1/configurations/{hash}", get(backup::configuration))

@@ -3,15 +3,18 @@
 use axum::extract::{ConnectInfo, Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use jiff::Timestamp;
-use pbx_backup_store::{StoredArchive, plan};
+use pbx_backup_store::listing::Choice;
+use pbx_backup_store::series::{Archive, Condition};
+use pbx_crds::backups::ACKNOWLEDGED_IN_STORE;
 use pbx_crds::error_chain::chain;
 use pbx_support::metrics::count_reason;
 use serde_json::{Value, json};
 
 use super::HttpState;
 use super::actions::{ErrorResponse, refused};
-use super::backup::{ClientInfo, authorize_encrypted, backup_error, error_response, pretty_json};
+use super::backup::{
+    ClientInfo, authorize_encrypted, backup_error, error_response, pretty_json, restore_error,
+};
 use crate::backups::Failure;
 
 /// The archives of all clusters, the oldest first.
@@ -23,15 +26,21 @@ pub async fn list(
     let listed = async {
         authorize_encrypted(&shared, &headers, from, over_tls)?;
         let listed = shared.stored_backups.list().await;
-        let (archives, identity) = listed.map_err(|it| refusal(&it))?;
-        let is_own = |it: &StoredArchive| Some(&it.name.identity) == identity.as_ref();
-        let cluster = shared.stored_backups.cluster();
-        let latest = plan::latest(&archives, cluster, identity.as_deref(), Timestamp::now());
-        let latest = latest.map(|it| it.name.to_string());
-        let archives: Value = archives.iter().map(|it| describe(it, is_own(it))).collect();
-        Ok(pretty_json(
-            &json!({"archives": archives, "latest": latest}),
-        ))
+        let (listing, identity) = listed.map_err(|it| refusal(&shared, &it))?;
+        let is_own = |it: &Archive| Some(&it.stored.name.identity) == identity.as_ref();
+        let archives = listing.archives().into_iter();
+        let archives: Value = archives.map(|it| describe(it, is_own(it))).collect();
+        let latest = listing.latest(shared.stored_backups.cluster(), identity.as_deref());
+        let mut answer =
+            json!({"archives": archives, "latest": latest.archive().map(Archive::name)});
+        match latest {
+            Choice::LastFull(_) => answer["latestIsLastFull"] = true.into(),
+            Choice::Ambiguous(all) => {
+                answer["choices"] = all.into_iter().map(Archive::name).collect();
+            }
+            Choice::Nothing | Choice::Newest(_) => {}
+        }
+        Ok(pretty_json(&answer))
     };
     listed
         .await
@@ -48,7 +57,7 @@ pub async fn read(
     let begun = async {
         authorize_encrypted(&shared, &headers, from, over_tls)?;
         let read = shared.stored_backups.read(&name).await;
-        let (body, bytes) = read.map_err(|it| refusal(&it))?;
+        let (body, bytes) = read.map_err(|it| refusal(&shared, &it))?;
         tracing::info!(%from, name, "audit: a stored backup by HTTP");
         let headers = [
             (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
@@ -69,7 +78,7 @@ pub async fn make(
         authorize_encrypted(&shared, &headers, from, over_tls)?;
         tracing::info!(%from, "audit: a backup to the store by HTTP");
         let made = shared.stored_backups.make().await;
-        let made = made.map_err(|it| refusal(&it))?;
+        let made = made.map_err(|it| refusal(&shared, &it))?;
         count_reason(&shared.metrics.actions, "Backup");
         let mut answer = describe(&made.archive, true);
         answer["lacks"] = made.gaps.into();
@@ -78,7 +87,35 @@ pub async fn make(
     made.await.unwrap_or_else(|it| error_response(&shared, it))
 }
 
-fn describe(archive: &StoredArchive, is_own: bool) -> Value {
+/// Ends a warning about the backups.
+pub async fn acknowledge(
+    State(shared): State<HttpState>,
+    (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): ClientInfo,
+    headers: HeaderMap,
+    Path(reason): Path<String>,
+) -> Response {
+    let done = async {
+        authorize_encrypted(&shared, &headers, from, over_tls)?;
+        let known = ACKNOWLEDGED_IN_STORE.into_iter().find(|it| *it == reason);
+        let reason = known.ok_or_else(|| {
+            let message = format!("name one of {}", ACKNOWLEDGED_IN_STORE.join(", "));
+            refused(StatusCode::NOT_FOUND, "NoSuchReason", message)
+        })?;
+        let done = shared.stored_backups.acknowledge(reason).await;
+        done.map_err(|it| refusal(&shared, &it))?;
+        Ok(pretty_json(&json!({"acknowledged": reason})))
+    };
+    done.await.unwrap_or_else(|it| error_response(&shared, it))
+}
+
+fn describe(
+    Archive {
+        stored: archive,
+        condition,
+        ..
+    }: &Archive,
+    is_own: bool,
+) -> Value {
     let name = &archive.name;
     json!({
         "name": name.to_string(),
@@ -89,17 +126,19 @@ fn describe(archive: &StoredArchive, is_own: bool) -> Value {
         "completedAt": archive.completed_at,
         "bytes": archive.bytes,
         "encrypted": name.is_encrypted,
-        "incomplete": name.is_incomplete,
+        "incomplete": name.is_incomplete || *condition == Condition::Incomplete,
+        "damaged": *condition == Condition::Damaged,
     })
 }
 
-fn refusal(failure: &Failure) -> ErrorResponse {
+fn refusal(shared: &HttpState, failure: &Failure) -> ErrorResponse {
     let (status, reason) = match failure {
         Failure::NotSet => (StatusCode::CONFLICT, "NoDestination"),
         Failure::NotActive => (StatusCode::CONFLICT, "NotActive"),
-        Failure::Busy => (StatusCode::CONFLICT, "Busy"),
+        Failure::Busy | Failure::Restoring => (StatusCode::CONFLICT, "Busy"),
         Failure::NoArchive => (StatusCode::NOT_FOUND, "NoSuchArchive"),
         Failure::Stalled | Failure::Store(_) => (StatusCode::BAD_GATEWAY, "StoreFailed"),
+        Failure::Restore(error) => return restore_error(shared, error),
         Failure::Save(error) => return backup_error(error),
     };
     refused(status, reason, chain(failure))

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use flate2::bufread::MultiGzDecoder;
 use tar::{Archive, EntryType, PaxExtensions};
 use thiserror::Error;
 
+use super::checkpoint::{self, Checkpoint, Sum};
 use super::format::ManifestError;
 use super::placing::Attributes;
 use crate::disk::DiskError;
@@ -35,10 +37,12 @@ pub enum ArchiveError {
     )]
     NotGzip,
     /// The archive is truncated.
-    #[error("the archive ends in the middle: it was not copied whole, or its backup was cut off")]
+    #[error(
+        "the archive ends in the middle: it was not copied whole, or its backup was cut off. ?salvage=true restores what is still whole"
+    )]
     Truncated,
     /// Any other tar or gzip error.
-    #[error("the archive is damaged: copy it anew")]
+    #[error("the archive is damaged: copy it anew. ?salvage=true restores what is still whole")]
     Corrupt(#[source] io::Error),
     /// The client disconnected or timed out.
     #[error("the archive did not arrive whole")]
@@ -70,6 +74,11 @@ impl ArchiveError {
     pub fn is_invalid_archive(&self) -> bool {
         !matches!(self, Self::Disk(_))
     }
+
+    /// Whether reading it again would end at the same place.
+    pub fn is_damage(&self) -> bool {
+        !matches!(self, Self::Disk(_) | Self::UploadFailed(_))
+    }
 }
 
 /// A file or a symbolic link in an archive.
@@ -83,10 +92,20 @@ pub struct ArchiveFile<'a> {
 /// Reads the next bytes of a file; returns 0 at its end.
 pub type Content<'a> = dyn FnMut(&mut [u8]) -> Result<usize, ArchiveError> + 'a;
 
-/// Passes each file to `visit`. Succeeds only if the whole archive is intact.
+/// What an archive has next.
+pub enum Item<'a> {
+    File(&'a ArchiveFile<'a>, &'a mut Content<'a>),
+    Checkpoint {
+        /// The files since the last one are as they were written.
+        is_met: bool,
+        precedes_large_folders: bool,
+    },
+}
+
+/// Passes each item to `visit`. Succeeds only if the whole archive is intact, or if `visit` has had enough.
 pub fn read(
     mut source: impl Read,
-    mut visit: impl FnMut(&ArchiveFile, &mut Content) -> Result<(), ArchiveError>,
+    mut visit: impl FnMut(Item) -> Result<ControlFlow<()>, ArchiveError>,
 ) -> Result<(), ArchiveError> {
     let mut magic = [0; 2];
     match source.read_exact(&mut magic) {
@@ -98,16 +117,18 @@ pub fn read(
     }
     let source = BufReader::with_capacity(64 << 10, magic.chain(source));
     let mut archive = Archive::new(MultiGzDecoder::new(source));
-    read_entries(&mut archive, &mut visit)?;
-    read_end(&mut archive.into_inner())
+    match read_entries(&mut archive, &mut visit)? {
+        ControlFlow::Continue(()) => read_end(&mut archive.into_inner()),
+        ControlFlow::Break(()) => Ok(()),
+    }
 }
 
 /// Uses raw entries, so that extension headers are read here, with a size limit.
 fn read_entries<R: Read>(
     archive: &mut Archive<R>,
-    visit: &mut impl FnMut(&ArchiveFile, &mut Content) -> Result<(), ArchiveError>,
-) -> Result<(), ArchiveError> {
-    let mut extended = Extended::default();
+    visit: &mut impl FnMut(Item) -> Result<ControlFlow<()>, ArchiveError>,
+) -> Result<ControlFlow<()>, ArchiveError> {
+    let (mut extended, mut sum) = (Extended::default(), Sum::default());
     let entries = archive.entries().map_err(classify_error)?.raw(true);
     for (number, entry) in entries.enumerate() {
         let mut entry = entry.map_err(classify_error)?;
@@ -123,6 +144,21 @@ fn read_entries<R: Read>(
                 name,
                 "no backup has so many files",
             ));
+        }
+        if kind == EntryType::XGlobalHeader {
+            let Some(checkpoint) =
+                checkpoint_in(&read_limited(&mut entry, &name, MAX_EXTENSION_BYTES)?)
+            else {
+                continue;
+            };
+            let item = Item::Checkpoint {
+                is_met: checkpoint.crc == sum.take(),
+                precedes_large_folders: checkpoint.precedes_large_folders,
+            };
+            if visit(item)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            continue;
         }
         if extended.read(kind, &mut entry, &name)? {
             continue;
@@ -149,16 +185,27 @@ fn read_entries<R: Read>(
                 link: link.as_deref(),
             },
         };
-        visit(&file, &mut |buffer| {
+        sum.add_name(&name);
+        let mut content = |buffer: &mut [u8]| {
             let length = entry.read(buffer).map_err(classify_error)?;
+            sum.add(&buffer[..length]);
             remaining -= length as u64;
             if length == 0 && remaining > 0 && !buffer.is_empty() {
                 return Err(ArchiveError::Truncated);
             }
             Ok(length)
-        })?;
+        };
+        if visit(Item::File(&file, &mut content))?.is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
     }
-    Ok(())
+    Ok(ControlFlow::Continue(()))
+}
+
+fn checkpoint_in(extensions: &[u8]) -> Option<Checkpoint> {
+    let mut records = PaxExtensions::new(extensions).map_while(Result::ok);
+    let comment = records.find(|it| it.key() == Ok(checkpoint::KEYWORD))?;
+    Checkpoint::parse(comment.value().ok()?)
 }
 
 /// Reads to the end, where gzip's checksum is.
@@ -230,7 +277,6 @@ impl Extended {
             EntryType::XHeader => {
                 self.read_pax(&read_limited(entry, name, MAX_EXTENSION_BYTES)?, name)?;
             }
-            EntryType::XGlobalHeader => drop(read_limited(entry, name, MAX_EXTENSION_BYTES)?),
             _ => return Ok(false),
         }
         Ok(true)

@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::CLIENT_TIMEOUT;
+use super::checkpoint::{Checkpoint, Sum};
 use super::entry::{Entry, EntryBody};
 use super::format::{LEFT_OUT, LeftOutFile, MANIFEST, Manifest, archive_path};
 use super::throttle::Throttle;
@@ -33,6 +34,10 @@ pub const CHUNK_BYTES: usize = 64 << 10;
 const MAX_NAMED: usize = 200;
 /// With more read errors the disk is failing, and the archive ends with an error.
 const MAX_DAMAGED: usize = 500;
+/// At least so many bytes are between two checkpoints. A wrong bit costs the files between the two around it.
+const CHECKPOINT_BYTES: u64 = 256 << 10;
+pub const DEFAULT_MODE: u32 = 0o640;
+const SET_ASIDE: &str = "replication has set it aside on this node: copy it by hand";
 
 type Chunk = io::Result<Bytes>;
 
@@ -55,27 +60,34 @@ pub struct LeftOutFiles {
 }
 
 impl LeftOutFiles {
-    pub fn add(&mut self, path: PathBuf, why: String) {
+    /// Returns the entry if it is one to be saved.
+    pub fn add(&mut self, Entry { path, body }: Entry) -> Option<Entry> {
+        let (why, is_set_aside) = match body {
+            EntryBody::LeftOut(why) => (why, false),
+            EntryBody::SetAside => (SET_ASIDE.into(), true),
+            EntryBody::File(..) | EntryBody::Link(_) => return Some(Entry { path, body }),
+        };
         if self.named.len() >= MAX_NAMED {
             self.unnamed += 1;
-            return;
-        }
-        self.named.push(LeftOutFile {
-            path: path.into(),
-            why,
-            is_damaged: false,
-        });
-    }
-
-    pub fn into_lines(mut self) -> Vec<LeftOutFile> {
-        if self.unnamed > 0 {
+        } else {
             self.named.push(LeftOutFile {
-                path: format!("{} more files", self.unnamed).as_str().into(),
-                why: "they are too many to be named".into(),
+                path: path.into(),
+                why,
                 is_damaged: false,
+                is_set_aside,
             });
         }
-        self.named
+        None
+    }
+
+    pub fn lines(&self) -> Vec<LeftOutFile> {
+        let more = (self.unnamed > 0).then(|| LeftOutFile {
+            path: format!("{} more files", self.unnamed).as_str().into(),
+            why: "they are too many to be named".into(),
+            is_damaged: false,
+            is_set_aside: false,
+        });
+        self.named.iter().cloned().chain(more).collect()
     }
 }
 
@@ -118,6 +130,7 @@ impl ChunkSender {
         let text = serde_json::to_vec_pretty(manifest).expect("a manifest is JSON");
         let written = writer
             .add_bytes(Path::new(MANIFEST), &text)
+            .and_then(|()| writer.add_checkpoint(false))
             .and_then(|()| fill(&mut writer));
         // The error goes first: a writer that is dropped ends its archive in good form.
         if let Err(error) = written.and_then(|()| writer.finish()) {
@@ -157,6 +170,11 @@ pub struct ArchiveWriter {
     tar: Builder<GzEncoder<BufWriter<ChunkSender>>>,
     throttle: Throttle,
     left_out: LeftOutFiles,
+    sum: Sum,
+    /// Since the last checkpoint.
+    unchecked_bytes: u64,
+    /// The last file's path without its suffix, which the files of a message share.
+    last_stem: PathBuf,
 }
 
 impl ArchiveWriter {
@@ -167,13 +185,82 @@ impl ArchiveWriter {
             tar: Builder::new(GzEncoder::new(chunks, Compression::fast())),
             throttle: Throttle::begin(),
             left_out: LeftOutFiles::default(),
+            sum: Sum::default(),
+            unchecked_bytes: 0,
+            last_stem: PathBuf::new(),
         }
     }
 
     pub fn add_bytes(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.add_with_mode(path, bytes, DEFAULT_MODE)
+    }
+
+    pub fn add_with_mode(&mut self, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         let mut header = header(EntryType::Regular, bytes.len() as u64);
-        self.throttle.consume(bytes.len());
-        self.tar.append_data(&mut header, path, bytes)
+        header.set_mode(mode);
+        self.append(header, path, bytes).map(drop)
+    }
+
+    /// Appends as many bytes as the header says. Returns why `file` had fewer.
+    fn append(
+        &mut self,
+        mut header: Header,
+        path: &Path,
+        file: impl Read,
+    ) -> io::Result<Option<io::Error>> {
+        let bytes = header.size()?;
+        self.begin_entry(path, bytes)?;
+        let mut content = PaddedReader {
+            file,
+            error: None,
+            throttle: &mut self.throttle,
+            sum: &mut self.sum,
+        };
+        self.tar
+            .append_data(&mut header, path, (&mut content).take(bytes))?;
+        Ok(content.error)
+    }
+
+    fn begin_entry(&mut self, path: &Path, bytes: u64) -> io::Result<()> {
+        let stem = path.with_extension("");
+        if self.unchecked_bytes >= CHECKPOINT_BYTES && stem != self.last_stem {
+            self.add_checkpoint(false)?;
+        }
+        (self.unchecked_bytes, self.last_stem) = (self.unchecked_bytes + bytes, stem);
+        self.sum.add_name(path);
+        Ok(())
+    }
+
+    fn add_checkpoint(&mut self, precedes_large_folders: bool) -> io::Result<()> {
+        let checkpoint = Checkpoint {
+            crc: self.sum.take(),
+            precedes_large_folders,
+        };
+        let record = checkpoint.record();
+        let mut header = Header::new_ustar();
+        header.set_entry_type(EntryType::XGlobalHeader);
+        header.set_size(record.len() as u64);
+        header.set_mode(DEFAULT_MODE);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(0);
+        self.unchecked_bytes = 0;
+        self.tar
+            .append_data(&mut header, "pax_global_header", record.as_bytes())
+    }
+
+    /// All that a cluster needs to serve has been added. A reader that stops here must know which of those files are damaged.
+    pub fn begin_large_folders(&mut self) -> io::Result<()> {
+        let lines = self.left_out();
+        if lines.iter().any(|it| it.is_damaged) {
+            self.add_lines(Path::new(LEFT_OUT), lines)?;
+        }
+        self.add_checkpoint(true)
+    }
+
+    /// The files that could not be saved so far.
+    pub fn left_out(&self) -> Vec<LeftOutFile> {
+        self.left_out.lines()
     }
 
     /// Adds a file of JSON Lines.
@@ -194,35 +281,27 @@ impl ArchiveWriter {
     pub fn add_dump(&mut self, dump: &Dump) -> io::Result<()> {
         let mut header = header(EntryType::Regular, dump.bytes);
         header.set_mode(0o600);
-        let mut content = PaddedReader {
-            file: &dump.content,
-            error: None,
-            throttle: &mut self.throttle,
-        };
         let path = Path::new(BACKUP_FOLDER).join(&dump.service);
-        let exact = (&mut content).take(dump.bytes);
-        self.tar.append_data(&mut header, path, exact)?;
-        content.error.map_or(Ok(()), |error| {
+        let error = self.append(header, &path, &dump.content)?;
+        error.map_or(Ok(()), |error| {
             let why = format!("the data of {} broke off: {error}", dump.service);
             Err(io::Error::other(why))
         })
     }
 
-    pub fn add_entry(&mut self, Entry { path, body }: Entry) -> io::Result<()> {
-        match body {
-            EntryBody::File(file, metadata) => self.add_file(path, file, &metadata),
-            EntryBody::Link(target) => {
+    pub fn add_entry(&mut self, entry: Entry) -> io::Result<()> {
+        match self.left_out.add(entry).map(|it| (it.path, it.body)) {
+            Some((path, EntryBody::File(file, metadata))) => self.add_file(path, file, &metadata),
+            Some((path, EntryBody::Link(target))) => {
                 let (mut header, name) = (header(EntryType::Symlink, 0), archive_path(&path));
+                self.begin_entry(&name, 0)?;
                 // `append_link` tidies a short target up.
                 match header.set_link_name_literal(target.as_os_str().as_bytes()) {
                     Ok(()) => self.tar.append_data(&mut header, name, io::empty()),
                     Err(_) => self.tar.append_link(&mut header, name, target),
                 }
             }
-            EntryBody::LeftOut(why) => {
-                self.left_out.add(path, why);
-                Ok(())
-            }
+            _ => Ok(()),
         }
     }
 
@@ -230,15 +309,9 @@ impl ArchiveWriter {
         let mut header = header(EntryType::Regular, metadata.len());
         header.set_mode(metadata.mode() & 0o777);
         header.set_mtime(metadata.mtime().max(0).unsigned_abs());
-        let mut content = PaddedReader {
-            file,
-            error: None,
-            throttle: &mut self.throttle,
-        };
-        let exact = (&mut content).take(metadata.len());
-        self.tar
-            .append_data(&mut header, archive_path(&path), exact)?;
-        let Some(error) = content.error else {
+        let Some(error) = self.append(header, &archive_path(&path), file)? else {
+            // Of one name the last counts.
+            self.left_out.named.retain(|it| it.path.as_ref() != path);
             return Ok(());
         };
         if self.left_out.named.len() >= MAX_NAMED + MAX_DAMAGED {
@@ -248,17 +321,19 @@ impl ArchiveWriter {
             path: path.into(),
             why: format!("it could not be read to its end: {error}"),
             is_damaged: true,
+            is_set_aside: false,
         });
         Ok(())
     }
 
     fn finish(&mut self) -> io::Result<()> {
-        let lines = std::mem::take(&mut self.left_out).into_lines();
+        let lines = self.left_out();
         if let Some(first) = lines.first() {
             let path = first.path.as_ref().display();
             tracing::warn!(first = %path, why = first.why, "an archive lacks files: its {LEFT_OUT} names them");
             self.add_lines(Path::new(LEFT_OUT), lines)?;
         }
+        self.add_checkpoint(false)?;
         self.tar.finish()?;
         self.tar.get_mut().try_finish()?;
         self.tar.get_mut().get_mut().flush()
@@ -269,7 +344,7 @@ fn header(kind: EntryType, bytes: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_size(bytes);
-    header.set_mode(0o640);
+    header.set_mode(DEFAULT_MODE);
     header.set_uid(0);
     header.set_gid(0);
     header.set_mtime(unix_time().as_secs());
@@ -281,6 +356,7 @@ struct PaddedReader<'a, R> {
     file: R,
     error: Option<io::Error>,
     throttle: &'a mut Throttle,
+    sum: &'a mut Sum,
 }
 
 impl<R: Read> Read for PaddedReader<'_, R> {
@@ -292,6 +368,7 @@ impl<R: Read> Read for PaddedReader<'_, R> {
                 }
                 Ok(length) => {
                     self.throttle.consume(length);
+                    self.sum.add(&buffer[..length]);
                     return Ok(length);
                 }
                 Err(error) => self.error = Some(error),
@@ -299,6 +376,7 @@ impl<R: Read> Read for PaddedReader<'_, R> {
         }
         buffer.fill(0);
         self.throttle.consume(buffer.len());
+        self.sum.add(buffer);
         Ok(buffer.len())
     }
 }

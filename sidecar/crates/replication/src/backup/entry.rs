@@ -23,6 +23,8 @@ pub enum EntryBody {
     Link(PathBuf),
     /// Why it is not saved.
     LeftOut(String),
+    /// Replication has set it aside, which `DataKeptAside` tells.
+    SetAside,
 }
 
 impl Entry {

@@ -9,14 +9,17 @@ use futures::StreamExt as _;
 use pbx_crds::copied_folders::{CALL_FILES, VOICEMAIL};
 use tempfile::TempDir;
 
+use super::archive_reader::ArchiveError;
 use super::archive_writer::{ArchiveWriter, ChunkSender};
 use super::entry::{Entry, EntryBody};
+use super::folder_export;
 use super::folder_import::FolderImport;
+use super::folders::Folder;
 use super::folders::{Folders, parse_include};
 use super::format::{Manifest, SPOOL_DIR};
 use super::from_trash::write_items;
 use super::report::{RestoreCounts, RestoreReport};
-use super::staged_archive::{StagedArchive, Targets};
+use super::staged_archive::{Scope, StagedArchive, Targets};
 use super::tests::MANIFEST;
 use crate::trash::{Selection, Trash};
 use crate::voicemail::export;
@@ -92,19 +95,29 @@ impl Node {
         let include = parse_include(include).unwrap_or_default();
         archive(|writer| {
             export::save(&self.path(VOICEMAIL), |entry| writer.add_entry(entry))?;
-            for folder in self.folders().select(&include).unwrap() {
-                folder.for_each_entry(|entry| writer.add_entry(entry))?;
-            }
-            Ok(())
+            let folders = self.folders().select(&include).unwrap().into_iter();
+            let (large, small): (Vec<_>, Vec<_>) = folders.partition(Folder::is_large);
+            folder_export::for_each_entry(&small, |entry| writer.add_entry(entry))?;
+            writer.begin_large_folders()?;
+            folder_export::for_each_entry(&large, |entry| writer.add_entry(entry))
         })
     }
 
     fn stage(&self, archive: &[u8], replaces: bool) -> StagedArchive {
+        self.stage_part(archive, replaces, Scope::All).unwrap()
+    }
+
+    fn stage_part(
+        &self,
+        archive: &[u8],
+        replaces: bool,
+        scope: Scope,
+    ) -> Result<StagedArchive, ArchiveError> {
         let targets = Targets {
             voicemail: Staging::begin(self.path(VOICEMAIL)).unwrap(),
             folders: FolderImport::begin(&self.folders().replicated, replaces).unwrap(),
         };
-        StagedArchive::read(archive, Ok(targets)).unwrap()
+        StagedArchive::read(archive, Ok(targets), scope)
     }
 
     fn restore(&self, archive: &[u8], replaces: bool) -> RestoreReport {
@@ -473,4 +486,91 @@ fn audio_of_messages_in_a_database_comes_back_under_its_number() {
         );
         assert_eq!(new.read(&audio), "sound");
     }
+}
+
+const MESSAGE: &str = "/var/spool/asterisk/voicemail/default/100/INBOX/msg0000.txt";
+
+/// An archive of a message and of five recordings that gzip cannot shrink.
+fn with_recordings() -> Vec<u8> {
+    let (old, mut random) = (Node::new(), fastrand::Rng::with_seed(1));
+    old.write(MESSAGE, "[message]\n");
+    old.write(&MESSAGE.replace(".txt", ".wav"), "audio");
+    for number in 1..=5 {
+        let noise: Vec<u8> = std::iter::repeat_with(|| random.u8(..))
+            .take(300_000)
+            .collect();
+        fs::write(
+            old.prepare(&format!("{MONITOR}/{number} {}.wav", "ü".repeat(60))),
+            noise,
+        )
+        .unwrap();
+    }
+    old.save("monitor")
+}
+
+#[test]
+fn a_wrong_bit_or_a_cut_among_the_recordings_costs_no_voicemail() {
+    let whole = with_recordings();
+    let mut flipped = whole.clone();
+    flipped[whole.len() - 450_000] ^= 4;
+    for (damaged, files) in [
+        (&flipped[..], 3..=4),
+        (&whole[..whole.len() - 450_000], 3..=3),
+    ] {
+        let new = Node::new();
+        assert!(new.stage_part(damaged, false, Scope::All).is_err());
+        let mut staged = new.stage_part(damaged, false, Scope::Salvage).unwrap();
+        let report = staged.commit_files(false, || true);
+        assert!(
+            report.damage.is_some() && report.files.left == 1,
+            "{report:?}"
+        );
+        assert_eq!(report.messages.restored, 1);
+        assert!(files.contains(&report.files.restored), "{report:?}");
+        assert_eq!(
+            fs::read_dir(new.path(MONITOR)).unwrap().count(),
+            report.files.restored
+        );
+    }
+}
+
+#[test]
+fn a_start_takes_the_small_data_first_and_the_large_folders_bring_no_message_back() {
+    let (whole, new) = (with_recordings(), Node::new());
+    let restore = |archive, scope| {
+        let mut staged = new.stage_part(archive, false, scope).unwrap();
+        let report = staged.commit_files(false, || true);
+        assert!(staged.has_large_folders && report.damage.is_none());
+        [report.messages.restored, report.files.restored]
+    };
+    assert_eq!(restore(&whole[..100_000], Scope::SmallData), [1, 0]);
+    fs::remove_dir_all(new.path(VOICEMAIL)).unwrap();
+    assert_eq!(restore(&whole, Scope::LargeFolders), [0, 5]);
+}
+
+#[test]
+fn recordings_that_are_converted_or_moved_during_a_backup_are_in_it() {
+    let node = Node::new();
+    let path = |name: &str| format!("{MONITOR}/{name}");
+    for number in 0..20 {
+        node.write(&path(&format!("new/{number}.wav")), "wav");
+    }
+    let (folders, mut stems) = (
+        node.folders().select(&["monitor".into()]).unwrap(),
+        Vec::new(),
+    );
+    let visited = folder_export::for_each_entry(&folders, |entry| {
+        if stems.is_empty() {
+            for number in 0..20 {
+                node.write(&path(&format!("{number}.mp3")), "mp3");
+                fs::remove_file(node.path(&path(&format!("new/{number}.wav")))).unwrap();
+            }
+        }
+        stems.push(entry.path.file_stem().unwrap().to_owned());
+        Ok::<_, ()>(())
+    });
+    visited.unwrap();
+    stems.sort();
+    stems.dedup();
+    assert_eq!(stems.len(), 20);
 }

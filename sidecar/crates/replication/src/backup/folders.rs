@@ -1,4 +1,4 @@
-//! Which folders an archive has beside voicemail, and their files. A folder that is itself a symbolic link is followed; a link within one never is.
+//! Which folders an archive has beside voicemail. A folder that is itself a symbolic link is followed; a link within one never is.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -7,14 +7,14 @@ use pbx_crds::copied_folders::{CALL_FILES, SOUNDS};
 use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_support::fs;
 
-use super::entry::{DANGLING_LINK, Entry, why_unreadable};
 use super::format::{LeftOut, SPOOL_DIR};
-use crate::disk::{KEPT_DIR, is_reserved};
+use crate::disk::is_reserved;
 use crate::folders::layout::{CUSTOM, Layout};
 use crate::folders::uncopied;
 
 /// Announcements, music and scripts are here, and are small. What grows with the calls is in the spool or among the logs.
 const LIB_DIR: &str = "/var/lib/asterisk";
+const LARGE_DIRS: [&str; 2] = ["/var/spool", "/var/log"];
 /// In `?include=`: every replicated folder.
 const ALL: &str = "all";
 /// Limit on the names in `?include=`.
@@ -186,40 +186,13 @@ impl Folder {
         }
     }
 
-    /// Gives each file and link to `visit`, whose errors end it, and what cannot be read. What is deleted meanwhile is passed over.
-    pub fn for_each_entry<E>(
-        &self,
-        mut visit: impl FnMut(Entry) -> Result<(), E>,
-    ) -> Result<(), E> {
-        if self.path.is_symlink() && !self.path.exists() {
-            return visit(Entry::left_out(self.name.clone(), DANGLING_LINK));
-        }
-        let mut folders = vec![self.clone()];
-        while let Some(folder) = folders.pop() {
-            let entries = match folder.list() {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                Err(error) => {
-                    visit(Entry::left_out(folder.name, why_unreadable(&error)))?;
-                    continue;
-                }
-                Ok(entries) => entries,
-            };
-            for (file_name, is_folder) in entries {
-                let (name, path) = (folder.name.join(&file_name), folder.path.join(&file_name));
-                if is_reserved(file_name.as_os_str()) {
-                    set_aside(name).map_or(Ok(()), &mut visit)?;
-                } else if is_folder {
-                    folders.push(Self { name, path });
-                } else if let Some(entry) = Entry::open(&path, name) {
-                    visit(entry)?;
-                }
-            }
-        }
-        Ok(())
+    /// Whether it grows with the calls, as recordings and call records do.
+    pub fn is_large(&self) -> bool {
+        LARGE_DIRS.iter().any(|it| self.name.starts_with(it))
     }
 
     /// Names, each with whether it is a folder.
-    fn list(&self) -> io::Result<Vec<(PathBuf, bool)>> {
+    pub fn list(&self) -> io::Result<Vec<(PathBuf, bool)>> {
         let entries = fs::read_dir(&self.path)?.map(|entry| {
             let entry = entry?;
             let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
@@ -227,12 +200,4 @@ impl Folder {
         });
         entries.collect()
     }
-}
-
-pub(super) const SET_ASIDE: &str = "replication has set it aside on this node: copy it by hand";
-
-/// Of the sidecar's own folders only this one holds data of people.
-pub(crate) fn set_aside(path: PathBuf) -> Option<Entry> {
-    path.ends_with(KEPT_DIR)
-        .then(|| Entry::left_out(path, SET_ASIDE))
 }

@@ -12,6 +12,7 @@
 //!  left-out.jsonl                            a line for each file that could not be saved, if any; last
 //! ```
 //!
+//! The large folders are written last, and there are [checkpoints](super::checkpoint) between the files.
 //! Any order is read, with or without one folder around it all: people pack what they have unpacked.
 
 use std::path::{Component, Path, PathBuf};
@@ -59,12 +60,16 @@ pub struct Manifest {
     pub role: String,
     /// When the backup started.
     pub created_at: Timestamp,
+    /// The user's files for Asterisk have their own modes. Before 0.5.0 all have 640.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_modes: bool,
     /// Item counts at the start of the backup.
     pub counts: Counts,
     /// Omitted data, with reasons.
     pub left_out: Vec<LeftOut>,
 }
 
+/// How many items an archive has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Counts {
@@ -72,7 +77,9 @@ pub struct Counts {
     pub configuration_files: usize,
     /// Keys of Asterisk's database.
     pub keys: usize,
+    /// Of phones.
     pub registrations: usize,
+    /// Of voicemail.
     pub messages: usize,
     /// Files and links of the further folders.
     pub files: usize,
@@ -97,6 +104,9 @@ pub struct LeftOutFile {
     /// The archive has it, filled up with zeros.
     #[serde(default, rename = "damaged")]
     pub is_damaged: bool,
+    /// It has lost a conflict, so it is not the cluster's data. Known only to the writer.
+    #[serde(skip)]
+    pub is_set_aside: bool,
 }
 
 /// The part of a manifest that every format has.

@@ -103,7 +103,10 @@ async fn answer(
     let stream = Arc::new(Mutex::new(stream));
     let chunks = futures::stream::try_unfold(Arc::clone(&stream), next_chunk);
     let answer = match backups
-        .restore(Body::from_stream(chunks.fuse()), replace)
+        .restore(
+            Body::from_stream(chunks.fuse()),
+            super::RestoreOptions::replacing(replace),
+        )
         .await
     {
         Ok(report) => Answer::Restored(Box::new(report)),

@@ -13,7 +13,7 @@ use super::format::{Counts, KEYS, KeyLine, page_path};
 use super::forward::{self, ForwardError};
 use super::report::RestoreReport;
 use super::save::KEY_BYTES_PER_FILE;
-use super::{Backups, RestoreError, on_disk_thread};
+use super::{Backups, RestoreError, RestoreOptions, on_disk_thread};
 use crate::disk::RawPath;
 use crate::trash::{Item, Listing, Selection, Trash, TrashedFile};
 use crate::voicemail::audio_on_disk;
@@ -70,11 +70,13 @@ impl Backups {
         drop(found);
         if self.is_active() {
             let archive = Body::from_stream(self.trash_archive(selection).into_stream());
-            return Ok(self.restore(archive, replaces).await?);
+            return Ok(self
+                .restore(archive, RestoreOptions::replacing(replaces))
+                .await?);
         }
         let seat = active_seat.filter(|seat| *seat != self.settings.seat);
         let seat = seat.ok_or(TrashError::NoActive)?;
-        let _permit = self.try_acquire().ok_or(RestoreError::Busy)?;
+        let _permit = self.try_begin_restore().ok_or(RestoreError::Busy)?;
         let archive = self.trash_archive(selection);
         Ok(forward::send(&self.dialer, seat, archive, replaces).await?)
     }

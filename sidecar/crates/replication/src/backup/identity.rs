@@ -1,13 +1,46 @@
-//! The random number by which a cluster knows its own archives.
+//! The keys by which a cluster knows its own archives.
 //!
-//! It is a key of AstDB, so it is replicated with the data and lost with it. No archive has it, so a cluster that is made from one draws another.
+//! They are in AstDB, so they are replicated with the data and lost with it. No archive has them, so a cluster that is made from one draws another
+//! identity.
+
+use pbx_support::watch::Latest as _;
 
 use super::Backups;
 use super::save::BackupError;
-use pbx_support::watch::Latest as _;
+use crate::astdb::AstDbReplica;
 
-/// Outside the family `pbx-ha`, which is not replicated. So every release carries it.
+/// Not the family `pbx-ha`, which is not replicated. So every release carries these keys.
+const FAMILY: &str = "/pbx-ha-cluster/";
+/// A random number.
 pub const KEY: &str = "/pbx-ha-cluster/identity";
+/// The serial and the name of the last backup that was begun.
+pub(super) const LAST_BACKUP: &str = "/pbx-ha-cluster/last-backup";
+/// The name of the archive that the cluster has started from.
+pub(super) const STARTED_FROM: &str = "/pbx-ha-cluster/started-from";
+/// The same, while its large folders are not restored yet.
+pub(super) const RESTORING: &str = "/pbx-ha-cluster/restoring";
+const ALL: [&str; 4] = [KEY, LAST_BACKUP, STARTED_FROM, RESTORING];
+
+/// What a cluster remembers of its backups.
+#[derive(Clone, Debug)]
+pub struct Lineage {
+    /// The random number of its identity.
+    pub number: Box<str>,
+    /// The serial and the name of the last backup that it has begun; zero before the first.
+    pub last_begun: (u64, String),
+    /// It has started from a backup.
+    pub is_restored: bool,
+    /// The archive whose large folders it has still to restore.
+    pub restoring: Option<Box<str>>,
+}
+
+pub(super) fn is_own_key(key: &str) -> bool {
+    key.starts_with(FAMILY)
+}
+
+pub(super) fn own_keys(replica: &AstDbReplica) -> usize {
+    ALL.iter().filter(|it| replica.value(it).is_some()).count()
+}
 
 impl Backups {
     /// The number, if the cluster has one and this node knows it.
@@ -15,18 +48,55 @@ impl Backups {
         self.astdb.run(|replica| replica.value(KEY)).await.flatten()
     }
 
-    /// The number, which the active draws if there is none.
-    pub async fn ensure_identity(&self) -> Result<Box<str>, BackupError> {
+    /// The active draws a number if there is none, or if it `needs_another`.
+    pub async fn lineage(&self, needs_another: bool) -> Result<Lineage, BackupError> {
+        self.on_active(move |replica| {
+            if needs_another || replica.value(KEY).is_none() {
+                replica.restore(KEY, &format!("{:016x}", crate::random()), true);
+            }
+            let last_begun = replica.value(LAST_BACKUP).and_then(|it| {
+                let (serial, name) = it.split_once(' ')?;
+                Some((serial.parse().ok()?, name.to_owned()))
+            });
+            Some(Lineage {
+                number: replica.value(KEY)?,
+                last_begun: last_begun.unwrap_or_default(),
+                is_restored: replica.value(STARTED_FROM).is_some(),
+                restoring: replica.value(RESTORING),
+            })
+        })
+        .await
+    }
+
+    /// Notes the backup that is about to begin.
+    pub async fn note_backup(&self, serial: u64, name: &str) -> Result<(), BackupError> {
+        let value = format!("{serial} {name}");
+        self.on_active(move |replica| {
+            replica.restore(LAST_BACKUP, &value, true);
+            replica.value(LAST_BACKUP).map(drop)
+        })
+        .await
+    }
+
+    /// The large folders are restored, or no longer wanted.
+    pub async fn end_restoring(&self) -> Result<(), BackupError> {
+        self.on_active(|replica| Some(replica.delete_except(|key| key != RESTORING)))
+            .await
+            .map(drop)
+    }
+
+    /// `job` has no result if a key could not be stored.
+    async fn on_active<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut AstDbReplica) -> Option<T> + Send + 'static,
+    ) -> Result<T, BackupError> {
         let role = self.role.clone();
-        let known = self.astdb.run(move |replica| {
+        let done = self.astdb.run(move |replica| {
             if !role.latest().is_active || !replica.is_complete() {
                 return Err(BackupError::AstDbNotLoaded);
             }
-            if replica.value(KEY).is_none() {
-                replica.restore(KEY, &format!("{:016x}", crate::random()), false);
-            }
-            replica.value(KEY).ok_or(BackupError::AstDbFull)
+            job(replica).ok_or(BackupError::AstDbFull)
         });
-        known.await.ok_or(BackupError::ShuttingDown)?
+        done.await.ok_or(BackupError::ShuttingDown)?
     }
 }

@@ -5,14 +5,16 @@
 //!                                        trash ── from_trash ──► archive ── forward ──┘
 //! ```
 //!
-//! Reading order: `format` (what is in an archive); `save`, [`folders`], `entry` and `archive_writer`; `archive_reader` (reading an untrusted archive),
+//! Reading order: `format` and `checkpoint` (what is in an archive); `save`, [`folders`], `folder_export`, `entry` and `archive_writer`; `archive_reader` (reading an untrusted archive),
 //! `staged_archive`, `restore`, `folder_import`, `placing` and `report`; `from_trash` and `forward`; `identity` and `start` (for backups by schedule); `throttle`; and `revisions` (the last
 //! configurations). A backup or restore streams on a thread of its own and keeps some hundred kilobytes in memory; a restore also all keys and
 //! registrations. Not here: the HTTP routes and their authorization, and Kubernetes' objects.
 
 mod archive_reader;
 mod archive_writer;
+mod checkpoint;
 pub(crate) mod entry;
+pub(crate) mod folder_export;
 mod folder_import;
 #[cfg(test)]
 mod folder_tests;
@@ -49,13 +51,15 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 pub use self::archive_writer::Chunks;
 use self::folders::Folders;
-pub use self::format::Manifest;
-use self::format::{Counts, FORMAT, LeftOut};
+pub use self::format::{Counts, Manifest};
+use self::format::{FORMAT, LeftOut};
 pub use self::from_trash::TrashError;
-pub use self::report::RestoreReport;
-pub use self::restore::RestoreError;
+pub use self::identity::Lineage;
+pub use self::report::{Part, RestoreReport};
+pub use self::restore::{Checked, RestoreError, RestoreOptions};
 pub use self::revisions::Revisions;
-pub use self::save::{Archive, BackupError, Unattended};
+pub use self::save::{Amounts, Archive, BackupError, Limit, Unattended};
+pub use self::throttle::BYTES_PER_SECOND;
 use crate::trash::Trash;
 use crate::{Settings, astdb, registrations};
 
@@ -75,8 +79,10 @@ pub struct Backups {
     registrations: TaskQueue<registrations::RegistrationReplica>,
     /// The last configurations of this node.
     pub revisions: Revisions,
-    /// One archive at a time is written or read.
-    semaphore: Arc<Semaphore>,
+    /// One archive at a time is written.
+    saving: Arc<Semaphore>,
+    /// One at a time is read. No backup begins meanwhile, since it would have half of it.
+    restoring: Arc<Semaphore>,
     trash: Trash,
     /// One request at a time lists or empties the trash.
     trash_turn: Arc<Mutex<()>>,
@@ -102,7 +108,8 @@ impl Backups {
             astdb,
             registrations,
             revisions,
-            semaphore: Arc::new(Semaphore::new(1)),
+            saving: Arc::new(Semaphore::new(1)),
+            restoring: Arc::new(Semaphore::new(1)),
             trash,
             trash_turn: Arc::default(),
             dialer,
@@ -113,7 +120,7 @@ impl Backups {
             .into_iter()
             .map(|folder| folder.path);
         let roots: Vec<PathBuf> = folders.chain([backups.voicemail_dir()]).collect();
-        let permit = backups.try_acquire();
+        let permit = backups.try_begin_restore();
         tokio::spawn(on_disk_thread("restore", move || {
             let _permit = permit;
             for root in roots {
@@ -146,6 +153,7 @@ impl Backups {
             node: self.settings.node.clone(),
             role: role.into(),
             created_at: Timestamp::now(),
+            has_modes: true,
             counts,
             left_out,
         }
@@ -155,8 +163,13 @@ impl Backups {
         self.role.latest().is_active
     }
 
-    fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
-        self.semaphore.clone().try_acquire_owned().ok()
+    fn try_begin_restore(&self) -> Option<OwnedSemaphorePermit> {
+        self.restoring.clone().try_acquire_owned().ok()
+    }
+
+    fn try_begin_save(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = self.saving.clone().try_acquire_owned().ok();
+        permit.filter(|_| self.restoring.available_permits() > 0)
     }
 }
 

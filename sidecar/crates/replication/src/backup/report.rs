@@ -31,6 +31,9 @@ pub struct RestoreReport {
     pub registrations: RestoreCounts,
     /// Items that were not restored, with reasons.
     pub left: Vec<SkippedItem>,
+    /// What was wrong with the archive, if only a part of it could be used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
     /// Number of items omitted from `left`.
     #[serde(skip_serializing_if = "is_zero")]
     pub left_unnamed: usize,
@@ -62,6 +65,19 @@ pub struct RestoreCounts {
 pub struct SkippedItem {
     pub what: String,
     pub why: String,
+    /// Set for what no sidecar restores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<Part>,
+}
+
+/// A part of an archive that the owner or `pbxctl` puts back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Part {
+    /// Asterisk's files.
+    Configuration,
+    /// A service's data.
+    Service,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde gives it so")]
@@ -89,11 +105,21 @@ impl RestoreReport {
 
     /// Lists an item that was not restored. The caller updates the counts.
     pub fn add_skipped(&mut self, what: impl Into<String>, why: impl Into<String>) {
+        self.add_part(what, why, None);
+    }
+
+    /// The same for a `part` that no sidecar restores.
+    pub fn add_part(
+        &mut self,
+        what: impl Into<String>,
+        why: impl Into<String>,
+        part: Option<Part>,
+    ) {
         if self.left.len() >= MAX_LISTED {
             self.left_unnamed += 1;
             return;
         }
         let (what, why) = (what.into(), why.into());
-        self.left.push(SkippedItem { what, why });
+        self.left.push(SkippedItem { what, why, part });
     }
 }

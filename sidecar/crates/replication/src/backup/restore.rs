@@ -9,6 +9,7 @@ use futures::StreamExt as _;
 use jiff::Timestamp;
 use pbx_support::clock;
 use pbx_support::watch::Latest as _;
+use serde::Serialize;
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
@@ -16,10 +17,10 @@ use tokio::time::{sleep, timeout};
 
 use super::archive_reader::ArchiveError;
 use super::folder_import::FolderImport;
-use super::format::KeyLine;
+use super::format::{Counts, KeyLine};
 use super::placing::NOT_ACTIVE;
-use super::report::RestoreReport;
-use super::staged_archive::{StagedArchive, Targets};
+use super::report::{Origin, RestoreReport};
+use super::staged_archive::{Scope, StagedArchive, Targets};
 use super::{Backups, CLIENT_TIMEOUT, identity, on_disk_thread};
 use crate::astdb::{AstDbReplica, RestoreOutcome};
 use crate::registrations::Registration;
@@ -43,8 +44,8 @@ pub enum RestoreError {
     /// Only the active's data is replicated.
     #[error("this node is not active: send the archive to the one that is")]
     NotActive,
-    /// Another backup or restore is running.
-    #[error("another archive is being written or read here: ask again when that is done")]
+    /// Another restore is running.
+    #[error("another archive is being read here: ask again when that is done")]
     Busy,
     /// AstDB has not been read yet, so a restore could overwrite an unknown key.
     #[error(
@@ -72,31 +73,94 @@ pub(super) enum Restore {
     Start,
 }
 
+/// What a client may choose.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// What has changed since the backup is overwritten.
+    pub replaces: bool,
+    /// With `replaces`: the keys that the archive lacks are deleted.
+    pub deletes_keys: bool,
+    /// Of a damaged archive, what is still whole is restored.
+    pub salvages: bool,
+}
+
+impl RestoreOptions {
+    pub(super) fn replacing(replaces: bool) -> Self {
+        Self {
+            replaces,
+            ..Self::default()
+        }
+    }
+}
+
+/// What is in an archive that a restore would take.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Checked {
+    archive: Origin,
+    counts: Counts,
+    /// The files that could not be saved, each with the reason.
+    lacks: Vec<String>,
+}
+
+/// What a restore has done, and has left to its caller.
+pub(super) struct Restored {
+    pub report: RestoreReport,
+    /// Of a start: those that are to be restored once this node serves.
+    pub registrations: Vec<(Registration, Timestamp)>,
+    /// Of a start: the archive goes on with large folders.
+    pub has_large_folders: bool,
+}
+
 impl Backups {
     /// Restores the archive in `body`. The restore continues if the future is dropped.
-    pub async fn restore(&self, body: Body, replaces: bool) -> Result<RestoreReport, RestoreError> {
-        let kind = if replaces {
-            Restore::Replace
-        } else {
-            Restore::Add
+    pub async fn restore(
+        &self,
+        body: Body,
+        options: RestoreOptions,
+    ) -> Result<RestoreReport, RestoreError> {
+        let kind = match (options.replaces, options.deletes_keys) {
+            (false, _) => Restore::Add,
+            (true, false) => Restore::Replace,
+            (true, true) => Restore::Revert,
         };
-        self.run(body, kind).await
+        let scope = if options.salvages {
+            Scope::Salvage
+        } else {
+            Scope::All
+        };
+        Ok(self.run(body, kind, scope).await?.report)
     }
 
-    /// Like a restore that replaces, and deletes the keys that the archive lacks.
-    pub async fn revert(&self, body: Body) -> Result<RestoreReport, RestoreError> {
-        self.run(body, Restore::Revert).await
+    /// Reads the archive in `body` as a restore does, on any node, and changes nothing.
+    pub async fn check(&self, body: Body) -> Result<Checked, RestoreError> {
+        let permit = self.try_begin_save().ok_or(RestoreError::Busy)?;
+        let runtime = Handle::current();
+        let read = on_disk_thread("restore", move || {
+            let _permit = permit;
+            StagedArchive::read(BodyReader::new(&runtime, body), Err(""), Scope::All)
+        });
+        let staged = read.await.ok_or(RestoreError::ShuttingDown)??;
+        let lacks = staged.left_out.iter();
+        Ok(Checked {
+            lacks: lacks
+                .map(|it| format!("{}: {}", it.path.as_ref().display(), it.why))
+                .collect(),
+            counts: staged.counts.unwrap_or_default(),
+            archive: staged.report.archive,
+        })
     }
 
     pub(super) async fn run(
         &self,
         body: Body,
         kind: Restore,
-    ) -> Result<RestoreReport, RestoreError> {
+        scope: Scope,
+    ) -> Result<Restored, RestoreError> {
         self.check_ready(kind).await?;
-        let permit = self.try_acquire().ok_or(RestoreError::Busy)?;
+        let permit = self.try_begin_restore().ok_or(RestoreError::Busy)?;
         let (backups, runtime) = (self.clone(), Handle::current());
-        let work = move || backups.run_restore(&runtime, body, kind, permit);
+        let work = move || backups.run_restore(&runtime, body, (kind, scope), permit);
         let outcome = on_disk_thread("restore", work).await;
         outcome.ok_or(RestoreError::ShuttingDown)?
     }
@@ -129,33 +193,38 @@ impl Backups {
         &self,
         runtime: &Handle,
         body: Body,
-        kind: Restore,
+        (kind, scope): (Restore, Scope),
         _permit: OwnedSemaphorePermit,
-    ) -> Result<RestoreReport, RestoreError> {
+    ) -> Result<Restored, RestoreError> {
         let replaces = kind != Restore::Add;
-        let mut reader = BodyReader {
-            runtime,
-            stream: body.into_data_stream(),
-            rest: Bytes::new(),
-        };
         let targets = match export::why_inaccessible(&self.voicemail_dir()) {
             Some(why) => Err(why),
             None => Ok(self.targets(replaces)?),
         };
-        let mut staged = StagedArchive::read(&mut reader, targets)?;
+        let mut staged = StagedArchive::read(BodyReader::new(runtime, body), targets, scope)?;
         runtime.block_on(self.check_ready(kind))?;
         let mut report = staged.commit_files(replaces, || self.may_write(kind));
-        // An older release saves it like any key, and so does the trash.
-        staged.keys.retain(|line| *line.key != *identity::KEY);
+        // An older release saves them like any keys, and so does the trash.
+        staged.keys.retain(|line| !identity::is_own_key(&line.key));
+        // The keys that a damaged archive lacks were not deleted by anybody.
+        let kind = match kind {
+            Restore::Revert if report.damage.is_some() => Restore::Replace,
+            kind => kind,
+        };
+        let mut registrations = staged.registrations;
         runtime.block_on(async {
             self.refresh_mwi(&mut report).await;
             self.apply_keys(staged.keys, kind, &mut report).await;
             if kind != Restore::Start {
-                self.apply_registrations(staged.registrations, &mut report)
+                self.apply_registrations(std::mem::take(&mut registrations), &mut report)
                     .await;
             }
         });
-        Ok(report)
+        Ok(Restored {
+            report,
+            registrations,
+            has_large_folders: staged.has_large_folders,
+        })
     }
 
     fn targets(&self, replaces: bool) -> Result<Targets, ArchiveError> {
@@ -180,13 +249,18 @@ impl Backups {
         }
     }
 
-    async fn apply_keys(&self, mut keys: Vec<KeyLine>, kind: Restore, report: &mut RestoreReport) {
+    pub(super) async fn apply_keys(
+        &self,
+        mut keys: Vec<KeyLine>,
+        kind: Restore,
+        report: &mut RestoreReport,
+    ) {
         let replaces = kind != Restore::Add;
         self.astdb.run(AstDbReplica::refresh).await;
         // An archive without any key was packed without them.
         if kind == Restore::Revert && !keys.is_empty() && self.may_write(kind) {
             let saved: BTreeSet<String> = keys.iter().map(|line| line.key.to_string()).collect();
-            let is_kept = move |key: &str| key == identity::KEY || saved.contains(key);
+            let is_kept = move |key: &str| identity::is_own_key(key) || saved.contains(key);
             let deleted = self
                 .astdb
                 .run(move |replica| replica.delete_except(is_kept));
@@ -244,7 +318,7 @@ impl Backups {
         }
     }
 
-    async fn apply_registrations(
+    pub(super) async fn apply_registrations(
         &self,
         registrations: Vec<(Registration, Timestamp)>,
         report: &mut RestoreReport,
@@ -292,6 +366,16 @@ struct BodyReader<'a> {
     runtime: &'a Handle,
     stream: BodyDataStream,
     rest: Bytes,
+}
+
+impl<'a> BodyReader<'a> {
+    fn new(runtime: &'a Handle, body: Body) -> Self {
+        Self {
+            runtime,
+            stream: body.into_data_stream(),
+            rest: Bytes::new(),
+        }
+    }
 }
 
 impl Read for BodyReader<'_> {

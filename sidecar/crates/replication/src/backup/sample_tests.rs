@@ -2,10 +2,11 @@
 
 use pbx_testkit::samples::{assert_has_lines, assert_round_trip, assert_serializes};
 
+use super::archive_reader::{ArchiveFile, Item};
 use super::format::{EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind};
 use super::forward::{Answer, Request};
 use super::report::{Origin, RestoreCounts, RestoreReport, SkippedItem};
-use super::staged_archive::StagedArchive;
+use super::staged_archive::{Scope, StagedArchive};
 use super::{archive_reader, identity, start};
 use crate::folders::uncopied::FIRST_BOOT;
 use crate::voicemail::audio_on_disk;
@@ -17,19 +18,27 @@ fn fields() {
     assert_round_trip::<RegistrationLine>(include_str!("samples/0.1.0/registrations.jsonl"));
 }
 
+fn for_each_file(archive: &[u8], mut visit: impl FnMut(&ArchiveFile)) {
+    let read = archive_reader::read(archive, |item| {
+        if let Item::File(file, _) = item {
+            visit(file);
+        }
+        Ok(std::ops::ControlFlow::Continue(()))
+    });
+    read.unwrap();
+}
+
 #[test]
 fn archive() {
     let sample = &include_bytes!("samples/0.1.0/backup.tar.gz")[..];
-    archive_reader::read(sample, |file, _| {
+    for_each_file(sample, |file| {
         assert_ne!(
             entry_kind(file.path).unwrap(),
             EntryKind::Foreign,
             "{file:?}"
         );
-        Ok(())
-    })
-    .unwrap();
-    let stage = StagedArchive::read(sample, Err("")).unwrap();
+    });
+    let stage = StagedArchive::read(sample, Err(""), Scope::All).unwrap();
     assert_eq!((stage.keys.len(), stage.registrations.len()), (3, 1));
 }
 
@@ -37,13 +46,11 @@ fn archive() {
 fn archive_with_a_service() {
     let sample = &include_bytes!("samples/0.3.0/backup-with-services.tar.gz")[..];
     let mut kinds = (0, 0);
-    archive_reader::read(sample, |file, _| {
+    for_each_file(sample, |file| {
         let kind = entry_kind(file.path).unwrap();
         kinds.0 += usize::from(kind == EntryKind::Service);
         kinds.1 += usize::from(kind == EntryKind::Foreign);
-        Ok(())
-    })
-    .unwrap();
+    });
     assert_eq!(kinds, (1, 0));
 }
 
@@ -70,7 +77,9 @@ fn restore_report() {
         left: vec![SkippedItem {
             what: "a".into(),
             why: "b".into(),
+            part: None,
         }],
+        damage: None,
         left_unnamed: 4,
     };
     assert_serializes(include_str!("samples/0.1.0/restore-report.json"), &report);

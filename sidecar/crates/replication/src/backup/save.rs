@@ -1,8 +1,9 @@
 //! Decides what goes into a backup, and names what does not.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,16 +18,17 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::archive_writer::{ArchiveWriter, ChunkSender, Chunks, LeftOutFiles};
+use super::archive_writer::{ArchiveWriter, ChunkSender, Chunks, DEFAULT_MODE, LeftOutFiles};
 use super::entry::{Entry, EntryBody};
 use super::folders::Folder;
 use super::format::{
-    CONFIGURATION, Counts, KEYS, KeyLine, LeftOut, Manifest, REGISTRATIONS, RegistrationLine,
-    VOICEMAIL, page_path,
+    CONFIGURATION, Counts, KEYS, KeyLine, LeftOut, LeftOutFile, Manifest, REGISTRATIONS,
+    RegistrationLine, VOICEMAIL, page_path,
 };
-use super::{Backups, identity, on_disk_thread};
+use super::{Backups, folder_export, identity, on_disk_thread};
 use crate::astdb::AstDbReplica;
 use crate::disk::RawPath;
+use crate::folders::layout::MAILBOX_DEPTH;
 use crate::trash;
 use crate::voicemail::export;
 
@@ -81,6 +83,30 @@ pub struct Archive {
     pub chunks: Chunks,
     /// What it should hold and does not, each with the reason.
     pub gaps: Vec<String>,
+    /// Those that were found while it was written. They are sent before its last chunk.
+    pub later_gaps: oneshot::Receiver<Vec<String>>,
+    /// What its manifest does not count.
+    pub amounts: Amounts,
+}
+
+/// The amounts of data at the start of a backup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Amounts {
+    /// The mailboxes that have a folder.
+    pub mailboxes: usize,
+    /// Those that have a file.
+    pub used_mailboxes: usize,
+    /// The size of all files.
+    pub file_bytes: u64,
+}
+
+/// An archive with more bytes of files is made without its large folders.
+#[derive(Clone, Debug)]
+pub struct Limit {
+    /// Before compression.
+    pub file_bytes: u64,
+    /// What would happen with more, and the remedy.
+    pub why: &'static str,
 }
 
 /// What differs for an archive that goes to a store.
@@ -92,11 +118,14 @@ pub struct Unattended {
     pub services: Vec<String>,
     /// Why this node may lack data that another has.
     pub doubt: Option<String>,
+    /// Of the store and of the schedule.
+    pub limits: Vec<Limit>,
 }
 
 /// What goes into an archive.
 struct BackupPlan {
-    configuration: BTreeMap<String, Vec<u8>>,
+    /// Each file with its mode.
+    configuration: BTreeMap<String, (Vec<u8>, u32)>,
     keys: usize,
     /// `None` if this cluster does not replicate registrations.
     registrations: Option<usize>,
@@ -120,16 +149,58 @@ impl BackupPlan {
         }
     }
 
-    /// The omissions that nobody has chosen.
-    fn gaps(&self, manifest: &Manifest) -> Vec<String> {
-        let is_gap = |it: &&LeftOut| {
-            self.unsaved.contains(it) || [SINGLE_FILES, VOICEMAIL].contains(&&*it.what)
+    /// Takes the large folders out if `file_bytes` exceeds a limit. Returns whether it has.
+    fn fit(&mut self, file_bytes: u64, limits: &[Limit]) -> bool {
+        let Some(limit) = limits.iter().find(|it| file_bytes > it.file_bytes) else {
+            return false;
         };
-        // What lost a conflict is not the cluster's data, and DataKeptAside tells of it.
-        let gaps = manifest.left_out.iter().filter(is_gap);
-        let gaps = gaps.filter(|it| !it.why.ends_with(super::folders::SET_ASIDE));
-        gaps.map(|it| format!("{}: {}", it.what, it.why)).collect()
+        let why = format!(
+            "the {} MB of all files {}",
+            file_bytes / 1_000_000,
+            limit.why
+        );
+        let before = self.unsaved.len();
+        let large = self.folders.extract_if(.., |it| it.is_large());
+        self.unsaved.extend(large.map(|folder| LeftOut {
+            what: folder.name.display().to_string(),
+            why: why.clone(),
+        }));
+        self.unsaved.len() > before
     }
+}
+
+/// What was found by opening every file.
+struct Survey {
+    manifest: Manifest,
+    amounts: Amounts,
+    /// The omissions that nobody has chosen.
+    gaps: Vec<String>,
+}
+
+fn gaps_among(files: &[LeftOutFile]) -> Vec<String> {
+    let missing = files.iter().filter(|it| !it.is_set_aside);
+    missing
+        .map(|it| format!("{SINGLE_FILES}: {}", describe(it)))
+        .collect()
+}
+
+fn describe(file: &LeftOutFile) -> String {
+    format!("{}: {}", file.path.as_ref().display(), file.why)
+}
+
+/// The user's files, each with its mode. Of one name that of the last folder counts.
+fn configuration_in(
+    user_dirs: &[PathBuf],
+) -> Result<BTreeMap<String, (Vec<u8>, u32)>, ConfigError> {
+    let with_mode = |(name, bytes): (String, Vec<u8>)| {
+        let mut places = user_dirs.iter().rev().map(|it| it.join(&name));
+        let found = places.find_map(|it| pbx_support::fs::metadata(it).ok());
+        (
+            name,
+            (bytes, found.map_or(DEFAULT_MODE, |it| it.mode() & 0o777)),
+        )
+    };
+    Ok(user_files(user_dirs)?.into_iter().map(with_mode).collect())
 }
 
 impl Backups {
@@ -160,9 +231,10 @@ impl Backups {
         if self.settings.is_vote_only {
             return Err(BackupError::VoteOnly);
         }
-        let permit = self.try_acquire().ok_or(BackupError::Busy)?;
+        let permit = self.try_begin_save().ok_or(BackupError::Busy)?;
         let mut plan = self.plan(outdated).await?;
         let (manifest_tx, manifest_rx) = oneshot::channel();
+        let (gaps_tx, later_gaps) = oneshot::channel();
         let (mut sender, chunks) = ChunkSender::new();
         if let Some(unattended) = &unattended {
             plan.add_dumps(&unattended.services).await;
@@ -195,23 +267,34 @@ impl Backups {
                     return drop(manifest_tx.send(Err(BackupError::NoFolder(name))));
                 }
             };
-            let manifest = Manifest {
-                identity: unattended.map(|it| it.identity),
-                ..backups.survey(&plan)
-            };
-            let gaps = plan.gaps(&manifest);
-            if manifest_tx.send(Ok((manifest.clone(), gaps))).is_ok() {
-                let fill = |writer: &mut ArchiveWriter| backups.write(&runtime, &plan, writer);
-                sender.clone().write_archive(&manifest, fill);
+            let mut survey = backups.survey(&plan);
+            if let Some(Unattended {
+                identity, limits, ..
+            }) = unattended
+            {
+                if plan.fit(survey.amounts.file_bytes, &limits) {
+                    survey = backups.survey(&plan);
+                }
+                survey.manifest.identity = Some(identity);
+            }
+            let manifest = survey.manifest.clone();
+            if manifest_tx.send(Ok(survey)).is_ok() {
+                sender.clone().write_archive(&manifest, |writer| {
+                    backups.write(&runtime, &plan, writer)?;
+                    drop(gaps_tx.send(gaps_among(&writer.left_out())));
+                    Ok(())
+                });
             }
             drop(permit);
             drop(sender);
         }));
-        let (manifest, gaps) = manifest_rx.await.map_err(|_| BackupError::ShuttingDown)??;
+        let survey = manifest_rx.await.map_err(|_| BackupError::ShuttingDown)??;
         Ok(Archive {
-            manifest,
+            manifest: survey.manifest,
             chunks,
-            gaps,
+            gaps: survey.gaps,
+            later_gaps,
+            amounts: survey.amounts,
         })
     }
 
@@ -227,7 +310,7 @@ impl Backups {
             .map_err(|_elapsed| BackupError::AstDbNotLoaded)?;
         let keys = self
             .astdb
-            .run(|replica| replica.count() - usize::from(replica.value(identity::KEY).is_some()));
+            .run(|replica| replica.count() - identity::own_keys(replica));
         let keys = keys.await;
         let registrations = self
             .registrations
@@ -235,7 +318,7 @@ impl Backups {
         let registrations = registrations.await.ok_or(BackupError::ShuttingDown)?;
         // Not on the archive's thread: Asterisk's user may be unable to read these.
         let user_dirs = pbx_asterisk::user_dirs(&self.settings.asterisk);
-        let configuration = tokio::task::spawn_blocking(move || user_files(&user_dirs));
+        let configuration = tokio::task::spawn_blocking(move || configuration_in(&user_dirs));
         Ok(BackupPlan {
             configuration: configuration
                 .await
@@ -249,47 +332,71 @@ impl Backups {
         })
     }
 
+    /// Gives the files of voicemail and of `folders` to `visit`.
     fn for_each_entry(
         &self,
-        plan: &BackupPlan,
+        folders: &[Folder],
         mut visit: impl FnMut(Entry) -> io::Result<()>,
     ) -> io::Result<()> {
         let voicemail = self.voicemail_dir();
         if export::why_inaccessible(&voicemail).is_none() {
             export::save(&voicemail, &mut visit)?;
         }
-        let mut folders = plan.folders.iter();
-        folders.try_for_each(|folder| folder.for_each_entry(&mut visit))
+        folder_export::for_each_entry(folders, visit)
     }
 
     /// Opens every file once, so that the manifest names each gap before a restore would discover it.
-    fn survey(&self, plan: &BackupPlan) -> Manifest {
+    fn survey(&self, plan: &BackupPlan) -> Survey {
         let mut counts = Counts {
             configuration_files: plan.configuration.len(),
             keys: plan.keys,
             registrations: plan.registrations.unwrap_or_default(),
             ..Counts::default()
         };
-        let mut files = LeftOutFiles::default();
-        let _ = self.for_each_entry(plan, |Entry { path, body }| {
-            if let EntryBody::LeftOut(why) = body {
-                files.add(path, why);
-            } else if let Ok(relative) = path.strip_prefix(copied_folders::VOICEMAIL) {
+        let (mut files, mut mailboxes, mut file_bytes) =
+            (LeftOutFiles::default(), BTreeSet::new(), 0);
+        let _ = self.for_each_entry(&plan.folders, |entry| {
+            let Some(Entry { path, body }) = files.add(entry) else {
+                return Ok(());
+            };
+            if let EntryBody::File(_, metadata) = body {
+                file_bytes += metadata.len();
+            }
+            if let Ok(relative) = path.strip_prefix(copied_folders::VOICEMAIL) {
                 counts.messages +=
                     usize::from(RawPath::from(relative.to_owned()).is_message_text());
+                if relative.iter().count() > MAILBOX_DEPTH {
+                    mailboxes.insert(relative.iter().take(MAILBOX_DEPTH).collect::<PathBuf>());
+                }
             } else {
                 counts.files += 1;
             }
             Ok(())
         });
-        let mut left_out = plan.unsaved.clone();
+        let (files, mut left_out) = (files.lines(), plan.unsaved.clone());
+        left_out.extend(
+            export::why_inaccessible(&self.voicemail_dir()).map(|why| LeftOut {
+                what: VOICEMAIL.into(),
+                why: why.into(),
+            }),
+        );
+        let gaps = left_out.iter().map(|it| format!("{}: {}", it.what, it.why));
+        let gaps = gaps.chain(gaps_among(&files)).collect();
         left_out.extend(self.kinds_left_out(plan));
         left_out.extend(self.folders().left_out(&plan.folders));
-        left_out.extend(files.into_lines().into_iter().map(|file| LeftOut {
+        left_out.extend(files.iter().map(|file| LeftOut {
             what: SINGLE_FILES.into(),
-            why: format!("{}: {}", file.path.as_ref().display(), file.why),
+            why: describe(file),
         }));
-        self.manifest(counts, left_out)
+        Survey {
+            manifest: self.manifest(counts, left_out),
+            amounts: Amounts {
+                mailboxes: export::count_mailboxes(&self.voicemail_dir()),
+                used_mailboxes: mailboxes.len(),
+                file_bytes,
+            },
+            gaps,
+        }
     }
 
     fn kinds_left_out(&self, plan: &BackupPlan) -> Vec<LeftOut> {
@@ -297,7 +404,6 @@ impl Backups {
             .folders
             .iter()
             .any(|it| it.name.ends_with("asterisk/monitor"));
-        let inaccessible = export::why_inaccessible(&self.voicemail_dir());
         let trash = format!(
             "it is in no backup: see GET /v1/trash, or {}",
             trash::FOLDER
@@ -322,7 +428,6 @@ impl Backups {
                     "they are in a database of yours, or Asterisk has no ARI here: back up that database; phones register again by themselves",
                 ),
             ),
-            (VOICEMAIL, inaccessible),
             (
                 "folders",
                 (!self.folders().spool.is_dir()).then_some("this sidecar sees none of Asterisk's folders"),
@@ -345,15 +450,21 @@ impl Backups {
         plan: &BackupPlan,
         writer: &mut ArchiveWriter,
     ) -> io::Result<()> {
-        for (name, bytes) in &plan.configuration {
-            writer.add_bytes(&Path::new(CONFIGURATION).join(name), bytes)?;
+        for (name, (bytes, mode)) in &plan.configuration {
+            writer.add_with_mode(&Path::new(CONFIGURATION).join(name), bytes, *mode)?;
         }
         self.write_keys(runtime, writer)?;
         if plan.registrations.is_some() {
             self.write_registrations(runtime, writer)?;
         }
         plan.dumps.iter().try_for_each(|it| writer.add_dump(it))?;
-        self.for_each_entry(plan, |entry| writer.add_entry(entry))
+        let (large, small): (Vec<_>, Vec<_>) =
+            plan.folders.iter().cloned().partition(Folder::is_large);
+        self.for_each_entry(&small, |entry| writer.add_entry(entry))?;
+        if !large.is_empty() {
+            writer.begin_large_folders()?;
+        }
+        folder_export::for_each_entry(&large, |entry| writer.add_entry(entry))
     }
 
     fn write_keys(&self, runtime: &Handle, writer: &mut ArchiveWriter) -> io::Result<()> {
@@ -366,7 +477,9 @@ impl Backups {
             let page = runtime.block_on(page).ok_or(ErrorKind::Interrupted)?;
             let Some((key, _)) = page.last() else { break };
             last = Some(Arc::clone(key));
-            let saved = page.into_iter().filter(|(key, _)| **key != *identity::KEY);
+            let saved = page
+                .into_iter()
+                .filter(|(key, _)| !identity::is_own_key(key));
             let lines = saved.map(|(key, value)| KeyLine {
                 key: (*key).into(),
                 value,

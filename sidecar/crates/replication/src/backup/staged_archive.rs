@@ -1,19 +1,24 @@
-//! Reads an archive to its end without changing anything: voicemail and files are staged on disk, keys and registrations in memory.
+//! Reads an archive without changing anything: voicemail and files are staged on disk, keys and registrations in memory.
 
-use std::io::Read;
+use std::io::{self, Read};
+use std::ops::ControlFlow;
+use std::path::Path;
 
 use jiff::Timestamp;
 use pbx_crds::copied_folders::VOICEMAIL;
 use pbx_crds::error_chain::chain;
 use serde::de::DeserializeOwned;
 
-use super::archive_reader::{self, ArchiveError, ArchiveFile, Content};
+use super::archive_reader::{self, ArchiveError, ArchiveFile, Content, Item};
 use super::folder_import::FolderImport;
-use super::format::{EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind};
+use super::format::{
+    Counts, EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind,
+};
 use super::placing::ImportOutcome;
-use super::report::{Origin, RestoreReport};
+use super::report::{Origin, Part, RestoreReport};
 use super::throttle::Throttle;
 use crate::astdb::MAX_KEYS;
+use crate::disk::RawPath;
 use crate::registrations::{MAX_REGISTRATIONS, Registration};
 use crate::voicemail::import::{ItemKind, Staging};
 
@@ -24,6 +29,30 @@ const MAX_LINES_FACTOR: usize = 2;
 /// Size limit for skipped files that are not part of a backup, such as a user's notes.
 const MAX_FOREIGN_BYTES: u64 = 64 << 20;
 const MAX_FOREIGN_LISTED: usize = 20;
+const WRONG_CHECKSUM: &str = "a part of it has a wrong checksum";
+const IN_DAMAGED_PART: &str = "it is in a damaged part of the archive";
+
+/// How much of an archive is taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// All of it, or nothing if it is damaged.
+    All,
+    /// What is still whole.
+    Salvage,
+    /// All before the large folders, or nothing if that is damaged. An archive of 0.4.0 does not say where those begin, and is taken as a whole.
+    SmallData,
+    /// What is still whole of the large folders.
+    LargeFolders,
+}
+
+/// What has been read since the last checkpoint.
+#[derive(Debug, Default)]
+struct Unchecked {
+    /// As Asterisk sees them.
+    files: Vec<RawPath>,
+    /// The numbers of keys and registrations before it.
+    lines: (usize, usize),
+}
 
 /// Where voicemail and files go.
 #[derive(Debug)]
@@ -46,18 +75,26 @@ struct Skipped {
     bytes: u64,
 }
 
-/// An archive that was read to its end.
+/// An archive that was read.
 #[derive(Debug)]
 pub struct StagedArchive {
-    has_manifest: bool,
+    scope: Scope,
+    /// Those of the manifest.
+    pub counts: Option<Counts>,
+    /// The checkpoint before the large folders has been passed.
+    pub has_large_folders: bool,
+    has_checkpoints: bool,
+    unchecked: Unchecked,
+    /// Staged files that may not be as they were saved.
+    suspect: Vec<RawPath>,
     pub keys: Vec<KeyLine>,
     /// Registrations with their expiry times.
     pub registrations: Vec<(Registration, Timestamp)>,
-    left_out: Vec<LeftOutFile>,
+    pub left_out: Vec<LeftOutFile>,
     /// Or why this node has none.
     targets: Result<Targets, &'static str>,
     skipped: Skipped,
-    report: RestoreReport,
+    pub report: RestoreReport,
 }
 
 impl StagedArchive {
@@ -65,9 +102,15 @@ impl StagedArchive {
     pub fn read(
         source: impl Read,
         targets: Result<Targets, &'static str>,
+        scope: Scope,
     ) -> Result<Self, ArchiveError> {
         let mut staged = Self {
-            has_manifest: false,
+            scope,
+            counts: None,
+            has_large_folders: false,
+            has_checkpoints: false,
+            unchecked: Unchecked::default(),
+            suspect: Vec::new(),
             keys: Vec::new(),
             registrations: Vec::new(),
             left_out: Vec::new(),
@@ -76,19 +119,111 @@ impl StagedArchive {
             report: RestoreReport::default(),
         };
         let mut throttle = Throttle::begin();
-        archive_reader::read(source, |file, content| {
-            let content: &mut Content = &mut |buffer| {
-                let length = content(buffer)?;
-                throttle.consume(length);
-                Ok(length)
-            };
-            staged.read_entry(file, content)?;
-            skip(content)
-        })?;
-        if !staged.has_manifest {
+        let outcome = archive_reader::read(source, |item| match item {
+            Item::File(file, content) => {
+                let content: &mut Content = &mut |buffer| {
+                    let length = content(buffer)?;
+                    throttle.consume(length);
+                    Ok(length)
+                };
+                if scope != Scope::LargeFolders || staged.has_large_folders {
+                    staged.read_entry(file, content)?;
+                }
+                skip(content).map(ControlFlow::Continue)
+            }
+            Item::Checkpoint {
+                is_met,
+                precedes_large_folders,
+            } => staged.on_checkpoint(is_met, precedes_large_folders),
+        });
+        match outcome {
+            Err(error) if staged.salvages() && error.is_damage() && staged.has_begun() => {
+                staged.on_damage(&error);
+            }
+            outcome => outcome?,
+        }
+        if !staged.has_begun() {
             return Err(ArchiveError::NoManifest);
         }
         Ok(staged)
+    }
+
+    fn salvages(&self) -> bool {
+        matches!(self.scope, Scope::Salvage | Scope::LargeFolders)
+    }
+
+    fn has_begun(&self) -> bool {
+        self.counts.is_some() || self.has_large_folders
+    }
+
+    fn on_checkpoint(
+        &mut self,
+        is_met: bool,
+        precedes_large_folders: bool,
+    ) -> Result<ControlFlow<()>, ArchiveError> {
+        match self.scope {
+            _ if is_met => {}
+            // gzip's checksum decides.
+            Scope::All => {}
+            Scope::SmallData => {
+                return Err(ArchiveError::Corrupt(io::Error::other(WRONG_CHECKSUM)));
+            }
+            Scope::Salvage | Scope::LargeFolders => {
+                self.report
+                    .damage
+                    .get_or_insert_with(|| WRONG_CHECKSUM.into());
+                self.drop_unchecked();
+            }
+        }
+        self.unchecked = Unchecked {
+            files: Vec::new(),
+            lines: (self.keys.len(), self.registrations.len()),
+        };
+        self.has_checkpoints = true;
+        self.has_large_folders |= precedes_large_folders;
+        Ok(
+            if precedes_large_folders && self.scope == Scope::SmallData {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            },
+        )
+    }
+
+    /// Reading cannot go on.
+    fn on_damage(&mut self, error: &ArchiveError) {
+        let is_cut = matches!(error, ArchiveError::Truncated);
+        let damage = match (is_cut, self.has_checkpoints) {
+            (true, _) => "it ends in the middle, and lacks all that followed",
+            (false, true) => "it has wrong bytes, and what followed them may be missing",
+            (false, false) => {
+                "it has wrong bytes, and is too old to tell where: one of the restored files may have them"
+            }
+        };
+        self.report.damage = Some(damage.into());
+        if is_cut || !self.has_checkpoints {
+            // What was read before a cut is whole, but for the last file and the others of its message.
+            self.suspect.extend(self.unchecked.files.pop());
+        } else {
+            self.drop_unchecked();
+        }
+    }
+
+    fn drop_unchecked(&mut self) {
+        let Unchecked {
+            files,
+            lines: (keys, registrations),
+        } = std::mem::take(&mut self.unchecked);
+        self.suspect.extend(files);
+        if self.keys.len() > keys {
+            self.report.keys.left += self.keys.len() - keys;
+            self.report.add_skipped(
+                format!("keys ({})", self.keys.len() - keys),
+                IN_DAMAGED_PART,
+            );
+        }
+        self.keys.truncate(keys);
+        self.registrations.truncate(registrations);
     }
 
     /// Puts voicemail and files into place while this node `is_active`, and flushes them. Keys and registrations are left to the caller.
@@ -99,11 +234,16 @@ impl StagedArchive {
         else {
             return report;
         };
-        for file in self.left_out.iter().filter(|file| file.is_damaged) {
-            match file.path.as_ref().strip_prefix(VOICEMAIL) {
+        let damaged = self.left_out.iter().filter(|file| file.is_damaged);
+        for path in damaged.map(|file| &file.path).chain(&self.suspect) {
+            match path.as_ref().strip_prefix(VOICEMAIL) {
                 Ok(relative) => voicemail.unstage(relative),
-                Err(_) => folders.unstage(file.path.as_ref()),
+                Err(_) => folders.unstage(path.as_ref()),
             }
+        }
+        for path in &self.suspect {
+            let outcome = ImportOutcome::Skipped(IN_DAMAGED_PART.into());
+            report.add(|it| &mut it.files, path.as_ref(), outcome);
         }
         let committed = voicemail.commit(replaces, &is_active, |path, kind, outcome| match kind {
             ItemKind::Message => report.add(|it| &mut it.messages, path, outcome),
@@ -121,12 +261,12 @@ impl StagedArchive {
 
     fn report_skipped(&mut self) {
         let (skipped, report) = (&self.skipped, &mut self.report);
+        if skipped.configuration > 0 {
+            let what = format!("configuration ({} files)", skipped.configuration);
+            let why = "Asterisk's files are yours: put them into your ConfigMap, or into managedDir or userDirs on servers";
+            report.add_part(what, why, Some(Part::Configuration));
+        }
         for (what, files, why) in [
-            (
-                "configuration",
-                skipped.configuration,
-                "Asterisk's files are yours: put them into your ConfigMap, or into managedDir or userDirs on servers",
-            ),
             (
                 "voicemail and folders",
                 skipped.inaccessible,
@@ -159,7 +299,11 @@ impl StagedArchive {
         content: &mut Content,
     ) -> Result<(), ArchiveError> {
         let kind = entry_kind(file.path);
-        match kind.ok_or_else(|| ArchiveError::PathTraversal(file.path.to_owned()))? {
+        let kind = kind.ok_or_else(|| ArchiveError::PathTraversal(file.path.to_owned()))?;
+        if self.salvages() {
+            self.note_unchecked(&kind);
+        }
+        match kind {
             EntryKind::Voicemail(path) => {
                 let Ok(Targets { voicemail, .. }) = &mut self.targets else {
                     self.skipped.inaccessible += 1;
@@ -195,7 +339,7 @@ impl StagedArchive {
             }
             EntryKind::Manifest => {
                 let manifest = Manifest::read(&read_all(file, content)?)?;
-                self.has_manifest = true;
+                self.counts = Some(manifest.counts);
                 if let Ok(Targets { voicemail, .. }) = &mut self.targets {
                     // An archive of the trash counts nothing, and has a message once for each time that it was deleted.
                     voicemail.merges_equal = manifest.counts.messages == 0;
@@ -219,8 +363,8 @@ impl StagedArchive {
             }
             EntryKind::Service => {
                 let why = "pbxctl restore --with-database brings MariaDB back: see reference/services.md of the manual";
-                self.report
-                    .add_skipped(file.path.display().to_string(), why);
+                let what = file.path.display().to_string();
+                self.report.add_part(what, why, Some(Part::Service));
             }
             EntryKind::Foreign => self.skip_foreign(file)?,
         }
@@ -231,6 +375,18 @@ impl StagedArchive {
             return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
         }
         Ok(())
+    }
+
+    fn note_unchecked(&mut self, kind: &EntryKind) {
+        let path = match kind {
+            EntryKind::Voicemail(path) => Path::new(VOICEMAIL).join(path),
+            EntryKind::File(path) => path.clone(),
+            _ => return,
+        };
+        if !self.has_checkpoints {
+            self.unchecked.files.clear();
+        }
+        self.unchecked.files.push(path.into());
     }
 
     fn skip_foreign(&mut self, file: &ArchiveFile) -> Result<(), ArchiveError> {

@@ -10,7 +10,7 @@ use tar::{Builder, EntryType, Header};
 
 use super::archive_reader::ArchiveError;
 use super::folder_import::FolderImport;
-use super::staged_archive::{StagedArchive, Targets};
+use super::staged_archive::{Scope, StagedArchive, Targets};
 use crate::voicemail::import::Staging;
 
 pub const MANIFEST: &str = r#"{"format":1,"version":"0.1.0","cluster":"office","node":"office-0","role":"active","createdAt":"2026-12-01T08:00:00Z","counts":{"keys":2},"leftOut":[]}"#;
@@ -69,7 +69,7 @@ fn read(bytes: &[u8]) -> Result<Contents, ArchiveError> {
         voicemail: Staging::begin(spool.path().join("voicemail")).unwrap(),
         folders: FolderImport::begin(&[], false).unwrap(),
     };
-    let mut stage = StagedArchive::read(bytes, Ok(targets))?;
+    let mut stage = StagedArchive::read(bytes, Ok(targets), Scope::All)?;
     let report = stage.commit_files(false, || true);
     Ok(Contents {
         keys: stage.keys.len(),

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use pbx_support::priority;
 use rustix::time::{ClockId, clock_gettime};
 
-/// 10 MB a second.
-const TIME_PER_BYTE: Duration = Duration::from_nanos(100);
+/// The rate of an archive's files, before compression.
+pub const BYTES_PER_SECOND: u64 = 10_000_000;
+const TIME_PER_BYTE: Duration = Duration::from_nanos(1_000_000_000 / BYTES_PER_SECOND);
 /// A quarter of one processor.
 const CPU_SHARE_DIVISOR: u32 = 4;
 /// Bytes between two pauses.

@@ -19,7 +19,7 @@ use super::audio_on_disk;
 use super::lock::LOCK_FILE;
 use super::names::{is_temporary, message_groups};
 use crate::backup::entry::{DANGLING_LINK, Entry, EntryBody, why_unreadable};
-use crate::backup::folders::set_aside;
+use crate::backup::folder_export::set_aside;
 use crate::disk::{RawPath, is_reserved, modified_ns};
 use crate::folders::layout::{Folder, Layout, LinkKind, MAILBOX_DEPTH};
 
@@ -57,6 +57,18 @@ pub fn save<E>(root: &Path, mut visit: impl FnMut(Entry) -> Result<(), E>) -> Re
         keeps_numbers,
         &mut visit,
     )
+}
+
+/// The number of mailboxes that have a folder.
+pub fn count_mailboxes(root: &Path) -> usize {
+    let folders_in = |folder: &Path| {
+        let entries = entries(root, folder, &mut Vec::new()).into_iter();
+        entries
+            .map(|(path, _)| path)
+            .filter(|it| root.join(it).is_dir())
+    };
+    let contexts = folders_in(Path::new(""));
+    contexts.map(|context| folders_in(&context).count()).sum()
 }
 
 /// The folder of voicemail, a context or a mailbox.
@@ -213,7 +225,7 @@ impl MailboxExport {
         for (path, scanned) in group {
             let entry = Entry::open(&self.root.join(path), seen_as(path))?;
             match &entry.body {
-                EntryBody::LeftOut(_) => return Some(vec![entry]),
+                EntryBody::LeftOut(_) | EntryBody::SetAside => return Some(vec![entry]),
                 EntryBody::File(_, metadata) if version(metadata) != *scanned => return None,
                 EntryBody::File(..) | EntryBody::Link(_) => entries.push(entry),
             }

@@ -5,8 +5,8 @@ use std::io::{self, Read as _};
 use std::net::SocketAddrV4;
 
 use pbx_crds::backups::{
-    AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsStatus,
-    STARTED_FROM_BACKUP,
+    AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BACKUP_SCHEDULE,
+    BackupsStatus, STARTED_FROM_BACKUP,
 };
 use pbx_crds::cluster::StandbyMode;
 use pbx_tests::cluster::wait_until;
@@ -115,6 +115,11 @@ fn schedule_outlasts_a_store_that_is_away_and_retention_leaves_a_clones_archives
     boot(&hosts, &in_store(&hosts, &store, backups));
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = (active + 1) % hosts.count();
+    let warning = wait_reason(&hosts, active, BACKUP_SCHEDULE);
+    assert!(warning.contains("It comes at 20"), "{warning}");
+    wait_status(&hosts, active, "a backup", |it| it.last_archive.is_some());
+    let acknowledged = pbxctl(&hosts, standby, &["acknowledge", BACKUP_SCHEDULE]);
+    acknowledged.unwrap().assert(0, &["is acknowledged"]);
     let first = wait_backup(&hosts, active, "");
     let mut names = Vec::new();
     wait_until("the first archive to expire", BACKUP_TIMEOUT, || {
@@ -208,7 +213,238 @@ fn one_file_starts_empty_at_first_and_from_the_folder_later() {
 }
 
 mod extended {
+    use pbx_crds::backups::{BACKUP_DAMAGED, BACKUP_NAMESAKE, BACKUP_SHRUNK, RESTORING_RECORDINGS};
+
     use super::*;
+
+    /// The oldest first.
+    fn archives_in(folder: &std::path::Path) -> Vec<String> {
+        let names = fs::read_dir(folder).unwrap();
+        let names = names.map(|it| it.unwrap().file_name().into_string().unwrap());
+        let mut names: Vec<_> = names.filter(|it| !it.starts_with('.')).collect();
+        names.sort();
+        names
+    }
+
+    fn back_up(hosts: &BareHosts) -> String {
+        let made = pbxctl(hosts, 0, &["backup", "--now", "-o", "json"]).unwrap();
+        made.assert(0, &[]);
+        made.json().unwrap()["name"].as_str().unwrap().to_owned()
+    }
+
+    /// Recordings that gzip cannot shrink. Returns their folder.
+    fn record(hosts: &BareHosts, index: usize, count: usize, bytes: u64) -> PathBuf {
+        let folder = hosts.voicemail(index).with_file_name("monitor");
+        fs::create_dir_all(&folder).unwrap();
+        for number in 0..count {
+            let mut noise = File::open("/dev/urandom").unwrap().take(bytes);
+            let mut file = File::create(folder.join(format!("{number}.raw"))).unwrap();
+            io::copy(&mut noise, &mut file).unwrap();
+        }
+        folder
+    }
+
+    fn recordings(hosts: &BareHosts, index: usize) -> usize {
+        let files = fs::read_dir(hosts.voicemail(index).with_file_name("monitor"));
+        let files = files.into_iter().flatten().flatten();
+        files
+            .filter(|it| it.path().extension().is_some_and(|it| it == "raw"))
+            .count()
+    }
+
+    #[test]
+    fn the_last_full_archive_outlasts_a_wipe_and_a_new_cluster_starts_from_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut backups = json!({"folder": folder.path(), "retention": {"count": 1}});
+        let hosts = prepare("bkWipe", StandbyMode::Hot);
+        boot(&hosts, &backups);
+        let (full, audio) = use_and_back_up(&hosts);
+        let active = hosts.actives()[0];
+        fs::remove_dir_all(hosts.voicemail(active).join("default")).unwrap();
+        let empty = [(); 2].map(|()| back_up(&hosts));
+        assert_eq!(archives_in(folder.path()), [&*full, &empty[1]]);
+        assert!(wait_reason(&hosts, active, BACKUP_SHRUNK).contains(&full));
+        drop(hosts);
+
+        let hosts = prepare("bkFull", StandbyMode::Hot);
+        backups["startFrom"] = json!({});
+        boot(&hosts, &backups);
+        let active = assert_starts_with(&hosts, &audio);
+        assert!(wait_reason(&hosts, active, STARTED_FROM_BACKUP).contains("the last full archive"));
+
+        let own = back_up(&hosts);
+        fs::remove_dir_all(hosts.voicemail(active).join("default")).unwrap();
+        back_up(&hosts);
+        assert!(archives_in(folder.path()).contains(&own));
+        let acknowledged = pbxctl(&hosts, 0, &["acknowledge", BACKUP_SHRUNK]);
+        acknowledged.unwrap().assert(0, &[&own]);
+        wait_until("the full archive to expire", BACKUP_TIMEOUT, || {
+            Ok(!archives_in(folder.path()).contains(&own))
+        })
+        .unwrap();
+    }
+
+    #[test]
+    fn a_damaged_archive_is_no_backup_and_gives_what_is_still_whole() {
+        let folder = tempfile::tempdir().unwrap();
+        let hosts = prepare("bkCut", StandbyMode::Hot);
+        boot(
+            &hosts,
+            &json!({"folder": folder.path(), "include": ["all"]}),
+        );
+        let (first, _) = use_and_back_up(&hosts);
+        let active = hosts.actives()[0];
+        let monitor = record(&hosts, active, 5, 400_000);
+        let second = back_up(&hosts);
+        let run = |words: &[&str]| pbxctl(&hosts, 0, words).unwrap();
+        let check = ["restore", "--stored", &second, "--dry-run"];
+        run(&check).assert(0, &["would restore", "1 voicemail message"]);
+
+        let path = folder.path().join(&second);
+        let mut bytes = fs::read(&path).unwrap();
+        let at = bytes.len() - 600_000;
+        bytes[at] ^= 4;
+        fs::write(&path, &bytes).unwrap();
+        run(&check).assert(1, &["would not restore", "--salvage"]);
+        fs::remove_dir_all(hosts.voicemail(active).join("default")).unwrap();
+        (0..5).for_each(|it| fs::remove_file(monitor.join(format!("{it}.raw"))).unwrap());
+        run(&["restore", "--stored", &second, "--salvage"]).assert(3, &["The archive is damaged"]);
+        assert_eq!(hosts.new_messages(active).unwrap(), "1");
+        assert!((3..=4).contains(&recordings(&hosts, active)));
+
+        fs::write(&path, &bytes[..at]).unwrap();
+        run(&["restore", "--stored", "latest"]).assert(3, &[&first, "is damaged"]);
+        hosts.crash(active).unwrap();
+        let next = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        assert!(wait_reason(&hosts, next, BACKUP_DAMAGED).contains(&second));
+        assert_eq!(
+            hosts.report(next).unwrap().backups.unwrap().last_archive,
+            Some(first)
+        );
+    }
+
+    #[test]
+    fn namesakes_are_reported_and_a_new_cluster_does_not_choose_between_them() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut backups = json!({"folder": folder.path()});
+        let [live, staging] = ["bkLive", "bkStage"].map(|it| prepare(it, StandbyMode::Hot));
+        let names = [&live, &staging].map(|hosts| {
+            boot(hosts, &backups);
+            use_and_back_up(hosts).0
+        });
+        let latest = back_up(&live);
+        wait_reason(&live, live.actives()[0], BACKUP_NAMESAKE);
+        drop([live, staging]);
+
+        let hosts = prepare("bkWhich", StandbyMode::Hot);
+        backups["startFrom"] = json!({"optional": true});
+        boot(&hosts, &backups);
+        let message = wait_reason(&hosts, 0, AWAITING_BACKUP);
+        assert!(
+            message.contains(&latest) && message.contains(&names[1]),
+            "{message}"
+        );
+        assert!(hosts.actives().is_empty());
+    }
+
+    #[test]
+    fn recordings_follow_a_start_across_a_failover_and_phones_are_registered() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut backups = json!({"folder": folder.path(), "include": ["all"]});
+        let hosts = prepare("bkMany", StandbyMode::Hot);
+        boot(&hosts, &backups);
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        record(&hosts, active, 12, 2 << 20);
+        let phone = hosts.phone().unwrap();
+        phone.register(pbx_tests::bare_hosts::PBX, 600).unwrap();
+        use_and_back_up(&hosts);
+        drop((phone, hosts));
+
+        let hosts = prepare("bkLater", StandbyMode::Hot);
+        backups["startFrom"] = json!({});
+        boot(&hosts, &backups);
+        let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        wait_reason(&hosts, first, RESTORING_RECORDINGS);
+        assert_eq!(hosts.new_messages(first).unwrap(), "1");
+        assert!(
+            hosts
+                .console(first, "pjsip show contacts")
+                .unwrap()
+                .contains("sip:100@")
+        );
+        assert_eq!(recordings(&hosts, first), 0);
+        hosts.crash(first).unwrap();
+        let second = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
+        wait_until("the recordings", BACKUP_TIMEOUT, || {
+            Ok(recordings(&hosts, second) == 12)
+        })
+        .unwrap();
+        wait_status(&hosts, second, "the end of the restore", |status| {
+            status
+                .problems
+                .iter()
+                .all(|it| it.reason != RESTORING_RECORDINGS)
+        });
+    }
+
+    #[test]
+    fn a_standby_that_cannot_write_says_so_and_recordings_that_would_take_too_long_are_left_out() {
+        let (hosts, folder) = (
+            prepare("bkTry", StandbyMode::Hot),
+            tempfile::tempdir().unwrap(),
+        );
+        let share = folder.path().join("share");
+        boot(
+            &hosts,
+            &json!({"schedule": "0 * * * *", "folder": share, "include": ["large"]}),
+        );
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let standby = (active + 1) % hosts.count();
+        let message = wait_reason(&hosts, standby, BACKUP_FAILED);
+        assert!(message.contains("if it became active"), "{message}");
+
+        let large = hosts.voicemail(active).with_file_name("large");
+        fs::create_dir_all(&large).unwrap();
+        File::create(large.join("sparse"))
+            .unwrap()
+            .set_len(500 << 30)
+            .unwrap();
+        fs::create_dir(&share).unwrap();
+        let message = wait_reason(&hosts, active, BACKUP_INCOMPLETE);
+        assert!(
+            message.contains("large: the 536870 MB of all files"),
+            "{message}"
+        );
+        wait_status(&hosts, standby, "no problem", |it| it.problems.is_empty());
+    }
+
+    #[test]
+    fn a_store_that_is_away_for_a_minute_aborts_no_upload_and_the_trash_is_restored_meanwhile() {
+        let hosts = prepare("bkAway", StandbyMode::Hot);
+        let mut store = start_store(&hosts);
+        boot(
+            &hosts,
+            &in_store(&hosts, &store, json!({"include": ["large"]})),
+        );
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        hosts.dial(active, "601").unwrap();
+        fill_spool(&hosts, active, 60);
+        std::thread::scope(|scope| {
+            let made = scope.spawn(|| back_up(&hosts));
+            wait_until("an upload", BACKUP_TIMEOUT, || {
+                Ok(store.open_uploads()? == 1)
+            })
+            .unwrap();
+            store.stop().unwrap();
+            hosts.console(active, "database del CF 100").unwrap();
+            std::thread::sleep(Duration::from_mins(1));
+            let restored = pbxctl(&hosts, active, &["trash", "restore", "-y", "--key", "CF"]);
+            restored.unwrap().assert(0, &[]);
+            store.start_again().unwrap();
+            let name = made.join().unwrap();
+            assert_eq!(store.objects(PREFIX).unwrap(), [name]);
+        });
+    }
 
     #[test]
     fn active_without_the_section_is_reported_by_the_standby_that_has_it() {
@@ -246,7 +482,7 @@ mod extended {
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let message = wait_reason(&hosts, active, BACKUP_INCOMPLETE);
         assert!(message.contains("recordings: no such folder"), "{message}");
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+        assert_eq!(archives_in(folder.path()).len(), 1);
 
         // What was set aside is no gap.
         let spool = hosts.voicemail(active).with_file_name("recordings");
@@ -417,8 +653,9 @@ mod extended {
 
         // Servers that were all off have no history, and still restore nothing.
         hosts.console(active, "database del CF 100").unwrap();
+        // Those of the family pbx-ha-cluster stay.
         hosts
-            .wait_metrics(&["pbxha_astdb_keys 1"], REPLICATION_TIMEOUT)
+            .wait_metrics(&["pbxha_astdb_keys 3"], REPLICATION_TIMEOUT)
             .unwrap();
         store.stop().unwrap();
         (0..hosts.count())

@@ -1,0 +1,196 @@
+//! All series in a store: which archive a restore takes, which clusters share a name, and what a new archive adds to the catalog. Pure.
+
+use jiff::Timestamp;
+use pbx_crds::backups::StartFromSpec;
+
+use crate::catalog::{Catalog, Entry, Kept, Loss, MAX_ENTRIES};
+use crate::name::cluster_in_names;
+use crate::series::{Archive, Series};
+
+/// An archive of 0.4.0 has no counts. If it is smaller than this, half its size may be one message.
+const NOTABLE_BYTES: u64 = 1 << 20;
+
+/// What a store holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listing(pub Vec<Series>);
+
+/// Which archive stands for a cluster's name.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Choice<'a> {
+    /// The store has none that could be read.
+    Nothing,
+    /// That cluster's newest.
+    Newest(&'a Archive),
+    /// An older one, since the newer ones have lost most of it.
+    LastFull(&'a Archive),
+    /// Several clusters have used the name at the same time. These are their archives.
+    Ambiguous(Vec<&'a Archive>),
+}
+
+impl<'a> Choice<'a> {
+    /// The archive, if there is just one.
+    pub fn archive(&self) -> Option<&'a Archive> {
+        match self {
+            Self::Newest(archive) | Self::LastFull(archive) => Some(archive),
+            Self::Nothing | Self::Ambiguous(_) => None,
+        }
+    }
+}
+
+impl Listing {
+    /// The archives of all clusters, by the times in their names.
+    pub fn archives(&self) -> Vec<&Archive> {
+        let mut all: Vec<_> = self.0.iter().flat_map(|it| &it.archives).collect();
+        all.sort_by_key(|it| (it.stored.name.time, it.stored.completed_at));
+        all
+    }
+
+    /// The archive of this name.
+    pub fn find(&self, name: &str) -> Option<&Archive> {
+        let mut all = self.0.iter().flat_map(|it| &it.archives);
+        all.find(|it| it.name() == name)
+    }
+
+    /// The series of all clusters that have had this name.
+    pub fn of_name(&self, cluster: &str) -> impl Iterator<Item = &Series> + use<'_> {
+        let cluster = cluster_in_names(cluster);
+        self.0.iter().filter(move |it| it.cluster == cluster)
+    }
+
+    /// A cluster's own series, which is empty before its first backup.
+    pub fn own(&self, cluster: &str, identity: &str) -> Series {
+        let found = self.of_name(cluster).find(|it| it.identity == identity);
+        let empty = || {
+            Series::new(
+                &cluster_in_names(cluster),
+                identity,
+                Vec::new(),
+                Catalog::default(),
+            )
+        };
+        found.cloned().unwrap_or_else(empty)
+    }
+
+    /// The other clusters that have written under the name of `own` between its first archive and `until`.
+    pub fn namesakes(&self, own: &Series, until: Timestamp) -> Vec<&Series> {
+        let Some((since, _)) = own.period() else {
+            return Vec::new();
+        };
+        let overlaps = |other: &&Series| {
+            let period = other.period().filter(|_| other.identity != own.identity);
+            period.is_some_and(|(first, last)| first <= until && last >= since)
+        };
+        self.of_name(&own.cluster).filter(overlaps).collect()
+    }
+
+    /// The full archives that `series` keeps, as far as they can still be read.
+    pub fn kept_by<'a>(&'a self, series: &Series) -> Vec<(&'a Archive, Loss)> {
+        let readable = |kept: &Kept| {
+            let mut all = self.of_name(&series.cluster).flat_map(Series::readable);
+            Some((all.find(|it| it.name() == kept.name)?, kept.cause))
+        };
+        series.catalog.kept.iter().filter_map(readable).collect()
+    }
+
+    /// The archive that `start` names. `cluster` is the new cluster's name.
+    pub fn for_start(&self, start: &StartFromSpec, cluster: &str) -> Choice<'_> {
+        match &start.archive {
+            Some(name) => self.find(name).map_or(Choice::Nothing, Choice::Newest),
+            None => self.latest(start.cluster.as_deref().unwrap_or(cluster), None),
+        }
+    }
+
+    /// The archive for the name `cluster`: of the identity `own`, or else of the last one that has written. An identity without any good archive comes
+    /// last: that is a cluster which has lost its data.
+    pub fn latest(&self, cluster: &str, own: Option<&str>) -> Choice<'_> {
+        let is_own = |it: &Series| own == Some(&it.identity);
+        let with_archives = self.of_name(cluster).filter(|it| it.newest().is_some());
+        let last = with_archives.max_by_key(|it| {
+            let has_data = it.last_good().is_some() || !self.kept_by(it).is_empty();
+            (has_data, is_own(it), it.period().map(|(_, last)| last))
+        });
+        let Some((last, (_, until))) = last.and_then(|it| Some((it, it.period()?))) else {
+            return Choice::Nothing;
+        };
+        let namesakes = self.namesakes(last, until).into_iter();
+        let others: Vec<_> = namesakes
+            .filter_map(|it| self.of_series(it).archive())
+            .collect();
+        let choice = self.of_series(last);
+        match choice
+            .archive()
+            .filter(|_| !is_own(last) && !others.is_empty())
+        {
+            Some(archive) => Choice::Ambiguous([vec![archive], others].concat()),
+            None => choice,
+        }
+    }
+
+    fn of_series<'a>(&'a self, series: &'a Series) -> Choice<'a> {
+        let kept = self.kept_by(series).into_iter().map(|(archive, _)| archive);
+        match (kept.max_by_key(|it| it.stored.bytes), series.newest()) {
+            (Some(full), _) => Choice::LastFull(full),
+            (None, newest) => newest.map_or(Choice::Nothing, Choice::Newest),
+        }
+    }
+
+    /// The catalog of `own` with a new archive of that `time`. `is_restored`: the cluster has started from a backup.
+    pub fn catalog_with(
+        &self,
+        own: &Series,
+        entry: Entry,
+        time: Timestamp,
+        is_restored: bool,
+    ) -> Catalog {
+        let mut catalog = own.catalog.clone();
+        let lost = match own.newest() {
+            Some(newest) => {
+                let last_good = own.last_good().filter(|_| !entry.is_incomplete);
+                let mut earlier = last_good.into_iter().chain([newest]);
+                let lost = earlier.find(|it| has_lost_most_of(&entry, it, Loss::Shrunk));
+                lost.map(|it| (it, Loss::Shrunk))
+            }
+            None if is_restored => None,
+            None => {
+                let earlier = match self.latest(&own.cluster, None) {
+                    Choice::Ambiguous(archives) => archives,
+                    choice => Vec::from_iter(choice.archive()),
+                };
+                let mut earlier = earlier.into_iter();
+                let lost = earlier.find(|it| has_lost_most_of(&entry, it, Loss::BeganEmpty));
+                lost.map(|it| (it, Loss::BeganEmpty))
+            }
+        };
+        catalog.kept.retain(|it| self.find(&it.name).is_some());
+        if let Some((full, cause)) = lost
+            && catalog.kept.iter().all(|it| it.name != full.name())
+        {
+            let name = full.name();
+            catalog.kept.push(Kept { name, cause });
+        }
+        catalog.since = Some(own.period().map_or(time, |(since, _)| since));
+        let listed = own.archives.iter().filter_map(|it| it.entry.clone());
+        catalog.entries = listed.filter(|it| it.name != entry.name).collect();
+        catalog.entries.push(entry);
+        let excess = catalog.entries.len().saturating_sub(MAX_ENTRIES);
+        catalog.entries.drain(..excess);
+        catalog
+    }
+}
+
+fn has_lost_most_of(new: &Entry, earlier: &Archive, cause: Loss) -> bool {
+    let is_first = cause == Loss::BeganEmpty;
+    let bytes = earlier.stored.bytes;
+    let Some(mut before) = earlier.entry.as_ref().map(|it| it.contents) else {
+        return if is_first {
+            new.bytes < bytes
+        } else {
+            !new.is_incomplete && bytes >= NOTABLE_BYTES && 2 * new.bytes < bytes
+        };
+    };
+    // An archive that had no room for the recordings is still the newest of all else.
+    if new.is_incomplete {
+        before.files = 0;
+    }
+    new.contents.has_lost_most_of(before, is_first)
+}

@@ -1,0 +1,386 @@
+//! The rules of [`crate::schedule`], [`crate::series`] and [`crate::listing`] on a store in memory.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use pbx_crds::backups::{RetentionSpec, StartFromSpec};
+
+use crate::StoredArchive;
+use crate::catalog::{Catalog, Contents, Entry, Loss};
+use crate::listing::{Choice, Listing};
+use crate::name::ArchiveName;
+use crate::schedule::{Schedule, has_seconds};
+use crate::series::{Archive, Condition, Series};
+
+pub const FULL: Contents = Contents {
+    mailboxes: 2,
+    used_mailboxes: 2,
+    messages: 200,
+    keys: 30,
+    files: 100,
+    file_bytes: 0,
+};
+const ORIGINAL: &str = "original";
+
+/// The archives of clusters named `office`.
+#[derive(Debug, Default)]
+pub struct Memory {
+    pub archives: Vec<StoredArchive>,
+    pub catalogs: BTreeMap<String, Catalog>,
+}
+
+impl Memory {
+    pub fn list(&self) -> Listing {
+        let mut by_identity = BTreeMap::<_, Vec<_>>::new();
+        for archive in &self.archives {
+            by_identity
+                .entry(&archive.name.identity)
+                .or_default()
+                .push(archive.clone());
+        }
+        let series = by_identity.into_iter().map(|(identity, archives)| {
+            let catalog = self.catalogs.get(identity).cloned().unwrap_or_default();
+            Series::new("office", identity, archives, catalog)
+        });
+        Listing(series.collect())
+    }
+
+    pub fn own(&self, identity: &str) -> Series {
+        self.list().own("office", identity)
+    }
+
+    /// Stores an archive as a sidecar does. The times are those of the node's clock and of the store's.
+    pub fn add(
+        &mut self,
+        identity: &str,
+        [time, completed_at]: [Timestamp; 2],
+        entry: Entry,
+        is_restored: bool,
+    ) -> String {
+        let name = name_of(identity, time, entry.is_incomplete);
+        let bytes = 1000 * (1 + entry.contents.messages + entry.contents.files) as u64;
+        let entry = Entry {
+            name: name.to_string(),
+            bytes,
+            ..entry
+        };
+        let catalog = self
+            .list()
+            .catalog_with(&self.own(identity), entry, time, is_restored);
+        self.catalogs.insert(identity.into(), catalog);
+        self.archives.retain(|it| it.name != name);
+        self.archives.push(StoredArchive {
+            name: name.clone(),
+            bytes,
+            completed_at,
+        });
+        name.to_string()
+    }
+
+    fn back_up(&mut self, identity: &str, time: &str, contents: Contents) -> String {
+        let entry = Entry {
+            contents,
+            ..Entry::default()
+        };
+        self.add(identity, [at(time); 2], entry, false)
+    }
+
+    fn back_up_incomplete(&mut self, time: &str, retries: usize) -> String {
+        let entry = Entry {
+            contents: FULL,
+            is_incomplete: true,
+            retries,
+            ..Entry::default()
+        };
+        self.add(ORIGINAL, [at(time); 2], entry, false)
+    }
+
+    fn with(times: &[&str]) -> (Self, Vec<String>) {
+        let mut store = Self::default();
+        let names = times.iter().map(|it| store.back_up(ORIGINAL, it, FULL));
+        let names = names.collect();
+        (store, names)
+    }
+
+    fn expired(&self, days: Option<u32>, count: Option<u32>) -> Vec<String> {
+        let own = self.own(ORIGINAL);
+        let expired = own.expired(RetentionSpec { days, count });
+        expired.into_iter().map(Archive::name).collect()
+    }
+
+    fn due(&self, identity: &str, now: &str) -> Option<Timestamp> {
+        daily().due(&self.list(), &self.own(identity), at(now))
+    }
+
+    /// What a new cluster starts from.
+    fn start(&self) -> Option<String> {
+        self.list()
+            .latest("office", None)
+            .archive()
+            .map(Archive::name)
+    }
+}
+
+pub fn name_of(identity: &str, time: Timestamp, is_incomplete: bool) -> ArchiveName {
+    ArchiveName {
+        cluster: "office".into(),
+        time,
+        identity: identity.into(),
+        is_incomplete,
+        is_encrypted: false,
+    }
+}
+
+/// A day and time in December 2026, as `01T02:00`.
+pub fn at(time: &str) -> Timestamp {
+    format!("2026-12-{time}:00Z").parse().unwrap()
+}
+
+pub fn daily() -> Schedule {
+    Schedule::parse("0 2 * * *", at("01T00:00")).unwrap()
+}
+
+#[test]
+fn a_wrong_schedule_says_why_and_a_short_name_is_one() {
+    let parse = |text| Schedule::parse(text, at("01T00:00"));
+    assert!(
+        parse("daily")
+            .unwrap_err()
+            .to_string()
+            .contains("five fields")
+    );
+    assert!(
+        parse("0 2 30 2 *")
+            .unwrap_err()
+            .to_string()
+            .contains("never comes")
+    );
+    assert_eq!(
+        parse("@daily").unwrap().next(at("01T05:00")),
+        Some(at("02T00:00"))
+    );
+    assert_eq!(["0 2 * * *", "0 2 * * * *"].map(has_seconds), [false, true]);
+}
+
+#[test]
+fn each_slot_gets_one_archive_and_missed_ones_count_as_one() {
+    let due = |own: &[&str], now| Memory::with(own).0.due(ORIGINAL, now);
+    assert_eq!(due(&[], "01T14:00"), Some(at("01T14:00")));
+    assert_eq!(due(&["01T14:00"], "02T01:59"), None);
+    assert_eq!(due(&["01T14:00"], "02T02:00"), Some(at("02T02:00")));
+    assert_eq!(due(&["01T14:00"], "02T02:03"), Some(at("02T02:00")));
+    assert_eq!(due(&["02T02:00"], "02T02:03"), None);
+    assert_eq!(due(&["02T02:00"], "09T09:00"), Some(at("09T09:00")));
+    // It sorts after the archive of an earlier cluster.
+    assert_eq!(
+        Memory::with(&["02T02:03"]).0.due("new", "02T02:06"),
+        Some(at("02T02:06"))
+    );
+}
+
+#[test]
+fn a_backup_is_overdue_at_the_next_slot_or_after_six_hours() {
+    assert_eq!(daily().overdue_at(at("01T02:05")), Some(at("02T08:00")));
+    assert_eq!(
+        daily().first_overdue_at(at("01T03:00")),
+        Some(at("01T09:00"))
+    );
+    let hourly = Schedule::parse("0 * * * *", at("01T00:00")).unwrap();
+    assert_eq!(hourly.overdue_at(at("01T02:05")), Some(at("01T04:00")));
+}
+
+#[test]
+fn either_rule_keeps_an_archive() {
+    let (store, names) = Memory::with(&["01T02:00", "02T02:00", "03T02:00", "04T02:00"]);
+    assert!(store.expired(None, None).is_empty());
+    assert_eq!(store.expired(None, Some(2)), names[..2]);
+    assert_eq!(store.expired(Some(3), None), names[..1]);
+    assert_eq!(store.expired(Some(3), Some(1)), names[..1]);
+    assert_eq!(store.expired(Some(1), Some(3)), names[..1]);
+    assert_eq!(store.expired(Some(1), None), names[..3]);
+}
+
+#[test]
+fn an_incomplete_archive_displaces_no_good_one_and_is_tried_three_more_times() {
+    let (mut store, names) = Memory::with(&["01T02:00", "02T02:00"]);
+    let mut attempts = Vec::new();
+    for (retries, time) in ["09T02:00", "09T02:01", "09T02:06", "09T02:36"]
+        .into_iter()
+        .enumerate()
+    {
+        attempts.push(store.back_up_incomplete(time, retries));
+        let next = store.own(ORIGINAL).retry().map(|(number, _)| number);
+        assert_eq!(next, (retries < 3).then_some(retries + 1));
+    }
+    assert_eq!(store.own(ORIGINAL).last_good().unwrap().name(), names[1]);
+    for (days, count) in [(None, None), (Some(2), None), (None, Some(2))] {
+        assert_eq!(store.expired(days, count), attempts[..3]);
+    }
+    // It has the newest voicemail.
+    assert_eq!(store.start().as_ref(), attempts.last());
+}
+
+#[test]
+fn an_archive_that_was_cut_short_is_no_backup() {
+    let (mut store, names) = Memory::with(&["01T02:00", "02T02:00"]);
+    store.archives[1].bytes -= 4;
+    let own = store.own(ORIGINAL);
+    assert_eq!(own.archives[1].condition, Condition::Damaged);
+    assert_eq!(own.last_good().unwrap().name(), names[0]);
+    assert_eq!(store.start().as_ref(), names.first());
+    assert!(store.expired(Some(1), Some(1)).is_empty());
+    assert_eq!(store.due(ORIGINAL, "02T02:05"), Some(at("02T02:05")));
+
+    // 0.4.0 has no catalog.
+    store.catalogs.clear();
+    assert_eq!(store.own(ORIGINAL).damaged().count(), 0);
+    store.archives[1].bytes = 0;
+    assert_eq!(store.own(ORIGINAL).damaged().count(), 1);
+}
+
+#[test]
+fn a_wrong_clock_neither_stops_backups_nor_makes_one_expire() {
+    let entry = || Entry {
+        contents: FULL,
+        ..Entry::default()
+    };
+    for wrong in ["2027-12-03T02:00:00Z", "2020-01-01T02:00:00Z"] {
+        let (mut store, names) = Memory::with(&["01T02:00", "02T02:00"]);
+        store.add(
+            ORIGINAL,
+            [wrong.parse().unwrap(), at("03T02:00")],
+            entry(),
+            false,
+        );
+        assert!(store.expired(Some(3), None).is_empty());
+        assert_eq!(store.due(ORIGINAL, "04T02:00"), Some(at("04T02:00")));
+        let newest = store.back_up(ORIGINAL, "04T02:00", FULL);
+        assert_eq!(store.expired(Some(3), None), names[..1]);
+        assert_eq!(store.expired(None, Some(2)), names);
+        assert_eq!(store.start(), Some(newest));
+    }
+}
+
+#[test]
+fn the_last_full_archive_is_kept_and_taken_until_that_is_acknowledged() {
+    let (mut store, names) = Memory::with(&["01T02:00", "02T02:00"]);
+    let empty = ["03T02:00", "04T02:00"].map(|it| store.back_up(ORIGINAL, it, Contents::default()));
+    assert_eq!(store.expired(None, Some(1)), [&*names[0], &empty[0]]);
+    assert_eq!(store.start().as_ref(), names.last());
+
+    // A cluster that is made anew, and begins empty, passes it on.
+    store.back_up("anew", "05T02:00", Contents::default());
+    assert_eq!(store.catalogs["anew"].kept[0].cause, Loss::BeganEmpty);
+    assert_eq!(store.start().as_ref(), names.last());
+    store.catalogs.get_mut("anew").unwrap().kept.clear();
+    assert!(store.start().unwrap().contains("anew"));
+}
+
+#[test]
+fn tidying_up_is_no_loss() {
+    let keeps = |before, after| {
+        let mut store = Memory::default();
+        store.back_up(ORIGINAL, "01T02:00", before);
+        store.back_up(ORIGINAL, "02T02:00", after);
+        !store.catalogs[ORIGINAL].kept.is_empty()
+    };
+    let few = Contents {
+        messages: 49,
+        ..FULL
+    };
+    assert!(!keeps(
+        few,
+        Contents {
+            messages: 0,
+            used_mailboxes: 0,
+            ..few
+        }
+    ));
+    assert!(keeps(
+        few,
+        Contents {
+            mailboxes: 0,
+            ..few
+        }
+    ));
+    assert!(!keeps(
+        FULL,
+        Contents {
+            messages: 100,
+            ..FULL
+        }
+    ));
+    assert!(keeps(
+        FULL,
+        Contents {
+            messages: 99,
+            ..FULL
+        }
+    ));
+    assert!(keeps(FULL, Contents { keys: 10, ..FULL }));
+    assert!(keeps(FULL, Contents { files: 0, ..FULL }));
+}
+
+#[test]
+fn clusters_of_one_name_at_one_time_are_a_choice_and_a_line_of_restores_is_none() {
+    let (mut store, names) = Memory::with(&["01T02:00", "02T02:00"]);
+    let entry = Entry {
+        contents: FULL,
+        ..Entry::default()
+    };
+    let restored = store.add("restored", [at("03T02:00"); 2], entry, true);
+    assert_eq!(store.start().as_ref(), Some(&restored));
+    assert!(
+        store
+            .list()
+            .namesakes(&store.own("restored"), Timestamp::MAX)
+            .is_empty()
+    );
+    assert_eq!(
+        store
+            .list()
+            .namesakes(&store.own(ORIGINAL), Timestamp::MAX)
+            .len(),
+        1
+    );
+
+    // The original was not stopped, and its retention has removed all that overlapped.
+    store.back_up(ORIGINAL, "04T02:00", FULL);
+    store
+        .archives
+        .retain(|it| !names.contains(&it.name.to_string()));
+    let listing = store.list();
+    assert!(matches!(listing.latest("office", None), Choice::Ambiguous(all) if all.len() == 2));
+    let own = listing.latest("office", Some("restored"));
+    assert_eq!(own.archive().unwrap().name(), restored);
+    let named = StartFromSpec {
+        archive: Some(restored.clone()),
+        ..StartFromSpec::default()
+    };
+    assert_eq!(
+        listing.for_start(&named, "copy").archive().unwrap().name(),
+        restored
+    );
+    assert_eq!(
+        listing.for_start(&StartFromSpec::default(), "copy"),
+        Choice::Nothing
+    );
+}
+
+#[test]
+fn a_cluster_of_0_4_0_that_has_lost_its_data_comes_last() {
+    let (mut store, names) = Memory::with(&["01T02:00"]);
+    let entry = Entry {
+        is_incomplete: true,
+        ..Entry::default()
+    };
+    store.add("emptied", [at("02T02:00"); 2], entry, false);
+    store.catalogs.clear();
+    let listing = store.list();
+    for own in [None, Some("emptied")] {
+        assert_eq!(
+            listing.latest("office", own).archive().unwrap().name(),
+            names[0]
+        );
+    }
+}

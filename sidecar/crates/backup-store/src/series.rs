@@ -1,0 +1,211 @@
+//! The archives of one identity: which of them are good, which backup is due, and which may go. Pure.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use pbx_crds::backups::RetentionSpec;
+
+use crate::StoredArchive;
+use crate::catalog::{Catalog, Entry};
+
+/// The pauses before the attempts that follow an incomplete archive.
+const RETRY_PAUSES: [SignedDuration; 3] = [
+    SignedDuration::from_secs(30),
+    SignedDuration::from_mins(5),
+    SignedDuration::from_mins(30),
+];
+/// A manifest alone makes a larger archive.
+const MIN_BYTES: u64 = 100;
+
+/// What a listing shows of an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// It lacks nothing, and the store holds as many bytes as were sent.
+    Good,
+    /// It lacks data that it should have.
+    Incomplete,
+    /// It has another size than was sent.
+    Damaged,
+}
+
+/// An archive, with what the catalog says of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Archive {
+    /// As it is listed.
+    pub stored: StoredArchive,
+    /// Whether it is good.
+    pub condition: Condition,
+    /// `None` for one of 0.4.0.
+    pub entry: Option<Entry>,
+    /// It was made no later than this, even if the node's clock or the store's was wrong.
+    made_by: Timestamp,
+}
+
+/// What one cluster has stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Series {
+    /// As in the archives' names.
+    pub cluster: String,
+    /// As in the archives' names.
+    pub identity: String,
+    /// In the order in which they were made.
+    pub archives: Vec<Archive>,
+    /// Empty for a cluster of 0.4.0.
+    pub catalog: Catalog,
+}
+
+impl Archive {
+    /// Its name in the store.
+    pub fn name(&self) -> String {
+        self.stored.name.to_string()
+    }
+
+    /// It was made no earlier than this, unless both clocks were ahead.
+    fn made_from(&self) -> Timestamp {
+        self.stored.name.time.min(self.stored.completed_at)
+    }
+}
+
+impl Series {
+    /// `stored` are the archives of that cluster and identity.
+    pub fn new(
+        cluster: &str,
+        identity: &str,
+        stored: Vec<StoredArchive>,
+        catalog: Catalog,
+    ) -> Self {
+        let by_name = stored.into_iter().map(|it| (it.name.to_string(), it));
+        let mut by_name: BTreeMap<_, _> = by_name.collect();
+        let (mut archives, mut next_made_by) = (Vec::new(), Timestamp::MAX);
+        for entry in catalog.entries.iter().rev() {
+            if let Some(stored) = by_name.remove(&entry.name) {
+                next_made_by = next_made_by.min(stored.name.time.max(stored.completed_at));
+                archives.push(judged(stored, Some(entry.clone()), next_made_by));
+            }
+        }
+        archives.extend(by_name.into_values().rev().map(|stored| {
+            let made_by = stored.name.time.min(stored.completed_at);
+            judged(stored, None, made_by)
+        }));
+        archives.reverse();
+        archives.sort_by_key(|it| it.made_by);
+        Self {
+            cluster: cluster.into(),
+            identity: identity.into(),
+            archives,
+            catalog,
+        }
+    }
+
+    /// Those that are not known to be damaged, the oldest first.
+    pub fn readable(&self) -> impl DoubleEndedIterator<Item = &Archive> {
+        let archives = self.archives.iter();
+        archives.filter(|it| it.condition != Condition::Damaged)
+    }
+
+    /// The newest that is not damaged.
+    pub fn newest(&self) -> Option<&Archive> {
+        self.readable().next_back()
+    }
+
+    /// The newest good one.
+    pub fn last_good(&self) -> Option<&Archive> {
+        self.readable().rfind(|it| it.condition == Condition::Good)
+    }
+
+    /// The damaged ones that the owner has not acknowledged.
+    pub fn damaged(&self) -> impl Iterator<Item = &Archive> {
+        self.archives.iter().filter(|it| {
+            it.condition == Condition::Damaged && !self.catalog.acknowledged.contains(&it.name())
+        })
+    }
+
+    /// The times in the names of its first archive and its last; `None` if the store has none.
+    pub fn period(&self) -> Option<(Timestamp, Timestamp)> {
+        let [first, last] = [self.archives.first()?, self.archives.last()?];
+        let first = first.made_from();
+        Some((
+            self.catalog.since.map_or(first, |it| it.min(first)),
+            last.made_from(),
+        ))
+    }
+
+    /// The number of the next attempt and its time, if the newest archive is incomplete and has attempts left.
+    pub fn retry(&self) -> Option<(usize, Timestamp)> {
+        let newest = self.newest()?;
+        let retries = newest.entry.as_ref().map_or(0, |it| it.retries);
+        let at = newest
+            .stored
+            .completed_at
+            .checked_add(*RETRY_PAUSES.get(retries)?);
+        (newest.condition == Condition::Incomplete).then_some((retries + 1, at.ok()?))
+    }
+
+    /// Whether a copy of this cluster has stored an archive under its identity, as a clone of its disks does. `last_begun` is what the cluster's own
+    /// data says: a serial and a name.
+    pub fn has_archive_of_clone(&self, (serial, name): (u64, &str)) -> bool {
+        let mut entries = self.archives.iter().filter_map(|it| it.entry.as_ref());
+        entries.any(|it| it.serial > serial || (it.serial == serial && it.name != name))
+    }
+
+    /// Those that no rule keeps. Ages count back from the newest archive, and for good ones from the newest good one, by whichever clock makes them
+    /// younger. So neither a failing backup nor a wrong clock makes anything expire.
+    pub fn expired(&self, retention: RetentionSpec) -> Vec<&Archive> {
+        let count = retention.count.unwrap_or_default().max(1) as usize;
+        let days = retention.days.map(i64::from);
+        let limit = days.map(|days| SignedDuration::from_hours(24 * days));
+        let is_expired = |at: usize, archive: &Archive| {
+            let later = self.archives[at + 1..].iter();
+            let mut later = later.filter(|it| match it.condition {
+                Condition::Good => true,
+                Condition::Incomplete => archive.condition != Condition::Good,
+                Condition::Damaged => false,
+            });
+            let next = later.clone().next().and_then(|it| it.entry.as_ref());
+            let is_replaced =
+                archive.condition == Condition::Incomplete && next.is_some_and(|it| it.retries > 0);
+            let is_old = later.clone().next_back().is_some_and(|newest| {
+                let age = newest.made_from().duration_since(archive.made_by);
+                limit.is_none_or(|limit| age >= limit)
+            });
+            is_replaced
+                || (retention != RetentionSpec::default()
+                    && is_old
+                    && later.nth(count - 1).is_some())
+        };
+        let is_kept = |it: &Archive| self.catalog.kept.iter().any(|kept| kept.name == it.name());
+        let all = self.archives.iter().enumerate();
+        all.filter(|(at, it)| is_expired(*at, it) && !is_kept(it))
+            .map(|(_, it)| it)
+            .collect()
+    }
+
+    /// How many bytes of files fit into `free` bytes of the store, if they shrink as those of the last good archive have.
+    pub fn fitting_file_bytes(&self, free: u64) -> u64 {
+        match self.last_good().map(|it| (&it.entry, it.stored.bytes)) {
+            Some((Some(entry), bytes)) if entry.contents.file_bytes > bytes => {
+                let fitting = u128::from(free) * u128::from(entry.contents.file_bytes);
+                u64::try_from(fitting / u128::from(bytes)).unwrap_or(u64::MAX)
+            }
+            Some((None, bytes)) if bytes < free => u64::MAX,
+            _ => free,
+        }
+    }
+}
+
+fn judged(stored: StoredArchive, entry: Option<Entry>, made_by: Timestamp) -> Archive {
+    let entry_says = |what: &dyn Fn(&Entry) -> bool| entry.as_ref().is_some_and(what);
+    let condition = if stored.bytes < MIN_BYTES || entry_says(&|it| it.bytes != stored.bytes) {
+        Condition::Damaged
+    } else if stored.name.is_incomplete || entry_says(&|it| it.is_incomplete) {
+        Condition::Incomplete
+    } else {
+        Condition::Good
+    };
+    Archive {
+        stored,
+        condition,
+        entry,
+        made_by,
+    }
+}

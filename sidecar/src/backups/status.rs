@@ -1,0 +1,154 @@
+//! What the active has learned of its backups, as a status. Pure.
+
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use pbx_backup_store::catalog::Loss;
+use pbx_backup_store::listing::Listing;
+use pbx_backup_store::schedule::Schedule;
+use pbx_backup_store::series::{Archive, Condition, Series};
+use pbx_crds::backups::{
+    BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_NAMESAKE, BACKUP_OVERDUE,
+    BACKUP_SCHEDULE, BACKUP_SHRUNK, BackupProblem, BackupsStatus, RESTORING_RECORDINGS,
+};
+
+use super::problem;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Known {
+    /// The store as it was last listed, and this cluster's part of it.
+    pub listed: Option<(Listing, Series)>,
+    /// The first gap of the newest archive, if this node has made it.
+    pub gap: Option<String>,
+    pub failure: Option<String>,
+    /// The archive whose large folders are being restored.
+    pub restoring: Option<Box<str>>,
+    /// What that restore has left out.
+    pub unrestored: Option<String>,
+    /// A schedule of six fields, and the first times at which it comes.
+    pub with_seconds: Option<(String, Vec<Timestamp>)>,
+}
+
+impl Known {
+    fn own(&self) -> Option<&Series> {
+        self.listed.as_ref().map(|(_, own)| own)
+    }
+
+    /// `since`: when this node began to want backups.
+    pub fn overdue_at(&self, schedule: Option<&Schedule>, since: Timestamp) -> Option<Timestamp> {
+        let schedule = schedule.filter(|_| self.restoring.is_none())?;
+        match self.own().and_then(Series::newest).map(|it| &it.stored) {
+            // The store's clock may be behind.
+            Some(last) => schedule.overdue_at(last.completed_at.max(last.name.time)),
+            None => schedule.first_overdue_at(since),
+        }
+    }
+
+    pub fn status(&self, node: &str, is_overdue: bool) -> BackupsStatus {
+        let failure = self.failure.as_ref();
+        let problems = [
+            is_overdue.then(|| self.overdue()),
+            failure.map(|why| problem(BACKUP_FAILED, format!("{node} {why}"))),
+            self.damaged(),
+            self.shrunk(),
+            self.incomplete(),
+            self.namesake(),
+            self.restoring.as_deref().map(restoring),
+            self.schedule(),
+        ];
+        let last_good = self.own().and_then(Series::last_good);
+        BackupsStatus {
+            last_good_at: last_good.map(|it| Time(it.stored.completed_at)),
+            last_archive: last_good.map(Archive::name),
+            problems: problems.into_iter().flatten().collect(),
+        }
+    }
+
+    fn overdue(&self) -> BackupProblem {
+        let last = self.own().and_then(Series::newest);
+        let since = last.map(|it| format!(" since {}", it.stored.completed_at));
+        let remedy = match self.failure {
+            Some(_) => "see BackupFailed",
+            None => {
+                "one is under way, or waits for another backup or restore; if that takes too long, lengthen backups.schedule or shorten backups.include"
+            }
+        };
+        let since = since.unwrap_or_default();
+        let message =
+            format!("no backup is known{since}, though the schedule asks for one: {remedy}");
+        problem(BACKUP_OVERDUE, message)
+    }
+
+    fn damaged(&self) -> Option<BackupProblem> {
+        let listed = self.own().and_then(|it| it.damaged().last()).map(|it| {
+            let sent = it.entry.as_ref().map(|it| format!(" of {}", it.bytes));
+            format!(
+                "{} has {}{} bytes, and counts as no backup: check the destination's disk. Then remove the file, or",
+                it.name(),
+                it.stored.bytes,
+                sent.unwrap_or_default()
+            )
+        });
+        let of_start = self.unrestored.as_ref();
+        let what = listed
+            .or(of_start.map(|it| format!("{it}: restore those from an older archive, and")))?;
+        Some(problem(
+            BACKUP_DAMAGED,
+            format!("{what} run `acknowledge {BACKUP_DAMAGED}`"),
+        ))
+    }
+
+    fn shrunk(&self) -> Option<BackupProblem> {
+        let (listing, own) = self.listed.as_ref()?;
+        let kept = listing.kept_by(own).into_iter();
+        let (full, cause) = kept.max_by_key(|(it, _)| it.stored.bytes)?;
+        let name = full.name();
+        let what = match cause {
+            Loss::Shrunk => "the archives have lost most of the data of",
+            Loss::BeganEmpty => "this cluster has begun without the data of",
+        };
+        let message = format!(
+            "{what} {name}. That archive is kept, and a new cluster would start from it. If you need its data, run `restore --stored {name}`. Then run `acknowledge {BACKUP_SHRUNK}`"
+        );
+        Some(problem(BACKUP_SHRUNK, message))
+    }
+
+    fn incomplete(&self) -> Option<BackupProblem> {
+        let newest = self.own()?.newest()?;
+        (newest.condition == Condition::Incomplete).then(|| {
+            let gap = self.gap.as_deref();
+            let gap =
+                gap.unwrap_or("data: its manifest.json and left-out.jsonl say which, and why");
+            let message = format!("the last backup lacks {gap}; mend that, and run `backup --now`");
+            problem(BACKUP_INCOMPLETE, message)
+        })
+    }
+
+    fn namesake(&self) -> Option<BackupProblem> {
+        let (listing, own) = self.listed.as_ref()?;
+        let other = &listing.namesakes(own, Timestamp::MAX).first()?.identity;
+        let message = format!(
+            "another cluster named {} has stored archives here, with the identity {other}, so startFrom could not choose: give one of the two another destination or s3.prefix, and move its archives there",
+            own.cluster
+        );
+        Some(problem(BACKUP_NAMESAKE, message))
+    }
+
+    fn schedule(&self) -> Option<BackupProblem> {
+        let (text, times) = self.with_seconds.as_ref()?;
+        (!self.own()?.catalog.acknowledged.contains(text)).then(|| {
+            let times: Vec<_> = times.iter().map(ToString::to_string).collect();
+            let message = format!(
+                "backups.schedule \"{text}\" has more than cron's five fields, so its first is the second. It comes at {} and so on: write five fields, or run `acknowledge {BACKUP_SCHEDULE}`",
+                times.join(", ")
+            );
+            problem(BACKUP_SCHEDULE, message)
+        })
+    }
+}
+
+fn restoring(name: &str) -> BackupProblem {
+    let message = format!(
+        "the recordings of {name} are being restored, and no backup is made until then: keep backups.startFrom, and wait. To do without them, run `acknowledge {RESTORING_RECORDINGS}`"
+    );
+    problem(RESTORING_RECORDINGS, message)
+}
