@@ -25,8 +25,26 @@ pub struct Cdr {
 
 /// The records of these legs' calls, which ended at the Unix time `now`.
 pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> Vec<Cdr> {
+    let legs: Vec<_> = legs
+        .filter(|leg| leg.answered_at > 0 && !leg.has_hung_up)
+        .collect();
+    let consultations: Vec<_> = legs
+        .iter()
+        .filter_map(|it| it.snapshot.as_ref()?.held_by.as_ref())
+        .collect();
+    // A called phone that consults by keys has been in its caller's record, so its own begins when the other phone answers.
+    let consults_since = |leg: &Leg| {
+        let call = leg
+            .linkedid
+            .as_ref()
+            .filter(|it| !leg.is_caller && consultations.contains(it))?;
+        let others = legs
+            .iter()
+            .filter(|it| it.linkedid.as_ref() == Some(call) && it.call_id != leg.call_id);
+        Some(others.map(|it| it.answered_at).max().unwrap_or(now))
+    };
     let mut calls = BTreeMap::new();
-    for leg in legs.filter(|leg| leg.answered_at > 0 && !leg.has_hung_up) {
+    for &leg in &legs {
         let first = calls
             .entry(leg.linkedid.as_ref().unwrap_or(&leg.call_id))
             .or_insert(leg);
@@ -49,7 +67,10 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
         let setting = |name| snapshot.and_then(|snapshot| snapshot.setting(name));
         let extension = snapshot.map(|snapshot| &*snapshot.extension);
         let linkedid = snapshot.map(|snapshot| snapshot.linkedid.clone());
-        let answered_at = leg.answered_at.max(leg.billed_until);
+        let answered_at = leg
+            .answered_at
+            .max(leg.billed_until)
+            .max(consults_since(leg).unwrap_or_default());
         Cdr {
             linkedid: linkedid.or(leg.linkedid.clone()),
             from: setting("CALLERID(num)").unwrap_or(from).into(),

@@ -35,6 +35,12 @@ pub const TURN_REFERS_REQUEST: [u8; 8] = *b"pbxh-ref";
 pub const TURN_INVITES_REQUEST: [u8; 8] = *b"pbxh-inv";
 /// The longest time for which a new call waits for those that are being recovered.
 pub const TURN_INVITES_TIME: Duration = Duration::from_secs(2);
+/// A datagram to the relay's port on loopback that has the fence drop the INVITEs that it does not turn, for [`DROP_INVITES_TIME`].
+pub const DROP_INVITES_REQUEST: [u8; 8] = *b"pbxh-drp";
+/// One that ends that sooner.
+pub const PASS_INVITES_REQUEST: [u8; 8] = *b"pbxh-go!";
+/// Less than the second between SIP's first two retransmissions (RFC 3261, 17.1.1.2), and than TCP's first timeout (RFC 6298, 2.1).
+pub const DROP_INVITES_TIME: Duration = Duration::from_millis(950);
 /// A datagram to a port on loopback that has the fence let the 481 responses from that port pass.
 pub const PASS_481_REQUEST: [u8; 8] = *b"pbxh-pas";
 /// A datagram to a port on loopback that has the fence hold back the 481 responses from that port at any address. It has no time limit.

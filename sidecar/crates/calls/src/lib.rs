@@ -61,8 +61,8 @@ use pbx_call_state::connection::ProbeOutcome;
 use pbx_call_state::external_address::ExternalAddresses;
 use pbx_call_state::leg_store::Batch;
 use pbx_call_state::relay::{
-    HOLD_481_REQUEST, PASS_481_REQUEST, RELAY_PORT, TURN_INVITES_REQUEST, TURN_REFERS_REQUEST,
-    WILDCARD_PORT_REQUEST,
+    DROP_INVITES_REQUEST, HOLD_481_REQUEST, PASS_481_REQUEST, PASS_INVITES_REQUEST, RELAY_PORT,
+    TURN_INVITES_REQUEST, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
 };
 use pbx_call_state::resets::SocketPair;
 use pbx_call_state::tracker::{CallLoss, CallSummary, CallsBehind, HandoverForecast, HubNotice};
@@ -645,6 +645,8 @@ impl CallTask {
     fn on_asterisk_event(&mut self, event: AsteriskEvent) {
         match event {
             AsteriskEvent::ChannelUpdates(updates) => {
+                // A transfer by keys comes without any SIP message.
+                self.tracker.set_clock(unix_time().as_secs());
                 for (call_id, update) in updates {
                     self.tracker.on_channel_update(now(), &call_id, &update);
                 }
@@ -764,6 +766,8 @@ impl CallTask {
             }
             Step::TurnRefers(port) => RelaySocket::ask_fence(&TURN_REFERS_REQUEST, port),
             Step::TurnInvites(port) => RelaySocket::ask_fence(&TURN_INVITES_REQUEST, port),
+            Step::DropInvites => RelaySocket::ask_fence(&DROP_INVITES_REQUEST, RELAY_PORT),
+            Step::PassInvites => RelaySocket::ask_fence(&PASS_INVITES_REQUEST, RELAY_PORT),
             Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
             Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),
             Step::Send(outgoing) => self.sip_sender.send_raw(&outgoing),

@@ -26,12 +26,15 @@ impl Office {
         Self::start_with(name, calls, files, "send_pai=yes")
     }
 
-    /// With these options in the phones' endpoints.
+    /// With these options in the phones' endpoints. A `phones.conf` among the files is appended to theirs.
     pub fn start_with(name: &str, calls: CallsSpec, files: &[(&str, &str)], options: &str) -> Self {
         let phones = NUMBERS
             .map(|number| phone_section(number, options))
             .concat();
-        let files = files.iter().copied().chain([("phones.conf", &*phones)]);
+        let (further, files): (Vec<_>, Vec<_>) =
+            files.iter().copied().partition(|it| it.0 == "phones.conf");
+        let phones = further.iter().fold(phones, |all, (_, text)| all + text);
+        let files = files.into_iter().chain([("phones.conf", &*phones)]);
         let hosts = BareHosts::start_with(BareSettings {
             calls: CallsSpec {
                 recover: true,

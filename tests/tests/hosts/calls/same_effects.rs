@@ -32,6 +32,13 @@ exten => 20,1,Answer()
  same => n,StopMixMonitor(${COPY})
  same => n,Set(DB(seen/names)=$["${OWN}"="${CHANNEL}"]|${DB(ringing/${CHANNEL})}|$["${PBXHA_FIRST_CHANNEL:-8}"="${FIRST}"]|$["${CHANNEL:-8}"="${FIRST}"])
  same => n,Wait(60)
+exten => 21,1,Set(__OWN=${CHANNEL})
+ same => n,Set(SHARED(NO_MAILBOX)=kept)
+ same => n,Dial(Local/22@default/n)
+exten => 22,1,Answer()
+ same => n,Read(KEY,,1,,1,60)
+ same => n,Set(DB(seen/shared)=${SHARED(NO_MAILBOX,${OWN})})
+ same => n,Wait(60)
 exten => 30,1,Gosub(out,s,1)
 exten => 31,1,Answer()
  same => n,Set(DB(seen/transfer)=by-refer)
@@ -133,6 +140,16 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
     }
 
     #[test]
+    fn a_local_channel_still_reads_what_its_phone_has_shared() {
+        let office = Office::start("shared", CallsSpec::default(), &FILES);
+        let mut call = office.call("21");
+        office.fail_over(&mut [&mut call], 1);
+        office.wait_printed("core show channels concise", &["!Read!"]);
+        press(&call, "1");
+        office.wait_printed("database show seen", &[": kept"]);
+    }
+
+    #[test]
     fn what_the_dialplan_has_remembered_still_works() {
         let office = Office::start("names", CallsSpec::default(), &FILES);
         transfers_are_looked_up_where_they_would_have_been(&office);
@@ -177,27 +194,62 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
 
     /// The new call waits for two seconds at most.
     mod timing {
+        use std::io::{BufRead as _, BufReader, Write as _};
+        use std::net::TcpStream;
+
+        use pbx_tests::netns::{Host, run_in};
+
         use super::*;
 
-        #[test]
-        fn a_new_call_does_not_pass_a_limit_while_the_old_one_is_dialled() {
-            let office = Office::start("limit", CallsSpec::default(), &FILES);
+        /// `dial` returns the status of a new call.
+        fn assert_limit_holds(name: &str, answer_delay: Duration, dial: impl Fn(&Host) -> u16) {
+            let transports = format!("[tcp]\ntype=transport\nprotocol=tcp\nbind={PBX}\n");
+            let office = Office::start(
+                name,
+                CallsSpec::default(),
+                &[&FILES[..], &[("phones.conf", &transports)]].concat(),
+            );
             let mut call = office.call("40");
             let active = office.wait_replicated();
             office.hosts.kill_asterisk(active).unwrap();
             std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    std::thread::sleep(Duration::from_millis(1200));
+                    std::thread::sleep(answer_delay);
                     call.wait_reinvite(TIMEOUT).unwrap();
                 });
                 std::thread::sleep(Duration::from_millis(300));
-                let caller = office.hosts.host(office.hosts.count() + 1);
-                assert_eq!(
-                    refused_status(&caller.path(), caller.address, PBX, "40").unwrap(),
-                    486
-                );
+                assert_eq!(dial(office.hosts.host(office.hosts.count() + 1)), 486);
             });
             office.hosts.wait_recovered(active, 1).unwrap();
+        }
+
+        #[test]
+        fn a_new_call_does_not_pass_a_limit_while_the_old_one_is_dialled() {
+            assert_limit_holds("limit", Duration::from_millis(1200), |caller| {
+                refused_status(&caller.path(), caller.address, PBX, "40").unwrap()
+            });
+        }
+
+        #[test]
+        fn nor_does_one_over_tcp() {
+            assert_limit_holds("limitTcp", Duration::from_millis(600), |caller| {
+                let mut stream = run_in(&caller.path(), || TcpStream::connect(PBX))
+                    .unwrap()
+                    .unwrap();
+                let own = stream.local_addr().unwrap();
+                let invite = format!(
+                    "INVITE sip:40@{PBX} SIP/2.0\r\nVia: SIP/2.0/TCP {own};branch=z9hG4bK1\r\nFrom: <sip:new@{own}>;tag=1\r\nTo: <sip:40@{PBX}>\r\n\
+                     Call-ID: new\r\nCSeq: 1 INVITE\r\nContact: <sip:new@{own};transport=tcp>\r\nContent-Length: 0\r\n\r\n"
+                );
+                stream.write_all(invite.as_bytes()).unwrap();
+                stream
+                    .set_read_timeout(Some(Duration::from_secs(2)))
+                    .unwrap();
+                let lines = BufReader::new(stream).lines().map(Result::unwrap);
+                let mut statuses =
+                    lines.filter_map(|it| it.strip_prefix("SIP/2.0 ")?[..3].parse().ok());
+                statuses.find(|status| *status >= 200).unwrap()
+            });
         }
     }
 }

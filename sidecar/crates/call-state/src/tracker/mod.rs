@@ -250,7 +250,7 @@ impl Tracker {
     /// Whether this node is the active, and neither a phone nor a switchover waits for its next step.
     pub fn is_idle(&self) -> bool {
         let is_waited_for = self.outbox.handover().is_some()
-            || self.new_calls.is_turning()
+            || self.new_calls.is_holding()
             || self.teardowns.next_deadline().is_some()
             || self.traffic_wait.postponed.is_some()
             || !self.callers.is_empty()

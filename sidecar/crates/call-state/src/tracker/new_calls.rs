@@ -2,6 +2,7 @@
 //! would pass a limit or ring a busy phone.
 //!
 //! The fence turns the INVITEs for one UDP port to the relay, and stops that by itself. The relay gives them to the PBX with their senders' addresses.
+//! It drops the other INVITEs that it can read, which their senders repeat.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use pbx_core::BootTime;
 use super::{Step, Tracker};
 use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
-use crate::relay::{OutgoingMessage, TURN_INVITES_TIME};
+use crate::relay::{DROP_INVITES_TIME, OutgoingMessage, TURN_INVITES_TIME};
 
 /// From the last phone's answer until its channel has entered its queue, for which the sidecar's dialplan waits 200 ms.
 const ENTRY_TIME: Duration = Duration::from_millis(250);
@@ -24,13 +25,15 @@ const MAX_HELD: usize = 256;
 pub(super) struct NewCalls {
     /// The port whose INVITEs are turned, and until when.
     turned: Option<(u16, BootTime)>,
+    /// Until when the others are dropped.
+    drops_until: Option<BootTime>,
     /// In the order of their arrival.
     held: Vec<OutgoingMessage>,
 }
 
 impl NewCalls {
-    pub(super) fn is_turning(&self) -> bool {
-        self.turned.is_some()
+    pub(super) fn is_holding(&self) -> bool {
+        self.turned.is_some() || self.drops_until.is_some()
     }
 
     /// The port to which an INVITE was sent that has come to the relay.
@@ -47,10 +50,14 @@ impl Tracker {
         if is_holding || !self.recovery.is_fenced() {
             return;
         }
-        let legs = self
-            .store
-            .iter()
-            .filter(|it| it.event.is_none() && !it.is_lost);
+        let legs = self.store.iter();
+        let mut legs = legs
+            .filter(|it| it.event.is_none() && !it.is_lost)
+            .peekable();
+        if legs.peek().is_some() && self.new_calls.drops_until.is_none_or(|until| until <= now) {
+            self.new_calls.drops_until = Some(now.after(DROP_INVITES_TIME));
+            self.steps.push_front(Step::DropInvites);
+        }
         let legs = legs.filter(|leg| leg.is_udp && leg.next_hop.is_ipv4());
         let mut ports: Vec<u16> = legs.map(|leg| leg.local_address.port()).collect();
         ports.sort_unstable();
@@ -85,9 +92,19 @@ impl Tracker {
     /// `None` unless INVITEs are turned.
     fn new_calls_may_pass_at(&self) -> Option<BootTime> {
         let (_, until) = self.new_calls.turned?;
+        Some(self.calls_are_back_at().map_or(until, |at| at.min(until)))
+    }
+
+    fn calls_are_back_at(&self) -> Option<BootTime> {
         let is_waiting = self.traffic_wait.postponed.is_some() || !self.callers.is_empty();
         let finished_at = self.recovery.finished_at().filter(|_| !is_waiting);
-        Some(finished_at.map_or(until, |at| at.after(ENTRY_TIME).min(until)))
+        finished_at.map(|at| at.after(ENTRY_TIME))
+    }
+
+    /// When the fence is to stop dropping INVITEs, if that is before it does so by itself.
+    fn dropping_ends_at(&self) -> Option<BootTime> {
+        let until = self.new_calls.drops_until?;
+        self.calls_are_back_at().filter(|at| *at < until)
     }
 
     pub(super) fn release_new_calls(&mut self, now: BootTime) {
@@ -95,13 +112,19 @@ impl Tracker {
             let held = self.new_calls.held.drain(..);
             self.steps.extend(held.map(Box::new).map(Step::Replay));
         }
+        self.new_calls.drops_until.take_if(|until| *until <= now);
+        if self.dropping_ends_at().is_some_and(|at| at <= now) {
+            self.new_calls.drops_until = None;
+            self.steps.push_back(Step::PassInvites);
+        }
         if self.new_calls.port(now).is_none() {
             self.new_calls.turned = None;
         }
     }
 
     pub(super) fn next_release_of_new_calls(&self) -> Option<BootTime> {
-        self.new_calls_may_pass_at()
-            .filter(|_| !self.new_calls.held.is_empty())
+        let has_held = !self.new_calls.held.is_empty();
+        let release = self.new_calls_may_pass_at().filter(|_| has_held);
+        release.into_iter().chain(self.dropping_ends_at()).min()
     }
 }

@@ -44,6 +44,10 @@ pub enum Step {
     TurnRefers(u16),
     /// Have the fence turn the INVITEs for this UDP port to the relay, for [`TURN_INVITES_TIME`](crate::relay::TURN_INVITES_TIME).
     TurnInvites(u16),
+    /// Have the fence drop the INVITEs that it does not turn, for [`DROP_INVITES_TIME`](crate::relay::DROP_INVITES_TIME).
+    DropInvites,
+    /// Have it end that now.
+    PassInvites,
     /// Send a SIP message.
     Send(Box<OutgoingMessage>),
     /// Give a phone's request to this node's PBX, with the phone's source address.

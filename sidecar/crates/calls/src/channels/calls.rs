@@ -398,7 +398,7 @@ fn with_agent(call: &QueueCall) -> Option<QueueCall> {
     })
 }
 
-/// Adds a channel's mute, recordings, keys of `AstDB` and hangup handlers, the latter with the variables that they may read.
+/// Adds a channel's mute, recordings, keys of `AstDB`, `SHARED()` and hangup handlers, the latter with the variables that they may read.
 fn merge(snapshot: &mut ChannelSnapshot, channel: &Channel, has_variables: bool) {
     let state = &channel.state;
     snapshot.recordings.extend(state.recordings.iter().cloned());
@@ -415,11 +415,14 @@ fn merge(snapshot: &mut ChannelSnapshot, channel: &Channel, has_variables: bool)
     snapshot
         .hangup_handlers
         .splice(..0, state.hangup_handlers.iter().cloned());
-    if !has_variables && !state.hangup_handlers.is_empty() {
-        let variables = channel.variables.plain().iter();
+    if !has_variables {
+        // Other channels read `SHARED()` by this channel's name, which becomes that of the phone.
+        let is_read = |(name, _): &&Assignment| {
+            name.starts_with("SHARED(") || !name.ends_with(')') && !state.hangup_handlers.is_empty()
+        };
         add_missing(
             &mut snapshot.variables,
-            variables.filter(|(name, _)| !name.ends_with(')')).cloned(),
+            channel.variables.plain().iter().filter(is_read).cloned(),
         );
     }
 }

@@ -27,8 +27,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pbx_call_state::relay::{
-    HOLD_481_REQUEST, HOLD_481_TIME, PASS_481_REQUEST, RELAY_PORT, RELAY_USER,
-    TURN_INVITES_REQUEST, TURN_INVITES_TIME, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
+    DROP_INVITES_REQUEST, DROP_INVITES_TIME, HOLD_481_REQUEST, HOLD_481_TIME, PASS_481_REQUEST,
+    PASS_INVITES_REQUEST, RELAY_PORT, RELAY_USER, TURN_INVITES_REQUEST, TURN_INVITES_TIME,
+    TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
 };
 
 use pbx_crds::cluster::Protocol;
@@ -50,6 +51,8 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(30);
 
 /// Longer than the tracker of calls takes to hear of a promotion.
 const OPENING_TIME: Duration = Duration::from_millis(50);
+/// One tick of the slowest kernel. A timeout of no ticks would be none.
+const SHORTEST_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
 const KEY: &str = "meta mark & 0x0";
@@ -121,7 +124,7 @@ fn write_address_table(
         write_481_filter(text, &table, plan, secrets);
         write_relay_redirect(text, &table, plan);
         write_request_redirects(text, &table, plan);
-        write_opening_filter(text, &table, plan, secrets);
+        write_invite_filter(text, &table, plan, secrets);
     }
     line(
         text,
@@ -355,26 +358,67 @@ fn write_request_redirects(text: &mut String, table: &str, plan: &VipPlan) {
     }
 }
 
-/// Drops the INVITEs that come just after the fence has opened, unless the tracker of calls has had them turned already. They would overtake the calls
-/// that it is about to recover, and their senders repeat them. As with `gap`, the last request to a shut fence is the one that opens it.
-fn write_opening_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
-    line(text, &format!("add set {table} opening {SET}"));
-    let renew = format!(
-        "update @opening {{ {KEY} timeout {}ms }}",
-        OPENING_TIME.as_millis()
-    );
-    line(
-        text,
-        &format!("add rule {table} out {} {renew}", asks_shut_fence(secrets)),
-    );
-    let is_invite = payload_begins(b"INVITE ");
-    if let Some(ip) = plan.service_addresses().iter().find(|ip| ip.is_ipv4()) {
-        let is_early =
-            format!("ip daddr {ip} udp dport != {RELAY_PORT} {is_invite} {KEY} @opening");
+/// Drops the INVITEs that are not turned: just after the fence has opened, and then for as long as the tracker of calls asks. They would overtake the calls
+/// that it recovers, and their senders repeat them. As with `gap`, the last request to a shut fence is the one that opens it.
+fn write_invite_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
+    const INVITE: &[u8] = b"INVITE ";
+    let asks = |request: [u8; 8]| {
+        format!(
+            "oifname \"lo\" udp dport {RELAY_PORT} {}",
+            payload_begins(&request)
+        )
+    };
+    add_chain(text, &format!("{table} invite"), "");
+    for set in ["opening", "dialling"] {
+        line(text, &format!("add set {table} {set} {SET}"));
         line(
             text,
-            &format!("add rule {table} refer iifname != \"lo\" {is_early} drop"),
+            &format!("add rule {table} refer iifname != \"lo\" {KEY} @{set} jump invite"),
         );
+    }
+    for (request, set, time, verdict) in [
+        (
+            asks_shut_fence(secrets),
+            "opening",
+            OPENING_TIME,
+            "continue",
+        ),
+        (
+            asks(DROP_INVITES_REQUEST),
+            "dialling",
+            DROP_INVITES_TIME,
+            "drop",
+        ),
+        (
+            asks(PASS_INVITES_REQUEST),
+            "dialling",
+            SHORTEST_TIMEOUT,
+            "drop",
+        ),
+    ] {
+        let renew = format!("update @{set} {{ {KEY} timeout {}ms }}", time.as_millis());
+        line(
+            text,
+            &format!("add rule {table} out {request} {renew} {verdict}"),
+        );
+    }
+    for ip in plan.service_addresses() {
+        let rule = format!("add rule {table} invite {} daddr {ip}", family_of(ip));
+        line(
+            text,
+            &format!(
+                "{rule} udp dport != {RELAY_PORT} {} drop",
+                payload_begins(INVITE)
+            ),
+        );
+        // TCP's header without options, and with timestamps.
+        for words in [5, 8] {
+            let is_invite = format!("tcp doff {words} {}", begins_after(words, INVITE));
+            line(
+                text,
+                &format!("{rule} tcp dport != {RELAY_PORT} {is_invite} drop"),
+            );
+        }
     }
 }
 
@@ -387,11 +431,16 @@ fn asks_shut_fence(secrets: Secrets) -> String {
 
 /// Matches the first bytes of a datagram; nftables compares at most 16.
 fn payload_begins(start: &[u8]) -> String {
+    begins_after(2, start)
+}
+
+/// The same behind a header of so many 32-bit words.
+fn begins_after(header_words: usize, start: &[u8]) -> String {
     let start = &start[..start.len().min(16)];
     let number = start
         .iter()
         .fold(0, |sum, byte| sum << 8 | u128::from(*byte));
-    format!("@th,64,{} {number:#x}", start.len() * 8)
+    format!("@th,{},{} {number:#x}", header_words * 32, start.len() * 8)
 }
 
 fn family_of(ip: IpAddr) -> &'static str {

@@ -135,3 +135,41 @@ fn no_calls_are_reported_only_on_recent_word_of_an_active_that_tracks_them() {
         );
     }
 }
+
+#[test]
+fn a_called_phones_consultation_is_billed_from_its_own_answer() {
+    let mut primary = tracker(active(1));
+    for (clock, id) in [(100, "1"), (160, "2")] {
+        primary.set_clock(clock);
+        call(&mut primary, id);
+    }
+    let held = ChannelSnapshot {
+        held_by: Some("consultation".into()),
+        ..ChannelSnapshot::default()
+    };
+    let agent = ChannelSnapshot {
+        is_first: true,
+        ..ChannelSnapshot::default()
+    };
+    for (id, linkedid, snapshot) in [
+        ("1", "held", held),
+        ("1-out", "consultation", agent),
+        ("2-out", "consultation", ChannelSnapshot::default()),
+    ] {
+        let update = ChannelUpdate {
+            linkedid: linkedid.into(),
+            snapshot: Some(Arc::new(snapshot)),
+            ..ChannelUpdate::default()
+        };
+        primary.on_channel_update(at(0), id, &update);
+    }
+    let greeting = primary.greeting();
+    let cdrs = crate::cdr::build_cdrs(
+        greeting[0].legs.iter().filter(|it| &*it.call_id != "2"),
+        200,
+    );
+    assert_eq!(
+        cdrs.iter().map(|it| it.billsec).collect::<Vec<_>>(),
+        [40, 100]
+    );
+}

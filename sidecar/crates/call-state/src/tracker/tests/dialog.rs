@@ -152,6 +152,7 @@ fn only_other_dialogs_get_their_481_and_the_hold_ends_with_the_last_call() {
         from == PBX && to == ALICE && text.starts_with("SIP/2.0 481 Unknown"),
         "{text}"
     );
+    assert_eq!(successor.next_step(at(250)), Some(Step::PassInvites));
     assert_eq!(successor.next_deadline(), Some(at(5015)));
     assert_eq!(successor.next_step(at(5015)), Some(Step::Hold481));
     for _ in 0..2 {

@@ -115,7 +115,11 @@ fn steps(tracker: &mut Tracker, now: BootTime) -> Vec<Step> {
         steps.extend(
             (!matches!(
                 step,
-                Step::Hold481 | Step::TurnRefers(_) | Step::TurnInvites(_)
+                Step::Hold481
+                    | Step::TurnRefers(_)
+                    | Step::TurnInvites(_)
+                    | Step::DropInvites
+                    | Step::PassInvites
             ))
             .then_some(step),
         );
@@ -833,6 +837,7 @@ fn request_during_recovery_gets_no_481() {
 fn a_transfer_waits_until_the_pbx_has_bridged_the_call() {
     let mut successor = recovered();
     assert_eq!(phone_request(&mut successor, at(30), "REFER", ""), []);
+    assert_eq!(successor.next_step(at(250)), Some(Step::PassInvites));
     let due = successor.next_deadline().unwrap();
     let (_, to, text) = sent(&steps(&mut successor, due));
     assert!(to == PBX && text.starts_with("REFER "), "{text}");

@@ -26,6 +26,7 @@ fn waiting_with(legs: Vec<Leg>, addresses: Vec<IpAddr>) -> Tracker {
 fn call_is_recovered_when_the_traffic_arrives_and_481s_are_held_until_then() {
     let mut successor = waiting_with(legs_of_call(), vec![ip(PBX)]);
     assert_eq!(successor.next_step(at(10)), Some(Step::TurnInvites(5060)));
+    assert_eq!(successor.next_step(at(10)), Some(Step::DropInvites));
     for second in [5, 10, 15, 20, 25] {
         let now = at(second * 1000 + 10);
         assert_eq!(successor.next_deadline(), Some(now));
