@@ -15,6 +15,7 @@ use super::{Trouble, administrators, kubernetes, machines, networks};
 use crate::clock::now_ms;
 use crate::cluster::wait_until;
 use crate::office::setup::STORE_PORT;
+use crate::progress::output_of;
 use crate::site::{Heal, OfficeSite, Pods, Program, SPOOL, Servers, Site, only, path_of};
 use crate::wake_up::{KEPT, Sleeper, set_aside};
 
@@ -53,14 +54,32 @@ fn order_wake_up_calls(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
         let due = began.0 + Duration::from_secs(after);
         sleeper.order(&all[node], name, due, "")?;
     }
+    let cancelled = format!("w{}-cancelled", began.1);
+    sleeper.order(
+        &all[node],
+        &cancelled,
+        began.0 + Duration::from_secs(11),
+        "",
+    )?;
     // What no other node has may be lost with its node, as any data.
     let has_copy = |spool: &PathBuf, name| spool.join("call-files").join(name).exists();
     let is_copied = || all.iter().all(|it| names.iter().all(|n| has_copy(it, n)));
     let must_ring = wait_until("the copies", COPY_TIMEOUT, || Ok(is_copied())).is_ok();
+    let mut find = std::process::Command::new("find");
+    output_of(
+        find.arg(all[node].join("outgoing"))
+            .args(["-name", &cancelled, "-delete"]),
+    )?;
+    let is_gone = || !all.iter().any(|it| has_copy(it, &cancelled));
+    let is_cancelled = wait_until("the cancellation", COPY_TIMEOUT, || Ok(is_gone())).is_ok();
     let mut kept = Vec::new();
     Ok(Box::new(move || {
         let all = spools(site)?;
-        for name in &names {
+        ensure!(
+            !is_cancelled || sleeper.calls(&cancelled) == 0,
+            "a cancelled call has rung"
+        );
+        for name in names.iter().chain([&cancelled]) {
             for spool in &all {
                 if let Some(reason) = set_aside(spool, name) {
                     fs::remove_file(spool.join(KEPT).join(reason).join(name))?;

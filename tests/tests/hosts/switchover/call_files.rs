@@ -54,6 +54,71 @@ fn a_planned_move_drops_none_of_the_calls_that_fall_due_meanwhile() {
 mod extended {
     use super::*;
 
+    /// Twenty a second, as a dialer paces them.
+    fn order_batch(hosts: &BareHosts, host: usize, sleeper: &Sleeper) -> Vec<String> {
+        let begin = in_seconds(5);
+        let order = |number: u64| {
+            let (name, due) = (
+                format!("guest-{number}"),
+                begin + Duration::from_secs(number / 20),
+            );
+            sleeper.order(&spool(hosts, host), &name, due, "").unwrap();
+            name
+        };
+        (0..1000).map(order).collect()
+    }
+
+    #[test]
+    fn a_move_loses_no_call_of_a_batch_and_emptying_outgoing_cancels_the_rest() {
+        let (hosts, first, sleeper) = start("batch");
+        let names = order_batch(&hosts, first, &sleeper);
+        wait_for("the first call", || sleeper.calls(&names[0]) == 1);
+        hosts.request_switchover(first, "any").unwrap();
+        let second = wait_for_other(&hosts, first, TIMEOUT).unwrap();
+        wait_for("400 calls", || {
+            names[..400].iter().all(|it| sleeper.calls(it) > 0)
+        });
+        let mut find = std::process::Command::new("find");
+        find.arg(spool(&hosts, second).join("outgoing"));
+        find.args(["-type", "f", "-delete"]).output().unwrap();
+        let rung = || names.iter().map(|it| sleeper.calls(it)).sum::<usize>();
+        sleep(Duration::from_secs(2));
+        let before = rung();
+        sleep(Duration::from_secs(3));
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        hosts.crash(second).unwrap();
+        wait_for_other(&hosts, second, TIMEOUT).unwrap();
+        sleep(Duration::from_secs(15));
+        assert!(before < 900, "{before}");
+        assert_eq!(rung(), before);
+        assert!(names.iter().all(|it| sleeper.calls(it) <= 1));
+    }
+
+    #[test]
+    fn a_loss_of_power_during_a_batch_doubles_no_call_and_hides_none() {
+        let (hosts, first, sleeper) = start("batchOff");
+        let names = order_batch(&hosts, first, &sleeper);
+        wait_for("the first calls", || sleeper.calls(&names[20]) == 1);
+        hosts.crash(first).unwrap();
+        let second = wait_for_other(&hosts, first, TIMEOUT).unwrap();
+        wait_for("the warning", || {
+            let problems = hosts.report(second).unwrap().data_problems;
+            problems
+                .iter()
+                .any(|it| it.message.contains("were being copied"))
+        });
+        hosts.boot(first).unwrap();
+        let is_kept = |name| {
+            [first, second]
+                .iter()
+                .any(|it| set_aside(&spool(&hosts, *it), name).is_some())
+        };
+        wait_for("each call to be placed or set aside", || {
+            names.iter().all(|it| sleeper.calls(it) > 0 || is_kept(it))
+        });
+        assert!(names.iter().all(|it| sleeper.calls(it) <= 1));
+    }
+
     #[test]
     fn each_wake_up_call_is_placed_once_by_whichever_node_is_active() {
         let (hosts, first, sleeper) = start("wakeup");

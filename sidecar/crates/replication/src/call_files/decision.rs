@@ -1,13 +1,26 @@
 //! What happens next to one call file. Pure.
+//!
+//! Two rules make a call ring at most once. The active lets Asterisk have a copied file only with a note, and only once the standbys have confirmed that or
+//! [`NOTE_TIMEOUT`] is over. A successor places no copy that has a note, or whose note it may have missed.
 
 use std::time::{Duration, SystemTime};
 
-/// A file leaves `outgoing` this long before it is due.
-pub const HOLD_LEAD: Duration = Duration::from_millis(1500);
+use super::state::{CallFile, Copy, Original, Stage, State, whole_second};
+
+/// A copy gets its note this long before the file is due.
+const NOTE_LEAD: Duration = Duration::from_millis(1400);
+/// A file whose note is not confirmed leaves `outgoing` this long before it is due.
+const HOLD_LEAD: Duration = Duration::from_millis(600);
 /// The stream to a dead standby ends sooner.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Between the nodes' wall clocks.
+const CLOCK_SKEW: Duration = Duration::from_secs(2);
 /// A planned move ends within this time of its sync, and no file waits for one longer.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a power cut the other nodes may start this much later.
+const PEER_TIMEOUT: Duration = Duration::from_mins(1);
+/// The same job may have written a standby's file on the active too, whose copy comes within this time.
+const COPY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A wake-up call is of no use much later.
 const MAX_OVERDUE: Duration = Duration::from_mins(10);
 
@@ -17,48 +30,26 @@ pub enum Phase {
     /// It is active, and its Asterisk does not look at `outgoing` yet.
     Starting,
     Serving,
-    /// Another node is active. With `is_writing`, the Asterisk that served here still runs.
-    Standby {
-        is_writing: bool,
-    },
+    /// It serves, and the role is about to move. A file that is not due yet is the successor's to place.
+    Moving,
+    /// The role is unclear or has just gone, or Asterisk is suspended or restarts. That Asterisk may look at `outgoing` at any moment.
+    Paused,
+    /// Another node has been active for some time.
+    Standby,
 }
 
-/// The file that Asterisk is to place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Original {
-    /// It lies where Asterisk does not see it.
-    pub is_held: bool,
-    /// Its time. The fraction of a second stands for its text.
-    pub modified: SystemTime,
-    /// When it was last moved or changed.
-    pub changed: SystemTime,
-    /// When Asterisk would first take it: the whole second of `modified`, or earlier for a retry.
-    pub taken_at: SystemTime,
-    /// An attempt has begun, and not ended.
-    pub is_begun: bool,
-}
-
-/// Its copy in the replicated folder.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Copy {
-    pub modified: SystemTime,
-    /// Since when it says that an Asterisk may have got the file.
-    pub noted_at: Option<SystemTime>,
-}
-
-/// All that is known of one name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CallFile {
-    pub original: Option<Original>,
-    pub copy: Option<Copy>,
-    /// The time of the copy that this node has made of its original, or its original of.
-    pub own: Option<SystemTime>,
-    /// The index agrees with the disk about the copy, and a change of it would count.
-    pub is_indexed: bool,
-    /// Every connected standby has heard of the copy as it is.
-    pub is_known: bool,
-    /// The role is about to move. A file that is not noted by then is the successor's to place, and one that is would be in doubt.
-    pub is_move_pending: bool,
+/// What holds for all files of a round.
+#[derive(Clone, Copy, Debug)]
+pub struct Context {
+    pub phase: Phase,
+    /// Since when this node has had its role.
+    pub role_since: SystemTime,
+    /// A change of a copy would be replicated: this node is active, or the Asterisk that served here still runs.
+    pub is_writing: bool,
+    /// The index has the changes of all nodes.
+    pub has_heard_all: bool,
+    /// How much earlier the steps must begin, since there are many files.
+    pub margin: Duration,
 }
 
 /// Why a file is not placed.
@@ -71,13 +62,16 @@ pub enum Reason {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Makes the copy of the original.
+    /// Makes the copy of the original, without a note.
     Replicate,
     /// Makes a held original of the copy.
     Install,
-    Hold,
+    /// Records that original and copy belong together.
+    Pair,
     Note,
-    /// Gives the original to Asterisk.
+    /// Takes the original out of Asterisk's sight.
+    Hold,
+    /// Puts it back.
     Release,
     /// Removes the copy of an original that was placed or cancelled.
     Finish,
@@ -87,160 +81,186 @@ pub enum Step {
     SetAside(Reason),
 }
 
-/// Asterisk compares whole seconds.
-pub fn whole_second(time: SystemTime) -> SystemTime {
-    let since = time.duration_since(SystemTime::UNIX_EPOCH);
-    SystemTime::UNIX_EPOCH + Duration::from_secs(since.unwrap_or_default().as_secs())
+/// How soon Asterisk takes an original.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Due {
+    Later,
+    /// It is time for the note.
+    Soon,
+    /// It is too late to wait for the standbys.
+    Imminent,
+    /// Asterisk may have it, unless it is held.
+    Past,
 }
 
-impl Original {
-    fn is_waiting(&self, now: SystemTime) -> bool {
-        !self.is_begun && now + HOLD_LEAD < self.taken_at
-    }
-}
-
-impl CallFile {
-    pub fn next_step(&self, phase: Phase, now: SystemTime) -> Option<Step> {
-        match (phase, self.original) {
-            (Phase::Starting, original) => self.before_start(original?, now),
-            (Phase::Serving, None) => self.without_original(now),
-            (Phase::Serving, Some(original)) if original.is_held => self.held(original, now),
-            (Phase::Serving, Some(original)) => self.in_outgoing(original, now),
-            (Phase::Standby { .. }, None) => self.own.map(|_| Step::Forget),
-            (Phase::Standby { is_writing }, Some(original)) => {
-                self.on_standby(original, is_writing, now)
-            }
+impl Context {
+    pub fn next_step(&self, file: &CallFile, now: SystemTime) -> Option<Step> {
+        match self.phase {
+            Phase::Starting => self.before_start(file, file.original?, now),
+            Phase::Serving | Phase::Moving => self.on_active(file, now),
+            Phase::Paused => self.while_paused(file, now),
+            Phase::Standby => self.on_standby(file, now),
         }
     }
 
-    /// When the active must look at it again, at the latest.
-    pub fn next_at(&self) -> Option<SystemTime> {
-        let original = self.original.filter(|_| self.own.is_some())?;
-        let is_waiting = !original.is_begun && !self.is_noted();
-        if original.is_held {
-            Some(whole_second(original.modified))
-        } else {
-            is_waiting.then(|| original.taken_at - HOLD_LEAD)
-        }
+    /// When time alone may bring the next step.
+    pub fn next_at(&self, file: &CallFile, now: SystemTime) -> Option<SystemTime> {
+        let mut times = self.note_and_hold_at(file.original?).into_iter();
+        times.find(|at| now < *at)
     }
 
-    fn is_noted(&self) -> bool {
-        self.copy.is_some_and(|copy| copy.noted_at.is_some())
-    }
-
-    /// Whether another node has removed or replaced the copy that this one made.
-    fn is_superseded(&self) -> bool {
-        self.is_indexed && self.own.is_some() && self.own != self.copy.map(|it| it.modified)
-    }
-
-    fn before_start(&self, original: Original, now: SystemTime) -> Option<Step> {
-        // `mv` keeps the time of a file that is to be placed at once.
-        let due_at = match self.own {
-            Some(_) => original.modified,
-            None => original.modified.max(original.changed),
+    /// Whether a move at this moment would lose the call, or undo its cancellation.
+    pub fn delays_move(&self, file: &CallFile, now: SystemTime) -> bool {
+        let Some(original) = file.original else {
+            return file.paired.is_some() && !file.is_noted();
         };
-        let was_released = self.is_noted() && !original.is_held && !original.is_waiting(now);
-        if original.is_begun || was_released {
+        let is_copied = matches!(file.state(), State::Present(_, Stage::Copied));
+        self.phase == Phase::Moving
+            && !is_copied
+            && !original.is_begun
+            && now < original.due_at + MOVE_TIMEOUT
+    }
+
+    fn note_and_hold_at(&self, original: Original) -> [SystemTime; 2] {
+        [NOTE_LEAD + 2 * self.margin, HOLD_LEAD + self.margin].map(|lead| original.due_at - lead)
+    }
+
+    fn due(&self, original: Original, now: SystemTime) -> Due {
+        let [note_at, hold_at] = self.note_and_hold_at(original);
+        if original.is_begun || now >= original.due_at {
+            Due::Past
+        } else if now >= hold_at {
+            Due::Imminent
+        } else if now >= note_at {
+            Due::Soon
+        } else {
+            Due::Later
+        }
+    }
+
+    fn replicate(&self, file: &CallFile) -> Option<Step> {
+        (self.is_writing && file.is_indexed).then_some(Step::Replicate)
+    }
+
+    fn hold_if_imminent(&self, file: &CallFile, now: SystemTime) -> Option<Step> {
+        let original = file.original.filter(|it| !it.is_held)?;
+        (self.due(original, now) == Due::Imminent).then_some(Step::Hold)
+    }
+
+    fn before_start(&self, file: &CallFile, original: Original, now: SystemTime) -> Option<Step> {
+        // `mv` keeps the time of a file that is to be placed at once.
+        let due_at = match file.paired {
+            Some(_) => original.version,
+            None => original.version.max(original.changed_at),
+        };
+        let due = self.due(original, now);
+        if original.is_begun || file.is_noted() && !original.is_held && due == Due::Past {
             Some(Step::SetAside(Reason::InDoubt))
         } else if now > due_at + MAX_OVERDUE {
             Some(Step::SetAside(Reason::Overdue))
         } else {
-            let is_due = self.own.is_some() && !original.is_held && !original.is_waiting(now);
-            is_due.then_some(Step::Hold)
+            let is_replicated = file.paired.is_some() || file.copy.is_some();
+            (is_replicated && !original.is_held && due != Due::Later).then_some(Step::Hold)
         }
     }
 
-    fn without_original(&self, now: SystemTime) -> Option<Step> {
-        if self.is_superseded() {
-            return Some(Step::Forget);
-        }
-        let copy = self.copy.filter(|_| self.is_indexed)?;
-        Some(if self.own.is_some() {
-            Step::Finish
-        } else if self.is_noted() {
-            Step::SetAside(Reason::InDoubt)
-        } else if now > copy.modified + MAX_OVERDUE {
-            Step::SetAside(Reason::Overdue)
-        } else {
-            Step::Install
-        })
-    }
-
-    fn held(&self, original: Original, now: SystemTime) -> Option<Step> {
-        if self.is_superseded() {
-            return Some(Step::SetAside(Reason::InDoubt));
-        }
-        if now < whole_second(original.modified) {
-            return original.is_waiting(now).then_some(Step::Release);
-        }
-        if self.is_move_pending && self.copy.is_some() && now < original.modified + MOVE_TIMEOUT {
-            // Asterisk has not seen a held file, so its note can be taken back.
-            return self.is_noted().then_some(Step::Replicate);
-        }
-        match self.copy.map(|copy| copy.noted_at) {
-            Some(None) => Some(Step::Note),
-            Some(Some(at)) if !(self.is_indexed && self.is_known) && now < at + NOTE_TIMEOUT => {
-                None
+    fn on_active(&self, file: &CallFile, now: SystemTime) -> Option<Step> {
+        match file.state() {
+            State::Received(copy) => self.received(copy, now),
+            State::Removed => Some(Step::Finish),
+            State::Superseded if file.original.is_some() => Some(Step::SetAside(Reason::InDoubt)),
+            State::Superseded => Some(Step::Forget),
+            State::Unpaired => self.hold_if_imminent(file, now).or(Some(Step::Pair)),
+            State::Unknown => self.hold_if_imminent(file, now),
+            State::Present(original, stage) if original.is_held => {
+                self.held(file, original, stage, now)
             }
-            _ => Some(Step::Release),
+            State::Present(original, stage) => {
+                self.in_outgoing(file, stage, self.due(original, now))
+            }
         }
     }
 
-    fn in_outgoing(&self, original: Original, now: SystemTime) -> Option<Step> {
-        let is_unchanged = self.own == Some(original.modified);
-        if is_unchanged && self.is_superseded() {
-            return Some(Step::SetAside(Reason::InDoubt));
-        }
-        if original.is_waiting(now) {
-            return (!is_unchanged && self.is_indexed).then_some(Step::Replicate);
-        }
-        // A file that is due when it comes is Asterisk's at once, and no other node ever has it.
-        self.own.and(self.copy).filter(|_| !self.is_noted())?;
-        Some(if original.is_begun || now >= original.taken_at {
-            Step::Note
+    fn received(&self, copy: Copy, now: SystemTime) -> Option<Step> {
+        let in_doubt_after =
+            |wait| (now >= self.role_since + wait).then_some(Step::SetAside(Reason::InDoubt));
+        let note_timed_out_at = whole_second(copy.version) + NOTE_TIMEOUT;
+        if copy.is_noted {
+            // The former active may yet take the note back, or say that the call is over.
+            in_doubt_after(MOVE_TIMEOUT)
+        } else if now > copy.version + MAX_OVERDUE {
+            Some(Step::SetAside(Reason::Overdue))
+        } else if note_timed_out_at < self.role_since + CLOCK_SKEW && !self.has_heard_all {
+            in_doubt_after(PEER_TIMEOUT)
         } else {
-            Step::Hold
+            Some(Step::Install)
+        }
+    }
+
+    fn in_outgoing(&self, file: &CallFile, stage: Stage, due: Due) -> Option<Step> {
+        let is_moving = self.phase == Phase::Moving;
+        match (stage, due) {
+            (_, Due::Past) => file.lacks_note().then_some(Step::Note),
+            (Stage::Uncopied, Due::Later) => self.replicate(file),
+            (Stage::Copied | Stage::Noted(_), Due::Imminent) => Some(Step::Hold),
+            (Stage::Copied, Due::Soon) => (!is_moving).then_some(Step::Note),
+            (Stage::Copied, Due::Later) => None,
+            (Stage::Noted(_) | Stage::Confirmed, _) => is_moving.then_some(Step::Hold),
+            // A file that is about due when it comes is Asterisk's at once, and no other node ever has it.
+            (Stage::Uncopied, _) => (is_moving || file.lacks_note()).then_some(Step::Hold),
+        }
+    }
+
+    fn held(
+        &self,
+        file: &CallFile,
+        original: Original,
+        stage: Stage,
+        now: SystemTime,
+    ) -> Option<Step> {
+        let is_for_successor = self.phase == Phase::Moving && now < original.due_at + MOVE_TIMEOUT;
+        match stage {
+            _ if now > original.version + MAX_OVERDUE => Some(Step::SetAside(Reason::Overdue)),
+            Stage::Copied if self.due(original, now) == Due::Later => Some(Step::Release),
+            Stage::Copied => (!is_for_successor).then_some(Step::Note),
+            Stage::Uncopied if is_for_successor || file.lacks_note() => self.replicate(file),
+            // Asterisk has not seen a held file, so its note can be taken back.
+            Stage::Noted(_) | Stage::Confirmed if is_for_successor => Some(Step::Replicate),
+            Stage::Noted(since) if now < since.max(original.due_at) + NOTE_TIMEOUT => None,
+            Stage::Uncopied | Stage::Noted(_) | Stage::Confirmed => Some(Step::Release),
+        }
+    }
+
+    fn while_paused(&self, file: &CallFile, now: SystemTime) -> Option<Step> {
+        self.hold_if_imminent(file, now).or(match file.state() {
+            // With a note it may be a call that the move has cut, which the successor reports.
+            State::Removed if self.is_writing && !file.is_noted() => Some(Step::Finish),
+            State::Present(original, Stage::Uncopied)
+                if original.is_held || self.due(original, now) == Due::Later =>
+            {
+                self.replicate(file)
+            }
+            _ => None,
         })
     }
 
-    fn on_standby(&self, original: Original, is_writing: bool, now: SystemTime) -> Option<Step> {
+    fn on_standby(&self, file: &CallFile, now: SystemTime) -> Option<Step> {
+        let Some(original) = file.original else {
+            return file.paired.map(|_| Step::Forget);
+        };
         // Asterisk would make the file again, to append its result.
-        if original.is_begun && is_writing {
+        if original.is_begun && self.is_writing {
             return None;
         }
-        let copied = [self.own, self.copy.map(|copy| copy.modified)];
-        let is_reported = self.own.is_some() && (original.is_begun || self.is_noted());
-        if is_reported || copied.contains(&Some(original.modified)) {
+        let is_reported = file.paired.is_some() && (original.is_begun || file.is_noted());
+        if is_reported || !matches!(file.state(), State::Present(_, Stage::Uncopied)) {
             Some(Step::Forget)
         } else if original.is_begun {
             Some(Step::SetAside(Reason::InDoubt))
-        } else if is_writing && original.is_waiting(now) {
-            self.is_indexed.then_some(Step::Replicate)
+        } else if self.is_writing && (original.is_held || now < original.due_at) {
+            self.while_paused(file, now)
         } else {
-            // The same job may be running on the active, whose copy is then on its way.
-            (now >= original.changed + NOTE_TIMEOUT / 2)
-                .then_some(Step::SetAside(Reason::OfStandby))
+            (now >= original.changed_at + COPY_TIMEOUT).then_some(Step::SetAside(Reason::OfStandby))
         }
     }
-}
-
-/// Whether the text of a call file shows an attempt that has not ended, and otherwise when Asterisk retries, if that is before the file's time.
-///
-/// `scan_service` in `pbx/pbx_spool.c` queues a file for the time that it writes behind `StartRetry`, whenever the attempt ends.
-pub fn attempts(text: &str) -> (bool, Option<SystemTime>) {
-    let (mut is_begun, mut retry_at) = (false, None);
-    for (name, value) in text.lines().filter_map(|line| line.split_once(':')) {
-        let time = value.rsplit_once('(').and_then(|(_, rest)| {
-            let seconds = rest.trim_end().strip_suffix(')')?.parse::<u32>().ok()?;
-            Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.into()))
-        });
-        match name {
-            "StartRetry" => (is_begun, retry_at) = (true, time),
-            "EndRetry" | "AbortRetry" => {
-                (is_begun, retry_at) = (false, retry_at.filter(|at| Some(*at) > time));
-            }
-            _ => {}
-        }
-    }
-    (is_begun, retry_at)
 }

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::decision::{CallFile, Copy, Original, Phase, Reason, Step, attempts};
+use super::decision::{Context, Phase, Reason, Step};
+use super::state::{CallFile, Copy, Original, attempts};
 
 const DUE: u64 = 10_000;
-const STANDBY: Phase = Phase::Standby { is_writing: false };
 const IN_DOUBT: Option<Step> = Some(Step::SetAside(Reason::InDoubt));
 
 fn at(seconds: u64) -> SystemTime {
@@ -16,9 +16,9 @@ fn dropped() -> CallFile {
     CallFile {
         original: Some(Original {
             is_held: false,
-            modified: at(DUE),
-            changed: at(1),
-            taken_at: at(DUE),
+            version: at(DUE),
+            changed_at: at(1),
+            due_at: at(DUE),
             is_begun: false,
         }),
         is_indexed: true,
@@ -29,10 +29,11 @@ fn dropped() -> CallFile {
 fn replicated() -> CallFile {
     CallFile {
         copy: Some(Copy {
-            modified: at(DUE),
-            noted_at: None,
+            version: at(DUE),
+            is_noted: false,
+            changed_at: at(DUE),
         }),
-        own: Some(at(DUE)),
+        paired: Some(at(DUE)),
         ..dropped()
     }
 }
@@ -43,48 +44,78 @@ fn changed(mut file: CallFile, change: impl Fn(&mut Original)) -> CallFile {
 }
 
 fn noted(mut file: CallFile) -> CallFile {
-    file.copy.as_mut().unwrap().noted_at = Some(at(DUE));
+    file.copy.as_mut().unwrap().is_noted = true;
     file
 }
 
 fn at_successor(file: CallFile) -> CallFile {
     CallFile {
         original: None,
-        own: None,
+        paired: None,
         ..file
     }
 }
 
+/// Of a node that has had its role for long.
+pub(super) fn context(phase: Phase) -> Context {
+    Context {
+        phase,
+        role_since: at(0),
+        is_writing: phase != Phase::Standby,
+        has_heard_all: false,
+        margin: Duration::ZERO,
+    }
+}
+
+/// Half a second before the file is due.
+fn imminent(file: CallFile, phase: Phase) -> Option<Step> {
+    context(phase).next_step(
+        &file,
+        file.original.unwrap().due_at - Duration::from_millis(500),
+    )
+}
+
 fn serving(file: CallFile, now: u64) -> Option<Step> {
-    file.next_step(Phase::Serving, at(now))
+    context(Phase::Serving).next_step(&file, at(now))
 }
 
 #[test]
 fn a_file_that_falls_due_during_a_planned_move_is_left_to_the_successor() {
-    let held = CallFile {
-        is_move_pending: true,
-        ..changed(replicated(), |it| it.is_held = true)
-    };
-    assert_eq!(serving(held, DUE + 9), None);
-    assert_eq!(serving(noted(held), DUE), Some(Step::Replicate));
-    assert_eq!(held.next_step(STANDBY, at(DUE + 4)), Some(Step::Forget));
+    let moving = |file, now| context(Phase::Moving).next_step(&file, at(now));
+    let held = changed(replicated(), |it| it.is_held = true);
+    assert_eq!(imminent(dropped(), Phase::Moving), Some(Step::Hold));
+    assert_eq!(imminent(replicated(), Phase::Paused), Some(Step::Hold));
+    assert_eq!(moving(held, DUE + 9), None);
+    assert_eq!(moving(noted(held), DUE), Some(Step::Replicate));
+    assert_eq!(
+        context(Phase::Standby).next_step(&held, at(DUE + 4)),
+        Some(Step::Forget)
+    );
     assert_eq!(serving(at_successor(held), DUE + 2), Some(Step::Install));
     // The move was called off, or is tried again and again.
-    assert_eq!(serving(held, DUE + 10), Some(Step::Note));
+    assert_eq!(moving(held, DUE + 10), Some(Step::Note));
 }
 
 #[test]
 fn asterisk_gets_a_due_file_once_the_standbys_have_noted_that() {
     assert_eq!(serving(dropped(), 2), Some(Step::Replicate));
     assert_eq!(serving(replicated(), DUE - 2), None);
-    assert_eq!(serving(replicated(), DUE - 1), Some(Step::Hold));
+    assert_eq!(serving(replicated(), DUE - 1), Some(Step::Note));
+    assert_eq!(
+        imminent(noted(replicated()), Phase::Serving),
+        Some(Step::Hold)
+    );
+    let confirmed = CallFile {
+        is_confirmed: true,
+        ..noted(replicated())
+    };
+    assert_eq!(imminent(confirmed, Phase::Serving), None);
     let held = changed(replicated(), |it| it.is_held = true);
-    assert_eq!(serving(held, DUE - 1), None);
     assert_eq!(serving(held, DUE), Some(Step::Note));
     assert_eq!(serving(noted(held), DUE + 9), None);
     assert_eq!(serving(noted(held), DUE + 10), Some(Step::Release));
     let known = CallFile {
-        is_known: true,
+        is_confirmed: true,
         ..noted(held)
     };
     assert_eq!(serving(known, DUE), Some(Step::Release));
@@ -109,11 +140,14 @@ fn a_file_that_was_placed_or_cancelled_leaves_all_nodes() {
 
 #[test]
 fn a_file_that_is_due_when_it_comes_is_left_to_asterisk() {
-    let moved_in = changed(dropped(), |it| it.changed = at(DUE * 2));
+    let moved_in = changed(dropped(), |it| it.changed_at = at(DUE * 2));
     for phase in [Phase::Starting, Phase::Serving] {
-        assert_eq!(moved_in.next_step(phase, at(DUE * 2)), None);
+        assert_eq!(context(phase).next_step(&moved_in, at(DUE * 2)), None);
     }
-    assert_eq!(moved_in.next_at(), None);
+    assert_eq!(
+        context(Phase::Serving).next_at(&moved_in, at(DUE * 2)),
+        None
+    );
 }
 
 #[test]
@@ -135,7 +169,7 @@ fn a_successor_places_only_what_nobody_may_have_placed() {
 
 #[test]
 fn a_node_that_serves_again_judges_its_files_before_asterisk_sees_them() {
-    let starting = |file: CallFile, now| file.next_step(Phase::Starting, at(now));
+    let starting = |file: CallFile, now| context(Phase::Starting).next_step(&file, at(now));
     assert_eq!(starting(replicated(), 2), None);
     assert_eq!(starting(replicated(), DUE + 1), Some(Step::Hold));
     assert_eq!(
@@ -154,23 +188,35 @@ fn a_node_that_serves_again_judges_its_files_before_asterisk_sees_them() {
 
 #[test]
 fn a_standby_drops_what_the_active_has_and_reports_the_rest() {
-    let draining = Phase::Standby { is_writing: true };
-    assert_eq!(replicated().next_step(STANDBY, at(2)), Some(Step::Forget));
-    assert_eq!(dropped().next_step(draining, at(2)), Some(Step::Replicate));
-    assert_eq!(dropped().next_step(STANDBY, at(2)), None);
+    let draining = Context {
+        is_writing: true,
+        ..context(Phase::Standby)
+    };
     assert_eq!(
-        dropped().next_step(STANDBY, at(6)),
+        context(Phase::Standby).next_step(&replicated(), at(2)),
+        Some(Step::Forget)
+    );
+    assert_eq!(draining.next_step(&dropped(), at(2)), Some(Step::Replicate));
+    assert_eq!(context(Phase::Standby).next_step(&dropped(), at(2)), None);
+    assert_eq!(
+        context(Phase::Standby).next_step(&dropped(), at(6)),
         Some(Step::SetAside(Reason::OfStandby))
     );
     let begun = changed(noted(replicated()), |it| it.is_begun = true);
-    assert_eq!(begun.next_step(draining, at(DUE)), None);
+    assert_eq!(draining.next_step(&begun, at(DUE)), None);
     let callback = changed(dropped(), |it| it.is_begun = true);
-    assert_eq!(callback.next_step(STANDBY, at(DUE)), IN_DOUBT);
-    assert_eq!(at_successor(replicated()).next_step(STANDBY, at(DUE)), None);
+    assert_eq!(
+        context(Phase::Standby).next_step(&callback, at(DUE)),
+        IN_DOUBT
+    );
+    assert_eq!(
+        context(Phase::Standby).next_step(&at_successor(replicated()), at(DUE)),
+        None
+    );
 }
 
 #[test]
-fn a_retry_is_replicated_and_held_before_asterisk_queues_it() {
+fn a_retry_is_replicated_and_noted_before_asterisk_queues_it() {
     let start = "Channel: PJSIP/202\r\n\nStartRetry: 7 1 (400)\n";
     assert_eq!(attempts("Channel: PJSIP/202\n"), (false, None));
     assert!(attempts(&format!("{start}\nDelayedRetry: 7 1 (401)\n")).0);
@@ -179,11 +225,23 @@ fn a_retry_is_replicated_and_held_before_asterisk_queues_it() {
     assert_eq!(ended(430), (false, None));
 
     let retry = changed(noted(replicated()), |it| {
-        (it.modified, it.taken_at) = (at(DUE + 90), at(DUE + 60));
+        (it.version, it.due_at) = (at(DUE + 90), at(DUE + 60));
     });
     assert_eq!(serving(retry, DUE + 30), Some(Step::Replicate));
-    let waiting = changed(replicated(), |it| it.taken_at = at(DUE - 30));
-    assert_eq!(serving(waiting, DUE - 31), Some(Step::Hold));
-    let held = changed(waiting, |it| it.is_held = true);
-    assert_eq!(serving(held, DUE - 1), None);
+    let waiting = changed(replicated(), |it| it.due_at = at(DUE - 30));
+    assert_eq!(serving(waiting, DUE - 31), Some(Step::Note));
+    assert_eq!(imminent(waiting, Phase::Serving), Some(Step::Hold));
+}
+
+#[test]
+fn a_successor_that_may_have_missed_a_note_waits_for_the_other_nodes() {
+    let mut late = Context {
+        role_since: at(DUE + 10),
+        ..context(Phase::Serving)
+    };
+    let file = at_successor(replicated());
+    assert_eq!(late.next_step(&file, at(DUE + 69)), None);
+    assert_eq!(late.next_step(&file, at(DUE + 70)), IN_DOUBT);
+    late.has_heard_all = true;
+    assert_eq!(late.next_step(&file, at(DUE + 11)), Some(Step::Install));
 }

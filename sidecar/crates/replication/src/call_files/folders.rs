@@ -3,11 +3,13 @@
 //! ```text
 //!  outgoing/NAME                          the original, where its writer can list and cancel it
 //!  outgoing/.pbx-ha/held/NAME             the same, out of Asterisk's sight
-//!  outgoing/.pbx-ha/own/NAME              empty; its time is that of the copy which belongs to the original
 //!  outgoing/.pbx-ha/node                  the last active that had this folder, for a volume that the nodes share
 //!  call-files/NAME                        the replicated copy; read-only once it is noted
+//!  pbx-ha-call-files-2/NAME               empty; its time is the paired version. It is not in `outgoing`, which people empty to cancel calls
 //!  pbx-ha-kept/call-files/REASON/NAME     what was set aside
 //! ```
+//!
+//! Nothing is flushed here: a file may fall due while a flush waits. Replication flushes the copies, and a file that a power cut has left empty is made again.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -21,7 +23,9 @@ use pbx_support::fs::{self, OpenConfined as _};
 use pbx_support::poll_gate::watch_contents;
 use sha2::{Digest as _, Sha256};
 
-use super::decision::{CallFile, Copy, Original, Reason, Step, attempts, whole_second};
+use super::decision::{Reason, Step};
+use super::round::Spool;
+use super::state::{CallFile, Copy, Original, attempts, whole_second};
 use crate::disk::{self, DiskError, KEPT_DIR, create_dirs, inherit_owner, io_error_at};
 use crate::folders::item::Stamp;
 use crate::folders::move_file;
@@ -34,7 +38,9 @@ const OUTGOING: &str = "outgoing";
 /// Where programs write a call file before they move it.
 const DRAFTS: &str = "tmp";
 const HELD: &str = "outgoing/.pbx-ha/held";
-const OWN: &str = "outgoing/.pbx-ha/own";
+const PAIRED: &str = "pbx-ha-call-files-2";
+/// Where format 1 has that.
+const PAIRED_1: &str = "outgoing/.pbx-ha/own";
 const NODE: &str = "outgoing/.pbx-ha/node";
 const COPIES: &str = "call-files";
 /// A file that is being written. Replication passes over this name.
@@ -113,18 +119,20 @@ impl Folders {
     pub fn list(&mut self, now: SystemTime, reads_all: bool) -> Result<Listing, DiskError> {
         let mut listing = Listing::new();
         self.is_overfull = false;
-        for (name, found) in self.files(OWN)? {
-            listing.entry(name).or_default().0.own = Some(Stamp::of(&found).modified());
+        // On a full disk the files that wait must still be looked after.
+        let _ = self.migrate();
+        for (name, found) in self.files(PAIRED)? {
+            listing.entry(name).or_default().0.paired = Some(Stamp::of(&found).modified());
         }
         for (name, found) in self.files(COPIES)? {
             let (file, stamp) = listing.entry(name).or_default();
             *stamp = Some(Stamp::of(&found));
             file.copy = Some(Copy {
-                modified: Stamp::of(&found).modified(),
-                noted_at: (found.mode() & WRITABLE == 0).then(|| changed(&found)),
+                version: Stamp::of(&found).modified(),
+                is_noted: found.mode() & WRITABLE == 0,
+                changed_at: changed(&found),
             });
         }
-        // Of two with one name, the one that Asterisk sees counts.
         for folder in [HELD, OUTGOING] {
             for (name, found) in self.files(folder)? {
                 let (stamp, known) = (Stamp::of(&found), listing.get(&name));
@@ -134,14 +142,27 @@ impl Folders {
                 let parsed = self.parse(folder, &name, &found);
                 let (is_begun, retry_at) = parsed.attempts;
                 let due_at = whole_second(stamp.modified());
-                let (file, _) = listing.entry(name).or_default();
+                let (file, of_copy) = listing.entry(name.clone()).or_default();
+                match (stamp.bytes, of_copy.map(|it| it.bytes)) {
+                    // A power cut has left the copy empty, or the original that was made of it.
+                    (1.., Some(0)) => (file.copy, file.paired) = (None, None),
+                    (0, Some(1..)) if file.paired == Some(stamp.modified()) => {
+                        file.paired = file.paired.filter(|_| file.original.is_some());
+                        continue;
+                    }
+                    _ => {}
+                }
+                if file.original.is_some() {
+                    // Its writer has meant to replace the held one.
+                    let _ = fs::remove_file(self.spool.join(HELD).join(name));
+                }
                 // A file system may keep only whole seconds.
-                let rounded = file.own.filter(|own| *own == due_at);
+                let rounded = file.paired.filter(|paired| *paired == due_at);
                 file.original = Some(Original {
+                    version: rounded.unwrap_or(parsed.stamp.modified()),
                     is_held: folder == HELD,
-                    modified: rounded.unwrap_or(parsed.stamp.modified()),
-                    changed: changed(&found),
-                    taken_at: retry_at.map_or(due_at, |at| at.min(due_at)),
+                    changed_at: changed(&found),
+                    due_at: retry_at.map_or(due_at, |at| at.min(due_at)),
                     is_begun,
                 });
             }
@@ -154,11 +175,25 @@ impl Folders {
                 file.original.is_some()
                     == (is_in(name.clone(), OUTGOING) || is_in(name.clone(), HELD))
                     && file.copy.is_some() == is_in(name.clone(), COPIES)
-                    && file.own.is_some() == is_in(name.clone(), OWN)
+                    && file.paired.is_some() == is_in(name.clone(), PAIRED)
             };
             listing.retain(|name, (file, _)| is_listed(name, file));
         }
         Ok(listing)
+    }
+
+    /// Takes over what a sidecar of format 1 has paired.
+    fn migrate(&mut self) -> Result<(), DiskError> {
+        let former = self.spool.join(PAIRED_1);
+        if !former.is_dir() {
+            return Ok(());
+        }
+        self.create(PAIRED)?;
+        for (name, _) in self.files(PAIRED_1)? {
+            move_file(&former.join(&name), &self.spool.join(PAIRED).join(name))
+                .map_err(io_error_at(&former))?;
+        }
+        fs::remove_dir(&former).map_err(io_error_at(&former))
     }
 
     fn files(&mut self, folder: &str) -> Result<Vec<(OsString, Metadata)>, DiskError> {
@@ -191,14 +226,6 @@ impl Folders {
         parsed
     }
 
-    /// A file that its writer or Asterisk has removed meanwhile is no error.
-    pub fn apply(&self, name: &OsStr, file: &CallFile, step: Step) -> Result<(), DiskError> {
-        match self.try_apply(name, file, step) {
-            Err(DiskError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(()),
-            result => result,
-        }
-    }
-
     fn try_apply(&self, name: &OsStr, file: &CallFile, step: Step) -> Result<(), DiskError> {
         let path = |folder: &str| self.spool.join(folder).join(name);
         let is_held = file.original.is_some_and(|it| it.is_held);
@@ -208,10 +235,11 @@ impl Folders {
         match step {
             Step::Replicate => self.copy(&original, COPIES, name),
             Step::Install => self.copy(&path(COPIES), HELD, name),
+            Step::Pair => self.pair(name, read_stamped(&original)?.1),
             Step::Hold => self
                 .create(HELD)
                 .and_then(|()| rename(&original, &path(HELD))),
-            Step::Release => rename(&original, &path(OUTGOING)),
+            Step::Release => rename(&path(HELD), &path(OUTGOING)),
             Step::Note => {
                 let copy = path(COPIES);
                 let noted = disk::open(&copy).and_then(|file| {
@@ -220,16 +248,19 @@ impl Folders {
                 });
                 noted.map_err(io_error_at(&copy))
             }
-            Step::Finish => remove(&path(COPIES)).and_then(|()| remove(&path(OWN))),
+            // A listing can miss a file that is replaced meanwhile.
+            Step::Finish if path(OUTGOING).is_file() || path(HELD).is_file() => Ok(()),
+            Step::Finish => remove(&path(COPIES)).and_then(|()| remove(&path(PAIRED))),
+            // In the other order, a crash in between would look like a cancellation.
             Step::Forget => {
-                if file.original.is_some() {
-                    remove(&original)?;
-                }
-                remove(&path(OWN))
+                let paired = file.paired.map(|_| path(PAIRED));
+                let mut paths = paired.into_iter().chain(file.original.map(|_| original));
+                paths.try_for_each(|path| remove(&path))
             }
             Step::SetAside(reason) => {
                 create_dirs(&self.spool, &reason.folder())?;
-                let kept = self.spool.join(reason.folder()).join(name);
+                tracing::warn!(file = %name.display(), ?reason, "a call file is set aside");
+                let kept = free_path(&self.spool.join(reason.folder()), name);
                 rename(&file.original.map_or(path(COPIES), |_| original), &kept)?;
                 // Asterisk appends to a file that is given back to it.
                 let writable = disk::open(&kept).and_then(|file| {
@@ -241,13 +272,15 @@ impl Folders {
         }
     }
 
-    /// Copies a file with its time, and then marks the pair as this node's.
+    /// Copies a file with its time, and pairs the two.
     fn copy(&self, from: &Path, folder: &str, name: &OsStr) -> Result<(), DiskError> {
-        let found = fs::symlink_metadata(from).map_err(io_error_at(from))?;
-        let text = read(from).map_err(io_error_at(from))?;
-        let stamp = stamp_of_text(&found, &text);
+        let (text, stamp) = read_stamped(from)?;
         self.write(folder, name, &text, stamp)?;
-        self.write(OWN, name, b"", stamp)
+        self.pair(name, stamp)
+    }
+
+    fn pair(&self, name: &OsStr, stamp: Stamp) -> Result<(), DiskError> {
+        self.write(PAIRED, name, b"", stamp)
     }
 
     fn write(
@@ -266,12 +299,10 @@ impl Folders {
             file.set_permissions(Permissions::from_mode(stamp.mode | WRITABLE))?;
             file.set_modified(stamp.modified())?;
             inherit_owner(&self.spool, &part)?;
-            file.sync_all()?;
             drop(file);
             fs::rename(&part, folder.join(name))
         });
-        written.map_err(io_error_at(&part))?;
-        disk::sync(&folder)
+        written.map_err(io_error_at(&part))
     }
 
     /// `outgoing` and the replicated folder may be links to another disk.
@@ -285,6 +316,39 @@ impl Folders {
         let mut entries = fs::read_dir(self.spool.join(reason.folder())).ok()?;
         entries.next().map(|_| reason.folder())
     }
+}
+
+impl Spool for Folders {
+    type Error = DiskError;
+
+    fn now(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    /// A file that its writer or Asterisk has removed meanwhile is no error.
+    fn apply(&mut self, name: &OsStr, file: &CallFile, step: Step) -> Result<(), DiskError> {
+        match self.try_apply(name, file, step) {
+            Err(DiskError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+}
+
+/// `NAME`, or else `NAME.2` and so on: a hotel's program gives each of a room's calls the same name.
+fn free_path(folder: &Path, name: &OsStr) -> PathBuf {
+    let (mut path, mut number) = (folder.join(name), 1);
+    while fs::symlink_metadata(&path).is_ok() {
+        number += 1;
+        path = folder.join(name).with_added_extension(number.to_string());
+    }
+    path
+}
+
+fn read_stamped(path: &Path) -> Result<(Vec<u8>, Stamp), DiskError> {
+    let found = fs::symlink_metadata(path).map_err(io_error_at(path))?;
+    let text = read(path).map_err(io_error_at(path))?;
+    let stamp = stamp_of_text(&found, &text);
+    Ok((text, stamp))
 }
 
 /// Opens it for writing too, if that is allowed. Asterisk takes a file that was made by a link for one that is being written once anybody has opened it, and

@@ -1,18 +1,24 @@
 //! Call files: only the active places them, and each at most once.
 //!
-//! A file that waits stays in the active's `outgoing`, and has a copy in a replicated folder, from which a successor makes its own. Just before it is due it
-//! is taken out of Asterisk's sight. Its copy is then *noted*, and Asterisk gets the file back once the standbys have heard of that. So a successor knows
-//! which files may have been placed. A standby's Asterisk runs without `pbx_spool`, which is loaded here after a promotion.
+//! A file that waits stays in the active's `outgoing`, and has a copy in a replicated folder, from which a successor makes its own. Just before it is due its
+//! copy gets a note, so that a successor knows which files may have been placed. If the standbys do not confirm that in time, the file is held out of
+//! Asterisk's sight until they do. A standby's Asterisk runs without `pbx_spool`, which is loaded here after a promotion.
 //!
-//! Reading order: `decision` (pure), `folders`, and the loop in this file.
+//! Reading order: `state`, `decision` and `round`, which `simulation` runs; `folders`, and the loop in this file.
 
 mod decision;
 #[cfg(test)]
 mod decision_tests;
 mod folders;
+mod round;
 #[cfg(test)]
 mod sample_tests;
+#[cfg(test)]
+mod simulation;
+mod state;
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -20,7 +26,7 @@ use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::{AsteriskProcess, call_files};
 use pbx_core::BootTime;
 use pbx_crds::copied_folders::CALL_FILES;
-use pbx_crds::copies::{DATA_KEPT_ASIDE, DATA_SKIPPED, DataProblemStatus};
+use pbx_crds::copies::{DATA_KEPT_ASIDE, DATA_MISSING, DATA_SKIPPED, DataProblemStatus};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
 use pbx_support::poll_gate::PollGate;
@@ -30,8 +36,9 @@ use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use self::decision::{MOVE_TIMEOUT, Phase, Reason, Step};
+use self::decision::{Context, MOVE_TIMEOUT, Phase, Reason, Step};
 use self::folders::{Folders, Listing, MAX_FILES};
+use self::state::Copy;
 use crate::Settings;
 use crate::disk::DiskError;
 use crate::engine::Node;
@@ -47,7 +54,16 @@ const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A standby leaves its files alone until a successor that shares the folder has claimed it.
 const STANDBY_DELAY: Duration = Duration::from_secs(3);
 /// The files' engine may hang on a disk, and a due file must not.
-const INDEX_TIMEOUT: Duration = Duration::from_millis(500);
+const INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+/// Leaves a part of a move's five seconds to the replication of the copies.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A round takes up to so many times as long as its listing.
+const MARGIN_FACTOR: u32 = 4;
+const MAX_MARGIN: Duration = Duration::from_secs(5);
+/// A copy that came so shortly before a promotion may be of a batch whose rest has not come.
+const BATCH_TIME: Duration = Duration::from_secs(10);
+/// That is reported until the former active is back, and for this long at most.
+const BATCH_WARNING_TIME: Duration = Duration::from_hours(1);
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the loop follows, and where it reports.
@@ -82,17 +98,19 @@ impl CallFiles {
                 role: (RoleState::default(), now()),
                 failures: [None, None],
                 is_idle: false,
+                confirmed: BTreeMap::new(),
+                is_batch_cut: false,
             };
             tokio::spawn(task.run(requests));
         }
         Self(flushes)
     }
 
-    /// Before a planned move: returns once the files that wait have their copies. Those that fall due during the move are left to the successor.
+    /// Before a planned move: returns once the files that wait have their copies, and Asterisk has begun those that it was given. Those that fall due during the move are left to the successor.
     pub async fn flush(&self) {
         let (done, answer) = oneshot::channel();
         if self.0.try_send(done).is_ok() {
-            let _ = timeout(2 * INDEX_TIMEOUT, answer).await;
+            let _ = timeout(FLUSH_TIMEOUT, answer).await;
         }
     }
 }
@@ -112,6 +130,18 @@ struct Task {
     failures: [Option<String>; 2],
     /// The last round has found no file, and inotify will report the next.
     is_idle: bool,
+    /// The notes that the standbys have confirmed, for a round that cannot wait for the index.
+    confirmed: BTreeMap<OsString, Copy>,
+    /// Copies were still coming when this node was promoted, and a node has not been heard since.
+    is_batch_cut: bool,
+}
+
+/// What a round leaves to the next.
+#[derive(Default)]
+struct Rest {
+    /// If it is shorter than the usual one.
+    pause: Option<Duration>,
+    delays_move: bool,
 }
 
 impl Task {
@@ -124,11 +154,9 @@ impl Task {
         let (mut role, mut asterisk) = (self.inputs.role.clone(), self.inputs.asterisk.clone());
         loop {
             self.is_idle = false;
-            let pause = match self.phase().await {
-                Some(phase) => self.round(phase).await,
-                None => None,
-            };
-            if let Some(done) = flush.take() {
+            let phase = self.phase().await;
+            let Rest { pause, delays_move } = self.round(phase).await;
+            if let Some(done) = flush.take_if(|_| !delays_move) {
                 let _ = done.send(());
             }
             let has_problems = self.report().await;
@@ -137,14 +165,14 @@ impl Task {
                 Some(done) = flushes.recv() => (flush, self.flushed_at) = (Some(done), Some(now())),
                 () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
                 () = gate.wait(POLL_INTERVAL, is_idle) => {}
-                Ok(()) = role.changed(), if is_idle => {}
+                Ok(()) = role.changed() => {}
                 Ok(()) = asterisk.changed(), if is_idle => {}
             }
         }
     }
 
-    /// None while there is nothing to do. Starts the module when that is due.
-    async fn phase(&mut self) -> Option<Phase> {
+    /// Starts the module when that is due.
+    async fn phase(&mut self) -> Phase {
         let role = self.inputs.role.latest();
         if (role.is_active, role.has_active) != (self.role.0.is_active, self.role.0.has_active) {
             self.role = (role, now());
@@ -152,12 +180,19 @@ impl Task {
         let lasted = now().since(self.role.1);
         if !role.is_active {
             (self.failures[0], self.flushed_at) = (None, None);
-            let is_writing = self.inputs.is_writing.latest();
+            self.is_batch_cut = false;
             let is_standby = role.has_active && lasted >= STANDBY_DELAY;
-            return is_standby.then_some(Phase::Standby { is_writing });
+            return if is_standby {
+                Phase::Standby
+            } else {
+                Phase::Paused
+            };
         }
         let process = self.inputs.asterisk.latest();
-        let process = process.filter(|_| !role.is_suspended && lasted >= REPLICATION_DELAY)?;
+        let Some(process) = process.filter(|_| !role.is_suspended && lasted >= REPLICATION_DELAY)
+        else {
+            return Phase::Paused;
+        };
         if self.started != Some(process.number) {
             let started = timeout(AMI_TIMEOUT, self.start_module(&process)).await;
             let started = started.unwrap_or_else(|_| {
@@ -168,10 +203,19 @@ impl Task {
             };
             let is_first_try = lasted < AMI_TIMEOUT;
             self.failures[0] = started.clone().err().filter(|_| !is_first_try).map(failure);
-            started.ok()?;
+            if started.is_err() {
+                return Phase::Paused;
+            }
             self.started = Some(process.number);
         }
-        Some(Phase::Serving)
+        let is_moving = self
+            .flushed_at
+            .is_some_and(|at| now().since(at) < MOVE_TIMEOUT);
+        if is_moving {
+            Phase::Moving
+        } else {
+            Phase::Serving
+        }
     }
 
     async fn start_module(&mut self, process: &AsteriskProcess) -> Result<(), String> {
@@ -184,53 +228,113 @@ impl Task {
         Ok(())
     }
 
-    /// Takes the next step of each file. Returns the pause after which one is due, if that is short.
-    async fn round(&mut self, phase: Phase) -> Option<Duration> {
-        let (disk, node) = (self.disk.clone()?, self.node.clone());
+    /// Takes the next step of each file.
+    async fn round(&mut self, phase: Phase) -> Rest {
+        let (began, is_active) = (now(), self.role.0.is_active);
+        let Some(disk) = self.disk.clone() else {
+            return Rest::default();
+        };
+        let Some(mut listing) = self.list(&disk, phase).await else {
+            return Rest::default();
+        };
+        let listing_time = now().since(began);
+        let mut context = Context {
+            phase,
+            role_since: SystemTime::now() - now().since(self.role.1),
+            is_writing: is_active || self.inputs.is_writing.latest(),
+            has_heard_all: false,
+            margin: MAX_MARGIN.min(MARGIN_FACTOR * listing_time),
+        };
+        self.ask_index(&mut listing, &mut context).await;
+        if self.inputs.role.latest().is_active != is_active {
+            (context.phase, context.is_writing) = (Phase::Paused, false);
+        }
+        let outcome = disk.run(move |folders| {
+            let files = listing.iter().map(|(name, (file, _))| (&**name, file));
+            round::run(folders, &context, files.collect())
+        });
+        let outcome = outcome.await;
+        self.failures[1] = outcome.failure.map(|error| chain(&error));
+        let is_busy = outcome.is_busy || phase == Phase::Moving;
+        let short = is_busy.then_some(SHORT_POLL_INTERVAL.max(listing_time));
+        let pause = outcome
+            .next_at
+            .map(time_until)
+            .into_iter()
+            .chain(short)
+            .min();
+        Rest {
+            // The usual pause may be prolonged, to share a wake-up.
+            pause: pause.filter(|it| *it < 2 * POLL_INTERVAL),
+            delays_move: outcome.delays_move,
+        }
+    }
+
+    /// `None` if there is nothing to look after.
+    async fn list(&mut self, disk: &DiskThread<Folders>, phase: Phase) -> Option<Listing> {
+        let (node, is_active) = (self.node.clone(), self.role.0.is_active);
         let listed = disk.run(move |folders| {
-            if !matches!(phase, Phase::Standby { .. }) {
+            if is_active {
                 // On a full disk the files that wait must still be looked after.
                 let _ = folders.claim(&node);
             } else if folders.claimant().is_some_and(|other| other != node) {
                 return Ok((Listing::new(), false));
             }
-            let listing = folders.list(SystemTime::now(), phase != Phase::Serving)?;
+            let reads_all = matches!(phase, Phase::Starting | Phase::Standby);
+            let listing = folders.list(SystemTime::now(), reads_all)?;
             Ok::<_, DiskError>((listing, folders.watch()))
         });
-        let mut listing = match listed.await {
-            Ok((listing, is_watched)) if listing.is_empty() => {
+        match listed.await {
+            Ok((listing, is_watched)) if listing.is_empty() && !self.is_batch_cut => {
                 self.failures[1] = None;
-                self.is_idle = is_watched && phase != Phase::Starting;
-                return None;
+                self.is_idle = is_watched && matches!(phase, Phase::Serving | Phase::Standby);
+                None
             }
-            Ok((listing, _)) => listing,
+            Ok((listing, _)) => Some(listing),
             Err(error) => {
                 self.failures[1] = Some(chain(&error));
-                return None;
+                None
             }
-        };
-        let is_move_pending = self
-            .flushed_at
-            .is_some_and(|at| now().since(at) < MOVE_TIMEOUT);
-        for (file, _) in listing.values_mut() {
-            file.is_move_pending = is_move_pending;
         }
-        let unindexed = listing.clone();
-        let indexed = self.inputs.files.run(move |node| {
-            add_index(node, &mut listing);
-            listing
+    }
+
+    /// Adds what the index says, unless a file needs a step before it answers.
+    async fn ask_index(&mut self, listing: &mut Listing, context: &mut Context) {
+        let (mut wait, now) = (INDEX_TIMEOUT, SystemTime::now());
+        for (name, (file, _)) in listing.iter_mut() {
+            file.is_confirmed = file.is_noted() && self.confirmed.get(name) == file.copy.as_ref();
+            wait = match context.next_step(file, now) {
+                Some(Step::Hold | Step::Note) => Duration::ZERO,
+                _ => context
+                    .next_at(file, now)
+                    .map_or(wait, |at| wait.min(time_until(at))),
+            };
+            let came_at = file
+                .copy
+                .filter(|it| !it.is_noted && file.paired.is_none())
+                .map(|it| it.changed_at);
+            let before_promotion = context.role_since - BATCH_TIME..context.role_since;
+            self.is_batch_cut |=
+                self.role.0.is_active && came_at.is_some_and(|at| before_promotion.contains(&at));
+        }
+        let mut asked = listing.clone();
+        let answer = self.inputs.files.run(move |node| {
+            add_index(node, &mut asked);
+            (asked, node.replica.has_heard_all())
         });
-        let listing = match timeout(INDEX_TIMEOUT, indexed).await {
-            Ok(Some(listing)) => listing,
-            _ if matches!(phase, Phase::Standby { .. }) => return None,
-            _ => unindexed,
-        };
-        if self.inputs.role.latest().is_active == matches!(phase, Phase::Standby { .. }) {
-            return None;
+        match timeout(wait.max(SHORT_POLL_INTERVAL), answer).await {
+            Ok(Some(answer)) => (*listing, context.has_heard_all) = answer,
+            // The folders may be the active's too.
+            _ if context.phase == Phase::Standby => context.phase = Phase::Paused,
+            _ => {}
         }
-        let (pause, failure) = disk.run(move |it| take_steps(it, &listing, phase)).await;
-        self.failures[1] = failure.map(|error| chain(&error));
-        pause
+        self.is_batch_cut &= !context.has_heard_all;
+        let confirmed = listing
+            .iter()
+            .filter(|(_, (file, _))| file.is_confirmed && file.is_noted());
+        self.confirmed = confirmed
+            .filter_map(|(name, (file, _))| Some((name.clone(), file.copy?)))
+            .collect();
     }
 
     /// Returns whether there are problems.
@@ -242,6 +346,11 @@ impl Task {
         };
         let failures = self.failures.iter().flatten().cloned();
         let mut problems: Vec<_> = failures.map(|it| problem(DATA_SKIPPED, it)).collect();
+        if self.is_batch_cut && (BATCH_TIME..BATCH_WARNING_TIME).contains(&now().since(self.role.1))
+        {
+            let message = "call files were being copied at the failover, so the last of them may be only on the former active: start that node, which passes them on or sets them aside";
+            problems.push(problem(DATA_MISSING, message.into()));
+        }
         if let Some(disk) = &self.disk {
             let found = disk.run(|it| (it.is_overfull, Reason::ALL.map(|why| it.set_aside(why))));
             let (is_overfull, kept) = found.await;
@@ -277,43 +386,16 @@ fn add_index(node: &Node<FolderStore>, listing: &mut Listing) {
         let wanted = entry.and_then(Entry::wanted);
         file.is_indexed =
             !replica.needs_scan() && on_disk.map(|it| it.unrounded(wanted)).as_ref() == wanted;
-        file.is_known = entry.is_some_and(|entry| {
-            let mut peers = replica.data_peers();
-            peers.all(|(_, peer)| peer.position.covers(&entry.item.version))
-        });
+        file.is_confirmed |= file.is_indexed
+            && entry.is_some_and(|entry| {
+                let mut peers = replica.data_peers();
+                peers.all(|(_, peer)| peer.position.covers(&entry.item.version))
+            });
     }
 }
 
-fn take_steps(
-    folders: &Folders,
-    listing: &Listing,
-    phase: Phase,
-) -> (Option<Duration>, Option<DiskError>) {
-    let (mut pause, mut failure) = (POLL_INTERVAL, None);
-    for (name, (file, _)) in listing {
-        let now = SystemTime::now();
-        let Some(step) = file.next_step(phase, now) else {
-            if let Some(at) = file.next_at().filter(|_| phase == Phase::Serving) {
-                pause = pause.min(at.duration_since(now).unwrap_or(SHORT_POLL_INTERVAL));
-            }
-            continue;
-        };
-        if let Step::SetAside(reason) = step {
-            tracing::warn!(file = %name.display(), ?reason, "a call file is set aside");
-        }
-        match folders.apply(name, file, step) {
-            Ok(()) => pause = pause.min(SHORT_POLL_INTERVAL),
-            // A call that may be placed twice is better than one that is never placed.
-            Err(error) if step == Step::Note && file.original.is_some_and(|it| it.is_held) => {
-                failure = folders
-                    .apply(name, file, Step::Release)
-                    .err()
-                    .or(Some(error));
-            }
-            Err(error) => failure = Some(error),
-        }
-    }
-    (Some(pause).filter(|it| *it < POLL_INTERVAL), failure)
+fn time_until(at: SystemTime) -> Duration {
+    at.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
 fn kept_message(reason: Reason, folder: &Path) -> String {
@@ -324,7 +406,9 @@ fn kept_message(reason: Reason, folder: &Path) -> String {
         Reason::Overdue => {
             "were more than ten minutes overdue when a node took over, and are not placed"
         }
-        Reason::OfStandby => "were found on this node as a standby, and are not placed",
+        Reason::OfStandby => {
+            "were written on this node as a standby or just before it lost the role, and are not placed"
+        }
     };
     format!(
         "the files in /var/spool/asterisk/{} {what}: move those that you need into outgoing on the active, and remove the rest",

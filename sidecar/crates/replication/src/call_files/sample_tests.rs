@@ -4,11 +4,15 @@ use std::ffi::OsStr;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use pbx_support::fs;
 use pbx_testkit::samples::assert_has_lines;
 use tempfile::TempDir;
 
-use super::decision::{CallFile, Phase, Reason, Step};
+use super::decision::{Phase, Reason, Step};
+use super::decision_tests::context;
 use super::folders::Folders;
+use super::round::Spool as _;
+use super::state::CallFile;
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/call_files/samples/0.4.0");
 const NAMES: [&str; 3] = ["busy.call", "talking.call", "waiting.call"];
@@ -41,10 +45,10 @@ fn upgraded_active_knows_its_copies_and_places_no_call_twice() {
     assert_eq!(folders.claimant().as_deref(), Some("pbx-b"));
     let [busy, _, waiting] = files;
     for file in [busy, waiting] {
-        assert_eq!(file.own, Some(file.original.unwrap().modified));
-        assert_eq!(file.own, Some(file.copy.unwrap().modified));
+        assert_eq!(file.paired, Some(file.original.unwrap().version));
+        assert_eq!(file.paired, Some(file.copy.unwrap().version));
     }
-    let steps = |phase| files.map(|file| file.next_step(phase, now()));
+    let steps = |phase| files.map(|file| context(phase).next_step(&file, now()));
     assert_eq!(steps(Phase::Serving), [None; 3]);
     assert_eq!(
         steps(Phase::Starting),
@@ -56,7 +60,7 @@ fn upgraded_active_knows_its_copies_and_places_no_call_twice() {
 fn promoted_standby_places_the_waiting_calls_and_not_the_one_in_doubt() {
     let (_spool, _, files) = unpack("standby");
     assert_eq!(
-        files.map(|file| file.next_step(Phase::Serving, now()).unwrap()),
+        files.map(|file| context(Phase::Serving).next_step(&file, now()).unwrap()),
         [
             Step::Install,
             Step::SetAside(Reason::InDoubt),
@@ -67,7 +71,7 @@ fn promoted_standby_places_the_waiting_calls_and_not_the_one_in_doubt() {
 
 #[test]
 fn folders_of_what_is_set_aside() {
-    let (_spool, folders, files) = unpack("standby");
+    let (_spool, mut folders, files) = unpack("standby");
     let mut found = Vec::new();
     for ((name, file), reason) in NAMES.into_iter().zip(files).zip(Reason::ALL) {
         let step = Step::SetAside(reason);
@@ -76,4 +80,63 @@ fn folders_of_what_is_set_aside() {
         found.push(format!("{reason:?}: {}", folder.display()));
     }
     assert_has_lines(include_str!("samples/0.4.0/set-aside.txt"), &found);
+}
+
+fn step_of_waiting(folders: &mut Folders) -> Option<Step> {
+    let (mut file, _) = folders.list(now(), true).unwrap()[OsStr::new("waiting.call")];
+    file.is_indexed = true;
+    let step = context(Phase::Serving).next_step(&file, now())?;
+    folders.apply("waiting.call".as_ref(), &file, step).unwrap();
+    Some(step)
+}
+
+#[test]
+fn emptying_outgoing_cancels_a_call_of_the_earlier_release() {
+    let (spool, mut folders, _) = unpack("active");
+    fs::remove_dir_all(spool.path().join("outgoing")).unwrap();
+    assert_eq!(step_of_waiting(&mut folders), Some(Step::Finish));
+}
+
+#[test]
+fn a_file_that_a_power_cut_has_left_empty_is_made_again() {
+    let (spool, mut folders, _) = unpack("standby");
+    let paths = ["outgoing", "call-files"].map(|it| spool.path().join(it).join("waiting.call"));
+    let text = fs::read(&paths[1]).unwrap();
+    let mut settle = || {
+        std::iter::from_fn(|| step_of_waiting(&mut folders))
+            .take(3)
+            .count()
+    };
+    assert_eq!(settle(), 2);
+    for path in paths {
+        let time = fs::metadata(&path).unwrap().modified().unwrap();
+        fs::remove_file(&path).unwrap();
+        fs::create_new(&path).unwrap().set_modified(time).unwrap();
+        assert!(settle() < 3);
+        assert_eq!(fs::read(&path).unwrap(), text);
+    }
+}
+
+#[test]
+fn a_file_that_is_set_aside_replaces_no_earlier_one() {
+    let (spool, mut folders, [_, _, waiting]) = unpack("active");
+    for file in [
+        waiting,
+        CallFile {
+            original: None,
+            ..waiting
+        },
+    ] {
+        folders
+            .apply(
+                "waiting.call".as_ref(),
+                &file,
+                Step::SetAside(Reason::Overdue),
+            )
+            .unwrap();
+    }
+    let kept = spool
+        .path()
+        .join(folders.set_aside(Reason::Overdue).unwrap());
+    assert!(kept.join("waiting.call").exists() && kept.join("waiting.call.2").exists());
 }

@@ -174,11 +174,13 @@ impl FolderStore {
         }
         let is_moved =
             !may_be_past && present == Origin::Service && self.is_moved_here(index, key, found);
+        // A call must not wait for its note, nor ring on a successor after its cancellation.
+        let is_urgent = stored.is_some() && self.layout.roots[root].has_call_files();
         let (has_own_files, state) = (self.has_own_files(root), &mut self.roots[root]);
         if !origin.is_reset() {
             let is_delayed = (may_be_past || is_moved)
                 && origin.min(present) == Origin::Service
-                && !(state.is_shared || self.schedule.is_awaited)
+                && !(state.is_shared || self.schedule.is_awaited || is_urgent)
                 && (found.is_some() || !is_in_the_way(&folder, task))
                 && state
                     .past

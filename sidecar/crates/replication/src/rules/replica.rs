@@ -391,6 +391,15 @@ impl<V: Value> Replica<V> {
             || sources.is_empty() && !self.index.is_active() && !self.follows_unversioned
     }
 
+    /// Whether this active's index has the changes of all nodes. A summary that claims the role is the last one of a machine that may be dead.
+    pub fn has_heard_all(&self) -> bool {
+        self.index.is_active()
+            && self.is_loaded
+            && self.unheard().next().is_none()
+            && self.summaries().all(|(_, it)| it.active_epoch.is_none())
+            && !self.awaits_batches()
+    }
+
     /// The peers whose position is not known.
     pub fn unheard(&self) -> impl Iterator<Item = usize> {
         let peers = self.peers.range(..self.node_count);
