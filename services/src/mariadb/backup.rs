@@ -15,7 +15,7 @@ use super::history::Data;
 use super::import::{self, Purpose};
 use super::trial::{self, Trial};
 use super::{accounts, records};
-use crate::system::{self, say, with_progress};
+use crate::system::{self, say, warn, with_progress};
 
 pub fn backup() -> Result<()> {
     let marks = Marks(Connection::open()?.status()?.datadir);
@@ -87,7 +87,15 @@ pub fn restore() -> Result<()> {
         ))?;
         import::import(Purpose::Restore, &changes)
             .context("the database is restored in part: restore it again")?;
-        records::hand_over(&mut saved, &mut Session::open(Target::Socket(SOCKET))?)
+        // A crashed table of call records must not keep the rest from being restored, and is not dropped unasked.
+        if let Err(error) =
+            records::hand_over(&mut saved, &mut Session::open(Target::Socket(SOCKET))?)
+        {
+            warn(&format!(
+                "{error:#}. All else is restored. Repair or drop that table, and restore again"
+            ));
+        }
+        anyhow::Ok(())
     })?;
     say(&format!(
         "the database has the {tables} tables of the backup again"

@@ -101,8 +101,15 @@ async fn sleep_until(time: Option<Timestamp>) {
     }
 }
 
-/// The text of the problem; `None` for a failure that passes by itself, or ends in `BackupOverdue`.
-fn problem_text(action: &str, failure: &Failure) -> Option<String> {
+/// Why a round has not done its work.
+enum RoundError {
+    /// It passes by itself, or ends in `BackupOverdue`.
+    Transient,
+    /// With the message of `BackupFailed`.
+    Failed(String),
+}
+
+fn round_error(action: &str, failure: &Failure) -> RoundError {
     let is_passing = match failure {
         Failure::Save(error) => matches!(error, BackupError::Busy | BackupError::AstDbNotLoaded),
         Failure::Restore(error) => {
@@ -110,7 +117,11 @@ fn problem_text(action: &str, failure: &Failure) -> Option<String> {
         }
         _ => false,
     };
-    (!is_passing).then(|| format!("cannot {action}: {}", chain(failure)))
+    if is_passing {
+        RoundError::Transient
+    } else {
+        RoundError::Failed(format!("cannot {action}: {}", chain(failure)))
+    }
 }
 
 impl<'a> Scheduler<'a> {
@@ -165,8 +176,8 @@ impl<'a> Scheduler<'a> {
                     (pause, retry_at) = (RETRY.0, at);
                     self.known.send_modify(|it| it.failure = None);
                 }
-                Err(None) => wait = RETRY.0,
-                Err(Some(why)) => {
+                Err(RoundError::Transient) => wait = RETRY.0,
+                Err(RoundError::Failed(why)) => {
                     tracing::warn!(why, "a backup has failed");
                     self.known.send_modify(|it| it.failure = Some(why));
                     wait = pause;
@@ -181,8 +192,8 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Returns when an incomplete backup is tried again. The error is the text of the problem, if it is one.
-    async fn round(&self, request: Option<Request>) -> Result<Option<Timestamp>, Option<String>> {
+    /// Returns when an incomplete backup is tried again.
+    async fn round(&self, request: Option<Request>) -> Result<Option<Timestamp>, RoundError> {
         let mut reply = None;
         match request {
             Some(Request::Acknowledge(reason, done)) => {
@@ -193,24 +204,30 @@ impl<'a> Scheduler<'a> {
         }
         let lineage = self.inputs.data.lineage(false).await;
         if let Some(name) = lineage.ok().and_then(|it| it.restoring) {
-            drop(reply.take().map(|it| it.send(Err(Failure::Restoring))));
+            if let Some(reply) = reply.take() {
+                drop(reply.send(Err(Failure::Restoring)));
+            }
             let restored = self.restore_large_folders(name).await;
-            restored.map_err(|it| problem_text("restore the recordings", &it))?;
+            restored.map_err(|it| round_error("restore the recordings", &it))?;
         }
         let (mut listed, made) = match self.back_up(reply.is_some()).await {
             Ok(done) => done,
             Err(failure) => {
-                let why = problem_text("make a backup", &failure);
-                drop(reply.map(|it| it.send(Err(failure))));
+                let why = round_error("make a backup", &failure);
+                if let Some(reply) = reply {
+                    drop(reply.send(Err(failure)));
+                }
                 return Err(why);
             }
         };
         let removed = self.remove_expired(&mut listed).await;
-        drop(reply.zip(made).map(|(reply, made)| reply.send(Ok(made))));
-        removed.map_err(|it| problem_text("remove old backups", &it))?;
+        if let Some((reply, made)) = reply.zip(made) {
+            drop(reply.send(Ok(made)));
+        }
+        removed.map_err(|it| round_error("remove old backups", &it))?;
         match &self.schedule {
             Ok(schedule) => Ok(schedule.as_ref().and(listed.own.retry()).map(|(_, at)| at)),
-            Err(why) => Err(Some(format!("makes no backups: {why}"))),
+            Err(why) => Err(RoundError::Failed(format!("makes no backups: {why}"))),
         }
     }
 

@@ -64,6 +64,12 @@ pub const PUSH: PackageSet = PackageSet {
     packages: &["skopeo"],
 };
 
+/// restic, for the manual's recipe.
+pub const RESTIC: PackageSet = PackageSet {
+    purpose: "saving many recordings",
+    packages: &["restic"],
+};
+
 /// arping, to provoke address conflicts.
 pub const ARPING: PackageSet = PackageSet {
     purpose: "claiming a floating address",

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use pbx_crds::backups::StartFromSpec;
 
 use crate::catalog::{Catalog, Entry, Kept, Loss, MAX_ENTRIES};
-use crate::name::cluster_in_names;
+use crate::name::{ArchiveName, cluster_in_names};
 use crate::series::{Archive, Series};
 
 /// An archive of 0.4.0 has no counts. If it is smaller than this, half its size may be one message.
@@ -85,11 +85,21 @@ impl Listing {
 
     /// The full archives that `series` keeps, as far as they can still be read.
     pub fn kept_by<'a>(&'a self, series: &Series) -> Vec<(&'a Archive, Loss)> {
-        let readable = |kept: &Kept| {
-            let mut all = self.of_name(&series.cluster).flat_map(Series::readable);
-            Some((all.find(|it| it.name() == kept.name)?, kept.cause))
-        };
-        series.catalog.kept.iter().filter_map(readable).collect()
+        let kept = series.catalog.kept.iter();
+        kept.filter_map(|it| Some((self.find_kept(series, it)?, it.cause)))
+            .collect()
+    }
+
+    /// Another cluster's archive expires while that cluster runs. Its largest one then stands for it.
+    fn find_kept(&self, series: &Series, kept: &Kept) -> Option<&Archive> {
+        let all = || self.of_name(&series.cluster).flat_map(Series::readable);
+        all().find(|it| it.name() == kept.name).or_else(|| {
+            let owner =
+                ArchiveName::parse(&kept.name).filter(|it| it.identity != series.identity)?;
+            all()
+                .filter(|it| it.stored.name.identity == owner.identity)
+                .max_by_key(|it| it.stored.bytes)
+        })
     }
 
     /// The archive that `start` names. `cluster` is the new cluster's name.
@@ -143,25 +153,29 @@ impl Listing {
         is_restored: bool,
     ) -> Catalog {
         let mut catalog = own.catalog.clone();
-        let lost = match own.newest() {
-            Some(newest) => {
-                let last_good = own.last_good().filter(|_| !entry.is_incomplete);
-                let mut earlier = last_good.into_iter().chain([newest]);
-                let lost = earlier.find(|it| has_lost_most_of(&entry, it, Loss::Shrunk));
-                lost.map(|it| (it, Loss::Shrunk))
-            }
-            None if is_restored => None,
-            None => {
-                let earlier = match self.latest(&own.cluster, None) {
-                    Choice::Ambiguous(archives) => archives,
-                    choice => Vec::from_iter(choice.archive()),
-                };
-                let mut earlier = earlier.into_iter();
-                let lost = earlier.find(|it| has_lost_most_of(&entry, it, Loss::BeganEmpty));
-                lost.map(|it| (it, Loss::BeganEmpty))
-            }
+        let lost = if let Some(newest) = own.newest() {
+            let last_good = own.last_good().filter(|_| !entry.is_incomplete);
+            let mut earlier = last_good.into_iter().chain([newest]);
+            let lost = earlier.find(|it| has_lost_most_of(&entry, it, Loss::Shrunk));
+            lost.map(|it| (it, Loss::Shrunk))
+        } else {
+            // A restored cluster may have lost its data before its first backup.
+            let cause = if is_restored {
+                Loss::Shrunk
+            } else {
+                Loss::BeganEmpty
+            };
+            let earlier = match self.latest(&own.cluster, None) {
+                Choice::Ambiguous(archives) => archives,
+                choice => Vec::from_iter(choice.archive()),
+            };
+            let mut earlier = earlier.into_iter();
+            let lost = earlier.find(|it| has_lost_most_of(&entry, it, cause));
+            lost.map(|it| (it, cause))
         };
-        catalog.kept.retain(|it| self.find(&it.name).is_some());
+        catalog
+            .kept
+            .retain(|it| self.find(&it.name).or(self.find_kept(own, it)).is_some());
         if let Some((full, cause)) = lost
             && catalog.kept.iter().all(|it| it.name != full.name())
         {

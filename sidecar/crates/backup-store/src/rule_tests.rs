@@ -54,16 +54,12 @@ impl Memory {
         &mut self,
         identity: &str,
         [time, completed_at]: [Timestamp; 2],
-        entry: Entry,
+        mut entry: Entry,
         is_restored: bool,
     ) -> String {
         let name = name_of(identity, time, entry.is_incomplete);
         let bytes = 1000 * (1 + entry.contents.messages + entry.contents.files) as u64;
-        let entry = Entry {
-            name: name.to_string(),
-            bytes,
-            ..entry
-        };
+        (entry.name, entry.bytes) = (name.to_string(), bytes);
         let catalog = self
             .list()
             .catalog_with(&self.own(identity), entry, time, is_restored);
@@ -353,12 +349,12 @@ fn clusters_of_one_name_at_one_time_are_a_choice_and_a_line_of_restores_is_none(
     assert!(matches!(listing.latest("office", None), Choice::Ambiguous(all) if all.len() == 2));
     let own = listing.latest("office", Some("restored"));
     assert_eq!(own.archive().unwrap().name(), restored);
-    let named = StartFromSpec {
+    let chosen = StartFromSpec {
         archive: Some(restored.clone()),
         ..StartFromSpec::default()
     };
     assert_eq!(
-        listing.for_start(&named, "copy").archive().unwrap().name(),
+        listing.for_start(&chosen, "copy").archive().unwrap().name(),
         restored
     );
     assert_eq!(

@@ -120,14 +120,11 @@ impl Series {
         })
     }
 
-    /// The times in the names of its first archive and its last; `None` if the store has none.
+    /// From its first archive to its last; `None` if the store has none. A clock that has fallen behind does not move the end back.
     pub fn period(&self) -> Option<(Timestamp, Timestamp)> {
-        let [first, last] = [self.archives.first()?, self.archives.last()?];
-        let first = first.made_from();
-        Some((
-            self.catalog.since.map_or(first, |it| it.min(first)),
-            last.made_from(),
-        ))
+        let first = self.archives.first()?.made_from();
+        let last = self.archives.iter().map(Archive::made_from).max()?;
+        Some((self.catalog.since.map_or(first, |it| it.min(first)), last))
     }
 
     /// The number of the next attempt and its time, if the newest archive is incomplete and has attempts left.

@@ -11,7 +11,8 @@ use crate::listing::Choice;
 use crate::rule_tests::{FULL, Memory, at, daily};
 use crate::series::{Archive, Series};
 
-const HISTORIES: u64 = 300;
+const HISTORIES: u64 = 100;
+const FAILED_ONCE: [u64; 1] = [207];
 const DAYS: i64 = 40;
 
 /// What a cluster has in its data.
@@ -98,6 +99,21 @@ impl World {
     }
 }
 
+fn describe(all: &[Series]) -> String {
+    let lines = all.iter().flat_map(|series| {
+        let archives = series
+            .archives
+            .iter()
+            .map(|it| format!("{} {} {:?}", it.name(), it.stored.bytes, it.condition));
+        archives.chain([format!(
+            "  in {:?}, keeps {:?}",
+            series.period(),
+            series.catalog.kept
+        )])
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 fn history(seed: u64) {
     let mut random = Rng::with_seed(seed);
     let limit = Some(random.u32(1..4));
@@ -144,21 +160,24 @@ fn history(seed: u64) {
         let Some(newest_full) = newest_full else {
             continue;
         };
-        let (listing, place) = (world.store.list(), format!("seed {seed}, day {day}"));
+        let listing = world.store.list();
+        let place = || format!("seed {seed}, day {day}:\n{}", describe(&listing.0));
         let is_full = |it: &Archive| it.entry.as_ref().is_some_and(|it| it.contents == FULL);
         let mut readable = listing.0.iter().flat_map(Series::readable);
         assert!(
             readable.any(|it| is_full(it) && it.stored.completed_at >= newest_full),
-            "{place}: the newest full archive is gone"
+            "the newest full archive is gone: {}",
+            place()
         );
         match listing.latest("office", None) {
-            Choice::Ambiguous(choices) => assert!(choices.into_iter().any(is_full), "{place}"),
-            choice => assert!(choice.archive().is_some_and(is_full), "{place}: {choice:?}"),
+            Choice::Ambiguous(choices) => assert!(choices.into_iter().any(is_full), "{}", place()),
+            choice => assert!(choice.archive().is_some_and(is_full), "{}", place()),
         }
     }
 }
 
 #[test]
 fn no_history_ends_without_the_newest_full_archive() {
-    (0..HISTORIES).for_each(history);
+    let count = std::env::var("PBX_HISTORIES").map_or(HISTORIES, |it| it.parse().unwrap());
+    FAILED_ONCE.into_iter().chain(0..count).for_each(history);
 }

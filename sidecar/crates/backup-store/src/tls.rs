@@ -164,3 +164,52 @@ impl Transport for Connection {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use pbx_testkit::certificate::self_signed;
+    use rustls::pki_types::PrivateKeyDer;
+    use rustls::{ServerConfig, ServerConnection};
+
+    use super::*;
+
+    #[test]
+    fn a_self_signed_certificate_is_accepted_only_if_it_is_given() {
+        let (folders, ip) = (
+            [(); 2].map(|()| tempfile::tempdir().unwrap()),
+            [127, 0, 0, 1].into(),
+        );
+        let [own, other] = folders
+            .each_ref()
+            .map(|it| self_signed(it.path(), ip).unwrap());
+        let server =
+            ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let server = server
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
+        let chain = vec![CertificateDer::from_pem_file(&own.certificate).unwrap()];
+        let server = Arc::new(
+            server
+                .with_single_cert(chain, PrivateKeyDer::from_pem_file(&own.key).unwrap())
+                .unwrap(),
+        );
+        let connects = |given| {
+            let given =
+                GivenCertificates::parse(&pbx_support::fs::read_to_string(given).unwrap()).unwrap();
+            let (mut near, mut far) = std::os::unix::net::UnixStream::pair().unwrap();
+            let mut server = ServerConnection::new(server.clone()).unwrap();
+            std::thread::spawn(move || {
+                server
+                    .complete_io(&mut far)
+                    .map(|_| far.read_to_end(&mut Vec::new()))
+            });
+            ClientConnection::new(given.0, ip.into())
+                .unwrap()
+                .complete_io(&mut near)
+                .is_ok()
+        };
+        assert!(connects(&own.certificate));
+        assert!(!connects(&other.certificate));
+    }
+}

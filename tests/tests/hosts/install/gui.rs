@@ -313,6 +313,31 @@ mod extended {
     }
 
     #[test]
+    fn a_restore_with_the_database_replaces_a_broken_table_and_keeps_modes() {
+        let office = start("guiBroken");
+        let [first, ..] = &office.servers;
+        first.add_extension(101).unwrap();
+        let script = "/etc/asterisk/notify.sh";
+        first.run(&format!("install -m 750 -o asterisk /dev/null {script}; echo true > {script}; pbxctl apply --no-trial; pbxctl backup b.tar.gz; rm {script}")).unwrap();
+        first.sql("set sql_log_bin = 0; alter table asterisk.users discard tablespace; alter table asteriskcdrdb.cdr discard tablespace").unwrap();
+        let said = first
+            .run("pbxctl restore --yes --with-database b.tar.gz 2>&1")
+            .unwrap();
+        assert!(
+            said.contains("without a whole copy")
+                && said.contains("asteriskcdrdb.cdr cannot be handed over"),
+            "{said}"
+        );
+        wait_sql(
+            &office,
+            0,
+            "select group_concat(extension) from asterisk.users",
+            "100,101",
+        );
+        assert_eq!(first.run(&format!("stat -c %a {script}")).unwrap(), "750\n");
+    }
+
+    #[test]
     fn a_custom_file_with_a_syntax_error_holds_up_no_apply() {
         let office = start("guiSyntax");
         let [first, second, _] = &office.servers;

@@ -1,5 +1,6 @@
 //! Backs up a cluster and restores it on new hosts with empty disks, using curl and tar as an administrator would.
 
+mod restic;
 mod scheduled;
 
 use std::path::{Path, PathBuf};
