@@ -9,6 +9,9 @@ pub use crate::network_routing::{HealthCheckSpec, RouteSpec};
 use crate::service::Protocol;
 use crate::sidecar_network::{FenceConfig, FencedPorts, NetworkConfig, VipConfig};
 
+/// Problem reason: a new cluster waits, since another machine or cluster has one of its floating addresses.
+pub const ADDRESS_IN_USE: &str = "AddressInUse";
+
 /// How the traffic reaches the active node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum NetworkMode {
@@ -42,6 +45,9 @@ pub struct VipSpec {
     /// answered for by ARP. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub routed: bool,
+    /// A new cluster takes the address although another machine answers at it, or another PbxCluster has it. Default: false, so it waits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub take_if_in_use: bool,
 }
 
 /// The traffic that a standby's machine does not answer, beside that to the floating addresses.
@@ -84,6 +90,7 @@ pub fn sidecar_network(vip: &[VipSpec], fence: &FenceSpec) -> NetworkConfig {
         address: vip.address.clone(),
         interface: vip.interface.clone(),
         routed: vip.routed,
+        take_if_in_use: vip.take_if_in_use,
     });
     let ports = fence.ports.iter().map(|ports| FencedPorts {
         protocol: ports.protocol,

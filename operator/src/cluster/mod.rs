@@ -8,6 +8,7 @@ pub mod build;
 pub mod config_maps;
 pub mod context;
 pub mod dereference;
+pub mod floating_address;
 pub mod key_attempts;
 pub mod last_seats;
 pub mod ownership;
@@ -22,6 +23,7 @@ use kube::runtime::controller::Action;
 use kube::{Resource, ResourceExt};
 use pbx_crds::PbxCluster;
 use pbx_crds::error_chain::chain;
+use pbx_crds::network::ADDRESS_IN_USE;
 
 use self::context::Context;
 use crate::api::jittered;
@@ -38,6 +40,8 @@ pub enum ReconcileError {
     Dereference(#[source] dereference::DereferenceError),
     #[error("the spec is invalid")]
     Validate(#[source] validate::ValidateError),
+    #[error("no pods are made")]
+    AddressInUse(#[source] floating_address::AddressInUse),
     #[error("cannot apply the cluster's objects")]
     Apply(#[source] apply::ApplyError),
 }
@@ -49,6 +53,7 @@ impl ReconcileError {
             Self::Ownership(error) => error.reason(),
             Self::Dereference(error) => error.reason(),
             Self::Validate(error) => error.reason(),
+            Self::AddressInUse(_) => ADDRESS_IN_USE,
             Self::Apply(error) => error.reason(),
         }
     }
@@ -99,6 +104,12 @@ async fn run_steps(
         .map_err(ReconcileError::Dereference)?;
     let validated =
         validate::validate(&dereferenced, &context.settings).map_err(ReconcileError::Validate)?;
+    if !cluster.spec.network.vip.is_empty()
+        && context.caches.pods(&ClusterKey::of(cluster)).is_empty()
+    {
+        floating_address::check(cluster, &context.observers.all_clusters())
+            .map_err(ReconcileError::AddressInUse)?;
+    }
     let resources = build::build(&validated);
     Box::pin(apply::apply(context, cluster, &validated, resources))
         .await

@@ -121,6 +121,11 @@ impl Drop for Running {
 }
 
 impl Observers {
+    /// Those of all scopes of this operator.
+    pub fn all_clusters(&self) -> Vec<Arc<PbxCluster>> {
+        self.context.upgrades.clusters()
+    }
+
     pub fn new(context: ObserverContext) -> Self {
         Self {
             context,

@@ -72,6 +72,10 @@ impl BackupSettings {
 pub struct BackupState {
     /// This node may have to start from a backup, and must not bid.
     pub holds_bid: bool,
+    /// The controller has not found this new cluster's floating addresses free.
+    pub awaits_free_address: bool,
+    /// This node restores, so its Asterisk has to run until a node serves.
+    pub needs_asterisk: bool,
     /// How its start from a backup goes, or went.
     start: Option<BackupProblem>,
     /// `None` unless backups are set.
@@ -89,6 +93,7 @@ impl BackupState {
         };
         Self {
             holds_bid,
+            awaits_free_address: config.vip_plan.is_some(),
             ..Self::default()
         }
     }

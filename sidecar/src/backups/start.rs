@@ -28,6 +28,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The first and the longest pause after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+/// An Asterisk that starts later gets the keys from the index then.
+const BOOT_TIMEOUT: Duration = Duration::from_mins(1);
 const WARNING_TIME: Duration = Duration::from_hours(1);
 const STOP_THE_ORIGINAL: &str = "make sure that the original cluster is stopped, since both would serve and register the trunks";
 
@@ -157,6 +159,10 @@ async fn restore(
     spec: &BackupsSpec,
     from: &StartFromSpec,
 ) -> Option<String> {
+    // The original may still serve and make newer archives. And with restored keys this node would no longer count as new.
+    while inputs.state.latest().awaits_free_address {
+        sleep(POLL_INTERVAL).await;
+    }
     let waits = format!("is new, and serves when a backup is restored: {STOP_THE_ORIGINAL}");
     report(inputs, RESTORING_BACKUP, &waits);
     let mut unclear_since = Instant::now();
@@ -230,6 +236,8 @@ async fn attempt(
         ));
     };
     let name = archive.name();
+    inputs.update(|state| state.needs_asterisk = true);
+    let _ = timeout(BOOT_TIMEOUT, inputs.data.asterisk_has_booted()).await;
     let body = threads.download(spec, archive.stored.clone(), true).await;
     let body = body.map_err(|failure| format!("{name}: {}", chain(&failure)))?;
     tracing::info!(name, "audit: a start from a backup");

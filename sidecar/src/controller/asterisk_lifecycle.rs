@@ -10,6 +10,7 @@ use pbx_asterisk::{BootedAsterisk, BuiltConfig};
 use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::report::Problem;
+use pbx_support::watch::Latest as _;
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::asterisk_writes::AsteriskWrites;
@@ -224,6 +225,7 @@ impl AsteriskLifecycle {
         traffic
             .vips
             .tick_unfenced_standby(context, &mut self.supervisor);
+        self.tick_restore(context);
         match self.supervisor.on_tick(now()) {
             Some(SupervisorAction::ReadTraffic) => traffic.endpoints.read(context),
             Some(SupervisorAction::StartStandby) if !self.bind_addresses.allow_start(now()) => {
@@ -237,6 +239,24 @@ impl AsteriskLifecycle {
                 context.send(ToCore::StartStandby);
             }
             Some(SupervisorAction::Boot) | None => {}
+        }
+    }
+
+    /// An Asterisk that started at the promotion would answer calls before it has the restored keys.
+    fn tick_restore(&mut self, context: &Context) {
+        if !context.channels.backups.latest().needs_asterisk {
+            return;
+        }
+        let active = context.view().active;
+        self.supervisor.set_restoring(active.is_none());
+        if let Some(active) = active {
+            context
+                .channels
+                .backups
+                .send_modify(|it| it.needs_asterisk = false);
+            if active != context.config.settings.seat {
+                self.stop_cold_standby(context);
+            }
         }
     }
 
@@ -330,7 +350,7 @@ impl AsteriskLifecycle {
             .unfenced_ports(fenced, self.uses_chan_sip())
     }
 
-    /// A cold standby runs Asterisk only to try files.
+    /// A cold standby runs Asterisk only to try files, or to start from a backup.
     pub(super) fn stop_cold_standby(&self, context: &Context) {
         if self.supervisor.is_cold() {
             context.send(ToCore::StopStandby);

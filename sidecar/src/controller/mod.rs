@@ -32,6 +32,7 @@ mod detour;
 mod endpoint_reconciler;
 mod endpoints;
 mod fault_moves;
+mod first_promotion;
 mod forecast;
 mod graceful_stop;
 mod health_monitor;
@@ -676,6 +677,16 @@ impl Controller {
             && !self.asterisk.config.is_on_trial()
             && !self.asterisk.load_checks.is_asking_peers()
             && !self.awaits_backup()
+            && !self.traffic.vips.awaits_free_address()
+    }
+
+    /// After a power cut of all servers only the data's versions tell that.
+    fn cluster_has_served(&self) -> bool {
+        let settings = self.context.channels.backup_settings.latest();
+        self.context.view().active.is_some()
+            || !self.history.ledger().entries.is_empty()
+            || settings.is_some_and(|it| it.has_served)
+            || self.context.replication().position().has_versions
     }
 
     /// A new node may have to start from a backup. One that knows of a service does not wait until the network thread has seen that too.

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 
 use super::context::Context;
+use super::first_promotion::AddressCheck;
 use super::link_down::LinkDown;
 use super::now;
 use super::peer_message::PeerMessage;
@@ -51,6 +52,7 @@ pub struct VipState {
     conflict: Option<Problem>,
     route_failure: Option<Problem>,
     route_warning: Option<Problem>,
+    address_check: Option<AddressCheck>,
 }
 
 impl VipState {
@@ -71,6 +73,7 @@ impl VipState {
             conflict: None,
             route_failure: None,
             route_warning: None,
+            address_check: Some(AddressCheck::new()),
         }
     }
 }
@@ -96,7 +99,41 @@ impl Vips {
     pub(super) fn problem(&self) -> Option<&Problem> {
         let vip = self.state.as_ref()?;
         let network = vip.problem.as_ref().or(vip.route_failure.as_ref());
-        network.or(vip.conflict.as_ref())
+        let in_use = vip.address_check.as_ref().and_then(AddressCheck::problem);
+        network.or(in_use).or(vip.conflict.as_ref())
+    }
+
+    pub(super) fn checks_addresses(&self) -> bool {
+        self.state
+            .as_ref()
+            .is_some_and(|vip| vip.address_check.is_some())
+    }
+
+    pub(super) fn awaits_free_address(&self) -> bool {
+        let check = self
+            .state
+            .as_ref()
+            .and_then(|vip| vip.address_check.as_ref());
+        check.is_some_and(|it| !it.is_free())
+    }
+
+    /// Probes until the cluster has served.
+    pub(super) fn tick_address_check(&mut self, context: &Context, has_served: bool) {
+        let Some((vip, plan)) = self.state.as_mut().zip(context.config.vip_plan.as_ref()) else {
+            return;
+        };
+        vip.address_check
+            .take_if(|_| has_served || plan.probed().next().is_none());
+        let check = vip.address_check.as_mut().filter(|_| vip.is_ready);
+        if let Some(delay) = check.and_then(AddressCheck::next_probe) {
+            let nodes = context.view().addresses.into_iter().flatten().flatten();
+            vip.network
+                .probe(delay, nodes.map(|it| it.ip().to_canonical()).collect());
+        }
+        let awaits = self.awaits_free_address();
+        context.channels.backups.send_if_modified(|it| {
+            std::mem::replace(&mut it.awaits_free_address, awaits) != awaits
+        });
     }
 
     /// Why this standby has no fence. What its Asterisk lacks meanwhile follows from that.
@@ -190,6 +227,13 @@ impl Vips {
                 }
             }
             VipEvent::Conflict(claim) => self.on_address_conflict(context, claim),
+            VipEvent::Probed(holder) => {
+                let check = vip.address_check.as_mut()?;
+                if let Some(Claim { ip, mac }) = holder.filter(|_| check.problem().is_none()) {
+                    tracing::error!(%ip, hardware = format_mac(mac), "another machine answers at a floating address: this new cluster waits");
+                }
+                check.on_probed(now(), holder, vip.is_ready);
+            }
             VipEvent::AddressAdded => {
                 context.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
             }

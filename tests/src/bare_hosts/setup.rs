@@ -207,6 +207,7 @@ impl BareHosts {
 
     fn network(&self) -> Option<NetworkConfig> {
         let vip = |address: String| VipConfig {
+            take_if_in_use: false,
             address,
             interface: HOST_LINK.into(),
             routed: false,

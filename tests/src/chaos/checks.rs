@@ -78,6 +78,7 @@ const BLAME: &[(&[&str], &[Trait])] = &[
     (&["GuardMissing"], &[StopsNode, OnKubernetes]),
     (
         &[
+            "AddressInUse",
             "AsteriskIncomplete",
             "ConfigOverwritten",
             "InvalidSpec",

@@ -3031,7 +3031,7 @@ spec:
                 nullable: true
                 properties:
                   claimName:
-                    description: 'Instead of s3: a PersistentVolumeClaim for the archives. All pods mount it, so it must be ReadWriteMany. A change replaces the pods.'
+                    description: 'Instead of s3: a PersistentVolumeClaim for the archives. All pods mount it, so it must be ReadWriteMany, and none starts while it is down. A change replaces the pods.'
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -3054,7 +3054,7 @@ spec:
                     maxItems: 32
                     type: array
                   retention:
-                    description: 'Which of this cluster''s archives are kept. The newest always is. Default: all.'
+                    description: 'Which of this cluster''s archives are kept. The newest good one always is. Default: all.'
                     nullable: true
                     properties:
                       count:
@@ -3100,6 +3100,12 @@ spec:
                         nullable: true
                         pattern: ^[A-Za-z0-9._/-]*$
                         type: string
+                      proxy:
+                        description: 'An HTTP proxy for the store, such as http://proxy.example.com:3128. Default: none; on servers that of the sidecar''s environment.'
+                        maxLength: 253
+                        nullable: true
+                        pattern: ^http://[^@?#\s]+$
+                        type: string
                       region:
                         description: 'The region that requests are signed for. Default: us-east-1.'
                         maxLength: 63
@@ -3111,9 +3117,9 @@ spec:
                     - endpoint
                     type: object
                   schedule:
-                    description: 'When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2), in UTC. The first is made at once. Default: only on request.'
+                    description: 'When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2) or `@daily`, in UTC. The first is made at once. Default: only on request.'
                     maxLength: 100
-                    minLength: 9
+                    minLength: 1
                     nullable: true
                     type: string
                   secretName:
@@ -4409,6 +4415,9 @@ spec:
                             Routers or a load balancer bring the address to the active's machine. It may be outside the machine's subnet, and is neither announced nor
                             answered for by ARP. Default: false.
                           type: boolean
+                        takeIfInUse:
+                          description: 'A new cluster takes the address although another machine answers at it, or another PbxCluster has it. Default: false, so it waits.'
+                          type: boolean
                       required:
                       - address
                       type: object
@@ -4558,7 +4567,7 @@ spec:
                     nullable: true
                     type: string
                   lastGoodAt:
-                    description: When this cluster's newest archive in the destination was completed.
+                    description: 'When this cluster''s newest good archive was completed: one that lacks nothing, and of which the destination holds all bytes.'
                     format: date-time
                     nullable: true
                     type: string
@@ -4571,7 +4580,7 @@ spec:
                           description: The fault and the remedy.
                           type: string
                         reason:
-                          description: AwaitingBackup, RestoringBackup, BackupOverdue, BackupFailed, BackupIncomplete or StartedFromBackup.
+                          description: Such as BackupFailed, BackupShrunk or AwaitingBackup.
                           type: string
                       required:
                       - message
@@ -4585,7 +4594,7 @@ spec:
                   Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
                   HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
                   DataLost, DataAway, ClaimDeleted, OnlyCopy and DataNotCopied: warnings about the data, only while they are True. Likewise BackupOverdue,
-                  BackupFailed, BackupIncomplete and StartedFromBackup.
+                  BackupFailed, and the other warnings of `status.backups`.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

@@ -296,7 +296,7 @@ fn confirm_left_out(paths: &[PathBuf], options: &Options) -> Result<()> {
 fn confirm_addresses(plan: &Plan, own: &Node, options: &Options) -> Result<()> {
     for vip in plan.vips.iter().filter(|vip| network::is_in_use(vip.ip)) {
         let consequence = format!(
-            "Another machine seems to have {}, and would be cut off: --vip needs a free address",
+            "Another machine seems to have {}, and the cluster would not serve before that machine has given it up: --vip needs a free address",
             vip.ip
         );
         terminal::confirm(options, &consequence)?;

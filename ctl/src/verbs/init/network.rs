@@ -142,7 +142,7 @@ pub fn answers(ip: IpAddr) -> bool {
         .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// Whether a neighbour answers ARP for `ip`. Always false for IPv6: the sidecar reports a conflict later.
+/// Whether a neighbour answers ARP for `ip`. Always false for IPv6: the sidecar asks later.
 pub fn is_in_use(ip: IpAddr) -> bool {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
     let sent = socket.and_then(|socket| socket.send_to(&[], (ip, DISCARD_PORT)));

@@ -49,6 +49,22 @@ pub fn new_request(
     (bytes(&lowest) < requested && is_own_request(live)).then_some(lowest)
 }
 
+/// Whether `request` takes a growth back, which Kubernetes refuses by default before 1.32.
+pub fn is_lower(request: &Quantity, live: &PersistentVolumeClaim) -> bool {
+    size(live).is_some_and(|requested| bytes(request) < bytes(&requested))
+}
+
+/// Asking for the larger size again, as [`refusal`] advises, would only bring back the growth that has failed.
+pub fn refused_lowering(live: &PersistentVolumeClaim) -> Problem {
+    Problem {
+        reason: "VolumeNotGrown".into(),
+        message: format!(
+            "Kubernetes refuses to lower the request of claim {}, which it allows from 1.32 on. The volume works at its present size. Let it grow, or {NEW_CLAIM}",
+            live.metadata.name.as_deref().unwrap_or_default()
+        ),
+    }
+}
+
 /// Compares the live claim, which has its [`new_request`], with the desired one.
 pub fn state(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> ClaimState {
     let has_volume = volume(live).is_some();

@@ -102,7 +102,12 @@ impl Objects<'_> {
             match self.patch_claim(&live, &patch).await {
                 Ok(patched) => live = patched,
                 Err(error) => {
-                    findings.problem = Some(claims::refusal(&error, Some(&live)).ok_or(error)?);
+                    let refusal = claims::refusal(&error, Some(&live)).ok_or(error)?;
+                    findings.problem = Some(if claims::is_lower(&size, &live) {
+                        claims::refused_lowering(&live)
+                    } else {
+                        refusal
+                    });
                     return Ok(findings);
                 }
             }

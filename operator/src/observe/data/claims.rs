@@ -118,7 +118,7 @@ fn in_use(observed: &Observed, active: Option<&str>, now: Timestamp) -> Option<S
         ),
     };
     Some(format!(
-        "deleted while in use: {claims}. Such a volume ends with its pod, and Kubernetes cannot take that back. {remedy}"
+        "deleted while in use: {claims}. Such a volume ends with its pod, unless you set its PersistentVolume's persistentVolumeReclaimPolicy to Retain first. {remedy}"
     ))
 }
 

@@ -65,6 +65,10 @@ impl UpgradeQueue {
         lock(&self.scopes).push(clusters);
     }
 
+    pub fn clusters(&self) -> Vec<Arc<PbxCluster>> {
+        lock(&self.scopes).iter().flat_map(Store::state).collect()
+    }
+
     /// A turn for the cluster `uid`, or why it gets none.
     pub fn ask(self: &Arc<Self>, uid: &str) -> Result<Grant, Turn> {
         let (scopes, mut granted) = (lock(&self.scopes), lock(&self.granted));

@@ -61,6 +61,8 @@ pub struct Supervisor {
     needs_traffic_read: bool,
     /// Cold standby: Asterisk runs only on the active.
     is_cold: bool,
+    /// Even a cold standby runs it, to take the keys of a backup.
+    is_restoring: bool,
     /// An administrator wants Asterisk stopped.
     is_halted: bool,
     /// The fence is missing, so a standby's Asterisk would answer phones, or lack the addresses that it binds.
@@ -88,6 +90,7 @@ impl Supervisor {
     pub fn new(needs_traffic_read: bool, is_cold: bool) -> Self {
         Self {
             is_cold,
+            is_restoring: false,
             is_halted: false,
             is_unfenced: false,
             phase: Phase::Stopped,
@@ -130,6 +133,11 @@ impl Supervisor {
     /// A standby's Asterisk does not run.
     pub fn is_cold(&self) -> bool {
         self.is_cold
+    }
+
+    /// Sets whether a start from a backup needs Asterisk.
+    pub fn set_restoring(&mut self, is_restoring: bool) {
+        self.is_restoring = is_restoring;
     }
 
     /// Sets whether an administrator wants the standby's Asterisk to stay stopped.
@@ -264,7 +272,7 @@ impl Supervisor {
         let is_reading = self.traffic == TrafficTarget::Reading;
         self.phase == Phase::Stopped
             && self.may_start()
-            && !self.is_cold
+            && (!self.is_cold || self.is_restoring)
             && !self.is_active
             && !is_reading
     }

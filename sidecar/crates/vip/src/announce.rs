@@ -104,12 +104,12 @@ pub struct Announcer {
 }
 
 #[derive(Debug)]
-enum Message {
+pub(super) enum Message {
     Arp {
         socket: OwnedFd,
         frame: [u8; ARP_BYTES],
     },
-    Advertisement {
+    Icmpv6 {
         socket: Socket,
         to: SocketAddrV6,
         message: [u8; ADVERTISEMENT_BYTES],
@@ -126,7 +126,7 @@ impl Announcer {
             });
         };
         let message = match address.ip {
-            IpAddr::V4(ip) => open_arp(interface, ip, mac),
+            IpAddr::V4(ip) => open_arp(interface, arp_frame(ip, mac)),
             IpAddr::V6(ip) => open_advertisement(link.index, ip, mac),
         };
         let message = message.map_err(|source| AnnounceError::Open {
@@ -142,11 +142,17 @@ impl Announcer {
 
     /// Sends one announcement.
     pub fn announce(&self) -> io::Result<()> {
-        match &self.message {
-            Message::Arp { socket, frame } => {
+        self.message.send()
+    }
+}
+
+impl Message {
+    pub(super) fn send(&self) -> io::Result<()> {
+        match self {
+            Self::Arp { socket, frame } => {
                 send(socket.as_raw_fd(), frame, MsgFlags::MSG_DONTWAIT)?;
             }
-            Message::Advertisement {
+            Self::Icmpv6 {
                 socket,
                 to,
                 message,
@@ -159,7 +165,7 @@ impl Announcer {
 }
 
 /// A packet socket bound to the link. It has no protocol, so it receives nothing.
-fn open_arp(interface: &str, ip: Ipv4Addr, mac: [u8; 6]) -> io::Result<Message> {
+pub(super) fn open_arp(interface: &str, frame: [u8; ARP_BYTES]) -> io::Result<Message> {
     let socket = socket(
         AddressFamily::Packet,
         SockType::Raw,
@@ -167,7 +173,6 @@ fn open_arp(interface: &str, ip: Ipv4Addr, mac: [u8; 6]) -> io::Result<Message> 
         None,
     )?;
     bind(socket.as_raw_fd(), &link_address(interface)?)?;
-    let frame = arp_frame(ip, mac);
     Ok(Message::Arp { socket, frame })
 }
 
@@ -179,7 +184,7 @@ fn link_address(interface: &str) -> io::Result<LinkAddr> {
     found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the link has no link address"))
 }
 
-fn open_advertisement(index: u32, ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Message> {
+pub(super) fn open_icmpv6(index: u32) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
     socket.set_nonblocking(true)?;
     socket.set_multicast_if_v6(index)?;
@@ -187,8 +192,13 @@ fn open_advertisement(index: u32, ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Mess
     socket.set_multicast_loop_v6(false)?;
     // The socket only sends, so keep its receive buffer minimal.
     socket.set_recv_buffer_size(0)?;
+    Ok(socket)
+}
+
+fn open_advertisement(index: u32, ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Message> {
+    let socket = open_icmpv6(index)?;
     socket.bind(&SocketAddrV6::new(ip, 0, 0, 0).into())?;
-    Ok(Message::Advertisement {
+    Ok(Message::Icmpv6 {
         socket,
         to: SocketAddrV6::new(ALL_NODES, 0, 0, index),
         message: advertisement(ip, mac),
@@ -196,7 +206,7 @@ fn open_advertisement(index: u32, ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Mess
 }
 
 /// A gratuitous ARP request (RFC 5227). Neighbours update their entry for the address; any other holder replies, which the conflict watch sees.
-fn arp_frame(ip: Ipv4Addr, mac: [u8; 6]) -> [u8; ARP_BYTES] {
+pub(super) fn arp_frame(ip: Ipv4Addr, mac: [u8; 6]) -> [u8; ARP_BYTES] {
     const ETHERNET_IPV4_REQUEST: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
     let mut frame = [0; ARP_BYTES];
     frame[0..6].copy_from_slice(&BROADCAST);

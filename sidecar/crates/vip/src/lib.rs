@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`plan`] (the configuration), [`fence`] (nothing passes unless authority lasts), [`gate`] (a promotion waits for it),
 //! [`defence`] (when the addresses are announced again), [`network`] (addresses, announcements, other holders) over [`address`], [`announce`],
-//! [`conflict`] and `sysctl.rs`; [`route`] (routes for BGP); [`claimants`] (conflicts in the status), [`metrics`].
+//! [`conflict`], `probe.rs` and `sysctl.rs`; [`route`] (routes for BGP); [`claimants`] (conflicts in the status), [`metrics`].
 //!
 //! ```text
 //!   core ── deadline ──► guard: leash ──┐
@@ -20,5 +20,6 @@ pub mod gate;
 pub mod metrics;
 pub mod network;
 pub mod plan;
+mod probe;
 pub mod route;
 mod sysctl;

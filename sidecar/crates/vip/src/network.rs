@@ -28,7 +28,7 @@ use super::conflict::{Claim, ConflictWatch};
 use super::fence::FenceEvent;
 use super::plan::{LOOPBACK, Vip, VipPlan};
 use super::route::{self, RouteInputs, Routes};
-use super::sysctl;
+use super::{probe, sysctl};
 
 /// Fallback poll interval, in case a kernel notification of a removed link or address is missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -52,6 +52,8 @@ pub enum VipEvent {
     Unfenced(Problem),
     /// Another machine claims a floating address.
     Conflict(Claim),
+    /// What [`VipNetwork::probe`] has found.
+    Probed(Option<Claim>),
     /// An address was put on its link.
     AddressAdded,
     /// An address was taken off its link, since no fence covered it.
@@ -73,6 +75,7 @@ pub struct VipNetwork {
     reconciler: AbortHandle,
     routes: Option<Routes>,
     inputs: Inputs,
+    events: mpsc::Sender<VipEvent>,
 }
 
 /// What the core's thread tells.
@@ -102,7 +105,7 @@ impl VipNetwork {
             announcers: announcers.clone(),
             links: BTreeMap::new(),
             watches: Vec::new(),
-            events,
+            events: events.clone(),
             changes: Some(subscribe_to_changes()?),
         };
         let reconciler = spawn_local(reconciler.run(inputs.clone())).abort_handle();
@@ -114,6 +117,7 @@ impl VipNetwork {
             reconciler,
             routes,
             inputs,
+            events,
         };
         Ok((network, inbox))
     }
@@ -138,6 +142,23 @@ impl VipNetwork {
         });
         self.stop_announcing();
         self.repeats = Some(repeats.abort_handle());
+    }
+
+    /// After `delay`, asks whether a machine that has none of the addresses `own` answers at a floating one.
+    pub fn probe(&self, delay: Duration, own: Vec<IpAddr>) {
+        let (plan, handle, events) = (self.plan.clone(), self.handle.clone(), self.events.clone());
+        spawn_local(async move {
+            tokio::time::sleep(delay).await;
+            let holders = futures::future::join_all(plan.probed().map(async |vip| {
+                let link = address::read_link(&handle, &vip.interface).await.ok()?;
+                probe::other_holder(vip, &link, &own).await.unwrap_or_else(|error| {
+                    tracing::warn!(%error, ip = %vip.ip, "cannot ask whether a floating address is free");
+                    None
+                })
+            }));
+            let holder = holders.await.into_iter().flatten().next();
+            let _ = events.send(VipEvent::Probed(holder)).await;
+        });
     }
 
     /// Cancels the repeats: the node no longer serves.
@@ -415,7 +436,7 @@ async fn watch_conflicts(
 }
 
 /// Two links of a host may be in one network, and receive each other's announcements.
-fn is_own_link(mac: [u8; 6]) -> bool {
+pub(super) fn is_own_link(mac: [u8; 6]) -> bool {
     let Ok(mut links) = nix::ifaddrs::getifaddrs() else {
         return false;
     };

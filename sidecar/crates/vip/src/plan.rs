@@ -12,6 +12,8 @@ pub struct VipPlan {
     pub table: String,
     /// All of them move together.
     pub addresses: Vec<Vip>,
+    /// Those that a new cluster takes although another machine answers at them.
+    pub taken_if_in_use: Vec<IpAddr>,
     /// Ports that only the active answers, at every address of the host.
     pub ports: Vec<PortRange>,
     /// A shut fence refuses these ports instead of dropping their packets.
@@ -72,6 +74,12 @@ impl VipPlan {
     /// The addresses that neighbours find by ARP or neighbour discovery.
     pub fn announced(&self) -> impl Iterator<Item = &Vip> {
         self.addresses.iter().filter(|address| !address.is_routed)
+    }
+
+    /// The addresses that must be free before a new cluster serves.
+    pub fn probed(&self) -> impl Iterator<Item = &Vip> {
+        self.announced()
+            .filter(|it| !self.taken_if_in_use.contains(&it.ip))
     }
 
     /// Where this node serves: the floating addresses, or else its own.

@@ -2,6 +2,7 @@
 
 mod chaos;
 mod fence;
+mod first_promotion;
 mod heartbeat_key;
 mod quorum;
 mod suspension;

@@ -300,7 +300,7 @@ impl Backups {
                 report.add_skipped(&*line.key, reason);
             }
         }
-        // A cold standby's Asterisk gets them from the index when it starts.
+        // Asterisk gets them from the index when it starts.
         if kind == Restore::Start && self.asterisk.latest().is_none() {
             return;
         }

@@ -52,6 +52,11 @@ impl Backups {
         has_message.await == Some(true) || self.astdb.run(|it| it.count()).await > Some(0)
     }
 
+    /// Resolves once this node's Asterisk can take keys.
+    pub async fn asterisk_has_booted(&self) {
+        let _ = self.asterisk.clone().wait_for(Option::is_some).await;
+    }
+
     /// Restores the archive `name` in `body` up to its large folders, while no node is active. It replaces the image's files.
     pub async fn start_from(&self, name: &str, body: Body) -> Result<RestoreReport, RestoreError> {
         let marker = self.start_marker();

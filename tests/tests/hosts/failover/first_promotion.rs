@@ -1,0 +1,93 @@
+//! A new cluster does not take a floating address at which another machine answers.
+
+mod extended {
+    use std::fs;
+    use std::net::IpAddr;
+    use std::time::Duration;
+
+    use pbx_crds::network::ADDRESS_IN_USE;
+    use pbx_tests::bare_hosts::{BareHosts, BareSettings, VIP, VIP6};
+    use pbx_tests::cluster::wait_until;
+    use pbx_tests::ctl::pbxctl;
+    use pbx_tests::neighbours::who_has;
+    use pbx_tests::netns::HOST_LINK;
+    use pbx_tests::progress::output_of;
+
+    const TIMEOUT: Duration = Duration::from_mins(1);
+    const OTHER: usize = 3;
+
+    fn prepare(name: &str) -> BareHosts {
+        let settings = BareSettings {
+            has_vip: true,
+            clients: 2,
+            ..BareSettings::plain(name, 3)
+        };
+        BareHosts::prepare_with(settings).unwrap()
+    }
+
+    fn change_address(hosts: &BareHosts, index: usize, verb: &str, ip: IpAddr) {
+        let mut command = hosts.host(index).command("ip");
+        command.args(["address", verb, &ip.to_string(), "dev", HOST_LINK]);
+        output_of(command.args(ip.is_ipv6().then_some("nodad"))).unwrap();
+    }
+
+    fn wait_for_refusal(hosts: &BareHosts, ip: IpAddr) {
+        let says_so = |index| {
+            let problem = hosts.report(index).ok().and_then(|it| it.problem);
+            problem.is_some_and(|it| {
+                it.reason == ADDRESS_IN_USE && it.message.contains(&ip.to_string())
+            })
+        };
+        wait_until("all nodes to wait", TIMEOUT, || Ok((0..3).all(says_so))).unwrap();
+        assert!(hosts.actives().is_empty());
+    }
+
+    #[test]
+    fn a_new_cluster_waits_until_its_addresses_are_free_and_never_again() {
+        let hosts = prepare("inUse");
+        let boot = || (0..3).for_each(|index| hosts.boot(index).unwrap());
+        for ip in [VIP.into(), VIP6.parse().unwrap()] {
+            change_address(&hosts, OTHER, "add", ip);
+        }
+        boot();
+        wait_for_refusal(&hosts, VIP.into());
+        let holders = who_has(hosts.host(OTHER + 1), VIP, Duration::from_secs(10)).unwrap();
+        assert_eq!(holders, [hosts.host(OTHER).mac()].into());
+        let status = pbxctl(&hosts, 0, &["status"]).unwrap().output;
+        assert!(status.contains("takeIfInUse"), "{status}");
+        change_address(&hosts, OTHER, "del", VIP.into());
+        wait_for_refusal(&hosts, VIP6.parse().unwrap());
+        change_address(&hosts, OTHER, "del", VIP6.parse().unwrap());
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+
+        hosts.console(active, "database put CF 100 200").unwrap();
+        let has_data = |index| {
+            hosts
+                .report(index)
+                .unwrap()
+                .data
+                .is_some_and(|it| it.has_items)
+        };
+        wait_until("data on all nodes", TIMEOUT, || Ok((0..3).all(has_data))).unwrap();
+        (0..3).for_each(|index| hosts.crash(index).unwrap());
+        change_address(&hosts, OTHER, "add", VIP.into());
+        boot();
+        wait_until("an active", TIMEOUT, || Ok(hosts.actives().len() == 1)).unwrap();
+    }
+
+    #[test]
+    fn neither_an_own_machine_nor_an_address_that_is_to_be_taken_holds_it_back() {
+        let hosts = prepare("taken");
+        change_address(&hosts, 2, "add", VIP.into());
+        change_address(&hosts, OTHER, "add", VIP6.parse().unwrap());
+        for index in 0..2 {
+            let path = hosts.folder(index).join("sidecar.yaml");
+            let mut file: serde_yaml::Value =
+                serde_yaml::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
+            file["network"]["vip"][1]["takeIfInUse"] = true.into();
+            fs::write(path, serde_yaml::to_string(&file).unwrap()).unwrap();
+            hosts.boot(index).unwrap();
+        }
+        wait_until("an active", TIMEOUT, || Ok(hosts.actives().len() == 1)).unwrap();
+    }
+}
