@@ -1,10 +1,11 @@
 //! The call detail records that a dead PBX did not write: one for each answered call, from its answer until the takeover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::address::{uri, user};
 use crate::leg::Leg;
-use crate::snapshot::is_cdr_disabled;
+use crate::recording_files::{naming_field, present_names};
+use crate::snapshot::{Assignment, is_cdr_disabled};
 
 /// The record of a call, for the time that a dead PBX carried it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub struct Cdr {
     pub answered_at: u64,
     /// Seconds from the answer until the takeover.
     pub billsec: u64,
+    /// The field in which the dialplan has named the call's recording, and its value.
+    pub recording: Option<Assignment>,
 }
 
 /// The records of these legs' calls, which ended at the Unix time `now`.
@@ -56,6 +59,8 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
             *first = leg;
         }
     }
+    let snapshots = legs.iter().filter_map(|it| it.snapshot.as_deref());
+    let recordings: BTreeSet<_> = snapshots.flat_map(present_names).collect();
     let cdr = |leg: &Leg| {
         let sides = if leg.is_caller {
             [&leg.remote, &leg.local]
@@ -78,6 +83,7 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
             account_code: setting("CHANNEL(accountcode)").unwrap_or_default().into(),
             answered_at,
             billsec: now.saturating_sub(answered_at),
+            recording: snapshot.and_then(|it| naming_field(it, |file| recordings.contains(file))),
         }
     };
     let recorded = calls.into_values().filter(|leg| {

@@ -328,13 +328,29 @@ impl Recording {
         options(&self.options).find(|(letter, _)| *letter == 'i')?.1
     }
 
-    fn part_of(&self, file: &str) -> String {
-        let part = self.recoveries.saturating_add(1);
-        match file.rsplit_once('.').filter(|(_, end)| !end.contains('/')) {
-            Some((name, format)) => format!("{name}.part{part}.{format}"),
-            None if file.is_empty() => String::new(),
-            None => format!("{file}-part{part}"),
+    /// The file that is being written.
+    pub(crate) fn present_file(&self) -> String {
+        match self.recoveries {
+            0 => unquote(&self.file),
+            _ => self.part_of(&unquote(&self.file)),
         }
+    }
+
+    /// The file after one more recovery.
+    pub(crate) fn next_file(&self) -> String {
+        part_of(&unquote(&self.file), u64::from(self.recoveries) + 2)
+    }
+
+    fn part_of(&self, file: &str) -> String {
+        part_of(file, u64::from(self.recoveries) + 1)
+    }
+}
+
+pub(crate) fn part_of(file: &str, part: u64) -> String {
+    match file.rsplit_once('.').filter(|(_, end)| !end.contains('/')) {
+        Some((name, format)) => format!("{name}.part{part}.{format}"),
+        None if file.is_empty() => String::new(),
+        None => format!("{file}-part{part}"),
     }
 }
 

@@ -450,9 +450,13 @@ impl AsteriskClient<'_> {
     /// Does what recovered channels need.
     async fn carry_out_effects(&mut self, ami: &Ami) -> Result<(), AmiError> {
         let mut effects = self.channels.take_effects();
-        // No line of `queue_log` may be lost with the connection, so they all go first.
-        effects.sort_by_key(|it| !matches!(it, Effect::QueueLog(_)));
-        let mut releases = Vec::new();
+        // No record may be lost with the connection, so they all go first. A handler may run at any moment, and must find its key under either name.
+        effects.sort_by_key(|it| match it {
+            Effect::QueueLog(_) | Effect::Cdr(_) => 0,
+            Effect::ReplaceHandlers(..) => 2,
+            _ => 1,
+        });
+        let (mut releases, mut old_keys) = (Vec::new(), Vec::new());
         for effect in effects {
             match effect {
                 Effect::Record(channel, recording) => {
@@ -461,7 +465,8 @@ impl AsteriskClient<'_> {
                     }
                 }
                 Effect::RenameKey(key) => {
-                    self.database_keys.rename(ami, &self.channels, &key).await?;
+                    self.database_keys.copy(ami, &self.channels, &key).await?;
+                    old_keys.push(key);
                 }
                 Effect::ReplaceHandlers(channel, handlers) => {
                     originate::replace_handlers(ami, &channel, &handlers).await?;
@@ -480,6 +485,7 @@ impl AsteriskClient<'_> {
                     self.recovered.push(continuation);
                     self.announce_at = Instant::now() + ANNOUNCE_DELAY;
                 }
+                Effect::Cdr(cdr) => self.records.push(Record::Cdr(cdr)),
                 Effect::QueueLog(entry) => self.records.push(Record::QueueLog(entry)),
             }
         }
@@ -492,6 +498,9 @@ impl AsteriskClient<'_> {
                 )
                 .await?;
             }
+        }
+        for key in old_keys {
+            self.database_keys.delete(ami, &self.channels, &key).await?;
         }
         Ok(())
     }

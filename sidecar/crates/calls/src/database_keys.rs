@@ -14,7 +14,7 @@ pub struct DatabaseKeys(BTreeMap<String, Option<String>>);
 
 impl DatabaseKeys {
     /// `old` is `family/key`. The names in its value change too.
-    pub async fn rename(
+    pub async fn copy(
         &mut self,
         ami: &Ami,
         channels: &Channels,
@@ -24,7 +24,11 @@ impl DatabaseKeys {
         let value = self.value_at_takeover(ami, old).await?;
         let before = self.value_at_takeover(ami, &new).await?;
         self.0.insert(new.clone(), before);
-        write(ami, &new, value.map(|it| channels.renamed(&it)).as_deref()).await?;
+        write(ami, &new, value.map(|it| channels.renamed(&it)).as_deref()).await
+    }
+
+    /// Deletes a key that was copied, unless it is another channel's by now.
+    pub async fn delete(&self, ami: &Ami, channels: &Channels, old: &str) -> Result<(), AmiError> {
         if !self.0.contains_key(old) && !channels.is_any_named(old) {
             write(ami, old, None).await?;
         }

@@ -30,7 +30,11 @@ const CONTEXT: &str = "pbxha-records";
 /// Not the extension `h`, which Asterisk runs after a hangup.
 const EXTENSION_PATTERN: &str = "_[0-9A-Za-gi-z+*#]!";
 /// CEL reads the channel's userfield, not the CDR's.
-const STEPS: [(&str, &str); 3] = [
+const STEPS: [(&str, &str); 4] = [
+    (
+        "ExecIf",
+        "${LEN(${PBXHA_FIELD})}?Set(CDR(${PBXHA_FIELD})=${PBXHA_FILE})",
+    ),
     ("Set", "CDR(userfield)=${PBXHA_RECORD}"),
     ("Set", "CHANNEL(userfield)=${PBXHA_RECORD}"),
     ("Answer", ""),
@@ -194,6 +198,9 @@ async fn write_cdr(ami: &Ami, cdr: &Cdr) -> Result<(), AmiError> {
     } = cdr;
     let to = Some(&*cdr.to).filter(|to| !to.starts_with(['h', '.', '-', '_']));
     let [linkedid, from, to] = [cdr.linkedid.as_deref(), Some(&cdr.from), to].map(sanitize);
+    let recording = cdr.recording.as_ref();
+    let recording = recording.filter(|(field, file)| is_plain_path(field) && is_plain_path(file));
+    let (field, file) = recording.map_or(("", ""), |(field, file)| (field, file));
     let headers = [
         ("Channel", &*format!("Local/{to}@{CONTEXT}/n")),
         ("CallerID", &format!("<{from}>")),
@@ -203,6 +210,8 @@ async fn write_cdr(ami: &Ami, cdr: &Cdr) -> Result<(), AmiError> {
         ),
         // A Local channel has two halves, and this one would have a record too.
         ("Variable", "CDR_PROP(disable)=1"),
+        ("Variable", &format!("PBXHA_FIELD={field}")),
+        ("Variable", &format!("PBXHA_FILE={file}")),
         ("Account", &cdr.account_code),
         ("Application", "NoOp"),
     ];
@@ -228,9 +237,17 @@ async fn write_queue_log(ami: &Ami, entry: &QueueLogEntry) -> Result<(), AmiErro
     Ok(())
 }
 
+fn is_plain(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"+*#.-_".contains(&byte)
+}
+
+/// A recording's name may hold a caller's number, and becomes an argument of `ExecIf`.
+fn is_plain_path(text: &str) -> bool {
+    text.len() < 512 && text.bytes().all(|it| is_plain(it) || it == b'/')
+}
+
 /// A caller chooses the numbers, and must not choose the context that is dialled.
 fn sanitize(text: Option<&str>) -> &str {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+*#.-_".contains(&byte);
     text.filter(|text| (1..80).contains(&text.len()) && text.bytes().all(is_plain))
         .unwrap_or("unknown")
 }

@@ -50,6 +50,11 @@ exten => 40,1,GotoIf($[${GROUP_COUNT(lines)} > 0]?full)
 exten => 50,1,ConfBridge(page,,speaker)
 exten => 51,1,ConfBridge(page,,paged)
  same => n,Set(DB(seen/result)=${CONFBRIDGE_RESULT})
+exten => 60,1,Set(CONFBRIDGE(bridge,record_file)=board.sln)
+ same => n,Set(CONFBRIDGE(bridge,record_file_timestamp)=no)
+ same => n,Set(CONFBRIDGE(bridge,record_conference)=yes)
+ same => n,Set(CDR(recordingfile)=board.sln)
+ same => n,ConfBridge(board,,speaker)
 exten => _10X,1,Dial(PJSIP/${EXTEN},5)
 [pay]
 exten => s,1,Set(RESULT=${SET(DB(begun/${EXTEN})=yes)}${SHELL(sleep 20)})
@@ -190,6 +195,40 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
         leader.hang_up().unwrap();
         guest.wait_reinvite(TIMEOUT).unwrap();
         office.wait_printed("database show seen", &[": ENDMARKED "]);
+    }
+
+    #[test]
+    fn a_conferences_recording_goes_on_in_another_file_and_each_record_names_its_part() {
+        let records = (
+            "cdr_custom.conf",
+            "[mappings]\nfiles.csv => ${CDR(dcontext)} ${CDR(recordingfile)}\n",
+        );
+        let files = [&FILES[..], &[records]].concat();
+        let office = Office::start("board", CallsSpec::default(), &files);
+        let [mut first, mut second] = ["60", "60"].map(|it| office.call(it));
+        office.wait_printed("core show channels concise", &["CBRec/board"]);
+        office.fail_over(&mut [&mut first, &mut second], 2);
+        office.wait_printed("core show channels concise", &["CBRec/board"]);
+        let active = office.active();
+        let part = format!(
+            "board.part{}.sln",
+            office.hosts.report(active).unwrap().epoch
+        );
+        let root = office.hosts.folder(active).join("root");
+        let monitor = office.hosts.voicemail(active).with_file_name("monitor");
+        wait_until("the next part", TIMEOUT / 4, || {
+            Ok(monitor.join(&part).exists())
+        })
+        .unwrap();
+        first.hang_up().unwrap();
+        second.hang_up().unwrap();
+        let mut text = String::new();
+        let waited = wait_until("the records", TIMEOUT / 4, || {
+            let path = root.join("var/log/asterisk/cdr-custom/files.csv");
+            text = std::fs::read_to_string(path).unwrap_or_default();
+            Ok(text.contains("pbxha-records board.sln") && text.contains(&part))
+        });
+        assert!(waited.is_ok(), "{text}");
     }
 
     /// The new call waits for two seconds at most.

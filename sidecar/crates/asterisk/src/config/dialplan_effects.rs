@@ -17,9 +17,12 @@ pub enum Effect {
     Known,
 }
 
-/// By context.
+/// Those of a whole dialplan.
 #[derive(Clone, Debug, Default)]
-pub struct Effects(BTreeMap<String, Context>);
+pub struct Effects {
+    contexts: BTreeMap<String, Context>,
+    may_begin_with_one: bool,
+}
 
 #[derive(Clone, Debug, Default)]
 struct Context {
@@ -46,7 +49,11 @@ impl Effects {
                 .or_default()
                 .add(section);
         }
-        Self(contexts)
+        let at_first_step = |it: &Context| it.effect_at(None, 1, None) != Effect::None;
+        Self {
+            may_begin_with_one: contexts.values().any(at_first_step),
+            contexts,
+        }
     }
 
     /// For the step at this place. Without an extension or an application: for any of them.
@@ -57,13 +64,13 @@ impl Effects {
         priority: u32,
         application: Option<&str>,
     ) -> Effect {
-        if !self.0.contains_key(context) {
+        if !self.contexts.contains_key(context) {
             return Effect::Unknown;
         }
         let (mut effect, mut seen, mut names) = (Effect::None, BTreeSet::new(), vec![context]);
         while let Some(name) = names.pop() {
             // Modules such as res_parking make contexts of their own.
-            if let Some(context) = self.0.get(name).filter(|_| seen.insert(name)) {
+            if let Some(context) = self.contexts.get(name).filter(|_| seen.insert(name)) {
                 effect = effect.max(context.effect_at(extension, priority, application));
                 names.extend(context.includes.iter().map(String::as_str));
             }
@@ -73,7 +80,7 @@ impl Effects {
 
     /// Whether the first step of an extension may have one, in any context.
     pub fn may_begin_with_one(&self) -> bool {
-        (self.0.values()).any(|it| it.effect_at(None, 1, None) != Effect::None)
+        self.may_begin_with_one
     }
 }
 

@@ -100,6 +100,7 @@ use crate::external_address::ExternalAddresses;
 use crate::give_up::Unrecoverable;
 use crate::leg::Leg;
 use crate::leg_store::{ChannelUpdate, LegStore};
+use crate::recording_files::name_next_parts;
 use crate::recovery::{self, Recovery};
 use crate::refusals::{RefusedCounts, ResponseLimiter};
 use crate::resets::Resets;
@@ -347,7 +348,10 @@ impl Tracker {
                     self.steps.push_back(Step::RestoreConferences);
                     self.write_cdrs();
                 }
-                recovery::Due::Dial(redial) => return Some(Step::Dial(redial)),
+                recovery::Due::Dial(mut redial) => {
+                    name_next_parts(&mut redial, self.role.epoch);
+                    return Some(Step::Dial(redial));
+                }
                 recovery::Due::InFallback(reason) => self.steps.push_back(Step::InFallback(reason)),
                 recovery::Due::GiveUp(names, reason) => {
                     self.steps.extend(reason.map(Step::Unrecoverable));

@@ -436,11 +436,11 @@ fn keep_account_code(snapshot: &mut ChannelSnapshot, phone: &Channel) {
     }
 }
 
-/// A route on a Local channel may be the only one with an account code. That channel's record ends with its Asterisk.
+/// A route on a Local channel may be the only one with an account code. That channel's record ends with its Asterisk. The half that runs no dialplan has no record.
 fn add_account_code(snapshot: &mut ChannelSnapshot, members: &[Named]) {
     let locals = members
         .iter()
-        .filter(|(name, _)| name.starts_with("Local/"));
+        .filter(|(name, it)| name.starts_with("Local/") && it.state.step.is_some());
     let settings = locals
         .filter_map(|(_, it)| it.status())
         .flat_map(|it| &it.own);

@@ -66,6 +66,9 @@ pub struct Channel {
     pub bridge: Option<Box<str>>,
     /// Where its partner may wait for the end of a consultation.
     pub previous_bridge: Option<Box<str>>,
+    /// A masquerade keeps a recovered channel's flag `OUTGOING`, and drops `ORIGINATED`. Asterisk then takes it for a dialled one, which gets a record only
+    /// with another party (`snapshot_is_dialed` in `main/cdr.c`).
+    pub without_cdr_since: Option<Duration>,
     /// It has left a bridge in its present step, and is in none.
     pub has_left_bridge: bool,
     pub member: Option<Member>,
@@ -236,7 +239,7 @@ impl Channel {
             .take()
             .filter(|it| it.announced == step)
         {
-            self.on_masquerade(*masquerade);
+            self.on_masquerade(now, *masquerade);
             return true;
         }
         let is_dialled = *step.data == *OUTGOING_LINE;
@@ -331,7 +334,11 @@ impl Channel {
     }
 
     /// The channel keeps its hangup handlers, its keys of `AstDB` and its recordings, and those of its variables that the other one lacks.
-    fn on_masquerade(&mut self, other: Masquerade) {
+    fn on_masquerade(&mut self, now: Duration, other: Masquerade) {
+        let is_recovered_caller = self.is_recovered && !self.is_callee && self.state.step.is_some();
+        let may_ring = other.announced.runs("Dial") || other.announced.runs("Queue");
+        self.without_cdr_since =
+            (is_recovered_caller && other.restored.is_none() && !may_ring).then_some(now);
         let own = std::mem::replace(&mut self.state, other.state);
         self.state.hangup_handlers = own.hangup_handlers;
         self.state.database_keys = own.database_keys;

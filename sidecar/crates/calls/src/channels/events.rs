@@ -5,13 +5,14 @@ use std::time::Duration;
 use pbx_ari_state::mute::Mute;
 use pbx_asterisk::ami_client::{Message, Subscription};
 use pbx_call_state::ChannelUpdate;
+use pbx_call_state::cdr::Cdr;
 use pbx_call_state::redial::original_channel_id;
-use pbx_call_state::snapshot::MAX_SNAPSHOT_BYTES;
+use pbx_call_state::snapshot::{MAX_SNAPSHOT_BYTES, is_cdr_disabled};
 
 use super::channel::{Answer, Channel, History};
 use super::headers::{self, PARKING, is_intact};
 use super::variables::{argument_of, bare};
-use super::{Channels, bridge_kind, calls};
+use super::{Channels, Effect, bridge_kind, calls};
 use crate::dialplan::{LEFT_STASIS, RECOVERED, SEED, TRANSFER_CONTEXT};
 
 /// Limit on the variables of all channels together. The legs hold them once more.
@@ -39,6 +40,23 @@ pub fn subscription(recovers: bool, capacity: usize) -> Subscription {
 /// Variables that Asterisk sets anew in each Dial and each bridge, and that are half of a short call's events.
 const IGNORED_VARIABLES: &str = "Variable: ((BRIDGE(PEER|PVTCALLID)|DIALEDPEER(NAME|NUMBER)|(PROGRESS|RING)TIME(_MS)?|RTPAUDIOQOS[ABCDEFGHIJKLMNOPQRSTUVWXYZ]*|_?PBXHA_[0123456789]+)\r|(ANSWERED|DIALED)TIME(_MS)?\r.Value: \r)";
 
+/// The record that Asterisk does not write at this `Hangup`.
+fn missing_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr> {
+    let since = channel
+        .without_cdr_since
+        .filter(|_| !is_cdr_disabled(channel.variables.plain()))?;
+    let header = |name| event.only(name).filter(|it| *it != "<unknown>");
+    Some(Cdr {
+        linkedid: header("Linkedid").map(|it| original_channel_id(it).into()),
+        from: header("CallerIDNum").unwrap_or_default().into(),
+        to: channel.state.extension.clone(),
+        account_code: header("AccountCode").unwrap_or_default().into(),
+        answered_at: since.as_secs(),
+        billsec: now.as_secs().saturating_sub(since.as_secs()),
+        recording: None,
+    })
+}
+
 impl Channels {
     /// `now` is the Unix time.
     pub fn on_event(&mut self, now: Duration, event: &Message) {
@@ -65,7 +83,14 @@ impl Channels {
                 self.by_name
                     .insert(name.into(), Channel::new(self.count, unique_id));
             }
-            "Hangup" => self.remove(now, name),
+            "Hangup" => {
+                let cdr = self
+                    .by_name
+                    .get(name)
+                    .and_then(|it| missing_cdr(now, it, event));
+                self.effects.extend(cdr.map(Effect::Cdr));
+                self.remove(now, name);
+            }
             "BridgeEnter" => {
                 if let Some(id) = event.get("BridgeUniqueid") {
                     self.enter(now, name, id, bridge_kind(event));
@@ -178,6 +203,9 @@ impl Channels {
         else {
             return;
         };
+        if let Some(caller) = self.by_name.get_mut(caller) {
+            caller.without_cdr_since = None;
+        }
         let extension = self
             .by_name
             .get(caller)

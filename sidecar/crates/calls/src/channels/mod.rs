@@ -406,6 +406,7 @@ impl Channels {
 
     fn enter(&mut self, now: Duration, name: &str, id: &str, kind: BridgeKind) {
         self.leave(now, name);
+        self.channel(name).without_cdr_since = None;
         self.channel(name)
             .on_bridge_enter(now, id, kind != BridgeKind::Other);
         let bridge = self.bridges.entry(id.into()).or_insert(Bridge {

@@ -23,6 +23,8 @@ pub enum Effect {
     KeyPressed(Box<str>, Box<str>),
     /// Write the end of the conversation.
     QueueLog(QueueLogEntry),
+    /// Write a record that Asterisk leaves out.
+    Cdr(pbx_call_state::cdr::Cdr),
     /// Tell AMI clients.
     Announce(Continuation),
 }

@@ -1151,6 +1151,7 @@ fn call_without_reconnect_is_lost_and_gets_a_cdr() {
         account_code: "".into(),
         answered_at: 1000,
         billsec: 60,
+        recording: None,
     };
     assert_eq!(records, &[record]);
 }
