@@ -1,17 +1,20 @@
-//! Data at an awkward moment: wake-up calls that fall due, a move during a first copy, and a store of backups that is away.
+//! Data at an awkward moment: wake-up calls that fall due, a payment that is being booked, a move during a first copy, and a store of backups that is away.
 
 use std::fs;
+use std::net::SocketAddrV4;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::PathBuf;
+use std::thread;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 
 use super::Trait::{
-    EndsAsterisk, EndsPod, Instant, LosesDisk, LosesRecord, MovesRole, OnActive, OnAll, Planned,
-    StopsBackups, StopsCopies, StopsNode, StopsVote,
+    EndsAsterisk, EndsPod, Instant, LosesDisk, LosesRecord, MovesRole, OnActive, OnAll, OnServers,
+    Planned, StopsBackups, StopsCopies, StopsNode, StopsVote,
 };
 use super::{Trouble, administrators, kubernetes, machines, networks};
+use crate::call::Call;
 use crate::clock::now_ms;
 use crate::cluster::wait_until;
 use crate::office::setup::STORE_PORT;
@@ -22,11 +25,14 @@ use crate::wake_up::{KEPT, Sleeper, set_aside};
 /// After the order, in seconds. A second trouble begins within five.
 const WAKE_UPS: [u64; 5] = [4, 5, 6, 8, 12];
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A payer waits this long for a recovery.
+const PAYMENT_TIME: Duration = Duration::from_secs(10);
 const BALLAST_FILES: usize = 1500;
 
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
     Trouble::new("call-files", &[OnActive, Planned], order_wake_up_calls),
+    Trouble::new("slow-payment", &[OnServers, OnActive, Planned], pay_slowly),
     Trouble::new("move-during-first-copy", &[Instant, MovesRole, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], move_to_new_node),
     Trouble::new("store-away", &[OnAll, StopsBackups], |site, _| networks::drop_in(office(site)?.network().outside.path(), &["input"], &[&format!("tcp dport {STORE_PORT}")])),
 ];
@@ -96,6 +102,34 @@ fn order_wake_up_calls(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
             ensure!(!all.iter().any(is_left), "the call file {name} still waits");
             ensure!(calls <= 1, "{name} was woken {calls} times");
             ensure!(calls == 1 || is_kept || !must_ring, "{name} was not woken");
+        }
+        Ok(())
+    }))
+}
+
+/// A caller's dialplan waits in a request. It is healed once the call is over, unless the request was sent twice.
+fn pay_slowly(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let (office, all, number) = (office(site)?, spools(site)?, format!("8{}", now_ms()));
+    let (payer, pbx) = (
+        &office.network().desk,
+        SocketAddrV4::new(office.address(), 5060),
+    );
+    let mut call = Call::begin(&payer.path(), payer.address, pbx, &number)?;
+    let caller = thread::spawn(move || {
+        call.accept_reinvites(PAYMENT_TIME);
+        // The dialplan or a takeover has usually ended it.
+        drop(call.hang_up());
+    });
+    let bookings = format!("monitor/payment-{number}");
+    // A node that has this file was connected after the request began.
+    let is_known = |spool: &PathBuf| spool.join(format!("{bookings}.pending")).exists();
+    let is_known = wait_until("the copies", COPY_TIMEOUT, || Ok(all.iter().all(is_known))).is_ok();
+    Ok(Box::new(move || {
+        ensure!(caller.is_finished(), "the payer still calls");
+        for spool in spools(site)?.iter().filter(|_| is_known) {
+            let text = fs::read_to_string(spool.join(&bookings)).unwrap_or_default();
+            let count = text.lines().count();
+            ensure!(count <= 1, "the payment {number} was booked {count} times");
         }
         Ok(())
     }))
