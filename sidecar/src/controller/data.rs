@@ -53,7 +53,7 @@ impl DataWait {
             .send_if_modified(|replication| {
                 replication.on_role(now(), view.role, RoleState::from(&view).has_active);
                 replication.is_active_indexing = active.is_some_and(|peer| peer.is_indexing);
-                // This loop is the only receiver.
+                // Only this loop reads these fields.
                 false
             });
         self.candidacy.on_view(now(), &view);
@@ -71,7 +71,7 @@ impl DataWait {
     }
 }
 
-/// Brings a peer up to date, as [`SyncRequest::to`] names it. Resolves to whether that was done within [`SYNC_TIMEOUT`].
+/// Brings a peer up to date, as [`SyncRequest::to`] names it. Resolves to whether that was done within [`SYNC_TIMEOUT`], besides the time for call files.
 pub(super) fn sync(
     context: &Context,
     asterisk: &AsteriskLifecycle,
@@ -80,6 +80,7 @@ pub(super) fn sync(
     let requests = context.channels.sync_requests.clone();
     let to = to.map(|seat| usize::from(seat.0));
     let asterisk = asterisk.serving(context);
+    let mut replication = context.channels.replication.subscribe();
     async move {
         let request = || async {
             let (done, answer) = oneshot::channel();
@@ -94,7 +95,16 @@ pub(super) fn sync(
             }
             request().await
         };
-        let is_synced = tokio::time::timeout(SYNC_TIMEOUT, synced).await == Ok(true);
+        // Call files that have no copy by then would not follow afterwards, as other data does.
+        let limit = async {
+            tokio::time::sleep(SYNC_TIMEOUT / 2).await;
+            let _ = replication.wait_for(|it| !it.is_copying_call_files).await;
+            tokio::time::sleep(SYNC_TIMEOUT / 2).await;
+        };
+        let is_synced = tokio::select! {
+            is_synced = synced => is_synced,
+            () = limit => false,
+        };
         if !is_synced {
             tracing::warn!(
                 seat = to,

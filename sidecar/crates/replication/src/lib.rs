@@ -152,7 +152,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
     }));
     let mut syncs = vec![registration_syncs];
     let managed_dir = ManagedDir::start(&settings, &view, &status, (dialer, routes), &mut syncs);
-    syncs.extend(service_copies::start(&services, view, &status));
+    syncs.extend(service_copies::start(&services, view.clone(), &status));
     let sent_bytes = metrics.files_sent_bytes.clone();
     let starter = versioned::Starter {
         settings: &settings,
@@ -170,6 +170,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
     legacy::start(&engines, &settings, sent_bytes, dialer, routes);
     let records = call_records.clone();
     let call_files = call_files::Inputs {
+        view,
         role: role.clone(),
         is_writing: is_writing.clone(),
         asterisk: asterisk.clone(),
@@ -186,9 +187,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
     );
     tokio::spawn(sync::fan_out(
         sync_requests,
-        async move || {
-            tokio::join!(records.flush(), call_files.flush(), handover.before_sync());
-        },
+        async move || tokio::join!(records.flush(), call_files.flush(), handover.before_sync()).1,
         syncs,
     ));
     let revisions = Revisions::follow(configuration);

@@ -15,14 +15,14 @@ pub struct SyncRequest {
     pub done: oneshot::Sender<()>,
 }
 
-/// Passes each request to all `loops` once `prepare` has ended, and answers it when all have.
+/// Passes each request to all `loops` once `prepare` has ended, and answers it when all have, unless `prepare` has failed.
 pub(crate) async fn fan_out(
     mut requests: mpsc::Receiver<SyncRequest>,
-    prepare: impl AsyncFn(),
+    prepare: impl AsyncFn() -> bool,
     loops: Vec<mpsc::Sender<SyncRequest>>,
 ) {
     while let Some(SyncRequest { to, mut done }) = requests.recv().await {
-        prepare().await;
+        let is_prepared = prepare().await;
         let answers = join_all(loops.iter().map(|queue| async move {
             let (done, answer) = oneshot::channel();
             // A loop that has ended drops the request, which fails the answer.
@@ -33,7 +33,7 @@ pub(crate) async fn fan_out(
             answers = answers => answers.iter().all(Result::is_ok),
             () = done.closed() => false,
         };
-        if is_synced {
+        if is_prepared && is_synced {
             let _ = done.send(());
         }
     }
@@ -48,7 +48,7 @@ mod tests {
         let (requests, request_rx) = mpsc::channel(QUEUE_CAPACITY);
         let (first, mut first_rx) = mpsc::channel(QUEUE_CAPACITY);
         let (second, mut second_rx) = mpsc::channel(QUEUE_CAPACITY);
-        tokio::spawn(fan_out(request_rx, async || {}, vec![first, second]));
+        tokio::spawn(fan_out(request_rx, async || true, vec![first, second]));
         let request = |to| {
             let (done, answer) = oneshot::channel();
             requests.try_send(SyncRequest { to, done }).unwrap();

@@ -11,6 +11,9 @@ use super::state::{CallFile, Copy, Original, Stage, State, whole_second};
 const NOTE_LEAD: Duration = Duration::from_millis(1400);
 /// A file whose note is not confirmed leaves `outgoing` this long before it is due.
 const HOLD_LEAD: Duration = Duration::from_millis(600);
+/// From the first before a file's second to the second after it, Asterisk may look for a held file. It then removes that name, also if the file has just
+/// come back (`scan_service` in `pbx/pbx_spool.c`).
+const NO_RELEASE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(1100));
 /// The stream to a dead standby ends sooner.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between the nodes' wall clocks.
@@ -48,6 +51,8 @@ pub struct Context {
     pub is_writing: bool,
     /// The index has the changes of all nodes.
     pub has_heard_all: bool,
+    /// The former active could not write, so it may have placed files without a note.
+    pub may_lack_notes: bool,
     /// How much earlier the steps must begin, since there are many files.
     pub margin: Duration,
 }
@@ -190,6 +195,8 @@ impl Context {
             in_doubt_after(MOVE_TIMEOUT)
         } else if now > copy.version + MAX_OVERDUE {
             Some(Step::SetAside(Reason::Overdue))
+        } else if self.may_lack_notes && whole_second(copy.version) <= self.role_since {
+            Some(Step::SetAside(Reason::InDoubt))
         } else if note_timed_out_at < self.role_since + CLOCK_SKEW && !self.has_heard_all {
             in_doubt_after(PEER_TIMEOUT)
         } else {
@@ -227,7 +234,10 @@ impl Context {
             // Asterisk has not seen a held file, so its note can be taken back.
             Stage::Noted(_) | Stage::Confirmed if is_for_successor => Some(Step::Replicate),
             Stage::Noted(since) if now < since.max(original.due_at) + NOTE_TIMEOUT => None,
-            Stage::Uncopied | Stage::Noted(_) | Stage::Confirmed => Some(Step::Release),
+            Stage::Uncopied | Stage::Noted(_) | Stage::Confirmed => {
+                let looked_for = original.due_at - NO_RELEASE.0..original.due_at + NO_RELEASE.1;
+                (!looked_for.contains(&now)).then_some(Step::Release)
+            }
         }
     }
 

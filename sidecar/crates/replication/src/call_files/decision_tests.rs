@@ -63,6 +63,7 @@ pub(super) fn context(phase: Phase) -> Context {
         role_since: at(0),
         is_writing: phase != Phase::Standby,
         has_heard_all: false,
+        may_lack_notes: false,
         margin: Duration::ZERO,
     }
 }
@@ -118,7 +119,9 @@ fn asterisk_gets_a_due_file_once_the_standbys_have_noted_that() {
         is_confirmed: true,
         ..noted(held)
     };
-    assert_eq!(serving(known, DUE), Some(Step::Release));
+    // Asterisk would delete it.
+    assert_eq!(serving(known, DUE), None);
+    assert_eq!(serving(known, DUE + 2), Some(Step::Release));
     assert_eq!(serving(noted(replicated()), DUE), None);
 }
 
@@ -244,4 +247,17 @@ fn a_successor_that_may_have_missed_a_note_waits_for_the_other_nodes() {
     assert_eq!(late.next_step(&file, at(DUE + 70)), IN_DOUBT);
     late.has_heard_all = true;
     assert_eq!(late.next_step(&file, at(DUE + 11)), Some(Step::Install));
+}
+
+#[test]
+fn what_fell_due_while_the_former_active_could_not_write_is_in_doubt() {
+    let promoted_at = |second| Context {
+        role_since: at(second),
+        has_heard_all: true,
+        may_lack_notes: true,
+        ..context(Phase::Serving)
+    };
+    let step = |second| promoted_at(second).next_step(&at_successor(replicated()), at(DUE + 5));
+    assert_eq!(step(DUE + 4), IN_DOUBT);
+    assert_eq!(step(DUE - 1), Some(Step::Install));
 }

@@ -4,11 +4,12 @@
 //! copy gets a note, so that a successor knows which files may have been placed. If the standbys do not confirm that in time, the file is held out of
 //! Asterisk's sight until they do. A standby's Asterisk runs without `pbx_spool`, which is loaded here after a promotion.
 //!
-//! Reading order: `state`, `decision` and `round`, which `simulation` runs; `folders`, and the loop in this file.
+//! Reading order: `state`, `decision` and `round`, which `simulation` runs; `flush`, `folders`, and the loop in this file.
 
 mod decision;
 #[cfg(test)]
 mod decision_tests;
+mod flush;
 mod folders;
 mod round;
 #[cfg(test)]
@@ -20,8 +21,10 @@ mod state;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use pbx_api::View;
 use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::{AsteriskProcess, call_files};
 use pbx_core::BootTime;
@@ -37,6 +40,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::decision::{Context, MOVE_TIMEOUT, Phase, Reason, Step};
+use self::flush::{Flush, Progress};
 use self::folders::{Folders, Listing, MAX_FILES};
 use self::state::Copy;
 use crate::Settings;
@@ -55,8 +59,6 @@ const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const STANDBY_DELAY: Duration = Duration::from_secs(3);
 /// The files' engine may hang on a disk, and a due file must not.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(1);
-/// Leaves a part of a move's five seconds to the replication of the copies.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// A round takes up to so many times as long as its listing.
 const MARGIN_FACTOR: u32 = 4;
 const MAX_MARGIN: Duration = Duration::from_secs(5);
@@ -64,12 +66,19 @@ const MAX_MARGIN: Duration = Duration::from_secs(5);
 const BATCH_TIME: Duration = Duration::from_secs(10);
 /// That is reported until the former active is back, and for this long at most.
 const BATCH_WARNING_TIME: Duration = Duration::from_hours(1);
+/// An active's report of a failed step still counts at a promotion this much later.
+const FAILURE_TIME: Duration = Duration::from_secs(15);
+/// Of this kind of data, in the status.
+const NAME: &str = "call files";
+/// The name for a failure after which Asterisk may place a file without a note. A successor looks for it.
+const DUE_NAME: &str = "due call files";
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the loop follows, and where it reports.
 pub(crate) struct Inputs {
     pub role: watch::Receiver<RoleState>,
     pub is_writing: watch::Receiver<bool>,
+    pub view: watch::Receiver<Arc<View>>,
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     pub files: TaskQueue<Node<FolderStore>>,
     pub status: watch::Sender<ReplicationStatus>,
@@ -97,9 +106,12 @@ impl CallFiles {
                 flushed_at: None,
                 role: (RoleState::default(), now()),
                 failures: [None, None],
+                may_lack_note: false,
                 is_idle: false,
                 confirmed: BTreeMap::new(),
                 is_batch_cut: false,
+                former_active: None,
+                former_failed_at: None,
             };
             tokio::spawn(task.run(requests));
         }
@@ -107,10 +119,14 @@ impl CallFiles {
     }
 
     /// Before a planned move: returns once the files that wait have their copies, and Asterisk has begun those that it was given. Those that fall due during the move are left to the successor.
-    pub async fn flush(&self) {
+    ///
+    /// Returns false if that was given up.
+    pub async fn flush(&self) -> bool {
         let (done, answer) = oneshot::channel();
-        if self.0.try_send(done).is_ok() {
-            let _ = timeout(FLUSH_TIMEOUT, answer).await;
+        match self.0.try_send(done) {
+            Ok(()) => matches!(timeout(flush::MAX_TIME, answer).await, Ok(Ok(()))),
+            // A voter has no loop.
+            Err(_) => self.0.is_closed(),
         }
     }
 }
@@ -128,12 +144,18 @@ struct Task {
     role: (RoleState, BootTime),
     /// Of loading the module, and of the last round on the disk.
     failures: [Option<String>; 2],
+    /// The last round's failure was that of a note or a hold.
+    may_lack_note: bool,
     /// The last round has found no file, and inotify will report the next.
     is_idle: bool,
     /// The notes that the standbys have confirmed, for a round that cannot wait for the index.
     confirmed: BTreeMap<OsString, Copy>,
     /// Copies were still coming when this node was promoted, and a node has not been heard since.
     is_batch_cut: bool,
+    /// The seat of the last other node that was seen as the active.
+    former_active: Option<usize>,
+    /// When that node was last seen to report [`DUE_NAME`].
+    former_failed_at: Option<BootTime>,
 }
 
 /// What a round leaves to the next.
@@ -141,7 +163,7 @@ struct Task {
 struct Rest {
     /// If it is shorter than the usual one.
     pause: Option<Duration>,
-    delays_move: bool,
+    delaying_move: usize,
 }
 
 impl Task {
@@ -149,26 +171,68 @@ impl Task {
         if let Some(disk) = &self.disk {
             let _ = disk.run(|folders| folders.create_all()).await;
         }
-        let mut flush: Option<oneshot::Sender<()>> = None;
+        let mut flush: Option<(Flush, oneshot::Sender<()>)> = None;
         let mut gate = PollGate::default();
         let (mut role, mut asterisk) = (self.inputs.role.clone(), self.inputs.asterisk.clone());
         loop {
             self.is_idle = false;
+            self.watch_active();
             let phase = self.phase().await;
-            let Rest { pause, delays_move } = self.round(phase).await;
-            if let Some(done) = flush.take_if(|_| !delays_move) {
-                let _ = done.send(());
-            }
+            let Rest {
+                pause,
+                delaying_move,
+            } = self.round(phase).await;
+            flush = flush.and_then(|it| self.go_on_flushing(it, delaying_move));
+            self.inputs.status.send_if_modified(|it| {
+                std::mem::replace(&mut it.is_copying_call_files, flush.is_some()) != flush.is_some()
+            });
             let has_problems = self.report().await;
             let is_idle = self.is_idle && !has_problems;
             tokio::select! {
-                Some(done) = flushes.recv() => (flush, self.flushed_at) = (Some(done), Some(now())),
+                Some(done) = flushes.recv() => (flush, self.flushed_at) = (Some((Flush::new(now()), done)), Some(now())),
                 () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
                 () = gate.wait(POLL_INTERVAL, is_idle) => {}
                 Ok(()) = role.changed() => {}
                 Ok(()) = asterisk.changed(), if is_idle => {}
             }
         }
+    }
+
+    /// Returns the flush unless it has ended.
+    fn go_on_flushing(
+        &mut self,
+        (mut flush, done): (Flush, oneshot::Sender<()>),
+        left: usize,
+    ) -> Option<(Flush, oneshot::Sender<()>)> {
+        self.flushed_at = self.flushed_at.map(|_| now());
+        match flush.on_round(now(), left) {
+            Progress::GoesOn => return Some((flush, done)),
+            Progress::Done => drop(done.send(())),
+            Progress::GivenUp => {
+                tracing::warn!(left, "call files are not copied in time for the move");
+            }
+        }
+        None
+    }
+
+    /// An active with a read-only disk can neither note nor hold a file. Only its report tells that.
+    fn watch_active(&mut self) {
+        let view = self.inputs.view.latest();
+        let Some(seat) = view.active.filter(|it| *it != view.own) else {
+            return;
+        };
+        self.former_active = Some(seat);
+        let reports = view.nodes.get(seat).into_iter().flat_map(|it| &it.report);
+        let mut problems = reports.flat_map(|it| &it.data_problems);
+        if problems.any(|it| it.name == DUE_NAME) {
+            self.former_failed_at = Some(now());
+        }
+    }
+
+    fn is_former_active_up(&self) -> bool {
+        let view = self.inputs.view.latest();
+        let former = self.former_active.and_then(|seat| view.nodes.get(seat));
+        former.is_some_and(|it| it.is_up)
     }
 
     /// Starts the module when that is due.
@@ -243,6 +307,8 @@ impl Task {
             role_since: SystemTime::now() - now().since(self.role.1),
             is_writing: is_active || self.inputs.is_writing.latest(),
             has_heard_all: false,
+            may_lack_notes: (self.former_failed_at)
+                .is_some_and(|at| self.role.1.since(at) < FAILURE_TIME),
             margin: MAX_MARGIN.min(MARGIN_FACTOR * listing_time),
         };
         self.ask_index(&mut listing, &mut context).await;
@@ -255,6 +321,7 @@ impl Task {
         });
         let outcome = outcome.await;
         self.failures[1] = outcome.failure.map(|error| chain(&error));
+        self.may_lack_note = outcome.may_lack_note;
         let is_busy = outcome.is_busy || phase == Phase::Moving;
         let short = is_busy.then_some(SHORT_POLL_INTERVAL.max(listing_time));
         let pause = outcome
@@ -266,7 +333,7 @@ impl Task {
         Rest {
             // The usual pause may be prolonged, to share a wake-up.
             pause: pause.filter(|it| *it < 2 * POLL_INTERVAL),
-            delays_move: outcome.delays_move,
+            delaying_move: outcome.delaying_move,
         }
     }
 
@@ -286,7 +353,7 @@ impl Task {
         });
         match listed.await {
             Ok((listing, is_watched)) if listing.is_empty() && !self.is_batch_cut => {
-                self.failures[1] = None;
+                (self.failures[1], self.may_lack_note) = (None, false);
                 self.is_idle = is_watched && matches!(phase, Phase::Serving | Phase::Standby);
                 None
             }
@@ -340,14 +407,17 @@ impl Task {
     /// Returns whether there are problems.
     async fn report(&self) -> bool {
         let problem = |reason: &str, message| DataProblemStatus {
-            name: "call files".into(),
+            name: NAME.into(),
             reason: reason.into(),
             message,
         };
         let failures = self.failures.iter().flatten().cloned();
         let mut problems: Vec<_> = failures.map(|it| problem(DATA_SKIPPED, it)).collect();
-        if self.is_batch_cut && (BATCH_TIME..BATCH_WARNING_TIME).contains(&now().since(self.role.1))
-        {
+        if let Some(of_round) = problems.last_mut().filter(|_| self.may_lack_note) {
+            of_round.name = DUE_NAME.into();
+        }
+        let is_recent = (BATCH_TIME..BATCH_WARNING_TIME).contains(&now().since(self.role.1));
+        if self.is_batch_cut && is_recent && !self.is_former_active_up() {
             let message = "call files were being copied at the failover, so the last of them may be only on the former active: start that node, which passes them on or sets them aside";
             problems.push(problem(DATA_MISSING, message.into()));
         }

@@ -23,10 +23,13 @@ pub trait Spool {
 pub struct Outcome<E> {
     /// A step was taken, or a file waits for the standbys.
     pub is_busy: bool,
-    pub delays_move: bool,
+    /// The files that a move would lose.
+    pub delaying_move: usize,
     pub next_at: Option<SystemTime>,
     /// A step that has failed is tried again in the next round. So a file whose note cannot be written stays held.
     pub failure: Option<E>,
+    /// A file in Asterisk's sight could not be noted or held.
+    pub may_lack_note: bool,
 }
 
 /// Holds the files that need it, and then takes one step for each other file, in the order of their times.
@@ -54,9 +57,12 @@ pub fn run<S: Spool>(
         is_busy: all()
             .any(|file| matches!(file.state(), State::Present(it, Stage::Noted(_)) if it.is_held))
             && context.phase == Phase::Serving,
-        delays_move: all().any(|file| context.delays_move(file, began)),
+        delaying_move: all()
+            .filter(|file| context.delays_move(file, began))
+            .count(),
         next_at: all().filter_map(|file| context.next_at(file, began)).min(),
         failure: None,
+        may_lack_note: false,
     };
     let ends_at = outcome.next_at.map_or(began + MAX_TIME, |at| {
         at.clamp(began + MIN_TIME, began + MAX_TIME)
@@ -81,7 +87,11 @@ pub fn run<S: Spool>(
         }
         match result {
             Ok(()) => outcome.is_busy = true,
-            Err(error) => outcome.failure = Some(error),
+            Err(error) => {
+                let is_seen = file.original.is_some_and(|it| !it.is_held);
+                outcome.may_lack_note |= is_seen && matches!(step, Step::Note | Step::Hold);
+                outcome.failure = Some(error);
+            }
         }
     }
     outcome

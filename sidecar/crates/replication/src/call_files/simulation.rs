@@ -167,7 +167,7 @@ impl Node {
             .next_at
             .map(|at| at.duration_since(self.now).unwrap_or_default());
         self.wait(until_next.map_or(pause, |it| it.min(pause)));
-        outcome.delays_move
+        outcome.delaying_move > 0
     }
 
     fn run(&mut self, phase: Phase, time: Duration) {
