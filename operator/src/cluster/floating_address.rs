@@ -9,16 +9,21 @@ use pbx_crds::network::VipSpec;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the PbxCluster {other} has the floating address {ip} too: choose another in spec.network.vip, or delete or hibernate that cluster. \
-     If the two are in separate networks and on separate machines, set takeIfInUse to true for that address"
+    "the PbxCluster {other} has the floating address {ip} too: choose another in spec.network.vip, or delete that cluster. \
+     If the two never run at once, or are in separate networks and on separate machines, set takeIfInUse to true for that address"
 )]
 pub struct AddressInUse {
     ip: IpAddr,
     other: String,
 }
 
-/// For a cluster without pods. Of two that have never served, the older one has the address.
-pub fn check(cluster: &PbxCluster, all: &[Arc<PbxCluster>]) -> Result<(), AddressInUse> {
+/// For a cluster without pods. Of two that have never served, the older one has the address. A hibernated one keeps it, since it wakes unchecked.
+/// One that `has_claims` may have served, and lost its status when it was deleted and applied again.
+pub fn check(
+    cluster: &PbxCluster,
+    has_claims: bool,
+    all: &[Arc<PbxCluster>],
+) -> Result<(), AddressInUse> {
     let rank = |it: &PbxCluster| {
         (
             !has_served(it),
@@ -28,7 +33,7 @@ pub fn check(cluster: &PbxCluster, all: &[Arc<PbxCluster>]) -> Result<(), Addres
         )
     };
     let is_before = |it: &&Arc<PbxCluster>| {
-        it.uid() != cluster.uid() && !it.spec.hibernate && rank(it) < rank(cluster)
+        it.uid() != cluster.uid() && rank(it) < rank(cluster) && (!has_claims || has_served(it))
     };
     let wanted = cluster
         .spec
@@ -89,10 +94,25 @@ mod tests {
             cluster("copy", 2, "2001:DB8:0::50/128"),
         );
         let all = [shop.clone(), copy.clone()].map(Arc::new);
-        check(&shop, &all).unwrap();
-        check(&cluster("third", 3, "2001:db8::51/64"), &all).unwrap();
-        assert_eq!(check(&copy, &all).unwrap_err().other, "shop/shop");
+        check(&shop, false, &all).unwrap();
+        check(&cluster("third", 3, "2001:db8::51/64"), false, &all).unwrap();
+        assert_eq!(check(&copy, false, &all).unwrap_err().other, "shop/shop");
+        check(&copy, true, &all).unwrap();
         copy.spec.network.vip[0].take_if_in_use = true;
-        check(&copy, &all).unwrap();
+        check(&copy, false, &all).unwrap();
+    }
+
+    #[test]
+    fn a_cluster_that_has_served_keeps_its_address_also_while_it_is_hibernated() {
+        let (copy, mut shop) = (
+            cluster("copy", 1, "192.0.2.50/24"),
+            cluster("shop", 2, "192.0.2.50/24"),
+        );
+        shop.spec.hibernate = true;
+        let history = &mut shop.status.get_or_insert_default().failover_history;
+        history.push(crate::testing::change(1, None, "shop-0"));
+        let all = [shop.clone(), copy.clone()].map(Arc::new);
+        check(&shop, false, &all).unwrap();
+        assert_eq!(check(&copy, true, &all).unwrap_err().other, "shop/shop");
     }
 }

@@ -104,10 +104,11 @@ async fn run_steps(
         .map_err(ReconcileError::Dereference)?;
     let validated =
         validate::validate(&dereferenced, &context.settings).map_err(ReconcileError::Validate)?;
-    if !cluster.spec.network.vip.is_empty()
-        && context.caches.pods(&ClusterKey::of(cluster)).is_empty()
-    {
-        floating_address::check(cluster, &context.observers.all_clusters())
+    let key = ClusterKey::of(cluster);
+    if !cluster.spec.network.vip.is_empty() && context.caches.pods(&key).is_empty() {
+        let claims = context.caches.claims(&key).0;
+        let has_claims = claims.is_some_and(|it| !it.is_empty());
+        floating_address::check(cluster, has_claims, &context.observers.all_clusters())
             .map_err(ReconcileError::AddressInUse)?;
     }
     let resources = build::build(&validated);

@@ -56,6 +56,13 @@ impl AddressCheck {
         })
     }
 
+    /// The other machine may have lost its link too, so its silence counts from the return.
+    pub(super) fn on_link_down(&mut self, now: BootTime) {
+        if let Finding::InUse { seen_at, .. } = &mut self.finding {
+            *seen_at = now;
+        }
+    }
+
     /// A probe on a link that is not up says nothing.
     pub(super) fn on_probed(&mut self, now: BootTime, holder: Option<Claim>, is_link_up: bool) {
         self.is_probing = false;
@@ -75,6 +82,7 @@ impl AddressCheck {
                     problem,
                 };
             }
+            (None, Finding::InUse { .. }) if !is_link_up => self.on_link_down(now),
             (None, _) if !is_link_up => self.finding = Finding::Unknown,
             (None, Finding::InUse { seen_at, .. }) if now.since(*seen_at) < SILENCE => {}
             (None, _) => self.finding = Finding::Free,
@@ -106,5 +114,12 @@ mod tests {
         );
         check.on_probed(at(16), None, true);
         assert!(check.is_free());
+
+        // Nor does a switch's reboot.
+        check.on_probed(at(20), Some(holder), true);
+        check.on_probed(at(21), None, false);
+        check.on_link_down(at(80));
+        check.on_probed(at(81), None, true);
+        assert!(!check.is_free());
     }
 }

@@ -124,8 +124,10 @@ impl Vips {
         };
         vip.address_check
             .take_if(|_| has_served || plan.probed().next().is_none());
-        let check = vip.address_check.as_mut().filter(|_| vip.is_ready);
-        if let Some(delay) = check.and_then(AddressCheck::next_probe) {
+        if let Some(check) = vip.address_check.as_mut().filter(|_| !vip.is_ready) {
+            check.on_link_down(now());
+        } else if let Some(delay) = (vip.address_check.as_mut()).and_then(AddressCheck::next_probe)
+        {
             let nodes = context.view().addresses.into_iter().flatten().flatten();
             vip.network
                 .probe(delay, nodes.map(|it| it.ip().to_canonical()).collect());

@@ -29,7 +29,8 @@ pub struct Claim {
 #[derive(Debug)]
 pub struct ConflictWatch {
     arp: AsyncFd<Socket>,
-    neighbours: AsyncFd<Socket>,
+    /// None on a kernel without IPv6.
+    neighbours: Option<AsyncFd<Socket>>,
 }
 
 impl ConflictWatch {
@@ -37,14 +38,17 @@ impl ConflictWatch {
     pub fn open(link: &Link) -> io::Result<Self> {
         let protocol = Protocol::from(i32::from(ETHER_TYPE_ARP.to_be()));
         let arp = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
-        let neighbours = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
-        for socket in [&arp, &neighbours] {
+        let neighbours = match Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)) {
+            Err(error) if error.raw_os_error() == Some(nix::libc::EAFNOSUPPORT) => None,
+            opened => Some(opened?),
+        };
+        for socket in neighbours.iter().chain([&arp]) {
             socket.attach_filter(&ifindex_filter(link.index))?;
             socket.set_nonblocking(true)?;
         }
         Ok(Self {
             arp: registered(arp)?,
-            neighbours: registered(neighbours)?,
+            neighbours: neighbours.map(registered).transpose()?,
         })
     }
 
@@ -54,7 +58,7 @@ impl ConflictWatch {
         loop {
             let claim = tokio::select! {
                 length = receive(&self.arp, &mut buffer) => parse_arp(&buffer[..length?]),
-                length = receive_owned(&self.neighbours) => {
+                length = receive_owned(self.neighbours.as_ref()) => {
                     let (message, length) = length?;
                     parse_advertisement(&message[..length])
                 }
@@ -81,7 +85,12 @@ async fn receive(socket: &AsyncFd<Socket>, buffer: &mut [u8]) -> io::Result<usiz
 }
 
 /// With a buffer of its own, since both sockets are waited for at once.
-async fn receive_owned(socket: &AsyncFd<Socket>) -> io::Result<([u8; MAX_PACKET_BYTES], usize)> {
+async fn receive_owned(
+    socket: Option<&AsyncFd<Socket>>,
+) -> io::Result<([u8; MAX_PACKET_BYTES], usize)> {
+    let Some(socket) = socket else {
+        return std::future::pending().await;
+    };
     let mut buffer = [0; MAX_PACKET_BYTES];
     let length = receive(socket, &mut buffer).await?;
     Ok((buffer, length))
