@@ -55,6 +55,8 @@ enum Outcome {
     ExitCode(u8),
 }
 
+const PROBLEM_EXIT_CODE: u8 = 3;
+
 fn main() -> ExitCode {
     let program = Program::running();
     let command = Arguments::command()
@@ -67,7 +69,7 @@ fn main() -> ExitCode {
         .unwrap_or_else(|error| error.exit());
     match arguments.verb.run(&arguments.options, command) {
         Ok(Outcome::Done) => ExitCode::SUCCESS,
-        Ok(Outcome::Problem) => ExitCode::from(3),
+        Ok(Outcome::Problem) => ExitCode::from(PROBLEM_EXIT_CODE),
         Ok(Outcome::NotServing) => ExitCode::from(4),
         Ok(Outcome::ExitCode(code)) => ExitCode::from(code),
         Err(error) => {

@@ -126,6 +126,6 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.cluster }}: the last backup has failed, or is incomplete."
+      summary: "{{ $labels.cluster }}: the last backup has failed or is incomplete, or the archives have another fault."
       description: "The status has the cause. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
       runbook: docs/troubleshooting.md#reasons

@@ -18,7 +18,7 @@ use super::restore_database::{Restore, SAVED_IN};
 use crate::Outcome;
 use crate::cluster::Cluster;
 use crate::options::Options;
-use crate::sidecar::{in_verbs, with_query};
+use crate::sidecar::{Refusal, in_verbs, with_query};
 use crate::terminal::{self, plain};
 
 /// How a file of age begins.
@@ -150,12 +150,16 @@ fn dry_run(
         },
         _source,
     ) = open(local, arguments, options, &sidecar.node)?;
-    let failed = || format!("{name} would not restore");
-    let file = decrypted(bytes, arguments.identity.as_deref()).with_context(failed)?;
+    let unchecked = || format!("cannot check {name}");
+    let file = decrypted(bytes, arguments.identity.as_deref()).with_context(unchecked)?;
     let spinner = terminal::spinner(&format!("reading {name} at {}", sidecar.node));
     let route = "/v1/restore?dryRun=true";
     let response = sidecar.transfer(Method::POST, route, SendBody::from_owned_reader(file));
-    let checked: Value = sidecar.parse(route, &sidecar.read(response.with_context(failed)?)?)?;
+    let response = response.map_err(|error| match Refusal::reason_of(&error) {
+        Some("BadArchive") => error.context(format!("{name} would not restore")),
+        _ => error.context(unchecked()),
+    })?;
+    let checked: Value = sidecar.parse(route, &sidecar.read(response)?)?;
     spinner.finish_and_clear();
     let lacks = checked["lacks"].as_array().into_iter().flatten();
     let lacks = lacks.map(|it| format!("Not in it: {}", plain(it.as_str().unwrap_or_default())));
@@ -165,7 +169,7 @@ fn dry_run(
     )];
     let lines: Vec<_> = lines.into_iter().chain(lacks).collect();
     options.print(&checked, || lines.join("\n"))?;
-    Ok(if replaces_damaged {
+    Ok(if replaces_damaged || lines.len() > 1 {
         Outcome::Problem
     } else {
         Outcome::Done

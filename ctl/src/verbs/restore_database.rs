@@ -15,6 +15,7 @@ use tar::{Archive, Builder, Header};
 
 use super::apply::managed_server;
 use super::backup_services::command_of;
+use crate::PROBLEM_EXIT_CODE;
 use crate::cluster::Cluster;
 use crate::cluster::server::Server;
 use crate::options::Options;
@@ -200,8 +201,14 @@ impl<'a> Restore<'a> {
         if !folders.is_empty() {
             backup.args(["--include", &folders.join(",")]);
         }
-        // A crashed table is the usual reason for a restore, and fails the dump.
-        if run(&mut backup, Stdio::null()).is_err() {
+        let saved = backup.stdin(Stdio::null()).stdout(io::stderr()).status();
+        let saved = saved.context("cannot run pbxctl")?;
+        // A crashed table is the usual reason for a restore. It fails the dump, and the rest is saved.
+        ensure!(
+            saved.success() || saved.code() == Some(PROBLEM_EXIT_CODE.into()),
+            "the present state could not be saved, and nothing was restored: do what it says above"
+        );
+        if !saved.success() {
             let consequence = "The present state could not be saved whole, as it says above. The restore replaces that part for good";
             terminal::confirm(options, consequence)?;
             terminal::warn("the restore goes on without a whole copy of the present state");

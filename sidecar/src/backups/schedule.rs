@@ -4,6 +4,7 @@
 //! drops the loop, and with it an upload.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -17,13 +18,15 @@ use pbx_crds::backups::{
     BACKUP_DAMAGED, BACKUP_SCHEDULE, BACKUP_SHRUNK, BackupsSpec, BackupsStatus,
     RESTORING_RECORDINGS,
 };
+use pbx_crds::copies::CopyStatus;
 use pbx_crds::error_chain::chain;
 use pbx_replication::backup::{
-    Archive, BYTES_PER_SECOND, BackupError, Limit, Lineage, RestoreError, Unattended,
+    Archive, BYTES_PER_SECOND, BackupError, Limit, Lineage, RestoreError, RestoreReport,
+    Unattended, Written,
 };
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::status::Known;
 use super::transfer::Threads;
@@ -39,6 +42,13 @@ const LISTING_INTERVAL: Duration = Duration::from_hours(1);
 const LONGEST_SLEEP: Duration = Duration::from_mins(1);
 /// For a key to be committed and replicated. A later archive also gets a name of another second.
 const NOTE_DELAY: Duration = Duration::from_millis(1500);
+/// After so many failed uploads in a row, the next is without the large folders: a quota shows in no listing.
+const FULL_ATTEMPTS: u8 = 2;
+/// A copy counts as current while its changes have been in transit for less than 30 s.
+const COPY_DELAY: Duration = Duration::from_secs(35);
+/// A standby that stays behind has a problem of its own, and must not stop the backups.
+const COPY_TIMEOUT: Duration = Duration::from_hours(1);
+const NOT_TAKEN: &str = "could not be stored in two attempts: check the destination's quota and this node's log, lower the retention, or save this folder by another tool";
 const NO_ROOM: &str = "would not fit into the destination: make room there, lower the retention, or save this folder by another tool";
 const NO_TIME: &str = "could not be saved before the next backup is due: lengthen backups.schedule, or save this folder by another tool";
 
@@ -50,6 +60,7 @@ struct Scheduler<'a> {
     /// `Ok(None)`: only on request.
     schedule: Result<Option<Schedule>, String>,
     known: watch::Sender<Known>,
+    failed_uploads: AtomicU8,
 }
 
 /// The store and the cluster at one moment.
@@ -124,6 +135,33 @@ fn round_error(action: &str, failure: &Failure) -> RoundError {
     }
 }
 
+fn contents(Written { amounts, .. }: &Written, keys: usize) -> Contents {
+    Contents {
+        mailboxes: amounts.mailboxes,
+        used_mailboxes: amounts.used_mailboxes.len(),
+        messages: amounts.messages,
+        greetings: amounts.greetings.len(),
+        keys,
+        files: amounts.files,
+        file_bytes: amounts.file_bytes,
+        dump_bytes: amounts.dump_bytes,
+    }
+}
+
+/// What the restore of the large folders of `name` has left out.
+fn unrestored(name: &str, report: &RestoreReport) -> Option<String> {
+    if let Some(why) = &report.damage {
+        return Some(format!(
+            "{name} is damaged ({why}), so recordings are missing: restore those from an older archive"
+        ));
+    }
+    let first = report.left.first().filter(|_| report.files.left > 0)?;
+    Some(format!(
+        "{} files of {name} were not restored ({}: {}): `restore --stored {name}` lists all",
+        report.files.left, first.what, first.why
+    ))
+}
+
 impl<'a> Scheduler<'a> {
     fn new(inputs: &'a Inputs, threads: &'a Threads, spec: &'a BackupsSpec) -> Self {
         let (text, now) = (spec.schedule.as_deref(), Timestamp::now());
@@ -141,6 +179,7 @@ impl<'a> Scheduler<'a> {
                 ..Known::default()
             }),
             schedule: parsed.map_err(|error| error.to_string()),
+            failed_uploads: AtomicU8::new(0),
         }
     }
 
@@ -255,8 +294,7 @@ impl<'a> Scheduler<'a> {
         let lineage = self.inputs.data.lineage(false).await?;
         let listing = self.threads.call(self.spec, Store::list).await?;
         let listed = self.note(listing, lineage);
-        let (serial, name) = &listed.lineage.last_begun;
-        if !listed.own.has_archive_of_clone((*serial, name)) {
+        if !listed.own.has_archive_of_clone(&listed.lineage.tokens) {
             return Ok(listed);
         }
         tracing::warn!(
@@ -271,7 +309,10 @@ impl<'a> Scheduler<'a> {
         let identity = settings.identity(&lineage.number);
         let own = listing.own(&self.inputs.config.file.cluster, &identity);
         let known = (listing.clone(), own.clone());
-        self.known.send_modify(|it| it.listed = Some(known));
+        self.known.send_modify(|it| {
+            it.listed = Some(known);
+            it.unrestored.clone_from(&lineage.unrestored);
+        });
         Listed {
             listing,
             own,
@@ -294,8 +335,7 @@ impl<'a> Scheduler<'a> {
             manifest,
             chunks,
             mut gaps,
-            mut later_gaps,
-            amounts,
+            mut written,
         } = self.begin(&own).await?;
         let name = ArchiveName {
             cluster: own.cluster.clone(),
@@ -304,40 +344,38 @@ impl<'a> Scheduler<'a> {
             is_incomplete: !gaps.is_empty(),
             is_encrypted: !self.spec.encrypt_to.is_empty(),
         };
-        lineage.last_begun = (lineage.last_begun.0 + 1, name.to_string());
-        let (serial, text) = lineage.last_begun.clone();
-        self.inputs.data.note_backup(serial, &text).await?;
+        lineage.tokens = self.inputs.data.note_backup(own.last_token()).await?;
         sleep(NOTE_DELAY).await;
         tracing::info!(%name, "a backup begins");
-        let contents = Contents {
-            mailboxes: amounts.mailboxes,
-            used_mailboxes: amounts.used_mailboxes,
-            messages: manifest.counts.messages,
-            keys: manifest.counts.keys,
-            files: manifest.counts.files,
-            file_bytes: amounts.file_bytes,
+        let entry = Entry {
+            name: name.to_string(),
+            token: lineage.tokens[1].clone(),
+            retries,
+            ..Entry::default()
         };
         let ((gaps_tx, all_gaps), is_restored) = (oneshot::channel(), lineage.is_restored);
         let catalog = move |bytes| {
-            let mut later = later_gaps.try_recv().unwrap_or_default();
-            later.retain(|it| !gaps.contains(it));
-            gaps.extend(later);
-            let is_incomplete = !gaps.is_empty();
-            drop(gaps_tx.send(gaps));
+            let mut written = written.try_recv().unwrap_or_default();
+            let contents = contents(&written, manifest.counts.keys);
+            written.gaps.retain(|it| !gaps.contains(it));
+            gaps.extend(written.gaps);
             let entry = Entry {
-                name: text,
-                serial,
-                retries,
                 bytes,
-                is_incomplete,
+                is_incomplete: !gaps.is_empty(),
                 contents,
+                ..entry
             };
+            drop(gaps_tx.send(gaps));
             listing.catalog_with(&own, entry, time, is_restored)
         };
-        let listing = self
+        let uploaded = self
             .threads
             .upload(self.spec, name.clone(), chunks, catalog)
-            .await?;
+            .await;
+        let failed = self.failed_uploads.load(Ordering::Relaxed);
+        let failed = uploaded.as_ref().map_or(failed.saturating_add(1), |_| 0);
+        self.failed_uploads.store(failed, Ordering::Relaxed);
+        let listing = uploaded?;
         let archive = listing
             .find(&name.to_string())
             .ok_or(Failure::NoArchive)?
@@ -359,6 +397,12 @@ impl<'a> Scheduler<'a> {
             file_bytes: own.fitting_file_bytes(room),
             why: NO_ROOM,
         };
+        let has_failed = self.failed_uploads.load(Ordering::Relaxed) >= FULL_ATTEMPTS;
+        let by_failures = has_failed.then_some(Limit {
+            file_bytes: 0,
+            why: NOT_TAKEN,
+        });
+        let limits = [Some(by_room), by_time, by_failures];
         let services = self.inputs.config.file.services.iter();
         let with_command = services.filter(|it| !it.command.is_empty());
         let loss = self.is_data_lost().then(|| {
@@ -368,7 +412,7 @@ impl<'a> Scheduler<'a> {
             doubt: loss.or_else(|| why_data_may_be_old(self.inputs.view.latest().own_report())),
             identity: own.identity.clone(),
             services: with_command.map(|it| it.name.clone()).collect(),
-            limits: [by_room].into_iter().chain(by_time).collect(),
+            limits: limits.into_iter().flatten().collect(),
         };
         let include = self.spec.include.clone();
         Ok(self
@@ -416,26 +460,42 @@ impl<'a> Scheduler<'a> {
             .await
             .map_err(Box::new)?;
         tracing::info!(name, ?report.files, "the recordings of the backup were restored");
-        self.inputs.data.end_restoring().await?;
-        let unrestored = report
-            .damage
-            .map(|why| format!("{name} is damaged ({why}), so recordings are missing"));
+        // Until a standby has the files, a successor must restore them again.
+        let _ = timeout(COPY_TIMEOUT, self.standbys_are_current()).await;
+        self.end_restoring(unrestored(&name, &report)).await
+    }
+
+    async fn standbys_are_current(&self) {
+        sleep(COPY_DELAY).await;
+        let mut view = self.inputs.view.clone();
+        let are_current = view.wait_for(|view| {
+            let up = view.nodes.iter().filter(|it| it.is_up);
+            let mut copies = up.flat_map(|it| &it.report).flat_map(|it| &it.copies);
+            !copies.any(CopyStatus::is_lacking)
+        });
+        let _ = are_current.await.is_ok();
+    }
+
+    async fn end_restoring(&self, unrestored: Option<String>) -> Result<(), Failure> {
+        let text = unrestored.as_deref().map(Box::from);
+        self.inputs.data.end_restoring(unrestored).await?;
         self.known
-            .send_modify(|it| (it.restoring, it.unrestored) = (None, unrestored));
+            .send_modify(|it| (it.restoring, it.unrestored) = (None, text));
         Ok(())
     }
 
     async fn acknowledge(&self, reason: &str) -> Result<(), Failure> {
         tracing::info!(reason, "audit: a warning about backups is acknowledged");
         if reason == RESTORING_RECORDINGS {
-            self.inputs.data.end_restoring().await?;
-            self.known.send_modify(|it| it.restoring = None);
-            return Ok(());
+            return self.end_restoring(None).await;
         }
-        let Listed { own, .. } = self.list().await?;
+        let Listed { own, lineage, .. } = self.list().await?;
+        if reason == BACKUP_DAMAGED && lineage.unrestored.is_some() {
+            self.end_restoring(None).await?;
+        }
         let mut catalog = own.catalog.clone();
         match reason {
-            BACKUP_SHRUNK => catalog.kept.clear(),
+            BACKUP_SHRUNK => catalog = own.catalog_without_kept(),
             BACKUP_DAMAGED => catalog
                 .acknowledged
                 .extend(own.damaged().map(series::Archive::name)),
@@ -444,8 +504,6 @@ impl<'a> Scheduler<'a> {
         }
         let write = move |store: &Store| store.write_catalog(&own.cluster, &own.identity, &catalog);
         self.threads.call(self.spec, write).await?;
-        self.known
-            .send_modify(|it| drop(it.unrestored.take_if(|_| reason == BACKUP_DAMAGED)));
         self.list().await.map(drop)
     }
 }

@@ -3,13 +3,14 @@
 //! The node in the lowest seat restores, and the others get the data from it once it serves. No wait for a peer is without a limit, unless that
 //! peer says that it is at work.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_api::{NodeView, View};
 use pbx_backup_store::Store;
-use pbx_backup_store::listing::Choice;
-use pbx_backup_store::series::{Archive, Series};
+use pbx_backup_store::listing::{Choice, Listing};
+use pbx_backup_store::series::{Archive, Condition, Series};
 use pbx_crds::backups::{
     AWAITING_BACKUP, BackupsSpec, BackupsStatus, RESTORING_BACKUP, STARTED_FROM_BACKUP,
     StartFromSpec,
@@ -258,7 +259,7 @@ async fn attempt(
     };
     let restored = restored.map_err(|error| format!("{name}: {}", chain(&error)))?;
     tracing::info!(name, ?restored, "this node has started from a backup");
-    let rest = remainder(&restored, &name);
+    let (rest, older) = (remainder(&restored, &name), older_archives(&all, archive));
     let is_newer = |it: &&Archive| it.stored.name.time > archive.stored.name.time;
     let which = match (&choice, damaged.filter(is_newer)) {
         (Choice::LastFull(_), _) => {
@@ -268,8 +269,24 @@ async fn attempt(
         _ => String::new(),
     };
     Ok(Some(format!(
-        "{cluster} has started from {name}{which}: {STOP_THE_ORIGINAL}, and then remove backups.startFrom or wait an hour{rest}"
+        "{cluster} has started from {name}{which}: {STOP_THE_ORIGINAL}. This warning ends in an hour, or with backups.startFrom, which RestoringRecordings needs while it lasts{rest}{older}"
     )))
+}
+
+/// Names the earlier archives that have what `taken` lacks.
+fn older_archives(all: &Listing, taken: &Archive) -> String {
+    let name = &taken.stored.name;
+    let series = all.own(&name.cluster, &name.identity);
+    let complete = series.last_good();
+    let complete = complete.filter(|_| taken.condition == Condition::Incomplete);
+    let kept = all.kept_by(&series).into_iter().map(|(it, _)| it);
+    let older = kept.chain(complete).filter(|it| *it != taken);
+    let names: BTreeSet<_> = older.map(Archive::name).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    let names = Vec::from_iter(names).join(", ");
+    format!(". Data that it lacks may be in {names}: `restore --stored` adds it")
 }
 
 /// What the owner has still to restore. The configuration never is, and the cluster has its own.

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pbx_backup_store::catalog::Loss;
-use pbx_backup_store::listing::Listing;
+use pbx_backup_store::listing::{Choice, Listing};
 use pbx_backup_store::schedule::Schedule;
 use pbx_backup_store::series::{Archive, Condition, Series};
 use pbx_crds::backups::{
@@ -23,7 +23,7 @@ pub(super) struct Known {
     /// The archive whose large folders are being restored.
     pub restoring: Option<Box<str>>,
     /// What that restore has left out.
-    pub unrestored: Option<String>,
+    pub unrestored: Option<Box<str>>,
     /// A schedule of six fields, and the first times at which it comes.
     pub with_seconds: Option<(String, Vec<Timestamp>)>,
 }
@@ -89,8 +89,7 @@ impl Known {
             )
         });
         let of_start = self.unrestored.as_ref();
-        let what = listed
-            .or(of_start.map(|it| format!("{it}: restore those from an older archive, and")))?;
+        let what = listed.or(of_start.map(|it| format!("{it}. Then")))?;
         Some(problem(
             BACKUP_DAMAGED,
             format!("{what} run `acknowledge {BACKUP_DAMAGED}`"),
@@ -99,15 +98,25 @@ impl Known {
 
     fn shrunk(&self) -> Option<BackupProblem> {
         let (listing, own) = self.listed.as_ref()?;
-        let kept = listing.kept_by(own).into_iter();
-        let (full, cause) = kept.max_by_key(|(it, _)| it.stored.bytes)?;
-        let name = full.name();
-        let what = match cause {
-            Loss::Shrunk => "the archives have lost most of the data of",
-            Loss::BeganEmpty => "this cluster has begun without the data of",
+        let kept = listing.kept_by(own).into_iter().map(|(archive, cause)| {
+            let what = match cause {
+                Loss::Shrunk => "the archives have lost most of the data of",
+                Loss::FewerFiles => {
+                    "the archives have lost most of the files or of the database of"
+                }
+                Loss::BeganEmpty => "this cluster has begun without the data of",
+            };
+            format!("{what} {}", archive.name())
+        });
+        let kept = Some(kept.collect::<Vec<_>>().join("; ")).filter(|it| !it.is_empty())?;
+        let start = match listing.latest(&own.cluster, Some(&own.identity)) {
+            Choice::LastFull(full) => {
+                format!(", and a new cluster would start from {}", full.name())
+            }
+            _ => String::new(),
         };
         let message = format!(
-            "{what} {name}. That archive is kept, and a new cluster would start from it. If you need its data, run `restore --stored {name}`. Then run `acknowledge {BACKUP_SHRUNK}`"
+            "{kept}. No retention removes what is named here{start}. If you need that data, run `restore --stored` with each name. Then run `acknowledge {BACKUP_SHRUNK}`"
         );
         Some(problem(BACKUP_SHRUNK, message))
     }
@@ -148,7 +157,7 @@ impl Known {
 
 fn restoring(name: &str) -> BackupProblem {
     let message = format!(
-        "the recordings of {name} are being restored, and no backup is made until then: keep backups.startFrom, and wait. To do without them, run `acknowledge {RESTORING_RECORDINGS}`"
+        "the recordings of {name} are being restored and replicated, and no backup is made until then: keep backups.startFrom, and wait. To do without them, run `acknowledge {RESTORING_RECORDINGS}`"
     );
     problem(RESTORING_RECORDINGS, message)
 }

@@ -1,11 +1,21 @@
 //! The gauges of backups by schedule. On a standby all are 0, unless it cannot use the destination.
 
 use pbx_crds::backups::{
-    BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BackupsStatus,
+    BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_NAMESAKE, BACKUP_OVERDUE,
+    BACKUP_SHRUNK, BackupsStatus,
 };
 use pbx_support::metrics::register;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+
+/// The reasons for which a restore might not bring what the owner expects.
+const FAULTS: [&str; 5] = [
+    BACKUP_FAILED,
+    BACKUP_INCOMPLETE,
+    BACKUP_DAMAGED,
+    BACKUP_SHRUNK,
+    BACKUP_NAMESAKE,
+];
 
 #[derive(Clone)]
 pub struct BackupMetrics {
@@ -25,7 +35,7 @@ impl BackupMetrics {
             failed: register(
                 registry,
                 "backup_failed",
-                "1 while the last backup has failed or is incomplete, or one is damaged",
+                "1 while the last backup has failed or is incomplete, or the archives have another fault",
             ),
             overdue: register(registry, "backup_overdue", "1 while a backup is overdue"),
         }
@@ -37,8 +47,7 @@ impl BackupMetrics {
         let last = status.and_then(|it| it.last_good_at.as_ref());
         self.last_success
             .set(last.map_or(0, |time| time.0.as_second()));
-        self.failed
-            .set((has(BACKUP_FAILED) || has(BACKUP_INCOMPLETE) || has(BACKUP_DAMAGED)).into());
+        self.failed.set(FAULTS.into_iter().any(has).into());
         self.overdue.set(has(BACKUP_OVERDUE).into());
     }
 }

@@ -1,14 +1,23 @@
 //! What a cluster records of its archives beside them, since neither a name nor an encrypted archive tells it. Pure.
 //!
-//! Each identity has one file, which only its active writes. An archive of 0.4.0 has no entry.
+//! Each identity has its own, which only its active writes. Each change makes a new file, since a store may forbid overwriting. An archive of 0.4.0 has no entry.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// Older entries are dropped, and their archives are then judged like those of 0.4.0.
 pub(crate) const MAX_ENTRIES: usize = 1000;
-/// The least numbers of messages, keys and files whose loss is more than a day's tidying up.
-const NOTABLE: [usize; 3] = [50, 20, 50];
+/// The least amounts whose loss is more than a day's tidying up.
+const NOTABLE: Contents = Contents {
+    mailboxes: 0,
+    used_mailboxes: 0,
+    messages: 50,
+    greetings: 3,
+    keys: 20,
+    files: 50,
+    file_bytes: 0,
+    dump_bytes: 100_000,
+};
 
 /// The content of that file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,8 +39,8 @@ pub struct Catalog {
 pub struct Entry {
     /// The archive's name.
     pub name: String,
-    /// Counts up with each backup that is begun. The cluster has the last one in AstDB too.
-    pub serial: u64,
+    /// Random, for each backup that is begun. The cluster has the last two in AstDB too.
+    pub token: String,
     /// How many incomplete attempts it follows, and replaces.
     pub retries: usize,
     /// How many were sent.
@@ -53,12 +62,16 @@ pub struct Contents {
     pub used_mailboxes: usize,
     /// Of voicemail.
     pub messages: usize,
+    /// Greetings and PINs, each once whatever its formats, and without temporary greetings.
+    pub greetings: usize,
     /// Of AstDB.
     pub keys: usize,
     /// Recordings, announcements and the like.
     pub files: usize,
     /// The size of all files, before compression.
     pub file_bytes: u64,
+    /// The size of the services' data, before compression.
+    pub dump_bytes: u64,
 }
 
 /// A full archive.
@@ -74,29 +87,43 @@ pub struct Kept {
 /// Why a full archive is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Loss {
-    /// The next archive had lost most of it.
+    /// The next archive had lost most of its voicemail or keys.
     Shrunk,
+    /// The next archive had lost most of its other files or of the services' data. That may be tidying up, so a start still takes the newest voicemail.
+    FewerFiles,
     /// The next cluster of its name began without its data.
     BeganEmpty,
 }
 
 impl Contents {
-    /// Whether more than half of any kind is gone. With `in_any_number`, also a few items count.
-    pub(crate) fn has_lost_most_of(self, before: Self, in_any_number: bool) -> bool {
-        let kinds = [
-            (self.messages, before.messages),
-            (self.keys, before.keys),
-            (self.files, before.files),
-        ];
-        let mut kinds = kinds.into_iter().zip(NOTABLE);
-        2 * self.mailboxes < before.used_mailboxes
-            || kinds.any(|((now, before), notable)| {
-                2 * now < before && (in_any_number || before - now >= notable)
-            })
+    /// How more than half of a kind is gone. For a cluster's first archive, `is_first`, also a few items count.
+    pub(crate) fn loss_since(self, before: Self, is_first: bool) -> Option<Loss> {
+        let is_gone = |amount: fn(Self) -> u64| {
+            let (now, before) = (amount(self), amount(before));
+            2 * now < before && (is_first || before - now >= amount(NOTABLE))
+        };
+        let has_shrunk = 2 * self.mailboxes < before.used_mailboxes
+            || is_gone(|it| it.messages as u64)
+            || is_gone(|it| it.greetings as u64)
+            || is_gone(|it| it.keys as u64);
+        let has_fewer_files = is_gone(|it| it.files as u64) || is_gone(|it| it.dump_bytes);
+        if is_first {
+            (has_shrunk || has_fewer_files).then_some(Loss::BeganEmpty)
+        } else if has_shrunk {
+            Some(Loss::Shrunk)
+        } else {
+            has_fewer_files.then_some(Loss::FewerFiles)
+        }
     }
 }
 
-/// The file's name. The number is that of its format.
-pub(crate) fn file_name(cluster: &str, identity: &str) -> String {
-    format!(".{cluster}-{identity}.catalog-1.json")
+/// The name of the file with that `number`, which counts up. The 1 is its format.
+pub(crate) fn file_name(cluster: &str, identity: &str, number: u64) -> String {
+    format!(".{cluster}-{identity}.{number}.catalog-1.json")
+}
+
+/// The number of `file`, if it is a catalog of that cluster and identity.
+pub(crate) fn number_of(cluster: &str, identity: &str, file: &str) -> Option<u64> {
+    let number = file.rsplit('.').nth(2)?.parse().ok()?;
+    (file == file_name(cluster, identity, number)).then_some(number)
 }

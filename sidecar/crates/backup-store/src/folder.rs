@@ -75,8 +75,8 @@ impl Backend for Folder {
         let file = file.map_err(self.failed("write"))?;
         // Each server has its own number for the sidecar's user, so they share the files by the folder's group. Not every share knows groups.
         let _ = fs::metadata(self.0.join("."))
-            .and_then(|folder| fchown(&file, None, Some(folder.gid())))
-            .and_then(|()| file.set_permissions(Permissions::from_mode(0o640)));
+            .and_then(|folder| fchown(&file, None, Some(folder.gid())));
+        let _ = file.set_permissions(Permissions::from_mode(0o640));
         Ok(Box::new(FileUpload {
             folder: self,
             file: BufWriter::new(file),
@@ -212,6 +212,31 @@ mod tests {
         let left = std::fs::read_dir(folder.path()).unwrap();
         let left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, [&*foreign]);
+    }
+
+    #[test]
+    fn no_catalog_is_overwritten_and_a_damaged_one_gives_way_to_the_one_before() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(&spec(&folder)).unwrap();
+        let name = ArchiveName::parse(NAME).unwrap();
+        for text in ["first", "second", "third"] {
+            let catalog = |_| Catalog {
+                acknowledged: vec![text.into()],
+                ..Catalog::default()
+            };
+            store
+                .write(&name, |it| it.write_all(b"a"), catalog)
+                .unwrap();
+        }
+        let path = |number| {
+            let file = format!(".office-0123456789abcdef.{number}.catalog-1.json");
+            folder.path().join(file)
+        };
+        assert_eq!([1, 2, 3].map(|it| path(it).exists()), [false, true, true]);
+        let read = || store.list().unwrap().0.remove(0).catalog.acknowledged;
+        assert_eq!(read(), ["third"]);
+        std::fs::write(path(3), "").unwrap();
+        assert_eq!(read(), ["second"]);
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub mod series;
 mod simulation;
 mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -38,6 +38,9 @@ use self::listing::Listing;
 use self::name::ArchiveName;
 use self::s3::S3;
 use self::series::Series;
+
+/// The last two stay: a listing may be older than the newest, and the newest may be damaged.
+const CATALOGS: usize = 2;
 
 /// Why a store cannot be used. The text is the same each time, and has no signature or other secret.
 #[derive(Debug, Error)]
@@ -84,6 +87,26 @@ pub enum StoreError {
     /// A transfer has broken off.
     #[error(transparent)]
     Transfer(#[from] io::Error),
+}
+
+impl StoreError {
+    /// Whether one file may not be read, as in cold storage, though others may.
+    fn is_denied(&self) -> bool {
+        match self {
+            Self::Refused { status, .. } => *status == 403,
+            Self::Folder { error, .. } => error.kind() == io::ErrorKind::PermissionDenied,
+            _ => false,
+        }
+    }
+}
+
+/// The numbers of a cluster's catalogs, the oldest first.
+fn catalog_numbers(objects: &[Object], cluster: &str, identity: &str) -> Vec<u64> {
+    let names = objects.iter().map(|it| &it.name);
+    let numbers = names.filter_map(|name| catalog::number_of(cluster, identity, name));
+    let mut numbers: Vec<_> = numbers.collect();
+    numbers.sort_unstable();
+    numbers
 }
 
 fn unreachable_remedy(why: &str) -> &'static str {
@@ -216,10 +239,7 @@ impl Store {
         }
         let mut listing = Listing::default();
         for ((cluster, identity), archives) in by_owner {
-            let file = catalog::file_name(&cluster, &identity);
-            let exists = objects.iter().any(|it| it.name == file);
-            let catalog = exists.then(|| self.read_catalog(&file)).transpose()?;
-            let catalog = catalog.unwrap_or_default();
+            let catalog = self.read_catalog(&objects, &cluster, &identity)?;
             listing
                 .0
                 .push(Series::new(&cluster, &identity, archives, catalog));
@@ -227,13 +247,31 @@ impl Store {
         Ok(listing)
     }
 
-    /// A damaged catalog must stop neither the backups nor a restore.
-    fn read_catalog(&self, file: &str) -> Result<Catalog, StoreError> {
-        let catalog = serde_json::from_str(&self.backend.read_text(file)?);
-        Ok(catalog.unwrap_or_else(|error| {
-            tracing::warn!(file, %error, "a catalog of backups is damaged: its archives are judged by their names");
-            Catalog::default()
-        }))
+    /// One that is damaged or may not be read must stop neither the backups nor a restore.
+    fn read_catalog(
+        &self,
+        objects: &[Object],
+        cluster: &str,
+        identity: &str,
+    ) -> Result<Catalog, StoreError> {
+        let numbers = catalog_numbers(objects, cluster, identity);
+        for number in numbers.into_iter().rev().take(CATALOGS) {
+            let file = catalog::file_name(cluster, identity, number);
+            let why = match self.backend.read_text(&file) {
+                Ok(text) => match serde_json::from_str(&text) {
+                    Ok(catalog) => return Ok(catalog),
+                    Err(error) => error.to_string(),
+                },
+                Err(error) if error.is_denied() => error.to_string(),
+                Err(error) => return Err(error),
+            };
+            tracing::warn!(
+                file,
+                why,
+                "a catalog of backups cannot be read: its archives are judged without it"
+            );
+        }
+        Ok(Catalog::default())
     }
 
     /// Replaces the catalog of that cluster and identity.
@@ -244,7 +282,20 @@ impl Store {
         catalog: &Catalog,
     ) -> Result<(), StoreError> {
         let text = serde_json::to_vec_pretty(catalog).expect("a catalog is JSON");
-        self.write_small(&catalog::file_name(cluster, identity), &text)
+        let file = |number| catalog::file_name(cluster, identity, number);
+        let mut numbers = catalog_numbers(&self.backend.list()?, cluster, identity);
+        let number = numbers.last().map_or(1, |last| last.saturating_add(1));
+        self.write_small(&file(number), &text)?;
+        numbers.truncate(numbers.len().saturating_sub(CATALOGS - 1));
+        self.remove_old(numbers.into_iter().map(file));
+        Ok(())
+    }
+
+    /// Removes small files, the oldest first. A store may forbid that for some time, so the rest waits for the next call.
+    fn remove_old(&self, mut names: impl Iterator<Item = String>) {
+        if let Err(error) = names.try_for_each(|name| self.backend.remove(&name)) {
+            tracing::debug!(%error, "an outdated file stays beside the archives");
+        }
     }
 
     fn write_small(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
@@ -302,12 +353,15 @@ impl Store {
         self.backend.room()
     }
 
-    /// Does all that a backup does, with an empty file: lists, reads the catalogs, writes and removes. `node` makes the file's name unique.
+    /// Does what a backup does, with an empty file: lists, reads the catalogs and writes. `node` makes the file's name unique.
     pub fn probe(&self, node: &str) -> Result<(), StoreError> {
         self.list()?;
-        let name = format!(".{}.probe", name::cluster_in_names(node));
-        self.write_small(&name, b"")?;
-        self.backend.remove(&name)
+        let prefix = format!(".{}.probe-", name::cluster_in_names(node));
+        self.write_small(&format!("{prefix}{}", Timestamp::now().as_second()), b"")?;
+        let names = self.backend.list()?.into_iter().map(|it| it.name);
+        let names: BTreeSet<_> = names.filter(|it| it.starts_with(&prefix)).collect();
+        self.remove_old(names.into_iter());
+        Ok(())
     }
 }
 

@@ -7,9 +7,6 @@ use crate::catalog::{Catalog, Entry, Kept, Loss, MAX_ENTRIES};
 use crate::name::{ArchiveName, cluster_in_names};
 use crate::series::{Archive, Series};
 
-/// An archive of 0.4.0 has no counts. If it is smaller than this, half its size may be one message.
-const NOTABLE_BYTES: u64 = 1 << 20;
-
 /// What a store holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing(pub Vec<Series>);
@@ -83,10 +80,16 @@ impl Listing {
         self.of_name(&own.cluster).filter(overlaps).collect()
     }
 
-    /// The full archives that `series` keeps, as far as they can still be read.
+    /// The full archives that `series` keeps, as far as they can still be read. A cluster that has gone on writing is a namesake, and no predecessor.
     pub fn kept_by<'a>(&'a self, series: &Series) -> Vec<(&'a Archive, Loss)> {
+        let namesakes = self.namesakes(series, Timestamp::MAX);
+        let is_of_namesake = |archive: &Archive| {
+            let identity = &archive.stored.name.identity;
+            namesakes.iter().any(|it| it.identity == *identity)
+        };
         let kept = series.catalog.kept.iter();
         kept.filter_map(|it| Some((self.find_kept(series, it)?, it.cause)))
+            .filter(|(archive, _)| !is_of_namesake(archive))
             .collect()
     }
 
@@ -137,9 +140,15 @@ impl Listing {
     }
 
     fn of_series<'a>(&'a self, series: &'a Series) -> Choice<'a> {
-        let kept = self.kept_by(series).into_iter().map(|(archive, _)| archive);
-        match (kept.max_by_key(|it| it.stored.bytes), series.newest()) {
-            (Some(full), _) => Choice::LastFull(full),
+        let kept = self.kept_by(series).into_iter();
+        let kept = kept.filter(|(_, cause)| *cause != Loss::FewerFiles);
+        let fullest = kept.max_by_key(|(archive, _)| {
+            let contents = archive.entry.as_ref().map(|it| it.contents);
+            let items = contents.map_or(usize::MAX, |it| it.messages + it.greetings + it.keys);
+            (items, archive.stored.name.time)
+        });
+        match (fullest, series.newest()) {
+            (Some((full, _)), _) => Choice::LastFull(full),
             (None, newest) => newest.map_or(Choice::Nothing, Choice::Newest),
         }
     }
@@ -153,34 +162,28 @@ impl Listing {
         is_restored: bool,
     ) -> Catalog {
         let mut catalog = own.catalog.clone();
-        let lost = if let Some(newest) = own.newest() {
-            let last_good = own.last_good().filter(|_| !entry.is_incomplete);
-            let mut earlier = last_good.into_iter().chain([newest]);
-            let lost = earlier.find(|it| has_lost_most_of(&entry, it, Loss::Shrunk));
-            lost.map(|it| (it, Loss::Shrunk))
+        let earlier = if let Some(newest) = own.newest() {
+            own.last_good().into_iter().chain([newest]).collect()
         } else {
-            // A restored cluster may have lost its data before its first backup.
-            let cause = if is_restored {
-                Loss::Shrunk
-            } else {
-                Loss::BeganEmpty
-            };
-            let earlier = match self.latest(&own.cluster, None) {
+            match self.latest(&own.cluster, None) {
                 Choice::Ambiguous(archives) => archives,
                 choice => Vec::from_iter(choice.archive()),
-            };
-            let mut earlier = earlier.into_iter();
-            let lost = earlier.find(|it| has_lost_most_of(&entry, it, cause));
-            lost.map(|it| (it, cause))
+            }
         };
+        // A restored cluster may have lost its data before its first backup.
+        let is_first = own.newest().is_none() && !is_restored;
         catalog
             .kept
             .retain(|it| self.find(&it.name).or(self.find_kept(own, it)).is_some());
-        if let Some((full, cause)) = lost
-            && catalog.kept.iter().all(|it| it.name != full.name())
-        {
-            let name = full.name();
-            catalog.kept.push(Kept { name, cause });
+        for archive in earlier {
+            let name = archive.name();
+            // Only the newest shows what an incomplete archive has lost since.
+            let is_compared = !entry.is_incomplete || own.newest().is_none_or(|it| it == archive);
+            if let Some(cause) = loss(&entry, archive, is_first).filter(|_| is_compared)
+                && catalog.kept.iter().all(|it| it.name != name)
+            {
+                catalog.kept.push(Kept { name, cause });
+            }
         }
         catalog.since = Some(own.period().map_or(time, |(since, _)| since));
         let listed = own.archives.iter().filter_map(|it| it.entry.clone());
@@ -192,19 +195,17 @@ impl Listing {
     }
 }
 
-fn has_lost_most_of(new: &Entry, earlier: &Archive, cause: Loss) -> bool {
-    let is_first = cause == Loss::BeganEmpty;
-    let bytes = earlier.stored.bytes;
+fn loss(new: &Entry, earlier: &Archive, is_first: bool) -> Option<Loss> {
     let Some(mut before) = earlier.entry.as_ref().map(|it| it.contents) else {
         return if is_first {
-            new.bytes < bytes
+            (new.bytes < earlier.stored.bytes).then_some(Loss::BeganEmpty)
         } else {
-            !new.is_incomplete && bytes >= NOTABLE_BYTES && 2 * new.bytes < bytes
+            (!new.is_incomplete && earlier.is_twice(new.bytes)).then_some(Loss::FewerFiles)
         };
     };
-    // An archive that had no room for the recordings is still the newest of all else.
+    // An archive that had no room for the recordings, or got no dump, is still the newest of all else.
     if new.is_incomplete {
-        before.files = 0;
+        (before.files, before.dump_bytes) = (0, 0);
     }
-    new.contents.has_lost_most_of(before, is_first)
+    new.contents.loss_since(before, is_first)
 }

@@ -16,9 +16,11 @@ pub const FULL: Contents = Contents {
     mailboxes: 2,
     used_mailboxes: 2,
     messages: 200,
+    greetings: 4,
     keys: 30,
     files: 100,
     file_bytes: 0,
+    dump_bytes: 0,
 };
 const ORIGINAL: &str = "original";
 
@@ -58,7 +60,7 @@ impl Memory {
         is_restored: bool,
     ) -> String {
         let name = name_of(identity, time, entry.is_incomplete);
-        let bytes = 1000 * (1 + entry.contents.messages + entry.contents.files) as u64;
+        let bytes = 10_000 * (1 + entry.contents.messages + entry.contents.files) as u64;
         (entry.name, entry.bytes) = (name.to_string(), bytes);
         let catalog = self
             .list()
@@ -315,6 +317,110 @@ fn tidying_up_is_no_loss() {
     ));
     assert!(keeps(FULL, Contents { keys: 10, ..FULL }));
     assert!(keeps(FULL, Contents { files: 0, ..FULL }));
+    let without_greetings = Contents {
+        greetings: 1,
+        ..few
+    };
+    assert!(keeps(few, without_greetings));
+    let with_dump = Contents {
+        dump_bytes: 500_000,
+        ..FULL
+    };
+    assert!(keeps(with_dump, FULL));
+}
+
+#[test]
+fn moved_recordings_are_kept_and_cost_a_start_no_voicemail() {
+    let (mut store, names) = Memory::with(&["01T02:00"]);
+    let tidied = Contents { files: 0, ..FULL };
+    let [_, last] = ["02T02:00", "03T02:00"].map(|it| store.back_up(ORIGINAL, it, tidied));
+    assert_eq!(store.start().as_ref(), Some(&last));
+    store.back_up(ORIGINAL, "04T02:00", Contents::default());
+    assert_eq!(store.start().as_ref(), Some(&last));
+    let kept = store.catalogs[ORIGINAL].kept.iter().map(|it| &it.name);
+    assert_eq!(kept.collect::<Vec<_>>(), [&names[0], &last]);
+}
+
+#[test]
+fn a_wipe_after_incomplete_archives_keeps_the_newest_of_them_too() {
+    let (mut store, _) = Memory::with(&["01T02:00"]);
+    let incomplete = store.back_up_incomplete("09T02:00", 0);
+    store.back_up(ORIGINAL, "10T02:00", Contents::default());
+    assert_eq!(store.expired(None, Some(1)), [""; 0]);
+    assert_eq!(store.start(), Some(incomplete));
+}
+
+#[test]
+fn the_last_full_archive_outlasts_its_catalog() {
+    let (mut store, names) = Memory::with(&["01T02:00", "02T02:00"]);
+    let newest = store.back_up(ORIGINAL, "03T02:00", Contents::default());
+    store.catalogs.clear();
+    assert_eq!(store.expired(None, Some(1)), names[..1]);
+    // Recordings may have been tidied up long ago.
+    assert_eq!(store.start(), Some(newest));
+    let acknowledged = store.own(ORIGINAL).catalog_without_kept();
+    store.catalogs.insert(ORIGINAL.into(), acknowledged);
+    assert_eq!(store.expired(None, Some(1)), names);
+}
+
+#[test]
+fn a_namesakes_archive_is_not_the_last_full_one() {
+    let (mut store, _) = Memory::with(&["01T02:00"]);
+    let own = store.back_up("live", "01T09:00", Contents::default());
+    let other = store.back_up(ORIGINAL, "02T02:00", FULL);
+    let listing = store.list();
+    let latest = listing.latest("office", Some("live"));
+    assert_eq!(latest.archive().unwrap().name(), own);
+    let Choice::Ambiguous(choices) = listing.latest("office", None) else {
+        panic!("{listing:?}");
+    };
+    assert_eq!(
+        choices.into_iter().map(Archive::name).collect::<Vec<_>>(),
+        [other, own]
+    );
+}
+
+#[test]
+fn a_clone_is_noticed_also_if_it_has_written_the_same_name_at_the_same_time() {
+    let mut store = Memory::default();
+    for token in ["own", "twin"] {
+        let entry = Entry {
+            token: token.into(),
+            ..Entry::default()
+        };
+        store.add(ORIGINAL, [at("01T02:00"); 2], entry, false);
+    }
+    let notices = |tokens: [&str; 2]| {
+        let tokens = tokens.map(String::from);
+        store.own(ORIGINAL).has_archive_of_clone(&tokens)
+    };
+    assert!(notices(["", "own"]));
+    assert!(!notices(["", "twin"]));
+    assert!(!notices(["twin", "of a failed attempt"]));
+}
+
+#[test]
+fn a_clock_that_is_wrong_for_the_share_too_makes_nothing_expire_early() {
+    let (mut store, names) = Memory::with(&["01T02:00", "02T02:00", "03T02:00"]);
+    let entry = Entry {
+        contents: FULL,
+        ..Entry::default()
+    };
+    let wrong = "2027-12-04T02:00:00Z".parse().unwrap();
+    store.add(ORIGINAL, [wrong; 2], entry, false);
+    assert_eq!(store.expired(Some(3), None), names[..1]);
+}
+
+/// The catalog is a format: later releases must read this.
+#[test]
+fn a_stored_catalog_is_read() {
+    let text = r#"{"since": "2026-12-01T02:00:00Z", "kept": [{"name": "a", "cause": "FewerFiles"}], "acknowledged": ["b"],
+        "entries": [{"name": "a", "token": "7f", "retries": 1, "bytes": 9, "incomplete": true, "contents": {"mailboxes": 2,
+        "usedMailboxes": 2, "messages": 200, "greetings": 4, "keys": 30, "files": 100, "fileBytes": 0, "dumpBytes": 0}}]}"#;
+    let catalog: Catalog = serde_json::from_str(text).unwrap();
+    assert_eq!(catalog.entries[0].contents, FULL);
+    let stored: serde_json::Value = serde_json::from_str(text).unwrap();
+    assert_eq!(serde_json::to_value(catalog).unwrap(), stored);
 }
 
 #[test]

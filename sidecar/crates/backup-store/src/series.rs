@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use pbx_crds::backups::RetentionSpec;
 
 use crate::StoredArchive;
-use crate::catalog::{Catalog, Entry};
+use crate::catalog::{Catalog, Entry, Kept, Loss};
 
 /// The pauses before the attempts that follow an incomplete archive.
 const RETRY_PAUSES: [SignedDuration; 3] = [
@@ -16,6 +16,10 @@ const RETRY_PAUSES: [SignedDuration; 3] = [
 ];
 /// A manifest alone makes a larger archive.
 const MIN_BYTES: u64 = 100;
+/// An archive without an entry has no counts. If it is smaller than this, half its size may be one message.
+const NOTABLE_BYTES: u64 = 1 << 20;
+/// A gap between archives that is more than so many times any other may be a clock's jump. A weekend is three times a day.
+const JUMP_FACTOR: i32 = 4;
 
 /// What a listing shows of an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +64,11 @@ impl Archive {
         self.stored.name.to_string()
     }
 
+    /// Whether a complete archive of `bytes` has lost most of this one, as far as sizes tell.
+    pub(crate) fn is_twice(&self, bytes: u64) -> bool {
+        self.stored.bytes >= NOTABLE_BYTES && 2 * bytes < self.stored.bytes
+    }
+
     /// It was made no earlier than this, unless both clocks were ahead.
     fn made_from(&self) -> Timestamp {
         self.stored.name.time.min(self.stored.completed_at)
@@ -72,7 +81,7 @@ impl Series {
         cluster: &str,
         identity: &str,
         stored: Vec<StoredArchive>,
-        catalog: Catalog,
+        mut catalog: Catalog,
     ) -> Self {
         let by_name = stored.into_iter().map(|it| (it.name.to_string(), it));
         let mut by_name: BTreeMap<_, _> = by_name.collect();
@@ -89,6 +98,9 @@ impl Series {
         }));
         archives.reverse();
         archives.sort_by_key(|it| it.made_by);
+        if catalog.since.is_none() {
+            catalog.kept = kept_by_size(&archives);
+        }
         Self {
             cluster: cluster.into(),
             identity: identity.into(),
@@ -138,11 +150,40 @@ impl Series {
         (newest.condition == Condition::Incomplete).then_some((retries + 1, at.ok()?))
     }
 
-    /// Whether a copy of this cluster has stored an archive under its identity, as a clone of its disks does. `last_begun` is what the cluster's own
-    /// data says: a serial and a name.
-    pub fn has_archive_of_clone(&self, (serial, name): (u64, &str)) -> bool {
-        let mut entries = self.archives.iter().filter_map(|it| it.entry.as_ref());
-        entries.any(|it| it.serial > serial || (it.serial == serial && it.name != name))
+    /// The token of the last backup that the catalog has; empty if there is none.
+    pub fn last_token(&self) -> &str {
+        self.catalog.entries.last().map_or("", |it| &it.token)
+    }
+
+    /// Whether a copy of this cluster has stored an archive under its identity, as a clone of its disks does. `own` is what the cluster's own data
+    /// says: the [last token](Self::last_token) when its last backup began, and that backup's.
+    pub fn has_archive_of_clone(&self, own: &[String; 2]) -> bool {
+        let last = self.last_token();
+        !last.is_empty() && own.iter().all(|it| it != last)
+    }
+
+    /// The catalog without its warning of full archives.
+    pub fn catalog_without_kept(&self) -> Catalog {
+        Catalog {
+            since: self.period().map(|(since, _)| since),
+            kept: Vec::new(),
+            ..self.catalog.clone()
+        }
+    }
+
+    /// The last archive before a gap that may be a clock's jump, and by how much that gap exceeds all others. A share may take its times from the node.
+    fn jump(&self) -> Option<(usize, SignedDuration)> {
+        let mut latest = Timestamp::MIN;
+        let times = self.archives.iter().map(|it| {
+            latest = latest.max(it.made_from().min(it.made_by));
+            latest
+        });
+        let times: Vec<_> = times.collect();
+        let gaps = times.windows(2).map(|it| it[1].duration_since(it[0]));
+        let mut gaps: Vec<_> = gaps.zip(0..).collect();
+        gaps.sort_unstable();
+        let ((longest, at), (next, _)) = (gaps.pop()?, gaps.pop()?);
+        (longest > next.saturating_mul(JUMP_FACTOR)).then(|| (at, longest - next))
     }
 
     /// Those that no rule keeps. Ages count back from the newest archive, and for good ones from the newest good one, by whichever clock makes them
@@ -151,6 +192,7 @@ impl Series {
         let count = retention.count.unwrap_or_default().max(1) as usize;
         let days = retention.days.map(i64::from);
         let limit = days.map(|days| SignedDuration::from_hours(24 * days));
+        let jump = self.jump();
         let is_expired = |at: usize, archive: &Archive| {
             let later = self.archives[at + 1..].iter();
             let mut later = later.filter(|it| match it.condition {
@@ -163,6 +205,8 @@ impl Series {
                 archive.condition == Condition::Incomplete && next.is_some_and(|it| it.retries > 0);
             let is_old = later.clone().next_back().is_some_and(|newest| {
                 let age = newest.made_from().duration_since(archive.made_by);
+                let jump = jump.filter(|(last_before, _)| at <= *last_before);
+                let age = jump.map_or(age, |(_, excess)| age - excess);
                 limit.is_none_or(|limit| age >= limit)
             });
             is_replaced
@@ -188,6 +232,17 @@ impl Series {
             _ => free,
         }
     }
+}
+
+/// Without a catalog, as after an upgrade or if it was not copied along, only the sizes tell of a loss. Most bytes are those of recordings.
+fn kept_by_size(archives: &[Archive]) -> Vec<Kept> {
+    let mut good = archives.iter().filter(|it| it.condition == Condition::Good);
+    let newest = good.next_back();
+    let full = newest.and_then(|newest| good.rfind(|it| it.is_twice(newest.stored.bytes)));
+    Vec::from_iter(full.map(|it| Kept {
+        name: it.name(),
+        cause: Loss::FewerFiles,
+    }))
 }
 
 fn judged(stored: StoredArchive, entry: Option<Entry>, made_by: Timestamp) -> Archive {

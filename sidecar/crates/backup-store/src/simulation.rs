@@ -19,7 +19,7 @@ const DAYS: i64 = 40;
 #[derive(Clone, Debug)]
 struct Cluster {
     identity: String,
-    last_begun: (u64, String),
+    tokens: [String; 2],
     contents: Contents,
     is_restored: bool,
 }
@@ -40,7 +40,7 @@ impl World {
     fn new_cluster(&mut self, contents: Contents, is_restored: bool) -> Cluster {
         Cluster {
             identity: self.new_identity(),
-            last_begun: Default::default(),
+            tokens: Default::default(),
             contents,
             is_restored,
         }
@@ -53,11 +53,10 @@ impl World {
             .copied()
             .unwrap_or(0);
         let clock = now + SignedDuration::from_hours(24 * skew);
-        let (serial, name) = &cluster.last_begun;
         if self
             .store
             .own(&cluster.identity)
-            .has_archive_of_clone((*serial, name))
+            .has_archive_of_clone(&cluster.tokens)
         {
             cluster.identity = self.new_identity();
         }
@@ -67,17 +66,18 @@ impl World {
             clock,
         )?;
         self.remove_expired(cluster);
+        let last = self.store.own(&cluster.identity).last_token().to_owned();
+        cluster.tokens = [last, self.new_identity()];
         let entry = Entry {
-            serial: cluster.last_begun.0 + 1,
+            token: cluster.tokens[1].clone(),
             is_incomplete: self.random.u8(..6) == 0,
             contents: cluster.contents,
             ..Entry::default()
         };
-        let (serial, is_incomplete) = (entry.serial, entry.is_incomplete);
+        let is_incomplete = entry.is_incomplete;
         let name = self
             .store
             .add(&cluster.identity, [time, now], entry, cluster.is_restored);
-        cluster.last_begun = (serial, name.clone());
         // The store fails after the catalog was written, or takes only a part.
         let is_stored = match self.random.u8(..10) {
             0 => self.store.archives.pop().is_none(),

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::CLIENT_TIMEOUT;
 use super::checkpoint::{Checkpoint, Sum};
 use super::entry::{Entry, EntryBody};
-use super::format::{LEFT_OUT, LeftOutFile, MANIFEST, Manifest, archive_path};
+use super::format::{KEYS, LEFT_OUT, LeftOutFile, MANIFEST, Manifest, archive_path};
 use super::throttle::Throttle;
 
 /// Chunks of the archive that wait for the reader.
@@ -334,6 +334,10 @@ impl ArchiveWriter {
             self.add_lines(Path::new(LEFT_OUT), lines)?;
         }
         self.add_checkpoint(false)?;
+        // Python's tarfile refuses a pax header that no member follows.
+        let mut folder = header(EntryType::Directory, 0);
+        folder.set_mode(0o750);
+        self.tar.append_data(&mut folder, KEYS, io::empty())?;
         self.tar.finish()?;
         self.tar.get_mut().try_finish()?;
         self.tar.get_mut().get_mut().flush()

@@ -67,6 +67,9 @@ pub struct Manifest {
     pub counts: Counts,
     /// Omitted data, with reasons.
     pub left_out: Vec<LeftOut>,
+    /// Those of them that nobody has chosen to omit, but for single files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<LeftOut>,
 }
 
 /// How many items an archive has.

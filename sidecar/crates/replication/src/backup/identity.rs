@@ -13,25 +13,29 @@ use crate::astdb::AstDbReplica;
 const FAMILY: &str = "/pbx-ha-cluster/";
 /// A random number.
 pub const KEY: &str = "/pbx-ha-cluster/identity";
-/// The serial and the name of the last backup that was begun.
+/// Two tokens with a blank between them: see [`Lineage::tokens`].
 pub(super) const LAST_BACKUP: &str = "/pbx-ha-cluster/last-backup";
 /// The name of the archive that the cluster has started from.
 pub(super) const STARTED_FROM: &str = "/pbx-ha-cluster/started-from";
 /// The same, while its large folders are not restored yet.
 pub(super) const RESTORING: &str = "/pbx-ha-cluster/restoring";
-const ALL: [&str; 4] = [KEY, LAST_BACKUP, STARTED_FROM, RESTORING];
+/// What the restore of those folders has left out, until that is acknowledged.
+const UNRESTORED: &str = "/pbx-ha-cluster/unrestored";
+const ALL: [&str; 5] = [KEY, LAST_BACKUP, STARTED_FROM, RESTORING, UNRESTORED];
 
 /// What a cluster remembers of its backups.
 #[derive(Clone, Debug)]
 pub struct Lineage {
     /// The random number of its identity.
     pub number: Box<str>,
-    /// The serial and the name of the last backup that it has begun; zero before the first.
-    pub last_begun: (u64, String),
+    /// The last token that the store had when the cluster's last backup began, and that backup's own. Empty before the first.
+    pub tokens: [String; 2],
     /// It has started from a backup.
     pub is_restored: bool,
     /// The archive whose large folders it has still to restore.
     pub restoring: Option<Box<str>>,
+    /// What that restore has left out.
+    pub unrestored: Option<Box<str>>,
 }
 
 pub(super) fn is_own_key(key: &str) -> bool {
@@ -54,35 +58,41 @@ impl Backups {
             if needs_another || replica.value(KEY).is_none() {
                 replica.restore(KEY, &format!("{:016x}", crate::random()), true);
             }
-            let last_begun = replica.value(LAST_BACKUP).and_then(|it| {
-                let (serial, name) = it.split_once(' ')?;
-                Some((serial.parse().ok()?, name.to_owned()))
-            });
+            let tokens = replica.value(LAST_BACKUP).unwrap_or_default();
+            let tokens = tokens.split_once(' ').unwrap_or_default();
             Some(Lineage {
                 number: replica.value(KEY)?,
-                last_begun: last_begun.unwrap_or_default(),
+                tokens: <[&str; 2]>::from(tokens).map(String::from),
                 is_restored: replica.value(STARTED_FROM).is_some(),
                 restoring: replica.value(RESTORING),
+                unrestored: replica.value(UNRESTORED),
             })
         })
         .await
     }
 
-    /// Notes the backup that is about to begin.
-    pub async fn note_backup(&self, serial: u64, name: &str) -> Result<(), BackupError> {
-        let value = format!("{serial} {name}");
+    /// Notes the backup that is about to begin, after the one with the token `last`. Returns the new [`Lineage::tokens`].
+    pub async fn note_backup(&self, last: &str) -> Result<[String; 2], BackupError> {
+        let tokens = [last.to_owned(), format!("{:016x}", crate::random())];
         self.on_active(move |replica| {
-            replica.restore(LAST_BACKUP, &value, true);
-            replica.value(LAST_BACKUP).map(drop)
+            replica.restore(LAST_BACKUP, &tokens.join(" "), true);
+            replica.value(LAST_BACKUP).map(|_| tokens)
         })
         .await
     }
 
-    /// The large folders are restored, or no longer wanted.
-    pub async fn end_restoring(&self) -> Result<(), BackupError> {
-        self.on_active(|replica| Some(replica.delete_except(|key| key != RESTORING)))
-            .await
-            .map(drop)
+    /// The large folders are restored but for what `unrestored` says, or are no longer wanted.
+    pub async fn end_restoring(&self, unrestored: Option<String>) -> Result<(), BackupError> {
+        self.on_active(move |replica| {
+            if let Some(text) = &unrestored {
+                replica.restore(UNRESTORED, &text.replace(char::is_control, " "), true);
+            }
+            let is_kept =
+                |key: &str| key != RESTORING && (key != UNRESTORED || unrestored.is_some());
+            Some(replica.delete_except(is_kept))
+        })
+        .await
+        .map(drop)
     }
 
     /// `job` has no result if a key could not be stored.

@@ -5,11 +5,12 @@
 //!                                        trash ── from_trash ──► archive ── forward ──┘
 //! ```
 //!
-//! Reading order: `format` and `checkpoint` (what is in an archive); `save`, [`folders`], `folder_export`, `entry` and `archive_writer`; `archive_reader` (reading an untrusted archive),
+//! Reading order: `format` and `checkpoint` (what is in an archive); `save`, [`folders`], `folder_export`, `entry`, `amounts` and `archive_writer`; `archive_reader` (reading an untrusted archive),
 //! `staged_archive`, `restore`, `folder_import`, `placing` and `report`; `from_trash` and `forward`; `identity` and `start` (for backups by schedule); `throttle`; and `revisions` (the last
 //! configurations). A backup or restore streams on a thread of its own and keeps some hundred kilobytes in memory; a restore also all keys and
 //! registrations. Not here: the HTTP routes and their authorization, and Kubernetes' objects.
 
+mod amounts;
 mod archive_reader;
 mod archive_writer;
 mod checkpoint;
@@ -49,6 +50,7 @@ use pbx_support::task_queue::TaskQueue;
 use pbx_support::watch::Latest as _;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
+pub use self::amounts::Amounts;
 pub use self::archive_writer::Chunks;
 use self::folders::Folders;
 pub use self::format::{Counts, Manifest};
@@ -58,7 +60,7 @@ pub use self::identity::Lineage;
 pub use self::report::{Part, RestoreReport};
 pub use self::restore::{Checked, RestoreError, RestoreOptions};
 pub use self::revisions::Revisions;
-pub use self::save::{Amounts, Archive, BackupError, Limit, Unattended};
+pub use self::save::{Archive, BackupError, Limit, Unattended, Written};
 pub use self::throttle::BYTES_PER_SECOND;
 use crate::trash::Trash;
 use crate::{Settings, astdb, registrations};
@@ -156,6 +158,7 @@ impl Backups {
             has_modes: true,
             counts,
             left_out,
+            gaps: Vec::new(),
         }
     }
 

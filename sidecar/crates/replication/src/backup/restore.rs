@@ -99,7 +99,7 @@ impl RestoreOptions {
 pub struct Checked {
     archive: Origin,
     counts: Counts,
-    /// The files that could not be saved, each with the reason.
+    /// What could not be saved, each with the reason.
     lacks: Vec<String>,
 }
 
@@ -141,12 +141,17 @@ impl Backups {
             StagedArchive::read(BodyReader::new(&runtime, body), Err(""), Scope::All)
         });
         let staged = read.await.ok_or(RestoreError::ShuttingDown)??;
-        let lacks = staged.left_out.iter();
+        let files = staged.left_out.iter();
+        let files = files.map(|it| format!("{}: {}", it.path.as_ref().display(), it.why));
+        let gaps = staged.gaps.iter();
+        let gaps = gaps.map(|it| format!("{}: {}", it.what, it.why));
         Ok(Checked {
-            lacks: lacks
-                .map(|it| format!("{}: {}", it.path.as_ref().display(), it.why))
-                .collect(),
-            counts: staged.counts.unwrap_or_default(),
+            lacks: gaps.chain(files).collect(),
+            counts: Counts {
+                messages: staged.found.messages,
+                files: staged.found.files,
+                ..staged.counts.unwrap_or_default()
+            },
             archive: staged.report.archive,
         })
     }

@@ -1,6 +1,6 @@
 //! Decides what goes into a backup, and names what does not.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_asterisk::config::{ConfigError, user_files};
-use pbx_crds::copied_folders;
 use pbx_services::dumps::{self, Dump};
 use pbx_support::clock::now;
 use pbx_support::watch::Latest as _;
@@ -18,8 +17,9 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::amounts::Amounts;
 use super::archive_writer::{ArchiveWriter, ChunkSender, Chunks, DEFAULT_MODE, LeftOutFiles};
-use super::entry::{Entry, EntryBody};
+use super::entry::Entry;
 use super::folders::Folder;
 use super::format::{
     CONFIGURATION, Counts, KEYS, KeyLine, LeftOut, LeftOutFile, Manifest, REGISTRATIONS,
@@ -27,8 +27,6 @@ use super::format::{
 };
 use super::{Backups, folder_export, identity, on_disk_thread};
 use crate::astdb::AstDbReplica;
-use crate::disk::RawPath;
-use crate::folders::layout::MAILBOX_DEPTH;
 use crate::trash;
 use crate::voicemail::export;
 
@@ -83,21 +81,17 @@ pub struct Archive {
     pub chunks: Chunks,
     /// What it should hold and does not, each with the reason.
     pub gaps: Vec<String>,
-    /// Those that were found while it was written. They are sent before its last chunk.
-    pub later_gaps: oneshot::Receiver<Vec<String>>,
-    /// What its manifest does not count.
-    pub amounts: Amounts,
+    /// It is sent before the last chunk.
+    pub written: oneshot::Receiver<Written>,
 }
 
-/// The amounts of data at the start of a backup.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Amounts {
-    /// The mailboxes that have a folder.
-    pub mailboxes: usize,
-    /// Those that have a file.
-    pub used_mailboxes: usize,
-    /// The size of all files.
-    pub file_bytes: u64,
+/// What is known only once an archive is written: files may be deleted meanwhile.
+#[derive(Debug, Default)]
+pub struct Written {
+    /// The files that it should hold and does not.
+    pub gaps: Vec<String>,
+    /// What it holds.
+    pub amounts: Amounts,
 }
 
 /// An archive with more bytes of files is made without its large folders.
@@ -172,7 +166,7 @@ impl BackupPlan {
 /// What was found by opening every file.
 struct Survey {
     manifest: Manifest,
-    amounts: Amounts,
+    file_bytes: u64,
     /// The omissions that nobody has chosen.
     gaps: Vec<String>,
 }
@@ -234,7 +228,7 @@ impl Backups {
         let permit = self.try_begin_save().ok_or(BackupError::Busy)?;
         let mut plan = self.plan(outdated).await?;
         let (manifest_tx, manifest_rx) = oneshot::channel();
-        let (gaps_tx, later_gaps) = oneshot::channel();
+        let (written_tx, written) = oneshot::channel();
         let (mut sender, chunks) = ChunkSender::new();
         if let Some(unattended) = &unattended {
             plan.add_dumps(&unattended.services).await;
@@ -272,7 +266,7 @@ impl Backups {
                 identity, limits, ..
             }) = unattended
             {
-                if plan.fit(survey.amounts.file_bytes, &limits) {
+                if plan.fit(survey.file_bytes, &limits) {
                     survey = backups.survey(&plan);
                 }
                 survey.manifest.identity = Some(identity);
@@ -280,8 +274,9 @@ impl Backups {
             let manifest = survey.manifest.clone();
             if manifest_tx.send(Ok(survey)).is_ok() {
                 sender.clone().write_archive(&manifest, |writer| {
-                    backups.write(&runtime, &plan, writer)?;
-                    drop(gaps_tx.send(gaps_among(&writer.left_out())));
+                    let amounts = backups.write(&runtime, &plan, writer)?;
+                    let gaps = gaps_among(&writer.left_out());
+                    drop(written_tx.send(Written { gaps, amounts }));
                     Ok(())
                 });
             }
@@ -293,8 +288,7 @@ impl Backups {
             manifest: survey.manifest,
             chunks,
             gaps: survey.gaps,
-            later_gaps,
-            amounts: survey.amounts,
+            written,
         })
     }
 
@@ -347,32 +341,19 @@ impl Backups {
 
     /// Opens every file once, so that the manifest names each gap before a restore would discover it.
     fn survey(&self, plan: &BackupPlan) -> Survey {
-        let mut counts = Counts {
+        let (mut files, mut amounts) = (LeftOutFiles::default(), Amounts::default());
+        let _ = self.for_each_entry(&plan.folders, |entry| {
+            amounts.add(&entry);
+            files.add(entry);
+            Ok(())
+        });
+        let counts = Counts {
             configuration_files: plan.configuration.len(),
             keys: plan.keys,
             registrations: plan.registrations.unwrap_or_default(),
-            ..Counts::default()
+            messages: amounts.messages,
+            files: amounts.files,
         };
-        let (mut files, mut mailboxes, mut file_bytes) =
-            (LeftOutFiles::default(), BTreeSet::new(), 0);
-        let _ = self.for_each_entry(&plan.folders, |entry| {
-            let Some(Entry { path, body }) = files.add(entry) else {
-                return Ok(());
-            };
-            if let EntryBody::File(_, metadata) = body {
-                file_bytes += metadata.len();
-            }
-            if let Ok(relative) = path.strip_prefix(copied_folders::VOICEMAIL) {
-                counts.messages +=
-                    usize::from(RawPath::from(relative.to_owned()).is_message_text());
-                if relative.iter().count() > MAILBOX_DEPTH {
-                    mailboxes.insert(relative.iter().take(MAILBOX_DEPTH).collect::<PathBuf>());
-                }
-            } else {
-                counts.files += 1;
-            }
-            Ok(())
-        });
         let (files, mut left_out) = (files.lines(), plan.unsaved.clone());
         left_out.extend(
             export::why_inaccessible(&self.voicemail_dir()).map(|why| LeftOut {
@@ -382,6 +363,7 @@ impl Backups {
         );
         let gaps = left_out.iter().map(|it| format!("{}: {}", it.what, it.why));
         let gaps = gaps.chain(gaps_among(&files)).collect();
+        let unchosen = left_out.clone();
         left_out.extend(self.kinds_left_out(plan));
         left_out.extend(self.folders().left_out(&plan.folders));
         left_out.extend(files.iter().map(|file| LeftOut {
@@ -389,12 +371,11 @@ impl Backups {
             why: describe(file),
         }));
         Survey {
-            manifest: self.manifest(counts, left_out),
-            amounts: Amounts {
-                mailboxes: export::count_mailboxes(&self.voicemail_dir()),
-                used_mailboxes: mailboxes.len(),
-                file_bytes,
+            manifest: Manifest {
+                gaps: unchosen,
+                ..self.manifest(counts, left_out)
             },
+            file_bytes: amounts.file_bytes,
             gaps,
         }
     }
@@ -449,7 +430,7 @@ impl Backups {
         runtime: &Handle,
         plan: &BackupPlan,
         writer: &mut ArchiveWriter,
-    ) -> io::Result<()> {
+    ) -> io::Result<Amounts> {
         for (name, (bytes, mode)) in &plan.configuration {
             writer.add_with_mode(&Path::new(CONFIGURATION).join(name), bytes, *mode)?;
         }
@@ -460,11 +441,21 @@ impl Backups {
         plan.dumps.iter().try_for_each(|it| writer.add_dump(it))?;
         let (large, small): (Vec<_>, Vec<_>) =
             plan.folders.iter().cloned().partition(Folder::is_large);
-        self.for_each_entry(&small, |entry| writer.add_entry(entry))?;
+        let mut amounts = Amounts {
+            mailboxes: export::count_mailboxes(&self.voicemail_dir()),
+            dump_bytes: plan.dumps.iter().map(|it| it.bytes).sum(),
+            ..Amounts::default()
+        };
+        let mut add = |writer: &mut ArchiveWriter, entry| {
+            amounts.add(&entry);
+            writer.add_entry(entry)
+        };
+        self.for_each_entry(&small, |entry| add(writer, entry))?;
         if !large.is_empty() {
             writer.begin_large_folders()?;
         }
-        folder_export::for_each_entry(&large, |entry| writer.add_entry(entry))
+        folder_export::for_each_entry(&large, |entry| add(writer, entry))?;
+        Ok(amounts)
     }
 
     fn write_keys(&self, runtime: &Handle, writer: &mut ArchiveWriter) -> io::Result<()> {

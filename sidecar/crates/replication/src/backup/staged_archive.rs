@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use super::archive_reader::{self, ArchiveError, ArchiveFile, Content, Item};
 use super::folder_import::FolderImport;
 use super::format::{
-    Counts, EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind,
+    Counts, EntryKind, KeyLine, LeftOut, LeftOutFile, Manifest, RegistrationLine, entry_kind,
 };
 use super::placing::ImportOutcome;
 use super::report::{Origin, Part, RestoreReport};
@@ -81,6 +81,10 @@ pub struct StagedArchive {
     scope: Scope,
     /// Those of the manifest.
     pub counts: Option<Counts>,
+    /// The messages and the other files that it really holds.
+    pub found: Counts,
+    /// What the manifest says that it lacks.
+    pub gaps: Vec<LeftOut>,
     /// The checkpoint before the large folders has been passed.
     pub has_large_folders: bool,
     has_checkpoints: bool,
@@ -107,6 +111,8 @@ impl StagedArchive {
         let mut staged = Self {
             scope,
             counts: None,
+            found: Counts::default(),
+            gaps: Vec::new(),
             has_large_folders: false,
             has_checkpoints: false,
             unchecked: Unchecked::default(),
@@ -287,6 +293,9 @@ impl StagedArchive {
             report.add_skipped(name, "no backup has it");
         }
         report.left_unnamed += skipped.foreign_files - skipped.foreign.len();
+        for LeftOut { what, why } in &self.gaps {
+            report.add_skipped(what, format!("the archive lacks it: {why}"));
+        }
         for LeftOutFile { path, why, .. } in &self.left_out {
             let path = path.as_ref().display().to_string();
             report.add_skipped(path, format!("the archive lacks it: {why}"));
@@ -303,8 +312,10 @@ impl StagedArchive {
         if self.salvages() {
             self.note_unchecked(&kind);
         }
+        self.found.files += usize::from(matches!(kind, EntryKind::File(_)));
         match kind {
             EntryKind::Voicemail(path) => {
+                self.found.messages += usize::from(RawPath::from(path.clone()).is_message_text());
                 let Ok(Targets { voicemail, .. }) = &mut self.targets else {
                     self.skipped.inaccessible += 1;
                     return Ok(());
@@ -339,7 +350,7 @@ impl StagedArchive {
             }
             EntryKind::Manifest => {
                 let manifest = Manifest::read(&read_all(file, content)?)?;
-                self.counts = Some(manifest.counts);
+                (self.counts, self.gaps) = (Some(manifest.counts), manifest.gaps);
                 if let Ok(Targets { voicemail, .. }) = &mut self.targets {
                     // An archive of the trash counts nothing, and has a message once for each time that it was deleted.
                     voicemail.merges_equal = manifest.counts.messages == 0;

@@ -201,9 +201,16 @@ fn one_file_starts_empty_at_first_and_from_the_folder_later() {
     boot(&hosts, &backups);
     let (name, audio) = use_and_back_up(&hosts);
     assert_eq!(
-        archive_entries(&folder.path().join(name))[0],
+        archive_entries(&folder.path().join(&name))[0],
         "manifest.json"
     );
+    let mut python = Command::new("python3");
+    output_of(
+        python
+            .args(["-m", "tarfile", "--test"])
+            .arg(folder.path().join(name)),
+    )
+    .unwrap();
     drop(hosts);
 
     // No Asterisk runs yet that could take the keys.
@@ -419,6 +426,30 @@ mod extended {
     }
 
     #[test]
+    fn an_archive_whose_recordings_are_deleted_while_it_is_written_displaces_no_full_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let hosts = prepare("bkAmid", StandbyMode::Hot);
+        let backups =
+            json!({"folder": folder.path(), "include": ["all"], "retention": {"count": 1}});
+        boot(&hosts, &backups);
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let monitor = record(&hosts, active, 100, 100_000);
+        let full = back_up(&hosts);
+        std::thread::scope(|scope| {
+            let made = scope.spawn(|| back_up(&hosts));
+            wait_until("an upload", BACKUP_TIMEOUT, || {
+                let mut files = fs::read_dir(folder.path())?.flatten();
+                Ok(files.any(|it| it.path().extension().is_some_and(|it| it == "part")))
+            })
+            .unwrap();
+            (0..100).for_each(|it| fs::remove_file(monitor.join(format!("{it}.raw"))).unwrap());
+            made.join().unwrap();
+        });
+        assert!(wait_reason(&hosts, active, BACKUP_SHRUNK).contains(&full));
+        assert!(archives_in(folder.path()).contains(&full));
+    }
+
+    #[test]
     fn a_store_that_is_away_for_a_minute_aborts_no_upload_and_the_trash_is_restored_meanwhile() {
         let hosts = prepare("bkAway", StandbyMode::Hot);
         let mut store = start_store(&hosts);
@@ -483,6 +514,12 @@ mod extended {
         let message = wait_reason(&hosts, active, BACKUP_INCOMPLETE);
         assert!(message.contains("recordings: no such folder"), "{message}");
         assert_eq!(archives_in(folder.path()).len(), 1);
+        let checked = pbxctl(
+            &hosts,
+            active,
+            &["restore", "--stored", "latest", "--dry-run"],
+        );
+        checked.unwrap().assert(3, &["Not in it: recordings"]);
 
         // What was set aside is no gap.
         let spool = hosts.voicemail(active).with_file_name("recordings");
