@@ -224,6 +224,7 @@ impl Sidecar {
                 },
             });
         // The sidecar's own words are for those who write the request.
+        refusal.message = in_verbs(&refusal.message);
         if status == StatusCode::UNAUTHORIZED && self.token.is_some() {
             refusal.message = format!(
                 "{} does not accept the token. A changed token is in effect after 10 s on servers, and after up to two minutes in pods; all nodes need the same",

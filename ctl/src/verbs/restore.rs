@@ -294,6 +294,7 @@ pub fn describe(report: &Value) -> String {
 pub fn outcome(report: &Value) -> Outcome {
     let mut kinds = KINDS.iter().filter(|(field, _)| *field != "registrations");
     if report["damage"].is_string()
+        || report["incomplete"] == true
         || kinds.any(|(field, _)| report[field]["left"].as_u64().unwrap_or(0) > 0)
     {
         Outcome::Problem

@@ -215,6 +215,11 @@ impl StoredBackups {
 
     /// Makes a backup besides those of the schedule. It goes on if the future is dropped.
     pub async fn make(&self) -> Result<Made, Failure> {
+        self.spec()?;
+        let lineage = self.data.lineage(false).await;
+        if lineage.is_ok_and(|it| it.restoring.is_some()) {
+            return Err(Failure::Restoring);
+        }
         self.ask(Request::Make).await
     }
 

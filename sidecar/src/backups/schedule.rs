@@ -243,9 +243,6 @@ impl<'a> Scheduler<'a> {
         }
         let lineage = self.inputs.data.lineage(false).await;
         if let Some(name) = lineage.ok().and_then(|it| it.restoring) {
-            if let Some(reply) = reply.take() {
-                drop(reply.send(Err(Failure::Restoring)));
-            }
             let restored = self.restore_large_folders(name).await;
             restored.map_err(|it| round_error("restore the recordings", &it))?;
         }
@@ -307,7 +304,8 @@ impl<'a> Scheduler<'a> {
     fn note(&self, listing: Listing, lineage: Lineage) -> Listed {
         let settings = self.inputs.settings.latest().unwrap_or_default();
         let identity = settings.identity(&lineage.number);
-        let own = listing.own(&self.inputs.config.file.cluster, &identity);
+        let mut own = listing.own(&self.inputs.config.file.cluster, &identity);
+        own.keep_all_if_catalog_is_lost(&lineage.tokens);
         let known = (listing.clone(), own.clone());
         self.known.send_modify(|it| {
             it.listed = Some(known);

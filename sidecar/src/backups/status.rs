@@ -98,13 +98,18 @@ impl Known {
 
     fn shrunk(&self) -> Option<BackupProblem> {
         let (listing, own) = self.listed.as_ref()?;
-        let kept = listing.kept_by(own).into_iter().map(|(archive, cause)| {
+        let kept = listing.kept_by(own).into_iter();
+        let (unknown, known): (Vec<_>, Vec<_>) = kept.partition(|it| it.1 == Loss::CatalogLost);
+        let kept = known.iter().chain(unknown.last()).map(|(archive, cause)| {
             let what = match cause {
                 Loss::Shrunk => "the archives have lost most of the data of",
                 Loss::FewerFiles => {
                     "the archives have lost most of the files or of the database of"
                 }
                 Loss::BeganEmpty => "this cluster has begun without the data of",
+                Loss::CatalogLost => {
+                    "the catalog is gone, so the last full archive may be any up to"
+                }
             };
             format!("{what} {}", archive.name())
         });

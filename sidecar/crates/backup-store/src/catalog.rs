@@ -93,6 +93,8 @@ pub enum Loss {
     FewerFiles,
     /// The next cluster of its name began without its data.
     BeganEmpty,
+    /// The catalog is gone, which may have named it as a full one.
+    CatalogLost,
 }
 
 impl Contents {

@@ -141,7 +141,7 @@ impl Listing {
 
     fn of_series<'a>(&'a self, series: &'a Series) -> Choice<'a> {
         let kept = self.kept_by(series).into_iter();
-        let kept = kept.filter(|(_, cause)| *cause != Loss::FewerFiles);
+        let kept = kept.filter(|(_, cause)| matches!(cause, Loss::Shrunk | Loss::BeganEmpty));
         let fullest = kept.max_by_key(|(archive, _)| {
             let contents = archive.entry.as_ref().map(|it| it.contents);
             let items = contents.map_or(usize::MAX, |it| it.messages + it.greetings + it.keys);

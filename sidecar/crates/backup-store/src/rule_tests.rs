@@ -358,6 +358,9 @@ fn the_last_full_archive_outlasts_its_catalog() {
     assert_eq!(store.expired(None, Some(1)), names[..1]);
     // Recordings may have been tidied up long ago.
     assert_eq!(store.start(), Some(newest));
+    let mut own = store.own(ORIGINAL);
+    own.keep_all_if_catalog_is_lost(&["listed".into(), "begun".into()]);
+    assert_eq!(own.catalog.kept.len(), 3);
     let acknowledged = store.own(ORIGINAL).catalog_without_kept();
     store.catalogs.insert(ORIGINAL.into(), acknowledged);
     assert_eq!(store.expired(None, Some(1)), names);

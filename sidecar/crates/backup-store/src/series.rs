@@ -162,6 +162,17 @@ impl Series {
         !last.is_empty() && own.iter().all(|it| it != last)
     }
 
+    /// Keeps all archives if the catalog is gone, though the cluster's [tokens](Self::has_archive_of_clone) say that there was one.
+    pub fn keep_all_if_catalog_is_lost(&mut self, [listed_last, _]: &[String; 2]) {
+        if self.catalog.since.is_none() && !listed_last.is_empty() {
+            let kept = self.readable().map(|it| Kept {
+                name: it.name(),
+                cause: Loss::CatalogLost,
+            });
+            self.catalog.kept = kept.collect();
+        }
+    }
+
     /// The catalog without its warning of full archives.
     pub fn catalog_without_kept(&self) -> Catalog {
         Catalog {

@@ -34,6 +34,9 @@ pub struct RestoreReport {
     /// What was wrong with the archive, if only a part of it could be used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
+    /// The archive lacks a folder, a service's data or the newest changes, which `left` names.
+    #[serde(rename = "incomplete", skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
     /// Number of items omitted from `left`.
     #[serde(skip_serializing_if = "is_zero")]
     pub left_unnamed: usize,

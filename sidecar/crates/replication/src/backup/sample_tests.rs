@@ -80,6 +80,7 @@ fn restore_report() {
             part: None,
         }],
         damage: None,
+        is_incomplete: false,
         left_unnamed: 4,
     };
     assert_serializes(include_str!("samples/0.1.0/restore-report.json"), &report);

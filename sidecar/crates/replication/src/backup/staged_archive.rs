@@ -293,6 +293,7 @@ impl StagedArchive {
             report.add_skipped(name, "no backup has it");
         }
         report.left_unnamed += skipped.foreign_files - skipped.foreign.len();
+        report.is_incomplete = !self.gaps.is_empty();
         for LeftOut { what, why } in &self.gaps {
             report.add_skipped(what, format!("the archive lacks it: {why}"));
         }

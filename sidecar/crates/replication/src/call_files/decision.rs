@@ -5,6 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::flush;
 use super::state::{CallFile, Copy, Original, Stage, State, whole_second};
 
 /// A copy gets its note this long before the file is due.
@@ -18,8 +19,12 @@ const NO_RELEASE: (Duration, Duration) = (Duration::from_millis(100), Duration::
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between the nodes' wall clocks.
 const CLOCK_SKEW: Duration = Duration::from_secs(2);
-/// A planned move ends within this time of its sync, and no file waits for one longer.
+/// A planned move ends within this time of its flush.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// No file waits for planned moves longer: one flush, and the rest of its move.
+const MAX_MOVE_DELAY: Duration = flush::MAX_TIME.saturating_add(MOVE_TIMEOUT);
+/// During a planned move files are held this much earlier, so that a round can wait for the index, and then copy for a second.
+const MOVE_MARGIN: Duration = Duration::from_secs(3);
 /// After a power cut the other nodes may start this much later.
 const PEER_TIMEOUT: Duration = Duration::from_mins(1);
 /// The same job may have written a standby's file on the active too, whose copy comes within this time.
@@ -49,7 +54,7 @@ pub struct Context {
     pub role_since: SystemTime,
     /// A change of a copy would be replicated: this node is active, or the Asterisk that served here still runs.
     pub is_writing: bool,
-    /// The index has the changes of all nodes.
+    /// The index has the changes of all nodes that may have placed files.
     pub has_heard_all: bool,
     /// The former active could not write, so it may have placed files without a note.
     pub may_lack_notes: bool,
@@ -123,11 +128,15 @@ impl Context {
         self.phase == Phase::Moving
             && !is_copied
             && !original.is_begun
-            && now < original.due_at + MOVE_TIMEOUT
+            && now < original.due_at + MAX_MOVE_DELAY
     }
 
     fn note_and_hold_at(&self, original: Original) -> [SystemTime; 2] {
-        [NOTE_LEAD + 2 * self.margin, HOLD_LEAD + self.margin].map(|lead| original.due_at - lead)
+        let margin = match self.phase {
+            Phase::Moving => self.margin + MOVE_MARGIN,
+            _ => self.margin,
+        };
+        [NOTE_LEAD + 2 * margin, HOLD_LEAD + margin].map(|lead| original.due_at - lead)
     }
 
     fn due(&self, original: Original, now: SystemTime) -> Due {
@@ -225,7 +234,8 @@ impl Context {
         stage: Stage,
         now: SystemTime,
     ) -> Option<Step> {
-        let is_for_successor = self.phase == Phase::Moving && now < original.due_at + MOVE_TIMEOUT;
+        let is_for_successor =
+            self.phase == Phase::Moving && now < original.due_at + MAX_MOVE_DELAY;
         match stage {
             _ if now > original.version + MAX_OVERDUE => Some(Step::SetAside(Reason::Overdue)),
             Stage::Copied if self.due(original, now) == Due::Later => Some(Step::Release),

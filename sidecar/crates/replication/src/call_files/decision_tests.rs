@@ -94,7 +94,8 @@ fn a_file_that_falls_due_during_a_planned_move_is_left_to_the_successor() {
     );
     assert_eq!(serving(at_successor(held), DUE + 2), Some(Step::Install));
     // The move was called off, or is tried again and again.
-    assert_eq!(moving(held, DUE + 10), Some(Step::Note));
+    assert_eq!(moving(held, DUE + 29), None);
+    assert_eq!(moving(held, DUE + 30), Some(Step::Note));
 }
 
 #[test]

@@ -152,8 +152,8 @@ struct Task {
     confirmed: BTreeMap<OsString, Copy>,
     /// Copies were still coming when this node was promoted, and a node has not been heard since.
     is_batch_cut: bool,
-    /// The seat of the last other node that was seen as the active.
-    former_active: Option<usize>,
+    /// The seat of the last other node that was seen as the active, and its epoch.
+    former_active: Option<(usize, i64)>,
     /// When that node was last seen to report [`DUE_NAME`].
     former_failed_at: Option<BootTime>,
 }
@@ -221,7 +221,7 @@ impl Task {
         let Some(seat) = view.active.filter(|it| *it != view.own) else {
             return;
         };
-        self.former_active = Some(seat);
+        self.former_active = Some((seat, view.epoch));
         let reports = view.nodes.get(seat).into_iter().flat_map(|it| &it.report);
         let mut problems = reports.flat_map(|it| &it.data_problems);
         if problems.any(|it| it.name == DUE_NAME) {
@@ -229,10 +229,10 @@ impl Task {
         }
     }
 
-    fn is_former_active_up(&self) -> bool {
-        let view = self.inputs.view.latest();
-        let former = self.former_active.and_then(|seat| view.nodes.get(seat));
-        former.is_some_and(|it| it.is_up)
+    /// The seat of the active before this one, if no other can have served in between.
+    fn predecessor(&self) -> Option<usize> {
+        let (seat, epoch) = self.former_active?;
+        (self.inputs.view.latest().epoch == epoch + 1).then_some(seat)
     }
 
     /// Starts the module when that is due.
@@ -370,7 +370,13 @@ impl Task {
         let (mut wait, now) = (INDEX_TIMEOUT, SystemTime::now());
         for (name, (file, _)) in listing.iter_mut() {
             file.is_confirmed = file.is_noted() && self.confirmed.get(name) == file.copy.as_ref();
+            // Copies are made only with the index. A move's first round must hold the files that are about due.
+            let has_time = context.phase == Phase::Moving
+                && file.original.is_none_or(|it| {
+                    it.is_held || it.is_begun || it.due_at > now + 2 * INDEX_TIMEOUT
+                });
             wait = match context.next_step(file, now) {
+                _ if has_time => wait,
                 Some(Step::Hold | Step::Note) => Duration::ZERO,
                 _ => context
                     .next_at(file, now)
@@ -385,9 +391,10 @@ impl Task {
                 self.role.0.is_active && came_at.is_some_and(|at| before_promotion.contains(&at));
         }
         let mut asked = listing.clone();
+        let predecessor = self.predecessor();
         let answer = self.inputs.files.run(move |node| {
             add_index(node, &mut asked);
-            (asked, node.replica.has_heard_all())
+            (asked, node.replica.has_heard(predecessor))
         });
         match timeout(wait.max(SHORT_POLL_INTERVAL), answer).await {
             Ok(Some(answer)) => (*listing, context.has_heard_all) = answer,
@@ -417,7 +424,7 @@ impl Task {
             of_round.name = DUE_NAME.into();
         }
         let is_recent = (BATCH_TIME..BATCH_WARNING_TIME).contains(&now().since(self.role.1));
-        if self.is_batch_cut && is_recent && !self.is_former_active_up() {
+        if self.is_batch_cut && is_recent {
             let message = "call files were being copied at the failover, so the last of them may be only on the former active: start that node, which passes them on or sets them aside";
             problems.push(problem(DATA_MISSING, message.into()));
         }

@@ -8,6 +8,8 @@ use super::state::{CallFile, Stage, State};
 
 /// The folders are listed again after this, at the latest.
 const MAX_TIME: Duration = Duration::from_millis(500);
+/// That of a planned move, whose margin allows for it.
+const MOVING_TIME: Duration = Duration::from_secs(1);
 /// Each round makes some progress.
 const MIN_TIME: Duration = Duration::from_millis(100);
 
@@ -64,9 +66,11 @@ pub fn run<S: Spool>(
         failure: None,
         may_lack_note: false,
     };
-    let ends_at = outcome.next_at.map_or(began + MAX_TIME, |at| {
-        at.clamp(began + MIN_TIME, began + MAX_TIME)
-    });
+    let ends_at = match outcome.next_at {
+        _ if context.phase == Phase::Moving => began + MOVING_TIME,
+        Some(at) => at.clamp(began + MIN_TIME, began + MAX_TIME),
+        None => began + MAX_TIME,
+    };
     // Asterisk looks at the folder only after this round.
     let is_starting = context.phase == Phase::Starting;
     for (name, file) in files {

@@ -391,11 +391,13 @@ impl<V: Value> Replica<V> {
             || sources.is_empty() && !self.index.is_active() && !self.follows_unversioned
     }
 
-    /// Whether this active's index has the changes of all nodes. A summary that claims the role is the last one of a machine that may be dead.
-    pub fn has_heard_all(&self) -> bool {
+    /// Whether this active's index has the changes of that seat, or else of all nodes. A summary that claims the role is the last one of a machine that may be dead.
+    pub fn has_heard(&self, seat: Option<usize>) -> bool {
         self.index.is_active()
             && self.is_loaded
-            && self.unheard().next().is_none()
+            && self
+                .unheard()
+                .all(|other| seat.is_some_and(|it| it != other))
             && self.summaries().all(|(_, it)| it.active_epoch.is_none())
             && !self.awaits_batches()
     }

@@ -380,6 +380,8 @@ mod extended {
                 .contains("sip:100@")
         );
         assert_eq!(recordings(&hosts, first), 0);
+        let made = pbxctl(&hosts, first, &["backup", "--now"]).unwrap();
+        made.assert(1, &[RESTORING_RECORDINGS]);
         hosts.crash(first).unwrap();
         let second = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
         wait_until("the recordings", BACKUP_TIMEOUT, || {
@@ -520,6 +522,8 @@ mod extended {
             &["restore", "--stored", "latest", "--dry-run"],
         );
         checked.unwrap().assert(3, &["Not in it: recordings"]);
+        let restored = pbxctl(&hosts, active, &["restore", "--stored", "latest"]);
+        restored.unwrap().assert(3, &["the archive lacks it"]);
 
         // What was set aside is no gap.
         let spool = hosts.voicemail(active).with_file_name("recordings");
