@@ -451,7 +451,8 @@ fn add_account_code(snapshot: &mut ChannelSnapshot, members: &[Named]) {
 /// By its presentation, or by a caller ID that is empty or says so.
 fn is_withheld(status: &Status) -> bool {
     let setting = |wanted: &str| status.own.iter().find(|(name, _)| **name == *wanted);
-    setting("CALLERID(num)").is_none_or(|(_, it)| it.eq_ignore_ascii_case("anonymous"))
+    setting("CALLERID(num)")
+        .is_none_or(|(_, it)| it.is_empty() || it.eq_ignore_ascii_case("anonymous"))
         || setting(PRESENTATION).is_some_and(|(_, it)| !it.starts_with("allowed"))
 }
 

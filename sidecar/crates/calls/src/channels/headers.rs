@@ -57,10 +57,14 @@ pub struct Status {
     pub omitted: Option<Box<str>>,
 }
 
+/// A dialled channel runs `AppDial` or `AppQueue`.
+fn is_of_dialled(application: &str) -> bool {
+    application.starts_with("App")
+}
+
 impl Status {
-    /// A dialled channel runs `AppDial` or `AppQueue`.
     pub fn is_dialled(&self) -> bool {
-        self.step.application.starts_with("App")
+        is_of_dialled(&self.step.application)
     }
 
     /// `None` if a value has a line break.
@@ -88,7 +92,10 @@ impl Status {
         };
         let (caller_name, connected_name) = (name("CallerIDName"), name("ConnectedLineName"));
         let (number, connected) = (header("CallerIDNum"), header("ConnectedLineNum"));
-        let has_caller = number.or(caller_name.as_deref());
+        // The new channel begins with its endpoint's caller ID, which the dialplan may have emptied to withhold it.
+        let emptied = Some("").filter(|_| !header("Application").is_some_and(is_of_dialled));
+        let (number, caller_name) = (number.or(emptied), caller_name.as_deref().or(emptied));
+        let has_caller = number.or(caller_name);
         let has_connected = connected.or(connected_name.as_deref());
         let formats = header("Nativeformats")
             .unwrap_or_default()
@@ -110,7 +117,7 @@ impl Status {
                 &mut omitted,
                 [
                     ("CALLERID(num)", number),
-                    ("CALLERID(name)", caller_name.as_deref()),
+                    ("CALLERID(name)", caller_name),
                     (PRESENTATION, has_caller.and(function(PRESENTATION))),
                     ("CHANNEL(language)", header("Language")),
                     ("CHANNEL(accountcode)", header("AccountCode")),

@@ -398,6 +398,13 @@ fn quoted_text_in_a_step_writes_to_no_function() {
 }
 
 #[test]
+fn an_emptied_caller_id_stays_empty() {
+    let snapshot = snapshot_after(|pbx| pbx.number = "<unknown>".into());
+    let settings = ["CALLERID(num)", "CALLERID(name)"].map(|it| snapshot.setting(it));
+    assert_eq!(settings, [Some(""); 2]);
+}
+
+#[test]
 fn a_number_that_cannot_be_sent_back_is_named_as_omitted() {
     let snapshot = snapshot_after(|pbx| pbx.number = "1\u{10ff0a}".into());
     assert_eq!(snapshot.setting("CALLERID(num)"), None);
