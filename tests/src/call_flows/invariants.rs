@@ -130,7 +130,9 @@ impl Call<'_> {
         let (control, killed) = (&self.control.cdrs, &self.killed.cdrs);
         let is_answered = |it: &&Cdr| it.is_answered;
         let mut found = Vec::new();
-        let of_takeover = killed.iter().filter(|it| it.is_of_takeover).count();
+        // A later record of that form stands for one that Asterisk has left out, and is judged by its seconds.
+        let is_of_kill = |it: &&Cdr| it.is_of_takeover && it.seconds.start < self.times.gap.end;
+        let of_takeover = killed.iter().filter(is_of_kill).count();
         let answered = self.steps.at_kill.answered;
         if of_takeover != answered {
             found.push(format!(

@@ -5,6 +5,7 @@ use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_call_state::admission::Challenge;
 use pbx_call_state::dialog_tracker::printable;
 use pbx_call_state::message::to_bytes;
+use pbx_syntax::arguments::escape;
 
 use crate::conferences::list;
 
@@ -31,7 +32,16 @@ pub async fn is_registered(ami: &Ami, application: &str) -> Result<bool, AmiErro
     if !pbx_crds::calls::is_application_name(application) {
         return Ok(true);
     }
-    let question = format!("DIALPLAN_EXISTS(stasis-{application})");
+    may_exist(ami, &format!("stasis-{application}")).await
+}
+
+/// Whether the context has the extension `h`.
+pub async fn may_have_h(ami: &Ami, context: &str) -> Result<bool, AmiError> {
+    may_exist(ami, &format!("{},h,1", escape(context))).await
+}
+
+async fn may_exist(ami: &Ami, place: &str) -> Result<bool, AmiError> {
+    let question = format!("DIALPLAN_EXISTS({place})");
     match ami.action("Getvar", &[("Variable", &question)]).await {
         Ok(answer) => Ok(answer.message.get("Value") != Some("0")),
         Err(AmiError::Refused { .. }) => Ok(true),

@@ -112,7 +112,15 @@ impl Originator {
             agents.extend(queue_call.map(|call| (call, seeds[place])));
         }
         agents.extend(redial.waiting_agent.clone().map(|call| (call, seeds[0])));
+        let partner = redial.partner().and_then(|it| it.snapshot.as_ref());
+        let has_partner_h = match partner.and_then(|it| it.step.as_ref()) {
+            Some(step) if !step.context.is_empty() => {
+                crate::inquiries::may_have_h(ami, &step.context).await?
+            }
+            _ => false,
+        };
         let circumstances = Circumstances {
+            has_partner_h,
             now: unix_time(),
             dialplan: &dialplan.hash,
             fallback_context: settings.fallback_context.as_deref(),

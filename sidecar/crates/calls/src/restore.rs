@@ -48,6 +48,8 @@ pub struct Circumstances<'a> {
     pub seeds: [u64; 2],
     /// Both endpoints have `direct_media`, which needs the native bridge.
     pub has_direct_media: bool,
+    /// The partner has run a dialplan, whose context has an `h`.
+    pub has_partner_h: bool,
     /// The dialplan has a global `TRANSFER_CONTEXT`.
     pub has_transfer_context: bool,
     /// Those of the first and the second channel's endpoint.
@@ -455,9 +457,11 @@ impl Builder<'_> {
             self.variables.set(NO_NATIVE_BRIDGE, "");
         }
         let (mut options, next_step) = self.dial_options(&mut state);
-        // A partner that ran a dialplan, as one that has fetched a parked call, has an `h` of its own. Dial takes only one of `e` and `F`.
+        // A partner that ran a dialplan, as one that has fetched a parked call, has an `h` of its own. Dial takes only one of `e` and `F`. With `e`, the `h` of a later
+        // transfer's context does not run.
         let own_step = partner.snapshot.as_ref().and_then(|it| it.step.as_ref());
-        if let Some(step) = own_step.filter(|it| !it.context.is_empty() && !options.contains("F("))
+        if let Some(step) =
+            own_step.filter(|_| self.circumstances.has_partner_h && !options.contains("F("))
         {
             options.push('e');
             state.set("PBXHA_CONTEXT", &step.context);

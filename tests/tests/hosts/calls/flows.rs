@@ -10,7 +10,7 @@ mod extended {
     use pbx_tests::call_flows::Role;
     use pbx_tests::call_flows::Step::{Pay, PayAndWait, Resume};
     use pbx_tests::call_flows::Target::{
-        Conference, FreeQueue, Page, ParkingExtension, Payment, Pickup, Unpark,
+        Conference, FreeQueue, Page, Park, ParkingExtension, Payment, Pickup, Unpark,
     };
 
     use super::*;
@@ -118,6 +118,15 @@ mod extended {
             (Transport::Udp, false,
              vec![Dial(2, Queue(1, Entry::Direct)), Answer(1)],
              vec![Hold(1), Dial(4, Extension(3, Route::Plain)), Consult(1, Payment), TransferInConsultation(1), Dial(1, FreeQueue(2)), Answer(3), HangUp(1), HangUp(3), HangUp(2)]),
+            (Transport::Udp, false,
+             vec![Dial(3, Queue(2, Entry::Local)), Answer(2), Hold(2), Consult(2, Payment)],
+             vec![TransferInConsultation(2), Dial(4, Payment), Pay(4), HangUp(4), HangUp(3)]),
+            (Transport::Udp, false,
+             vec![Dial(3, Extension(2, Route::Plain)), Answer(2), BlindTransfer(3, Park), Dial(3, Unpark)],
+             vec![BlindTransfer(2, waits_for_marked), HangUp(3)]),
+            (Transport::Udp, true,
+             vec![Dial(2, Extension(4, Route::FollowMe)), Dial(3, FreeQueue(2))],
+             vec![Answer(4), HangUp(3), HangUp(2)]),
             (Transport::Tcp, false,
              vec![Dial(1, Extension(3, Route::Plain)), Dial(2, FreeQueue(1)), Dial(4, Pickup(3))],
              vec![BlindTransfer(1, ParkingExtension), Dial(3, Unpark), Answer(1), BlindTransfer(3, Queue(2, Entry::Direct)), HangUp(1), Answer(2), HangUp(4)]),

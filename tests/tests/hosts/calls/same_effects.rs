@@ -201,7 +201,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
     fn a_conferences_recording_goes_on_in_another_file_and_each_record_names_its_part() {
         let records = (
             "cdr_custom.conf",
-            "[mappings]\n/var/log/asterisk/files.csv => ${CDR(dcontext)} ${CDR(recordingfile)}\n",
+            "[mappings]\nfiles.csv => ${CDR(dcontext)},${CDR(recordingfile)}\n",
         );
         let files = [&FILES[..], &[records]].concat();
         let office = Office::start("board", CallsSpec::default(), &files);
@@ -224,9 +224,13 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
         second.hang_up().unwrap();
         let mut text = String::new();
         let waited = wait_until("the records", TIMEOUT / 4, || {
-            let path = root.join("var/log/asterisk/files.csv");
+            let path = root.join("var/log/asterisk/cdr-custom/files.csv");
             text = std::fs::read_to_string(path).unwrap_or_default();
-            Ok(text.contains("pbxha-records board.sln") && text.contains(&part))
+            let has = |context, file| {
+                text.lines()
+                    .any(|it| it.contains(context) && it.contains(file))
+            };
+            Ok(has("pbxha-records", "board.sln") && has("pbxha-calls", &part))
         });
         assert!(waited.is_ok(), "{text}");
     }

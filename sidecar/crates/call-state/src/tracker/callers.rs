@@ -35,6 +35,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(200);
 const QUEUE_INTERVAL: Duration = Duration::from_millis(20);
 /// For an answered caller to enter its queue after its phone has come back. The sidecar's dialplan waits 200 ms first.
 const ENTRY_TIME: Duration = Duration::from_millis(300);
+/// For the other callers' replays to come before those of queues. One of them may be an agent.
+const OTHER_CALLERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// For the new PBX to register at the provider.
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
 /// For an ARI application's program to connect again, and between two questions whether it has.
@@ -137,6 +139,8 @@ pub(super) struct Callers {
     /// At the last review.
     were_conversations_back: bool,
     queued_at: BootTime,
+    /// Until then a queue's callers wait for the others.
+    others_first_until: BootTime,
     /// The queue and the priority of each replayed caller who has not entered it again, by Call-ID.
     places: BTreeMap<Box<str>, (Box<str>, i32)>,
     lines: Lines,
@@ -261,6 +265,7 @@ impl Tracker {
         self.callers
             .pending
             .sort_by_key(|it| std::cmp::Reverse(it.queue_priority()));
+        self.callers.others_first_until = now.after(OTHER_CALLERS_TIMEOUT);
         self.callers.review_at(now);
     }
 
@@ -295,6 +300,8 @@ impl Tracker {
     fn review_callers(&mut self, now: BootTime, may_begin: bool) {
         let (mut kept, mut behind) = (Vec::new(), BTreeSet::new());
         let mut priorities = BTreeMap::new();
+        let awaits_others = now < self.callers.others_first_until
+            && self.callers.pending.iter().any(|it| it.queue().is_none());
         for mut caller in std::mem::take(&mut self.callers.pending) {
             let is_late = caller.deadline.is_some_and(|at| at <= now);
             let queue = caller.queue();
@@ -305,6 +312,9 @@ impl Tracker {
             });
             if ahead > caller.queue_priority() {
                 caller.not_before = now.after(ENTRY_TIME);
+            }
+            if awaits_others && queue.is_some() {
+                caller.not_before = caller.not_before.max(now.after(SETTLE_TIME));
             }
             let channel = caller.leg.ringing_channel();
             let is_held = channel.is_some_and(|it| self.callees.holds_back(&it.linkedid));

@@ -66,7 +66,7 @@ pub struct Channel {
     pub bridge: Option<Box<str>>,
     /// Where its partner may wait for the end of a consultation.
     pub previous_bridge: Option<Box<str>>,
-    /// A masquerade keeps a recovered channel's flag `OUTGOING`, and drops `ORIGINATED`. Asterisk then takes it for a dialled one, which gets a record only
+    /// A masquerade keeps a recovered channel's flag `OUTGOING`, and takes `ORIGINATED` from the other channel. Without that, Asterisk takes it for a dialled one, which gets a record only
     /// with another party (`snapshot_is_dialed` in `main/cdr.c`).
     pub without_cdr_since: Option<Duration>,
     /// It has left a bridge in its present step, and is in none.
@@ -107,6 +107,8 @@ pub struct Channel {
     pub expected_masquerade: Option<Box<Masquerade>>,
     /// Another channel's Dial has made it. The steps of a pre-dial handler hide that in `announced`.
     is_callee: bool,
+    /// Originate has made it.
+    is_originated: bool,
     /// The newest step, also one of a handler.
     last_step: DialplanStep,
     /// The newest `Newexten` outside handlers, as Asterisk has sent it.
@@ -132,6 +134,7 @@ pub struct Masquerade {
     variables: Variables,
     step_at: Duration,
     restored: Option<Restored>,
+    is_originated: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -244,6 +247,7 @@ impl Channel {
         }
         let is_dialled = *step.data == *OUTGOING_LINE;
         self.is_callee |= step.runs("AppDial");
+        self.is_originated |= step.runs("AppDial2");
         if !self.variables.is_in_handler() {
             let old = std::mem::replace(&mut self.announced, step.clone());
             // The return from a handler.
@@ -330,15 +334,18 @@ impl Channel {
             variables: self.variables.clone(),
             step_at: self.step_at,
             restored: self.restored.clone(),
+            is_originated: self.is_recovered || self.is_originated,
         }
     }
 
     /// The channel keeps its hangup handlers, its keys of `AstDB` and its recordings, and those of its variables that the other one lacks.
     fn on_masquerade(&mut self, now: Duration, other: Masquerade) {
-        let is_recovered_caller = self.is_recovered && !self.is_callee && self.state.step.is_some();
+        // After other pasts, such as a parking lot, Asterisk was seen writing the record. A second one would be worse than none.
+        let has_only_talked = (self.restored.as_ref()).is_some_and(|it| it.application.is_none());
+        let is_recovered_caller = has_only_talked && !self.is_callee && self.state.step.is_some();
         let may_ring = other.announced.runs("Dial") || other.announced.runs("Queue");
         self.without_cdr_since =
-            (is_recovered_caller && other.restored.is_none() && !may_ring).then_some(now);
+            (is_recovered_caller && !other.is_originated && !may_ring).then_some(now);
         let own = std::mem::replace(&mut self.state, other.state);
         self.state.hangup_handlers = own.hangup_handlers;
         self.state.database_keys = own.database_keys;

@@ -49,7 +49,7 @@ fn missing_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr>
     Some(Cdr {
         linkedid: header("Linkedid").map(|it| original_channel_id(it).into()),
         from: header("CallerIDNum").unwrap_or_default().into(),
-        to: channel.state.extension.clone(),
+        to: (channel.state.step.as_ref()).map_or_else(Box::default, |it| it.extension.clone()),
         account_code: header("AccountCode").unwrap_or_default().into(),
         answered_at: since.as_secs(),
         billsec: now.as_secs().saturating_sub(since.as_secs()),

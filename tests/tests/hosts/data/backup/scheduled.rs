@@ -363,7 +363,7 @@ mod extended {
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         record(&hosts, active, 12, 2 << 20);
         let phone = hosts.phone().unwrap();
-        phone.register(pbx_tests::bare_hosts::PBX, 600).unwrap();
+        phone.register(hosts.sip(active), 600).unwrap();
         use_and_back_up(&hosts);
         drop((phone, hosts));
 
