@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn the_younger_of_two_clusters_with_one_address_waits_unless_it_is_told_to_take_it() {
+    fn the_younger_of_two_clusters_with_one_address_waits_unless_take_if_in_use_is_set() {
         let (shop, mut copy) = (
             cluster("shop", 1, "2001:db8::50/64"),
             cluster("copy", 2, "2001:DB8:0::50/128"),

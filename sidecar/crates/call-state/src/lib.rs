@@ -10,7 +10,7 @@
 //! - Tracking: [`leg`] (the state of one), [`hep`], [`message`] and [`address`] (parsers), [`dialog_tracker`] (from messages to legs), [`leg_store`]
 //!   (all legs, and what each peer still needs), [`tracker`] (the state machine that joins these).
 //! - Ending lost calls: [`teardown`] (when each BYE is sent), [`cdr`] (call detail records), [`resets`] (dead connections).
-//! - Recovering them: [`recovery`] (which, and when), [`give_up`] (why not), [`redial`] (the order to the PBX), [`snapshot`] (what a channel carries), [`relay`] (between
+//! - Recovering them: [`recovery`] (which, and when), [`give_up`] (why not), [`redial`] (the order to the PBX), [`snapshot`] (what a channel carries), `recording_files`, [`relay`] (between
 //!   old and new dialogs), [`application`] (queues, conferences, menus), [`sdp`],
 //!   [`identity`] (caller ID and privacy), [`transfer`] (REFER), [`ringing`] and [`admission`] (unanswered calls), [`connection`] (TCP, TLS, websockets),
 //!   [`devices`] (their phones), [`ari_records`] (the state of ARI applications), [`external_address`] (NAT).
