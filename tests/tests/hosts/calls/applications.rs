@@ -151,7 +151,8 @@ fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
     })
     .unwrap();
     assert_eq!(queued_callers(&hosts, active), before[1..]);
-    // Now two people talk, and three wait.
+    // Now two people talk, and three wait. Those are dialled only after the conversation, so its caller answers first.
+    calls.swap(2, 3);
     let successor = fail_over(&hosts, &mut calls);
     wait_until("the calls to be counted", SHORT_TIMEOUT, || {
         Ok(hosts.report(successor)?.ledger.history()[0].calls_recovered == Some(4))
