@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_asterisk::config::{ConfigError, user_files};
+use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_services::dumps::{self, Dump};
 use pbx_support::clock::now;
 use pbx_support::watch::Latest as _;
@@ -184,17 +185,20 @@ fn describe(file: &LeftOutFile) -> String {
 
 /// The user's files, each with its mode. Of one name that of the last folder counts.
 fn configuration_in(
-    user_dirs: &[PathBuf],
+    asterisk: &AsteriskConfig,
 ) -> Result<BTreeMap<String, (Vec<u8>, u32)>, ConfigError> {
+    // The files of `managedDir` are read from its newest version, where all have one mode.
+    let folders = asterisk.managed_dir.iter().chain(&asterisk.user_dirs);
     let with_mode = |(name, bytes): (String, Vec<u8>)| {
-        let mut places = user_dirs.iter().rev().map(|it| it.join(&name));
+        let mut places = folders.clone().rev().map(|it| it.join(&name));
         let found = places.find_map(|it| pbx_support::fs::metadata(it).ok());
         (
             name,
             (bytes, found.map_or(DEFAULT_MODE, |it| it.mode() & 0o777)),
         )
     };
-    Ok(user_files(user_dirs)?.into_iter().map(with_mode).collect())
+    let files = user_files(&pbx_asterisk::user_dirs(asterisk))?;
+    Ok(files.into_iter().map(with_mode).collect())
 }
 
 impl Backups {
@@ -311,8 +315,9 @@ impl Backups {
             .run(|replica| replica.is_complete().then(|| replica.count()));
         let registrations = registrations.await.ok_or(BackupError::ShuttingDown)?;
         // Not on the archive's thread: Asterisk's user may be unable to read these.
-        let user_dirs = pbx_asterisk::user_dirs(&self.settings.asterisk);
-        let configuration = tokio::task::spawn_blocking(move || configuration_in(&user_dirs));
+        let settings = self.settings.clone();
+        let configuration =
+            tokio::task::spawn_blocking(move || configuration_in(&settings.asterisk));
         Ok(BackupPlan {
             configuration: configuration
                 .await
