@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pbx_backup_store::Store;
-use pbx_backup_store::catalog::{Contents, Entry};
+use pbx_backup_store::catalog::{Catalog, Contents, Entry};
 use pbx_backup_store::listing::Listing;
 use pbx_backup_store::name::ArchiveName;
 use pbx_backup_store::schedule::{self, Schedule};
@@ -352,6 +352,7 @@ impl<'a> Scheduler<'a> {
             ..Entry::default()
         };
         let ((gaps_tx, all_gaps), is_restored) = (oneshot::channel(), lineage.is_restored);
+        let namespace = self.inputs.config.resource_namespace().map(String::from);
         let catalog = move |bytes| {
             let mut written = written.try_recv().unwrap_or_default();
             let contents = contents(&written, manifest.counts.keys);
@@ -364,7 +365,10 @@ impl<'a> Scheduler<'a> {
                 ..entry
             };
             drop(gaps_tx.send(gaps));
-            listing.catalog_with(&own, entry, time, is_restored)
+            Catalog {
+                namespace,
+                ..listing.catalog_with(&own, entry, time, is_restored)
+            }
         };
         let uploaded = self
             .threads

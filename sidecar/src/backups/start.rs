@@ -203,13 +203,13 @@ async fn attempt(
     let all = all.map_err(|failure| chain(&failure))?;
     let cluster = &inputs.config.file.cluster;
     let (choice, source) = (
-        all.for_start(from, cluster),
+        all.for_start(from, cluster, inputs.config.resource_namespace()),
         from.cluster.as_ref().unwrap_or(cluster),
     );
     if let Choice::Ambiguous(archives) = &choice {
         let names: Vec<_> = archives.iter().map(|it| it.name()).collect();
         return Err(format!(
-            "several clusters named {source} have stored archives at the same time, and these are their latest: {}",
+            "several clusters named {source} have stored archives at the same time or from different namespaces, and these are their latest: {}",
             names.join(", ")
         ));
     }

@@ -25,6 +25,9 @@ const NOTABLE: Contents = Contents {
 pub struct Catalog {
     /// The time of the identity's first archive, which may have expired.
     pub since: Option<Timestamp>,
+    /// That of the PbxCluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
     /// In the order in which they were written. An entry is written just before its archive is completed.
     pub entries: Vec<Entry>,
     /// The full archives from before a loss. No retention removes them until the owner has acknowledged that.

@@ -105,12 +105,34 @@ impl Listing {
         })
     }
 
-    /// The archive that `start` names. `cluster` is the new cluster's name.
-    pub fn for_start(&self, start: &StartFromSpec, cluster: &str) -> Choice<'_> {
-        match &start.archive {
-            Some(name) => self.find(name).map_or(Choice::Nothing, Choice::Newest),
-            None => self.latest(start.cluster.as_deref().unwrap_or(cluster), None),
+    /// The archive that `start` names. `cluster` and `namespace` are those of the new cluster.
+    pub fn for_start(
+        &self,
+        start: &StartFromSpec,
+        cluster: &str,
+        namespace: Option<&str>,
+    ) -> Choice<'_> {
+        if let Some(name) = &start.archive {
+            return self.find(name).map_or(Choice::Nothing, Choice::Newest);
         }
+        let source = start.cluster.as_deref().unwrap_or(cluster);
+        let choice = self.latest(source, None);
+        let rivals = choice.archive().and_then(|latest| {
+            let own = self.in_namespace(source, namespace?, latest)?;
+            Some(vec![own, latest])
+        });
+        rivals.map_or(choice, Choice::Ambiguous)
+    }
+
+    /// The archive of the name's last cluster in `namespace`, if `latest` is of another namespace. That one may have begun after the lost cluster's
+    /// last backup, so that their periods do not overlap.
+    fn in_namespace(&self, cluster: &str, namespace: &str, latest: &Archive) -> Option<&Archive> {
+        let maker = self.own(cluster, &latest.stored.name.identity);
+        maker.catalog.namespace.filter(|it| it != namespace)?;
+        let is_local = |it: &&Series| it.catalog.namespace.as_deref() == Some(namespace);
+        let local = self.of_name(cluster).filter(is_local);
+        let last = local.max_by_key(|it| it.period().map(|(_, last)| last))?;
+        self.of_series(last).archive().filter(|it| *it != latest)
     }
 
     /// The archive for the name `cluster`: of the identity `own`, or else of the last one that has written. An identity without any good archive comes

@@ -463,11 +463,15 @@ fn clusters_of_one_name_at_one_time_are_a_choice_and_a_line_of_restores_is_none(
         ..StartFromSpec::default()
     };
     assert_eq!(
-        listing.for_start(&chosen, "copy").archive().unwrap().name(),
+        listing
+            .for_start(&chosen, "copy", None)
+            .archive()
+            .unwrap()
+            .name(),
         restored
     );
     assert_eq!(
-        listing.for_start(&StartFromSpec::default(), "copy"),
+        listing.for_start(&StartFromSpec::default(), "copy", None),
         Choice::Nothing
     );
 }
@@ -488,4 +492,19 @@ fn a_cluster_of_0_4_0_that_has_lost_its_data_comes_last() {
             names[0]
         );
     }
+}
+
+#[test]
+fn a_namesake_in_another_namespace_is_a_choice_also_if_it_began_after_the_last_backup() {
+    let (mut store, names) = Memory::with(&["01T02:00"]);
+    let staging = store.back_up("staging", "01T09:00", FULL);
+    for (identity, namespace) in [(ORIGINAL, "live"), ("staging", "staging")] {
+        store.catalogs.get_mut(identity).unwrap().namespace = Some(namespace.into());
+    }
+    let listing = store.list();
+    let start = |namespace| listing.for_start(&StartFromSpec::default(), "office", Some(namespace));
+    let both = [&names[0], &staging].map(|it| listing.find(it).unwrap());
+    assert_eq!(start("live"), Choice::Ambiguous(both.into()));
+    assert_eq!(start("staging"), Choice::Newest(both[1]));
+    assert_eq!(start("elsewhere"), Choice::Newest(both[1]));
 }
