@@ -200,7 +200,7 @@ fn one_h_may_be_missing_after_a_transfer_into_a_context_without_one() {
     let twice = "h-PJSIP h-PJSIP";
     assert!(breaks_effects(&flow(&consults, &transfer), twice, ""));
     let by_locals = flow(&[&TALKS_BY_LOCALS, &consults[2..]].concat(), &transfer);
-    assert!(!breaks_effects(&by_locals, twice, ""));
+    assert!(breaks_effects(&by_locals, twice, ""));
     assert!(breaks_effects(&by_locals, "h-PJSIP h-PJSIP h-PJSIP", ""));
     assert!(breaks_effects(
         &flow(&[&consults[..], &transfer].concat(), &[]),

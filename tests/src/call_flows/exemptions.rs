@@ -51,22 +51,9 @@ pub(super) fn hangups_left_out(call: &Call, name: &str) -> usize {
     };
     if call.steps.ends_at_kill {
         runs.count()
-    } else if name == "h-PJSIP" {
-        usize::from(call.steps.steps().any(loses_h)) + h_of_replaced_local_channel(call)
     } else {
-        0
+        usize::from(name == "h-PJSIP" && call.steps.steps().any(loses_h))
     }
-}
-
-/// A Local channel's own `h` does not run after a recovery. If an attended transfer sends that channel into the payment menu, the control logs that `h` as a
-/// phone's: the masquerade leaves the transferer's channel to run it.
-fn h_of_replaced_local_channel(call: &Call) -> usize {
-    let consults_menu = |step| matches!(step, Step::Consult(_, Target::Payment));
-    usize::from(
-        call.steps.had_local_channels()
-            && call.steps.steps().any(consults_menu)
-            && call.steps.after.iter().any(|it| it.is_attended_transfer()),
-    )
 }
 
 /// If the handlers of a call that ends at the kill do run, that is before its channels' names are changed.
