@@ -181,22 +181,20 @@ fn only_the_call_that_ends_in_the_gap_may_lack_handlers_or_keep_old_names() {
 }
 
 #[test]
-fn one_h_may_be_missing_after_a_transfer_into_a_context_without_one() {
+fn one_h_may_be_missing_after_an_attended_transfer_into_a_context_without_one() {
     let to_menu = [BlindTransfer(2, Payment)];
-    let sent = flow(&TALKS_BY_LOCALS, &to_menu);
-    assert!(!breaks_effects(&sent, "h-PJSIP", ""));
-    assert!(breaks_effects(&sent, "h-PJSIP h-PJSIP", ""));
-    assert!(breaks_effects(&sent, "handler-122", ""));
-    assert!(breaks_effects(&flow(&TALKS, &to_menu), "h-PJSIP", ""));
-    assert!(breaks_effects(
-        &flow(&TALKS_BY_LOCALS, &[TRANSFER]),
-        "h-PJSIP",
-        ""
-    ));
+    for talks in [TALKS, TALKS_BY_LOCALS] {
+        assert!(breaks_effects(&flow(&talks, &to_menu), "h-PJSIP", ""));
+    }
 
     let consults = [RINGS, Answer(2), Hold(2), Consult(2, Payment)];
     let transfer = [AttendedTransfer(2)];
     assert!(!breaks_effects(&flow(&consults, &transfer), "h-PJSIP", ""));
+    assert!(breaks_effects(
+        &flow(&consults, &transfer),
+        "handler-102",
+        ""
+    ));
     let twice = "h-PJSIP h-PJSIP";
     assert!(breaks_effects(&flow(&consults, &transfer), twice, ""));
     let by_locals = flow(&[&TALKS_BY_LOCALS, &consults[2..]].concat(), &transfer);

@@ -36,14 +36,13 @@ pub(super) fn h_of_phones_for_local_channels(call: &Call, name: &str) -> usize {
     }
 }
 
-/// A call that ends at the kill may lack its handlers and its `h`. After a transfer a phone may get the `h` of another channel's context, and the payment
+/// A call that ends at the kill may lack its handlers and its `h`. After an attended transfer a phone may get the `h` of another channel's context, and the payment
 /// menu has none. A phone that has fetched a parked call loses its `h` when an attended transfer sends it into an application. Returns how many runs may be missing.
 pub(super) fn hangups_left_out(call: &Call, name: &str) -> usize {
     let runs = call.control.effects.iter().filter(|it| it.name == name);
     let is_handed_on = call.steps.after.iter().any(|it| it.is_attended_transfer());
     let has_fetcher = call.steps.before.iter().copied().any(is_fetch);
     let loses_h = |step| match step {
-        Step::BlindTransfer(_, Target::Payment) => call.steps.had_local_channels(),
         Step::Consult(_, Target::Payment) => is_handed_on,
         Step::Consult(_, Target::Extension(..) | Target::RingGroup(..)) => false,
         Step::Consult(..) => is_handed_on && has_fetcher,

@@ -1,11 +1,12 @@
-//! The call detail records that a dead PBX did not write: one for each answered call, from its answer until the takeover.
+//! The call detail records that a dead PBX did not write: one for each answered call, from its answer until the takeover, and one for each
+//! outside number that a Local channel has dialled for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::address::{uri, user};
 use crate::leg::Leg;
 use crate::recording_files::{naming_field, present_names};
-use crate::snapshot::{Assignment, is_cdr_disabled};
+use crate::snapshot::{Assignment, OutboundCall, is_cdr_disabled};
 
 /// The record of a call, for the time that a dead PBX carried it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +25,21 @@ pub struct Cdr {
     pub billsec: u64,
     /// The field in which the dialplan has named the call's recording, and its value.
     pub recording: Option<Assignment>,
+}
+
+impl Cdr {
+    /// The record of an outbound call between these Unix times.
+    pub fn of_outbound_call(call: &OutboundCall, linkedid: &str, since: u64, until: u64) -> Self {
+        Self {
+            linkedid: Some(linkedid.into()),
+            from: call.from.clone(),
+            to: call.to.clone(),
+            account_code: call.account_code.clone(),
+            answered_at: since,
+            billsec: until.saturating_sub(since),
+            recording: None,
+        }
+    }
 }
 
 /// The records of these legs' calls, which ended at the Unix time `now`.
@@ -91,5 +107,10 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
             .as_ref()
             .is_some_and(|it| is_cdr_disabled(&it.variables))
     });
-    recorded.map(cdr).collect()
+    let outbound = legs.iter().filter_map(|leg| {
+        let snapshot = leg.snapshot.as_ref()?;
+        let (call, since) = (snapshot.outbound_call.as_ref()?, leg.answered_at);
+        Some(Cdr::of_outbound_call(call, &snapshot.linkedid, since, now))
+    });
+    recorded.map(cdr).chain(outbound).collect()
 }

@@ -461,9 +461,9 @@ impl LegStore {
                 continue;
             }
             self.calls.remove(&entry.leg);
-            let was_called = entry.leg.snapshot.as_ref();
-            if was_called.is_some_and(|it| it.is_in_record_of_first)
-                && update.snapshot.as_ref().is_some_and(|it| it.is_first)
+            if let (Some(old), Some(new)) = (&entry.leg.snapshot, &update.snapshot)
+                && !old.in_record_of.is_empty()
+                && old.in_record_of != new.in_record_of
             {
                 entry.leg.billed_until = self.clock;
             }

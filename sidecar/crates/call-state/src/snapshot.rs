@@ -39,9 +39,15 @@ pub struct ChannelSnapshot {
     pub unique_id: Box<str>,
     /// This party is dialled first, and runs the dialplan.
     pub is_first: bool,
-    /// It is the called party in the first one's call record, which Asterisk writes when that one leaves.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_in_record_of_first: bool,
+    /// The partner's channel, if this is the called party in its call record. Asterisk writes that record when the partner leaves.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub in_record_of: Box<str>,
+    /// The outside number that a Local channel has dialled to reach this party.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outbound_call: Option<OutboundCall>,
+    /// The context of the phone's own `h`, if a Local channel keeps the phone there: transfers send that channel on, and not the phone.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub own_context: Box<str>,
     /// The dialplan has withheld its number on the Local channel that faces its partner, and that a transfer would send on.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_withheld_in_transfers: bool,
@@ -117,6 +123,20 @@ pub struct Frame {
     pub locals: Vec<Assignment>,
 }
 
+/// What the call record of a Local channel has, which has dialled a trunk as Follow Me does. The provider charges for that number.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OutboundCall {
+    /// The Local channel's caller ID.
+    pub from: Box<str>,
+    /// Its extension.
+    pub to: Box<str>,
+    /// Its account code.
+    pub account_code: Box<str>,
+    /// The Unix time since which the party is back in a conversation without that channel.
+    pub recovered_at: Option<u64>,
+}
+
 /// The end of a conversation by Dial's `L(x:y:z)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -146,6 +166,9 @@ pub struct Recording {
     pub is_read_muted: bool,
     /// What it hears is left out.
     pub is_write_muted: bool,
+    /// Its channel is bridged with a Local channel, also while the call waits or rings. So the option `b` never pauses it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_always_bridged: bool,
 }
 
 /// A call in a queue, as `queue_log` knows it.
@@ -314,6 +337,7 @@ impl Recording {
         let options = options(&first_options).map(|option| match option {
             // The beep and the delay belong to the start.
             ('p' | 's', _) => String::new(),
+            ('b', _) if self.is_always_bridged => String::new(),
             (letter @ ('r' | 't'), Some(file)) => format!("{letter}({})", self.part_of(file)),
             (letter, Some(argument)) => format!("{letter}({argument})"),
             (letter, None) => letter.into(),
@@ -417,6 +441,11 @@ mod tests {
             "lame /m/2026/a.b.part2.wav",
         ];
         assert_eq!(recording.arguments(), expected);
+        let behind_local = Recording {
+            is_always_bridged: true,
+            ..recording
+        };
+        assert_eq!(behind_local.arguments()[1], "r(in.part2.wav)i(ID)");
     }
 
     #[test]

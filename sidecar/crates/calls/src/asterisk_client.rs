@@ -227,6 +227,7 @@ impl AsteriskClient<'_> {
                     self.report(&ami).await?;
                     recheck_at = Instant::now() + RECHECK_INTERVAL;
                 }
+                () = self.database_keys.due() => self.database_keys.delete_old(&ami, &self.channels).await?,
                 () = self.transfer_contexts.due() => self.transfer_contexts.reset(&ami, &mut self.channels).await?,
                 () = sleep_until(dialplan_at), if self.has_recovered_calls => {
                     self.keep_dialplan(&ami).await?;
@@ -453,10 +454,10 @@ impl AsteriskClient<'_> {
         // No record may be lost with the connection, so they all go first. A handler may run at any moment, and must find its key under either name.
         effects.sort_by_key(|it| match it {
             Effect::QueueLog(_) | Effect::Cdr(_) => 0,
-            Effect::ReplaceHandlers(..) => 2,
+            Effect::ForHandler(_) => 2,
             _ => 1,
         });
-        let (mut releases, mut old_keys) = (Vec::new(), Vec::new());
+        let mut releases = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Record(channel, recording) => {
@@ -466,10 +467,9 @@ impl AsteriskClient<'_> {
                 }
                 Effect::RenameKey(key) => {
                     self.database_keys.copy(ami, &self.channels, &key).await?;
-                    old_keys.push(key);
                 }
-                Effect::ReplaceHandlers(channel, handlers) => {
-                    originate::replace_handlers(ami, &channel, &handlers).await?;
+                Effect::ForHandler(it) => {
+                    originate::set_variable(ami, &it.channel, &it.variable, &it.value).await?;
                 }
                 Effect::Release(channel) => releases.push(Write {
                     channel,
@@ -498,9 +498,6 @@ impl AsteriskClient<'_> {
                 )
                 .await?;
             }
-        }
-        for key in old_keys {
-            self.database_keys.delete(ami, &self.channels, &key).await?;
         }
         Ok(())
     }

@@ -23,6 +23,8 @@ pub const TRANSFER_CONTEXT: &str = "TRANSFER_CONTEXT";
 pub const ENDPOINT_CONTEXT: &str = "PBXHA_ENDPOINT_CONTEXT";
 /// The presentation that a caller gets back after its conversation, if its number is withheld only for a transfer.
 pub const OWN_PRESENTATION: &str = "PBXHA_OWN_PRESENTATION";
+/// The context whose `h` is still due, if the channel may end in another one in the place of a Local channel.
+pub const OWN_CONTEXT: &str = "PBXHA_OWN_CONTEXT";
 /// Set to the name of a locked conference by a member who is about to enter it again.
 pub const UNLOCK: &str = "PBXHA_UNLOCK";
 /// Set when a channel is taken from its ARI application.
@@ -33,6 +35,10 @@ pub const HELD_CATEGORY: &str = "pbxha-held";
 pub const AGENT_CATEGORY: &str = "pbxha-agent";
 pub const GROUP_CATEGORIES: [&str; 2] = [HELD_CATEGORY, AGENT_CATEGORY];
 
+/// A hangup handler: runs the `h` of [`OWN_CONTEXT`], unless the channel has run another one.
+pub const OWN_H: u32 = 70;
+/// A hangup handler: runs the one in [`handler_variable`]. A new name goes into that variable, since a pop and a push could race with the hangup.
+const NAMING_HANDLER: u32 = 75;
 /// Enters the ARI application `PBXHA_DATA`, which has until `PBXHA_UNTIL` to be registered, and then goes to `PBXHA_NEXT`.
 pub const ENTER_STASIS: u32 = 80;
 /// Ends a mute by ARI, and goes to the owner's fallback context.
@@ -56,7 +62,7 @@ pub const AWAIT_MARKED_USER: u32 = 113;
 /// Dials the partner, and after the conversation goes to `PBXHA_NEXT`.
 pub const CONVERSATION: u32 = 120;
 /// Where it goes after that conversation.
-const AFTER_CONVERSATION: u32 = 125;
+const AFTER_CONVERSATION: u32 = 124;
 /// Joins the bridge of the channel `PBXHA_DATA`, which has until `PBXHA_UNTIL` to get one.
 pub const THIRD_PARTY: u32 = 130;
 /// Takes the caller `PBXHA_HELD` from its music.
@@ -91,6 +97,16 @@ pub fn application_priority(name: &str) -> Option<u32> {
         .map(|(priority, _)| priority)
 }
 
+/// The variable with a hangup handler that names a channel. The `seed` keeps it apart from those of a channel whose place this one takes.
+pub fn handler_variable(seed: u64, index: usize) -> String {
+    format!("PBXHA_HANDLER_{seed}_{index}")
+}
+
+/// The hangup handler that runs the one in that variable.
+pub fn naming_handler(variable: &str) -> String {
+    format!("{CONTEXT},s,{NAMING_HANDLER}({variable})")
+}
+
 /// The priority of Queue itself, after its wait.
 pub fn settled_queue_priority() -> u32 {
     application_priority(QUEUE).map_or(HANGUP, |it| it + 1)
@@ -99,18 +115,20 @@ pub fn settled_queue_priority() -> u32 {
 /// Writes it into the running dialplan. Asterisk forgets it at each reload of the dialplan.
 pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
     // Asterisk looks for these in the channel's context: after a hangup, and after `TIMEOUT(absolute)`.
-    for extension in ["h", "T"] {
-        let run_own = if_in_own_context(extension);
-        let has_talked =
-            format!(r#"$["${{PBXHA_RUN}}"="{CONVERSATION}" | "${{PBXHA_RUN}}"="{NEW_DIALOG}"]"#);
-        let is_corrected = format!("$[{has_talked} & {HAS_ANSWER_TIME}]?2:3");
-        let steps = [
-            ("GotoIf", &*is_corrected),
-            ("MSet", WHOLE_TIMES),
-            ("GotoIf", &*run_own),
-            ("Hangup", ""),
-        ];
-        add_steps(ami, CONTEXT, extension, 1, &steps).await?;
+    let has_talked =
+        format!(r#"$["${{PBXHA_RUN}}"="{CONVERSATION}" | "${{PBXHA_RUN}}"="{NEW_DIALOG}"]"#);
+    let is_corrected = format!("$[{has_talked} & {HAS_ANSWER_TIME}]?2:3");
+    let times = [("GotoIf", &*is_corrected), ("MSet", WHOLE_TIMES)];
+    let has_h = format!("${{DIALPLAN_EXISTS(${{PBXHA_CONTEXT}},h,1)}}?:s,{HANGUP}");
+    let (has_run_h, own_t) = (format!("{OWN_CONTEXT}="), if_in_own_context("T"));
+    let h = [
+        ("GotoIf", &*has_h),
+        ("Set", &*has_run_h),
+        ("Goto", "${PBXHA_CONTEXT},h,1"),
+    ];
+    let t = [("GotoIf", &*own_t), ("Hangup", "")];
+    for (extension, steps) in [("h", &h[..]), ("T", &t[..])] {
+        add_steps(ami, CONTEXT, extension, 1, &[&times, steps].concat()).await?;
     }
     // And for these after the keys `*` and `0` in voicemail.
     for extension in ["a", "o"] {
@@ -243,6 +261,8 @@ fn sections_after_conversation() -> [(u32, Steps); 2] {
             format!("{HAS_ANSWER_TIME}?:{}", AFTER_CONVERSATION + 4),
         ),
         step("MSet", WHOLE_TIMES),
+        // The phone's own dialplan goes on.
+        ("Set", format!("{OWN_CONTEXT}=")),
         step("Goto", "${PBXHA_NEXT}"),
     ];
     let wrap_up = vec![
@@ -253,6 +273,20 @@ fn sections_after_conversation() -> [(u32, Steps); 2] {
         step("Return", ""),
     ];
     [(AFTER_CONVERSATION, after), (WRAP_UP, wrap_up)]
+}
+
+fn sections_for_handlers() -> [(u32, Steps); 2] {
+    // An `h` that has run is the place of the channel, or that of a Gosub in which it has hung up. FILTER keeps a caller's text out of the expression.
+    let extensions = "${STACK_PEEK(1,e,1)}${STACK_PEEK(2,e,1)}${STACK_PEEK(3,e,1)}";
+    let is_due = format!(r#"$["${{{OWN_CONTEXT}}}"!="" & "${{FILTER(@h,@{extensions})}}"="@"]"#);
+    let own = format!("${{{OWN_CONTEXT}}},h,1");
+    let own_h = vec![
+        ("GotoIf", format!("{is_due}?:{}", OWN_H + 2)),
+        ("GotoIf", format!("${{DIALPLAN_EXISTS({own})}}?{own}")),
+        step("Return", ""),
+    ];
+    let naming = vec![step("Gosub", "${${ARG1}}"), step("Return", "")];
+    [(OWN_H, own_h), (NAMING_HANDLER, naming)]
 }
 
 fn sections_for_applications(settings: &CallsSpec) -> [(u32, Steps); 2] {
@@ -393,6 +427,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
     ];
     sections.extend(sections_for_connections(settings));
     sections.extend(sections_after_conversation());
+    sections.extend(sections_for_handlers());
     if !settings.applications.is_empty() {
         sections.extend(sections_for_applications(settings));
     }

@@ -288,22 +288,6 @@ pub async fn record(
     muted.map(|_| id)
 }
 
-/// Replaces the channel's newest hangup handlers. Asterisk handles the actions of a session in order.
-pub async fn replace_handlers(
-    ami: &Ami,
-    channel: &str,
-    handlers: &[String],
-) -> Result<(), AmiError> {
-    let pops = handlers.iter().map(|_| ("CHANNEL(hangup_handler_pop)", ""));
-    let pushes = handlers
-        .iter()
-        .map(|it| ("CHANNEL(hangup_handler_push)", &**it));
-    let writes = pops
-        .chain(pushes)
-        .map(|(name, value)| set_variable(ami, channel, name, value));
-    futures::future::try_join_all(writes).await.map(drop)
-}
-
 /// Does nothing if the channel has ended.
 pub async fn set_variable(
     ami: &Ami,

@@ -15,7 +15,7 @@ use pbx_syntax::arguments::{
     unquote,
 };
 
-use crate::channels::{bare, is_argument};
+use crate::channels::{bare, has_name, is_argument};
 use crate::dialplan::{
     self, AGENT_CATEGORY, CONTEXT, ENDPOINT_CONTEXT, HELD_CATEGORY, SEED, TRANSFER_CONTEXT,
 };
@@ -242,11 +242,7 @@ impl Builder<'_> {
                     pbx_call_state::redial::original_channel_id(&snapshot.unique_id),
                 );
             }
-            let mut handlers: Vec<String> = snapshot
-                .hangup_handlers
-                .iter()
-                .map(ToString::to_string)
-                .collect();
+            let mut handlers = hangup_handlers(snapshot, seed, &mut state);
             let queue_call = snapshot.queue_call.as_ref().filter(|it| it.is_with_agent);
             if let Some((call, agent)) = queue_call.and_then(|it| Some((it, it.agent.as_ref()?))) {
                 state.set(&format!("GROUP({AGENT_CATEGORY})"), seed);
@@ -653,6 +649,25 @@ impl Builder<'_> {
         self.lists = last;
         first
     }
+}
+
+/// The handlers to push, the oldest first. Adds the variables that they read to `state`.
+fn hangup_handlers(snapshot: &ChannelSnapshot, seed: u64, state: &mut Assignments) -> Vec<String> {
+    let mut handlers = Vec::new();
+    if !snapshot.own_context.is_empty() {
+        state.set(dialplan::OWN_CONTEXT, &snapshot.own_context);
+        handlers.push(format!("{CONTEXT},s,{}", dialplan::OWN_H));
+    }
+    for (index, handler) in snapshot.hangup_handlers.iter().enumerate() {
+        if has_name(handler) {
+            let variable = dialplan::handler_variable(seed, index);
+            state.set(&variable, handler);
+            handlers.push(dialplan::naming_handler(&variable));
+        } else {
+            handlers.push(handler.to_string());
+        }
+    }
+    handlers
 }
 
 /// By keys.

@@ -143,8 +143,8 @@ pub struct Recovery {
     responded_at: Option<BootTime>,
     /// Legs by the Call-ID that the PBX has with the relay.
     legs: BTreeMap<Box<str>, Arc<str>>,
-    /// By that Call-ID, the relay's own UPDATEs that wait for the PBX's ACK. One that overtakes the phone's answer is refused with 491.
-    pub(crate) updates: BTreeMap<Box<str>, OutgoingMessage>,
+    /// By that Call-ID, the relay's own requests that are sent at the PBX's ACK. The PBX refuses one that overtakes the phone's answer.
+    pub(crate) after_ack: BTreeMap<Box<str>, OutgoingMessage>,
     /// Likewise, the UPDATEs with a phone's hold, which wait for the bridge.
     pub(crate) holds: BTreeMap<Box<str>, OutgoingMessage>,
 }
@@ -615,19 +615,21 @@ impl Recovery {
             .extend(leg.linkedid.as_deref().map(unique_channel_id));
     }
 
-    /// Ends the PBX's side of a relayed leg.
+    /// Ends the PBX's side of a relayed leg. The BYE is repeated if the PBX acknowledges the phone's answer only afterwards.
     pub fn hang_up_channel(&mut self, leg: &Leg) {
         if let Some(relayed) = self.relayed(leg) {
-            self.legs.remove(&relayed.relay_dialog.call_id);
-            self.due
-                .extend(relayed.build_bye().map(Box::new).map(Due::Send));
+            let (call_id, bye) = (&relayed.relay_dialog.call_id, relayed.build_bye());
+            self.legs.remove(call_id);
+            self.after_ack
+                .extend(bye.clone().map(|bye| (call_id.clone(), bye)));
+            self.due.extend(bye.map(Box::new).map(Due::Send));
         }
     }
 
     /// Forgets legs that are no longer in `store`.
     pub fn forget_ended(&mut self, store: &LegStore) {
         self.legs.retain(|_, name| store.get(name).is_some());
-        for updates in [&mut self.updates, &mut self.holds] {
+        for updates in [&mut self.after_ack, &mut self.holds] {
             updates.retain(|call_id, _| self.legs.contains_key(call_id));
         }
     }

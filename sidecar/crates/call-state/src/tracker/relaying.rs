@@ -342,6 +342,7 @@ impl Tracker {
             return true;
         }
         let Some(mut leg) = self.recovery.leg_of(&mut self.store, pbx, message) else {
+            self.send_after_ack(message);
             return false;
         };
         if message.is_request("INVITE") {
@@ -367,11 +368,15 @@ impl Tracker {
         );
         let outgoing = self.replace_if_needed(now, &leg, (pbx, message), outgoing);
         self.steps.extend(outgoing.map(Box::new).map(Step::Send));
-        if let Some((call_id, "ACK")) = message.call_id_and_method() {
-            let update = self.recovery.updates.remove(call_id);
-            self.steps.extend(update.map(Box::new).map(Step::Send));
-        }
+        self.send_after_ack(message);
         true
+    }
+
+    fn send_after_ack(&mut self, from_pbx: &Message) {
+        if let Some((call_id, "ACK")) = from_pbx.call_id_and_method() {
+            let request = self.recovery.after_ack.remove(call_id);
+            self.steps.extend(request.map(Box::new).map(Step::Send));
+        }
     }
 
     /// Relays a message from a phone's old dialog to this node's PBX. Returns false if the PBX has no dialog for it.
@@ -409,7 +414,7 @@ impl Tracker {
             let waiting = if is_early_hold {
                 &mut self.recovery.holds
             } else {
-                &mut self.recovery.updates
+                &mut self.recovery.after_ack
             };
             waiting.insert(relay_dialog.call_id.clone(), update);
             self.store.upsert(leg, true);

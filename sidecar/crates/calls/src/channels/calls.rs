@@ -9,13 +9,15 @@ use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::{DIAL, PRESENTATION};
 use pbx_call_state::redial::original_channel_id;
 use pbx_call_state::snapshot::{
-    Assignment, ChannelSnapshot, DialplanStep, MAX_SNAPSHOT_BYTES, QueueCall, is_cdr_disabled,
+    Assignment, ChannelSnapshot, DialplanStep, MAX_SNAPSHOT_BYTES, OutboundCall, QueueCall,
+    is_cdr_disabled,
 };
+use pbx_syntax::arguments::argument;
 
 use super::channel::{Answer, Channel, History};
 use super::headers::Status;
 use super::variables::bare;
-use super::{BridgeKind, Channels};
+use super::{BridgeKind, Channels, steps};
 use crate::dialplan::GROUP_CATEGORIES;
 
 const ACCOUNT_CODE: &str = "CHANNEL(accountcode)";
@@ -103,16 +105,23 @@ impl Channels {
         let (side, is_first) = (self.side_of(phone), place == 0);
         // A phone that was called for a click-to-call, or that consults, has its dialplan run by a Local channel.
         let dialplan = side.iter().find(|it| is_first && it.state.step.is_some());
-        let mut snapshot = self.snapshot(phone.1, dialplan.unwrap_or(&phone.1), &side, is_first)?;
+        let mut snapshot = self.snapshot(members, dialplan.unwrap_or(&phone.1), &side, is_first)?;
         snapshot.local_channels = names_of(members, &side[1..]);
         let facing = side[1..].last().and_then(|it| it.status());
         snapshot.is_withheld_in_transfers = facing.is_some_and(is_withheld);
-        // The record of a Local channel that stays with this phone is not written when the first one leaves.
-        let first = phones(members).first()?.1;
-        snapshot.is_in_record_of_first =
-            !is_first && side.len() == 1 && !is_cdr_disabled(first.variables.plain());
+        // The record of a Local channel that stays with this phone is not written when the other phone leaves.
+        let all = phones(members);
+        let (billed_name, billed) = *all
+            .iter()
+            .find(|(_, it)| !it.is_fetcher())
+            .or(all.first())?;
+        if billed_name != phone.0 && side.len() == 1 && !is_cdr_disabled(billed.variables.plain()) {
+            snapshot.in_record_of = billed_name.into();
+        }
         if is_first {
             add_account_code(&mut snapshot, members);
+        } else if let Some(call) = self.outbound_call(phone, all.first()?.1) {
+            snapshot.outbound_call = Some(call);
         }
         // Local channels end with the party that they have dialled, while the caller may go on.
         let locals = members
@@ -145,6 +154,39 @@ impl Channels {
         })
     }
 
+    /// The call by which a Local channel has reached this party at an outside number, unless the record of the `first` phone has that number.
+    fn outbound_call(&self, (name, phone): Named, first: &Channel) -> Option<OutboundCall> {
+        let local = self.local_partner(phone)?;
+        let dial = local.state.step.as_ref().filter(|it| it.runs(DIAL))?;
+        let (to, dialled) = (&local.state.extension, &first.state.extension);
+        let is_outside = argument(&dial.data, 0).contains('@')
+            && to.contains(|it: char| it.is_ascii_digit())
+            && endpoint(name) != Some(to);
+        let own = &local.status()?.own;
+        let setting = |wanted: &str| {
+            let found = own.iter().find(|(name, _)| **name == *wanted);
+            found.map(|(_, value)| value.clone()).unwrap_or_default()
+        };
+        let is_in_no_record = !dialled.is_empty() && dialled != to;
+        (is_outside && is_in_no_record && !is_cdr_disabled(local.variables.plain())).then(|| {
+            OutboundCall {
+                from: setting("CALLERID(num)"),
+                to: to.clone(),
+                account_code: setting(ACCOUNT_CODE),
+                recovered_at: None,
+            }
+        })
+    }
+
+    /// The Local channel with which this one is in a conversation.
+    fn local_partner(&self, channel: &Channel) -> Option<&Channel> {
+        let mut others = self
+            .partners(channel)
+            .filter(|(_, it)| !std::ptr::eq(*it, channel));
+        let (name, partner) = others.next().filter(|_| others.next().is_none())?;
+        name.starts_with("Local/").then_some(partner)
+    }
+
     fn single_caller(&self, phone: Named, members: &[Named]) -> Option<ChannelUpdate> {
         let end = self.end_of(members).map(|(_, channel)| channel);
         if end.is_some_and(Channel::is_bridged_ahead_of_events) {
@@ -158,7 +200,7 @@ impl Channels {
             .into_iter()
             .chain(others.map(|(_, it)| *it))
             .collect();
-        let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
+        let mut snapshot = self.snapshot(members, dialplan, &side, true)?;
         snapshot.local_channels = names_of(members, &side[1..]);
         add_groups(&mut snapshot, side.iter().copied());
         add_account_code(&mut snapshot, members);
@@ -256,14 +298,27 @@ impl Channels {
         side
     }
 
+    /// A phone that has taken a Local channel's place at an earlier takeover is no longer in its own context.
+    fn own_context(&self, phone: &Channel) -> Box<str> {
+        match &phone.state.step {
+            Some(step)
+                if phone.state.own_context.is_empty() && self.local_partner(phone).is_some() =>
+            {
+                step.context.clone()
+            }
+            _ => phone.state.own_context.clone(),
+        }
+    }
+
     /// `dialplan` is the channel whose dialplan the new one goes on with. `side` begins with the phone's.
     fn snapshot(
         &self,
-        phone: &Channel,
+        members: &[Named],
         dialplan: &Channel,
         side: &[&Channel],
         is_first: bool,
     ) -> Option<ChannelSnapshot> {
+        let phone = *side.first()?;
         let (status, own) = (phone.status()?, dialplan.status()?);
         let mut snapshot = ChannelSnapshot {
             linkedid: original_channel_id(&status.linkedid).into(),
@@ -295,6 +350,10 @@ impl Channels {
         snapshot
             .first_channel
             .clone_from(&phone.state.first_channel);
+        snapshot
+            .outbound_call
+            .clone_from(&phone.state.outbound_call);
+        snapshot.own_context = self.own_context(phone);
         snapshot.codecs.clone_from(&status.codecs);
         let omitted = [&dialplan.variables.omitted, &own.omitted, &status.omitted];
         snapshot.omitted = omitted.into_iter().find_map(Clone::clone);
@@ -309,7 +368,12 @@ impl Channels {
         let mut features = BTreeSet::new();
         for channel in side {
             let status = channel.status()?;
+            let known = snapshot.recordings.len();
             merge(&mut snapshot, channel, std::ptr::eq(*channel, dialplan));
+            for recording in &mut snapshot.recordings[known..] {
+                recording.is_always_bridged |=
+                    self.local_partner(channel).is_some() && ends_with_conversation(members);
+            }
             features.extend(status.dtmf_features.chars());
             if status.hangup_at != 0
                 && (snapshot.hangup_at == 0 || status.hangup_at < snapshot.hangup_at)
@@ -377,6 +441,12 @@ pub(super) fn phones<'a>(members: &[Named<'a>]) -> Vec<Named<'a>> {
 fn is_spiral((_, channel): &Named, members: &[Named]) -> bool {
     let other = channel.same_call_id.as_deref();
     other.is_some_and(|other| members.iter().any(|(name, _)| *name == other))
+}
+
+/// Whether no party goes on in the dialplan afterwards, where a recording with the option `b` would pause.
+fn ends_with_conversation(members: &[Named]) -> bool {
+    let mut steps = members.iter().filter_map(|(_, it)| it.state.step.as_ref());
+    !steps.any(steps::goes_on_after_conversation)
 }
 
 fn names_of(members: &[Named], channels: &[&Channel]) -> Vec<Box<str>> {

@@ -134,6 +134,7 @@ pub struct Masquerade {
     variables: Variables,
     step_at: Duration,
     restored: Option<Restored>,
+    is_recovered: bool,
     is_originated: bool,
 }
 
@@ -334,7 +335,8 @@ impl Channel {
             variables: self.variables.clone(),
             step_at: self.step_at,
             restored: self.restored.clone(),
-            is_originated: self.is_recovered || self.is_originated,
+            is_recovered: self.is_recovered,
+            is_originated: self.is_originated,
         }
     }
 
@@ -344,9 +346,17 @@ impl Channel {
         let has_only_talked = (self.restored.as_ref()).is_some_and(|it| it.application.is_none());
         let is_recovered_caller = has_only_talked && !self.is_callee && self.state.step.is_some();
         let may_ring = other.announced.runs("Dial") || other.announced.runs("Queue");
+        let is_originated = other.is_recovered || other.is_originated;
         self.without_cdr_since =
-            (is_recovered_caller && !other.is_originated && !may_ring).then_some(now);
-        let own = std::mem::replace(&mut self.state, other.state);
+            (is_recovered_caller && !is_originated && !may_ring).then_some(now);
+        let mut own = std::mem::replace(&mut self.state, other.state);
+        // The dialplan that it leaves ends with its `h`. The variables of a recovered transferer would name another context for that.
+        let is_in_own_context = own.step.is_some_and(|it| it.context == own.own_context);
+        if self.restored.is_some() && is_in_own_context && !other.is_recovered {
+            own.own_context = Box::default();
+        }
+        self.state.own_context = own.own_context;
+        self.state.outbound_call = own.outbound_call;
         self.state.hangup_handlers = own.hangup_handlers;
         self.state.database_keys = own.database_keys;
         self.state.first_channel = own.first_channel;
@@ -478,6 +488,9 @@ impl Channel {
         self.is_running = false;
         if is_conversation {
             (self.parking, self.state.held_by) = (None, None);
+        }
+        if let Some(call) = &mut self.state.outbound_call {
+            call.recovered_at.get_or_insert(now.as_secs());
         }
     }
 
@@ -673,6 +686,14 @@ impl Channel {
     /// Whether it runs the application that a recovery has put it into.
     pub fn is_restored(&self) -> bool {
         self.restored.is_some()
+    }
+
+    /// Whether it talks to the parked party that it has fetched, and so is the called party in that one's record.
+    pub fn is_fetcher(&self) -> bool {
+        let step = self.state.step.as_ref();
+        step.is_some_and(|it| it.runs("ParkedCall"))
+            && !self.is_restored()
+            && self.variables.get("ATTENDEDTRANSFER").is_none()
     }
 
     /// Whether it was dialled, and has not been in a bridge yet.

@@ -12,8 +12,8 @@ use pbx_call_state::snapshot::{MAX_SNAPSHOT_BYTES, is_cdr_disabled};
 use super::channel::{Answer, Channel, History};
 use super::headers::{self, PARKING, is_intact};
 use super::variables::{argument_of, bare};
-use super::{Channels, Effect, bridge_kind, calls};
-use crate::dialplan::{LEFT_STASIS, RECOVERED, SEED, TRANSFER_CONTEXT};
+use super::{Channels, Effect, Write, bridge_kind, calls};
+use crate::dialplan::{LEFT_STASIS, OWN_CONTEXT, RECOVERED, SEED, TRANSFER_CONTEXT};
 
 /// Limit on the variables of all channels together. The legs hold them once more.
 const MAX_VARIABLE_BYTES: usize = 24 << 20;
@@ -57,6 +57,14 @@ fn missing_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr>
     })
 }
 
+/// The record that a Local channel would have written at this `Hangup`.
+fn outbound_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr> {
+    let call = channel.state.outbound_call.as_ref()?;
+    let linkedid = original_channel_id(event.only("Linkedid").unwrap_or_default());
+    let since = call.recovered_at?;
+    Some(Cdr::of_outbound_call(call, linkedid, since, now.as_secs()))
+}
+
 impl Channels {
     /// `now` is the Unix time.
     pub fn on_event(&mut self, now: Duration, event: &Message) {
@@ -84,11 +92,10 @@ impl Channels {
                     .insert(name.into(), Channel::new(self.count, unique_id));
             }
             "Hangup" => {
-                let cdr = self
-                    .by_name
-                    .get(name)
-                    .and_then(|it| missing_cdr(now, it, event));
-                self.effects.extend(cdr.map(Effect::Cdr));
+                let channel = self.by_name.get(name).into_iter();
+                let cdrs = channel
+                    .flat_map(|it| [missing_cdr(now, it, event), outbound_cdr(now, it, event)]);
+                self.effects.extend(cdrs.flatten().map(Effect::Cdr));
                 self.remove(now, name);
             }
             "BridgeEnter" => {
@@ -271,8 +278,16 @@ impl Channels {
         let (Some(step), Some(channel)) = (step, self.by_name.get_mut(name)) else {
             return;
         };
+        let may_masquerade = channel.is_recovered && channel.expected_masquerade.is_some();
         if !channel.on_newexten(now, step) {
             return;
+        }
+        if may_masquerade {
+            self.effects.push(Effect::ForHandler(Write {
+                channel: name.into(),
+                variable: OWN_CONTEXT.into(),
+                value: channel.state.own_context.clone(),
+            }));
         }
         channel.note_effects(&self.dialplan.effects);
         if channel.awaits_step() {
@@ -298,6 +313,7 @@ impl Channels {
         };
         match variable {
             SEED => channel.history = History::Restoring,
+            OWN_CONTEXT => channel.state.own_context = value.into(),
             LEFT_STASIS => channel.state.mute = Mute::default(),
             RECOVERED => self.on_restored(name, event.get("Uniqueid").unwrap_or_default(), value),
             TRANSFER_CONTEXT if channel.own_transfer_contexts > 0 => {

@@ -40,7 +40,7 @@ pub use self::listed::LateChannels;
 use self::progress::Progress;
 pub use self::recovered::{Continuation, Effect};
 use self::renaming::Renaming;
-pub use self::renaming::Write;
+pub use self::renaming::{Write, has_name};
 pub use self::variables::{bare, is_argument};
 
 /// After so many a redirected channel's application counts as unknown.

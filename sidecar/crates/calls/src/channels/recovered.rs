@@ -7,7 +7,7 @@ use pbx_call_state::snapshot::{QueueLogEntry, Recording};
 use super::channel::Answer;
 use super::variables::bare;
 use super::{Channels, Write, renaming};
-use crate::dialplan::TRANSFER_CONTEXT;
+use crate::dialplan::{TRANSFER_CONTEXT, handler_variable};
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Effect {
@@ -15,8 +15,8 @@ pub enum Effect {
     Record(Box<str>, Recording),
     /// Write this key of `AstDB` again, with the [new names](Channels::renamed).
     RenameKey(Box<str>),
-    /// Put these in the place of as many of the channel's newest hangup handlers.
-    ReplaceHandlers(Box<str>, Vec<String>),
+    /// Set a variable that a hangup handler reads, once the keys are written.
+    ForHandler(Write),
     /// Let the channel go on, once those above and [`Channels::take_writes`] are done.
     Release(Box<str>),
     /// The channel's phone has pressed a key, which may begin a transfer to this context.
@@ -45,8 +45,8 @@ impl Channels {
             return;
         };
         // The seed stays: a phone that declines `Replaces` is dialled again.
-        let known = seed.parse().ok().and_then(|it| self.seeds.get(&it));
-        let known = known.cloned().unwrap_or_default();
+        let seed = seed.parse().unwrap_or_default();
+        let known = self.seeds.get(&seed).cloned().unwrap_or_default();
         if known
             .snapshot
             .as_ref()
@@ -78,13 +78,16 @@ impl Channels {
                 self.renaming.add_variable(name, variable, value);
             }
         }
-        let handlers = state.hangup_handlers.iter();
-        let handlers = handlers.map(|it| (it, self.renaming.renamed(it)));
-        let changed = handlers.skip_while(|(old, new)| ***old == **new);
-        let changed: Vec<_> = changed.map(|(_, new)| new).collect();
-        if !changed.is_empty() {
-            self.effects
-                .push(Effect::ReplaceHandlers(name.into(), changed));
+        for (index, handler) in state.hangup_handlers.iter_mut().enumerate() {
+            let new = self.renaming.renamed(handler);
+            if new != **handler {
+                *handler = new.into();
+                self.effects.push(Effect::ForHandler(Write {
+                    channel: name.into(),
+                    variable: handler_variable(seed, index).into(),
+                    value: handler.clone(),
+                }));
+            }
         }
         for key in &mut state.database_keys {
             let new = self.renaming.renamed(key).into();
@@ -96,6 +99,9 @@ impl Channels {
             recording.recoveries += 1;
             self.effects
                 .push(Effect::Record(name.into(), recording.clone()));
+        }
+        if let Some(call) = &mut state.outbound_call {
+            call.recovered_at = None;
         }
         if let Some(call) = &mut state.queue_call {
             call.is_recovered = call.agent.is_some();

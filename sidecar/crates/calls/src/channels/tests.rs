@@ -9,6 +9,7 @@ use crate::dialplan::{RECOVERED, SEED};
 
 const ALICE: &str = "PJSIP/alice-00000001";
 const BOB: &str = "PJSIP/bob-00000002";
+const LOCAL: [&str; 2] = ["Local/1@in-00000001;1", "Local/1@in-00000001;2"];
 
 /// An Asterisk whose channels are all at `in,10,PRIORITY`, and whose unique IDs and Call-IDs are their names.
 struct Pbx {
@@ -150,14 +151,13 @@ fn pairs(assignments: &[(Box<str>, Box<str>)]) -> Vec<(&str, &str)> {
 
 #[test]
 fn phones_are_paired_through_local_channels_whose_handlers_they_get() {
-    let local = ["Local/1@in-00000001;1", "Local/1@in-00000001;2"];
-    let mut pbx = Pbx::new(&[BOB, ALICE, local[0], local[1]]);
+    let mut pbx = Pbx::new(&[BOB, ALICE, LOCAL[0], LOCAL[1]]);
     pbx.step(ALICE, "Dial", "Local/1@in/n");
-    pbx.set(local[1], &[("OWN", "1")]);
-    pbx.event("HangupHandlerPush", local[1], "Handler: ended,s,1\r\n");
-    pbx.step(local[1], "Dial", "PJSIP/bob");
-    pbx.bridge("BridgeEnter", "b", &[BOB, local[1]]);
-    pbx.bridge("BridgeEnter", "a", &[local[0], ALICE]);
+    pbx.set(LOCAL[1], &[("OWN", "1")]);
+    pbx.event("HangupHandlerPush", LOCAL[1], "Handler: ended,s,1\r\n");
+    pbx.step(LOCAL[1], "Dial", "PJSIP/bob");
+    pbx.bridge("BridgeEnter", "b", &[BOB, LOCAL[1]]);
+    pbx.bridge("BridgeEnter", "a", &[LOCAL[0], ALICE]);
     let updates = pbx.updates();
     assert!(
         updates.len() == 2
@@ -175,14 +175,13 @@ fn phones_are_paired_through_local_channels_whose_handlers_they_get() {
 
 #[test]
 fn a_caller_behind_a_local_channel_has_its_present_number_and_its_own_account() {
-    let local = ["Local/1@in-00000001;1", "Local/1@in-00000001;2"];
-    let mut pbx = Pbx::new(&[ALICE, local[0], local[1]]);
+    let mut pbx = Pbx::new(&[ALICE, LOCAL[0], LOCAL[1]]);
     pbx.step(ALICE, "Dial", "Local/1@in/n");
-    pbx.step(local[1], "Queue", "help");
-    pbx.bridge("BridgeEnter", "a", &[local[0], ALICE]);
+    pbx.step(LOCAL[1], "Queue", "help");
+    pbx.bridge("BridgeEnter", "a", &[LOCAL[0], ALICE]);
     pbx.updates();
     pbx.number = "7".into();
-    pbx.event("NewConnectedLine", local[0], "");
+    pbx.event("NewConnectedLine", LOCAL[0], "");
     let snapshot = pbx.updates()[ALICE].snapshot.clone().unwrap();
     assert_eq!(snapshot.setting("CALLERID(num)"), Some("7"));
     assert_eq!(snapshot.setting("CHANNEL(accountcode)"), Some(ALICE));
@@ -489,7 +488,6 @@ fn a_menu_whose_arguments_have_an_effect_is_not_entered_again() {
 
 #[test]
 fn a_recovered_channel_gets_its_new_name_where_it_had_its_own_or_its_local_channels() {
-    const LOCAL: [&str; 2] = ["Local/1@in-00000001;1", "Local/1@in-00000001;2"];
     let mut pbx = Pbx::new(&[ALICE, LOCAL[0], LOCAL[1]]);
     pbx.step(ALICE, "Dial", "Local/1@in/n");
     pbx.step(LOCAL[1], "Set", &format!("DB(RG/{})=RINGING", LOCAL[1]));
@@ -497,9 +495,7 @@ fn a_recovered_channel_gets_its_new_name_where_it_had_its_own_or_its_local_chann
     pbx.step(LOCAL[1], "Queue", "help");
     pbx.bridge("BridgeEnter", "a", &[LOCAL[0], ALICE]);
     let known = pbx.updates().remove(ALICE).unwrap();
-    let mut pbx = Pbx::new(&[BOB]);
-    let seed = pbx.channels.add_seed(known).to_string();
-    pbx.set(BOB, &[(SEED, &seed), (RECOVERED, &seed)]);
+    let (mut pbx, _) = recovered(BOB, known);
     let effects = pbx.channels.take_effects();
     assert!(effects.contains(&Effect::RenameKey(format!("RG/{}", LOCAL[1]).into())));
     assert!(effects.contains(&Effect::Release(BOB.into())));
@@ -531,5 +527,104 @@ fn phones_are_paired_through_a_proxy_that_sends_the_call_back() {
     assert_eq!(
         phones.map(|(name, _)| &**name).collect::<Vec<_>>(),
         [ALICE, BOB]
+    );
+}
+
+/// Alice's Dial, with these options, reaches Bob through a Local channel. She is recorded.
+fn through_local(options: &str, target: &str) -> Pbx {
+    let mut pbx = Pbx::new(&[ALICE, LOCAL[0], LOCAL[1], BOB]);
+    pbx.step(ALICE, "MixMonitor", "a.wav,b");
+    pbx.event("MixMonitorStart", ALICE, "");
+    pbx.step(ALICE, "Dial", &format!("Local/1@in/n,,{options}"));
+    pbx.step(LOCAL[1], "Dial", target);
+    pbx.bridge("BridgeEnter", "b", &[BOB, LOCAL[1]]);
+    pbx.bridge("BridgeEnter", "a", &[LOCAL[0], ALICE]);
+    pbx
+}
+
+/// A new Asterisk, on which `name` has got that state. Returns the seed too.
+fn recovered(name: &str, known: ChannelUpdate) -> (Pbx, u64) {
+    let mut pbx = Pbx::new(&[name]);
+    let seed = pbx.channels.add_seed(known);
+    let text = seed.to_string();
+    pbx.set(name, &[(SEED, &text), (RECOVERED, &text)]);
+    (pbx, seed)
+}
+
+#[test]
+fn a_recording_beside_a_local_channel_never_pauses_unless_the_dialplan_goes_on() {
+    for (options, expected) in [("t", true), ("tg", false)] {
+        let updates = through_local(options, "PJSIP/bob").updates();
+        let snapshot = updates[ALICE].snapshot.as_ref().unwrap();
+        assert_eq!(snapshot.recordings[0].is_always_bridged, expected);
+    }
+}
+
+#[test]
+fn a_phones_own_h_stays_due_until_its_dialplan_goes_on() {
+    let mut updates = through_local("", "PJSIP/bob").updates();
+    let context = |update: &ChannelUpdate| update.snapshot.as_ref().unwrap().own_context.clone();
+    assert_eq!(
+        [ALICE, BOB].map(|it| context(&updates[it])),
+        ["in".into(), "".into()]
+    );
+    let (mut pbx, _) = recovered(ALICE, updates.remove(ALICE).unwrap());
+    pbx.step(ALICE, "Wait", "9");
+    assert_eq!(&*context(&pbx.updates()[ALICE]), "in");
+    pbx.set(ALICE, &[(crate::dialplan::OWN_CONTEXT, "")]);
+    assert_eq!(&*context(&pbx.updates()[ALICE]), "");
+}
+
+#[test]
+fn an_outside_number_behind_a_local_channel_gets_its_record_at_the_end() {
+    for (target, expected) in [("PJSIP/5550100@bob", &["5550100"][..]), ("PJSIP/bob", &[])] {
+        let mut pbx = through_local("", target);
+        pbx.channels.channel(LOCAL[1]).state.extension = "5550100".into();
+        let (mut pbx, _) = recovered(BOB, pbx.updates().remove(BOB).unwrap());
+        pbx.bridge("BridgeEnter", "a", &[BOB]);
+        pbx.event("Hangup", BOB, "");
+        let effects = pbx.channels.take_effects();
+        let billed = effects.iter().filter_map(|effect| match effect {
+            Effect::Cdr(cdr) => Some(&*cdr.to),
+            _ => None,
+        });
+        assert_eq!(billed.collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn a_phone_that_fetches_a_parked_call_is_in_that_partys_record() {
+    let mut pbx = Pbx::new(&[ALICE, BOB]);
+    pbx.step(BOB, "ParkedCall", "default,701");
+    pbx.bridge("BridgeEnter", "a", &[ALICE, BOB]);
+    let updates = pbx.updates();
+    let records = [ALICE, BOB].map(|it| &*updates[it].snapshot.as_ref().unwrap().in_record_of);
+    assert_eq!(records, ["", ALICE]);
+}
+
+#[test]
+fn a_handler_gets_the_new_name_by_one_write() {
+    let mut pbx = Pbx::new(&[ALICE]);
+    for handler in ["first,s,1", &format!("second,s,1({ALICE})")] {
+        pbx.event(
+            "HangupHandlerPush",
+            ALICE,
+            &format!("Handler: {handler}\r\n"),
+        );
+    }
+    pbx.step(ALICE, "Wait", "9");
+    let (mut pbx, seed) = recovered(BOB, pbx.updates().remove(ALICE).unwrap());
+    let renamed = format!("second,s,1({BOB})");
+    let write = Effect::ForHandler(Write {
+        channel: BOB.into(),
+        variable: crate::dialplan::handler_variable(seed, 1).into(),
+        value: (*renamed).into(),
+    });
+    assert!(pbx.channels.take_effects().contains(&write));
+    pbx.step(BOB, "Wait", "9");
+    let snapshot = pbx.updates()[BOB].snapshot.clone().unwrap();
+    assert_eq!(
+        snapshot.hangup_handlers,
+        ["first,s,1".into(), renamed.into()]
     );
 }

@@ -1,7 +1,7 @@
 //! Each call of a dead PBX gets one record, and a call that has ended gets none.
 
 use super::*;
-use crate::snapshot::ChannelSnapshot;
+use crate::snapshot::{ChannelSnapshot, OutboundCall};
 
 #[test]
 fn records_and_counts_outlive_a_boot_that_ends_during_the_recovery() {
@@ -57,7 +57,7 @@ fn the_time_before_a_transfer_is_billed_again_only_if_no_record_has_it() {
                 linkedid: "x.1".into(),
                 snapshot: Some(Arc::new(ChannelSnapshot {
                     is_first,
-                    is_in_record_of_first: has_record && !is_first,
+                    in_record_of: if has_record && !is_first { "a" } else { "" }.into(),
                     ..ChannelSnapshot::default()
                 })),
                 ..ChannelUpdate::default()
@@ -69,6 +69,26 @@ fn the_time_before_a_transfer_is_billed_again_only_if_no_record_has_it() {
         let seconds: Vec<_> = cdrs.iter().map(|it| (it.answered_at, it.billsec)).collect();
         assert_eq!(seconds, [expected]);
     }
+}
+
+#[test]
+fn a_number_that_a_local_channel_has_dialled_gets_its_own_record() {
+    let mut legs = legs_of_call();
+    for leg in &mut legs {
+        leg.answered_at = 100;
+        leg.snapshot = Some(Arc::new(ChannelSnapshot {
+            is_first: leg.is_caller,
+            extension: "201".into(),
+            outbound_call: (!leg.is_caller).then(|| OutboundCall {
+                to: "5550100".into(),
+                ..OutboundCall::default()
+            }),
+            ..ChannelSnapshot::default()
+        }));
+    }
+    let cdrs = crate::cdr::build_cdrs(legs.iter(), 160);
+    let billed: Vec<_> = cdrs.iter().map(|it| (&*it.to, it.billsec)).collect();
+    assert_eq!(billed, [("201", 60), ("5550100", 60)]);
 }
 
 /// Alice hangs up; Bob's leg stays.

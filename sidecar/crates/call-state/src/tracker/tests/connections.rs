@@ -114,6 +114,21 @@ fn a_restarted_sidecar_takes_up_an_unfinished_recovery() {
 }
 
 #[test]
+fn a_bye_that_may_have_overtaken_the_answer_is_repeated_at_the_ack() {
+    let (mut successor, dialled) = promoted_with(legs_of_call());
+    accept_reinvite(&mut successor, ALICE, &dial_strings(&dialled)[0], "1");
+    steps(&mut successor, at(21));
+    let leg = successor.store.get(&redial(&dialled).leg).unwrap().clone();
+    successor.recovery.hang_up_channel(&leg);
+    let bye = sent(&steps(&mut successor, at(22)));
+    let (from, to) = ("<sip:pbx>;tag=n1", "<sip:x>;tag=p1");
+    let ack = message("ACK sip:x SIP/2.0", from, to, "new1", "CSeq: 5 ACK");
+    successor.on_datagram(at(23), PBX.parse().unwrap(), ack.as_bytes());
+    assert!(bye.2.starts_with("BYE "), "{bye:?}");
+    assert_eq!(sent(&steps(&mut successor, at(23))), bye);
+}
+
+#[test]
 fn a_bye_during_the_wait_is_a_hangup_unless_the_pbx_has_caused_it() {
     for is_refused in [false, true] {
         let mut tracker = lost_tls_call();
