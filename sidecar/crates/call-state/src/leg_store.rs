@@ -81,6 +81,8 @@ pub struct ChannelUpdate {
     pub has_hung_up: bool,
     /// It is in a bridge with another phone.
     pub is_bridged: bool,
+    /// It runs Queue. A recovered caller has that `application` a moment earlier.
+    pub is_in_queue: bool,
     /// It still rings, for the channel with this unique ID. `linkedid` is Asterisk's then.
     pub dialled_by: Option<Box<str>>,
 }

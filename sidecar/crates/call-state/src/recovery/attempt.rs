@@ -9,8 +9,8 @@ use pbx_core::BootTime;
 use super::conference::conference_led_by;
 use super::plan::{Call, Kind};
 use super::{
-    AGENT_DEFERRAL_TIMEOUT, BUSY_PBX_TIMEOUT, DEFERRAL_TIMEOUT, Due, RECOVERY_TIMEOUT,
-    RING_TIMEOUT, Recovery,
+    AGENT_DEFERRAL_TIMEOUT, BUSY_PBX_TIMEOUT, DEFERRAL_TIMEOUT, Due, QUEUE_ENTRY_TIMEOUT,
+    RECOVERY_TIMEOUT, RING_TIMEOUT, Recovery,
 };
 use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
@@ -208,6 +208,10 @@ impl Recovery {
                     (leg.is_recovering, leg.answered_at) = (false, clock);
                 });
                 self.returned.push(name.clone());
+                if attempt.call.kind == Kind::Queued {
+                    self.entering
+                        .insert(name.clone(), now.after(QUEUE_ENTRY_TIMEOUT));
+                }
             }
         }
         let led = store.get(&attempt.call.legs[0]).and_then(conference_led_by);

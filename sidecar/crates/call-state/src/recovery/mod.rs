@@ -48,6 +48,8 @@ pub const BRIDGE_DELAY: Duration = Duration::from_millis(500);
 const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// For a conversation of their own queue they wait longer: an agent who refuses a second call may be paused.
 const AGENT_DEFERRAL_TIMEOUT: Duration = RECOVERY_TIMEOUT;
+/// For a caller to enter its queue after its phone has come back. On a busy machine it first waits up to two seconds for the new names.
+const QUEUE_ENTRY_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Names of legs.
 type LegNames = Vec<Arc<str>>;
@@ -127,6 +129,8 @@ pub struct Recovery {
     deferred: VecDeque<Call>,
     /// When the last of those others has ended its attempt, or was no longer waited for.
     deferred_at: BootTime,
+    /// Callers who are back and not yet in their queues, and until when they are waited for.
+    entering: BTreeMap<Arc<str>, BootTime>,
     /// The channel IDs given out so far: the PBX refuses a second channel with the same one.
     used_channel_ids: BTreeSet<Box<str>>,
     attempts: Vec<Attempt>,
@@ -562,12 +566,26 @@ impl Recovery {
         self.ready.is_empty().then(|| self.agents_busy_at())
     }
 
-    /// The highest priority among the answered callers of this queue whose phones are about to come back. `queue` is in lower case.
-    pub(crate) fn pending_priority(&self, store: &LegStore, queue: &str) -> Option<i32> {
+    /// The PBX's channel with this Call-ID is in its queue, or has an agent.
+    pub(crate) fn on_queue_entered(&mut self, call_id: &str) {
+        if let Some(name) = self.legs.get(call_id) {
+            self.entering.remove(name);
+        }
+    }
+
+    /// The highest priority among the answered callers who are about to enter this queue again. `queue` is in lower case.
+    pub(crate) fn pending_priority(
+        &self,
+        now: BootTime,
+        store: &LegStore,
+        queue: &str,
+    ) -> Option<i32> {
         let dialled = self.attempts.iter().filter(|it| !it.is_long());
         let calls = self.deferred.iter().chain(dialled.map(|it| &it.call));
-        let applications =
-            calls.filter_map(|call| store.get(call.legs.first()?)?.application.as_ref());
+        let entering = self.entering.iter().filter(|(_, until)| now < **until);
+        let names = calls.filter_map(|call| call.legs.first());
+        let names = names.chain(entering.map(|(name, _)| name));
+        let applications = names.filter_map(|name| store.get(name)?.application.as_ref());
         applications
             .filter(|it| it.queue().is_some_and(|it| it.to_lowercase() == queue))
             .map(|it| it.queue_priority)

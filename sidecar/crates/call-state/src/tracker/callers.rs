@@ -33,8 +33,6 @@ const MAX_UNCONFIRMED: Duration = Duration::from_mins(1);
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// Between two callers of a queue, so that a free agent gets the first.
 const QUEUE_INTERVAL: Duration = Duration::from_millis(20);
-/// For an answered caller to enter its queue after its phone has come back. The sidecar's dialplan waits 200 ms first.
-const ENTRY_TIME: Duration = Duration::from_millis(300);
 /// For the other callers' replays to come before those of queues. One of them may be an agent.
 const OTHER_CALLERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// For the new PBX to register at the provider.
@@ -308,10 +306,10 @@ impl Tracker {
             let ahead = queue.clone().and_then(|queue| {
                 *priorities
                     .entry(queue)
-                    .or_insert_with_key(|it| self.recovery.pending_priority(&self.store, it))
+                    .or_insert_with_key(|it| self.recovery.pending_priority(now, &self.store, it))
             });
             if ahead > caller.queue_priority() {
-                caller.not_before = now.after(ENTRY_TIME);
+                caller.not_before = now.after(QUEUE_INTERVAL * 2);
             }
             if awaits_others && queue.is_some() {
                 caller.not_before = caller.not_before.max(now.after(SETTLE_TIME));
@@ -357,7 +355,7 @@ impl Tracker {
         let next_in_queue = self.callers.queued_at.after(QUEUE_INTERVAL);
         let next_in_queue = Some(next_in_queue).filter(|at| *at > now && !behind.is_empty());
         let deadlines = kept.iter().filter_map(|it| it.deadline);
-        // No event tells when the caller who is ahead has come back.
+        // The caller who is ahead is looked for again.
         let is_waiting = kept.iter().any(|it| it.not_before > now);
         let poll = is_waiting.then(|| now.after(QUEUE_INTERVAL));
         self.callers.review_at = deadlines.chain(next_in_queue).chain(poll).min();

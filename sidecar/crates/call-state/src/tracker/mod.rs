@@ -287,6 +287,9 @@ impl Tracker {
             self.lag.on_reported(call_id);
         }
         self.steps.extend(self.callers.take_place(call_id, update));
+        if update.is_in_queue || update.is_bridged {
+            self.recovery.on_queue_entered(call_id);
+        }
         if update.is_bridged {
             let hold = self.recovery.holds.remove(call_id);
             self.steps.extend(hold.map(Box::new).map(Step::Send));

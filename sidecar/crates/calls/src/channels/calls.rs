@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::application::{DIAL, PRESENTATION};
+use pbx_call_state::application::{DIAL, PRESENTATION, QUEUE};
 use pbx_call_state::redial::original_channel_id;
 use pbx_call_state::snapshot::{
     Assignment, ChannelSnapshot, DialplanStep, MAX_SNAPSHOT_BYTES, OutboundCall, QueueCall,
@@ -251,6 +251,7 @@ impl Channels {
         }
         Some(ChannelUpdate {
             application: application.map(Box::new),
+            is_in_queue: dialplan.status().is_some_and(|it| it.step.runs(QUEUE)),
             ..self.update(phone, snapshot)
         })
     }

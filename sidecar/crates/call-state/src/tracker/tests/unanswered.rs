@@ -210,6 +210,27 @@ fn a_waiting_caller_follows_only_the_answered_callers_who_are_ahead() {
 }
 
 #[test]
+fn a_waiting_caller_follows_the_one_ahead_into_the_queue_or_waits_no_longer() {
+    for has_entered in [true, false] {
+        let mut tracker = pbx();
+        call(&mut tracker, "1");
+        tracker.on_channel_update(at(0), "1", &channel("x.1", queued(2)));
+        waits(&mut tracker, "w", "", queued(3));
+        let mut dialled = restart_pbx(&mut tracker, at(15));
+        dialled.retain(|it| matches!(it, Step::Dial(_)));
+        let dial_string = &redial(&dialled).first.dial_string;
+        accept_reinvite(&mut tracker, "192.0.2.21:5099", dial_string, "1");
+        steps(&mut tracker, at(21));
+        assert_eq!(replays(&run(&mut tracker, at(1000))), [""; 0]);
+        let mut update = tracker.channel("new1").unwrap();
+        update.is_in_queue = has_entered;
+        tracker.on_channel_update(at(1000), "new1", &update);
+        let replayed = [1100, 2600].map(|end| !replays(&run(&mut tracker, at(end))).is_empty());
+        assert!(replayed[0] == has_entered && replayed.contains(&true));
+    }
+}
+
+#[test]
 fn only_an_accepted_invite_gets_credentials_for_the_new_pbx() {
     let mut tracker = pbx();
     waits(&mut tracker, "r", CREDENTIALS, None);
