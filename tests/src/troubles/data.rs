@@ -124,6 +124,11 @@ fn pay_slowly(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     // A node that has this file was connected after the request began.
     let is_known = |spool: &PathBuf| spool.join(format!("{bookings}.pending")).exists();
     let is_known = wait_until("the copies", COPY_TIMEOUT, || Ok(all.iter().all(is_known))).is_ok();
+    if !is_known {
+        eprintln!(
+            "the bookings of {number} are not counted: a standby may not know of the request"
+        );
+    }
     Ok(Box::new(move || {
         ensure!(caller.is_finished(), "the payer still calls");
         for spool in spools(site)?.iter().filter(|_| is_known) {

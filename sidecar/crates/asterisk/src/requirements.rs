@@ -165,7 +165,6 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Recovery, Module("func_dialplan"), &[Function(&["DIALPLAN_EXISTS"])]),
     (F::Recovery, Module("func_frame_drop"), &[Function(&["FRAME_DROP"])]),
     (F::Recovery, Module("func_groupcount"), &[Function(&["GROUP", "GROUP_COUNT", "GROUP_LIST"])]),
-    (F::Recovery, Module("func_strings"), &[Function(&["FILTER"])]),
     (F::Recovery, Module("func_timeout"), &[Function(&["TIMEOUT"])]),
     (F::Recovery, Optional("app_mixmonitor"), &[Action(&["MixMonitor", "MixMonitorMute"])]),
     (F::Recovery, Optional("app_queue"), &[

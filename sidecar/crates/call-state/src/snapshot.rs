@@ -166,9 +166,6 @@ pub struct Recording {
     pub is_read_muted: bool,
     /// What it hears is left out.
     pub is_write_muted: bool,
-    /// Its channel is bridged with a Local channel, also while the call waits or rings. So the option `b` never pauses it.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_always_bridged: bool,
 }
 
 /// A call in a queue, as `queue_log` knows it.
@@ -337,7 +334,6 @@ impl Recording {
         let options = options(&first_options).map(|option| match option {
             // The beep and the delay belong to the start.
             ('p' | 's', _) => String::new(),
-            ('b', _) if self.is_always_bridged => String::new(),
             (letter @ ('r' | 't'), Some(file)) => format!("{letter}({})", self.part_of(file)),
             (letter, Some(argument)) => format!("{letter}({argument})"),
             (letter, None) => letter.into(),
@@ -441,11 +437,6 @@ mod tests {
             "lame /m/2026/a.b.part2.wav",
         ];
         assert_eq!(recording.arguments(), expected);
-        let behind_local = Recording {
-            is_always_bridged: true,
-            ..recording
-        };
-        assert_eq!(behind_local.arguments()[1], "r(in.part2.wav)i(ID)");
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub const ENDPOINT_CONTEXT: &str = "PBXHA_ENDPOINT_CONTEXT";
 pub const OWN_PRESENTATION: &str = "PBXHA_OWN_PRESENTATION";
 /// The context whose `h` is still due, if the channel may end in another one in the place of a Local channel.
 pub const OWN_CONTEXT: &str = "PBXHA_OWN_CONTEXT";
+/// The context in which such a channel has last come to rest. If it ends in another one, an `h` may have led it there.
+pub const LAST_CONTEXT: &str = "PBXHA_LAST_CONTEXT";
 /// Set to the name of a locked conference by a member who is about to enter it again.
 pub const UNLOCK: &str = "PBXHA_UNLOCK";
 /// Set when a channel is taken from its ARI application.
@@ -35,8 +37,8 @@ pub const HELD_CATEGORY: &str = "pbxha-held";
 pub const AGENT_CATEGORY: &str = "pbxha-agent";
 pub const GROUP_CATEGORIES: [&str; 2] = [HELD_CATEGORY, AGENT_CATEGORY];
 
-/// A hangup handler: runs the `h` of [`OWN_CONTEXT`], unless the channel has run another one.
-pub const OWN_H: u32 = 70;
+/// A hangup handler: runs the `h` of [`OWN_CONTEXT`], if the channel is known to end in a context without one.
+pub const OWN_H: u32 = 65;
 /// A hangup handler: runs the one in [`handler_variable`]. A new name goes into that variable, since a pop and a push could race with the hangup.
 const NAMING_HANDLER: u32 = 75;
 /// Enters the ARI application `PBXHA_DATA`, which has until `PBXHA_UNTIL` to be registered, and then goes to `PBXHA_NEXT`.
@@ -276,12 +278,18 @@ fn sections_after_conversation() -> [(u32, Steps); 2] {
 }
 
 fn sections_for_handlers() -> [(u32, Steps); 2] {
-    // An `h` that has run is the place of the channel, or that of a Gosub in which it has hung up. FILTER keeps a caller's text out of the expression.
-    let extensions = "${STACK_PEEK(1,e,1)}${STACK_PEEK(2,e,1)}${STACK_PEEK(3,e,1)}";
-    let is_due = format!(r#"$["${{{OWN_CONTEXT}}}"!="" & "${{FILTER(@h,@{extensions})}}"="@"]"#);
-    let own = format!("${{{OWN_CONTEXT}}},h,1");
+    // The sidecar's `h` clears the variable before it leads to one of the owner's.
+    let is_without_h = format!(
+        r#"$["${{STACK_PEEK(1,c)}}"="{CONTEXT}" | ("${{STACK_PEEK(1,c)}}"="${{{LAST_CONTEXT}}}" & ${{DIALPLAN_EXISTS(${{STACK_PEEK(1,c)}},h,1)}}=0)]"#
+    );
+    let (own, end) = (format!("${{{OWN_CONTEXT}}},h,1"), OWN_H + 6);
     let own_h = vec![
-        ("GotoIf", format!("{is_due}?:{}", OWN_H + 2)),
+        ("GotoIf", format!("{is_without_h}?:{end}")),
+        ("GotoIf", format!(r#"$["${{{OWN_CONTEXT}}}"=""]?{end}"#)),
+        ("GotoIf", format!("{HAS_ANSWER_TIME}?:{}", OWN_H + 4)),
+        step("MSet", WHOLE_TIMES),
+        // The phone's own Dial had reached the Local channel.
+        step("Set", "DIALSTATUS=ANSWER"),
         ("GotoIf", format!("${{DIALPLAN_EXISTS({own})}}?{own}")),
         step("Return", ""),
     ];

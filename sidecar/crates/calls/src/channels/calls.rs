@@ -17,10 +17,12 @@ use pbx_syntax::arguments::argument;
 use super::channel::{Answer, Channel, History};
 use super::headers::Status;
 use super::variables::bare;
-use super::{BridgeKind, Channels, steps};
+use super::{BridgeKind, Channels};
 use crate::dialplan::GROUP_CATEGORIES;
 
 const ACCOUNT_CODE: &str = "CHANNEL(accountcode)";
+/// A shorter number is taken for an extension of the office.
+const OUTSIDE_DIGITS: usize = 5;
 
 /// A channel with its name.
 pub type Named<'a> = (&'a str, &'a Channel);
@@ -105,7 +107,7 @@ impl Channels {
         let (side, is_first) = (self.side_of(phone), place == 0);
         // A phone that was called for a click-to-call, or that consults, has its dialplan run by a Local channel.
         let dialplan = side.iter().find(|it| is_first && it.state.step.is_some());
-        let mut snapshot = self.snapshot(members, dialplan.unwrap_or(&phone.1), &side, is_first)?;
+        let mut snapshot = self.snapshot(phone.1, dialplan.unwrap_or(&phone.1), &side, is_first)?;
         snapshot.local_channels = names_of(members, &side[1..]);
         let facing = side[1..].last().and_then(|it| it.status());
         snapshot.is_withheld_in_transfers = facing.is_some_and(is_withheld);
@@ -159,8 +161,9 @@ impl Channels {
         let local = self.local_partner(phone)?;
         let dial = local.state.step.as_ref().filter(|it| it.runs(DIAL))?;
         let (to, dialled) = (&local.state.extension, &first.state.extension);
-        let is_outside = argument(&dial.data, 0).contains('@')
-            && to.contains(|it: char| it.is_ascii_digit())
+        // A route may change the number's prefix.
+        let last_digits = to.get(to.len().checked_sub(OUTSIDE_DIGITS)?..)?;
+        let is_outside = argument(&dial.data, 0).contains(&format!("{last_digits}@"))
             && endpoint(name) != Some(to);
         let own = &local.status()?.own;
         let setting = |wanted: &str| {
@@ -200,7 +203,7 @@ impl Channels {
             .into_iter()
             .chain(others.map(|(_, it)| *it))
             .collect();
-        let mut snapshot = self.snapshot(members, dialplan, &side, true)?;
+        let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
         snapshot.local_channels = names_of(members, &side[1..]);
         add_groups(&mut snapshot, side.iter().copied());
         add_account_code(&mut snapshot, members);
@@ -314,12 +317,11 @@ impl Channels {
     /// `dialplan` is the channel whose dialplan the new one goes on with. `side` begins with the phone's.
     fn snapshot(
         &self,
-        members: &[Named],
+        phone: &Channel,
         dialplan: &Channel,
         side: &[&Channel],
         is_first: bool,
     ) -> Option<ChannelSnapshot> {
-        let phone = *side.first()?;
         let (status, own) = (phone.status()?, dialplan.status()?);
         let mut snapshot = ChannelSnapshot {
             linkedid: original_channel_id(&status.linkedid).into(),
@@ -369,12 +371,7 @@ impl Channels {
         let mut features = BTreeSet::new();
         for channel in side {
             let status = channel.status()?;
-            let known = snapshot.recordings.len();
             merge(&mut snapshot, channel, std::ptr::eq(*channel, dialplan));
-            for recording in &mut snapshot.recordings[known..] {
-                recording.is_always_bridged |=
-                    self.local_partner(channel).is_some() && ends_with_conversation(members);
-            }
             features.extend(status.dtmf_features.chars());
             if status.hangup_at != 0
                 && (snapshot.hangup_at == 0 || status.hangup_at < snapshot.hangup_at)
@@ -442,12 +439,6 @@ pub(super) fn phones<'a>(members: &[Named<'a>]) -> Vec<Named<'a>> {
 fn is_spiral((_, channel): &Named, members: &[Named]) -> bool {
     let other = channel.same_call_id.as_deref();
     other.is_some_and(|other| members.iter().any(|(name, _)| *name == other))
-}
-
-/// Whether no party goes on in the dialplan afterwards, where a recording with the option `b` would pause.
-fn ends_with_conversation(members: &[Named]) -> bool {
-    let mut steps = members.iter().filter_map(|(_, it)| it.state.step.as_ref());
-    !steps.any(steps::goes_on_after_conversation)
 }
 
 fn names_of(members: &[Named], channels: &[&Channel]) -> Vec<Box<str>> {

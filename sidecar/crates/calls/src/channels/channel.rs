@@ -109,6 +109,8 @@ pub struct Channel {
     is_callee: bool,
     /// Originate has made it.
     is_originated: bool,
+    /// What [`Self::take_new_context`] has returned last.
+    last_context: Box<str>,
     /// The newest step, also one of a handler.
     last_step: DialplanStep,
     /// The newest `Newexten` outside handlers, as Asterisk has sent it.
@@ -355,7 +357,7 @@ impl Channel {
         if self.restored.is_some() && is_in_own_context && !other.is_recovered {
             own.own_context = Box::default();
         }
-        self.state.own_context = own.own_context;
+        (self.state.own_context, self.last_context) = (own.own_context, Box::default());
         self.state.outbound_call = own.outbound_call;
         self.state.hangup_handlers = own.hangup_handlers;
         self.state.database_keys = own.database_keys;
@@ -686,6 +688,17 @@ impl Channel {
     /// Whether it runs the application that a recovery has put it into.
     pub fn is_restored(&self) -> bool {
         self.restored.is_some()
+    }
+
+    /// The context in which it has just come to rest, if that is another than before, and the `h` of its own context is still due.
+    pub fn take_new_context(&mut self) -> Option<Box<str>> {
+        let is_due = !self.state.own_context.is_empty() && !self.is_ending;
+        let context = &self.state.step.as_ref()?.context;
+        if !is_due || self.is_running || self.is_restored() || *context == self.last_context {
+            return None;
+        }
+        self.last_context.clone_from(context);
+        Some(context.clone())
     }
 
     /// Whether it talks to the parked party that it has fetched, and so is the called party in that one's record.

@@ -13,7 +13,7 @@ use super::channel::{Answer, Channel, History};
 use super::headers::{self, PARKING, is_intact};
 use super::variables::{argument_of, bare};
 use super::{Channels, Effect, Write, bridge_kind, calls};
-use crate::dialplan::{LEFT_STASIS, OWN_CONTEXT, RECOVERED, SEED, TRANSFER_CONTEXT};
+use crate::dialplan::{LAST_CONTEXT, LEFT_STASIS, OWN_CONTEXT, RECOVERED, SEED, TRANSFER_CONTEXT};
 
 /// Limit on the variables of all channels together. The legs hold them once more.
 const MAX_VARIABLE_BYTES: usize = 24 << 20;
@@ -282,11 +282,13 @@ impl Channels {
         if !channel.on_newexten(now, step) {
             return;
         }
-        if may_masquerade {
+        let own_context = may_masquerade.then(|| (OWN_CONTEXT, channel.state.own_context.clone()));
+        let last_context = channel.take_new_context().map(|it| (LAST_CONTEXT, it));
+        for (variable, value) in own_context.into_iter().chain(last_context) {
             self.effects.push(Effect::ForHandler(Write {
                 channel: name.into(),
-                variable: OWN_CONTEXT.into(),
-                value: channel.state.own_context.clone(),
+                variable: variable.into(),
+                value,
             }));
         }
         channel.note_effects(&self.dialplan.effects);

@@ -137,14 +137,6 @@ pub fn may_precede_effect(effects: &Effects, step: &DialplanStep) -> bool {
             || (LEAVING.iter().any(|it| step.runs(it)) && effects.may_begin_with_one()))
 }
 
-/// Whether the options of this Dial or Queue let a party go on in the dialplan after the conversation.
-pub fn goes_on_after_conversation(step: &DialplanStep) -> bool {
-    let has_any = |place, letters: &str| {
-        options(&argument(&step.data, place)).any(|(letter, _)| letters.contains(letter))
-    };
-    (step.runs(DIAL) && has_any(2, "gF")) || (step.runs(QUEUE) && has_any(1, "cF"))
-}
-
 /// The variable that the step's application sets when it ends.
 pub fn result_variable(step: &DialplanStep) -> Option<&'static str> {
     let found = RESULTS.iter().find(|(name, _)| step.runs(name));

@@ -530,12 +530,10 @@ fn phones_are_paired_through_a_proxy_that_sends_the_call_back() {
     );
 }
 
-/// Alice's Dial, with these options, reaches Bob through a Local channel. She is recorded.
-fn through_local(options: &str, target: &str) -> Pbx {
+/// Alice's Dial reaches Bob through a Local channel, which dials `target`.
+fn through_local(target: &str) -> Pbx {
     let mut pbx = Pbx::new(&[ALICE, LOCAL[0], LOCAL[1], BOB]);
-    pbx.step(ALICE, "MixMonitor", "a.wav,b");
-    pbx.event("MixMonitorStart", ALICE, "");
-    pbx.step(ALICE, "Dial", &format!("Local/1@in/n,,{options}"));
+    pbx.step(ALICE, "Dial", "Local/1@in/n");
     pbx.step(LOCAL[1], "Dial", target);
     pbx.bridge("BridgeEnter", "b", &[BOB, LOCAL[1]]);
     pbx.bridge("BridgeEnter", "a", &[LOCAL[0], ALICE]);
@@ -552,24 +550,22 @@ fn recovered(name: &str, known: ChannelUpdate) -> (Pbx, u64) {
 }
 
 #[test]
-fn a_recording_beside_a_local_channel_never_pauses_unless_the_dialplan_goes_on() {
-    for (options, expected) in [("t", true), ("tg", false)] {
-        let updates = through_local(options, "PJSIP/bob").updates();
-        let snapshot = updates[ALICE].snapshot.as_ref().unwrap();
-        assert_eq!(snapshot.recordings[0].is_always_bridged, expected);
-    }
-}
-
-#[test]
 fn a_phones_own_h_stays_due_until_its_dialplan_goes_on() {
-    let mut updates = through_local("", "PJSIP/bob").updates();
+    let mut updates = through_local("PJSIP/bob").updates();
     let context = |update: &ChannelUpdate| update.snapshot.as_ref().unwrap().own_context.clone();
     assert_eq!(
         [ALICE, BOB].map(|it| context(&updates[it])),
         ["in".into(), "".into()]
     );
     let (mut pbx, _) = recovered(ALICE, updates.remove(ALICE).unwrap());
+    pbx.channels.take_effects();
+    pbx.step(ALICE, "NoOp", "");
+    assert_eq!(pbx.channels.take_effects(), []);
     pbx.step(ALICE, "Wait", "9");
+    let [Effect::ForHandler(last)] = &pbx.channels.take_effects()[..] else {
+        panic!("the handler does not learn where the phone waits")
+    };
+    assert_eq!(&*last.value, "in");
     assert_eq!(&*context(&pbx.updates()[ALICE]), "in");
     pbx.set(ALICE, &[(crate::dialplan::OWN_CONTEXT, "")]);
     assert_eq!(&*context(&pbx.updates()[ALICE]), "");
@@ -577,8 +573,11 @@ fn a_phones_own_h_stays_due_until_its_dialplan_goes_on() {
 
 #[test]
 fn an_outside_number_behind_a_local_channel_gets_its_record_at_the_end() {
-    for (target, expected) in [("PJSIP/5550100@bob", &["5550100"][..]), ("PJSIP/bob", &[])] {
-        let mut pbx = through_local("", target);
+    for (target, expected) in [
+        ("PJSIP/5550100@bob", &["5550100"][..]),
+        ("PJSIP/bob/sip:bob@192.0.2.1", &[]),
+    ] {
+        let mut pbx = through_local(target);
         pbx.channels.channel(LOCAL[1]).state.extension = "5550100".into();
         let (mut pbx, _) = recovered(BOB, pbx.updates().remove(BOB).unwrap());
         pbx.bridge("BridgeEnter", "a", &[BOB]);
