@@ -25,7 +25,7 @@ pub const ENDPOINT_CONTEXT: &str = "PBXHA_ENDPOINT_CONTEXT";
 pub const OWN_PRESENTATION: &str = "PBXHA_OWN_PRESENTATION";
 /// The context whose `h` is still due, if the channel may end in another one in the place of a Local channel.
 pub const OWN_CONTEXT: &str = "PBXHA_OWN_CONTEXT";
-/// The context in which such a channel has last come to rest. If it ends in another one, an `h` may have led it there.
+/// The context in which such a channel has last come to rest. If that has an `h`, it may have led the channel to where it ends.
 pub const LAST_CONTEXT: &str = "PBXHA_LAST_CONTEXT";
 /// Set to the name of a locked conference by a member who is about to enter it again.
 pub const UNLOCK: &str = "PBXHA_UNLOCK";
@@ -37,7 +37,7 @@ pub const HELD_CATEGORY: &str = "pbxha-held";
 pub const AGENT_CATEGORY: &str = "pbxha-agent";
 pub const GROUP_CATEGORIES: [&str; 2] = [HELD_CATEGORY, AGENT_CATEGORY];
 
-/// A hangup handler: runs the `h` of [`OWN_CONTEXT`], if the channel is known to end in a context without one.
+/// A hangup handler: runs the `h` of [`OWN_CONTEXT`], if neither the channel's context nor [`LAST_CONTEXT`] has one.
 pub const OWN_H: u32 = 65;
 /// A hangup handler: runs the one in [`handler_variable`]. A new name goes into that variable, since a pop and a push could race with the hangup.
 const NAMING_HANDLER: u32 = 75;
@@ -279,9 +279,9 @@ fn sections_after_conversation() -> [(u32, Steps); 2] {
 
 fn sections_for_handlers() -> [(u32, Steps); 2] {
     // The sidecar's `h` clears the variable before it leads to one of the owner's.
-    let is_without_h = format!(
-        r#"$["${{STACK_PEEK(1,c)}}"="{CONTEXT}" | ("${{STACK_PEEK(1,c)}}"="${{{LAST_CONTEXT}}}" & ${{DIALPLAN_EXISTS(${{STACK_PEEK(1,c)}},h,1)}}=0)]"#
-    );
+    let [here, last] = ["STACK_PEEK(1,c)", LAST_CONTEXT]
+        .map(|it| format!("${{DIALPLAN_EXISTS(${{{it}}},h,1)}}=0"));
+    let is_without_h = format!(r#"$["${{STACK_PEEK(1,c)}}"="{CONTEXT}" | ({here} & {last})]"#);
     let (own, end) = (format!("${{{OWN_CONTEXT}}},h,1"), OWN_H + 6);
     let own_h = vec![
         ("GotoIf", format!("{is_without_h}?:{end}")),

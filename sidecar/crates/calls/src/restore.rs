@@ -656,6 +656,9 @@ fn hangup_handlers(snapshot: &ChannelSnapshot, seed: u64, state: &mut Assignment
     let mut handlers = Vec::new();
     if !snapshot.own_context.is_empty() {
         state.set(dialplan::OWN_CONTEXT, &snapshot.own_context);
+        let step = snapshot.step.as_ref();
+        let last = step.map_or(&snapshot.own_context, |it| &it.context);
+        state.set(dialplan::LAST_CONTEXT, last);
         handlers.push(format!("{CONTEXT},s,{}", dialplan::OWN_H));
     }
     for (index, handler) in snapshot.hangup_handlers.iter().enumerate() {

@@ -21,7 +21,7 @@ use super::{BridgeKind, Channels};
 use crate::dialplan::GROUP_CATEGORIES;
 
 const ACCOUNT_CODE: &str = "CHANNEL(accountcode)";
-/// A shorter number is taken for an extension of the office.
+/// So many digits at the end identify an outside number, whatever prefix a route gives it.
 const OUTSIDE_DIGITS: usize = 5;
 
 /// A channel with its name.
@@ -161,10 +161,7 @@ impl Channels {
         let local = self.local_partner(phone)?;
         let dial = local.state.step.as_ref().filter(|it| it.runs(DIAL))?;
         let (to, dialled) = (&local.state.extension, &first.state.extension);
-        // A route may change the number's prefix.
-        let last_digits = to.get(to.len().checked_sub(OUTSIDE_DIGITS)?..)?;
-        let is_outside = argument(&dial.data, 0).contains(&format!("{last_digits}@"))
-            && endpoint(name) != Some(to);
+        let is_outside = dials_number(&argument(&dial.data, 0), endpoint(name)?, to);
         let own = &local.status()?.own;
         let setting = |wanted: &str| {
             let found = own.iter().find(|(name, _)| **name == *wanted);
@@ -439,6 +436,18 @@ pub(super) fn phones<'a>(members: &[Named<'a>]) -> Vec<Named<'a>> {
 fn is_spiral((_, channel): &Named, members: &[Named]) -> bool {
     let other = channel.same_call_id.as_deref();
     other.is_some_and(|other| members.iter().any(|(name, _)| *name == other))
+}
+
+/// Whether Dial's targets call a number at this endpoint, as at a trunk. A URI may be a phone's own contact, so it counts only if it ends as the `extension` does.
+fn dials_number(targets: &str, endpoint: &str, extension: &str) -> bool {
+    let last_digits = extension.len().checked_sub(OUTSIDE_DIGITS);
+    let last_digits = last_digits.and_then(|at| extension.get(at..));
+    let mut targets = targets.split('&').filter_map(|it| it.split_once('@'));
+    extension != endpoint
+        && targets.any(|(user, host)| match user.split_once(':') {
+            None => host == endpoint,
+            Some((_, user)) => last_digits.is_some_and(|it| user.ends_with(it)),
+        })
 }
 
 fn names_of(members: &[Named], channels: &[&Channel]) -> Vec<Box<str>> {

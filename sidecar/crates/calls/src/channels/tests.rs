@@ -574,7 +574,8 @@ fn a_phones_own_h_stays_due_until_its_dialplan_goes_on() {
 #[test]
 fn an_outside_number_behind_a_local_channel_gets_its_record_at_the_end() {
     for (target, expected) in [
-        ("PJSIP/5550100@bob", &["5550100"][..]),
+        ("PJSIP/5550199@bob", &["5550100"][..]),
+        ("PJSIP/bob/sip:05550100@192.0.2.1", &["5550100"]),
         ("PJSIP/bob/sip:bob@192.0.2.1", &[]),
     ] {
         let mut pbx = through_local(target);
