@@ -342,7 +342,8 @@ impl<'a> Scheduler<'a> {
             is_incomplete: !gaps.is_empty(),
             is_encrypted: !self.spec.encrypt_to.is_empty(),
         };
-        lineage.tokens = self.inputs.data.note_backup(own.last_token()).await?;
+        let listed_last = own.token_to_note(&lineage.tokens);
+        lineage.tokens = self.inputs.data.note_backup(listed_last).await?;
         sleep(NOTE_DELAY).await;
         tracing::info!(%name, "a backup begins");
         let entry = Entry {

@@ -100,7 +100,8 @@ impl Known {
         let (listing, own) = self.listed.as_ref()?;
         let kept = listing.kept_by(own).into_iter();
         let (unknown, known): (Vec<_>, Vec<_>) = kept.partition(|it| it.1 == Loss::CatalogLost);
-        let kept = known.iter().chain(unknown.last()).map(|(archive, cause)| {
+        let largest = unknown.iter().max_by_key(|(it, _)| it.stored.bytes);
+        let kept = known.iter().chain(largest).map(|(archive, cause)| {
             let what = match cause {
                 Loss::Shrunk => "the archives have lost most of the data of",
                 Loss::FewerFiles => {
@@ -108,7 +109,7 @@ impl Known {
                 }
                 Loss::BeganEmpty => "this cluster has begun without the data of",
                 Loss::CatalogLost => {
-                    "the catalog is gone, so the last full archive may be any up to"
+                    "the catalog is gone, so all earlier archives are kept: `backup --list` has them, and the largest is"
                 }
             };
             format!("{what} {}", archive.name())

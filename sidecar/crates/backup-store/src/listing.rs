@@ -184,7 +184,7 @@ impl Listing {
         is_restored: bool,
     ) -> Catalog {
         let mut catalog = own.catalog.clone();
-        let earlier = if let Some(newest) = own.newest() {
+        let mut earlier: Vec<&Archive> = if let Some(newest) = own.newest() {
             own.last_good().into_iter().chain([newest]).collect()
         } else {
             match self.latest(&own.cluster, None) {
@@ -192,6 +192,12 @@ impl Listing {
                 choice => Vec::from_iter(choice.archive()),
             }
         };
+        // The catalog of an archive without counts may be lost, and an older one may have counted the archive before it.
+        let uncounted = earlier.iter().filter(|it| it.entry.is_none());
+        let identities: Vec<_> = uncounted.map(|it| &it.stored.name.identity).collect();
+        let makers = self.of_name(&own.cluster);
+        let makers = makers.filter(|it| identities.contains(&&it.identity));
+        earlier.extend(makers.filter_map(Series::last_counted));
         // A restored cluster may have lost its data before its first backup.
         let is_first = own.newest().is_none() && !is_restored;
         catalog

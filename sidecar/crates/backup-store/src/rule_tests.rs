@@ -367,6 +367,31 @@ fn the_last_full_archive_outlasts_its_catalog() {
 }
 
 #[test]
+fn a_lost_catalog_is_still_known_after_a_backup_that_fails() {
+    let (mut store, _) = Memory::with(&["01T02:00", "02T02:00"]);
+    store.catalogs.clear();
+    let mut own = store.own(ORIGINAL);
+    let listed = own
+        .token_to_note(&["listed".into(), "stored".into()])
+        .into();
+    own.keep_all_if_catalog_is_lost(&[listed, "failed".into()]);
+    assert_eq!(own.catalog.kept.len(), 2);
+}
+
+#[test]
+fn a_loss_is_found_again_if_the_catalog_that_knew_it_is_gone() {
+    for next in [ORIGINAL, "renamed"] {
+        let (mut store, names) = Memory::with(&["01T02:00"]);
+        let older = store.catalogs.clone();
+        store.back_up(ORIGINAL, "02T02:00", Contents::default());
+        store.catalogs = older;
+        assert_eq!(store.expired(None, Some(1)), [""; 0]);
+        store.back_up(next, "03T02:00", Contents::default());
+        assert_eq!(store.start().as_ref(), Some(&names[0]));
+    }
+}
+
+#[test]
 fn a_namesakes_archive_is_not_the_last_full_one() {
     let (mut store, _) = Memory::with(&["01T02:00"]);
     let own = store.back_up("live", "01T09:00", Contents::default());

@@ -125,6 +125,12 @@ impl Series {
         self.readable().rfind(|it| it.condition == Condition::Good)
     }
 
+    /// The newest good one whose contents the catalog has counted.
+    pub(crate) fn last_counted(&self) -> Option<&Archive> {
+        self.readable()
+            .rfind(|it| it.condition == Condition::Good && it.entry.is_some())
+    }
+
     /// The damaged ones that the owner has not acknowledged.
     pub fn damaged(&self) -> impl Iterator<Item = &Archive> {
         self.archives.iter().filter(|it| {
@@ -153,6 +159,14 @@ impl Series {
     /// The token of the last backup that the catalog has; empty if there is none.
     pub fn last_token(&self) -> &str {
         self.catalog.entries.last().map_or("", |it| &it.token)
+    }
+
+    /// The token that the cluster notes as listed when a backup begins. Without a catalog the earlier one stays, which shows that there was one.
+    pub fn token_to_note<'a>(&'a self, [listed_last, _]: &'a [String; 2]) -> &'a str {
+        match self.last_token() {
+            "" => listed_last,
+            last => last,
+        }
     }
 
     /// Whether a copy of this cluster has stored an archive under its identity, as a clone of its disks does. `own` is what the cluster's own data
@@ -225,7 +239,11 @@ impl Series {
                     && is_old
                     && later.nth(count - 1).is_some())
         };
-        let is_kept = |it: &Archive| self.catalog.kept.iter().any(|kept| kept.name == it.name());
+        // If the newest catalog is lost, the archives after that one have no counts, and may be empty.
+        let last_counted = self.last_counted();
+        let is_kept = |it: &Archive| {
+            last_counted == Some(it) || self.catalog.kept.iter().any(|kept| kept.name == it.name())
+        };
         let all = self.archives.iter().enumerate();
         all.filter(|(at, it)| is_expired(*at, it) && !is_kept(it))
             .map(|(_, it)| it)

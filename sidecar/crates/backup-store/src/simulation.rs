@@ -66,7 +66,8 @@ impl World {
             clock,
         )?;
         self.remove_expired(cluster);
-        let last = self.store.own(&cluster.identity).last_token().to_owned();
+        let own = self.store.own(&cluster.identity);
+        let last = own.token_to_note(&cluster.tokens).to_owned();
         cluster.tokens = [last, self.new_identity()];
         let entry = Entry {
             token: cluster.tokens[1].clone(),
