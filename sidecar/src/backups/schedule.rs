@@ -379,6 +379,13 @@ impl<'a> Scheduler<'a> {
         let failed = uploaded.as_ref().map_or(failed.saturating_add(1), |_| 0);
         self.failed_uploads.store(failed, Ordering::Relaxed);
         let listing = uploaded?;
+        // Only a listed token shows that there was a catalog, and the first one may be gone before the next backup.
+        let [listed_last, token] = &lineage.tokens;
+        if listed_last.is_empty()
+            && let Ok(tokens) = self.inputs.data.note_backup(token).await
+        {
+            lineage.tokens = tokens;
+        }
         let archive = listing
             .find(&name.to_string())
             .ok_or(Failure::NoArchive)?

@@ -28,7 +28,8 @@ const ALL: [&str; 5] = [KEY, LAST_BACKUP, STARTED_FROM, RESTORING, UNRESTORED];
 pub struct Lineage {
     /// The random number of its identity.
     pub number: Box<str>,
-    /// The last token that the store had when the cluster's last backup began, and that backup's own. Empty before the first.
+    /// The last token that the store had when the cluster's last backup began, and that backup's own. Empty before the first, which counts as
+    /// listed once it is stored.
     pub tokens: [String; 2],
     /// It has started from a backup.
     pub is_restored: bool,

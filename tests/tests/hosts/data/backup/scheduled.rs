@@ -292,6 +292,25 @@ mod extended {
     }
 
     #[test]
+    fn the_first_archive_outlasts_a_wipe_without_its_catalog() {
+        let folder = tempfile::tempdir().unwrap();
+        let backups = json!({"folder": folder.path(), "retention": {"count": 1}});
+        let hosts = prepare("bkDots", StandbyMode::Hot);
+        boot(&hosts, &backups);
+        let (full, _) = use_and_back_up(&hosts);
+        for file in fs::read_dir(folder.path()).unwrap().map(Result::unwrap) {
+            if file.file_name() != *full {
+                fs::remove_file(file.path()).unwrap();
+            }
+        }
+        let active = hosts.actives()[0];
+        fs::remove_dir_all(hosts.voicemail(active).join("default")).unwrap();
+        let empty = back_up(&hosts);
+        assert_eq!(archives_in(folder.path()), [&*full, &empty]);
+        assert!(wait_reason(&hosts, active, BACKUP_SHRUNK).contains(&full));
+    }
+
+    #[test]
     fn a_damaged_archive_is_no_backup_and_gives_what_is_still_whole() {
         let folder = tempfile::tempdir().unwrap();
         let hosts = prepare("bkCut", StandbyMode::Hot);
