@@ -184,7 +184,11 @@ fn only_the_call_that_ends_in_the_gap_may_lack_handlers_or_keep_old_names() {
 fn one_h_may_be_missing_after_an_attended_transfer_into_a_context_without_one() {
     let to_menu = [BlindTransfer(2, Payment)];
     for talks in [TALKS, TALKS_BY_LOCALS] {
-        assert!(breaks_effects(&flow(&talks, &to_menu), "h-PJSIP", ""));
+        let sent = flow(&talks, &to_menu);
+        for missing in ["h-PJSIP", "h-PJSIP h-PJSIP", "handler-122"] {
+            assert!(breaks_effects(&sent, missing, ""));
+        }
+        assert!(breaks_effects(&flow(&talks, &[TRANSFER]), "h-PJSIP", ""));
     }
 
     let consults = [RINGS, Answer(2), Hold(2), Consult(2, Payment)];
