@@ -3,6 +3,7 @@
 //! The data of the first active is the base of all copies. So this server only votes until a server is active, and starts its Asterisk then:
 //! an empty server must never serve first.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -67,13 +68,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     }
     units::start_sidecar(&manifest.plan, own)?;
     let cluster = Cluster::one(options, None)?;
-    let mut report = None;
     let spinner = terminal::spinner(&format!("waiting until {} serves", manifest.first));
-    units::wait_for(ACTIVE_TIMEOUT, || {
-        let status = cluster.sidecar(&own.name).and_then(|own| own.status());
-        report = status.ok().map(|status| status.report);
-        report.as_ref().is_some_and(has_first_files)
-    });
+    let report = wait_for_first_files(&cluster, own, &contents);
     spinner.finish_and_clear();
     let Some(active) = report
         .as_ref()
@@ -101,6 +97,22 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         arguments.file.display()
     ));
     Ok(Outcome::Done)
+}
+
+/// Returns the last report. Each new obstacle gets the whole time: a first server that is heard late still has to start its Asterisk.
+fn wait_for_first_files(cluster: &Cluster, own: &Node, contents: &Contents) -> Option<Report> {
+    let (mut report, mut obstacles) = (None, BTreeSet::new());
+    loop {
+        let has_progress = units::wait_for(ACTIVE_TIMEOUT, || {
+            let status = cluster.sidecar(&own.name).and_then(|own| own.status());
+            report = status.ok().map(|status| status.report);
+            report.as_ref().is_some_and(has_first_files)
+                || obstacles.insert(obstacle(report.as_ref(), contents))
+        });
+        if !has_progress || report.as_ref().is_some_and(has_first_files) {
+            return report;
+        }
+    }
 }
 
 /// The file holds the secrets, and chooses what root runs.
