@@ -100,7 +100,8 @@ fn dialplan_goes_on_with_its_variables_and_gosub_stack_after_two_failovers() {
     assert!(features.contains("Value: T"), "{features}");
     // A reload removes the sidecar's dialplan, which the call needs at its end.
     office.console("dialplan reload");
-    office.wait_printed("dialplan show pbxha-calls", &["Gosub("]);
+    // The step that is written last.
+    office.wait_printed("dialplan show pbxha-calls", &["Set(PBXHA_WAITS="]);
     office.phones[0].hang_up().unwrap();
     call.wait_bye(TIMEOUT).unwrap();
     let seen = [
