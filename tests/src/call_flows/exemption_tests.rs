@@ -426,9 +426,9 @@ fn a_call_is_recorded_when_the_control_is_and_only_then() {
 }
 
 #[test]
-fn only_a_recording_of_a_local_channel_may_end_at_a_transfer() {
+fn no_recording_may_end_at_a_transfer() {
     let transferred = flow(&TALKS_BY_LOCALS, &[TRANSFER]);
-    assert!(!breaks_recording(&transferred, "Local", 200, 0));
+    assert!(breaks_recording(&transferred, "Local", 200, 0));
     assert!(breaks_recording(&transferred, "Local", 0, 200));
     assert!(breaks_recording(&transferred, "PJSIP", 200, 0));
     assert!(breaks_recording(

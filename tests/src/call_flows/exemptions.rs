@@ -60,15 +60,6 @@ pub(super) fn may_keep_old_names(call: &Call, name: &str) -> bool {
     call.steps.ends_at_kill && name == "stale-name"
 }
 
-/// A recording that ran on a Local channel at the kill goes on with one phone's channel. After a transfer it ends or pauses with that phone.
-pub(super) fn may_end_early(call: &Call, recording: &str) -> bool {
-    let name = recording.split('_').next().unwrap_or_default();
-    let mut files = call.killed.recordings.keys();
-    name.ends_with("-Local")
-        && call.steps.steps().any(Step::is_transfer)
-        && files.any(|it| it.starts_with(name) && it.ends_with(".part2.wav"))
-}
-
 /// Asterisk does not record a member of a conference who is muted or alone. Without the kill that member is a Local channel, and the phone is recorded.
 pub(super) fn may_lack_voice_of_member(call: &Call, phone: Phone) -> bool {
     let since_kill = call.times.gap.start..=call.times.steps.last().copied().unwrap_or_default();

@@ -196,9 +196,7 @@ impl Call<'_> {
                 let [control, killed] =
                     [self.control, self.killed].map(|it| recorded_frames(it, phone, is_such));
                 let is_due = |file: &str| {
-                    is_such(file)
-                        && !exemptions::may_end_early(self, file)
-                        && !exemptions::may_lack_voice_of_member(self, phone)
+                    is_such(file) && !exemptions::may_lack_voice_of_member(self, phone)
                 };
                 let due = recorded_frames(self.control, phone, is_due);
                 let exceeds = |one: usize, other: usize| {
@@ -266,9 +264,12 @@ fn kind_of(file: &str) -> &str {
     name.rsplit_once('-').map_or(name, |(kind, _)| kind)
 }
 
-/// The frames of a phone's voice in the recording that has the most.
+/// The frames of a phone's voice in the recording that has the most, with all its parts.
 fn recorded_frames(records: &CallRecords, phone: Phone, counts: impl Fn(&str) -> bool) -> usize {
-    let files = records.recordings.iter().filter(|(file, _)| counts(file));
-    let frames = files.filter_map(|(_, voices)| voices.get(&phone));
-    frames.copied().max().unwrap_or_default()
+    let mut frames = BTreeMap::<&str, usize>::new();
+    for (file, voices) in records.recordings.iter().filter(|(file, _)| counts(file)) {
+        let recording = file.split_once(".part").map_or(&**file, |(it, _)| it);
+        *frames.entry(recording).or_default() += voices.get(&phone).unwrap_or(&0);
+    }
+    frames.into_values().max().unwrap_or_default()
 }

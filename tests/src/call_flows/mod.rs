@@ -62,6 +62,9 @@ pub fn seeds(own: Range<u64>) -> Result<Vec<u64>> {
 /// Runs the flows one after the other. The error has each flow that breaks an invariant. `name` (at most 7 bytes) must be
 /// unique to the test.
 pub fn compare(name: &str, flows: &[Flow]) -> Result<()> {
+    // Several ranges of seeds can run side by side.
+    let of_process = env::var_os("PBX_SEED").map(|_| format!("f{:x}", std::process::id()));
+    let name = of_process.as_deref().unwrap_or(name);
     let has_kill = env::var_os("PBX_NO_KILL").is_none();
     let (mut offices, mut failures) = (None, Vec::new());
     let mut flows = Vec::from_iter(flows);

@@ -137,6 +137,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
         Action(&["DBDel", "DBGet", "DBPut", "Originate", "Setvar", "UserEvent"]),
         Application(&["Answer", "Bridge", "Goto", "GotoIf", "Hangup", "MSet", "Set", "Wait"]),
         Event("AttendedTransfer", Some("ast_attended_transfer_type")),
+        Event("BlindTransfer", Some("ast_blind_transfer_type")),
         Event("DTMFBegin", Some("ast_channel_dtmf_begin_type")),
         Event("DTMFEnd", Some("ast_channel_dtmf_end_type")),
         Event("DialBegin", Some("ast_channel_dial_type")),
@@ -166,7 +167,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Recovery, Module("func_frame_drop"), &[Function(&["FRAME_DROP"])]),
     (F::Recovery, Module("func_groupcount"), &[Function(&["GROUP", "GROUP_COUNT", "GROUP_LIST"])]),
     (F::Recovery, Module("func_timeout"), &[Function(&["TIMEOUT"])]),
-    (F::Recovery, Optional("app_mixmonitor"), &[Action(&["MixMonitor", "MixMonitorMute"])]),
+    (F::Recovery, Optional("app_mixmonitor"), &[Action(&["MixMonitor", "MixMonitorMute", "StopMixMonitor"])]),
     (F::Recovery, Optional("app_queue"), &[
         Action(&["QueueChangePriorityCaller", "QueueLog", "QueueStatus"]),
         Application(&["QueueUpdate"]),

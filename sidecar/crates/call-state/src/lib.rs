@@ -34,6 +34,7 @@ pub mod identity;
 pub mod leg;
 pub mod leg_store;
 pub mod message;
+pub mod recording;
 mod recording_files;
 pub mod recovery;
 pub mod redial;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::recording::{Recording, part_of};
 use crate::redial::{Destination, Redial};
-use crate::snapshot::{Assignment, ChannelSnapshot, Recording, part_of};
+use crate::snapshot::{Assignment, ChannelSnapshot};
 
 /// A new Asterisk would begin this file anew, and replication would replace the first part by it.
 const CONFERENCE_FILE: &str = "CONFBRIDGE(bridge,record_file)";

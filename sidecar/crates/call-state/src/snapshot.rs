@@ -2,10 +2,11 @@
 //! leg, and the new PBX's channel gets it back.
 
 use pbx_ari_state::mute::Mute;
-use pbx_syntax::arguments::{argument, escape, options, unquote};
+use pbx_syntax::arguments::{argument, options};
 use serde::{Deserialize, Serialize};
 
 use crate::application::STASIS;
+use crate::recording::Recording;
 
 /// Limit on a snapshot, by [`ChannelSnapshot::size`].
 pub const MAX_SNAPSHOT_BYTES: usize = 64 << 10;
@@ -145,27 +146,6 @@ pub struct TimeLimit {
     pub ends_at_ms: u64,
     /// `y:z`, or nothing.
     pub warnings: Box<str>,
-}
-
-/// An instance of `MixMonitor`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Recording {
-    /// The first file, as an argument with its escapes. Release 0.2.0 sends the name without them, unless the dialplan has started the recording.
-    pub file: Box<str>,
-    /// The options at the start.
-    pub options: Box<str>,
-    /// The command that runs at its end.
-    pub command: Box<str>,
-    /// The ID that its option `i` has put into a variable.
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub id: Box<str>,
-    /// How often it was continued in another file.
-    pub recoveries: u32,
-    /// What the channel says is left out.
-    pub is_read_muted: bool,
-    /// What it hears is left out.
-    pub is_write_muted: bool,
 }
 
 /// A call in a queue, as `queue_log` knows it.
@@ -326,54 +306,6 @@ impl TimeLimit {
     }
 }
 
-impl Recording {
-    /// The file, options and command of the present part, for the action `MixMonitor`. `call.wav` goes on in `call.part2.wav`: the first part stays as it is.
-    pub fn arguments(&self) -> [String; 3] {
-        let (first_file, first_options) = (unquote(&self.file), unquote(&self.options));
-        let file = self.part_of(&first_file);
-        let options = options(&first_options).map(|option| match option {
-            // The beep and the delay belong to the start.
-            ('p' | 's', _) => String::new(),
-            (letter @ ('r' | 't'), Some(file)) => format!("{letter}({})", self.part_of(file)),
-            (letter, Some(argument)) => format!("{letter}({argument})"),
-            (letter, None) => letter.into(),
-        });
-        let [old, new] = [&*first_file, &file].map(|path| path.rsplit('/').next().unwrap_or(path));
-        let command = self.command.replace(old, new);
-        [escape(&file), escape(&options.collect::<String>()), command]
-    }
-
-    /// The variable of its option `i`.
-    pub fn id_variable(&self) -> Option<&str> {
-        options(&self.options).find(|(letter, _)| *letter == 'i')?.1
-    }
-
-    /// The file that is being written.
-    pub(crate) fn present_file(&self) -> String {
-        match self.recoveries {
-            0 => unquote(&self.file),
-            _ => self.part_of(&unquote(&self.file)),
-        }
-    }
-
-    /// The file after one more recovery.
-    pub(crate) fn next_file(&self) -> String {
-        part_of(&unquote(&self.file), u64::from(self.recoveries) + 2)
-    }
-
-    fn part_of(&self, file: &str) -> String {
-        part_of(file, u64::from(self.recoveries) + 1)
-    }
-}
-
-pub(crate) fn part_of(file: &str, part: u64) -> String {
-    match file.rsplit_once('.').filter(|(_, end)| !end.contains('/')) {
-        Some((name, format)) => format!("{name}.part{part}.{format}"),
-        None if file.is_empty() => String::new(),
-        None => format!("{file}-part{part}"),
-    }
-}
-
 impl QueueCall {
     /// The line that `app_queue` writes for a call that ends at the Unix time `now`.
     pub fn end(&self, now: u64, is_by_caller: bool) -> QueueLogEntry {
@@ -423,38 +355,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recording_goes_on_in_files_named_after_the_first() {
-        let recording = Recording {
-            file: "2026/a.b.wav".into(),
-            options: "bpr(in.wav)i(ID)".into(),
-            command: "lame /m/2026/a.b.wav".into(),
-            recoveries: 1,
-            ..Recording::default()
-        };
-        let expected = [
-            "2026/a.b.part2.wav",
-            "br(in.part2.wav)i(ID)",
-            "lame /m/2026/a.b.part2.wav",
-        ];
-        assert_eq!(recording.arguments(), expected);
-    }
-
-    #[test]
     fn a_time_limit_goes_on_with_what_is_left() {
         let limit = TimeLimit::of_dial("PJSIP/1,30,tU(L^1)L(60000:10000)", 5_000).unwrap();
         assert_eq!(limit.option(25_000), "L(40000:10000)");
         assert_eq!(limit.option(99_000), "L(1:10000)");
-    }
-
-    #[test]
-    fn a_file_name_is_one_argument_whichever_release_has_sent_it() {
-        for file in ["a,,b.wav", r"a\,\,b.wav", r#""a,,b.wav""#] {
-            let recording = Recording {
-                file: file.into(),
-                recoveries: 1,
-                ..Recording::default()
-            };
-            assert_eq!(recording.arguments(), [r"a\,\,b.part2.wav", "", ""]);
-        }
     }
 }

@@ -9,8 +9,9 @@ use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::give_up::Unrecoverable;
+use pbx_call_state::recording::Recording;
 use pbx_call_state::redial::{Destination, Party, Redial};
-use pbx_call_state::snapshot::{QueueCall, Recording};
+use pbx_call_state::snapshot::QueueCall;
 use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
 
@@ -286,6 +287,12 @@ pub async fn record(
         );
     }
     muted.map(|_| id)
+}
+
+/// Returns false if it had ended already.
+pub async fn stop_recording(ami: &Ami, channel: &str, id: &str) -> Result<bool, AmiError> {
+    let headers = [("Channel", channel), ("MixMonitorID", id)];
+    is_accepted(ami.action("StopMixMonitor", &headers).await)
 }
 
 /// Does nothing if the channel has ended.

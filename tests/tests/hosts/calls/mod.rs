@@ -11,6 +11,7 @@ mod floating_address;
 mod flows;
 mod lag;
 mod parties;
+mod recordings;
 mod recovery;
 mod remote_phones;
 mod safety;

@@ -28,7 +28,7 @@ const OUTSIDE_DIGITS: usize = 5;
 pub type Named<'a> = (&'a str, &'a Channel);
 
 impl Channels {
-    /// All channels that hear `name`, itself included.
+    /// All channels that hear `name`: itself, and then the nearest first.
     pub(super) fn call_of(&self, name: &str) -> Vec<Named<'_>> {
         let mut members: Vec<Named> = self.named(name).into_iter().collect();
         let mut seen = BTreeSet::from([name]);
@@ -109,6 +109,7 @@ impl Channels {
         let dialplan = side.iter().find(|it| is_first && it.state.step.is_some());
         let mut snapshot = self.snapshot(phone.1, dialplan.unwrap_or(&phone.1), &side, is_first)?;
         snapshot.local_channels = names_of(members, &side[1..]);
+        snapshot.recordings = self.recordings_of(&side, members);
         let facing = side[1..].last().and_then(|it| it.status());
         snapshot.is_withheld_in_transfers = facing.is_some_and(is_withheld);
         // The record of a Local channel that stays with this phone is not written when the other phone leaves.
@@ -162,11 +163,8 @@ impl Channels {
         let dial = local.state.step.as_ref().filter(|it| it.runs(DIAL))?;
         let (to, dialled) = (&local.state.extension, &first.state.extension);
         let is_outside = dials_number(&argument(&dial.data, 0), endpoint(name)?, to);
-        let own = &local.status()?.own;
-        let setting = |wanted: &str| {
-            let found = own.iter().find(|(name, _)| **name == *wanted);
-            found.map(|(_, value)| value.clone()).unwrap_or_default()
-        };
+        let status = local.status()?;
+        let setting = |name| status.setting(name).unwrap_or_default().into();
         let is_in_no_record = !dialled.is_empty() && dialled != to;
         (is_outside && is_in_no_record && !is_cdr_disabled(local.variables.plain())).then(|| {
             OutboundCall {
@@ -195,13 +193,11 @@ impl Channels {
         let dialplan = end
             .filter(|end| end.history == History::Known)
             .unwrap_or(phone.1);
-        let others = members.iter().filter(|(name, _)| *name != phone.0);
-        let side: Vec<&Channel> = [phone.1]
-            .into_iter()
-            .chain(others.map(|(_, it)| *it))
-            .collect();
+        let from_phone = self.call_of(phone.0).into_iter();
+        let side: Vec<&Channel> = from_phone.map(|(_, it)| it).collect();
         let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
         snapshot.local_channels = names_of(members, &side[1..]);
+        snapshot.recordings = self.recordings_of(&side, members);
         add_groups(&mut snapshot, side.iter().copied());
         add_account_code(&mut snapshot, members);
         let calls = || side.iter().filter_map(|it| it.state.queue_call.as_ref());
@@ -283,7 +279,7 @@ impl Channels {
     }
 
     /// The phone's channel, and the Local channels that face the other party as it does.
-    fn side_of<'a>(&'a self, (name, phone): Named<'a>) -> Vec<&'a Channel> {
+    pub(super) fn side_of<'a>(&'a self, (name, phone): Named<'a>) -> Vec<&'a Channel> {
         let (mut side, mut current) = (vec![phone], (name, phone));
         while side.len() <= self.by_name.len() {
             let mut others = self
@@ -521,10 +517,11 @@ fn add_account_code(snapshot: &mut ChannelSnapshot, members: &[Named]) {
 
 /// By its presentation, or by a caller ID that is empty or says so.
 fn is_withheld(status: &Status) -> bool {
-    let setting = |wanted: &str| status.own.iter().find(|(name, _)| **name == *wanted);
-    setting("CALLERID(num)")
-        .is_none_or(|(_, it)| it.is_empty() || it.eq_ignore_ascii_case("anonymous"))
-        || setting(PRESENTATION).is_some_and(|(_, it)| !it.starts_with("allowed"))
+    let number = status.setting("CALLERID(num)");
+    number.is_none_or(|it| it.is_empty() || it.eq_ignore_ascii_case("anonymous"))
+        || status
+            .setting(PRESENTATION)
+            .is_some_and(|it| !it.starts_with("allowed"))
 }
 
 /// A channel has one group of each category, so the first stays.

@@ -6,14 +6,16 @@ use pbx_asterisk::ami_client::Message;
 use pbx_asterisk::config::{Effect, Effects};
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK, QUEUE, STASIS};
+use pbx_call_state::recording::Recording;
 use pbx_call_state::snapshot::{
-    Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, Recording, TimeLimit,
+    Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, TimeLimit,
 };
 use pbx_syntax::arguments::{escape, fits, split};
 use pbx_syntax::expand_command;
 
 use super::headers::{DNID, PARKING, Status};
 use super::progress::Progress;
+use super::recordings::OutdatedVariable;
 use super::variables::{Variables, argument_of};
 use super::{renaming, steps};
 use crate::dialplan::CONTEXT;
@@ -99,8 +101,14 @@ pub struct Channel {
     pub own_transfer_contexts: usize,
     /// Stasis has begun on it. If it was originated there, no step tells of that.
     pub may_be_in_stasis: bool,
-    /// Starts of `MixMonitor` that the sidecar has asked for itself.
-    pub own_recording_starts: usize,
+    /// The files of the starts of `MixMonitor` that the sidecar has asked for itself, and the number of such stops.
+    pub own_recording_starts: Vec<String>,
+    pub own_recording_stops: usize,
+    /// A recording has begun a further part on it since the takeover.
+    pub has_moved_recording: bool,
+    pub outdated_variables: Vec<OutdatedVariable>,
+    /// A transfer is about to send it to another step.
+    expects_transfer: bool,
     /// The extension of the channel that has dialled it.
     pub dialled_extension: Option<Box<str>>,
     /// Takes effect with its next step.
@@ -273,6 +281,24 @@ impl Channel {
             self.on_step(now, Some(steps::unwrapped(step)));
         }
         !is_dialled
+    }
+
+    /// Whether this `Newexten`, which is not handled yet, may come of a redirect that is no transfer.
+    pub fn take_redirect(&mut self, step: &DialplanStep) -> bool {
+        let may_matter = !self.state.recordings.is_empty() || self.expects_transfer;
+        may_matter
+            && !self.variables.is_in_handler()
+            && *step.context != *CONTEXT
+            && !(self.awaits_bridge() && self.bridge.is_none())
+            && (self.bridge.is_some() && !step.is_at(&self.announced)
+                || steps::may_be_redirect(&self.announced, step) && !self.awaits_step())
+            && !std::mem::take(&mut self.expects_transfer)
+    }
+
+    /// Whether the phone's own dialplan is about to go on after a recovered conversation through Local channels.
+    pub fn resumes_own_dialplan(&self) -> bool {
+        let is_own = |it: &DialplanStep| it.context == self.state.own_context;
+        self.is_restored() && !self.is_ending && self.state.step.as_ref().is_some_and(is_own)
     }
 
     /// Judges the step that has just begun by the dialplan.
@@ -462,6 +488,8 @@ impl Channel {
     }
 
     pub fn on_variable(&mut self, name: &str, value: Option<&str>) {
+        self.expects_transfer |=
+            ["BLINDTRANSFER", "ATTENDEDTRANSFER"].contains(&name) && value != Some("");
         self.may_be_in_stasis |= name == "STASISSTATUS";
         // Dial clears its result when it begins, and Read sets it to ERROR.
         if self.may_precede_effect
@@ -490,6 +518,7 @@ impl Channel {
         self.is_running = false;
         if is_conversation {
             (self.parking, self.state.held_by) = (None, None);
+            self.expects_transfer = false;
         }
         if let Some(call) = &mut self.state.outbound_call {
             call.recovered_at.get_or_insert(now.as_secs());
@@ -553,8 +582,11 @@ impl Channel {
     /// The event names no file. A recording that AMI, a queue or a feature has started goes on without other options than that of its ID.
     pub fn on_recording_start(&mut self) {
         let (id_variable, id) = self.recording_id.take().unwrap_or_default();
-        if let Some(rest) = self.own_recording_starts.checked_sub(1) {
-            self.own_recording_starts = rest;
+        // The dialplan of a transfer may begin another one at the same moment.
+        let file = self.variables.get(RECORDING_FILE);
+        let is_own = |own: &String| file.is_none_or(|it| it.contains(own));
+        if let Some(at) = self.own_recording_starts.iter().position(is_own) {
+            self.own_recording_starts.remove(at);
             return;
         }
         let recording = if self.last_step.runs("MixMonitor") {
@@ -594,6 +626,10 @@ impl Channel {
 
     /// The event does not say which one has stopped. In doubt none goes on: it may have been stopped for a caller's secret.
     pub fn on_recording_stop(&mut self) {
+        if let Some(rest) = self.own_recording_stops.checked_sub(1) {
+            self.own_recording_stops = rest;
+            return;
+        }
         let id = Some(&*self.last_step.data).filter(|_| self.last_step.runs("StopMixMonitor"));
         let is_named = |it: &Recording| !it.id.is_empty() && id == Some(&it.id);
         match self.state.recordings.iter().position(is_named) {

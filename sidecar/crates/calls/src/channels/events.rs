@@ -21,12 +21,12 @@ const MAX_VARIABLE_BYTES: usize = 24 << 20;
 /// The events to listen to. To count and end calls, bridges are enough.
 pub fn subscription(recovers: bool, capacity: usize) -> Subscription {
     #[rustfmt::skip]
-    const ALL: [&str; 34] = [
+    const ALL: [&str; 35] = [
         "BridgeEnter", "BridgeLeave", "Hangup", "AgentComplete", "AgentConnect", "ConfbridgeJoin", "ConfbridgeLeave", "ConfbridgeMute",
         "ConfbridgeRecord", "ConfbridgeStopRecord", "ConfbridgeUnmute", "HangupHandlerPop", "HangupHandlerPush", "HangupRequest", "MixMonitorMute",
         "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
         "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer", "DialBegin", "OriginateResponse",
-        "DTMFBegin", "DTMFEnd",
+        "DTMFBegin", "DTMFEnd", "BlindTransfer",
     ];
     const CLASSES: [&str; 5] = ["call", "dialplan", "agent", "agi", "dtmf"];
     Subscription {
@@ -72,6 +72,7 @@ impl Channels {
             // After an attended transfer the caller takes the place of the phone that has dialled the lot.
             "ParkedCallSwap" => "ParkedCall",
             "AttendedTransfer" => return self.on_attended_transfer(event),
+            "BlindTransfer" => return self.on_transfer(event),
             "DialBegin" => return self.on_dial(event),
             kind => kind,
         };
@@ -102,6 +103,7 @@ impl Channels {
                 if let Some(id) = event.get("BridgeUniqueid") {
                     self.enter(now, name, id, bridge_kind(event));
                     self.on_change(now, name, kind, event);
+                    self.update_outdated_variables(name);
                 }
             }
             "BridgeLeave" => self.leave(now, name),
@@ -244,6 +246,7 @@ impl Channels {
 
     /// After a transfer to an application, or to a phone that still rings, the transferee runs the dialplan of the transferer's channel.
     fn on_attended_transfer(&mut self, event: &Message) {
+        self.on_transfer(event);
         let names = ["OrigTransfererChannel", "SecondTransfererChannel"].map(|it| event.only(it));
         let mut transferers = names.into_iter().filter_map(|name| self.by_name.get(name?));
         let transferee = event
@@ -279,13 +282,14 @@ impl Channels {
             return;
         };
         let may_masquerade = channel.is_recovered && channel.expected_masquerade.is_some();
+        let is_redirect = channel.take_redirect(&step);
         if !channel.on_newexten(now, step) {
             return;
         }
         let own_context = may_masquerade.then(|| (OWN_CONTEXT, channel.state.own_context.clone()));
         let last_context = channel.take_new_context().map(|it| (LAST_CONTEXT, it));
         for (variable, value) in own_context.into_iter().chain(last_context) {
-            self.effects.push(Effect::ForHandler(Write {
+            self.effects.push(Effect::Set(Write {
                 channel: name.into(),
                 variable: variable.into(),
                 value,
@@ -298,6 +302,9 @@ impl Channels {
         for (function, value) in channel.take_property_writes() {
             let is_kept = self.may_keep(name, &function, &value);
             (self.channel(name).variables).put(&function, is_kept.then_some(&value));
+        }
+        if is_redirect {
+            self.on_redirect(name);
         }
     }
 
@@ -315,7 +322,13 @@ impl Channels {
         };
         match variable {
             SEED => channel.history = History::Restoring,
-            OWN_CONTEXT => channel.state.own_context = value.into(),
+            OWN_CONTEXT => {
+                let has_lost_local_channels = value.is_empty() && channel.resumes_own_dialplan();
+                channel.state.own_context = value.into();
+                if has_lost_local_channels {
+                    self.stop_local_recordings(name);
+                }
+            }
             LEFT_STASIS => channel.state.mute = Mute::default(),
             RECOVERED => self.on_restored(name, event.get("Uniqueid").unwrap_or_default(), value),
             TRANSFER_CONTEXT if channel.own_transfer_contexts > 0 => {

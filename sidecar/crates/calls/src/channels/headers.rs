@@ -63,6 +63,12 @@ fn is_of_dialled(application: &str) -> bool {
 }
 
 impl Status {
+    /// The value of one of its [own](Self::own) settings.
+    pub fn setting(&self, name: &str) -> Option<&str> {
+        let found = self.own.iter().find(|(found, _)| **found == *name);
+        found.map(|(_, value)| &**value)
+    }
+
     pub fn is_dialled(&self) -> bool {
         is_of_dialled(&self.step.application)
     }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Reading order: `channel` (one), `variables`, `steps` and `progress` (its dialplan), `headers` (parsing), `events`, `calls` (from channels to calls),
-//! `recovered` and `renaming` (after a takeover), `listed` (while the events are late).
+//! `recovered`, `renaming` and `recordings` (after a takeover), `listed` (while the events are late).
 
 mod calls;
 mod channel;
@@ -13,6 +13,7 @@ mod events;
 mod headers;
 mod listed;
 mod progress;
+mod recordings;
 mod recovered;
 mod renaming;
 mod steps;
@@ -90,6 +91,7 @@ pub struct Channels {
     /// The state of channels that are being recovered, by the number in their variable [`SEED`].
     seeds: BTreeMap<u64, ChannelUpdate>,
     renaming: Renaming,
+    pending_recordings: recordings::PendingRecordings,
     /// Numbers channels and seeds.
     count: u64,
     /// Seeds up to this number were there at the last list.
@@ -379,6 +381,7 @@ impl Channels {
     }
 
     pub fn take_effects(&mut self) -> Vec<Effect> {
+        self.stop_redirected_recordings();
         std::mem::take(&mut self.effects)
     }
 
@@ -448,6 +451,7 @@ impl Channels {
     fn remove(&mut self, now: Duration, name: &str) {
         self.leave(now, name);
         self.end_queue_call(now, name);
+        self.keep_local_recordings(name);
         let Some(channel) = self.by_name.remove(name) else {
             return;
         };

@@ -562,7 +562,7 @@ fn a_phones_own_h_stays_due_until_its_dialplan_goes_on() {
     pbx.step(ALICE, "NoOp", "");
     assert_eq!(pbx.channels.take_effects(), []);
     pbx.step(ALICE, "Wait", "9");
-    let [Effect::ForHandler(last)] = &pbx.channels.take_effects()[..] else {
+    let [Effect::Set(last)] = &pbx.channels.take_effects()[..] else {
         panic!("the handler does not learn where the phone waits")
     };
     assert_eq!(&*last.value, "in");
@@ -615,7 +615,7 @@ fn a_handler_gets_the_new_name_by_one_write() {
     pbx.step(ALICE, "Wait", "9");
     let (mut pbx, seed) = recovered(BOB, pbx.updates().remove(ALICE).unwrap());
     let renamed = format!("second,s,1({BOB})");
-    let write = Effect::ForHandler(Write {
+    let write = Effect::Set(Write {
         channel: BOB.into(),
         variable: crate::dialplan::handler_variable(seed, 1).into(),
         value: (*renamed).into(),
