@@ -125,6 +125,9 @@ fn pay_slowly(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     let is_known = |spool: &PathBuf| spool.join(format!("{bookings}.pending")).exists();
     let is_known = wait_until("the copies", COPY_TIMEOUT, || Ok(all.iter().all(is_known))).is_ok();
     if !is_known {
+        eprintln!("the payment {number} is not checked: a node was behind when it began");
+    }
+    if !is_known {
         eprintln!(
             "the bookings of {number} are not counted: a standby may not know of the request"
         );
