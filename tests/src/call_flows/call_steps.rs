@@ -54,12 +54,6 @@ impl CallSteps {
     pub(super) fn steps(&self) -> impl Iterator<Item = Step> {
         self.before.iter().chain(&self.after).copied()
     }
-
-    /// Whether a step before the kill has made Local channels that stay.
-    pub(super) fn had_local_channels(&self) -> bool {
-        let mut targets = self.before.iter().filter_map(|step| step.target());
-        targets.any(Target::has_local_channels)
-    }
 }
 
 /// For each step of the flow, the number of its call.

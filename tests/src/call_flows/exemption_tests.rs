@@ -145,10 +145,10 @@ fn a_request_may_run_once_more_only_for_ringing_again() {
 }
 
 #[test]
-fn a_phone_gets_the_h_of_one_local_channel_for_each_transfer() {
+fn a_phone_gets_no_h_of_a_local_channel() {
     let (control, twice) = ("h-PJSIP h-Local h-Local", "h-PJSIP h-PJSIP");
     let transferred = flow(&TALKS_BY_LOCALS, &[TRANSFER]);
-    assert!(!breaks_effects(&transferred, control, twice));
+    assert!(breaks_effects(&transferred, control, twice));
     assert!(breaks_effects(
         &transferred,
         control,
@@ -326,7 +326,7 @@ fn a_caller_who_waits_in_vain_is_billed_only_up_to_the_kill() {
 }
 
 #[test]
-fn only_a_caller_who_waited_behind_local_channels_may_have_no_answer() {
+fn no_caller_who_waited_may_have_no_answer_unlike_the_control() {
     let breaks = |entry, lastapp: &str| {
         let unanswered = Cdr {
             is_answered: false,
@@ -336,7 +336,7 @@ fn only_a_caller_who_waited_behind_local_channels_may_have_no_answer() {
         let waits = flow(&[Dial(3, Queue(1, entry))], &[HangUp(3)]);
         breaks_billing(&waits, &[cdr(0..110)], &[of_takeover(0), unanswered])
     };
-    assert!(!breaks(Entry::Local, "Queue"));
+    assert!(breaks(Entry::Local, "Queue"));
     assert!(breaks(Entry::Local, "Dial"));
     assert!(breaks(Entry::Direct, "Queue"));
 }
@@ -440,13 +440,13 @@ fn no_recording_may_end_at_a_transfer() {
 }
 
 #[test]
-fn only_a_member_behind_local_channels_may_be_missing_from_its_recording() {
+fn no_member_may_be_missing_from_its_recording() {
     let enters = [BlindTransfer(
         2,
         Conference(Role::StartsMuted, Entry::Direct),
     )];
     let behind_locals = flow(&TALKS_BY_LOCALS, &enters);
-    assert!(!breaks_recording(&behind_locals, "PJSIP", 200, 0));
+    assert!(breaks_recording(&behind_locals, "PJSIP", 200, 0));
     assert!(breaks_recording(&behind_locals, "PJSIP", 0, 200));
     assert!(breaks_recording(&flow(&TALKS, &enters), "PJSIP", 200, 0));
     let of_others = flow(

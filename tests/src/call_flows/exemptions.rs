@@ -18,24 +18,6 @@ pub(super) fn requests_of_ringing_again(call: &Call, name: &str) -> usize {
     usize::from(name.starts_with("request-") && rings_again)
 }
 
-/// A called phone takes the place of the Local channel that a transfer has sent, or would have sent, through the dialplan. So it gets that one's `h`.
-pub(super) fn h_of_phones_for_local_channels(call: &Call, name: &str) -> usize {
-    let steps = call.steps.steps();
-    let of_locals = call
-        .control
-        .effects
-        .iter()
-        .filter(|it| it.name == "h-Local");
-    if name == "h-PJSIP" && call.steps.had_local_channels() {
-        steps
-            .filter(|it| it.is_transfer())
-            .count()
-            .min(of_locals.count())
-    } else {
-        0
-    }
-}
-
 /// A call that ends at the kill may lack its handlers and its `h`. After an attended transfer a phone may get the `h` of another channel's context, and the payment
 /// menu has none. A phone that has fetched a parked call loses its `h` when an attended transfer sends it into an application. Returns how many runs may be missing.
 pub(super) fn hangups_left_out(call: &Call, name: &str) -> usize {
@@ -58,16 +40,6 @@ pub(super) fn hangups_left_out(call: &Call, name: &str) -> usize {
 /// If the handlers of a call that ends at the kill do run, that is before its channels' names are changed.
 pub(super) fn may_keep_old_names(call: &Call, name: &str) -> bool {
     call.steps.ends_at_kill && name == "stale-name"
-}
-
-/// Asterisk does not record a member of a conference who is muted or alone. Without the kill that member is a Local channel, and the phone is recorded.
-pub(super) fn may_lack_voice_of_member(call: &Call, phone: Phone) -> bool {
-    let since_kill = call.times.gap.start..=call.times.steps.last().copied().unwrap_or_default();
-    call.steps.had_local_channels()
-        && call.steps.steps().any(|it| it.phone() == phone)
-        && since_kill
-            .into_iter()
-            .any(|it| call.counts_in(it).members > 0)
 }
 
 /// An attended transfer gives the consultation's record the transferee's account. The takeover's record is older, and has the transferer's.
@@ -110,11 +82,6 @@ pub(super) fn bills_of_pickup(call: &Call, second: i64) -> usize {
             && call.counts_in(second).answered > 0
             && bills(call.control.cdrs.iter(), second) == 0,
     )
-}
-
-/// A caller who waited behind Local channels is in the queue itself afterwards. If it gives up there, its record says `NO ANSWER`.
-pub(super) fn may_say_no_answer(call: &Call, cdr: &Cdr) -> bool {
-    call.steps.had_local_channels() && cdr.lastapp == "Queue"
 }
 
 /// If an answered caller's Dial rings again and is picked up, Asterisk's record for that ringing has no seconds.

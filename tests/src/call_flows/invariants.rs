@@ -113,9 +113,7 @@ impl Call<'_> {
             }
         }
         let is_wrong = |(name, [control, killed]): &(&str, [usize; 2])| {
-            let most = control
-                + exemptions::requests_of_ringing_again(self, name)
-                + exemptions::h_of_phones_for_local_channels(self, name);
+            let most = control + exemptions::requests_of_ringing_again(self, name);
             let is_due = name.starts_with("handler-") || *name == "h-PJSIP";
             let is_missing = is_due && killed + exemptions::hangups_left_out(self, name) < *control;
             (*killed > most && !exemptions::may_keep_old_names(self, name)) || is_missing
@@ -163,11 +161,10 @@ impl Call<'_> {
         };
         let is_unbilled = |second| {
             let control = bills(control.iter().filter(is_answered), second);
-            let counts = |it: &&Cdr| it.is_answered || exemptions::may_say_no_answer(self, it);
             // The takeover's record may stand for the other half of several Local channels.
             let [of_takeover, ordinary] = [true, false].map(|kind| {
                 let of_kind = killed.iter().filter(|it| it.is_of_takeover == kind);
-                bills(of_kind.filter(counts), second)
+                bills(of_kind.filter(is_answered), second)
             });
             let killed = of_takeover + ordinary;
             // After some transfers Asterisk writes a conversation twice.
@@ -195,14 +192,10 @@ impl Call<'_> {
                 let is_such = |file: &str| kind_of(file) == kind;
                 let [control, killed] =
                     [self.control, self.killed].map(|it| recorded_frames(it, phone, is_such));
-                let is_due = |file: &str| {
-                    is_such(file) && !exemptions::may_lack_voice_of_member(self, phone)
-                };
-                let due = recorded_frames(self.control, phone, is_due);
                 let exceeds = |one: usize, other: usize| {
                     one > other + RECORDING_TOLERANCE || (one >= RECORDED_FRAMES && other == 0)
                 };
-                if exceeds(killed, control) || exceeds(due, killed) {
+                if exceeds(killed, control) || exceeds(control, killed) {
                     found.push(format!(
                         "{killed} frames of phone {phone} in {kind}, instead of {control}"
                     ));
@@ -264,12 +257,9 @@ fn kind_of(file: &str) -> &str {
     name.rsplit_once('-').map_or(name, |(kind, _)| kind)
 }
 
-/// The frames of a phone's voice in the recording that has the most, with all its parts.
+/// The frames of a phone's voice in the recording that has the most.
 fn recorded_frames(records: &CallRecords, phone: Phone, counts: impl Fn(&str) -> bool) -> usize {
-    let mut frames = BTreeMap::<&str, usize>::new();
-    for (file, voices) in records.recordings.iter().filter(|(file, _)| counts(file)) {
-        let recording = file.split_once(".part").map_or(&**file, |(it, _)| it);
-        *frames.entry(recording).or_default() += voices.get(&phone).unwrap_or(&0);
-    }
-    frames.into_values().max().unwrap_or_default()
+    let files = records.recordings.iter().filter(|(file, _)| counts(file));
+    let frames = files.filter_map(|(_, voices)| voices.get(&phone));
+    frames.copied().max().unwrap_or_default()
 }

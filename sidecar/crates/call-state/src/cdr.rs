@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::address::{uri, user};
 use crate::leg::Leg;
 use crate::recording_files::{naming_field, present_names};
-use crate::snapshot::{Assignment, OutboundCall, is_cdr_disabled};
+use crate::snapshot::{Assignment, ChannelSnapshot, OutboundCall, is_cdr_disabled};
 
 /// The record of a call, for the time that a dead PBX carried it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,10 +102,15 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
             recording: snapshot.and_then(|it| naming_field(it, |file| recordings.contains(file))),
         }
     };
-    let recorded = calls.into_values().filter(|leg| {
+    // A called party that waits while its caller consults by keys is still in that caller's record.
+    let is_in_callers_record = |leg: &Leg, snapshot: &ChannelSnapshot| {
+        let consulting = snapshot.held_by.as_ref().and_then(|it| calls.get(it));
+        !leg.is_caller && snapshot.step.is_none() && consulting.is_some_and(|it| it.is_caller)
+    };
+    let recorded = calls.values().copied().filter(|leg| {
         !leg.snapshot
             .as_ref()
-            .is_some_and(|it| is_cdr_disabled(&it.variables))
+            .is_some_and(|it| is_cdr_disabled(&it.variables) || is_in_callers_record(leg, it))
     });
     let outbound = legs.iter().filter_map(|leg| {
         let snapshot = leg.snapshot.as_ref()?;

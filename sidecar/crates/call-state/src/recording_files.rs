@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::recording::{Recording, part_of};
 use crate::redial::{Destination, Redial};
-use crate::snapshot::{Assignment, ChannelSnapshot};
+use crate::snapshot::{Assignment, ChannelSnapshot, Recording, part_of};
 
 /// A new Asterisk would begin this file anew, and replication would replace the first part by it.
 const CONFERENCE_FILE: &str = "CONFBRIDGE(bridge,record_file)";
@@ -61,7 +60,16 @@ pub(crate) fn name_next_parts(redial: &mut Redial, epoch: u64) {
         Destination::Partner(partner) => partner.snapshot.as_mut(),
         _ => None,
     };
-    let snapshots = redial.first.snapshot.iter_mut().chain(partner);
+    let locals = redial
+        .local_channels
+        .iter_mut()
+        .flat_map(|it| &mut it.snapshot);
+    let snapshots = redial
+        .first
+        .snapshot
+        .iter_mut()
+        .chain(locals)
+        .chain(partner);
     rename(snapshots.collect(), epoch);
 }
 

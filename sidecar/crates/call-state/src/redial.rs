@@ -29,6 +29,10 @@ pub struct Redial {
     pub first: Party,
     /// Where that phone is connected once it has answered.
     pub destination: Destination,
+    /// The halves of the Local channels between the two, in their order.
+    pub local_channels: Vec<Party>,
+    /// The place in that [chain](crate::chain) of the channel that Originate makes. The others are dialled from there.
+    pub originated: usize,
     /// The first channel's unique ID, which becomes the new call's linkedid.
     pub channel_id: Option<Box<str>>,
     /// The channel ID of a caller who waits for the end of this call, which is a consultation.
@@ -41,7 +45,7 @@ pub struct Redial {
     pub waiting_agent: Option<QueueCall>,
 }
 
-/// A phone to dial.
+/// A phone to dial, or one half of a Local channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Party {
     /// Its endpoint.
@@ -116,6 +120,8 @@ impl Redial {
                 ..party
             },
             destination,
+            local_channels: Vec::new(),
+            originated: 0,
             channel_id: None,
             held_channel_id: None,
             is_first_bridge: false,

@@ -2,11 +2,11 @@
 //! leg, and the new PBX's channel gets it back.
 
 use pbx_ari_state::mute::Mute;
-use pbx_syntax::arguments::{argument, options};
+use pbx_syntax::arguments::{argument, escape, options, unquote};
 use serde::{Deserialize, Serialize};
 
 use crate::application::STASIS;
-use crate::recording::Recording;
+use crate::chain::ChainChannel;
 
 /// Limit on a snapshot, by [`ChannelSnapshot::size`].
 pub const MAX_SNAPSHOT_BYTES: usize = 64 << 10;
@@ -16,7 +16,7 @@ const TEXT_OVERHEAD: usize = 32;
 /// A variable or a dialplan function, and its value.
 pub type Assignment = (Box<str>, Box<str>);
 
-/// The state of a phone's channel, together with that of the Local channels that stand for it.
+/// The state of a phone's channel, together with that of the Local channels that stand for it. In a [chain](crate::chain), that of one channel alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -32,6 +32,12 @@ pub struct ChannelSnapshot {
     /// The names of the Local channels that stand for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub local_channels: Vec<Box<str>>,
+    /// In the first phone's snapshot of a call through Local channels: each channel by itself.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub chain: Vec<ChainChannel>,
+    /// It is a Local channel without the option `n`, which Asterisk takes out of a conversation.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_optimize: bool,
     /// The keys of `AstDB` that its dialplan has written with a channel's name in key or value, as `family/key`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub database_keys: Vec<Box<str>>,
@@ -148,6 +154,27 @@ pub struct TimeLimit {
     pub warnings: Box<str>,
 }
 
+/// An instance of `MixMonitor`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Recording {
+    /// The first file, as an argument with its escapes. Release 0.2.0 sends the name without them, unless the dialplan has started the recording.
+    pub file: Box<str>,
+    /// The options at the start.
+    pub options: Box<str>,
+    /// The command that runs at its end.
+    pub command: Box<str>,
+    /// The ID that its option `i` has put into a variable.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub id: Box<str>,
+    /// How often it was continued in another file.
+    pub recoveries: u32,
+    /// What the channel says is left out.
+    pub is_read_muted: bool,
+    /// What it hears is left out.
+    pub is_write_muted: bool,
+}
+
 /// A call in a queue, as `queue_log` knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -223,7 +250,9 @@ impl ChannelSnapshot {
                 .chain([&self.channel])
                 .filter(|it| !it.is_empty())
         };
-        !self.recordings.is_empty()
+        // A Local channel inherits the names of those before it.
+        self.is_local()
+            || !self.recordings.is_empty()
             || !self.database_keys.is_empty()
             || values.any(|value| names().any(|name| value.contains(&**name)))
     }
@@ -249,6 +278,11 @@ impl ChannelSnapshot {
 
     /// About what its lists take in memory.
     pub fn size(&self) -> usize {
+        let chain = self.chain.iter().map(|it| it.rest.size());
+        self.texts().map(text_size).chain(chain).sum()
+    }
+
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
         let locals = self.frames.iter().flat_map(|frame| &frame.locals);
         let assignments = self.settings.iter().chain(&self.variables).chain(locals);
         let recordings = self.recordings.iter();
@@ -256,7 +290,7 @@ impl ChannelSnapshot {
         let texts = assignments.flat_map(|(name, value)| [name, value]);
         let texts = texts.chain(&self.hangup_handlers).chain(recordings);
         let texts = texts.chain(&self.local_channels).chain(&self.database_keys);
-        texts.map(|text| text_size(text)).sum()
+        texts.map(|text| &**text)
     }
 }
 
@@ -303,6 +337,54 @@ impl TimeLimit {
     pub fn option(&self, now_ms: u64) -> String {
         let left = self.ends_at_ms.saturating_sub(now_ms).max(1);
         format!("L({left}:{})", self.warnings)
+    }
+}
+
+impl Recording {
+    /// The file, options and command of the present part, for the action `MixMonitor`. `call.wav` goes on in `call.part2.wav`: the first part stays as it is.
+    pub fn arguments(&self) -> [String; 3] {
+        let (first_file, first_options) = (unquote(&self.file), unquote(&self.options));
+        let file = self.part_of(&first_file);
+        let options = options(&first_options).map(|option| match option {
+            // The beep and the delay belong to the start.
+            ('p' | 's', _) => String::new(),
+            (letter @ ('r' | 't'), Some(file)) => format!("{letter}({})", self.part_of(file)),
+            (letter, Some(argument)) => format!("{letter}({argument})"),
+            (letter, None) => letter.into(),
+        });
+        let [old, new] = [&*first_file, &file].map(|path| path.rsplit('/').next().unwrap_or(path));
+        let command = self.command.replace(old, new);
+        [escape(&file), escape(&options.collect::<String>()), command]
+    }
+
+    /// The variable of its option `i`.
+    pub fn id_variable(&self) -> Option<&str> {
+        options(&self.options).find(|(letter, _)| *letter == 'i')?.1
+    }
+
+    /// The file that is being written.
+    pub(crate) fn present_file(&self) -> String {
+        match self.recoveries {
+            0 => unquote(&self.file),
+            _ => self.part_of(&unquote(&self.file)),
+        }
+    }
+
+    /// The file after one more recovery.
+    pub(crate) fn next_file(&self) -> String {
+        part_of(&unquote(&self.file), u64::from(self.recoveries) + 2)
+    }
+
+    fn part_of(&self, file: &str) -> String {
+        part_of(file, u64::from(self.recoveries) + 1)
+    }
+}
+
+pub(crate) fn part_of(file: &str, part: u64) -> String {
+    match file.rsplit_once('.').filter(|(_, end)| !end.contains('/')) {
+        Some((name, format)) => format!("{name}.part{part}.{format}"),
+        None if file.is_empty() => String::new(),
+        None => format!("{file}-part{part}"),
     }
 }
 
@@ -355,9 +437,38 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_recording_goes_on_in_files_named_after_the_first() {
+        let recording = Recording {
+            file: "2026/a.b.wav".into(),
+            options: "bpr(in.wav)i(ID)".into(),
+            command: "lame /m/2026/a.b.wav".into(),
+            recoveries: 1,
+            ..Recording::default()
+        };
+        let expected = [
+            "2026/a.b.part2.wav",
+            "br(in.part2.wav)i(ID)",
+            "lame /m/2026/a.b.part2.wav",
+        ];
+        assert_eq!(recording.arguments(), expected);
+    }
+
+    #[test]
     fn a_time_limit_goes_on_with_what_is_left() {
         let limit = TimeLimit::of_dial("PJSIP/1,30,tU(L^1)L(60000:10000)", 5_000).unwrap();
         assert_eq!(limit.option(25_000), "L(40000:10000)");
         assert_eq!(limit.option(99_000), "L(1:10000)");
+    }
+
+    #[test]
+    fn a_file_name_is_one_argument_whichever_release_has_sent_it() {
+        for file in ["a,,b.wav", r"a\,\,b.wav", r#""a,,b.wav""#] {
+            let recording = Recording {
+                file: file.into(),
+                recoveries: 1,
+                ..Recording::default()
+            };
+            assert_eq!(recording.arguments(), [r"a\,\,b.part2.wav", "", ""]);
+        }
     }
 }

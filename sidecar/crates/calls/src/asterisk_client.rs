@@ -451,21 +451,10 @@ impl AsteriskClient<'_> {
     /// Does what recovered channels need.
     async fn carry_out_effects(&mut self, ami: &Ami) -> Result<(), AmiError> {
         let mut effects = self.channels.take_effects();
-        loop {
-            self.carry_out(ami, effects).await?;
-            // A recording that was stopped may go on, and then has a new ID.
-            effects = self.channels.take_effects();
-            if effects.is_empty() {
-                return Ok(());
-            }
-        }
-    }
-
-    async fn carry_out(&mut self, ami: &Ami, mut effects: Vec<Effect>) -> Result<(), AmiError> {
         // No record may be lost with the connection, so they all go first. A handler may run at any moment, and must find its key under either name.
         effects.sort_by_key(|it| match it {
             Effect::QueueLog(_) | Effect::Cdr(_) => 0,
-            Effect::Set(_) => 2,
+            Effect::ForHandler(_) => 2,
             _ => 1,
         });
         let mut releases = Vec::new();
@@ -473,18 +462,13 @@ impl AsteriskClient<'_> {
             match effect {
                 Effect::Record(channel, recording) => {
                     if let Some(id) = originate::record(ami, &channel, &recording).await? {
-                        self.channels.on_recording_id(&channel, &recording, &id);
-                    }
-                }
-                Effect::StopRecording(channel, id) => {
-                    if originate::stop_recording(ami, &channel, &id).await? {
-                        self.channels.on_recording_stopped(&channel, &id);
+                        self.channels.on_recording_id(&channel, &recording.id, &id);
                     }
                 }
                 Effect::RenameKey(key) => {
                     self.database_keys.copy(ami, &self.channels, &key).await?;
                 }
-                Effect::Set(it) => {
+                Effect::ForHandler(it) => {
                     originate::set_variable(ami, &it.channel, &it.variable, &it.value).await?;
                 }
                 Effect::Release(channel) => releases.push(Write {

@@ -11,6 +11,11 @@ use pbx_crds::calls::CallsSpec;
 
 /// Its name.
 pub const CONTEXT: &str = "pbxha-calls";
+/// Where a Local channel begins, since that needs a priority 1. Its `;2` goes to [`LOCAL_START`] with the list [`LOCAL_LIST`], and without these nowhere. Its `;1`
+/// gets its list by Dial's option `U`: what it had before the call, Asterisk would copy to the `;2`.
+pub const LOCAL_CONTEXT: &str = "pbxha-local";
+pub const LOCAL_START: &str = "PBXHA_LOCAL_START";
+pub const LOCAL_LIST: &str = "PBXHA_LOCAL_LIST";
 /// The first variable of a recovered channel: the number under which the sidecar keeps its state.
 pub const SEED: &str = "PBXHA_SEED";
 /// Set once that state is restored.
@@ -37,6 +42,10 @@ pub const HELD_CATEGORY: &str = "pbxha-held";
 pub const AGENT_CATEGORY: &str = "pbxha-agent";
 pub const GROUP_CATEGORIES: [&str; 2] = [HELD_CATEGORY, AGENT_CATEGORY];
 
+/// Answers a Local channel that is about to run an application, then goes on as [`LOCAL_RESTORED`].
+pub const ANSWER_LOCAL: u32 = 60;
+/// As [`RESTORED`], without the owner's subroutine, which is for phones.
+pub const LOCAL_RESTORED: u32 = 61;
 /// A hangup handler: runs the `h` of [`OWN_CONTEXT`], if neither the channel's context nor [`LAST_CONTEXT`] has one.
 pub const OWN_H: u32 = 65;
 /// A hangup handler: runs the one in [`handler_variable`]. A new name goes into that variable, since a pop and a push could race with the hangup.
@@ -45,15 +54,15 @@ const NAMING_HANDLER: u32 = 75;
 pub const ENTER_STASIS: u32 = 80;
 /// Ends a mute by ARI, and goes to the owner's fallback context.
 pub const LEAVE_STASIS: u32 = 85;
-/// Waits for [`RENAMED`], but no longer than two seconds, and then goes to `PBXHA_THEN`.
+/// Waits for [`RENAMED`], but no longer than 30 s, and then goes to `PBXHA_THEN`.
 pub const AWAIT_NAMES: u32 = 90;
 /// The same after the wait that precedes a queue. The callers of a queue enter it in their order only if all wait equally long.
 pub const SETTLE_AND_AWAIT_NAMES: u32 = 96;
 /// Pushes a frame of the Gosub stack, then goes on as [`ASSIGN`].
 pub const PUSH_FRAME: u32 = 100;
-/// Where a dialled channel begins, with the number of its first list.
+/// Where a dialled channel begins, with the name of its first list.
 pub const PREDIAL: u32 = 102;
-/// Sets the list of variables `PBXHA_<PBXHA_LIST>`, then goes to `PBXHA_GOTO`.
+/// Sets the list of variables that `PBXHA_LIST` names, then goes to `PBXHA_GOTO`.
 pub const ASSIGN: u32 = 103;
 /// Runs the owner's subroutine, then goes to `PBXHA_RUN`.
 pub const RESTORED: u32 = 105;
@@ -140,6 +149,20 @@ pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
         let steps = [("GotoIf", &*run_own), ("GotoIf", &*again), ("Hangup", "")];
         add_steps(ami, CONTEXT, extension, 1, &steps).await?;
     }
+    let (list, start) = (
+        format!("PBXHA_LIST=${{{LOCAL_LIST}}}"),
+        format!("${{{LOCAL_START}}}"),
+    );
+    add_steps(
+        ami,
+        LOCAL_CONTEXT,
+        "_X!",
+        1,
+        &[("Set", &list), ("Goto", &start)],
+    )
+    .await?;
+    let predial = format!("${{ARGC}}?{CONTEXT},s,{PREDIAL}");
+    add_steps(ami, LOCAL_CONTEXT, "s", 1, &[("GotoIf", &predial)]).await?;
     // From the end: Originate finds its first step only once all others are there.
     for (priority, steps) in sections(settings).iter().rev() {
         let steps: Vec<_> = steps.iter().map(|(name, data)| (*name, &**data)).collect();
@@ -324,7 +347,7 @@ fn sections_for_applications(settings: &CallsSpec) -> [(u32, Steps); 2] {
 
 /// Each wait is longer than the last, since the events of these steps delay a sidecar that is behind.
 fn await_names_steps() -> Steps {
-    let is_over = format!(r#"$["${{{RENAMED}}}"!="" | ${{PBXHA_WAITS}}>14]"#);
+    let is_over = format!(r#"$["${{{RENAMED}}}"!="" | ${{PBXHA_WAITS}}>54]"#);
     vec![
         step("Set", "PBXHA_WAITS=$[0${PBXHA_WAITS}+1]"),
         ("GotoIf", format!("{is_over}?{}", AWAIT_NAMES + 4)),
@@ -372,7 +395,7 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
         ("Gosub", format!("{ASSIGN}(${{PBXHA_PLACEHOLDERS}})")),
         step("Goto", "${PBXHA_RETURN}"),
         step("Set", "PBXHA_LIST=${ARG1}"),
-        step("MSet", "${PBXHA_${PBXHA_LIST}}"),
+        step("MSet", "${${PBXHA_LIST}}"),
         step("Goto", "${PBXHA_GOTO}"),
     ];
     restore.extend(
@@ -381,10 +404,11 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
             .as_deref()
             .map(|it| if_exists("GosubIf", it)),
     );
-    restore.extend([
+    let run = [
         ("Set", format!("{RECOVERED}=${{{SEED}}}")),
         step("Goto", "${PBXHA_RUN}"),
-    ]);
+    ];
+    restore.extend(run.clone());
     // The first wait gives the channels of the group the time to come.
     let wait_for_group = |first: u32| {
         let again = format!("${{GROUP_COUNT(${{PBXHA_GROUP}})}}?{}", first + 1);
@@ -402,6 +426,9 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
             vec![step("Wait", SETTLE_TIME), ("Goto", AWAIT_NAMES.to_string())],
         ),
         (PUSH_FRAME, restore),
+        // Without waiting for audio.
+        (ANSWER_LOCAL, vec![step("Answer", ",i")]),
+        (LOCAL_RESTORED, run.into()),
         (RETURN, vec![step("Return", ""), hangup.clone()]),
         (
             CONVERSATION,

@@ -9,15 +9,14 @@ use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::give_up::Unrecoverable;
-use pbx_call_state::recording::Recording;
 use pbx_call_state::redial::{Destination, Party, Redial};
-use pbx_call_state::snapshot::QueueCall;
+use pbx_call_state::snapshot::{QueueCall, Recording};
 use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
 
-use crate::channels::Channels;
+use crate::channels::{Channels, local_context};
 use crate::dialplan::{self, AGENT_CATEGORY, CONTEXT, add_steps, is_accepted};
-use crate::restore::{self, Circumstances};
+use crate::restore::{self, Circumstances, NewChannel};
 
 /// How long what Asterisk has told of its settings counts.
 const CACHE_TTL: Duration = Duration::from_secs(1);
@@ -86,7 +85,7 @@ impl Originator {
             Destination::Partner(partner) => Some(&mut **partner),
             _ => None,
         };
-        let (mut seeds, mut has_direct_media, mut agents) = ([0; 2], true, Vec::new());
+        let mut has_direct_media = true;
         let mut endpoint_contexts: [Box<str>; 2] = Default::default();
         for (place, party) in [&mut redial.first].into_iter().chain(partner).enumerate() {
             let endpoint = self.endpoint(ami, &party.endpoint).await?;
@@ -108,28 +107,26 @@ impl Originator {
                 has_direct_media = false;
             }
             has_direct_media &= endpoint.has_direct_media;
-            seeds[place] = channels.add_seed(seed_of(party, &dialplan.hash));
-            let queue_call = party.snapshot.as_ref().and_then(|it| it.queue_call.clone());
-            agents.extend(queue_call.map(|call| (call, seeds[place])));
         }
-        agents.extend(redial.waiting_agent.clone().map(|call| (call, seeds[0])));
-        let partner = redial.partner().and_then(|it| it.snapshot.as_ref());
-        let has_partner_h = match partner.and_then(|it| it.step.as_ref()) {
-            Some(step) if !step.context.is_empty() => {
-                crate::inquiries::may_have_h(ami, &step.context).await?
-            }
-            _ => false,
-        };
+        let new_channels =
+            new_channels(ami, &redial, channels, &dialplan.hash, &endpoint_contexts).await?;
+        let queue_calls = redial
+            .parties()
+            .map(|it| it.snapshot.as_ref()?.queue_call.clone());
+        let agents = queue_calls
+            .zip(&new_channels)
+            .chain([(redial.waiting_agent.clone(), &new_channels[0])]);
+        let agents: Vec<_> = agents
+            .filter_map(|(call, it)| Some((call?, it.seed)))
+            .collect();
         let circumstances = Circumstances {
-            has_partner_h,
             now: unix_time(),
             dialplan: &dialplan.hash,
             fallback_context: settings.fallback_context.as_deref(),
             reconnect_timeout: settings.reconnect_timeout(),
-            seeds,
+            channels: new_channels,
             has_direct_media,
             has_transfer_context: self.has_transfer_context,
-            endpoint_contexts,
         };
         let headers = restore::headers(&redial, &circumstances);
         let headers: Vec<_> = headers
@@ -183,15 +180,55 @@ impl Originator {
     }
 }
 
+/// Keeps the state of each channel under a seed.
+async fn new_channels(
+    ami: &Ami,
+    redial: &Redial,
+    channels: &mut Channels,
+    dialplan: &str,
+    endpoint_contexts: &[Box<str>; 2],
+) -> Result<Vec<NewChannel>, AmiError> {
+    let mut all = Vec::new();
+    for (place, party) in redial.parties().enumerate() {
+        let snapshot = party.snapshot.as_deref();
+        let step = snapshot.and_then(|it| it.step.as_ref());
+        let step_context = step.map(|it| &*it.context).filter(|it| !it.is_empty());
+        let is_dialled = (place % 2 == 1) == (place >= redial.originated);
+        let context = match snapshot.filter(|it| it.is_local()) {
+            Some(it) => step_context
+                .or(local_context(&it.first_channel))
+                .or(local_context(&it.channel)),
+            None => Some(&*endpoint_contexts[place.min(1)]),
+        };
+        all.push(NewChannel {
+            seed: channels.add_seed(seed_of(redial, (place, party), dialplan)),
+            context: context.unwrap_or_default().into(),
+            has_h: match step_context.filter(|_| is_dialled) {
+                Some(context) => crate::inquiries::may_have_h(ami, context).await?,
+                None => false,
+            },
+        });
+    }
+    Ok(all)
+}
+
 /// A step of another dialplan stays one, also in the snapshots of the new channel.
-fn seed_of(party: &Party, dialplan: &str) -> ChannelUpdate {
+fn seed_of(redial: &Redial, (place, party): (usize, &Party), dialplan: &str) -> ChannelUpdate {
     let mut snapshot = party.snapshot.clone();
     if let Some(snapshot) = snapshot.as_mut().filter(|it| *it.dialplan != *dialplan) {
         Arc::make_mut(snapshot).is_complete = false;
     }
+    let (application, is_bridged) = match redial.local_channels.len() {
+        0 => (party.application.clone(), false),
+        last if last == place && redial.partner().is_none() => {
+            (redial.first.application.clone(), false)
+        }
+        _ => (None, true),
+    };
     ChannelUpdate {
+        application,
         snapshot,
-        application: party.application.clone(),
+        is_bridged,
         ..ChannelUpdate::default()
     }
 }
@@ -287,12 +324,6 @@ pub async fn record(
         );
     }
     muted.map(|_| id)
-}
-
-/// Returns false if it had ended already.
-pub async fn stop_recording(ami: &Ami, channel: &str, id: &str) -> Result<bool, AmiError> {
-    let headers = [("Channel", channel), ("MixMonitorID", id)];
-    is_accepted(ami.action("StopMixMonitor", &headers).await)
 }
 
 /// Does nothing if the channel has ended.

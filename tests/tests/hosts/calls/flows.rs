@@ -141,21 +141,23 @@ mod extended {
         compare("seeds", &flows).unwrap();
     }
 
-    /// Its `h` and recordings, handlers at a hangup in the gap, and the record of a phone that has fetched a call.
+    /// Their `h` and recordings, handlers at a hangup in the gap, and the record of a phone that has fetched a call.
     #[test]
-    fn a_phone_in_the_place_of_local_channels_is_the_same_after_a_kill() {
+    fn calls_through_local_channels_are_the_same_after_a_kill() {
         #[rustfmt::skip]
         let flows = [
             (false, vec![Dial(2, Queue(1, Entry::Local)), Answer(1), Hold(1), Consult(1, Payment), AttendedTransfer(1)], vec![Pay(2), HangUp(2)]),
             (false, vec![Dial(1, RingGroup(2, 3)), Answer(2)], vec![BlindTransfer(2, Payment), HangUp(1)]),
             (true, vec![Dial(4, Queue(2, Entry::Local)), Answer(2)], vec![HangUp(2)]),
-            (false, vec![Dial(1, Extension(3, Route::FollowMe)), Answer(3)], vec![BlindTransfer(1, Extension(2, Route::Plain)), Answer(2), HangUp(2)]),
+            (false, vec![Dial(1, Extension(3, Route::FollowMe)), Answer(3)], vec![BlindTransfer(1, Extension(2, Route::Recorded)), Answer(2), HangUp(2)]),
+            (false, vec![Dial(2, Extension(1, Route::FollowMe)), Answer(1), BlindTransfer(2, ParkingExtension)],
+             vec![Dial(4, Unpark), BlindTransfer(1, Extension(2, Route::FollowMe)), Answer(2), HangUp(2)]),
             (false, vec![Dial(4, Extension(1, Route::Plain)), Answer(1), Hold(1), Consult(1, Extension(3, Route::FollowMe)), Answer(3)], vec![AttendedTransfer(1), HangUp(3)]),
             (false, vec![Dial(2, Extension(4, Route::Plain)), Answer(4), BlindTransfer(2, ParkingExtension), Dial(1, Unpark), BlindTransfer(4, ParkingExtension)],
              vec![Dial(4, Unpark), HangUp(4)]),
         ];
         let flows = flows.map(|(acts_in_gap, before, after)| Flow {
-            name: "in another's place".into(),
+            name: "through Local channels".into(),
             transport: Transport::Udp,
             before,
             after,

@@ -389,6 +389,8 @@ impl Recovery {
             _ => leg.linkedid.as_deref(),
         };
         Some(Redial {
+            local_channels: Vec::new(),
+            originated: 0,
             leg: call.legs.first()?.clone(),
             first,
             destination,

@@ -352,6 +352,7 @@ impl Tracker {
                     self.write_cdrs();
                 }
                 recovery::Due::Dial(mut redial) => {
+                    redial.unfold_chain();
                     name_next_parts(&mut redial, self.role.epoch);
                     return Some(Step::Dial(redial));
                 }

@@ -1,6 +1,6 @@
 //! Finds calls by their bridges, through any chain of Local channels, and makes the tracker's update for each of their phones.
 //!
-//! The new Asterisk connects the phones directly. So what a Local channel carries goes to the phone that it stands for.
+//! For a new Asterisk that connects the phones directly, what a Local channel carries goes to the phone that it stands for. [`super::chain`] adds each channel by itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,6 +50,7 @@ impl Channels {
         };
         let updates = match phones[..] {
             _ if members.iter().any(is_over) => vec![ChannelUpdate::default(); phones.len()],
+            _ if super::chain::is_being_made(members) => return None,
             // Its leg, once a restarted sidecar has it back, knows the application.
             [(_, phone)] if phone.history == History::Missed && self.settings.recover => {
                 return None;
@@ -109,7 +110,6 @@ impl Channels {
         let dialplan = side.iter().find(|it| is_first && it.state.step.is_some());
         let mut snapshot = self.snapshot(phone.1, dialplan.unwrap_or(&phone.1), &side, is_first)?;
         snapshot.local_channels = names_of(members, &side[1..]);
-        snapshot.recordings = self.recordings_of(&side, members);
         let facing = side[1..].last().and_then(|it| it.status());
         snapshot.is_withheld_in_transfers = facing.is_some_and(is_withheld);
         // The record of a Local channel that stays with this phone is not written when the other phone leaves.
@@ -193,11 +193,13 @@ impl Channels {
         let dialplan = end
             .filter(|end| end.history == History::Known)
             .unwrap_or(phone.1);
-        let from_phone = self.call_of(phone.0).into_iter();
-        let side: Vec<&Channel> = from_phone.map(|(_, it)| it).collect();
+        let others = members.iter().filter(|(name, _)| *name != phone.0);
+        let side: Vec<&Channel> = [phone.1]
+            .into_iter()
+            .chain(others.map(|(_, it)| *it))
+            .collect();
         let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
         snapshot.local_channels = names_of(members, &side[1..]);
-        snapshot.recordings = self.recordings_of(&side, members);
         add_groups(&mut snapshot, side.iter().copied());
         add_account_code(&mut snapshot, members);
         let calls = || side.iter().filter_map(|it| it.state.queue_call.as_ref());
@@ -269,6 +271,9 @@ impl Channels {
         if let Some(status) = phone.status().filter(|_| self.settings.recover) {
             (snapshot.channel, snapshot.unique_id) = (name.into(), status.unique_id.clone());
         }
+        if snapshot.is_first {
+            self.add_chain(&mut snapshot, name);
+        }
         // Until a restarted sidecar knows the leg, it knows less than the leg does.
         let is_better = phone.history == History::Known || !self.settings.recover;
         ChannelUpdate {
@@ -279,7 +284,7 @@ impl Channels {
     }
 
     /// The phone's channel, and the Local channels that face the other party as it does.
-    pub(super) fn side_of<'a>(&'a self, (name, phone): Named<'a>) -> Vec<&'a Channel> {
+    fn side_of<'a>(&'a self, (name, phone): Named<'a>) -> Vec<&'a Channel> {
         let (mut side, mut current) = (vec![phone], (name, phone));
         while side.len() <= self.by_name.len() {
             let mut others = self
@@ -308,7 +313,7 @@ impl Channels {
     }
 
     /// `dialplan` is the channel whose dialplan the new one goes on with. `side` begins with the phone's.
-    fn snapshot(
+    pub(super) fn snapshot(
         &self,
         phone: &Channel,
         dialplan: &Channel,
@@ -458,7 +463,7 @@ pub(super) fn endpoint(channel: &str) -> Option<&str> {
 }
 
 /// An answered call, for its agent's snapshot.
-fn with_agent(call: &QueueCall) -> Option<QueueCall> {
+pub(super) fn with_agent(call: &QueueCall) -> Option<QueueCall> {
     call.agent.is_some().then(|| QueueCall {
         is_with_agent: true,
         ..call.clone()
@@ -525,7 +530,10 @@ fn is_withheld(status: &Status) -> bool {
 }
 
 /// A channel has one group of each category, so the first stays.
-fn add_groups<'a>(snapshot: &mut ChannelSnapshot, channels: impl Iterator<Item = &'a Channel>) {
+pub(super) fn add_groups<'a>(
+    snapshot: &mut ChannelSnapshot,
+    channels: impl Iterator<Item = &'a Channel>,
+) {
     let groups = channels
         .filter_map(Channel::status)
         .flat_map(|status| &status.groups);

@@ -6,16 +6,14 @@ use pbx_asterisk::ami_client::Message;
 use pbx_asterisk::config::{Effect, Effects};
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK, QUEUE, STASIS};
-use pbx_call_state::recording::Recording;
 use pbx_call_state::snapshot::{
-    Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, TimeLimit,
+    Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, Recording, TimeLimit,
 };
 use pbx_syntax::arguments::{escape, fits, split};
 use pbx_syntax::expand_command;
 
 use super::headers::{DNID, PARKING, Status};
 use super::progress::Progress;
-use super::recordings::OutdatedVariable;
 use super::variables::{Variables, argument_of};
 use super::{renaming, steps};
 use crate::dialplan::CONTEXT;
@@ -101,14 +99,8 @@ pub struct Channel {
     pub own_transfer_contexts: usize,
     /// Stasis has begun on it. If it was originated there, no step tells of that.
     pub may_be_in_stasis: bool,
-    /// The files of the starts of `MixMonitor` that the sidecar has asked for itself, and the number of such stops.
-    pub own_recording_starts: Vec<String>,
-    pub own_recording_stops: usize,
-    /// A recording has begun a further part on it since the takeover.
-    pub has_moved_recording: bool,
-    pub outdated_variables: Vec<OutdatedVariable>,
-    /// A transfer is about to send it to another step.
-    expects_transfer: bool,
+    /// Starts of `MixMonitor` that the sidecar has asked for itself.
+    pub own_recording_starts: usize,
     /// The extension of the channel that has dialled it.
     pub dialled_extension: Option<Box<str>>,
     /// Takes effect with its next step.
@@ -117,6 +109,8 @@ pub struct Channel {
     is_callee: bool,
     /// Originate has made it.
     is_originated: bool,
+    /// It is the recovered `;2` of a Local channel, which unlike other recovered channels is not outgoing.
+    is_second_half: bool,
     /// What [`Self::take_new_context`] has returned last.
     last_context: Box<str>,
     /// The newest step, also one of a handler.
@@ -151,6 +145,8 @@ pub struct Masquerade {
 #[derive(Clone, Debug)]
 struct Restored {
     application: Option<Box<Application>>,
+    /// It is to be bridged with its neighbour in a chain.
+    is_bridged: bool,
 }
 
 impl Channel {
@@ -220,13 +216,16 @@ impl Channel {
     }
 
     /// Goes on from what a leg tells of this channel, or of the one that it replaces.
-    pub fn restore(&mut self, known: ChannelUpdate) {
+    pub fn restore(&mut self, name: &str, known: ChannelUpdate) {
         let mut state = known.snapshot.as_deref().cloned().unwrap_or_default();
+        state.chain = Vec::new();
+        self.is_second_half = name.ends_with(";2");
         self.variables = Variables::of(&state);
         (state.variables, state.frames, state.settings) = Default::default();
         (self.state, self.history) = (state, History::Known);
         self.restored = Some(Restored {
             application: known.application,
+            is_bridged: known.is_bridged,
         });
         (self.is_running, self.is_recovered) = (false, true);
         // Releases before 0.5.0 send no IDs.
@@ -281,24 +280,6 @@ impl Channel {
             self.on_step(now, Some(steps::unwrapped(step)));
         }
         !is_dialled
-    }
-
-    /// Whether this `Newexten`, which is not handled yet, may come of a redirect that is no transfer.
-    pub fn take_redirect(&mut self, step: &DialplanStep) -> bool {
-        let may_matter = !self.state.recordings.is_empty() || self.expects_transfer;
-        may_matter
-            && !self.variables.is_in_handler()
-            && *step.context != *CONTEXT
-            && !(self.awaits_bridge() && self.bridge.is_none())
-            && (self.bridge.is_some() && !step.is_at(&self.announced)
-                || steps::may_be_redirect(&self.announced, step) && !self.awaits_step())
-            && !std::mem::take(&mut self.expects_transfer)
-    }
-
-    /// Whether the phone's own dialplan is about to go on after a recovered conversation through Local channels.
-    pub fn resumes_own_dialplan(&self) -> bool {
-        let is_own = |it: &DialplanStep| it.context == self.state.own_context;
-        self.is_restored() && !self.is_ending && self.state.step.as_ref().is_some_and(is_own)
     }
 
     /// Judges the step that has just begun by the dialplan.
@@ -372,7 +353,8 @@ impl Channel {
     fn on_masquerade(&mut self, now: Duration, other: Masquerade) {
         // After other pasts, such as a parking lot, Asterisk was seen writing the record. A second one would be worse than none.
         let has_only_talked = (self.restored.as_ref()).is_some_and(|it| it.application.is_none());
-        let is_recovered_caller = has_only_talked && !self.is_callee && self.state.step.is_some();
+        let is_recovered_caller =
+            has_only_talked && !self.is_callee && !self.is_second_half && self.state.step.is_some();
         let may_ring = other.announced.runs("Dial") || other.announced.runs("Queue");
         let is_originated = other.is_recovered || other.is_originated;
         self.without_cdr_since =
@@ -384,6 +366,7 @@ impl Channel {
             own.own_context = Box::default();
         }
         (self.state.own_context, self.last_context) = (own.own_context, Box::default());
+        self.state.may_optimize = own.may_optimize;
         self.state.outbound_call = own.outbound_call;
         self.state.hangup_handlers = own.hangup_handlers;
         self.state.database_keys = own.database_keys;
@@ -488,8 +471,6 @@ impl Channel {
     }
 
     pub fn on_variable(&mut self, name: &str, value: Option<&str>) {
-        self.expects_transfer |=
-            ["BLINDTRANSFER", "ATTENDEDTRANSFER"].contains(&name) && value != Some("");
         self.may_be_in_stasis |= name == "STASISSTATUS";
         // Dial clears its result when it begins, and Read sets it to ERROR.
         if self.may_precede_effect
@@ -518,7 +499,6 @@ impl Channel {
         self.is_running = false;
         if is_conversation {
             (self.parking, self.state.held_by) = (None, None);
-            self.expects_transfer = false;
         }
         if let Some(call) = &mut self.state.outbound_call {
             call.recovered_at.get_or_insert(now.as_secs());
@@ -582,11 +562,8 @@ impl Channel {
     /// The event names no file. A recording that AMI, a queue or a feature has started goes on without other options than that of its ID.
     pub fn on_recording_start(&mut self) {
         let (id_variable, id) = self.recording_id.take().unwrap_or_default();
-        // The dialplan of a transfer may begin another one at the same moment.
-        let file = self.variables.get(RECORDING_FILE);
-        let is_own = |own: &String| file.is_none_or(|it| it.contains(own));
-        if let Some(at) = self.own_recording_starts.iter().position(is_own) {
-            self.own_recording_starts.remove(at);
+        if let Some(rest) = self.own_recording_starts.checked_sub(1) {
+            self.own_recording_starts = rest;
             return;
         }
         let recording = if self.last_step.runs("MixMonitor") {
@@ -626,10 +603,6 @@ impl Channel {
 
     /// The event does not say which one has stopped. In doubt none goes on: it may have been stopped for a caller's secret.
     pub fn on_recording_stop(&mut self) {
-        if let Some(rest) = self.own_recording_stops.checked_sub(1) {
-            self.own_recording_stops = rest;
-            return;
-        }
         let id = Some(&*self.last_step.data).filter(|_| self.last_step.runs("StopMixMonitor"));
         let is_named = |it: &Recording| !it.id.is_empty() && id == Some(&it.id);
         match self.state.recordings.iter().position(is_named) {
@@ -750,6 +723,12 @@ impl Channel {
         self.is_callee && self.previous_bridge.is_none()
     }
 
+    /// Whether it is a recovered channel of a chain, and has not met its neighbour yet.
+    pub fn awaits_chain(&self) -> bool {
+        let is_due = self.restored.as_ref().is_some_and(|it| it.is_bridged);
+        is_due && self.bridge.is_none() && self.previous_bridge.is_none()
+    }
+
     /// Whether Originate has put it straight into a conference. One that would leave with a marked user needs that user, as the phones of a page do.
     fn is_originated(&self) -> bool {
         *self.announced.data == *OUTGOING_LINE
@@ -771,7 +750,7 @@ impl Channel {
             },
             (None, _) if self.has_left_bridge => return None,
             (None, _) if self.has_outside_effect() => return None,
-            (None, Some(Restored { application })) => {
+            (None, Some(Restored { application, .. })) => {
                 let application = application.as_deref()?;
                 // After a restart of the sidecar, steps may have been missed.
                 let is_same = *status.step.context == *CONTEXT

@@ -26,7 +26,7 @@ pub fn subscription(recovers: bool, capacity: usize) -> Subscription {
         "ConfbridgeRecord", "ConfbridgeStopRecord", "ConfbridgeUnmute", "HangupHandlerPop", "HangupHandlerPush", "HangupRequest", "MixMonitorMute",
         "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
         "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer", "DialBegin", "OriginateResponse",
-        "DTMFBegin", "DTMFEnd", "BlindTransfer",
+        "DTMFBegin", "DTMFEnd", "LocalBridge",
     ];
     const CLASSES: [&str; 5] = ["call", "dialplan", "agent", "agi", "dtmf"];
     Subscription {
@@ -72,7 +72,7 @@ impl Channels {
             // After an attended transfer the caller takes the place of the phone that has dialled the lot.
             "ParkedCallSwap" => "ParkedCall",
             "AttendedTransfer" => return self.on_attended_transfer(event),
-            "BlindTransfer" => return self.on_transfer(event),
+            "LocalBridge" => return self.on_local_bridge(event),
             "DialBegin" => return self.on_dial(event),
             kind => kind,
         };
@@ -103,7 +103,6 @@ impl Channels {
                 if let Some(id) = event.get("BridgeUniqueid") {
                     self.enter(now, name, id, bridge_kind(event));
                     self.on_change(now, name, kind, event);
-                    self.update_outdated_variables(name);
                 }
             }
             "BridgeLeave" => self.leave(now, name),
@@ -193,6 +192,13 @@ impl Channels {
         }
     }
 
+    fn on_local_bridge(&mut self, event: &Message) {
+        let first_half = event.get("LocalOneChannel");
+        if let Some(channel) = first_half.and_then(|it| self.by_name.get_mut(it)) {
+            channel.state.may_optimize = event.only("LocalOptimization") == Some("Yes");
+        }
+    }
+
     /// Originate raises the event without a caller.
     fn on_dial(&mut self, event: &Message) {
         let headers = [
@@ -246,7 +252,6 @@ impl Channels {
 
     /// After a transfer to an application, or to a phone that still rings, the transferee runs the dialplan of the transferer's channel.
     fn on_attended_transfer(&mut self, event: &Message) {
-        self.on_transfer(event);
         let names = ["OrigTransfererChannel", "SecondTransfererChannel"].map(|it| event.only(it));
         let mut transferers = names.into_iter().filter_map(|name| self.by_name.get(name?));
         let transferee = event
@@ -282,14 +287,13 @@ impl Channels {
             return;
         };
         let may_masquerade = channel.is_recovered && channel.expected_masquerade.is_some();
-        let is_redirect = channel.take_redirect(&step);
         if !channel.on_newexten(now, step) {
             return;
         }
         let own_context = may_masquerade.then(|| (OWN_CONTEXT, channel.state.own_context.clone()));
         let last_context = channel.take_new_context().map(|it| (LAST_CONTEXT, it));
         for (variable, value) in own_context.into_iter().chain(last_context) {
-            self.effects.push(Effect::Set(Write {
+            self.effects.push(Effect::ForHandler(Write {
                 channel: name.into(),
                 variable: variable.into(),
                 value,
@@ -303,9 +307,6 @@ impl Channels {
             let is_kept = self.may_keep(name, &function, &value);
             (self.channel(name).variables).put(&function, is_kept.then_some(&value));
         }
-        if is_redirect {
-            self.on_redirect(name);
-        }
     }
 
     fn on_variable(&mut self, name: &str, event: &Message) {
@@ -316,19 +317,16 @@ impl Channels {
         if variable == "ATTENDEDTRANSFER" {
             self.on_transferer_named(name, value);
         }
+        if (variable, value) == ("ONETOUCH_REC_SCRIPT_STATUS", "RECORDING_STARTED") {
+            self.on_one_touch_recording(name);
+        }
         let is_kept = self.may_keep(name, variable, value);
         let Some(channel) = self.by_name.get_mut(name) else {
             return;
         };
         match variable {
             SEED => channel.history = History::Restoring,
-            OWN_CONTEXT => {
-                let has_lost_local_channels = value.is_empty() && channel.resumes_own_dialplan();
-                channel.state.own_context = value.into();
-                if has_lost_local_channels {
-                    self.stop_local_recordings(name);
-                }
-            }
+            OWN_CONTEXT => channel.state.own_context = value.into(),
             LEFT_STASIS => channel.state.mute = Mute::default(),
             RECOVERED => self.on_restored(name, event.get("Uniqueid").unwrap_or_default(), value),
             TRANSFER_CONTEXT if channel.own_transfer_contexts > 0 => {
@@ -338,6 +336,23 @@ impl Channels {
             _ if event.get("Linkedid") != event.get("Uniqueid")
                 && channel.inherits_again(variable) => {}
             _ => channel.on_variable(variable, is_kept.then_some(value)),
+        }
+    }
+
+    /// FreePBX has just named the file in the records of both parties (`one_touch_record.php`). It does that by AMI, which raises no event.
+    fn on_one_touch_recording(&mut self, name: &str) {
+        let Some(channel) = self.by_name.get(name) else {
+            return;
+        };
+        let parts = ["CALLFILENAME", "MON_FMT"].map(|it| channel.variables.visible(it));
+        if let [Some(stem), Some(format)] = parts {
+            let file = format!("{stem}.{format}");
+            let parties: Vec<String> = self.partners(channel).map(|(it, _)| it.into()).collect();
+            for party in parties {
+                self.channel(&party)
+                    .variables
+                    .put("CDR(recordingfile)", Some(&file));
+            }
         }
     }
 

@@ -4,16 +4,16 @@
 //!  events ──► Channels ── questions ──► Status, Getvar ── answers ──► Channels ── updates ──► tracker
 //! ```
 //!
-//! Reading order: `channel` (one), `variables`, `steps` and `progress` (its dialplan), `headers` (parsing), `events`, `calls` (from channels to calls),
-//! `recovered`, `renaming` and `recordings` (after a takeover), `listed` (while the events are late).
+//! Reading order: `channel` (one), `variables`, `steps` and `progress` (its dialplan), `headers` (parsing), `events`, `calls` and `chain` (from channels to calls),
+//! `recovered` and `renaming` (after a takeover), `listed` (while the events are late).
 
 mod calls;
+mod chain;
 mod channel;
 mod events;
 mod headers;
 mod listed;
 mod progress;
-mod recordings;
 mod recovered;
 mod renaming;
 mod steps;
@@ -33,6 +33,7 @@ use pbx_call_state::application::Member;
 use pbx_crds::calls::CallsSpec;
 
 use self::calls::Named;
+pub use self::chain::local_context;
 use self::channel::{Answer, Channel, History};
 pub use self::events::subscription;
 pub use self::headers::FUNCTIONS;
@@ -91,7 +92,6 @@ pub struct Channels {
     /// The state of channels that are being recovered, by the number in their variable [`SEED`].
     seeds: BTreeMap<u64, ChannelUpdate>,
     renaming: Renaming,
-    pending_recordings: recordings::PendingRecordings,
     /// Numbers channels and seeds.
     count: u64,
     /// Seeds up to this number were there at the last list.
@@ -312,10 +312,23 @@ impl Channels {
 
     /// What the leg of a channel from [`Self::missed`] tells of it.
     pub fn on_known(&mut self, name: &str, known: ChannelUpdate) {
-        if let Some(channel) = self.by_name.get_mut(name) {
-            channel.restore(known);
-            channel.state.is_complete = false;
-            self.variable_bytes += channel.variables.size();
+        let mut channels = chain::known_channels(&known);
+        // The first phone's leg may have told of this one already.
+        if channels.is_empty()
+            && self
+                .named(name)
+                .is_some_and(|(_, it)| it.history == History::Missed)
+        {
+            channels.push((name.into(), known));
+        }
+        for (name, known) in channels {
+            if let Some(channel) = self.by_name.get_mut(&name) {
+                let before = channel.variables.size();
+                channel.restore(&name, known);
+                channel.state.is_complete = false;
+                self.variable_bytes =
+                    (self.variable_bytes + channel.variables.size()).saturating_sub(before);
+            }
         }
     }
 
@@ -381,7 +394,6 @@ impl Channels {
     }
 
     pub fn take_effects(&mut self) -> Vec<Effect> {
-        self.stop_redirected_recordings();
         std::mem::take(&mut self.effects)
     }
 
@@ -451,7 +463,6 @@ impl Channels {
     fn remove(&mut self, now: Duration, name: &str) {
         self.leave(now, name);
         self.end_queue_call(now, name);
-        self.keep_local_recordings(name);
         let Some(channel) = self.by_name.remove(name) else {
             return;
         };

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_call_state::recording::Recording;
-use pbx_call_state::snapshot::QueueLogEntry;
+use pbx_call_state::snapshot::{QueueLogEntry, Recording};
 
 use super::channel::Answer;
 use super::variables::bare;
@@ -14,12 +13,10 @@ use crate::dialplan::{TRANSFER_CONTEXT, handler_variable};
 pub enum Effect {
     /// Go on with this recording on the channel, then call [`Channels::on_recording_id`].
     Record(Box<str>, Recording),
-    /// Stop the channel's recording with this ID, and if it was running call [`Channels::on_recording_stopped`].
-    StopRecording(Box<str>, Box<str>),
     /// Write this key of `AstDB` again, with the [new names](Channels::renamed).
     RenameKey(Box<str>),
-    /// Set a variable, once the keys are written: a hangup handler may read both.
-    Set(Write),
+    /// Set a variable that a hangup handler reads, once the keys are written.
+    ForHandler(Write),
     /// Let the channel go on, once those above and [`Channels::take_writes`] are done.
     Release(Box<str>),
     /// The channel's phone has pressed a key, which may begin a transfer to this context.
@@ -57,7 +54,7 @@ impl Channels {
         {
             self.effects.push(Effect::Release(name.into()));
         }
-        channel.restore(known);
+        channel.restore(name, known);
         channel.answer = Answer::Outdated;
         let state = &mut channel.state;
         if !state.channel.is_empty() {
@@ -85,7 +82,7 @@ impl Channels {
             let new = self.renaming.renamed(handler);
             if new != **handler {
                 *handler = new.into();
-                self.effects.push(Effect::Set(Write {
+                self.effects.push(Effect::ForHandler(Write {
                     channel: name.into(),
                     variable: handler_variable(seed, index).into(),
                     value: handler.clone(),
@@ -97,14 +94,27 @@ impl Channels {
             self.effects
                 .push(Effect::RenameKey(std::mem::replace(key, new)));
         }
+        channel.own_recording_starts = state.recordings.len();
+        for recording in &mut state.recordings {
+            recording.recoveries += 1;
+            self.effects
+                .push(Effect::Record(name.into(), recording.clone()));
+        }
         if let Some(call) = &mut state.outbound_call {
             call.recovered_at = None;
         }
         if let Some(call) = &mut state.queue_call {
             call.is_recovered = call.agent.is_some();
         }
-        for recording in std::mem::take(&mut state.recordings) {
-            self.continue_recording(name, recording);
+    }
+
+    /// The ID of a recording that goes on.
+    pub fn on_recording_id(&mut self, name: &str, old: &str, new: &str) {
+        let channel = self.by_name.get_mut(name).into_iter();
+        let mut recordings = channel.flat_map(|it| &mut it.state.recordings);
+        if let Some(recording) = recordings.find(|it| *it.id == *old) {
+            recording.id = new.into();
+            self.renaming.rename(old, new);
         }
     }
 

@@ -137,20 +137,6 @@ pub fn may_precede_effect(effects: &Effects, step: &DialplanStep) -> bool {
             || (LEAVING.iter().any(|it| step.runs(it)) && effects.may_begin_with_one()))
 }
 
-/// Whether the caller's dialplan goes on after the conversation of this Dial or Queue.
-pub fn goes_on(step: &DialplanStep) -> bool {
-    let has = |place, letter| options(&argument(&step.data, place)).any(|it| it.0 == letter);
-    (step.runs(DIAL) && has(2, 'g')) || (step.runs(QUEUE) && has(1, 'c'))
-}
-
-/// Whether something other than the `old` step may have led to the `new` one. No event tells of a redirect.
-pub fn may_be_redirect(old: &DialplanStep, new: &DialplanStep) -> bool {
-    let is_key = old.context == new.context && (old.runs("WaitExten") || old.runs("BackGround"));
-    (&old.context, &old.extension) != (&new.context, &new.extension)
-        && !is_key
-        && !is_instant(&unwrapped(old.clone()))
-}
-
 /// The variable that the step's application sets when it ends.
 pub fn result_variable(step: &DialplanStep) -> Option<&'static str> {
     let found = RESULTS.iter().find(|(name, _)| step.runs(name));

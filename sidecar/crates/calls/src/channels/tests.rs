@@ -562,7 +562,7 @@ fn a_phones_own_h_stays_due_until_its_dialplan_goes_on() {
     pbx.step(ALICE, "NoOp", "");
     assert_eq!(pbx.channels.take_effects(), []);
     pbx.step(ALICE, "Wait", "9");
-    let [Effect::Set(last)] = &pbx.channels.take_effects()[..] else {
+    let [Effect::ForHandler(last)] = &pbx.channels.take_effects()[..] else {
         panic!("the handler does not learn where the phone waits")
     };
     assert_eq!(&*last.value, "in");
@@ -615,7 +615,7 @@ fn a_handler_gets_the_new_name_by_one_write() {
     pbx.step(ALICE, "Wait", "9");
     let (mut pbx, seed) = recovered(BOB, pbx.updates().remove(ALICE).unwrap());
     let renamed = format!("second,s,1({BOB})");
-    let write = Effect::Set(Write {
+    let write = Effect::ForHandler(Write {
         channel: BOB.into(),
         variable: crate::dialplan::handler_variable(seed, 1).into(),
         value: (*renamed).into(),
@@ -627,4 +627,64 @@ fn a_handler_gets_the_new_name_by_one_write() {
         snapshot.hangup_handlers,
         ["first,s,1".into(), renamed.into()]
     );
+}
+
+#[test]
+fn freepbxs_recording_on_demand_is_named_in_the_callers_record() {
+    let mut pbx = Pbx::new(&[ALICE, BOB]);
+    pbx.step(ALICE, "Dial", "PJSIP/bob");
+    pbx.bridge("BridgeEnter", "a", &[BOB, ALICE]);
+    let started = ("ONETOUCH_REC_SCRIPT_STATUS", "RECORDING_STARTED");
+    pbx.set(BOB, &[("MON_FMT", "wav"), ("CALLFILENAME", "a"), started]);
+    let snapshot = pbx.updates()[ALICE].snapshot.clone().unwrap();
+    assert_eq!(
+        pairs(&snapshot.variables),
+        [("CDR(recordingfile)", "a.wav")]
+    );
+}
+
+/// The hangup handlers of each channel in Alice's chain.
+fn handlers_in_chain(pbx: &mut Pbx) -> Vec<usize> {
+    let chain = pbx.updates()[ALICE]
+        .snapshot
+        .as_ref()
+        .unwrap()
+        .chain_channels();
+    chain.iter().map(|it| it.hangup_handlers.len()).collect()
+}
+
+#[test]
+fn each_channel_of_a_chain_keeps_its_own_state_through_a_restart_of_the_sidecar() {
+    let mut pbx = through_local("PJSIP/bob");
+    pbx.event("HangupHandlerPush", LOCAL[1], "Handler: ended,s,1\r\n");
+    pbx.event("HangupHandlerPush", LOCAL[0], "Handler: ended,s,1\r\n");
+    let known = pbx.updates();
+    for order in [[ALICE, BOB], [BOB, ALICE]] {
+        let mut pbx = Pbx::new(&[]);
+        pbx.bridge("BridgeEnter", "b", &[BOB, LOCAL[1]]);
+        pbx.bridge("BridgeEnter", "a", &[LOCAL[0], ALICE]);
+        for name in order {
+            pbx.channels.on_known(name, known[name].clone());
+        }
+        assert_eq!(handlers_in_chain(&mut pbx), [0, 1, 1, 0]);
+    }
+}
+
+#[test]
+fn a_chain_that_is_being_made_leaves_its_legs_as_they_are() {
+    let known = ChannelUpdate {
+        is_bridged: true,
+        ..ChannelUpdate::default()
+    };
+    let (mut pbx, _) = recovered(ALICE, known);
+    let halves = [1, 2].map(|it| format!("Local/1@pbxha-local-00000001;{it}"));
+    for name in [&*halves[0], &halves[1], BOB] {
+        pbx.event("Newchannel", name, "");
+    }
+    pbx.set(&halves[1], &[(SEED, "2"), (RECOVERED, "2")]);
+    pbx.bridge("BridgeEnter", "b", &[BOB, &halves[1]]);
+    assert!(pbx.updates().is_empty());
+    pbx.set(&halves[0], &[(SEED, "3"), (RECOVERED, "3")]);
+    pbx.bridge("BridgeEnter", "a", &[&halves[0], ALICE]);
+    assert_eq!(handlers_in_chain(&mut pbx), [0; 4]);
 }

@@ -156,8 +156,8 @@ fn no_calls_are_reported_only_on_recent_word_of_an_active_that_tracks_them() {
     }
 }
 
-#[test]
-fn a_called_phones_consultation_is_billed_from_its_own_answer() {
+/// The seconds of each record, when one party of a call waits while the other consults.
+fn billed_in_consultation(waiting: &str, consulting: &str) -> Vec<u64> {
     let mut primary = tracker(active(1));
     for (clock, id) in [(100, "1"), (160, "2")] {
         primary.set_clock(clock);
@@ -172,8 +172,8 @@ fn a_called_phones_consultation_is_billed_from_its_own_answer() {
         ..ChannelSnapshot::default()
     };
     for (id, linkedid, snapshot) in [
-        ("1", "held", held),
-        ("1-out", "consultation", agent),
+        (waiting, "held", held),
+        (consulting, "consultation", agent),
         ("2-out", "consultation", ChannelSnapshot::default()),
     ] {
         let update = ChannelUpdate {
@@ -188,8 +188,15 @@ fn a_called_phones_consultation_is_billed_from_its_own_answer() {
         greeting[0].legs.iter().filter(|it| &*it.call_id != "2"),
         200,
     );
-    assert_eq!(
-        cdrs.iter().map(|it| it.billsec).collect::<Vec<_>>(),
-        [40, 100]
-    );
+    cdrs.iter().map(|it| it.billsec).collect()
+}
+
+#[test]
+fn a_called_phones_consultation_is_billed_from_its_own_answer() {
+    assert_eq!(billed_in_consultation("1", "1-out"), [40, 100]);
+}
+
+#[test]
+fn an_outside_party_who_waits_for_its_callers_consultation_is_billed_once() {
+    assert_eq!(billed_in_consultation("1-out", "1"), [100]);
 }

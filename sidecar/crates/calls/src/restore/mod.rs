@@ -1,8 +1,11 @@
-//! Turns a redial into the headers of one Originate, whose variables steer both channels through the sidecar's [dialplan](crate::dialplan). Pure.
+//! Turns a redial into the headers of one Originate, whose variables steer all channels through the sidecar's [dialplan](crate::dialplan). Pure.
 //!
-//! The first channel gets its state from Originate itself. Its Gosub frames, and all of the second channel's state, go in numbered lists for `MSet`.
+//! An originated phone gets its state from Originate itself. Its Gosub frames, and all of the other channels' state, go in numbered lists for `MSet`.
 
-use std::fmt::Display;
+mod assignments;
+mod local_channels;
+
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use pbx_ari_state::RECOVERED_ARGUMENT;
@@ -10,22 +13,14 @@ use pbx_call_state::application::{Application, DIAL, GOTO, PRESENTATION, QUEUE};
 use pbx_call_state::recovery::{BUSY_PBX_TIMEOUT, RECALL_TIMEOUT, RECOVERY_TIMEOUT, RING_TIMEOUT};
 use pbx_call_state::redial::{Destination, Party, Redial};
 use pbx_call_state::snapshot::{ChannelSnapshot, DialplanStep, Frame};
-use pbx_syntax::arguments::{
-    argument, escape, max_escaped_bytes, mset_assignment, options, originate_assignment, split,
-    unquote,
-};
+use pbx_syntax::arguments::{argument, escape, options, split, unquote};
 
+use self::assignments::{Assignments, Lists};
 use crate::channels::{bare, has_name, is_argument};
 use crate::dialplan::{
     self, AGENT_CATEGORY, CONTEXT, ENDPOINT_CONTEXT, HELD_CATEGORY, SEED, TRANSFER_CONTEXT,
 };
 
-/// What a header `Variable` holds; AMI's lines end at 1,000 bytes.
-const LINE_BYTES: usize = 980;
-/// A list, once it is escaped, leaves room in its line for its name and for the way to the next list.
-const LIST_BYTES: usize = 885;
-/// Asterisk splits a header into at most 64 assignments.
-const MAX_ASSIGNMENTS: usize = 60;
 /// A frame hook that drops nothing, and so only keeps the call out of a local `native_rtp` bridge. That bridge forwards the partner's SSRC and
 /// sequence numbers, but a frame that was queued before it began leaves with the same SSRC and Asterisk's own random sequence number
 /// (`bridge_p2p_rtp_write`). baresip then drops all audio as late, for up to 11 minutes. A takeover has such frames: both phones are already sending.
@@ -44,128 +39,134 @@ pub struct Circumstances<'a> {
     pub dialplan: &'a str,
     pub fallback_context: Option<&'a str>,
     pub reconnect_timeout: Duration,
-    /// The value of [`SEED`] for the first and the second channel.
-    pub seeds: [u64; 2],
+    /// For each of [`Redial::parties`].
+    pub channels: Vec<NewChannel>,
     /// Both endpoints have `direct_media`, which needs the native bridge.
     pub has_direct_media: bool,
-    /// The partner has run a dialplan, whose context has an `h`.
-    pub has_partner_h: bool,
     /// The dialplan has a global `TRANSFER_CONTEXT`.
     pub has_transfer_context: bool,
-    /// Those of the first and the second channel's endpoint.
-    pub endpoint_contexts: [Box<str>; 2],
 }
 
-/// Assignments in their order. Of two to one name the later stays.
-#[derive(Default)]
-struct Assignments(Vec<(String, String)>);
-
-impl Assignments {
-    fn set(&mut self, name: &str, value: impl Display) {
-        self.0.retain(|(known, _)| bare(known) != bare(name));
-        self.0.push((name.to_owned(), value.to_string()));
-    }
-
-    fn extend<'a>(&mut self, more: impl IntoIterator<Item = &'a (Box<str>, Box<str>)>) {
-        for (name, value) in more {
-            self.set(name, value);
-        }
-    }
-
-    fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(known, _)| bare(known) == name)
-    }
-
-    /// Joined by commas, in texts whose `size` is at most `limit`.
-    fn joined(
-        &self,
-        encode: fn(&str, &str) -> String,
-        limit: usize,
-        size: fn(&str) -> usize,
-    ) -> Vec<String> {
-        let (mut texts, mut used) = (Vec::<String>::new(), (limit, 0));
-        for (name, value) in &self.0 {
-            let text = format!(",{}", encode(name, value));
-            used = (used.0 + size(&text), used.1 + 1);
-            match texts.last_mut() {
-                Some(last) if used.0 <= limit && used.1 <= MAX_ASSIGNMENTS => *last += &text,
-                _ => {
-                    used = (size(&text), 1);
-                    texts.push(text[1..].to_owned());
-                }
-            }
-        }
-        texts
-    }
+/// What is known of one channel beside its snapshot.
+pub struct NewChannel {
+    /// The value of [`SEED`].
+    pub seed: u64,
+    /// That of a phone's endpoint, or the one in which a Local channel was.
+    pub context: Box<str>,
+    /// It is dialled, and has run a dialplan whose context has an `h`.
+    pub has_h: bool,
 }
 
+/// Builds one channel that runs the dialplan, with the one that it dials.
 struct Builder<'a> {
     circumstances: &'a Circumstances<'a>,
     redial: &'a Redial,
+    /// Among [`Redial::parties`].
+    place: usize,
     snapshot: &'a ChannelSnapshot,
-    /// The first channel's.
     variables: Assignments,
-    lists: usize,
+    /// Those of the channel that dials this Local channel.
+    inherited: Option<&'a Assignments>,
+    lists: &'a mut Lists,
 }
 
 /// The headers of the Originate.
 pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static str, String)> {
-    let unknown = ChannelSnapshot::default();
-    let snapshot = redial.first.snapshot.as_deref().unwrap_or(&unknown);
-    let mut builder = Builder {
-        circumstances,
-        redial,
-        snapshot,
+    let mut lists = Lists {
         variables: Assignments::default(),
-        lists: 0,
+        is_of_chain: !redial.local_channels.is_empty(),
     };
-    builder.variables = builder.state_of(&redial.first, redial.partner(), circumstances.seeds[0]);
+    let mut builder = Builder::new(redial, circumstances, redial.originated, &mut lists);
+    let (dial_string, priority) = if redial.originated == 0 {
+        let priority = builder.add_steps();
+        if redial.first.replacement.is_some() {
+            builder.variables.set(FORWARD_CONTEXT, CONTEXT);
+        }
+        (redial.first.dial_string.clone(), priority)
+    } else {
+        (builder.originate_local_channel(), Some(dialplan::ASSIGN))
+    };
     let mut headers = vec![
-        ("Channel", redial.first.dial_string.clone()),
+        ("Channel", dial_string),
         (
             "Timeout",
             redial.first.dial_timeout().as_millis().to_string(),
         ),
         ("Async", "true".to_owned()),
     ];
-    match builder.add_steps() {
-        Some(priority) => {
-            let extension =
-                Some(&*snapshot.extension).filter(|it| !["", "a", "h", "o", "T"].contains(it));
-            headers.extend([
-                ("Context", CONTEXT.to_owned()),
-                ("Exten", extension.unwrap_or("s").to_owned()),
-                ("Priority", priority.to_string()),
-            ]);
-        }
+    match priority {
+        Some(priority) => headers.extend([
+            ("Context", CONTEXT.to_owned()),
+            ("Exten", extension_of(builder.snapshot).to_owned()),
+            ("Priority", priority.to_string()),
+        ]),
         None => headers.push(("Application", "Hangup".to_owned())),
     }
-    if redial.first.replacement.is_some() {
-        builder.variables.set(FORWARD_CONTEXT, CONTEXT);
-    }
-    // Asterisk sets the variables from the last to the first.
-    builder.variables.0.reverse();
     headers.extend(
         redial
             .channel_id
             .iter()
             .map(|id| ("ChannelId", id.to_string())),
     );
-    headers.extend((!snapshot.codecs.is_empty()).then(|| ("Codecs", snapshot.codecs.join(","))));
-    let variables = builder
-        .variables
-        .joined(originate_assignment, LINE_BYTES, str::len);
-    headers.extend(variables.into_iter().map(|text| ("Variable", text)));
+    let codecs = &snapshot_at(redial, 0).codecs;
+    headers.extend((!codecs.is_empty()).then(|| ("Codecs", codecs.join(","))));
+    let mut variables = builder.variables;
+    variables.0.extend(lists.variables.0);
+    headers.extend(
+        variables
+            .into_lines()
+            .into_iter()
+            .map(|text| ("Variable", text)),
+    );
     headers
 }
 
-impl Builder<'_> {
-    /// Returns the priority at which the first channel begins; `None` if it only hangs up, for which there may be no dialplan.
+fn snapshot_at(redial: &Redial, place: usize) -> &ChannelSnapshot {
+    static UNKNOWN: LazyLock<ChannelSnapshot> = LazyLock::new(ChannelSnapshot::default);
+    let party = redial.parties().nth(place);
+    party
+        .and_then(|it| it.snapshot.as_deref())
+        .unwrap_or(&UNKNOWN)
+}
+
+/// The channel's own, for its call record, unless the sidecar's context has another use for that.
+fn extension_of(snapshot: &ChannelSnapshot) -> &str {
+    let own = Some(&*snapshot.extension);
+    own.filter(|it| !["", "a", "h", "o", "T"].contains(it))
+        .unwrap_or("s")
+}
+
+impl<'a> Builder<'a> {
+    fn new(
+        redial: &'a Redial,
+        circumstances: &'a Circumstances,
+        place: usize,
+        lists: &'a mut Lists,
+    ) -> Self {
+        let mut builder = Self {
+            circumstances,
+            redial,
+            place,
+            snapshot: snapshot_at(redial, place),
+            variables: Assignments::default(),
+            inherited: None,
+            lists,
+        };
+        builder.variables = builder.state_of(place);
+        builder
+    }
+
+    /// The channel that this one dials, with its place.
+    fn neighbour(&self) -> Option<(usize, &'a Party)> {
+        self.redial.parties().enumerate().nth(self.place ^ 1)
+    }
+
+    /// Returns the priority at which an originated phone begins; `None` if it only hangs up, for which there may be no dialplan.
     fn add_steps(&mut self) -> Option<u32> {
         if let destination @ (Destination::Wait | Destination::Hangup) = &self.redial.destination {
             self.variables.set("CDR_PROP(disable)", 1);
             if self.redial.waiting_agent.is_some() {
-                let seed = self.circumstances.seeds[0];
+                let seed = self.circumstances.channels[0].seed;
                 self.variables
                     .set(&format!("GROUP({AGENT_CATEGORY})"), seed);
             }
@@ -175,19 +176,30 @@ impl Builder<'_> {
             self.variables.set("TIMEOUT(absolute)", limit.as_secs());
             return (*destination == Destination::Wait).then_some(dialplan::WAIT);
         }
-        self.add_location();
-        let destination = self.add_destination();
-        let run = self.add_wait_for_names(destination);
-        self.variables.set("PBXHA_RUN", run);
-        self.variables.set("PBXHA_LIST", self.lists + 1);
-        let frames = &self.snapshot.frames;
-        let priority = self.add_after_answer(if frames.is_empty() {
-            dialplan::RESTORED
-        } else {
-            dialplan::PUSH_FRAME
-        });
-        self.add_frames(frames);
+        let then = self.add_run(dialplan::RESTORED);
+        self.variables.set("PBXHA_LIST", self.lists.next_name());
+        let priority = self.add_after_answer(then);
+        self.add_frames(dialplan::RESTORED);
         Some(priority)
+    }
+
+    /// What the channel does once it is `restored`. Returns the priority that follows its variables.
+    fn add_run(&mut self, restored: u32) -> u32 {
+        self.add_location();
+        let run = if let Some((place, partner)) = self.neighbour() {
+            self.add_partner(place, partner).to_string()
+        } else {
+            let destination = self.add_destination();
+            self.add_wait_for_names(destination)
+        };
+        self.variables.set("PBXHA_RUN", run);
+        let Some(outermost) = self.snapshot.frames.first() else {
+            return restored;
+        };
+        self.variables.set("PBXHA_RETURN", &outermost.return_to);
+        self.variables
+            .set("PBXHA_PLACEHOLDERS", placeholders(outermost));
+        dialplan::PUSH_FRAME
     }
 
     /// Returns where the restored channel goes first. A conversation runs no step until the sidecar has long caught up.
@@ -207,8 +219,16 @@ impl Builder<'_> {
         first.to_string()
     }
 
-    /// What a phone's channel gets before it is dialled.
-    fn state_of(&self, party: &Party, partner: Option<&Party>, seed: u64) -> Assignments {
+    /// What the channel at that place gets first.
+    fn state_of(&self, place: usize) -> Assignments {
+        let (first, seed) = (&self.redial.first, self.circumstances.channels[place].seed);
+        let party = self.redial.parties().nth(place).unwrap_or(first);
+        let is_second_phone = place > self.redial.local_channels.len();
+        let partner = if is_second_phone {
+            Some(first)
+        } else {
+            self.redial.partner()
+        };
         let mut state = Assignments::default();
         state.set(SEED, seed);
         if party.answered_at > 0 {
@@ -316,10 +336,9 @@ impl Builder<'_> {
         }
     }
 
-    /// Returns where the restored channel goes.
+    /// Returns where a restored channel goes that dials no partner.
     fn add_destination(&mut self) -> String {
         let priority = match &self.redial.destination {
-            Destination::Partner(partner) => self.add_partner(partner),
             Destination::Application(application) if *application.name == *GOTO => {
                 self.variables.extend(&application.variables);
                 return application.data.to_string();
@@ -350,7 +369,7 @@ impl Builder<'_> {
                 dialplan::HELD
             }
             Destination::PartnerLost => dialplan::PARTNER_LOST,
-            Destination::Wait | Destination::Hangup => dialplan::HANGUP,
+            Destination::Partner(_) | Destination::Wait | Destination::Hangup => dialplan::HANGUP,
             Destination::Fallback(_) => match self.circumstances.fallback_context {
                 Some(context) => return format!("{context},s,1"),
                 None => dialplan::HANGUP,
@@ -415,7 +434,7 @@ impl Builder<'_> {
         self.variables.set("PBXHA_DATA", data);
         self.set_next(goes_on.then_some(&application.next_step).map(|it| &**it));
         if is_dial || application.queue().is_some() {
-            keep_transfer_context(&mut self.variables, self.circumstances, 0);
+            keep_transfer_context(&mut self.variables, self.circumstances, self.place);
         }
         let is_locked = application.member.is_some_and(|it| it.is_locked);
         let entry = if is_locked {
@@ -435,38 +454,53 @@ impl Builder<'_> {
         entry
     }
 
-    fn add_partner(&mut self, partner: &Party) -> u32 {
-        let mut state = self.state_of(
-            partner,
-            Some(&self.redial.first),
-            self.circumstances.seeds[1],
-        );
+    /// Has the channel dial the phone or the Local channel at that place.
+    fn add_partner(&mut self, place: usize, partner: &Party) -> u32 {
+        let (mut state, called) = (self.state_of(place), snapshot_at(self.redial, place));
         if partner.snapshot.is_some() {
-            self.correct_inheritance(&mut state);
+            correct_inheritance(&self.variables, &mut state);
         }
-        let audio = |snapshot: &ChannelSnapshot| snapshot.codecs.first().cloned();
-        let codec = partner.snapshot.as_deref().and_then(audio);
-        if let Some(codec) = codec.filter(|codec| Some(codec) != audio(self.snapshot).as_ref()) {
-            state.set("PJSIP_MEDIA_OFFER(audio)", format!("!all,{codec}"));
-        }
-        if !self.circumstances.has_direct_media {
+        if !self.circumstances.has_direct_media && !self.snapshot.is_local() {
             self.variables.set(NO_NATIVE_BRIDGE, "");
         }
         let (mut options, next_step) = self.dial_options(&mut state);
         // A partner that ran a dialplan, as one that has fetched a parked call, has an `h` of its own. Dial takes only one of `e` and `F`. With `e`, the `h` of a later
         // transfer's context does not run.
-        let own_step = partner.snapshot.as_ref().and_then(|it| it.step.as_ref());
+        let own_step = called.step.as_ref();
         if let Some(step) =
-            own_step.filter(|_| self.circumstances.has_partner_h && !options.contains("F("))
+            own_step.filter(|_| self.circumstances.channels[place].has_h && !options.contains("F("))
         {
             options.push('e');
             state.set("PBXHA_CONTEXT", &step.context);
         }
-        if own_step.is_some() && partner.snapshot.as_deref().is_some_and(may_transfer) {
-            keep_transfer_context(&mut state, self.circumstances, 1);
+        if (own_step.is_some() || called.is_local()) && may_transfer(called) {
+            keep_transfer_context(&mut state, self.circumstances, place);
         }
         state.set("PBXHA_RUN", dialplan::RETURN);
-        let first_list = self.add_lists("_", &state, dialplan::RESTORED);
+        if called.is_local() {
+            self.dial_local_channel(place, state, &options);
+        } else {
+            self.dial_phone(partner, state, &options);
+        }
+        self.set_next(next_step.as_deref());
+        if self.redial.is_first_bridge || may_transfer(self.snapshot) {
+            keep_transfer_context(&mut self.variables, self.circumstances, self.place);
+        }
+        // If the first phone fails, so must the Originate.
+        if partner.replacement.is_some() && place > 0 {
+            dialplan::NEW_DIALOG
+        } else {
+            dialplan::CONVERSATION
+        }
+    }
+
+    fn dial_phone(&mut self, partner: &Party, mut state: Assignments, options: &str) {
+        let offered = snapshot_at(self.redial, 0).codecs.first();
+        let codec = partner.snapshot.as_ref().and_then(|it| it.codecs.first());
+        if let Some(codec) = codec.filter(|codec| Some(*codec) != offered) {
+            state.set("PJSIP_MEDIA_OFFER(audio)", format!("!all,{codec}"));
+        }
+        let first_list = self.lists.add("_", &state, dialplan::RESTORED);
         // Each side has its connected line already, and an update would name the partner's endpoint.
         let predial = format!("Iib({CONTEXT}^s^{}({first_list}))", dialplan::PREDIAL);
         let arguments = |dial_string: &str, timeout: Duration| {
@@ -474,7 +508,7 @@ impl Builder<'_> {
                 "{},{},{predial}{}",
                 escape(dial_string),
                 timeout.as_secs(),
-                escape(&options)
+                escape(options)
             )
         };
         self.variables.set(
@@ -488,27 +522,6 @@ impl Builder<'_> {
         {
             self.variables
                 .set("PBXHA_RING", arguments(dial_string, RING_TIMEOUT));
-        }
-        self.set_next(next_step.as_deref());
-        if self.redial.is_first_bridge || may_transfer(self.snapshot) {
-            keep_transfer_context(&mut self.variables, self.circumstances, 0);
-        }
-        if partner.replacement.is_some() {
-            dialplan::NEW_DIALOG
-        } else {
-            dialplan::CONVERSATION
-        }
-    }
-
-    /// Dial passes the first channel's account code and inheritable variables on. The partner needs none of those again, and keeps none that it lacked.
-    fn correct_inheritance(&self, partner: &mut Assignments) {
-        let is_passed = |name: &str| name.starts_with('_') || name == "CHANNEL(accountcode)";
-        for passed in self.variables.0.iter().filter(|(name, _)| is_passed(name)) {
-            if !partner.has(bare(&passed.0)) {
-                partner.set(bare(&passed.0), "");
-            } else if passed.0.starts_with("__") {
-                partner.0.retain(|it| it != passed);
-            }
         }
     }
 
@@ -597,23 +610,13 @@ impl Builder<'_> {
         if late.0.is_empty() {
             return then;
         }
-        self.add_lists("", &late, then);
+        self.lists.add("", &late, then);
         dialplan::ASSIGN
     }
 
     /// A frame returns to the sidecar's dialplan, and goes on from there to the address in `PBXHA_RETURN`, which is a variable of the frame below it.
-    fn add_frames(&mut self, frames: &[Frame]) {
-        let Some(outermost) = frames.first() else {
-            return;
-        };
-        // A Gosub hides as many arguments of its caller as that has.
-        let placeholders = |frame: &Frame| {
-            let arguments = frame.locals.iter().filter(|(name, _)| is_argument(name));
-            vec!["0"; arguments.count()].join(",")
-        };
-        self.variables.set("PBXHA_RETURN", &outermost.return_to);
-        self.variables
-            .set("PBXHA_PLACEHOLDERS", placeholders(outermost));
+    fn add_frames(&mut self, restored: u32) {
+        let frames = &self.snapshot.frames;
         for (at, frame) in frames.iter().enumerate() {
             let mut locals = Assignments::default();
             for (name, value) in &frame.locals {
@@ -624,31 +627,31 @@ impl Builder<'_> {
                 locals.set("LOCAL(PBXHA_RETURN)", &inner.return_to);
                 locals.set("PBXHA_PLACEHOLDERS", placeholders(inner));
             }
-            self.add_lists(
+            self.lists.add(
                 "",
                 &locals,
-                inner.map_or(dialplan::RESTORED, |_| dialplan::PUSH_FRAME),
+                inner.map_or(restored, |_| dialplan::PUSH_FRAME),
             );
         }
     }
+}
 
-    /// Adds lists, after the last of which the channel goes to the priority `then`; returns the number of the first.
-    fn add_lists(&mut self, inheritance: &str, assignments: &Assignments, then: u32) -> usize {
-        let lists = assignments.joined(mset_assignment, LIST_BYTES, max_escaped_bytes);
-        let (first, last) = (self.lists + 1, self.lists + lists.len());
-        for (number, text) in (first..).zip(lists) {
-            let goto = if number == last {
-                then
-            } else {
-                dialplan::ASSIGN
-            };
-            let text = format!("{text},PBXHA_LIST={},PBXHA_GOTO={goto}", number + 1);
-            self.variables
-                .set(&format!("{inheritance}PBXHA_{number}"), text);
+/// Dial passes the caller's account code and inheritable variables on. The partner needs none of those again, and keeps none that it lacked.
+fn correct_inheritance(caller: &Assignments, partner: &mut Assignments) {
+    let is_passed = |name: &str| name.starts_with('_') || name == "CHANNEL(accountcode)";
+    for passed in caller.0.iter().filter(|(name, _)| is_passed(name)) {
+        if !partner.has(bare(&passed.0)) {
+            partner.set(bare(&passed.0), "");
+        } else if passed.0.starts_with("__") {
+            partner.0.retain(|it| it != passed);
         }
-        self.lists = last;
-        first
     }
+}
+
+/// A Gosub hides as many arguments of its caller as that has.
+fn placeholders(frame: &Frame) -> String {
+    let arguments = frame.locals.iter().filter(|(name, _)| is_argument(name));
+    vec!["0"; arguments.count()].join(",")
 }
 
 /// The handlers to push, the oldest first. Adds the variables that they read to `state`.
@@ -683,7 +686,7 @@ fn may_transfer(snapshot: &ChannelSnapshot) -> bool {
 fn keep_transfer_context(variables: &mut Assignments, circumstances: &Circumstances, place: usize) {
     if !variables.has(TRANSFER_CONTEXT) && !circumstances.has_transfer_context {
         for name in [TRANSFER_CONTEXT, ENDPOINT_CONTEXT] {
-            variables.set(name, &circumstances.endpoint_contexts[place]);
+            variables.set(name, &circumstances.channels[place].context);
         }
     }
 }

@@ -1,12 +1,17 @@
-//! A call through Local channels is recorded after a takeover as it would have been with them.
+//! Local channels come back with their call: each with its own recordings, variables and dialplan.
 
 mod extended {
+    use std::time::Duration;
+
     use pbx_crds::calls::CallsSpec;
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
     use pbx_tests::spool::spool;
 
     use super::super::fixture::{Office, TIMEOUT, press};
+
+    /// Asterisk writes a recording in blocks of 32 KiB.
+    const BUFFERED_TIME: Duration = Duration::from_secs(2);
 
     const DIALPLAN: &str = "[default]
 exten => 10,1,Dial(Local/recorded@default/n,,g)
@@ -24,6 +29,18 @@ exten => card,1,Read(KEY,,1,,1,60)
  same => n,StopMixMonitor(${COPY})
  same => n,Wait(60)
 exten => 101,1,Dial(PJSIP/101,5)
+exten => 12,1,Set(__WHO=phone)
+ same => n,Set(_ONCE=inherited)
+ same => n,Dial(Local/s@agent/n,,g)
+ same => n,Set(DB(seen/phone)=${WHO}|${ONCE})
+[agent]
+exten => s,1,Set(WHO=local)
+ same => n,Set(ONCE=)
+ same => n,Gosub(ring,1(argument))
+ same => n,Set(DB(seen/local)=${WHO}|${ONCE}|${GOSUB_RETVAL})
+exten => ring,1,Dial(PJSIP/100,5,g)
+ same => n,Return(${ARG1})
+exten => h,1,Set(DB(seen/h)=${DB(seen/h)}${WHO}-ended)
 ";
 
     fn recovered_call(office: &Office, extension: &str) -> Call {
@@ -45,30 +62,38 @@ exten => 101,1,Dial(PJSIP/101,5)
         .unwrap();
     }
 
+    fn second_half(office: &Office) -> String {
+        office.channel("Local/").replace(";1", ";2")
+    }
+
     fn start(name: &str) -> Office {
         Office::start(name, CallsSpec::default(), &[("extensions.conf", DIALPLAN)])
     }
 
     #[test]
-    fn a_local_channels_recording_stays_after_a_transfer_and_its_target_can_stop_it() {
+    fn a_local_channels_recording_stays_after_a_transfer_and_the_transferee_can_stop_it() {
         let office = start("recXfer");
         let call = recovered_call(&office, "10");
         office.wait_printed("bridge show all", &[" 2 basic "]);
         call.transfer("101").unwrap();
-        let [transferee, target] = ["PJSIP/100-", "PJSIP/101-"].map(|it| office.channel(it));
-        let list = office.wait_printed(
-            &format!("mixmonitor list {transferee}"),
-            &["local.part3"],
-        );
+        let (target, local) = (office.channel("PJSIP/101-"), second_half(&office));
+        let list = office.wait_printed(&format!("mixmonitor list {local}"), &["local.part2"]);
         let id = list
             .split_whitespace()
             .find(|it| it.starts_with("0x"))
             .unwrap();
         let expected = [
             &*format!("RECORDING_ID={id}"),
-            &format!("RECORDED_CHANNEL={transferee}"),
+            &format!("RECORDED_CHANNEL={local}"),
         ];
-        office.wait_printed(&format!("core show channel {target}"), &expected);
+        let transferee = office.channel("PJSIP/100-");
+        office.wait_printed(&format!("core show channel {transferee}"), &expected);
+        // The other half has dialled it, which never had these.
+        assert!(
+            !office
+                .console(&format!("core show channel {target}"))
+                .contains("RECORDING_ID")
+        );
     }
 
     #[test]
@@ -76,9 +101,11 @@ exten => 101,1,Dial(PJSIP/101,5)
         let office = start("recOwn");
         let _call = recovered_call(&office, "10");
         let caller = office.channel("PJSIP/anonymous-");
-        office.wait_printed(&format!("mixmonitor list {caller}"), &["local.part2"]);
+        let local = second_half(&office);
+        office.wait_printed(&format!("mixmonitor list {local}"), &["local.part2"]);
         office.phones[0].hang_up().unwrap();
         office.wait_printed("core show channels concise", &["!Read!"]);
+        wait_for_no_recording(&office, &local);
         wait_for_no_recording(&office, &caller);
     }
 
@@ -92,10 +119,23 @@ exten => 101,1,Dial(PJSIP/101,5)
         .unwrap();
         let caller = office.channel("PJSIP/anonymous-");
         office.console(&format!("channel redirect {caller} default,card,1"));
-        let list = office.wait_printed(&format!("mixmonitor list {caller}"), &["own.part3"]);
-        assert!(!list.contains("part2"), "{list}");
+        office.wait_printed("core show channels concise", &["!Read!"]);
+        let before = size(&office, "own.part2.sln");
+        std::thread::sleep(BUFFERED_TIME * 2);
+        assert_eq!(size(&office, "own.part2.sln"), before);
         press(&call, "1");
         wait_for_no_recording(&office, &caller);
-        assert_eq!(size(&office, "own.part3.sln"), 0);
+    }
+
+    #[test]
+    fn the_dialplans_of_a_phone_and_its_local_channel_go_on_after_two_failovers() {
+        let office = start("chain");
+        let mut call = recovered_call(&office, "12");
+        office.fail_over(&mut [&mut call], 1);
+        office.wait_replicated();
+        office.phones[0].hang_up().unwrap();
+        call.wait_bye(TIMEOUT).unwrap();
+        let seen = [": phone|inherited ", ": local||argument ", ": local-ended "];
+        office.wait_printed("database show seen", &seen);
     }
 }
