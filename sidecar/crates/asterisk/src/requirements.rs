@@ -145,6 +145,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
         Event("HangupHandlerPush", Some("ast_channel_hangup_handler_type")),
         Event("HangupRequest", Some("ast_channel_hangup_request_type")),
         Event("LocalBridge", Some("ast_local_bridge_type")),
+        Event("LocalOptimizationBegin", Some("ast_local_optimization_begin_type")),
         Event("MixMonitorMute", Some("ast_channel_mixmonitor_mute_type")),
         Event("MixMonitorStart", Some("ast_channel_mixmonitor_start_type")),
         Event("MixMonitorStop", Some("ast_channel_mixmonitor_stop_type")),

@@ -17,8 +17,6 @@ use crate::snapshot::{ChannelSnapshot, MAX_SNAPSHOT_BYTES};
 
 /// Two phones and five pairs.
 const MAX_CHANNELS: usize = 12;
-/// All names and values go into one Originate, which has 128 lines of 1,000 bytes. This leaves room for their escapes.
-const MAX_TEXT_BYTES: usize = 48 << 10;
 
 /// A channel of a chain, as it is replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,8 +31,7 @@ pub struct ChainChannel {
 impl ChannelSnapshot {
     /// Adds the call's channels in their order, unless they are too many or too large.
     pub fn set_chain(&mut self, channels: Vec<Self>) {
-        let bytes: usize = channels.iter().flat_map(Self::texts).map(str::len).sum();
-        if channels.len() > MAX_CHANNELS || bytes > MAX_TEXT_BYTES {
+        if channels.len() > MAX_CHANNELS {
             return;
         }
         for mut rest in channels {
@@ -95,6 +92,7 @@ impl Redial {
         if !is_same_shape || self.held_channel_id.is_some() {
             return;
         }
+        self.merged = Some(Box::new(self.clone()));
         self.originated = originated_place(&channels);
         for (bridge, [near, far]) in channels.as_chunks_mut().0.iter_mut().enumerate() {
             if bridge * 2 < self.originated {
@@ -136,13 +134,13 @@ fn originated_place(channels: &[ChannelSnapshot]) -> usize {
 /// After an attended transfer both may have run a dialplan, or neither.
 fn prepare_dial(
     caller: &mut ChannelSnapshot,
-    called: &mut ChannelSnapshot,
+    dialled: &mut ChannelSnapshot,
     merged: &ChannelSnapshot,
 ) {
-    called.is_complete &= std::mem::take(&mut called.frames).is_empty();
-    let limits = [caller.time_limit.take(), called.time_limit.take()];
+    dialled.is_complete &= std::mem::take(&mut dialled.frames).is_empty();
+    let limits = [caller.time_limit.take(), dialled.time_limit.take()];
     caller.time_limit = limits.into_iter().flatten().min_by_key(|it| it.ends_at_ms);
-    for other in [&called.extension, &merged.extension] {
+    for other in [&dialled.extension, &merged.extension] {
         if caller.extension.is_empty() {
             caller.extension.clone_from(other);
         }
@@ -184,9 +182,9 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_that_no_originate_would_hold_is_left_out() {
+    fn a_chain_that_is_too_large_or_too_long_is_left_out() {
         let mut large = channels("d-d-");
-        large[2].variables[1].1 = "x".repeat(MAX_TEXT_BYTES).into();
+        large[2].variables[1].1 = "x".repeat(MAX_SNAPSHOT_BYTES).into();
         for channels in [large, channels(&"d-".repeat(7))] {
             assert_eq!(merged(&channels).chain, []);
         }

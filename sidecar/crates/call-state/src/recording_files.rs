@@ -56,6 +56,9 @@ pub(crate) fn naming_field(
 
 /// Gives the parties the names of the next parts. A conference's is numbered by the `epoch`, on which all of its members agree.
 pub(crate) fn name_next_parts(redial: &mut Redial, epoch: u64) {
+    if let Some(merged) = &mut redial.merged {
+        name_next_parts(merged, epoch);
+    }
     let partner = match &mut redial.destination {
         Destination::Partner(partner) => partner.snapshot.as_mut(),
         _ => None,

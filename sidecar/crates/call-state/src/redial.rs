@@ -33,6 +33,8 @@ pub struct Redial {
     pub local_channels: Vec<Party>,
     /// The place in that [chain](crate::chain) of the channel that Originate makes. The others are dialled from there.
     pub originated: usize,
+    /// The same call without its Local channels, in case one Originate cannot hold them all.
+    pub merged: Option<Box<Self>>,
     /// The first channel's unique ID, which becomes the new call's linkedid.
     pub channel_id: Option<Box<str>>,
     /// The channel ID of a caller who waits for the end of this call, which is a consultation.
@@ -122,6 +124,7 @@ impl Redial {
             destination,
             local_channels: Vec::new(),
             originated: 0,
+            merged: None,
             channel_id: None,
             held_channel_id: None,
             is_first_bridge: false,

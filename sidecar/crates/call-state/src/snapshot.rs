@@ -282,7 +282,7 @@ impl ChannelSnapshot {
         self.texts().map(text_size).chain(chain).sum()
     }
 
-    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+    fn texts(&self) -> impl Iterator<Item = &str> {
         let locals = self.frames.iter().flat_map(|frame| &frame.locals);
         let assignments = self.settings.iter().chain(&self.variables).chain(locals);
         let recordings = self.recordings.iter();

@@ -42,6 +42,8 @@ pub const HELD_CATEGORY: &str = "pbxha-held";
 pub const AGENT_CATEGORY: &str = "pbxha-agent";
 pub const GROUP_CATEGORIES: [&str; 2] = [HELD_CATEGORY, AGENT_CATEGORY];
 
+/// A hangup handler: unless the variable in its first argument is set, takes a Local channel's state from the lists in its second. That channel's handlers run next.
+pub const UNMADE_LOCAL: u32 = 50;
 /// Answers a Local channel that is about to run an application, then goes on as [`LOCAL_RESTORED`].
 pub const ANSWER_LOCAL: u32 = 60;
 /// As [`RESTORED`], without the owner's subroutine, which is for phones.
@@ -300,7 +302,7 @@ fn sections_after_conversation() -> [(u32, Steps); 2] {
     [(AFTER_CONVERSATION, after), (WRAP_UP, wrap_up)]
 }
 
-fn sections_for_handlers() -> [(u32, Steps); 2] {
+fn sections_for_handlers() -> [(u32, Steps); 3] {
     // The sidecar's `h` clears the variable before it leads to one of the owner's.
     let [here, last] = ["STACK_PEEK(1,c)", LAST_CONTEXT]
         .map(|it| format!("${{DIALPLAN_EXISTS(${{{it}}},h,1)}}=0"));
@@ -317,7 +319,22 @@ fn sections_for_handlers() -> [(u32, Steps); 2] {
         step("Return", ""),
     ];
     let naming = vec![step("Gosub", "${${ARG1}}"), step("Return", "")];
-    [(OWN_H, own_h), (NAMING_HANDLER, naming)]
+    let unmade = vec![
+        ("GotoIf", format!("${{${{ARG1}}}}?{}", UNMADE_LOCAL + 5)),
+        step("Set", "PBXHA_LIST=${ARG2}"),
+        step("Set", "PBXHA_GOTO=0"),
+        step("MSet", "${${PBXHA_LIST}}"),
+        (
+            "GotoIf",
+            format!("$[${{PBXHA_GOTO}}={ASSIGN}]?{}", UNMADE_LOCAL + 2),
+        ),
+        step("Return", ""),
+    ];
+    [
+        (UNMADE_LOCAL, unmade),
+        (OWN_H, own_h),
+        (NAMING_HANDLER, naming),
+    ]
 }
 
 fn sections_for_applications(settings: &CallsSpec) -> [(u32, Steps); 2] {
@@ -395,7 +412,8 @@ fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
         ("Gosub", format!("{ASSIGN}(${{PBXHA_PLACEHOLDERS}})")),
         step("Goto", "${PBXHA_RETURN}"),
         step("Set", "PBXHA_LIST=${ARG1}"),
-        step("MSet", "${${PBXHA_LIST}}"),
+        // The originated channel may have ended, and its lists with it.
+        ("MSet", format!("PBXHA_GOTO={HANGUP},${{${{PBXHA_LIST}}}}")),
         step("Goto", "${PBXHA_GOTO}"),
     ];
     restore.extend(

@@ -134,6 +134,10 @@ impl Originator {
             .map(|(name, value)| (*name, &**value))
             .collect();
         let mut response = ami.action("Originate", &headers).await;
+        if let (Err(AmiError::Protocol { source }), Some(merged)) = (&response, redial.merged) {
+            tracing::warn!(error = %source, "a call comes back without its Local channels");
+            return Box::pin(self.originate(ami, (settings, dialplan), channels, *merged)).await;
+        }
         if matches!(response, Err(AmiError::Refused { .. })) && settings.recover {
             dialplan::install(ami, settings).await?;
             response = ami.action("Originate", &headers).await;

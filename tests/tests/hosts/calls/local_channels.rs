@@ -6,6 +6,7 @@ mod extended {
     use pbx_crds::calls::CallsSpec;
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
+    use pbx_tests::maintenance::wait_for_other;
     use pbx_tests::spool::spool;
 
     use super::super::fixture::{Office, TIMEOUT, press};
@@ -30,12 +31,16 @@ exten => card,1,Read(KEY,,1,,1,60)
  same => n,Wait(60)
 exten => 101,1,Dial(PJSIP/101,5)
 exten => 12,1,Set(__WHO=phone)
+ same => n,Set(__GOSUB_RESULT=ABORT)
  same => n,Set(_ONCE=inherited)
  same => n,Dial(Local/s@agent/n,,g)
  same => n,Set(DB(seen/phone)=${WHO}|${ONCE})
 [agent]
+exten => ended,1,Set(DB(seen/handler)=${DB(seen/handler)}${WHO}-handled)
+ same => n,Return()
 exten => s,1,Set(WHO=local)
  same => n,Set(ONCE=)
+ same => n,Set(CHANNEL(hangup_handler_push)=agent,ended,1)
  same => n,Gosub(ring,1(argument))
  same => n,Set(DB(seen/local)=${WHO}|${ONCE}|${GOSUB_RETVAL})
 exten => ring,1,Dial(PJSIP/100,5,g)
@@ -135,7 +140,22 @@ exten => h,1,Set(DB(seen/h)=${DB(seen/h)}${WHO}-ended)
         office.wait_replicated();
         office.phones[0].hang_up().unwrap();
         call.wait_bye(TIMEOUT).unwrap();
-        let seen = [": phone|inherited ", ": local||argument ", ": local-ended "];
+        let seen = [
+            ": phone|inherited ",
+            ": local||argument ",
+            ": local-ended ",
+            ": local-handled ",
+        ];
         office.wait_printed("database show seen", &seen);
+    }
+
+    #[test]
+    fn a_local_channels_handler_runs_although_its_caller_does_not_come_back() {
+        let office = start("unmade");
+        let _silent = office.call("12");
+        let active = office.wait_replicated();
+        office.hosts.kill_asterisk(active).unwrap();
+        wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
+        office.wait_printed("database show seen", &[": local-handled "]);
     }
 }

@@ -48,7 +48,7 @@ pub const BRIDGE_DELAY: Duration = Duration::from_millis(500);
 const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// For a conversation of their own queue they wait longer: an agent who refuses a second call may be paused.
 const AGENT_DEFERRAL_TIMEOUT: Duration = RECOVERY_TIMEOUT;
-/// For a caller to enter its queue after its phone has come back. On a busy machine it first waits up to two seconds for the new names.
+/// For a caller to enter its queue after its phone has come back. On a busy machine it first waits for the new names.
 const QUEUE_ENTRY_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Names of legs.
@@ -391,6 +391,7 @@ impl Recovery {
         Some(Redial {
             local_channels: Vec::new(),
             originated: 0,
+            merged: None,
             leg: call.legs.first()?.clone(),
             first,
             destination,
@@ -592,6 +593,12 @@ impl Recovery {
             .filter(|it| it.queue().is_some_and(|it| it.to_lowercase() == queue))
             .map(|it| it.queue_priority)
             .max()
+    }
+
+    /// Whether an answered caller of another queue than this is not back yet. It may be an agent of this one.
+    pub(crate) fn awaits_caller_of_other_queue(&self, queue: &str) -> bool {
+        let mut queues = self.calls().filter_map(|call| call.queue.as_deref());
+        queues.any(|it| it != queue)
     }
 
     fn agents_busy_at(&self) -> BootTime {

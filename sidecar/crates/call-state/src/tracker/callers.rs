@@ -33,7 +33,7 @@ const MAX_UNCONFIRMED: Duration = Duration::from_mins(1);
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// Between two callers of a queue, so that a free agent gets the first.
 const QUEUE_INTERVAL: Duration = Duration::from_millis(20);
-/// For the other callers' replays to come before those of queues. One of them may be an agent.
+/// For the other callers to come before the replays of a queue. One of them may be an agent.
 const OTHER_CALLERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// For the new PBX to register at the provider.
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -298,8 +298,7 @@ impl Tracker {
     fn review_callers(&mut self, now: BootTime, may_begin: bool) {
         let (mut kept, mut behind) = (Vec::new(), BTreeSet::new());
         let mut priorities = BTreeMap::new();
-        let awaits_others = now < self.callers.others_first_until
-            && self.callers.pending.iter().any(|it| it.queue().is_none());
+        let has_other_replays = self.callers.pending.iter().any(|it| it.queue().is_none());
         for mut caller in std::mem::take(&mut self.callers.pending) {
             let is_late = caller.deadline.is_some_and(|at| at <= now);
             let queue = caller.queue();
@@ -311,7 +310,11 @@ impl Tracker {
             if ahead > caller.queue_priority() {
                 caller.not_before = now.after(QUEUE_INTERVAL * 2);
             }
-            if awaits_others && queue.is_some() {
+            let awaits_others = |queue: &str| {
+                has_other_replays || self.recovery.awaits_caller_of_other_queue(queue)
+            };
+            if now < self.callers.others_first_until && queue.as_deref().is_some_and(awaits_others)
+            {
                 caller.not_before = caller.not_before.max(now.after(SETTLE_TIME));
             }
             let channel = caller.leg.ringing_channel();

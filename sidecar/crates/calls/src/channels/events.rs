@@ -21,12 +21,12 @@ const MAX_VARIABLE_BYTES: usize = 24 << 20;
 /// The events to listen to. To count and end calls, bridges are enough.
 pub fn subscription(recovers: bool, capacity: usize) -> Subscription {
     #[rustfmt::skip]
-    const ALL: [&str; 35] = [
+    const ALL: [&str; 36] = [
         "BridgeEnter", "BridgeLeave", "Hangup", "AgentComplete", "AgentConnect", "ConfbridgeJoin", "ConfbridgeLeave", "ConfbridgeMute",
         "ConfbridgeRecord", "ConfbridgeStopRecord", "ConfbridgeUnmute", "HangupHandlerPop", "HangupHandlerPush", "HangupRequest", "MixMonitorMute",
         "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
         "NewAccountCode", "Pickup", "AGIExecStart", "ParkedCallSwap", "ConfbridgeStart", "AttendedTransfer", "DialBegin", "OriginateResponse",
-        "DTMFBegin", "DTMFEnd", "LocalBridge",
+        "DTMFBegin", "DTMFEnd", "LocalBridge", "LocalOptimizationBegin",
     ];
     const CLASSES: [&str; 5] = ["call", "dialplan", "agent", "agi", "dtmf"];
     Subscription {
@@ -73,6 +73,7 @@ impl Channels {
             "ParkedCallSwap" => "ParkedCall",
             "AttendedTransfer" => return self.on_attended_transfer(event),
             "LocalBridge" => return self.on_local_bridge(event),
+            "LocalOptimizationBegin" => return self.on_local_optimization(event),
             "DialBegin" => return self.on_dial(event),
             kind => kind,
         };
@@ -196,6 +197,27 @@ impl Channels {
         let first_half = event.get("LocalOneChannel");
         if let Some(channel) = first_half.and_then(|it| self.by_name.get_mut(it)) {
             channel.state.may_optimize = event.only("LocalOptimization") == Some("Yes");
+        }
+    }
+
+    /// The channel that takes the place of a half also has its call in a queue (`handle_local_optimization_begin` in `app_queue.c`).
+    fn on_local_optimization(&mut self, event: &Message) {
+        for half in ["LocalOneChannel", "LocalTwoChannel"]
+            .iter()
+            .filter_map(|it| event.only(it))
+        {
+            let successor = self.other_half(half).and_then(|(other, channel)| {
+                let mut names = self.partners(channel).map(|(name, _)| name);
+                names.find(|it| *it != other).map(String::from)
+            });
+            if let Some(successor) = successor
+                && let Some(call) = self
+                    .by_name
+                    .get_mut(half)
+                    .and_then(|it| it.state.queue_call.take())
+            {
+                self.channel(&successor).state.queue_call = Some(call);
+            }
         }
     }
 

@@ -688,3 +688,28 @@ fn a_chain_that_is_being_made_leaves_its_legs_as_they_are() {
     pbx.bridge("BridgeEnter", "a", &[&halves[0], ALICE]);
     assert_eq!(handlers_in_chain(&mut pbx), [0; 4]);
 }
+
+#[test]
+fn a_queues_call_outlives_the_local_channel_that_has_entered_it() {
+    let mut pbx = through_local("PJSIP/bob");
+    pbx.event(
+        "QueueCallerJoin",
+        LOCAL[1],
+        "Queue: help\r\nPosition: 1\r\n",
+    );
+    pbx.event(
+        "AgentConnect",
+        LOCAL[1],
+        "MemberName: Bob\r\nInterface: PJSIP/bob\r\n",
+    );
+    let [one, two] = LOCAL;
+    pbx.send(&format!(
+        "Event: LocalOptimizationBegin\r\nLocalOneChannel: {one}\r\nLocalTwoChannel: {two}\r\n\r\n"
+    ));
+    pbx.bridge("BridgeEnter", "a", &[BOB]);
+    for half in LOCAL {
+        pbx.event("Hangup", half, "");
+    }
+    let agent = pbx.updates()[BOB].snapshot.clone().unwrap();
+    assert_eq!(&*agent.queue_call.as_ref().unwrap().id, two);
+}

@@ -65,8 +65,11 @@ impl Assignments {
 }
 
 /// Each list names the one after it.
+#[derive(Default)]
 pub struct Lists {
     pub variables: Assignments,
+    /// Hangup handlers for the originated channel, which read a list in the place of a channel that was never made.
+    pub handlers: Vec<String>,
     /// The channels of a chain read the lists from the originated one. Inheritance would have to reach all later channels too.
     pub is_of_chain: bool,
 }

@@ -4,14 +4,13 @@ use pbx_call_state::snapshot::ChannelSnapshot;
 use pbx_syntax::arguments::escape;
 
 use super::assignments::Assignments;
-use super::{Builder, extension_of, snapshot_at};
+use super::{Builder, PUSH_HANDLER, extension_of, snapshot_at};
 use crate::dialplan::{self, CONTEXT, LOCAL_CONTEXT, LOCAL_LIST, LOCAL_START};
 
 impl Builder<'_> {
     /// For a call that begins with a Local channel: returns what Originate dials. The `;2` answers once the first phone has.
     pub(super) fn originate_local_channel(&mut self) -> String {
         let list = self.add_own_lists();
-        self.variables = Assignments::default();
         self.variables.set("PBXHA_LIST", list);
         self.add_second_half("", self.place)
     }
@@ -24,8 +23,8 @@ impl Builder<'_> {
         options: &str,
     ) {
         // Dial would take it for the result of the sidecar's subroutine.
-        state.0.retain(|(name, _)| name != "GOSUB_RESULT");
-        let list = self.lists.add("", &state, dialplan::LOCAL_RESTORED);
+        state.set("GOSUB_RESULT", "");
+        let list = self.add_half(place, state, dialplan::LOCAL_RESTORED);
         let dial_string = self.add_second_half("_", place);
         let data = format!(
             "{dial_string},,IiU({LOCAL_CONTEXT}^{list}){}",
@@ -69,9 +68,25 @@ impl Builder<'_> {
         if let Some(inherited) = self.inherited {
             super::correct_inheritance(inherited, &mut self.variables);
         }
-        let list = self.lists.add("", &self.variables, then);
+        let state = std::mem::take(&mut self.variables);
+        let list = self.add_half(self.place, state, then);
         self.add_frames(restored);
         list
+    }
+
+    /// Adds the lists of the half at that place. If the call ends before the half has read them, the originated channel runs its hangup handlers.
+    fn add_half(&mut self, place: usize, mut state: Assignments, then: u32) -> String {
+        if state.has(PUSH_HANDLER) {
+            let mark = format!("PBXHA_MADE_{}", self.circumstances.channels[place].seed);
+            let (list, unmade) = (self.lists.next_name(), dialplan::UNMADE_LOCAL);
+            self.lists
+                .handlers
+                .push(format!("{CONTEXT},s,{unmade}({mark},{list})"));
+            state
+                .0
+                .insert(0, (format!("MASTER_CHANNEL({mark})"), "1".into()));
+        }
+        self.lists.add("", &state, then)
     }
 }
 

@@ -27,6 +27,7 @@ use crate::dialplan::{
 const NO_NATIVE_BRIDGE: &str = "FRAME_DROP(RX)";
 /// Where Asterisk looks up the number to which a phone redirects a call. The sidecar's context lets none in.
 const FORWARD_CONTEXT: &str = "FORWARD_CONTEXT";
+const PUSH_HANDLER: &str = "CHANNEL(hangup_handler_push)";
 
 /// The options of Dial that take effect when its bridge begins: DTMF features and time limits.
 const OPTIONS_OF_BRIDGE: &str = "hHkKLStTwWxX";
@@ -73,8 +74,8 @@ struct Builder<'a> {
 /// The headers of the Originate.
 pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static str, String)> {
     let mut lists = Lists {
-        variables: Assignments::default(),
         is_of_chain: !redial.local_channels.is_empty(),
+        ..Lists::default()
     };
     let mut builder = Builder::new(redial, circumstances, redial.originated, &mut lists);
     let (dial_string, priority) = if redial.originated == 0 {
@@ -111,6 +112,11 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
     let codecs = &snapshot_at(redial, 0).codecs;
     headers.extend((!codecs.is_empty()).then(|| ("Codecs", codecs.join(","))));
     let mut variables = builder.variables;
+    // The oldest run last, after the channel's own have read its variables.
+    let handlers = lists.handlers.into_iter();
+    variables
+        .0
+        .splice(1..1, handlers.map(|it| (PUSH_HANDLER.to_owned(), it)));
     variables.0.extend(lists.variables.0);
     headers.extend(
         variables
@@ -273,7 +279,7 @@ impl<'a> Builder<'a> {
                 // Below the dialplan's own, one of which it may pop.
                 handlers.insert(0, format!("{CONTEXT},s,{}", dialplan::WRAP_UP));
             }
-            let push = |handler| ("CHANNEL(hangup_handler_push)".to_owned(), handler);
+            let push = |handler| (PUSH_HANDLER.to_owned(), handler);
             state.0.extend(handlers.into_iter().map(push));
             if snapshot.hangup_at != 0 {
                 let left =

@@ -231,6 +231,24 @@ fn a_waiting_caller_follows_the_one_ahead_into_the_queue_or_waits_no_longer() {
 }
 
 #[test]
+fn a_waiting_caller_gives_an_agent_who_waits_in_another_queue_three_seconds() {
+    let mut tracker = pbx();
+    call(&mut tracker, "1");
+    tracker.on_channel_update(
+        at(0),
+        "1",
+        &channel("x.1", Application::example("Queue", "sales")),
+    );
+    waits(&mut tracker, "w", "", queued(1));
+    let early = [
+        restart_pbx(&mut tracker, at(15)),
+        run(&mut tracker, at(2900)),
+    ];
+    assert_eq!(replays(&early.concat()), [""; 0]);
+    assert!(!replays(&run(&mut tracker, at(3300))).is_empty());
+}
+
+#[test]
 fn only_an_accepted_invite_gets_credentials_for_the_new_pbx() {
     let mut tracker = pbx();
     waits(&mut tracker, "r", CREDENTIALS, None);
