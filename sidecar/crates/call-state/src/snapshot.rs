@@ -193,6 +193,9 @@ pub struct QueueCall {
     pub is_with_agent: bool,
     /// The conversation is a recovered one, of which `app_queue` knows nothing.
     pub is_recovered: bool,
+    /// `app_queue` has written its last line already. The agent is still busy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_completed: bool,
 }
 
 /// The member that has answered a queue's caller.

@@ -25,7 +25,7 @@ impl Tracker {
         let (mut calls, mut subscriptions) = (Vec::new(), Vec::new());
         for name in names {
             let leg = self.store.get(&name);
-            let queue_call = leg.and_then(Leg::queue_call);
+            let queue_call = leg.and_then(Leg::queue_call).filter(|it| !it.is_completed);
             let end = queue_call.map(|call| call.end(self.store.clock(), true));
             self.steps.extend(end.map(Step::WriteQueueLog));
             match leg.filter(|leg| !leg.is_udp) {

@@ -123,7 +123,7 @@ impl Channels {
         }
         if is_first {
             add_account_code(&mut snapshot, members);
-        } else if let Some(call) = self.outbound_call(phone, all.first()?.1) {
+        } else if let Some(call) = self.outbound_call(phone, &all.first()?.1.state.extension) {
             snapshot.outbound_call = Some(call);
         }
         // Local channels end with the party that they have dialled, while the caller may go on.
@@ -157,15 +157,15 @@ impl Channels {
         })
     }
 
-    /// The call by which a Local channel has reached this party at an outside number, unless the record of the `first` phone has that number.
-    fn outbound_call(&self, (name, phone): Named, first: &Channel) -> Option<OutboundCall> {
+    /// The call by which a Local channel has reached this party at an outside number, unless the call's own record has that number as the `dialled` one.
+    fn outbound_call(&self, (name, phone): Named, dialled: &str) -> Option<OutboundCall> {
         let local = self.local_partner(phone)?;
         let dial = local.state.step.as_ref().filter(|it| it.runs(DIAL))?;
-        let (to, dialled) = (&local.state.extension, &first.state.extension);
+        let to = &local.state.extension;
         let is_outside = dials_number(&argument(&dial.data, 0), endpoint(name)?, to);
         let status = local.status()?;
         let setting = |name| status.setting(name).unwrap_or_default().into();
-        let is_in_no_record = !dialled.is_empty() && dialled != to;
+        let is_in_no_record = !dialled.is_empty() && *dialled != **to;
         (is_outside && is_in_no_record && !is_cdr_disabled(local.variables.plain())).then(|| {
             OutboundCall {
                 from: setting("CALLERID(num)"),
@@ -272,6 +272,8 @@ impl Channels {
             (snapshot.channel, snapshot.unique_id) = (name.into(), status.unique_id.clone());
         }
         if snapshot.is_first {
+            let outbound = self.outbound_call((name, phone), &snapshot.extension);
+            snapshot.outbound_call = outbound.or(snapshot.outbound_call);
             self.add_chain(&mut snapshot, name);
         }
         // Until a restarted sidecar knows the leg, it knows less than the leg does.

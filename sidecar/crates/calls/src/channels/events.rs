@@ -211,11 +211,13 @@ impl Channels {
                 names.find(|it| *it != other).map(String::from)
             });
             if let Some(successor) = successor
-                && let Some(call) = self
+                && let Some(mut call) = self
                     .by_name
                     .get_mut(half)
                     .and_then(|it| it.state.queue_call.take())
             {
+                // Asterisk follows a caller only from the `;2`.
+                call.is_completed |= half.ends_with(";1") && !call.is_with_agent;
                 self.channel(&successor).state.queue_call = Some(call);
             }
         }

@@ -166,7 +166,9 @@ impl Channels {
         // A second phone has its state before it answers. If it does not, it is dialled again, or the tracker ends its call.
         let is_unanswered = channel.awaits_bridge();
         let call = &mut channel.state.queue_call;
-        if let Some(call) = call.take_if(|call| call.is_recovered && !is_unanswered) {
+        if let Some(call) = call.take_if(|call| call.is_recovered && !is_unanswered)
+            && !call.is_completed
+        {
             let is_by_caller = channel.has_hung_up != call.is_with_agent;
             self.effects
                 .push(Effect::QueueLog(call.end(now.as_secs(), is_by_caller)));

@@ -689,17 +689,11 @@ fn a_chain_that_is_being_made_leaves_its_legs_as_they_are() {
     assert_eq!(handlers_in_chain(&mut pbx), [0; 4]);
 }
 
-#[test]
-fn a_queues_call_outlives_the_local_channel_that_has_entered_it() {
-    let mut pbx = through_local("PJSIP/bob");
-    pbx.event(
-        "QueueCallerJoin",
-        LOCAL[1],
-        "Queue: help\r\nPosition: 1\r\n",
-    );
+/// Bob answers the queue's `caller`, and moves into Alice's bridge. Returns his call.
+fn connect_and_optimize(pbx: &mut Pbx, caller: &str) -> pbx_call_state::snapshot::QueueCall {
     pbx.event(
         "AgentConnect",
-        LOCAL[1],
+        caller,
         "MemberName: Bob\r\nInterface: PJSIP/bob\r\n",
     );
     let [one, two] = LOCAL;
@@ -711,5 +705,31 @@ fn a_queues_call_outlives_the_local_channel_that_has_entered_it() {
         pbx.event("Hangup", half, "");
     }
     let agent = pbx.updates()[BOB].snapshot.clone().unwrap();
-    assert_eq!(&*agent.queue_call.as_ref().unwrap().id, two);
+    agent.queue_call.clone().unwrap()
+}
+
+#[test]
+fn a_queues_call_outlives_the_local_channel_that_has_entered_it() {
+    let mut pbx = through_local("PJSIP/bob");
+    pbx.event(
+        "QueueCallerJoin",
+        LOCAL[1],
+        "Queue: help\r\nPosition: 1\r\n",
+    );
+    let call = connect_and_optimize(&mut pbx, LOCAL[1]);
+    assert_eq!((&*call.id, call.is_completed), (LOCAL[1], false));
+}
+
+#[test]
+fn a_callback_into_a_queue_has_its_outside_number_and_one_last_line() {
+    let [one, two] = LOCAL;
+    let mut pbx = Pbx::new(&[one, two, ALICE, BOB]);
+    pbx.step(two, "Dial", "PJSIP/5550100@alice");
+    pbx.channels.channel(two).state.extension = "5550100".into();
+    pbx.bridge("BridgeEnter", "a", &[ALICE, two]);
+    pbx.step(one, "Queue", "help");
+    pbx.event("QueueCallerJoin", one, "Queue: help\r\nPosition: 1\r\n");
+    let customer = pbx.updates()[ALICE].snapshot.clone().unwrap();
+    assert_eq!(&*customer.outbound_call.as_ref().unwrap().to, "5550100");
+    assert!(connect_and_optimize(&mut pbx, one).is_completed);
 }

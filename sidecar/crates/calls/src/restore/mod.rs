@@ -277,7 +277,9 @@ impl<'a> Builder<'a> {
                 state.set("PBXHA_QUEUE_CALL", format!("{queue},NONE,{name}"));
                 state.set("PBXHA_CONNECTED_AT", agent.connected_at);
                 // Below the dialplan's own, one of which it may pop.
-                handlers.insert(0, format!("{CONTEXT},s,{}", dialplan::WRAP_UP));
+                if !call.is_completed {
+                    handlers.insert(0, format!("{CONTEXT},s,{}", dialplan::WRAP_UP));
+                }
             }
             let push = |handler| (PUSH_HANDLER.to_owned(), handler);
             state.0.extend(handlers.into_iter().map(push));
