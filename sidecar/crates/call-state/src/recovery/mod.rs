@@ -129,6 +129,8 @@ pub struct Recovery {
     deferred: VecDeque<Call>,
     /// When the last of those others has ended its attempt, or was no longer waited for.
     deferred_at: BootTime,
+    /// Until then the callers of queues also wait for the replays of other callers, who may be agents.
+    pub(crate) awaits_replays_until: BootTime,
     /// Callers who are back and not yet in their queues, and until when they are waited for.
     entering: BTreeMap<Arc<str>, BootTime>,
     /// The channel IDs given out so far: the PBX refuses a second channel with the same one.
@@ -559,7 +561,9 @@ impl Recovery {
             let own = agents
                 .iter()
                 .filter(|(queue, _)| call.queue.as_ref() == Some(queue));
-            own.map(|(_, until)| *until).fold(busy_at, BootTime::max)
+            let replays = call.queue.as_ref().map(|_| self.awaits_replays_until);
+            let times = own.map(|(_, until)| *until).chain(replays);
+            times.fold(busy_at, BootTime::max)
         });
         times.zip(0..).min()
     }

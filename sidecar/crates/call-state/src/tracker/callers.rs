@@ -35,6 +35,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(200);
 const QUEUE_INTERVAL: Duration = Duration::from_millis(20);
 /// For the other callers to come before the replays of a queue. One of them may be an agent.
 const OTHER_CALLERS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a queue's answered callers. They hear nothing meanwhile, and have to be back before new calls pass.
+const SILENT_QUEUE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// For the new PBX to register at the provider.
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
 /// For an ARI application's program to connect again, and between two questions whether it has.
@@ -160,6 +162,10 @@ impl Callers {
         self.review_at
     }
 
+    fn has_any_outside_queues(&self) -> bool {
+        self.pending.iter().any(|it| it.queue().is_none())
+    }
+
     /// The legs that wait for their caller's ACK.
     pub(super) fn unacknowledged(&self) -> impl Iterator<Item = Arc<str>> {
         self.pending.iter().filter_map(|it| match &it.phase {
@@ -264,7 +270,15 @@ impl Tracker {
             .pending
             .sort_by_key(|it| std::cmp::Reverse(it.queue_priority()));
         self.callers.others_first_until = now.after(OTHER_CALLERS_TIMEOUT);
+        self.recovery.awaits_replays_until = now.after(SILENT_QUEUE_TIMEOUT);
         self.callers.review_at(now);
+    }
+
+    /// Lets the answered callers of queues be dialled, once every caller who may be an agent has a channel again.
+    pub(super) fn release_queues(&mut self, now: BootTime) {
+        if now < self.recovery.awaits_replays_until && !self.callers.has_any_outside_queues() {
+            self.recovery.awaits_replays_until = BootTime::default();
+        }
     }
 
     /// Takes each caller as far as it can go now, and reports the counts after the last.
@@ -298,7 +312,7 @@ impl Tracker {
     fn review_callers(&mut self, now: BootTime, may_begin: bool) {
         let (mut kept, mut behind) = (Vec::new(), BTreeSet::new());
         let mut priorities = BTreeMap::new();
-        let has_other_replays = self.callers.pending.iter().any(|it| it.queue().is_none());
+        let has_other_replays = self.callers.has_any_outside_queues();
         for mut caller in std::mem::take(&mut self.callers.pending) {
             let is_late = caller.deadline.is_some_and(|at| at <= now);
             let queue = caller.queue();

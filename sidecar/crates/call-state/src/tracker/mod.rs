@@ -335,6 +335,7 @@ impl Tracker {
             return Some(Step::ResetConnection(pair));
         }
         self.hold_callers_back(now);
+        self.release_queues(now);
         while let Some(due) = self.recovery.next(now, &mut self.store) {
             match due {
                 recovery::Due::Send(message) => return Some(Step::Send(message)),

@@ -249,6 +249,29 @@ fn a_waiting_caller_gives_an_agent_who_waits_in_another_queue_three_seconds() {
 }
 
 #[test]
+fn an_answered_caller_of_a_queue_waits_for_the_replay_of_an_agent_who_calls_out() {
+    let is_dialled = |steps: &[Step]| steps.iter().any(|it| matches!(it, Step::Dial(_)));
+    for (is_accepted, end) in [(true, 500), (false, 1600)] {
+        let mut tracker = pbx();
+        call(&mut tracker, "1");
+        tracker.on_channel_update(at(0), "1", &channel("x.1", queued(1)));
+        let dial = Application::example("Dial", "PJSIP/bob");
+        waits(&mut tracker, "w", "", dial);
+        let early = [
+            restart_pbx(&mut tracker, at(15)),
+            run(&mut tracker, at(400)),
+        ]
+        .concat();
+        assert!(!is_dialled(&early) && !replays(&early).is_empty());
+        if is_accepted {
+            of_caller(&mut tracker, "w", "SIP/2.0 100 Trying", "");
+        }
+        let later = [steps(&mut tracker, at(400)), run(&mut tracker, at(end))];
+        assert!(is_dialled(&later.concat()));
+    }
+}
+
+#[test]
 fn only_an_accepted_invite_gets_credentials_for_the_new_pbx() {
     let mut tracker = pbx();
     waits(&mut tracker, "r", CREDENTIALS, None);
