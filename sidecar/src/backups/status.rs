@@ -109,7 +109,7 @@ impl Known {
                 }
                 Loss::BeganEmpty => "this cluster has begun without the data of",
                 Loss::CatalogLost => {
-                    "the catalog is gone, so all earlier archives are kept: `backup --list` has them, and the largest is"
+                    "the catalog is gone (a file whose name begins with a dot), so earlier archives are kept: `backup --list` has them, and the largest is"
                 }
             };
             format!("{what} {}", archive.name())

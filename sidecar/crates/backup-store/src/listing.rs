@@ -207,7 +207,7 @@ impl Listing {
             let name = archive.name();
             // Only the newest shows what an incomplete archive has lost since.
             let is_compared = !entry.is_incomplete || own.newest().is_none_or(|it| it == archive);
-            if let Some(cause) = loss(&entry, archive, is_first).filter(|_| is_compared)
+            if let Some(cause) = loss(&entry, archive, own, is_first).filter(|_| is_compared)
                 && catalog.kept.iter().all(|it| it.name != name)
             {
                 catalog.kept.push(Kept { name, cause });
@@ -223,12 +223,23 @@ impl Listing {
     }
 }
 
-fn loss(new: &Entry, earlier: &Archive, is_first: bool) -> Option<Loss> {
-    let Some(mut before) = earlier.entry.as_ref().map(|it| it.contents) else {
+fn loss(new: &Entry, earlier: &Archive, own: &Series, is_first: bool) -> Option<Loss> {
+    let Catalog { since, entries, .. } = &own.catalog;
+    // After the loss of the newest catalog, the only counts may be those of an archive that has expired.
+    let expired = entries.iter().rfind(|it| !it.is_incomplete);
+    let expired = expired.filter(|_| own.last_counted().is_none());
+    let Some(mut before) = earlier.entry.as_ref().or(expired).map(|it| it.contents) else {
+        let is_smaller = new.bytes < earlier.stored.bytes;
         return if is_first {
-            (new.bytes < earlier.stored.bytes).then_some(Loss::BeganEmpty)
+            is_smaller.then_some(Loss::BeganEmpty)
+        } else if new.is_incomplete {
+            None
+        } else if earlier.is_twice(new.bytes) {
+            Some(Loss::FewerFiles)
         } else {
-            (!new.is_incomplete && earlier.is_twice(new.bytes)).then_some(Loss::FewerFiles)
+            // The owner has acknowledged that the counts are gone, and no loss of data since.
+            let has_lost_counts = since.is_some() && entries.is_empty();
+            (has_lost_counts && is_smaller).then_some(Loss::CatalogLost)
         };
     };
     // An archive that had no room for the recordings, or got no dump, is still the newest of all else.

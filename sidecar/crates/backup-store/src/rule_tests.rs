@@ -392,6 +392,33 @@ fn a_loss_is_found_again_if_the_catalog_that_knew_it_is_gone() {
 }
 
 #[test]
+fn a_wipe_that_recordings_hide_is_noticed_without_the_counts_of_the_last_archive() {
+    let full = Contents {
+        files: 1000,
+        ..FULL
+    };
+    for is_acknowledged in [false, true] {
+        let mut store = Memory::default();
+        store.back_up(ORIGINAL, "01T02:00", full);
+        let older = store.catalogs.clone();
+        store.back_up(ORIGINAL, "02T02:00", full);
+        store.archives.remove(0);
+        store.catalogs = older;
+        if is_acknowledged {
+            store.catalogs.clear();
+            let catalog = store.own(ORIGINAL).catalog_without_kept();
+            store.catalogs.insert(ORIGINAL.into(), catalog);
+        }
+        let wiped = Contents {
+            messages: 0,
+            ..full
+        };
+        store.back_up(ORIGINAL, "03T02:00", wiped);
+        assert_eq!(store.expired(None, Some(1)), [""; 0]);
+    }
+}
+
+#[test]
 fn a_namesakes_archive_is_not_the_last_full_one() {
     let (mut store, _) = Memory::with(&["01T02:00"]);
     let own = store.back_up("live", "01T09:00", Contents::default());
