@@ -82,12 +82,13 @@ async fn exchange(mut stream: UnixStream, service: &str) -> io::Result<Option<Du
     }))
 }
 
-/// Answers requests for as long as the listener accepts.
+/// Answers requests until the process ends.
 pub(super) async fn serve(listener: UnixListener, services: &[RoleService]) {
     // A backup holds one connection for each service, and an aborted one may still be closing its own.
     let turns = Arc::new(Semaphore::new(2 * services.len()));
     let services: Arc<[RoleService]> = services.into();
-    while let Ok((stream, _)) = listener.accept().await {
+    loop {
+        let stream = crate::sockets::accept(&listener).await;
         let Ok(turn) = turns.clone().try_acquire_owned() else {
             continue;
         };

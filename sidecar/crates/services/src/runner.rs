@@ -77,7 +77,8 @@ pub async fn run(settings: &Settings) -> io::Result<()> {
         .iter()
         .map(|service| keep(service, goals.subscribe(), &states));
     let accept = async {
-        while let Ok((stream, _)) = listener.accept().await {
+        loop {
+            let stream = sockets::accept(&listener).await;
             // The sidecar connects again.
             let _ = serve(stream, &order_tx, states.subscribe()).await;
         }
@@ -88,7 +89,7 @@ pub async fn run(settings: &Settings) -> io::Result<()> {
         () = dumps::serve(dump_listener, &settings.services) => {}
         () = follow_orders(settings, orders, &goals) => {}
     }
-    Err(io::Error::other("cannot accept the sidecar's connection"))
+    Err(io::Error::other("a task of the runner has ended"))
 }
 
 async fn serve(

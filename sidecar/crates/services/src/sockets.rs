@@ -4,10 +4,11 @@ use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::time::Duration;
 
 use pbx_support::fs;
 use rustix::fs::{Mode, XattrFlags, getxattr, setxattr};
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 
 /// Its value is a version of 4 bytes, and entries of 8 whose third byte has the rights (Linux's `posix_acl_xattr.h`).
 const ACL: &str = "system.posix_acl_access";
@@ -15,6 +16,18 @@ const ACL: &str = "system.posix_acl_access";
 const MAX_ACL_BYTES: usize = 64 << 10;
 const READ: u8 = 4;
 const WRITE: u8 = 2;
+const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+
+/// The next connection. A lack of descriptors or of memory passes, and must not end the runner, whose services would then follow nobody.
+pub(super) async fn accept(listener: &UnixListener) -> UnixStream {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => return stream,
+            Err(error) => tracing::warn!(%error, "cannot accept the sidecar's connection"),
+        }
+        tokio::time::sleep(ACCEPT_RETRY).await;
+    }
+}
 
 /// For the user and group of `key`.
 pub(super) fn for_dumps(path: &str, key: &Path) -> io::Result<UnixListener> {
