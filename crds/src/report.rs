@@ -98,6 +98,9 @@ pub struct Report {
     /// The action `fence` keeps it out of service. A sidecar of an earlier version does not tell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fenced: bool,
+    /// While it knows no active: when it last did. Left out if its sidecar has known none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub active_lost_at: Option<Time>,
     /// The node's problem, for an Event and a condition: a stable reason and a sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
@@ -255,6 +258,10 @@ pub const SUSPENDED: &str = "Suspended";
 
 /// Problem reason: the node serves without a quorum (`onQuorumLoss: Continue`). Another node may be doing the same.
 pub const WITHOUT_QUORUM: &str = "WithoutQuorum";
+/// A person has told the node to serve without a majority.
+pub const FORCED: &str = "Forced";
+/// A server hears too few of the others for any to serve.
+pub const NO_MAJORITY: &str = "NoMajority";
 
 /// Problem reason, a warning: a link is too slow for the timing rules.
 pub const LINK_TOO_SLOW: &str = "LinkTooSlow";

@@ -74,6 +74,14 @@ groups:
       summary: "{{ $labels.node }} had no majority, and suspended its Asterisk. No phone was answered meanwhile."
       description: "Run: {{ if $labels.namespace }}kubectl pbx why -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl why{{ end }}"
       runbook: docs/suspension.md#see-it
+  - alert: PbxWithoutQuorum
+    expr: pbxha_without_quorum == 1
+    for: 15s
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.node }} serves without a majority."
+      description: "Another node may serve too. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/last_server.md#when-the-others-return
   - alert: PbxAddressClaimed
     expr: increase(pbxha_address_conflicts_total[10m]) > 0
     labels: {severity: critical}

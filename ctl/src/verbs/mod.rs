@@ -12,6 +12,7 @@ mod completion;
 mod console;
 mod drill;
 mod fence;
+mod force;
 pub mod history;
 #[cfg(target_os = "linux")]
 pub mod init;
@@ -73,6 +74,8 @@ pub enum Verb {
     Fence(fence::Arguments),
     /// Let a fenced node back into service
     Unfence(fence::Arguments),
+    /// Let this server serve without a majority, when the others are off
+    Force,
     /// Change the key that the nodes share, without a failover
     RotateKey,
     /// Save configuration, database, registrations and voicemail in one archive
@@ -118,6 +121,7 @@ impl Verb {
             Self::Resume => pause::run(false, options),
             Self::Fence(arguments) => fence::fence(&arguments, options),
             Self::Unfence(arguments) => fence::unfence(&arguments, options),
+            Self::Force => force::run(options),
             Self::RotateKey => rotate_key::run(options),
             Self::Backup(arguments) => backup::run(&arguments, options),
             Self::Restore(arguments) => restore::run(&arguments, options),

@@ -452,8 +452,10 @@ fn check_nodes(file: &SidecarConfig, problems: &mut Vec<String>) {
             file.nodes.len()
         ));
     }
-    if file.nodes.len().is_multiple_of(2) && file.kubernetes.is_none() {
-        problems.push("kubernetes: missing: an even number of nodes needs the witness Lease; add kubernetes, or a third node".into());
+    let is_pair = file.nodes.len() == 2
+        && file.failover.on_quorum_loss == pbx_crds::cluster::OnQuorumLoss::Continue;
+    if file.nodes.len().is_multiple_of(2) && file.kubernetes.is_none() && !is_pair {
+        problems.push("kubernetes: missing: an even number of nodes needs the witness Lease; add kubernetes, or a third node; two alone need failover.onQuorumLoss: Continue".into());
     }
     for (at, peer) in file.nodes.iter().enumerate() {
         if file.nodes[..at].iter().any(|other| other.name == peer.name) {

@@ -98,6 +98,11 @@ impl Controller {
                 Ok(ActionStart::Pending(WaitFor::Switchover))
             }
             Action::Promote => self.begin_promotion(),
+            Action::Force => {
+                self.begin_force()?;
+                let listened_at = now().after(self.context.config.settings.timing.deadtime);
+                Ok(ActionStart::Pending(WaitFor::promotion(listened_at)))
+            }
             Action::Fence => self.begin_fence(who),
             Action::Unfence => {
                 self.set_fenced(false)?;
@@ -341,6 +346,7 @@ fn command_name(action: &Action) -> String {
         Action::RestartAsterisk => "restart".into(),
         Action::ReloadAsterisk => "reload".into(),
         Action::Fence => "fence".into(),
+        Action::Force => "force".into(),
         Action::Unfence => "unfence".into(),
         Action::Pause => "pause".into(),
         Action::Resume => "resume".into(),

@@ -33,6 +33,7 @@ mod endpoint_reconciler;
 mod endpoints;
 mod fault_moves;
 mod first_promotion;
+mod force;
 mod forecast;
 mod graceful_stop;
 mod health_monitor;

@@ -101,6 +101,7 @@ impl Controller {
                 self.on_suspension_ended(epoch, end, Duration::from_micros(suspended_us));
             }
             Notice::SeatsChanged => {}
+            Notice::ForceEnded { end } => self.on_force_ended(end),
             Notice::Left => {
                 self.shutdown.on_left();
                 self.context.send(ToCore::StopGuard);

@@ -27,7 +27,7 @@ use super::report::{
     ReportInputs, ServerInputs, build_report, key_mismatch_problem, no_quorum_problem,
     timings_problem,
 };
-use super::{Controller, data, database, now};
+use super::{Controller, data, database, force, now};
 use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
 use crate::state_store::history::History;
@@ -100,6 +100,10 @@ impl Controller {
             .metrics
             .active
             .set(i64::from(view.role == Role::Active));
+        self.context
+            .metrics
+            .without_quorum
+            .set((view.is_forced || view.is_without_quorum).into());
         self.context.metrics.epoch.set(view.epoch.cast_signed());
         self.context
             .metrics
@@ -223,8 +227,13 @@ impl Controller {
         quorum.on_view(&view);
         let can_win_election = quorum.can_win_election(config, &view, self.api.is_reachable());
         let silent_peers = quorum.problem(config, &view, self.api.is_reachable());
+        let has_data = data::data_report(context).is_some_and(|it| it.has_items);
+        let no_majority =
+            force::no_majority_problem(config, &view).filter(|_| has_data && !can_win_election);
+        let [suspended, silent_peers] = [suspended, silent_peers.or(no_majority)]
+            .map(|it| Some(force::with_remedy(config, it?)));
         let timings = timings_problem(config, &view);
-        let no_quorum = no_quorum_problem(&view);
+        let no_quorum = force::forced_problem(config, &view).or_else(|| no_quorum_problem(&view));
         let key_mismatch = key_mismatch_problem(config, &view);
         let traffic = self.traffic.wait.problem(&config.node);
         let has_asterisk = !config.file.vote_only;

@@ -143,6 +143,12 @@ pub fn build_report(
         terminating: inputs.is_terminating,
         paused: inputs.is_paused,
         fenced: inputs.is_fenced,
+        active_lost_at: previous
+            .filter(|_| inputs.view.active.is_none())
+            .and_then(|it| {
+                let just_now = it.active.as_ref().map(|_| Time(Timestamp::now()));
+                just_now.or(it.active_lost_at.clone())
+            }),
         problem: inputs.problem.cloned(),
         acknowledged: inputs.acknowledged.to_vec(),
         ledger: inputs.ledger.clone(),

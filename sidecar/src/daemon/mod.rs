@@ -87,6 +87,8 @@ pub enum ToCore {
     Reannounce(ReannounceReason),
     /// The Lease as it was read at this moment or later, by [`FromCore::ReadWitness`].
     Witness(BootTime, Holder),
+    /// Serve without a majority, also after a restart of the sidecar.
+    Force,
     /// End the PBX container.
     StopGuard,
     /// The addresses that Asterisk needs before it is started.
@@ -249,6 +251,12 @@ impl Daemon {
         };
         daemon.follow_timings(now());
         daemon.set_suspension(&daemon.timings.range().shortest);
+        if daemon.records.is_forced() {
+            daemon
+                .work
+                .inputs
+                .push_front(Input::Command(Command::Force));
+        }
         // First: the core would not wait for the kill of an Asterisk that it finds suspended.
         let limit = Input::SuspendLimit(daemon.suspend_limit);
         daemon.work.inputs.push_front(limit);
@@ -374,6 +382,10 @@ impl Daemon {
             }
             ToCore::Reannounce(reason) => self.gate.request_announcement(now(), reason),
             ToCore::Witness(requested_at, holder) => self.gate.on_witness(requested_at, holder),
+            ToCore::Force => {
+                self.record_force(true);
+                self.work.inputs.push_back(Input::Command(Command::Force));
+            }
             ToCore::StopGuard => Driver::exit(&mut self.work.orders),
             ToCore::Mark(at, mark) => self.recorder.on_mark(at, mark, &self.node),
             // The requester may have gone away.
@@ -452,8 +464,17 @@ impl Daemon {
             Effect::Stop => self.on_stop(),
             Effect::Notice(notice) => {
                 tracing::info!(?notice, boot_ns = now.0, "core");
+                if matches!(notice, Notice::ForceEnded { .. }) {
+                    self.record_force(false);
+                }
                 self.send_to_controller(FromCore::Notice(*notice));
             }
+        }
+    }
+
+    fn record_force(&self, is_forced: bool) {
+        if let Err(error) = self.records.set_forced(is_forced) {
+            tracing::error!(is_forced, error = %pbx_crds::error_chain::chain(&error), "a restarted sidecar will not know whether this node is forced");
         }
     }
 

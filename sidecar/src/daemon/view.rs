@@ -29,8 +29,10 @@ pub struct CoreView {
     pub known_lease_version: Option<u64>,
     /// Whether it counts on the witness.
     pub holds_witness: bool,
-    /// It serves without a quorum (`onQuorumLoss: Continue`).
+    /// It serves without a quorum (`onQuorumLoss: Continue`, or forced).
     pub is_without_quorum: bool,
+    /// As [`View::is_forced`].
+    pub is_forced: bool,
     /// Whether each peer is up.
     pub is_peer_up: [bool; pbx_core::MAX_NODES],
     /// Whether each peer is up, and reports that it could take over.
@@ -79,6 +81,7 @@ pub fn view_before_start() -> CoreView {
         known_lease_version: None,
         holds_witness: false,
         is_without_quorum: false,
+        is_forced: false,
         is_peer_up: [false; pbx_core::MAX_NODES],
         is_peer_ready: [false; pbx_core::MAX_NODES],
         is_peer_heard_anew: [false; pbx_core::MAX_NODES],
@@ -110,6 +113,7 @@ pub(super) fn core_view(
         known_lease_version: view.known_lease_version,
         holds_witness: view.holds_witness,
         is_without_quorum: view.is_without_quorum,
+        is_forced: view.is_forced,
         is_peer_up: view.peers.map(|peer| {
             peer.last_seen_at
                 .is_some_and(|last_seen_at| now.since(last_seen_at) < silence)

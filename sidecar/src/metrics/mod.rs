@@ -42,6 +42,8 @@ pub struct Metrics {
     pub asterisk_restarts: Counter,
     /// 1 while this node's Asterisk is suspended.
     pub suspended: Gauge,
+    /// 1 while this node serves without a majority: forced, or by `onQuorumLoss: Continue`.
+    pub without_quorum: Gauge,
     /// Suspensions that have ended, by outcome.
     pub suspensions: Family<Reason, Counter>,
     /// Their total length.
@@ -119,6 +121,11 @@ impl Metrics {
                 metrics_registry,
                 "suspended",
                 "1 while Asterisk is suspended",
+            ),
+            without_quorum: register(
+                metrics_registry,
+                "without_quorum",
+                "1 while it serves without a majority",
             ),
             suspensions: register(metrics_registry, "suspensions", "Suspensions, by outcome"),
             suspended_seconds: register(metrics_registry, "suspended_seconds", "Their length"),

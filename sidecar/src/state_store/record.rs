@@ -14,6 +14,8 @@ use thiserror::Error;
 /// The types that statfs(2) gives tmpfs and ramfs.
 const MEMORY_FS_TYPES: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
 
+const FORCED: &str = "forced.json";
+
 /// Why the folder of the record cannot be used.
 #[derive(Debug, Error)]
 pub enum RecordError {
@@ -102,6 +104,20 @@ impl RecordStore {
     /// Writes the core's timings.
     pub fn write_timings(&self, range: &TimingRange) -> Result<(), RecordError> {
         self.write("timings.json", range)
+    }
+
+    /// Whether this node was told in this boot to serve without a majority, and that still holds (R20).
+    pub fn is_forced(&self) -> bool {
+        self.read(FORCED) == Some(true)
+    }
+
+    /// Keeps that word, or ends it. Ending needs no free space.
+    pub fn set_forced(&self, is_forced: bool) -> Result<(), RecordError> {
+        if is_forced {
+            return self.write(FORCED, &true);
+        }
+        let path = self.folder.join(FORCED);
+        fs::remove_file(&path).map_err(|source| RecordError::Write { path, source })
     }
 
     /// The ledger of this boot, or an empty one.

@@ -50,6 +50,8 @@ use crate::{Outcome, firewall, terminal};
 const BOOT_TIMEOUT: Duration = Duration::from_mins(2);
 /// How the reasons begin that no further server ends.
 const FATAL_REASONS: [&str; 4] = ["AsteriskCrashLoop", "ConfigInvalid", "Fence", SIP_SILENT];
+const WITHOUT_VOTER: &str = "without a voter, crashes of Asterisk and planned moves work as ever, and the active goes on when the standby is lost (onQuorumLoss: Continue). \
+                             If the active's machine is lost, nobody serves until a person has made sure that it is off, and runs pbxctl force on the other";
 const EXAMPLE: &str = "Example:
   pbxctl init --vip 192.0.2.50 pbx-a=192.0.2.11 pbx-b=192.0.2.12 --voter pbx-c=192.0.2.13
 
@@ -65,6 +67,9 @@ pub struct Arguments {
     /// A server without Asterisk, which only votes
     #[arg(long, value_name = "NAME=ADDRESS")]
     voter: Vec<Node>,
+    /// Two servers alone: after the loss of the active's machine, a person has to run pbxctl force
+    #[arg(long, conflicts_with = "voter")]
+    no_voter: bool,
     /// The floating address for phones: a free one of the servers' network. May be repeated
     #[arg(long, value_name = "ADDRESS", required_unless_present = "no_vip")]
     vip: Vec<Vip>,
@@ -128,6 +133,9 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let outside = outside_files::find(&takeover, &plan.copied_folders, &asterisk)?;
     confirm_left_out(&outside.left_out, options)?;
     confirm_addresses(&plan, &own, options)?;
+    if arguments.no_voter {
+        terminal::warn(WITHOUT_VOTER);
+    }
     let consequence = "This stops the running Asterisk and ends its calls. Phones are served again once a majority of the servers has joined";
     units::ask_if_asterisk_runs(options, consequence)?;
     let mut contents = Contents {
@@ -276,6 +284,7 @@ fn plan_of(arguments: &Arguments, options: &Options) -> Result<Plan> {
             (&arguments.servers, &arguments.voter),
             &arguments.vip,
             !arguments.no_call_recovery,
+            arguments.no_voter,
         )?
     })
 }

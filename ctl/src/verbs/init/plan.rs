@@ -95,6 +95,7 @@ impl Plan {
         (servers, voters): (&[Node], &[Node]),
         vips: &[Vip],
         recovers_calls: bool,
+        is_pair: bool,
     ) -> Result<Self> {
         check_name(cluster)?;
         let voters = voters.iter().map(|voter| Node {
@@ -107,9 +108,13 @@ impl Plan {
             "name at least two servers with an Asterisk, such as pbx-a=192.0.2.11 pbx-b=192.0.2.12"
         );
         match nodes.len() {
+            2 if is_pair => {}
+            count if is_pair => {
+                bail!("--no-voter is for two servers, and these are {count}: leave it out")
+            }
             3 | 5 => {}
             count @ (2 | 4) => bail!(
-                "half of {count} servers is no majority: add a server, or a small machine that only votes (--voter NAME=ADDRESS)"
+                "half of {count} servers is no majority: add a server, or a small machine that only votes (--voter NAME=ADDRESS). Two can do without one, at a price (--no-voter)"
             ),
             count => bail!("{count} servers are too many: name three or five"),
         }
@@ -186,7 +191,9 @@ impl Plan {
         if node.address.is_ipv6() {
             writeln!(text, "  listen: \"[::]:{HEARTBEAT_PORT}\"")?;
         }
-        if !self.timings.is_empty() {
+        if self.nodes.len() == 2 {
+            text += "failover:\n  # There is no voter: see last_server.md of the manual.\n  onQuorumLoss: Continue\n";
+        } else if !self.timings.is_empty() {
             writeln!(text, "failover:")?;
         }
         for (field, time) in &self.timings {
@@ -304,7 +311,7 @@ mod tests {
             interface("lan", "fd00::1", 64),
         ];
         let (servers, voters) = (nodes(servers)?, nodes(voters)?);
-        let plan = Plan::new("office", (&servers, &voters), &[vip.parse()?], true)?;
+        let plan = Plan::new("office", (&servers, &voters), &[vip.parse()?], true, false)?;
         let text = plan.sidecar_file(plan.own_node(&interfaces)?, &interfaces)?;
         Ok(serde_yaml::from_str(&text)?)
     }
@@ -336,7 +343,7 @@ mod tests {
                 .network
                 .unwrap()
         };
-        let plan = |vips: &[Vip]| Plan::new("office", (&nodes, &[]), vips, true).unwrap();
+        let plan = |vips: &[Vip]| Plan::new("office", (&nodes, &[]), vips, true, false).unwrap();
         let routed = network_of(Plan {
             is_routed: true,
             ..plan(&["203.0.113.7".parse().unwrap()])

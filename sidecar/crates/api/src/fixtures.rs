@@ -84,6 +84,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         terminating: false,
         paused: false,
         fenced: false,
+        active_lost_at: None,
         problem: None,
         health: HealthStatus::default(),
         switchover: None,

@@ -36,6 +36,8 @@ pub enum Action {
     Fence,
     /// Returns a fenced node to service.
     Unfence,
+    /// Serves without a majority, on the word that the other nodes are off.
+    Force,
     /// Suspends automatic decisions; monitoring continues.
     Pause,
     /// The end of a pause.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::node::Node;
 use crate::seat_count::voter_count;
-use crate::{BootTime, Confirmed, Effect, MAX_NODES, OnQuorumLoss, Seat};
+use crate::{BootTime, Confirmed, Effect, MAX_NODES, Seat};
 
 impl Node {
     /// The number of seats in the seat map; the configured number until the map is read.
@@ -98,22 +98,21 @@ impl Node {
         authority.before(self.kill_margin()).min(cap)
     }
 
-    /// `onQuorumLoss: Continue`: whether the active's votes are about to expire, so that it extends the deadline without them.
+    /// `onQuorumLoss: Continue` and R20: whether the active's votes are about to expire, so that it extends the deadline without them.
     fn is_continuing_without_votes(&self, now: BootTime) -> bool {
         let fresh = now
             .after(self.counted_grant())
             .before(self.settings.timing.warntime);
         let is_promoted = self.bid.is_some_and(|bid| bid.promoted_at.is_some());
-        self.settings.on_quorum_loss == OnQuorumLoss::Continue
-            && is_promoted
+        self.may_serve_without_quorum()
+            && (is_promoted || self.is_forced())
             && !self.asterisk.is_stopping()
             && self.authority(now) < fresh
     }
 
-    /// Whether the deadline exceeds the authority, which only `onQuorumLoss: Continue` allows.
+    /// Whether the deadline exceeds the authority, which only `onQuorumLoss: Continue` and R20 allow.
     pub(crate) fn is_without_quorum(&self, now: BootTime) -> bool {
-        self.settings.on_quorum_loss == OnQuorumLoss::Continue
-            && !self.covers_deadline(self.authority(now))
+        self.may_serve_without_quorum() && !self.covers_deadline(self.authority(now))
     }
 
     /// Arms or extends the kernel's deadline when the votes allow it.

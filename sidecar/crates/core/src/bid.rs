@@ -204,6 +204,7 @@ impl Node {
     /// Drops the bid and releases all voters. Asterisk must not be serving under it (R4).
     pub(crate) fn drop_bid(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let Some(bid) = self.bid.take() else { return };
+        self.end_force_with_bid(effects);
         // Otherwise the peers would report the release as a lost quorum.
         if self.is_leaving() {
             self.send_to_others(now, None, self.highest_epoch, Body::Leave, effects);
@@ -221,7 +222,10 @@ impl Node {
             return;
         }
         // A suspended node that hears no peer asks none for its vote, so there is nothing to back off for.
-        if self.authority(now) > now || (self.awaits_resumption() && !self.hears_any_peer(now)) {
+        if self.authority(now) > now
+            || self.is_forced()
+            || (self.awaits_resumption() && !self.hears_any_peer(now))
+        {
             self.bid.as_mut().expect("checked").last_quorum_at = now;
         }
         let is_raise_due = |bid: Bid| bid.raise_at.is_some_and(|at| now >= at);
@@ -268,7 +272,7 @@ impl Node {
     }
 
     /// Whether Asterisk would serve with a deadline. The shell cannot judge a suspended one.
-    fn has_asterisk_ready(&self) -> bool {
+    pub(crate) fn has_asterisk_ready(&self) -> bool {
         self.condition.is_ready || self.awaits_resumption()
     }
 
@@ -283,7 +287,7 @@ impl Node {
         self.condition.is_held_back && !cause.is_planned() && !is_own_role
     }
 
-    fn bid_for_vacancy(&mut self, now: BootTime) {
+    pub(crate) fn bid_for_vacancy(&mut self, now: BootTime) {
         let Vacancy { cause, from, since } = self.vacancy;
         let detection = now.since(since);
         let origin = Origin {

@@ -116,6 +116,11 @@ pub enum Notice {
         /// How long Asterisk has stood still, microseconds.
         suspended_us: u64,
     },
+    /// [`crate::Command::Force`] is refused, or no longer holds (R20).
+    ForceEnded {
+        /// The reason.
+        end: crate::ForceEnd,
+    },
 }
 
 /// Why a move that could have happened did not.

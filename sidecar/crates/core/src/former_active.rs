@@ -109,7 +109,7 @@ impl Node {
     }
 
     /// Whether a majority has been heard within T. The API server is not called without need, so it counts until a call fails.
-    fn hears_majority(&self, now: BootTime) -> bool {
+    pub(crate) fn hears_majority(&self, now: BootTime) -> bool {
         let deadtime = self.longest().deadtime;
         let is_heard = |seat: &_| self.peer(*seat).is_seen_within(now, deadtime);
         let has_answered = self.witness.failures == 0

@@ -197,7 +197,9 @@ impl Node {
         if self.bid.is_none() {
             return true;
         }
-        if !self.asterisk.is_idle() || !(has_calls || self.is_better(beat.from)) {
+        if !self.asterisk.is_idle()
+            || !(has_calls || (self.is_better(beat.from) && !self.is_forced()))
+        {
             return false;
         }
         self.drop_bid(now, effects);

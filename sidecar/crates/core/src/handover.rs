@@ -71,6 +71,10 @@ impl Node {
         to: Option<Seat>,
     ) -> Result<Seat, Suppression> {
         let mut best = Err(Suppression::NoSuccessor);
+        // R20: the word is for this node alone.
+        if self.is_forced() {
+            return best;
+        }
         for seat in self
             .peer_seats()
             .filter(|seat| to.is_none_or(|to| to == *seat))

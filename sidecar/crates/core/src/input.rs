@@ -120,4 +120,6 @@ pub enum Command {
     /// The Lease's seat map differs from this node's: read the Lease.
     #[serde(rename = "LookAtSeats")]
     ReadSeatMap,
+    /// A person says that the other nodes are off: serve without them (R20).
+    Force,
 }

@@ -1,6 +1,5 @@
 //! Invariants checked after every step. A violation ends the sidecar, which the guard restarts with its record.
 
-use crate::OnQuorumLoss;
 use crate::node::Node;
 use crate::rule::all_hold;
 
@@ -32,6 +31,10 @@ impl Node {
                 "I2: a grant is not above the highest epoch seen"
             );
         }
+        assert!(
+            self.bid.is_some() || !self.is_forced(),
+            "R20: a forced node bids"
+        );
         if now < self.quarantine_until {
             assert!(
                 self.bid.is_none() && self.grant.is_none(),
@@ -71,7 +74,7 @@ impl Node {
             );
         } else if !self.asterisk.is_inherited()
             && !self.asterisk.is_stopping()
-            && self.settings.on_quorum_loss == OnQuorumLoss::Demote
+            && !self.may_serve_without_quorum()
         {
             assert!(
                 self.covers_deadline(self.authority(now)),

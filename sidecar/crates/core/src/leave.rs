@@ -194,7 +194,7 @@ impl Node {
     /// How long a leaver waits for its dismissal. The other node of two stops without this vote, and may first have to watch the Lease (R9).
     pub(crate) fn leave_limit(&self) -> Duration {
         let timing = self.longest();
-        let watch = if self.node_count() == 2 && self.grant.is_some() {
+        let watch = if self.node_count() == 2 && self.has_witness() && self.grant.is_some() {
             timing.observed_hold(timing.witness_hold_alone)
         } else {
             Duration::ZERO

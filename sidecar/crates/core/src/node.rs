@@ -17,8 +17,8 @@ use crate::rule::{Rule, holds};
 use crate::seats::Membership;
 use crate::settings::{FoundAtStart, Settings, Start};
 use crate::{
-    BootTime, Cause, Command, Condition, Effect, Epoch, Incarnation, Input, MAX_NODES, Notice,
-    Record, Seat, SuspensionState, Timing,
+    BootTime, Cause, Command, Condition, Effect, Epoch, Force, Incarnation, Input, MAX_NODES,
+    Notice, Record, Seat, SuspensionState, Timing,
 };
 
 /// One voter and candidate of the quorum lease.
@@ -62,6 +62,8 @@ pub struct Node {
     pub(crate) longest: Option<Timing>,
     #[serde(skip)]
     pub(crate) suspension: SuspensionState,
+    #[serde(skip)]
+    pub(crate) force: Force,
 }
 
 impl Node {
@@ -117,6 +119,7 @@ impl Node {
         self.schedule_vote_ticks(&mut schedule);
         self.schedule_asterisk_ticks(&mut schedule);
         self.schedule_suspension_ticks(&mut schedule);
+        self.schedule_force_tick(&mut schedule);
         self.schedule_witness_ticks(&mut schedule);
         self.schedule_leaving_ticks(&mut schedule);
         earliest
@@ -154,6 +157,7 @@ impl Node {
             recorded: None,
             longest: None,
             suspension: SuspensionState::default(),
+            force: Force::Off,
         };
         if !holds(Rule::Quarantine) {
             node.quarantine_until = now;
@@ -251,6 +255,7 @@ impl Node {
             Command::Leave => self.on_leave_command(now, effects),
             Command::TrafficFailed { epoch } => self.on_traffic_failed(now, epoch, effects),
             Command::SeenEpoch(epoch) => self.on_epoch_in_api(now, epoch, effects),
+            Command::Force => self.on_force(now),
             Command::ReadSeatMap => self.on_seat_map_differs(),
         }
     }
@@ -259,6 +264,7 @@ impl Node {
     fn run_due_work(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         self.tick_asterisk(now, effects);
         self.tick_seats(now, effects);
+        self.tick_force(now, effects);
         self.tick_suspension(now, effects);
         self.tick_leaving(now, effects);
         self.wait_if_reconnected(now, effects);

@@ -24,6 +24,7 @@ impl Node {
             deadline: self.asterisk.confirmed_deadline(),
             holds_witness,
             is_without_quorum,
+            is_forced: self.force != crate::Force::Off,
             is_alone: self.is_alone(now),
             confirmed,
             acknowledged_at: match self.bid {

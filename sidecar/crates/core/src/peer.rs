@@ -114,12 +114,15 @@ impl Node {
             may_be_stale: !is_known_incarnation || is_overdue,
         };
         peer.record_message(now, message);
+        if self.on_message_while_listening(now, message, effects) {
+            return;
+        }
         if message.to_incarnation != self.incarnation {
             // This is how a struck node finds out: its peers consider the seat empty or reassigned.
             return self.witness.request_seat_map_read(now);
         }
         if !self.can_vote(now) {
-            return;
+            return self.await_next_beat_of_active(now, message);
         }
         if order != Ordering::Less {
             self.check_for_rival(now, message, claim, effects);

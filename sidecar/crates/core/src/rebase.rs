@@ -93,6 +93,9 @@ impl Node {
         self.asterisk
             .rebase(rebase, timing.kill_margin * 2, MAX_TIMEOUT, stop_horizon);
         self.rebase_suspension(rebase);
+        if let crate::Force::Listening(until) = &mut self.force {
+            *until = rebase.shift_due(*until);
+        }
         let leave_limit = self.leave_limit();
         if let Some(leaving) = &mut self.leaving {
             leaving.rebase(rebase, leave_limit + MAX_TIMEOUT);

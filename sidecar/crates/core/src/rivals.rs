@@ -1,6 +1,6 @@
 //! R15: resolving a split brain. While clocks run, votes and margins prevent two actives. Two cases remain: a whole machine was paused,
-//! including its clock and kernel timers (its votes then appear valid), and `onQuorumLoss: Continue`, which deliberately serves without
-//! votes.
+//! including its clock and kernel timers (its votes then appear valid), and a node that deliberately serves without
+//! votes (`onQuorumLoss: Continue`, R20).
 //!
 //! An active stops only on newer evidence from others, never for a higher epoch alone (R10). A voter that bids, or has voted for another
 //! node, no longer votes for this one, whatever this node's clock says. Of two actives, the one with the higher epoch was promoted later,
@@ -17,9 +17,7 @@ use crate::asterisk::AfterStop;
 use crate::bid::Vacancy;
 use crate::node::Node;
 use crate::rule::{Rule, holds};
-use crate::{
-    BootTime, Cause, Effect, Epoch, Holder, LeaseContent, Message, Notice, OnQuorumLoss, Seat,
-};
+use crate::{BootTime, Cause, Effect, Epoch, Holder, LeaseContent, Message, Notice, Seat};
 
 /// The fields of a rival's message beside its epoch.
 #[derive(Clone, Copy)]
@@ -63,9 +61,7 @@ impl Node {
     pub(crate) fn claim_lifetime(&self, now: BootTime) -> Duration {
         let deadtime = self.longest().deadtime;
         match self.bid.and_then(|bid| bid.promoted_at) {
-            Some(at) if self.settings.on_quorum_loss == OnQuorumLoss::Demote => {
-                deadtime.min(now.since(at))
-            }
+            Some(at) if !self.may_serve_without_quorum() => deadtime.min(now.since(at)),
             _ => deadtime,
         }
     }
@@ -132,7 +128,7 @@ impl Node {
 
     /// Never true for an inherited deadline, whose votes are unknown, or for a node configured to continue without a quorum.
     fn has_lost_votes(&self, now: BootTime) -> bool {
-        self.settings.on_quorum_loss == OnQuorumLoss::Demote
+        !self.may_serve_without_quorum()
             && !self.asterisk.is_inherited()
             && !self.covers_deadline(self.authority(now))
     }

@@ -22,7 +22,7 @@ pub struct Settings {
     /// The active's behaviour when its votes end.
     pub on_quorum_loss: OnQuorumLoss,
     /// Bare hosts without an API server: the seats are configured, no Lease is read or written.
-    /// Needs an odd number of nodes, since there is no witness.
+    /// There is no witness, so of two nodes both are needed for a majority.
     pub fixed_seats: Option<Seats>,
 }
 

@@ -182,7 +182,9 @@ impl Node {
             SuspensionEnd::Leaving
         } else if now >= suspended.since.after(self.suspension.limit) {
             SuspensionEnd::Limit
-        } else if self.has_attested_quorum(now) && self.deadline_to_arm(now) >= suspended.deadline {
+        } else if (self.has_attested_quorum(now) || self.is_forced())
+            && self.deadline_to_arm(now) >= suspended.deadline
+        {
             return self.resume_asterisk(now, effects);
         } else if self.has_other_taken_lease() {
             SuspensionEnd::OtherActive

@@ -62,8 +62,10 @@ pub struct View {
     pub known_lease_version: Option<u64>,
     /// It counts on the witness.
     pub holds_witness: bool,
-    /// The node serves without a quorum (`onQuorumLoss: Continue`), so another node may serve too.
+    /// The node serves without a quorum (`onQuorumLoss: Continue`, R20), so another node may serve too.
     pub is_without_quorum: bool,
+    /// A person has told it to serve without a majority, and that still holds (R20).
+    pub is_forced: bool,
     /// The node uses the long hold: it has depended on the witness for long, or no other node stays.
     pub is_alone: bool,
     /// Since when a quorum has confirmed its bid; zero without one.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use pbx_core::{Cause, Epoch, Notice, OnQuorumLoss, SuspensionEnd};
+use pbx_core::{Cause, Epoch, Notice, SuspensionEnd};
 
 use crate::world::faults::FAULTS_END;
 use crate::world::pod::Pod;
@@ -276,7 +276,7 @@ fn check_single_active(world: &World) -> Result<(), Failure> {
 
 /// I8 has the exceptions of I1.
 fn check_resumptions(world: &World) -> Result<(), Failure> {
-    let applies = world.clock_stops == 0 && world.on_quorum_loss == OnQuorumLoss::Demote;
+    let applies = world.excludes_rivals();
     match world.stale_resumption.filter(|_| applies) {
         None => Ok(()),
         Some((at, pod)) => Err(Failure::ResumedAfterAnother {
@@ -378,7 +378,7 @@ fn check_rivals(world: &World) -> Result<(), Failure> {
         .notices
         .iter()
         .find(|(.., notice)| gives_way(notice))
-        .filter(|_| world.clock_stops == 0 && world.on_quorum_loss == OnQuorumLoss::Demote);
+        .filter(|_| world.excludes_rivals());
     match first {
         Some((at, pod, _)) => Err(Failure::YieldedWithoutRival {
             pod: *pod,

@@ -1,7 +1,8 @@
 //! The flight recorder's entries and their encoding: [postcard](https://postcard.jamesmunns.com/wire-format) with a length in front.
 
 use pbx_core::{
-    BootTime, CallId, Effect, Epoch, Input, Node, Seat, Settings, Start, SuspensionState, Timing,
+    BootTime, CallId, Effect, Epoch, Force, Input, Node, Seat, Settings, Start, SuspensionState,
+    Timing,
 };
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,8 @@ pub enum Entry<N = Box<Node>> {
     CheckpointWithTiming(N, Timing),
     /// A checkpoint since 0.4.0, with [`Node::longest_timing`] and [`Node::suspension_state`].
     CheckpointWithSuspension(N, Option<Timing>, SuspensionState),
+    /// The same of a forced node, with [`Node::force`].
+    CheckpointWithForce(N, Option<Timing>, SuspensionState, Force),
 }
 
 /// Failover events outside the core, from which the latency can be broken down.

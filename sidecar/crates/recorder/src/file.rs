@@ -185,7 +185,8 @@ fn entries(mut reader: Reader<'_>) -> Result<Vec<Entry>, FlightError> {
             Entry::Start { .. }
             | Entry::Checkpoint(_)
             | Entry::CheckpointWithTiming(..)
-            | Entry::CheckpointWithSuspension(..),
+            | Entry::CheckpointWithSuspension(..)
+            | Entry::CheckpointWithForce(..),
         ) => Ok(entries),
         _ => Err(FlightError::NoInitialState),
     }

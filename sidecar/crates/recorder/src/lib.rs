@@ -196,6 +196,7 @@ fn trigger(at: BootTime, effect: &Effect) -> Option<Trigger> {
         | Notice::Resumed { .. }
         | Notice::SwitchoverRefused { .. }
         | Notice::SeatsChanged
+        | Notice::ForceEnded { .. }
         | Notice::Left => return None,
     };
     Some(Trigger {

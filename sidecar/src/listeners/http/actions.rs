@@ -128,6 +128,7 @@ fn action(name: &str, body: &[u8]) -> Result<Action, ErrorResponse> {
         "restart" => Action::RestartAsterisk,
         "reload" => Action::ReloadAsterisk,
         "fence" => Action::Fence,
+        "force" => Action::Force,
         "unfence" => Action::Unfence,
         "pause" => Action::Pause,
         "resume" => Action::Resume,

@@ -4,6 +4,7 @@ mod chaos;
 mod fence;
 mod first_promotion;
 mod heartbeat_key;
+mod last_server;
 mod quorum;
 mod suspension;
 mod timings;

@@ -161,6 +161,7 @@ fn action_name(action: &Action) -> &'static str {
         Action::RestartAsterisk => "restart",
         Action::ReloadAsterisk => "reload",
         Action::Fence => "fence",
+        Action::Force => "force",
         Action::Unfence => "unfence",
         Action::Pause => "pause",
         Action::Resume => "resume",

@@ -151,6 +151,7 @@ fn concerns_cluster(action: &Action) -> bool {
         | Action::CancelSwitchover
         | Action::Drill
         | Action::Fence
+        | Action::Force
         | Action::Unfence
         | Action::Pause
         | Action::Resume => true,

@@ -40,6 +40,7 @@ pub enum Action {
     Restart { pod: usize, keeps_record: bool },
     Pause { pod: usize },
     StopClock { pod: usize },
+    Force { pod: usize },
     Resume { pod: usize },
     Switchover { pod: usize },
     Replace { seat: u8 },
@@ -174,7 +175,8 @@ impl Model for Scenario {
             Property::always(OUTRANKED_STOPS, |_, state: &State| !state.has_ignored_rival),
             Property::always(NONE_RESUMES_LATE, |scenario: &Self, state: &State| {
                 let is_exempt = scenario.on_quorum_loss == OnQuorumLoss::Continue
-                    || state.fault_counts.clock_stops > 0;
+                    || state.fault_counts.clock_stops > 0
+                    || state.fault_counts.forces > 0;
                 is_exempt || !state.has_resumed_after_another
             }),
             Property::sometimes(FAILS_OVER, |_, state: &State| {
@@ -244,6 +246,7 @@ impl Scenario {
             used.clock_stops < limits.clock_stops,
             Action::StopClock { pod },
         );
+        offer(used.forces < limits.forces, Action::Force { pod });
         let is_active = node.view(NOW).role == Role::Active;
         offer(
             is_active && used.switchovers < limits.switchovers,
@@ -347,6 +350,14 @@ impl Scenario {
             Action::StopClock { pod } => {
                 used.clock_stops += 1;
                 self.stop_clock(state, pod);
+            }
+            Action::Force { pod } => {
+                used.forces += 1;
+                self.input(
+                    state,
+                    pod,
+                    pbx_core::Input::Command(pbx_core::Command::Force),
+                );
             }
             Action::Switchover { pod } => {
                 used.switchovers += 1;

@@ -20,6 +20,8 @@ pub struct FaultCounts {
     pub pauses: u8,
     /// Machines that stood still, clock and all.
     pub clock_stops: u8,
+    /// Nodes that were told to serve without a majority, rightly or not.
+    pub forces: u8,
     /// Asterisks that died by themselves.
     pub asterisk_crashes: u8,
     /// Switchovers that were ordered.
@@ -93,6 +95,7 @@ pub const NO_FAULTS: FaultCounts = FaultCounts {
     restarts_without_record: 0,
     pauses: 0,
     clock_stops: 0,
+    forces: 0,
     asterisk_crashes: 0,
     switchovers: 0,
     duplicates: 0,
@@ -144,7 +147,7 @@ const BASE: Scenario = Scenario {
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 31] = [
+pub const SCENARIOS: [Scenario; 32] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -297,6 +300,16 @@ pub const SCENARIOS: [Scenario; 31] = [
     Scenario {
         name: "continue",
         on_quorum_loss: OnQuorumLoss::Continue,
+        ..BASE
+    },
+    Scenario {
+        name: "three-forced",
+        nodes: 3,
+        initial_state: InitialState::Suspended,
+        limits: FaultCounts {
+            forces: 2,
+            ..NO_FAULTS
+        },
         ..BASE
     },
     Scenario {

@@ -158,6 +158,10 @@ pub enum Fault {
         seat: u8,
         for_ns: u64,
     },
+    /// A person says that the other nodes are off, whether or not they are (R20).
+    Force {
+        seat: u8,
+    },
     StopClockOfActive {
         for_ns: u64,
     },

@@ -94,7 +94,22 @@ impl World {
             ]);
             self.schedule(at, Event::Fault(fault));
         }
+        if seed % 17 == 16 {
+            self.force_at_random();
+        }
         self
+    }
+
+    /// A person takes an outage of the network for the loss of the other nodes, at one node or at two.
+    fn force_at_random(&mut self) {
+        let at = self.random.between(2 * SECOND, FAULTS_END - 10 * SECOND);
+        let (for_ns, spread_ns) = (8 * SECOND, 2 * SECOND);
+        self.schedule(at, Event::Fault(Fault::AllLinksDown { for_ns, spread_ns }));
+        for _ in 0..self.random.between(1, 3) {
+            let seat = self.random.between(0, self.nodes.into()) as u8;
+            let delay = self.random.between(0, for_ns);
+            self.schedule(at + delay, Event::Fault(Fault::Force { seat }));
+        }
     }
 
     /// Machines that are off for so long that their pods are replaced.
@@ -255,6 +270,11 @@ impl World {
             }
             Fault::AllLinksDown { for_ns, spread_ns } => self.isolate_all(for_ns, spread_ns),
             Fault::StopClock { seat, for_ns } => self.stop_clock(self.pod_in(seat), for_ns),
+            Fault::Force { seat } => {
+                self.still_forced.push(self.pod_in(seat));
+                self.forced.push(self.pod_in(seat));
+                self.command(self.pod_in(seat), Command::Force);
+            }
             Fault::StopClockOfActive { for_ns } => {
                 self.inject_on_active(|world, pod| world.stop_clock(pod, for_ns));
             }

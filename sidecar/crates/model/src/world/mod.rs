@@ -119,6 +119,10 @@ pub struct World {
     pub departures: u64,
     /// Machines that stood still, clock and all.
     pub clock_stops: u64,
+    /// The pods that were told to serve without a majority.
+    pub forced: Vec<usize>,
+    /// Those whose record still has that word.
+    pub still_forced: Vec<usize>,
     /// When the last period with two actives ended.
     pub contended_until: u64,
     /// The longest period with two actives after all faults and pauses had ended.
@@ -192,6 +196,8 @@ impl World {
             switchovers: 0,
             departures: 0,
             clock_stops: 0,
+            forced: Vec::new(),
+            still_forced: Vec::new(),
             contended_until: 0,
             longest_contention: 0,
             healed_at: None,
@@ -433,6 +439,10 @@ impl World {
         let is_suspending = !suspend_limit.is_zero();
         p.inputs
             .extend(is_suspending.then_some(Input::SuspendLimit(suspend_limit)));
+        self.still_forced.retain(|it| keeps_record || *it != pod);
+        let force = Input::Command(pbx_core::Command::Force);
+        p.inputs
+            .extend(self.still_forced.contains(&pod).then_some(force));
         p.inputs.extend(range.map(Input::Timings));
         let mut orders = Vec::new();
         let lead = p.timings.range().shortest.stop_lead();

@@ -51,12 +51,21 @@ impl World {
     fn serves_with_authority(&self, pod: usize) -> bool {
         let p = &self.pods[pod];
         let local = p.clock.local(self.now);
-        let has_quorum = match (&p.node, self.on_quorum_loss) {
-            (_, OnQuorumLoss::Demote) => true,
-            (Some(node), OnQuorumLoss::Continue) => !node.view(local).is_without_quorum,
-            (None, OnQuorumLoss::Continue) => false,
+        let has_quorum = match &p.node {
+            _ if self.on_quorum_loss == OnQuorumLoss::Demote && !self.forced.contains(&pod) => true,
+            // Its sidecar has lost the word with its record, and stops that Asterisk.
+            Some(node) if self.forced.contains(&pod) && node.view(local).epoch.is_none() => false,
+            Some(node) => !node.view(local).is_without_quorum,
+            None => false,
         };
         has_quorum && local >= p.behind_until
+    }
+
+    /// Whether none of the exceptions of I1 has occurred.
+    pub fn excludes_rivals(&self) -> bool {
+        self.clock_stops == 0
+            && self.on_quorum_loss == OnQuorumLoss::Demote
+            && self.forced.is_empty()
     }
 
     /// How the suspensions so far have ended.

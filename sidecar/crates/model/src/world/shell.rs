@@ -275,6 +275,9 @@ impl World {
     }
 
     fn on_notice(&mut self, pod: usize, notice: Notice) {
+        if matches!(notice, Notice::ForceEnded { .. }) {
+            self.still_forced.retain(|it| *it != pod);
+        }
         if notice == Notice::Left {
             self.pods[pod].is_terminating = true;
             self.schedule(self.now + 50 * MS, Event::EndPod { pod });

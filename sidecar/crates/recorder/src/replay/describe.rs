@@ -245,6 +245,7 @@ impl<'a> Describer<'a> {
             Command::TrafficFailed { epoch } => {
                 format!("the traffic could not be moved (epoch {})", epoch.0)
             }
+            Command::Force => "serve without a majority".into(),
             Command::ReadSeatMap => "the Lease has other seats".into(),
             Command::SeenEpoch(epoch) => {
                 format!("epoch {} stands where the traffic is written", epoch.0)
@@ -286,6 +287,7 @@ impl<'a> Describer<'a> {
                 format_duration(Duration::from_micros(*suspended_us))
             ),
             Notice::SeatsChanged => "the seats changed".into(),
+            Notice::ForceEnded { end } => format!("needs a majority again: {end:?}"),
             Notice::Left => "LEFT for good".into(),
         }
     }

@@ -174,8 +174,12 @@ impl Player<'_> {
                 node.restore_longest_timing(*longest);
                 self.on_checkpoint(&node)
             }
-            Entry::CheckpointWithSuspension(node, longest, suspension) => {
+            Entry::CheckpointWithSuspension(node, longest, suspension)
+            | Entry::CheckpointWithForce(node, longest, suspension, _) => {
                 let mut node = node.clone();
+                if let Entry::CheckpointWithForce(.., force) = entry {
+                    node.restore_force(*force);
+                }
                 if let Some(longest) = longest {
                     node.restore_longest_timing(*longest);
                 }

@@ -1,0 +1,156 @@
+//! One server is left, and a person tells it to serve.
+
+mod extended {
+    use std::time::Duration;
+
+    use pbx_crds::cluster::{FailoverSpec, OnQuorumLoss};
+    use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
+    use pbx_tests::call::Call;
+    use pbx_tests::cluster::wait_until;
+    use pbx_tests::ctl::pbxctl;
+    use pbx_tests::maintenance::wait_for_other;
+    use rustix::process::Signal;
+
+    const TIMEOUT: Duration = Duration::from_secs(40);
+    const DIALPLAN: &str = "[default]\nexten => 10,1,Answer()\n same => n,Wait(600)\n";
+
+    /// Returns the active too.
+    fn start(name: &str, count: u8, on_quorum_loss: OnQuorumLoss) -> (BareHosts, usize) {
+        let hosts = BareHosts::start_with(BareSettings {
+            failover: FailoverSpec {
+                on_quorum_loss,
+                ..FailoverSpec::default()
+            },
+            clients: 1,
+            has_vip: true,
+            files: vec![("extensions.conf".into(), DIALPLAN.into())],
+            ..BareSettings::plain(name, count)
+        })
+        .unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        (hosts, active)
+    }
+
+    fn call(hosts: &BareHosts) -> Call {
+        let (phone, mut call) = (hosts.host(hosts.count()), None);
+        wait_until("an answer", TIMEOUT, || {
+            call = Call::begin(&phone.path(), phone.address, PBX, "10").ok();
+            Ok(call.is_some())
+        })
+        .unwrap();
+        call.unwrap()
+    }
+
+    fn wait_problem(hosts: &BareHosts, index: usize, part: &str) {
+        wait_until(part, TIMEOUT, || {
+            let report = hosts
+                .report(index)
+                .ok()
+                .filter(|it| it.detail != "Starting");
+            Ok(report
+                .and_then(|it| it.problem)
+                .is_some_and(|it| it.message.contains(part)))
+        })
+        .unwrap();
+    }
+
+    fn force(hosts: &BareHosts, index: usize) {
+        wait_problem(hosts, index, "pbxctl force");
+        pbxctl(hosts, index, &["status"])
+            .unwrap()
+            .assert(4, &["pbxctl force"]);
+        pbxctl(hosts, index, &["force", "--yes"])
+            .unwrap()
+            .assert(0, &["serves without a majority"]);
+        wait_problem(hosts, index, "was told to serve");
+    }
+
+    #[test]
+    fn the_active_keeps_its_call_and_serves_until_a_reboot() {
+        let (hosts, last) = start("lastA", 3, OnQuorumLoss::Demote);
+        hosts.console(last, "database put made before 1").unwrap();
+        let (first, asterisk) = (call(&hosts), hosts.asterisk(last).unwrap().pid);
+        for step in [1, 2] {
+            hosts.crash((last + step) % 3).unwrap();
+        }
+        force(&hosts, last);
+        first.hang_up().unwrap();
+        assert_eq!(hosts.asterisk(last).unwrap().pid, asterisk);
+        hosts.kill_asterisk(last).unwrap();
+        call(&hosts).hang_up().unwrap();
+        hosts.sidecar(last).unwrap().signal(Signal::KILL).unwrap();
+        std::thread::sleep(Duration::from_secs(2));
+        call(&hosts).hang_up().unwrap();
+
+        hosts.crash(last).unwrap();
+        hosts.boot(last).unwrap();
+        force(&hosts, last);
+        call(&hosts).hang_up().unwrap();
+    }
+
+    #[test]
+    fn a_standby_serves_and_the_returning_servers_follow_it() {
+        let (hosts, active) = start("lastS", 3, OnQuorumLoss::Demote);
+        let [last, other] = [1, 2].map(|it| (active + it) % 3);
+        pbxctl(&hosts, last, &["force", "--yes"])
+            .unwrap()
+            .assert(1, &["is active"]);
+        hosts.host(last).cut().unwrap();
+        hosts
+            .console(active, "database put made elsewhere 1")
+            .unwrap();
+        let has = |index, key| {
+            hosts
+                .console(index, "database show made")
+                .is_ok_and(|it| it.contains(key))
+        };
+        wait_until("the copy", TIMEOUT, || Ok(has(other, "elsewhere"))).unwrap();
+        for index in [other, active] {
+            hosts.crash(index).unwrap();
+        }
+        hosts.host(last).heal().unwrap();
+        wait_problem(&hosts, last, "pbxctl force");
+        pbxctl(&hosts, last, &["force"])
+            .unwrap()
+            .assert(1, &["Make sure", "s ago", "--yes"]);
+        force(&hosts, last);
+        let first = call(&hosts);
+        hosts.console(last, "database put made alone 1").unwrap();
+        assert!(
+            hosts
+                .metrics(last)
+                .unwrap()
+                .contains("pbxha_without_quorum 1")
+        );
+
+        for index in [other, active] {
+            hosts.boot(index).unwrap();
+        }
+        assert_eq!(hosts.wait_healthy(TIMEOUT).unwrap(), last);
+        hosts
+            .wait_metrics(&["pbxha_without_quorum 0"], TIMEOUT)
+            .unwrap();
+        wait_until("both keys on all hosts", TIMEOUT, || {
+            Ok((0..3).all(|it| has(it, "elsewhere") && has(it, "alone")))
+        })
+        .unwrap();
+        first.hang_up().unwrap();
+    }
+
+    #[test]
+    fn two_servers_need_a_person_only_when_the_actives_machine_is_lost() {
+        let (hosts, first) = start("pair", 2, OnQuorumLoss::Continue);
+        hosts.kill_asterisk(first).unwrap();
+        let second = wait_for_other(&hosts, first, TIMEOUT).unwrap();
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        let kept = call(&hosts);
+        hosts.crash(first).unwrap();
+        wait_problem(&hosts, second, "without a quorum");
+        kept.hang_up().unwrap();
+        hosts.boot(first).unwrap();
+        assert_eq!(hosts.wait_healthy(TIMEOUT).unwrap(), second);
+        hosts.crash(second).unwrap();
+        force(&hosts, first);
+        call(&hosts).hang_up().unwrap();
+    }
+}
