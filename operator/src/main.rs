@@ -165,6 +165,7 @@ async fn run_as_leader(
         return Ok(());
     }
     tracing::info!(identity = %settings.identity, "leading");
+    metrics.leader.set(1);
     let client = api::client().await?;
     let permits = Permits::default();
     let shared = Shared {

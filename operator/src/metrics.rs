@@ -18,6 +18,8 @@ use crate::cluster_key::ClusterKey;
 #[derive(Clone)]
 pub struct Metrics {
     registry: Arc<Registry>,
+    /// 1 from the election on. A lost leadership ends the process.
+    pub leader: Gauge,
     /// Runs of the reconciler.
     pub reconciles: Counter,
     reconcile_errors: Family<ReasonLabels, Counter>,
@@ -57,6 +59,7 @@ struct CauseLabels {
 
 impl Metrics {
     pub fn new() -> Self {
+        let leader = Gauge::default();
         let reconciles = Counter::default();
         let reconcile_errors = Family::default();
         let active = Family::default();
@@ -67,6 +70,7 @@ impl Metrics {
         let failovers = Family::default();
         let switchovers = Family::default();
         let mut registry = Registry::with_prefix("pbxha");
+        registry.register("operator_leader", "1 while it leads", leader.clone());
         registry.register(
             "operator_reconciles",
             "Runs of the reconciler",
@@ -114,6 +118,7 @@ impl Metrics {
         );
         Self {
             registry: Arc::new(registry),
+            leader,
             reconciles,
             reconcile_errors,
             active,

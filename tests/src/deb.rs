@@ -42,6 +42,15 @@ const FILES: [(&str, &str); 18] = [
     ("packaging/sidecar.yaml", "usr/share/doc/pbx-ha/examples/sidecar.yaml"),
 ];
 
+/// The package's rules for Prometheus: those for servers, and the chart's last group, which needs no operator.
+pub fn server_alerts() -> Result<String> {
+    let read = |path: &'static str| fs::read_to_string(repository().join(path)).context(path);
+    let chart = read("charts/pbx-ha/files/alerts.yaml")?;
+    let nodes = chart.find("- name: pbx-ha-nodes\n");
+    let nodes = nodes.context("the chart has no group pbx-ha-nodes")?;
+    Ok(read("examples/systemd/alerts.yaml")? + &chart[nodes..])
+}
+
 /// Writes `pbx-ha_VERSION_ARCHITECTURE.deb` into the folder `out`. `licences` has the licence texts of all that is in the programs,
 /// and `html` the manual as a site.
 pub fn build(
@@ -94,6 +103,9 @@ pub fn build(
     for (source, target) in FILES {
         copy(&repository().join(source), &root.join(target), 0o644)?;
     }
+    let shared = root.join("usr/share/pbx-ha");
+    fs::create_dir_all(&shared).context("create the folder of the alerts")?;
+    fs::write(shared.join("alerts.yaml"), server_alerts()?).context("write the alerts")?;
     let changelog = format!(
         "pbx-ha ({version}) stable; urgency=medium\n\n  * See /usr/share/doc/pbx-ha/CHANGELOG.md.\n\n -- {maintainer}  {date}\n"
     );

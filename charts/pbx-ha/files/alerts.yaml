@@ -4,11 +4,19 @@ groups:
 - name: pbx-ha
   rules:
   - alert: PbxNobodyServes
-    expr: sum by (namespace, cluster) (pbxha_cluster_active) == 0
+    # Without the API server no operator leads, and its series vanish. Then each cluster counts whose sidecars were just seen, or for which this alert
+    # is already raised. Only a leading operator can tell that one was deleted or hibernated.
+    expr: >-
+      sum by (namespace, cluster) (pbxha_cluster_active) == 0
+      or (
+        count by (namespace, cluster) (last_over_time(pbxha_active{namespace!=""}[3m]) or ALERTS{alertname="PbxNobodyServes", namespace!=""})
+        unless on (namespace, cluster) (max_over_time(pbxha_active[1m]) == 1 or pbxha_cluster_active)
+        unless on () pbxha_operator_leader == 1
+      )
     for: 15s
     labels: {severity: critical}
     annotations:
-      summary: "{{ $labels.cluster }}: no Asterisk is active."
+      summary: "{{ $labels.cluster }}: no Asterisk is known to be active."
       description: "No phone is answered. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
       runbook: docs/troubleshooting.md#reasons
   - alert: PbxNotRedundant
@@ -35,22 +43,31 @@ groups:
       description: "The status says what to keep. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
       runbook: docs/storage.md#when-the-data-is-at-risk
   - alert: PbxFailover
-    # A cause that has not come before is a new series, of which increase() sees nothing.
-    expr: (pbxha_cluster_failovers_total unless pbxha_cluster_failovers_total offset 10m) or increase(pbxha_cluster_failovers_total[10m]) > 0
+    # A cause that has not come before is a new series, of which increase() sees nothing. A series that is back after failed scrapes is not new,
+    # unless the operator has answered without it.
+    expr: >-
+      (pbxha_cluster_failovers_total unless last_over_time(pbxha_cluster_failovers_total[1d] offset 10m))
+      or (pbxha_cluster_failovers_total and count_over_time(pbxha_cluster_failovers_total[10m])
+        < on (job, instance) group_left () max by (job, instance) (count_over_time(pbxha_operator_reconciles_total[10m])))
+      or increase(pbxha_cluster_failovers_total[10m]) > 0
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.cluster }} has failed over: {{ $labels.cause }}."
       description: "Another node took over. Run: kubectl pbx why -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
       runbook: docs/troubleshooting.md#why-did-it-fail-over
   - alert: PbxAsteriskRestarted
-    expr: (pbxha_cluster_asterisk_restarts_total unless pbxha_cluster_asterisk_restarts_total offset 10m) or increase(pbxha_cluster_asterisk_restarts_total[10m]) > 0
+    expr: >-
+      (pbxha_cluster_asterisk_restarts_total unless last_over_time(pbxha_cluster_asterisk_restarts_total[1d] offset 10m))
+      or (pbxha_cluster_asterisk_restarts_total and count_over_time(pbxha_cluster_asterisk_restarts_total[10m])
+        < on (job, instance) group_left () max by (job, instance) (count_over_time(pbxha_operator_reconciles_total[10m])))
+      or increase(pbxha_cluster_asterisk_restarts_total[10m]) > 0
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.node }}: Asterisk was started again in place. Without calls.recover its calls have ended."
       description: "No standby could take over, or moves were held back. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
       runbook: docs/health.md#moves-that-are-not-made
   - alert: PbxOperatorAway
-    expr: absent(pbxha_operator_reconciles_total)
+    expr: absent(pbxha_operator_leader == 1)
     for: 5m
     labels: {severity: warning}
     annotations:
