@@ -203,6 +203,7 @@ pub fn report(name: &str) -> NodeReport {
         terminating: false,
         paused: false,
         fenced: false,
+        active_lost_at: None,
         problem: None,
         ledger,
     };

@@ -209,6 +209,19 @@ impl Controller {
         )
     }
 
+    /// Whether this node could win an election, and the problem if it waits for votes.
+    fn diagnose_quorum(&mut self, view: &CoreView) -> (bool, Option<Problem>) {
+        let (config, has_api) = (&self.context.config, self.api.is_reachable());
+        let quorum = &mut self.published.quorum_diagnosis;
+        quorum.on_view(view);
+        if quorum.can_win_election(config, view, has_api) {
+            return (true, None);
+        }
+        let has_data = data::data_report(&self.context).is_some_and(|it| it.has_items);
+        let no_majority = force::no_majority_problem(config, view).filter(|_| has_data);
+        (false, quorum.problem(config, view, has_api).or(no_majority))
+    }
+
     pub(super) fn publish(&mut self) {
         let view = self.context.channels.view.latest_and_update();
         if !view.has_started {
@@ -220,18 +233,12 @@ impl Controller {
         let [suspended, old_guard] = self.suspension_problems();
         let (server, [service, pending, of_host]) = self.server_inputs();
         let warnings = self.warnings(&view);
+        let (can_win_election, silent_peers) = self.diagnose_quorum(&view);
         let stalled = self.probes.problem(&self.context, &self.health);
         let (context, config) = (&self.context, &self.context.config);
         let configs = &self.asterisk.config;
-        let quorum = &mut self.published.quorum_diagnosis;
-        quorum.on_view(&view);
-        let can_win_election = quorum.can_win_election(config, &view, self.api.is_reachable());
-        let silent_peers = quorum.problem(config, &view, self.api.is_reachable());
-        let has_data = data::data_report(context).is_some_and(|it| it.has_items);
-        let no_majority =
-            force::no_majority_problem(config, &view).filter(|_| has_data && !can_win_election);
-        let [suspended, silent_peers] = [suspended, silent_peers.or(no_majority)]
-            .map(|it| Some(force::with_remedy(config, it?)));
+        let [suspended, silent_peers] =
+            [suspended, silent_peers].map(|it| Some(force::with_remedy(config, it?)));
         let timings = timings_problem(config, &view);
         let no_quorum = force::forced_problem(config, &view).or_else(|| no_quorum_problem(&view));
         let key_mismatch = key_mismatch_problem(config, &view);

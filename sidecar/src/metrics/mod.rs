@@ -122,11 +122,7 @@ impl Metrics {
                 "suspended",
                 "1 while Asterisk is suspended",
             ),
-            without_quorum: register(
-                metrics_registry,
-                "without_quorum",
-                "1 while it serves without a majority",
-            ),
+            without_quorum: register(metrics_registry, "without_quorum", "1 while serving alone"),
             suspensions: register(metrics_registry, "suspensions", "Suspensions, by outcome"),
             suspended_seconds: register(metrics_registry, "suspended_seconds", "Their length"),
             redundant: register(

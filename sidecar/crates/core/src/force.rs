@@ -98,7 +98,7 @@ impl Node {
     pub(crate) fn tick_force(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         match self.force {
             Force::Listening(_) if self.hears_majority(now) => {
-                self.end_force(ForceEnd::Majority, effects)
+                self.end_force(ForceEnd::Majority, effects);
             }
             Force::Listening(until) if now >= until && self.may_begin_forced(now) => {
                 self.force = Force::Serving;

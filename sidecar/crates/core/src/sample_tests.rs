@@ -418,6 +418,7 @@ fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node 
     Node {
         longest: None,
         suspension: SuspensionState::default(),
+        force: crate::Force::Off,
         settings: settings(OnQuorumLoss::Demote),
         incarnation: INCARNATION,
         former_incarnation: Some(Incarnation(14)),
