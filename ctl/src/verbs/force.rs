@@ -41,7 +41,7 @@ fn risks(report: &Report, has_services: bool) -> String {
     let silent = report.peers.iter().flatten().filter(|it| !it.heard);
     let silent: Vec<_> = silent.map(|it| &*it.name).collect();
     let mut sentences = vec![format!(
-        "Make sure that these servers are off: {}. If they are only out of reach, two Asterisks answer, and the calls of one end when they meet",
+        "Make sure that these servers are off: {}. From here a server that is only out of reach looks dead too. Then two Asterisks answer, and when they meet, the other one usually loses its calls",
         silent.join(", ")
     )];
     sentences.push(match &report.active_lost_at {
@@ -59,9 +59,9 @@ fn risks(report: &Report, has_services: bool) -> String {
     if report.data.as_ref().is_some_and(|it| !it.has_items) {
         sentences.push("It has no replicated data".into());
     }
-    sentences.push("Files and keys merge when the others return".into());
+    sentences.push("Voicemail and keys merge when the others return. If you edit Asterisk's files here, newer ones of theirs are set aside".into());
     if has_services {
-        sentences.push("Databases do not: if another server has changes that this one lacks, one of the two is set aside".into());
+        sentences.push("Databases do not merge: if another server has changes that this one lacks, one of the two is set aside".into());
     }
     sentences.join(". ")
 }

@@ -98,6 +98,7 @@ impl Controller {
                 Ok(ActionStart::Pending(WaitFor::Switchover))
             }
             Action::Promote => self.begin_promotion(),
+            Action::Force if self.asterisk.lockout.is_set() => Err(fenced_refusal()),
             Action::Force => {
                 self.begin_force()?;
                 let listened_at = now().after(self.context.config.settings.timing.deadtime);

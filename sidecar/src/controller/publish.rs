@@ -217,7 +217,8 @@ impl Controller {
         if quorum.can_win_election(config, view, has_api) {
             return (true, None);
         }
-        let has_data = data::data_report(&self.context).is_some_and(|it| it.has_items);
+        let has_data = config.file.asterisk.managed_dir.is_some()
+            || data::data_report(&self.context).is_some_and(|it| it.has_items);
         let no_majority = force::no_majority_problem(config, view).filter(|_| has_data);
         (false, quorum.problem(config, view, has_api).or(no_majority))
     }

@@ -234,7 +234,7 @@ pub fn no_quorum_problem(view: &CoreView) -> Option<Problem> {
     view.is_without_quorum.then(|| Problem {
         reason: WITHOUT_QUORUM.into(),
         message: "serving without a quorum, since failover.onQuorumLoss is Continue: another node may serve too; \
-                  mend the network between the nodes, or the way to the API server"
+                  start the other nodes, or mend the network between them or to the API server"
             .into(),
     })
 }

@@ -216,15 +216,20 @@ impl Daemon {
         let initial_state =
             read_initial_state(&mut link, settings.timing.deadtime + GUARD_TIMEOUT).await;
         let mut work = PendingWork::default();
+        let record = records.read_record();
         let start = Start {
             now: now(),
             incarnation: config::new_incarnation(),
-            record: records.read_record().filter(|record| {
+            record: record.filter(|record| {
                 // Without an API server the seats are fixed, so a node that left may rejoin after its quarantine.
                 !record.has_left || settings.fixed_seats.is_none()
             }),
             guard: initial_state.map_or(FoundAtStart::Nothing, |event| found_at_start(&event)),
         };
+        // A server that was stopped and is now alone would begin at epoch 1, below its own history and below any rival (R15).
+        let left_at = record.filter(|_| start.record.is_none());
+        let seen = left_at.map(|it| Input::Command(Command::SeenEpoch(it.highest_epoch)));
+        work.inputs.extend(seen);
         tracing::info!(seat = settings.seat.0, has_record = start.record.is_some(), found = ?start.guard, "core starts");
         let node = Node::new(settings, start, &mut work.effects);
         let recorder = Recorder::new(&settings, &start, &work.effects, &node);

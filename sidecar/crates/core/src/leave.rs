@@ -85,8 +85,11 @@ impl Node {
     pub(crate) fn on_leave(&mut self, now: BootTime, leave: &Message, effects: &mut Vec<Effect>) {
         self.peers[usize::from(leave.from.0)].is_leaving = true;
         let remaining_authority = self.authority_without(now, leave.from);
+        // Two servers have no other vote to wait for.
+        let goes_on_alone =
+            self.node_count() == 2 && !self.has_witness() && self.may_serve_without_quorum();
         if !self.is_serving()
-            || !self.covers_deadline(remaining_authority)
+            || !(self.covers_deadline(remaining_authority) || goes_on_alone)
             || self.awaits_long_hold(now)
         {
             return;
