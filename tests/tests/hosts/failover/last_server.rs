@@ -152,5 +152,11 @@ mod extended {
         hosts.crash(second).unwrap();
         force(&hosts, first);
         call(&hosts).hang_up().unwrap();
+
+        let epoch = hosts.report(first).unwrap().epoch;
+        hosts.shut_down(first).unwrap();
+        hosts.upgrade(first).unwrap();
+        call(&hosts).hang_up().unwrap();
+        assert!(hosts.report(first).unwrap().epoch > epoch);
     }
 }
