@@ -100,6 +100,7 @@ impl Known {
         let (listing, own) = self.listed.as_ref()?;
         let kept = listing.kept_by(own).into_iter();
         let (unknown, known): (Vec<_>, Vec<_>) = kept.partition(|it| it.1 == Loss::CatalogLost);
+        let newest_bytes = own.newest().map_or(0, |it| it.stored.bytes);
         let largest = unknown.iter().max_by_key(|(it, _)| it.stored.bytes);
         let kept = known.iter().chain(largest).map(|(archive, cause)| {
             let what = match cause {
@@ -108,6 +109,9 @@ impl Known {
                     "the archives have lost most of the files or of the database of"
                 }
                 Loss::BeganEmpty => "this cluster has begun without the data of",
+                Loss::CatalogLost if archive.is_larger_than(newest_bytes) => {
+                    "a catalog is gone, and data may be: the newest archive is smaller than"
+                }
                 Loss::CatalogLost => {
                     "the catalog is gone (a file whose name begins with a dot), so earlier archives are kept: `backup --list` has them, and the largest is"
                 }

@@ -224,24 +224,30 @@ impl Listing {
 }
 
 fn loss(new: &Entry, earlier: &Archive, own: &Series, is_first: bool) -> Option<Loss> {
-    let Catalog { since, entries, .. } = &own.catalog;
+    if let Some(entry) = &earlier.entry {
+        return loss_by_counts(new, entry, is_first);
+    }
+    if is_first {
+        return (new.bytes < earlier.stored.bytes).then_some(Loss::BeganEmpty);
+    }
     // After the loss of the newest catalog, the only counts may be those of an archive that has expired.
-    let expired = entries.iter().rfind(|it| !it.is_incomplete);
+    let expired = own.catalog.entries.iter().rfind(|it| !it.is_incomplete);
     let expired = expired.filter(|_| own.last_counted().is_none());
-    let Some(mut before) = earlier.entry.as_ref().or(expired).map(|it| it.contents) else {
-        let is_smaller = new.bytes < earlier.stored.bytes;
-        return if is_first {
-            is_smaller.then_some(Loss::BeganEmpty)
-        } else if new.is_incomplete {
-            None
-        } else if earlier.is_twice(new.bytes) {
-            Some(Loss::FewerFiles)
-        } else {
-            // The owner has acknowledged that the counts are gone, and no loss of data since.
-            let has_lost_counts = since.is_some() && entries.is_empty();
-            (has_lost_counts && is_smaller).then_some(Loss::CatalogLost)
-        };
+    let by_size = if new.is_incomplete {
+        None
+    } else if earlier.is_twice(new.bytes) {
+        Some(Loss::FewerFiles)
+    } else {
+        // Recordings hide the loss of all voicemail from that comparison.
+        let has_lost_counts = own.catalog.since.is_some();
+        (has_lost_counts && earlier.is_larger_than(new.bytes)).then_some(Loss::CatalogLost)
     };
+    let by_counts = expired.and_then(|it| loss_by_counts(new, it, false));
+    by_counts.or(by_size)
+}
+
+fn loss_by_counts(new: &Entry, earlier: &Entry, is_first: bool) -> Option<Loss> {
+    let mut before = earlier.contents;
     // An archive that had no room for the recordings, or got no dump, is still the newest of all else.
     if new.is_incomplete {
         (before.files, before.dump_bytes) = (0, 0);

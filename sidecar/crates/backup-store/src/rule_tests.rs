@@ -397,9 +397,9 @@ fn a_wipe_that_recordings_hide_is_noticed_without_the_counts_of_the_last_archive
         files: 1000,
         ..FULL
     };
-    for is_acknowledged in [false, true] {
+    for (first, is_acknowledged) in [(full, false), (Contents::default(), false), (full, true)] {
         let mut store = Memory::default();
-        store.back_up(ORIGINAL, "01T02:00", full);
+        store.back_up(ORIGINAL, "01T02:00", first);
         let older = store.catalogs.clone();
         store.back_up(ORIGINAL, "02T02:00", full);
         store.archives.remove(0);

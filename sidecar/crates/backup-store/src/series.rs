@@ -18,6 +18,8 @@ const RETRY_PAUSES: [SignedDuration; 3] = [
 const MIN_BYTES: u64 = 100;
 /// An archive without an entry has no counts. If it is smaller than this, half its size may be one message.
 const NOTABLE_BYTES: u64 = 1 << 20;
+/// Two archives of the same data differ by less.
+const SIZE_TOLERANCE: u64 = 64 << 10;
 /// A gap between archives that is more than so many times any other may be a clock's jump. A weekend is three times a day.
 const JUMP_FACTOR: i32 = 4;
 
@@ -67,6 +69,11 @@ impl Archive {
     /// Whether a complete archive of `bytes` has lost most of this one, as far as sizes tell.
     pub(crate) fn is_twice(&self, bytes: u64) -> bool {
         self.stored.bytes >= NOTABLE_BYTES && 2 * bytes < self.stored.bytes
+    }
+
+    /// Whether it holds data that an archive of `bytes` lacks.
+    pub fn is_larger_than(&self, bytes: u64) -> bool {
+        self.stored.bytes > bytes.saturating_add(SIZE_TOLERANCE)
     }
 
     /// It was made no earlier than this, unless both clocks were ahead.

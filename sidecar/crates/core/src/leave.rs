@@ -88,10 +88,8 @@ impl Node {
         // Two servers have no other vote to wait for.
         let goes_on_alone =
             self.node_count() == 2 && !self.has_witness() && self.may_serve_without_quorum();
-        if !self.is_serving()
-            || !(self.covers_deadline(remaining_authority) || goes_on_alone)
-            || self.awaits_long_hold(now)
-        {
+        let is_covered = self.covers_deadline(remaining_authority) && !self.awaits_long_hold(now);
+        if !self.is_serving() || !(is_covered || goes_on_alone) {
             return;
         }
         let epoch = self.bid.expect("a serving node has a bid").epoch;
