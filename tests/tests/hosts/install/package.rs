@@ -17,6 +17,7 @@ use super::rights::{
 const PAGE: &str = concat!(
     include_str!("../../../../docs/servers/install.md"),
     include_str!("../../../../docs/servers/upgrade.md"),
+    include_str!("../../../../docs/last_server.md"),
 );
 const VIP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 18, 167, 50), 5060);
 const INSTALL: &str = "apt-get install -y ./pbx-ha_*.deb";
@@ -297,6 +298,36 @@ mod extended {
             move_role(servers, turn % 2, command, &mut lasting, client);
         }
         lasting.hang_up().unwrap();
+    }
+
+    #[test]
+    fn two_servers_are_set_up_without_a_voter_and_the_last_one_is_forced() {
+        let lan = Lan::create("debtwo", Ipv4Addr::new(198, 18, 167, 0), 3).unwrap();
+        let (hosts, folder) = (lan.hosts(), tempfile::tempdir().unwrap());
+        let package = systemd_server::package(folder.path()).unwrap();
+        let first = boot(&hosts[0], &package, OFFICE);
+        let second = boot(&hosts[1], &package, "install /dev/null /opt/lookup");
+        let (servers, client) = ([&first, &second], &hosts[2]);
+        for server in servers {
+            server.run(INSTALL).unwrap();
+        }
+        let init = documented("pbxctl init --no-voter");
+        first.run(&format!("{init} --yes")).unwrap();
+        second.receive(&first.home("pbx-b.join").unwrap()).unwrap();
+        second.run(&documented("pbxctl join")).unwrap();
+        wait_healthy(servers, 0, client, VIP).unwrap();
+        let mut lasting = call(client, VIP);
+        let restart = "systemctl restart pbx-ha-asterisk";
+        move_role(servers, 0, restart, &mut lasting, client);
+        lasting.hang_up().unwrap();
+
+        hosts[1].cut().unwrap();
+        wait_until("the status to name the verb", TIMEOUT, || {
+            Ok(first.run("pbxctl status | grep 'pbxctl force'").is_ok())
+        })
+        .unwrap();
+        first.run("pbxctl force --yes").unwrap();
+        call(client, VIP).hang_up().unwrap();
     }
 
     #[test]
