@@ -71,9 +71,13 @@ pub(super) fn no_majority_problem(config: &ValidatedConfig, view: &CoreView) -> 
     })
 }
 
-/// Adds the way out to the problem of a node without a majority.
-pub(super) fn with_remedy(config: &ValidatedConfig, mut problem: Problem) -> Problem {
-    if config.file.kubernetes.is_none() && !config.file.vote_only {
+/// Adds the way out to the problem of a node without a majority. The verb refuses while a vote for the active lasts.
+pub(super) fn with_remedy(
+    config: &ValidatedConfig,
+    view: &CoreView,
+    mut problem: Problem,
+) -> Problem {
+    if config.file.kubernetes.is_none() && !config.file.vote_only && view.active.is_none() {
         problem.message +=
             ". If the others are off and cannot be started, run `pbxctl force` on this server";
     }

@@ -239,7 +239,7 @@ impl Controller {
         let (context, config) = (&self.context, &self.context.config);
         let configs = &self.asterisk.config;
         let [suspended, silent_peers] =
-            [suspended, silent_peers].map(|it| Some(force::with_remedy(config, it?)));
+            [suspended, silent_peers].map(|it| Some(force::with_remedy(config, &view, it?)));
         let timings = timings_problem(config, &view);
         let no_quorum = force::forced_problem(config, &view).or_else(|| no_quorum_problem(&view));
         let key_mismatch = key_mismatch_problem(config, &view);
