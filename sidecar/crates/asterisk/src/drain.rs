@@ -42,7 +42,9 @@ pub struct CallSet {
     channels: BTreeMap<String, String>,
     /// The bridge of each channel that was in one when the list was made.
     bridges: BTreeMap<String, String>,
-    /// The channels whose phones now talk to another node. Nobody hangs these up.
+    /// The channels that an ARI program has added to its calls.
+    of_programs: BTreeSet<String>,
+    /// The channels whose phones or programs now talk to another node. Nobody hangs these up.
     moved: BTreeSet<String>,
 }
 
@@ -63,14 +65,17 @@ impl CallSet {
             let bridge = entry.only("BridgeId").filter(|bridge| !bridge.is_empty())?;
             Some((entry.only("Uniqueid")?.to_owned(), bridge.to_owned()))
         });
+        let of_programs = entries.iter().filter(|it| is_added_by_program(it));
+        let of_programs = of_programs.filter_map(|it| it.only("Uniqueid"));
         Self {
             channels,
             bridges: bridges.collect(),
+            of_programs: of_programs.map(str::to_owned).collect(),
             moved: BTreeSet::new(),
         }
     }
 
-    /// Stops counting the calls that move to another node. `legs_of` has the number of phones in such a call, for the unique id of its first channel.
+    /// Stops counting the calls that move to another node, and the channels of ARI programs, which follow the role. `legs_of` has the number of phones in such a call, for the unique id of its first channel.
     /// Linked ids would not do: the members of a conference share one, and each moves or stays by itself.
     pub fn leave_out(&mut self, legs_of: impl Fn(&str) -> Option<usize>) {
         let conversations: BTreeSet<&String> = (self.bridges.iter())
@@ -79,7 +84,9 @@ impl CallSet {
             .collect();
         let is_moving = |id: &String, _: &mut String| {
             let bridge = self.bridges.get(id);
-            legs_of(id).is_some() || bridge.is_some_and(|bridge| conversations.contains(bridge))
+            legs_of(id).is_some()
+                || self.of_programs.contains(id)
+                || bridge.is_some_and(|bridge| conversations.contains(bridge))
         };
         let moved = self.channels.extract_if(.., is_moving);
         self.moved.extend(moved.map(|(id, _)| id));
@@ -119,6 +126,12 @@ pub struct FragileCalls {
 fn driver(entry: &Message) -> &str {
     let name = entry.get("Channel").unwrap_or_default();
     name.split('/').next().unwrap_or_default()
+}
+
+/// One that the dialplan has dialled, or that has called in, runs another application.
+fn is_added_by_program(entry: &Message) -> bool {
+    let application = entry.get("Application").unwrap_or_default();
+    ADDED_DRIVERS.contains(&driver(entry)) && ["", "Stasis"].contains(&application)
 }
 
 impl FragileCalls {
@@ -356,6 +369,24 @@ mod tests {
         assert_eq!((calls.count(), calls.has_only_moved()), (1, false));
         calls.on_hangup("d");
         assert_eq!((calls.count(), calls.has_only_moved()), (0, true));
+    }
+
+    #[test]
+    fn a_drain_waits_for_no_channel_that_only_an_ari_program_would_end() {
+        let running = |name: &str, id: &str, application: &str| {
+            let field = format!("Application: {application}\r\nLinkedid");
+            channel(name, id, id).replace("Linkedid", &field)
+        };
+        let text = running("PJSIP/1", "caller", "Stasis")
+            + &running("UnicastRTP/bot", "bot", "Stasis")
+            + &running("Recorder/ARI", "recorder", "")
+            + &running("WebSocket/in", "browser", "Echo");
+        let mut calls = CallSet::of(&read_messages(&text));
+        calls.leave_out(|_| None);
+        assert_eq!(calls.count(), 2);
+        calls.on_hangup("caller");
+        calls.on_hangup("browser");
+        assert!(calls.has_only_moved());
     }
 
     #[test]

@@ -260,7 +260,10 @@ fn a_program_keeps_its_conversation_and_a_mute_through_two_failovers() {
 
 mod extended {
     use pbx_ari_state::operations::{OPERATIONS, Treatment};
+    use pbx_crds::switchover::SwitchoverState;
+    use pbx_tests::call::Caller;
     use pbx_tests::call_flows::seeds;
+    use pbx_tests::maintenance::{vip_settings, wait_state};
     use rustix::process::Signal;
 
     use super::*;
@@ -290,6 +293,39 @@ mod extended {
             (&fail_over, &wait_idle),
         )
         .unwrap();
+    }
+
+    /// The program has followed the role, and cannot end its bot's channel.
+    #[test]
+    fn a_drain_ends_with_the_caller_although_the_channel_of_its_bot_is_left() {
+        let files = [
+            ("extensions.conf", DIALPLAN),
+            ("ari.conf", ari::CONFIGURATION),
+        ];
+        let hosts = &BareHosts::start_with(BareSettings {
+            has_ari: true,
+            files: files.map(|(name, text)| (name.into(), text.into())).into(),
+            ..vip_settings("ariDrain")
+        })
+        .unwrap();
+        let (active, desk) = (
+            hosts.wait_healthy(TIMEOUT).unwrap(),
+            hosts.host(hosts.count()),
+        );
+        let client = Client::new(&desk.path(), VIP, KEY);
+        let _program = Program::start(client, "kiosk", ari::bot::answer_with_bot).unwrap();
+        let caller = Caller {
+            follows_contact: true,
+            ..Caller::default()
+        };
+        let call =
+            Call::begin_with_audio_as(caller, &desk.path(), desk.address, PBX, "601").unwrap();
+        wait_audio(|| call.take_audio_gap());
+        hosts.request_switchover(active, "any Drain").unwrap();
+        wait_for_other(hosts, active, SHORT_TIMEOUT).unwrap();
+        wait_state(hosts, active, SwitchoverState::Draining).unwrap();
+        call.hang_up().unwrap();
+        wait_state(hosts, active, SwitchoverState::Done).unwrap();
     }
 
     #[test]
