@@ -40,11 +40,11 @@ pub enum FlushError {
 }
 
 /// How AstDB is committed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Commit {
-    /// Each write by itself: before a kill.
+#[derive(Clone, Copy)]
+enum Commit {
+    /// Each write by itself.
     EachWrite,
-    /// Within Asterisk's transactions, which causes no warnings: before a drain, whose exit commits the rest.
+    /// Within Asterisk's transactions.
     Transaction,
 }
 
@@ -69,19 +69,19 @@ impl Commit {
 }
 
 /// Returns once all that Asterisk has acknowledged is in AstDB's file, and keeps it so for the next two seconds.
-pub async fn keep_flushed(built_config: &BuiltConfig, commit: Commit) -> Result<(), FlushError> {
+pub async fn keep_flushed(built_config: &BuiltConfig) -> Result<(), FlushError> {
     let start = async {
         let ami = built_config.sequential_ami();
         // Any query wakes Asterisk's thread if that is idle, and it would undo the second commit at once.
         Commit::Transaction.run(&ami).await?;
         let has_batch = submit_cdrs(&ami).await;
-        commit.run(&ami).await?;
+        Commit::EachWrite.run(&ami).await?;
         Ok((ami, has_batch))
     };
     let started = timeout(START_TIMEOUT, start).await;
     let (ami, has_batch) = started.unwrap_or(Err(FlushError::TimedOut))?;
     spawn_local(timeout(REPEAT_TIME, async move {
-        while commit.run(&ami).await.is_ok() {
+        while Commit::EachWrite.run(&ami).await.is_ok() {
             if has_batch {
                 submit_cdrs(&ami).await;
             }

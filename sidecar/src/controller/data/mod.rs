@@ -4,7 +4,7 @@ pub(super) mod candidacy;
 
 use std::time::Duration;
 
-use pbx_asterisk::flush::{self, Commit};
+use pbx_asterisk::flush;
 use pbx_core::{BootTime, Seat};
 use pbx_crds::copies::{COPY_BEHIND, CopyStatus, DATA_REASONS, DataProblemStatus, why_behind};
 use pbx_crds::data_holders::DataReport;
@@ -131,14 +131,13 @@ pub(crate) fn data_report(context: &Context) -> Option<DataReport> {
 pub(crate) fn flush_asterisk(
     context: &Context,
     asterisk: &AsteriskLifecycle,
-    commit: Commit,
 ) -> impl Future<Output = bool> + use<> {
     let asterisk = asterisk.serving(context);
     async move {
         let Some((built_config, _)) = asterisk else {
             return true;
         };
-        let flushed = flush::keep_flushed(&built_config, commit).await;
+        let flushed = flush::keep_flushed(&built_config).await;
         if let Err(error) = &flushed {
             tracing::warn!(error = %chain(error), "cannot commit AstDB: if Asterisk is killed, the keys of its last second are lost");
         }

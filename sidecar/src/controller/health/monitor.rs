@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::flush::Commit;
 use pbx_crds::health::HealthSpec;
 use pbx_health::{
     Assessment, Decision, HealthMonitor, HealthPolicy, PolicyInput, Reading, Scoreboard,
@@ -209,7 +208,7 @@ impl HealthState {
         }
         let (sync, flushed) = (
             data::sync(context, asterisk, None),
-            data::flush_asterisk(context, asterisk, Commit::EachWrite),
+            data::flush_asterisk(context, asterisk),
         );
         let epoch = context.active_epoch;
         context.spawn(async move {

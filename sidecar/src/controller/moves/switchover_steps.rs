@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use pbx_asterisk::flush::Commit;
 use pbx_call_state::tracker::HandoverForecast;
 use pbx_core::{BootTime, Command, Suppression};
 use pbx_crds::switchover::{HookEvent, SwitchoverStrategy};
@@ -184,7 +183,6 @@ impl Controller {
                 &self.context,
                 &mut self.asterisk,
                 &self.traffic.wait,
-                &self.switchover,
             ),
             SwitchoverStep::ReplicateCalls => switchover_tasks::replicate_calls(&self.context),
             SwitchoverStep::Register => self.asterisk.reregister_trunks(&self.context),
@@ -381,7 +379,7 @@ impl Controller {
         let unregister = self.asterisk.unregister_trunks(context, &self.traffic.wait);
         let (asterisk, flushed) = (
             self.asterisk.serving(context),
-            data::flush_asterisk(context, &self.asterisk, Commit::EachWrite),
+            data::flush_asterisk(context, &self.asterisk),
         );
         context.spawn(async move {
             delay.await;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use pbx_asterisk::drain;
-use pbx_asterisk::flush::Commit;
 use pbx_call_state::leg_store::Relayed;
 use pbx_call_state::redial::original_channel_id;
 use pbx_call_state::tracker::{self, HandoverForecast};
@@ -153,19 +152,15 @@ impl SuccessorWait {
     }
 }
 
+/// Also before a drain: Asterisk is killed at once if it cannot be closed, or has only calls that move.
 pub(super) fn unregister_and_flush(
     context: &Context,
     asterisk: &mut AsteriskLifecycle,
     traffic_wait: &TrafficWait,
-    switchover: &Switchover,
 ) {
-    let commit = match switchover.strategy() {
-        Some(SwitchoverStrategy::Drain) => Commit::Transaction,
-        _ => Commit::EachWrite,
-    };
     let (unregister, flushed) = (
         asterisk.unregister_trunks(context, traffic_wait),
-        data::flush_asterisk(context, asterisk, commit),
+        data::flush_asterisk(context, asterisk),
     );
     context.spawn(async move {
         unregister.await;
