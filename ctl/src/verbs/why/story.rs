@@ -18,6 +18,7 @@ use crate::terminal::{age, counted};
 use crate::verbs::history::{
     Move, duration_in_words, exit_in_words, is_crash, milliseconds, pause, words_for,
 };
+use pbx_crds::health::SensorKind;
 
 /// A move in words.
 #[derive(Serialize)]
@@ -359,6 +360,13 @@ fn demotion_in_words(cause: pbx_core::Cause) -> String {
         .unwrap_or_default()
 }
 
+/// Asterisk still serves while any other sensor fails.
+fn has_stopped_answering(evidence: &Evidence) -> bool {
+    let kinds = [SensorKind::SipOptions, SensorKind::CallSetup];
+    let mut names = evidence.sensors.iter().flat_map(|it| it.split(", "));
+    names.any(|name| kinds.iter().any(|kind| kind.as_str() == name))
+}
+
 fn phones(evidence: &Evidence) -> String {
     let record = &evidence.record;
     let Some(mut pause) = pause(record) else {
@@ -388,6 +396,9 @@ fn phones(evidence: &Evidence) -> String {
         }
         _ if is_booting => ", and then until Asterisk had booted",
         Cause::AsteriskHung => ", and before that for as long as Asterisk hung",
+        Cause::HealthFailed if has_stopped_answering(evidence) => {
+            ", and before that for as long as Asterisk failed its health checks"
+        }
         Cause::TrafficFailed => ", and before that for 2 s",
         _ => "",
     };
@@ -604,6 +615,15 @@ mod tests {
         demotion.stall = Some(Duration::from_secs(2));
         silent.demotion = Some(demotion);
         assert_tells(&silent, &["did not run for 2.0 s", "Find what paused a"]);
+    }
+
+    #[test]
+    fn a_move_for_health_names_the_time_before_it_only_if_asterisk_did_not_answer() {
+        let mut sick = evidence("cause: HealthFailed");
+        sick.sensors = Some("Disk".into());
+        assert_tells(&sick, &["about 3 ms."]);
+        sick.sensors = Some("Disk, SipOptions".into());
+        assert_tells(&sick, &["about 3 ms, and before that for as long as"]);
     }
 
     #[test]
