@@ -2,6 +2,7 @@
 //! when one call is first resumed and another transferred.
 
 use std::net::SocketAddrV4;
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -211,6 +212,7 @@ impl Phones {
             ("trunk's call over TLS", Manner::OverConnection, &|| pjsip_hears(1)),
             ("call over TLS", Manner::OverConnection, &|| hears(remote)),
         ];
+        let all_checked = &Barrier::new(others.len());
         let outcomes = thread::scope(|scope| {
             let threads = others.map(|(name, manner, other_hears)| {
                 let caller = callers.next();
@@ -218,11 +220,14 @@ impl Phones {
                     let mut caller = caller;
                     let silence =
                         listen(caller.as_mut(), is_over).filter(|_| manner != Manner::Held);
+                    let (caller, is_heard) = check_audio(caller, manner, other_hears);
+                    // A hangup can release a move that waits for that call. In mode Pod, a request that crosses a move gets no response.
+                    all_checked.wait();
                     CallOutcome {
                         name,
                         has_connection: manner == Manner::OverConnection,
                         is_recoverable: manner != Manner::InScript,
-                        has_lived: lives(caller, manner, other_hears),
+                        has_lived: caller.is_none_or(|call| call.hang_up().is_ok()) && is_heard,
                         longest_silence: silence.unwrap_or_default().as_millis() as u64,
                     }
                 })
@@ -264,7 +269,12 @@ fn listen(mut caller: Option<&mut Call>, is_over: &AtomicBool) -> Option<Duratio
     caller?.take_audio_gap()
 }
 
-fn lives(mut caller: Option<Call>, manner: Manner, other_hears: &dyn Fn() -> bool) -> bool {
+/// Resumes or transfers the call. Returns the caller unless it has left, and whether all phones receive audio.
+fn check_audio(
+    mut caller: Option<Call>,
+    manner: Manner,
+    other_hears: &dyn Fn() -> bool,
+) -> (Option<Call>, bool) {
     let mut is_held = manner == Manner::Held;
     let heard = wait_until("audio", LAST_CHANCE, || {
         is_held = is_held
@@ -281,13 +291,14 @@ fn lives(mut caller: Option<Call>, manner: Manner, other_hears: &dyn Fn() -> boo
     });
     match caller {
         Some(call) if manner == Manner::Transferred && heard.is_ok() => {
-            call.transfer(ECHO).is_ok() && {
+            let has_echo = call.transfer(ECHO).is_ok() && {
                 // The caller's last audio must not be taken for the echo.
                 thread::sleep(LISTENING);
                 wait_until("the echo", LAST_CHANCE, || Ok(other_hears())).is_ok()
-            }
+            };
+            (None, has_echo)
         }
-        _ => caller.is_none_or(|call| call.hang_up().is_ok()) && heard.is_ok(),
+        _ => (caller, heard.is_ok()),
     }
 }
 
