@@ -32,7 +32,7 @@ impl Polls {
 
 impl Hub {
     /// A recovered channel has another ID in Asterisk.
-    fn has_no_events(&self, bridge: &str) -> bool {
+    fn is_never_subscribed(&self, bridge: &str) -> bool {
         let namesake = self.resources.get(&format!("{CHANNEL}{}", id_of(bridge)));
         namesake.is_some_and(|it| !it.is_recovered)
             || self
@@ -45,7 +45,7 @@ impl Hub {
     pub(super) fn enter_without_event(&mut self, channel: &str, bridge: &str) {
         self.leave_without_event(channel);
         let application = self.resources.get(channel).map(|it| it.application.clone());
-        let Some(application) = application.filter(|_| self.has_no_events(bridge)) else {
+        let Some(application) = application.filter(|_| self.is_never_subscribed(bridge)) else {
             return;
         };
         self.update(channel, |it| it.bridge = Some(id_of(bridge).into()));
@@ -65,7 +65,7 @@ impl Hub {
             .get(channel)
             .and_then(|it| it.bridge.as_ref());
         let bridge = bridge.map(|id| format!("{BRIDGE}{id}"));
-        if let Some(bridge) = bridge.filter(|it| self.has_no_events(it)) {
+        if let Some(bridge) = bridge.filter(|it| self.is_never_subscribed(it)) {
             self.update(channel, |it| it.bridge = None);
             self.remove_member(&bridge, channel);
         }
@@ -80,17 +80,17 @@ impl Hub {
         if has_any {
             self.polls.schedule(now);
         }
-        if has_any && self.lacks_events(bridge) {
+        if has_any && self.is_unsubscribed_now(bridge) {
             self.polls.bridges.insert(bridge.into());
         }
     }
 
-    fn lacks_events(&self, bridge: &str) -> bool {
+    fn is_unsubscribed_now(&self, bridge: &str) -> bool {
         let is_empty = self
             .resources
             .get(bridge)
             .is_some_and(|it| it.members().next().is_none());
-        is_empty || self.has_no_events(bridge)
+        is_empty || self.is_never_subscribed(bridge)
     }
 
     /// What has ended unseen must not go on after a failover.
@@ -108,7 +108,7 @@ impl Hub {
         let before = std::mem::take(&mut self.polls.bridges);
         for uri in all {
             self.watch_activities(now, &uri);
-            let is_due = before.contains(&uri) || self.lacks_events(&uri);
+            let is_due = before.contains(&uri) || self.is_unsubscribed_now(&uri);
             let is_busy =
                 self.phases.contains_key(&uri) || self.tasks.values().any(|it| it.uri == uri);
             let Some(bridge) = self.resources.get(&uri).filter(|_| is_due && !is_busy) else {

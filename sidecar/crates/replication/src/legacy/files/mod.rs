@@ -177,10 +177,13 @@ impl Protocol for Files {
                     has_basis,
                 } => {
                     let file = (folder, file);
-                    let result =
+                    let receipt =
                         receive_file(&mut receiver, file, has_basis, &mut replaced).await?;
-                    send_json(&mut receiver.stream, &result.is_ok()).await?;
-                    failure = result.err().flatten().or(failure);
+                    let is_stored = matches!(receipt, Receipt::Stored);
+                    send_json(&mut receiver.stream, &is_stored).await?;
+                    if let Receipt::Failed(why) = receipt {
+                        failure = Some(why);
+                    }
                 }
                 Request::Done { is_complete } => {
                     replaced.clear();
@@ -365,13 +368,21 @@ fn apply_listing(
     (missing, replaced, failure)
 }
 
-/// The inner error is a message for the status; `None` if the file has changed on the active.
+/// What became of a file that the active has announced.
+enum Receipt {
+    Stored,
+    /// It has changed on the active meanwhile.
+    Outdated,
+    /// With a message for the status.
+    Failed(String),
+}
+
 async fn receive_file(
     receiver: &mut Receiver<FolderStore>,
     (folder, file): (RawPath, FileEntry),
     has_basis: bool,
     replaced: &mut BTreeMap<Key, FileItem>,
-) -> Result<std::result::Result<(), Option<String>>> {
+) -> Result<Receipt> {
     let prepare = move |node: &mut FolderNode| {
         let (layout, item) = (node.store.layout(), FileItem::File(file.state));
         let (root, key) = locate(layout, &folder, &file.name)?;
@@ -388,7 +399,7 @@ async fn receive_file(
     };
     // The listing has passed the same checks. If they fail now, the next stream's listing reports why.
     let fetch = receiver.run(prepare).await?.ok_or_else(aborted)?;
-    let failure = match receive_item(&mut receiver.stream, &fetch).await? {
+    let receipt = match receive_item(&mut receiver.stream, &fetch).await? {
         Outcome::Staged => {
             let outdated = replaced.remove(&fetch.key);
             let put = move |node: &mut FolderNode| {
@@ -399,15 +410,15 @@ async fn receive_file(
                     item: fetch.item,
                     staged: fetch.staged,
                 };
-                install(node, vec![arrived]).map_err(Some)
+                install(node, vec![arrived]).map_or_else(Receipt::Failed, |()| Receipt::Stored)
             };
             return receiver.run(put).await;
         }
-        Outcome::Failed(error) => Some(chain(&error)),
-        _ => None,
+        Outcome::Failed(error) => Receipt::Failed(chain(&error)),
+        _ => Receipt::Outdated,
     };
     for path in fetch.staged {
         let _ = fs::remove_file(path);
     }
-    Ok(Err(failure))
+    Ok(receipt)
 }
