@@ -12,8 +12,13 @@ use pbx_tests::progress::output_of;
 use pbx_tests::test_cluster::repository;
 use pbx_tests::tools::cargo;
 
-/// Each line has a commit, a run's name, `passed` or `failed`, the seconds and the command, separated by tabs.
-const RESULTS: &str = "target/release-checks.tsv";
+use crate::suite;
+
+/// Each line has a commit, a run's name, `passed` or `failed`, the seconds and the command, separated by tabs. It is committed, so that the runs can be
+/// shared among machines.
+const RESULTS: &str = "contributing/release-checks.tsv";
+/// Git's pathspecs for all that a result depends on. A known fault can be written into the manual without a new run.
+const CODE: [&str; 4] = ["--", ".", ":!*.md", ":!contributing/release-checks.tsv"];
 /// More would reach the time limit of one test.
 const SEEDS_PER_RUN: u64 = 20;
 const GENERATED_SEEDS: u64 = 200;
@@ -24,6 +29,9 @@ pub(crate) struct Arguments {
     /// Only these parts; without any, all that have no result for this commit yet
     #[arg(value_enum)]
     parts: Vec<Part>,
+    /// Only the runs of those whose names end with one of these, such as a topic
+    #[arg(long, value_delimiter = ',')]
+    runs: Vec<String>,
     /// Run nothing, and only show the results of this commit
     #[arg(long)]
     show: bool,
@@ -31,8 +39,12 @@ pub(crate) struct Arguments {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// `test --all`
+    /// The stages of `test --all` besides hosts and kubernetes
     Tests,
+    /// `test --all` on hosts, topic by topic
+    Hosts,
+    /// `test --all` on Kubernetes, topic by topic
+    Kubernetes,
     Model,
     Simulate,
     /// 100 troubles
@@ -58,35 +70,51 @@ struct Run {
 
 impl Part {
     fn runs(self, first_seed: u64) -> Vec<Run> {
-        let (arguments, has_seeds) = match self {
-            Self::Tests => ("test --all", false),
-            Self::Model => ("model", false),
-            Self::Simulate => ("simulate --seeds 200000", false),
-            Self::ChaosServers => ("chaos --on servers --troubles 100", false),
-            Self::ChaosKubernetes => ("chaos --on kubernetes --troubles 40", false),
-            Self::Flows => ("test --all --only hosts --filter ten_generated_flows", true),
-            Self::Programs => ("test --all --only hosts --filter generated_programs", true),
-            Self::Upgrade => (
-                "test --all --only hosts,kubernetes --filter release_0_4",
-                false,
-            ),
-        };
         let value = self.to_possible_value().expect("no part is hidden");
-        let run = |suffix: String, seeds| Run {
+        let part = value.get_name();
+        let run = |name: String, arguments: &str| Run {
             part: self,
-            name: format!("{}{suffix}", value.get_name()),
+            name,
             arguments: arguments.into(),
-            seeds,
+            seeds: None,
         };
-        if !has_seeds {
-            return vec![run(String::new(), None)];
+        let one = |arguments| vec![run(part.into(), arguments)];
+        let batches = |filter: &str| {
+            let arguments = format!("test --all --only hosts --filter {filter}");
+            let batch = |number| {
+                let first = first_seed + number * SEEDS_PER_RUN;
+                Run {
+                    seeds: Some(format!("{first}-{}", first + SEEDS_PER_RUN - 1)),
+                    ..run(format!("{part}-{}", number + 1), &arguments)
+                }
+            };
+            (0..GENERATED_SEEDS / SEEDS_PER_RUN).map(batch).collect()
+        };
+        match self {
+            Self::Tests => ["lints,unit", "plugin", "dockerfiles", "fuzz"]
+                .map(|stages| {
+                    run(
+                        stages.replace(',', "-"),
+                        &format!("test --all --only {stages}"),
+                    )
+                })
+                .into(),
+            Self::Hosts | Self::Kubernetes => suite::topics_on(part)
+                .map(|topic| {
+                    run(
+                        format!("{part}-{topic}"),
+                        &format!("test {topic} --all --only {part}"),
+                    )
+                })
+                .collect(),
+            Self::Model => one("model --states 2000000"),
+            Self::Simulate => one("simulate --seeds 200000"),
+            Self::ChaosServers => one("chaos --on servers --troubles 100"),
+            Self::ChaosKubernetes => one("chaos --on kubernetes --troubles 40"),
+            Self::Flows => batches("ten_generated_flows"),
+            Self::Programs => batches("generated_programs"),
+            Self::Upgrade => one("test --all --only hosts,kubernetes --filter release_0_4"),
         }
-        let batch = |number| {
-            let first = first_seed + number * SEEDS_PER_RUN;
-            let seeds = format!("{first}-{}", first + SEEDS_PER_RUN - 1);
-            run(format!("-{}", number + 1), Some(seeds))
-        };
-        (0..GENERATED_SEEDS / SEEDS_PER_RUN).map(batch).collect()
     }
 }
 
@@ -133,22 +161,25 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let first_seed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() * GENERATED_SEEDS;
     let parts = Part::value_variants().iter();
     let runs: Vec<_> = parts.flat_map(|part| part.runs(first_seed)).collect();
-    let mut results = fs::read_to_string(&path).unwrap_or_default();
+    // Another part may be running beside this one.
+    let results = || fs::read_to_string(&path).unwrap_or_default();
     let is_wanted = |run: &&Run| {
-        !arguments.show && (arguments.parts.is_empty() || arguments.parts.contains(&run.part))
+        let Arguments { parts, runs, show } = arguments;
+        !show
+            && (parts.is_empty() || parts.contains(&run.part))
+            && (runs.is_empty() || runs.iter().any(|end| run.name.ends_with(end)))
     };
     for run in runs.iter().filter(is_wanted) {
-        if first_result(&results, &commit, &run.name).is_none() {
+        if first_result(&results(), &commit, &run.name).is_none() {
             let line = run.execute(&commit)?;
             append(&path, &line).with_context(|| format!("write {}", path.display()))?;
-            results += &line;
         }
     }
     println!("The results of {commit}, from {RESULTS}:");
-    let mut has_passed = true;
+    let (results, mut has_passed) = (results(), true);
     for run in &runs {
         let result = first_result(&results, &commit, &run.name);
-        println!("{:<18}{}", run.name, result.unwrap_or("not run"));
+        println!("{:<26}{}", run.name, result.unwrap_or("not run"));
         has_passed &= result.is_some_and(|it| it.starts_with("passed"));
     }
     Ok(if has_passed {
@@ -164,11 +195,13 @@ fn first_result<'a>(results: &'a str, commit: &str, name: &str) -> Option<&'a st
     results.lines().find_map(|line| line.strip_prefix(&start))
 }
 
+/// The last commit that has changed the code.
 fn clean_commit() -> Result<String> {
     let git = |arguments: &[&str]| {
         output_of(
             Command::new("git")
                 .args(arguments)
+                .args(CODE)
                 .current_dir(repository()),
         )
     };
@@ -177,11 +210,12 @@ fn clean_commit() -> Result<String> {
         changes.is_empty(),
         "a result belongs to a commit, so commit these changes first:\n{changes}"
     );
-    Ok(git(&["rev-parse", "HEAD"])?.trim().to_owned())
+    Ok(git(&["log", "-1", "--abbrev=8", "--format=%h"])?
+        .trim()
+        .to_owned())
 }
 
 fn append(path: &Path, line: &str) -> std::io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
     let mut file = File::options().create(true).append(true).open(path)?;
     file.write_all(line.as_bytes())
 }
@@ -195,6 +229,13 @@ mod tests {
         let results = "old\tflows-1\tpassed\nnew\tflows-10\tpassed\nnew\tflows-1\tfailed\nnew\tflows-1\tpassed\n";
         assert_eq!(first_result(results, "new", "flows-1"), Some("failed"));
         assert_eq!(first_result(results, "new", "model"), None);
+    }
+
+    #[test]
+    fn a_topic_is_run_on_each_platform_on_which_it_has_tests() {
+        let has = |part: Part, name: &str| part.runs(0).iter().any(|it| it.name == name);
+        assert!(has(Part::Hosts, "hosts-health") && has(Part::Kubernetes, "kubernetes-calls"));
+        assert!(!has(Part::Kubernetes, "kubernetes-health"));
     }
 
     #[test]

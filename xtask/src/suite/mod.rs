@@ -19,6 +19,7 @@ use nextest::{Nextest, Selection};
 use tally::Tally;
 use times::Times;
 use topics::Topic;
+pub(crate) use topics::topics_on;
 
 mod lints;
 mod nextest;

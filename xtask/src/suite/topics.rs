@@ -1,6 +1,7 @@
 //! The topics of `cargo xtask test TOPIC`.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use pbx_tests::test_cluster::repository;
 
 /// A part of the product, and its tests.
 #[derive(Debug)]
@@ -33,6 +34,13 @@ const fn topic(name: &'static str, packages: &'static [&'static str]) -> Topic {
     Topic { name, packages }
 }
 
+/// The names of the topics that have end-to-end tests in the binary `hosts` or `kubernetes`.
+pub(crate) fn topics_on(binary: &str) -> impl Iterator<Item = &'static str> {
+    let folder = repository().join("tests/tests").join(binary);
+    let names = TOPICS.iter().map(|topic| topic.name);
+    names.filter(move |name| folder.join(name).is_dir())
+}
+
 fn named(name: &str) -> Option<&'static Topic> {
     TOPICS.iter().find(|topic| topic.name == name)
 }
@@ -48,7 +56,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use pbx_tests::progress::output_of;
-    use pbx_tests::test_cluster::repository;
     use pbx_tests::tools::cargo;
 
     use super::*;
