@@ -27,6 +27,7 @@ const RECOVERED_DRIVERS: [&str; 2] = ["PJSIP", "Local"];
 /// The channels that Asterisk or an ARI program adds to their calls.
 #[rustfmt::skip]
 const ADDED_DRIVERS: [&str; 8] = ["CBAnn", "CBRec", "Announcer", "Recorder", "Snoop", "UnicastRTP", "AudioSocket", "WebSocket"];
+const MEDIA_DRIVERS: [&str; 3] = ["UnicastRTP", "AudioSocket", "WebSocket"];
 /// A recovery starts them again from the beginning.
 const RECORDING_APPLICATIONS: [&str; 3] = ["VoiceMail", "VoiceMailMain", "Record"];
 const HANGUPS: Subscription = Subscription {
@@ -44,6 +45,8 @@ pub struct CallSet {
     bridges: BTreeMap<String, String>,
     /// The channels that an ARI program has added to its calls.
     of_programs: BTreeSet<String>,
+    /// The bridges that have only media channels. One of those may be a person behind a gateway.
+    media_bridges: BTreeSet<String>,
     /// The channels whose phones or programs now talk to another node. Nobody hangs these up.
     moved: BTreeSet<String>,
 }
@@ -65,12 +68,11 @@ impl CallSet {
             let bridge = entry.only("BridgeId").filter(|bridge| !bridge.is_empty())?;
             Some((entry.only("Uniqueid")?.to_owned(), bridge.to_owned()))
         });
-        let of_programs = entries.iter().filter(|it| is_added_by_program(it));
-        let of_programs = of_programs.filter_map(|it| it.only("Uniqueid"));
         Self {
             channels,
             bridges: bridges.collect(),
-            of_programs: of_programs.map(str::to_owned).collect(),
+            of_programs: added_by_programs(entries),
+            media_bridges: media_bridges(entries),
             moved: BTreeSet::new(),
         }
     }
@@ -84,12 +86,29 @@ impl CallSet {
             .collect();
         let is_moving = |id: &String, _: &mut String| {
             let bridge = self.bridges.get(id);
-            legs_of(id).is_some()
-                || self.of_programs.contains(id)
-                || bridge.is_some_and(|bridge| conversations.contains(bridge))
+            legs_of(id).is_some() || bridge.is_some_and(|bridge| conversations.contains(bridge))
         };
         let moved = self.channels.extract_if(.., is_moving);
         self.moved.extend(moved.map(|(id, _)| id));
+        self.leave_out_programs();
+    }
+
+    /// Two media channels that talk to each other are a call, until one of them ends.
+    fn leave_out_programs(&mut self) {
+        let media_bridge = |id| {
+            self.bridges
+                .get(id)
+                .filter(|it| self.media_bridges.contains(*it))
+        };
+        let has_partner = |id| {
+            let mut others = self.channels.keys().filter(|it| *it != id);
+            media_bridge(id).is_some_and(|bridge| others.any(|it| media_bridge(it) == Some(bridge)))
+        };
+        let left = self.of_programs.iter().filter(|id| !has_partner(id));
+        for id in left.cloned().collect::<Vec<_>>() {
+            self.of_programs.remove(&id);
+            self.moved.extend(self.channels.remove(&id).map(|_| id));
+        }
     }
 
     /// Whether only channels of calls that have moved keep Asterisk from ending.
@@ -101,6 +120,7 @@ impl CallSet {
     pub fn on_hangup(&mut self, unique_id: &str) {
         self.channels.remove(unique_id);
         self.moved.remove(unique_id);
+        self.leave_out_programs();
     }
 
     /// Calls, not channels: both legs of one have the same linked id.
@@ -128,10 +148,35 @@ fn driver(entry: &Message) -> &str {
     name.split('/').next().unwrap_or_default()
 }
 
-/// One that the dialplan has dialled, or that has called in, runs another application.
-fn is_added_by_program(entry: &Message) -> bool {
-    let application = entry.get("Application").unwrap_or_default();
-    ADDED_DRIVERS.contains(&driver(entry)) && ["", "Stasis"].contains(&application)
+/// The unique ids of the channels in Stasis that are no phone's, with both halves of a Local channel. A phone behind that has a channel of its own.
+fn added_by_programs(entries: &[Message]) -> BTreeSet<String> {
+    fn without_half(entry: &Message) -> &str {
+        let name = entry.get("Channel").unwrap_or_default();
+        name.rsplit_once(';').map_or(name, |(pair, _)| pair)
+    }
+    let in_stasis = entries
+        .iter()
+        .filter(|it| it.get("Application") == Some("Stasis"));
+    let added = in_stasis.filter(|it| driver(it) == "Local" || ADDED_DRIVERS.contains(&driver(it)));
+    let names: BTreeSet<&str> = added.map(without_half).collect();
+    let all = entries.iter().filter(|it| names.contains(without_half(it)));
+    all.filter_map(|it| it.only("Uniqueid"))
+        .map(str::to_owned)
+        .collect()
+}
+
+fn media_bridges(entries: &[Message]) -> BTreeSet<String> {
+    let bridges = |is_media: bool| -> BTreeSet<&str> {
+        let members = entries
+            .iter()
+            .filter(|it| MEDIA_DRIVERS.contains(&driver(it)) == is_media);
+        members.filter_map(|it| it.only("BridgeId")).collect()
+    };
+    let (with_media, with_others) = (bridges(true), bridges(false));
+    with_media
+        .difference(&with_others)
+        .map(|it| (*it).to_owned())
+        .collect()
 }
 
 impl FragileCalls {
@@ -371,21 +416,43 @@ mod tests {
         assert_eq!((calls.count(), calls.has_only_moved()), (0, true));
     }
 
+    /// What a drain waits for, among channels with a name, an application and a bridge. Each has its name as its id.
+    fn draining(channels: &[(&str, &str, &str)]) -> CallSet {
+        let text = channels.iter().map(|(name, application, bridge)| {
+            let fields = format!("Application: {application}\r\nBridgeId: {bridge}\r\nLinkedid");
+            channel(name, name, name).replace("Linkedid", &fields)
+        });
+        let mut calls = CallSet::of(&read_messages(&text.collect::<String>()));
+        calls.leave_out(|_| None);
+        calls
+    }
+
     #[test]
     fn a_drain_waits_for_no_channel_that_only_an_ari_program_would_end() {
-        let running = |name: &str, id: &str, application: &str| {
-            let field = format!("Application: {application}\r\nLinkedid");
-            channel(name, id, id).replace("Linkedid", &field)
-        };
-        let text = running("PJSIP/1", "caller", "Stasis")
-            + &running("UnicastRTP/bot", "bot", "Stasis")
-            + &running("Recorder/ARI", "recorder", "")
-            + &running("WebSocket/in", "browser", "Echo");
-        let mut calls = CallSet::of(&read_messages(&text));
-        calls.leave_out(|_| None);
+        let mut calls = draining(&[
+            ("PJSIP/caller", "Stasis", "room"),
+            ("UnicastRTP/listens", "Stasis", "room"),
+            ("UnicastRTP/speaks", "Stasis", "room"),
+            ("Local/600@office-01;1", "Stasis", "room"),
+            ("Local/600@office-01;2", "Echo", ""),
+            ("Snoop/caller", "Stasis", "transcript"),
+            ("AudioSocket/writes", "Stasis", "transcript"),
+            ("WebSocket/browser", "Echo", ""),
+        ]);
         assert_eq!(calls.count(), 2);
-        calls.on_hangup("caller");
-        calls.on_hangup("browser");
+        calls.on_hangup("PJSIP/caller");
+        calls.on_hangup("WebSocket/browser");
+        assert!(calls.has_only_moved());
+    }
+
+    #[test]
+    fn a_drain_waits_for_two_media_channels_until_one_of_them_ends() {
+        let mut calls = draining(&[
+            ("AudioSocket/person", "Stasis", "room"),
+            ("AudioSocket/bot", "Stasis", "room"),
+        ]);
+        assert!(!calls.has_only_moved());
+        calls.on_hangup("AudioSocket/person");
         assert!(calls.has_only_moved());
     }
 
