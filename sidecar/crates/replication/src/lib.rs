@@ -47,6 +47,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::backup::{Backups, Revisions};
 use crate::call_files::CallFiles;
+pub use crate::call_files::MAX_CALL_FILES_DELAY;
 use crate::call_records::CallRecords;
 pub use crate::folders::recording_parts;
 use crate::link::PeerLinks;

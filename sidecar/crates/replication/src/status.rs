@@ -235,8 +235,8 @@ pub struct ReplicationStatus {
     pub call_records_error: Option<String>,
     /// Of call files that were set aside, or cannot be looked after.
     pub(crate) call_file_problems: Vec<DataProblemStatus>,
-    /// A planned move waits for call files, and that makes progress.
-    pub is_copying_call_files: bool,
+    /// There are call files that no planned move has looked at yet, or one waits for them and that makes progress.
+    pub may_call_files_delay_move: bool,
     /// This node's newest version of `asterisk.managedDir`.
     pub managed_version: Option<VersionName>,
     /// Of edits in that folder that are in no version.
@@ -266,7 +266,7 @@ impl Default for ReplicationStatus {
             is_active_indexing: false,
             call_records_error: None,
             call_file_problems: Vec::new(),
-            is_copying_call_files: false,
+            may_call_files_delay_move: false,
             managed_version: None,
             managed_problem: None,
             service_positions: BTreeMap::new(),

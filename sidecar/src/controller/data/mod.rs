@@ -10,7 +10,7 @@ use pbx_crds::copies::{COPY_BEHIND, CopyStatus, DATA_REASONS, DataProblemStatus,
 use pbx_crds::data_holders::DataReport;
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
-use pbx_replication::SyncRequest;
+use pbx_replication::{MAX_CALL_FILES_DELAY, SyncRequest};
 use pbx_support::metrics::Reason;
 use pbx_support::role::RoleState;
 use tokio::sync::oneshot;
@@ -101,7 +101,8 @@ pub(crate) fn sync(
         // Call files that have no copy by then would not follow afterwards, as other data does.
         let limit = async {
             tokio::time::sleep(SYNC_TIMEOUT / 2).await;
-            let _ = replication.wait_for(|it| !it.is_copying_call_files).await;
+            let copied = replication.wait_for(|it| !it.may_call_files_delay_move);
+            let _ = tokio::time::timeout(MAX_CALL_FILES_DELAY, copied).await;
             tokio::time::sleep(SYNC_TIMEOUT / 2).await;
         };
         let is_synced = tokio::select! {

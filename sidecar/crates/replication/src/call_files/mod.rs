@@ -40,6 +40,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use self::decision::{Context, MOVE_TIMEOUT, Phase, Reason, Step};
+pub use self::flush::MAX_TIME as MAX_CALL_FILES_DELAY;
 use self::flush::{Flush, Progress};
 use self::folders::{Folders, Listing, MAX_FILES};
 use self::state::Copy;
@@ -164,6 +165,7 @@ struct Rest {
     /// If it is shorter than the usual one.
     pause: Option<Duration>,
     delaying_move: usize,
+    has_files: bool,
 }
 
 impl Task {
@@ -181,10 +183,13 @@ impl Task {
             let Rest {
                 pause,
                 delaying_move,
+                has_files,
             } = self.round(phase).await;
             flush = flush.and_then(|it| self.go_on_flushing(it, delaying_move));
+            // On a busy machine a move's request waits for seconds, until the present round has ended.
+            let may_delay = flush.is_some() || has_files && phase == Phase::Serving;
             self.inputs.status.send_if_modified(|it| {
-                std::mem::replace(&mut it.is_copying_call_files, flush.is_some()) != flush.is_some()
+                std::mem::replace(&mut it.may_call_files_delay_move, may_delay) != may_delay
             });
             let has_problems = self.report().await;
             let is_idle = self.is_idle && !has_problems;
@@ -334,6 +339,7 @@ impl Task {
             // The usual pause may be prolonged, to share a wake-up.
             pause: pause.filter(|it| *it < 2 * POLL_INTERVAL),
             delaying_move: outcome.delaying_move,
+            has_files: true,
         }
     }
 
