@@ -314,9 +314,15 @@ fn missing_modules(is_used: impl Fn(Feature) -> bool, inventory: &Inventory) -> 
         let absent: Vec<_> = needed
             .filter(|name| !inventory.modules().any(|running| running == name))
             .collect();
+        // Without that file res_ari declines to load.
+        let file = if feature == F::Ari {
+            "supply an ari.conf, "
+        } else {
+            ""
+        };
         (!absent.is_empty()).then(|| {
             format!(
-                "without {}, {}: let modules.conf load it (no `noload`), and use an Asterisk that has it",
+                "without {}, {}: {file}let modules.conf load it (no `noload`), and use an Asterisk that has it",
                 absent.join(" and "),
                 feature.cost()
             )
