@@ -85,7 +85,7 @@ pub fn plan(wish: &Wish, settings: &Settings, facts: &Facts) -> Plan {
     }
 }
 
-/// The first of the rule's strategies that cuts no call, and the one that cuts the fewest.
+/// The first of the rule's strategies that cuts no call and loses no record of one, and the one that cuts the fewest.
 fn sparing_strategies(
     rule: &Rule,
     settings: &Settings,
@@ -95,7 +95,9 @@ fn sparing_strategies(
     let is_possible = |it: &SwitchoverStrategy| check_strategy(*it, settings, facts).is_ok();
     let cuts_none = |it: &SwitchoverStrategy| match it {
         Move => !calls.move_cuts_one && !calls.move_disturbs_one,
-        Drain => !calls.drain_splits_one && !calls.has_application,
+        Drain => {
+            !calls.drain_splits_one && !calls.has_application && !settings.batches_call_records
+        }
         _ => true,
     };
     let strategies = || rule.strategies.iter().copied();

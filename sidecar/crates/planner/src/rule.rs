@@ -53,6 +53,8 @@ pub struct Settings {
     pub has_trunks: bool,
     /// `network` has `waitForTraffic` or `commands`: callers who are taken along would hear silence while the address moves.
     pub is_traffic_slow: bool,
+    /// cdr.conf has `batch = yes`. A draining Asterisk takes no `cdr submit`, and unloads its backends before it submits the last batch.
+    pub batches_call_records: bool,
 }
 
 /// What a move does if its successor lacks data.

@@ -322,6 +322,17 @@ fn a_move_that_nobody_asked_for_takes_no_strategy_that_cuts_a_call() {
 }
 
 #[test]
+fn a_move_that_nobody_asked_for_takes_no_drain_that_would_lose_batched_records() {
+    let settings = Settings {
+        recovers_calls: false,
+        batches_call_records: true,
+        ..settings()
+    };
+    let planned = plan(&Wish::of(Trigger::ChangedFiles), &settings, &with_script());
+    assert_eq!((planned.strategy, planned.at_timeout), (WhenIdle, Drain));
+}
+
+#[test]
 fn a_strategy_that_was_chosen_for_the_purpose_counts() {
     let chosen = Settings {
         drill: Some(Immediate),

@@ -154,6 +154,8 @@ impl Controller {
                 .network
                 .as_ref()
                 .is_some_and(|it| it.wait_for_traffic.is_some() || it.commands.is_some()),
+            batches_call_records: built_config
+                .is_some_and(|built| !built.snapshot.databases.batch_time.is_zero()),
             // A rollout's request names that.
             rollout: None,
         }
