@@ -138,7 +138,7 @@ impl History {
         self.reasons_to_move().any(|it| !it.is(SparesCalls))
     }
 
-    /// A slight trouble, or a pause within the stated bound. With another trouble close by, the two may add up.
+    /// A slight trouble, or a pause within the stated bound. With another trouble close by, the two may add up, but not with an action that stops nothing.
     fn is_tolerated(&self, event: &Event) -> bool {
         let ends_something = [EndsAsterisk, EndsPod, EndsSidecar, Planned]
             .map(|it| event.is(it))
@@ -148,7 +148,11 @@ impl History {
         let is_alone = self.events.iter().all(|other| {
             let is_close = reaches(&event.span, SHORTEST_AUTHORITY, &other.span)
                 || reaches(&other.span, SHORTEST_AUTHORITY, &event.span);
-            std::ptr::eq(other, event) || !is_close
+            let stops_something = [StopsVote, StopsNode, EndsSidecar]
+                .iter()
+                .any(|it| other.is(*it));
+            let can_add_up = stops_something || !other.is(Planned);
+            std::ptr::eq(other, event) || !is_close || !can_add_up
         });
         is_alone && (event.is(Slight) || is_pause && length(&event.span) <= SHORTEST_AUTHORITY)
     }

@@ -268,6 +268,7 @@ fn of_calls() -> Vec<Case> {
             pause("all-links-down:10000-18000", 10_000..18_000).moved(18_000).loses(Agi),
             round("power-off@standby:10000-18000").moved(11_000).loses(Agi),
             round("good-file:10000-11000").moved(11_000).loses(Agi),
+            round("link-down:10000-10200+core-reload:10100").moved(10_300).loses(Agi),
             round("edit-transport:10000-11000").moved(11_000).loses(Agi),
             round("drill:10000").moved(11_000).loses(Agi),
             round("switchover-when-idle:10000").moved(11_000).loses(Agi),
