@@ -27,7 +27,8 @@ const RECOVERED_DRIVERS: [&str; 2] = ["PJSIP", "Local"];
 /// The channels that Asterisk or an ARI program adds to their calls.
 #[rustfmt::skip]
 const ADDED_DRIVERS: [&str; 8] = ["CBAnn", "CBRec", "Announcer", "Recorder", "Snoop", "UnicastRTP", "AudioSocket", "WebSocket"];
-const MEDIA_DRIVERS: [&str; 3] = ["UnicastRTP", "AudioSocket", "WebSocket"];
+/// Nothing tells whether a person or a bot is behind these.
+const MEDIA_DRIVERS: [&str; 4] = ["UnicastRTP", "AudioSocket", "WebSocket", "Local"];
 /// A recovery starts them again from the beginning.
 const RECORDING_APPLICATIONS: [&str; 3] = ["VoiceMail", "VoiceMailMain", "Record"];
 const HANGUPS: Subscription = Subscription {
@@ -45,7 +46,7 @@ pub struct CallSet {
     bridges: BTreeMap<String, String>,
     /// The channels that an ARI program has added to its calls.
     of_programs: BTreeSet<String>,
-    /// The bridges that have only media channels. One of those may be a person behind a gateway.
+    /// The bridges that have only media channels and Local ones. One of those may be a person behind a gateway.
     media_bridges: BTreeSet<String>,
     /// The channels whose phones or programs now talk to another node. Nobody hangs these up.
     moved: BTreeSet<String>,
@@ -93,7 +94,7 @@ impl CallSet {
         self.leave_out_programs();
     }
 
-    /// Two media channels that talk to each other are a call, until one of them ends.
+    /// The channels of such a bridge are a call, until only one is left.
     fn leave_out_programs(&mut self) {
         let media_bridge = |id| {
             self.bridges
@@ -141,11 +142,17 @@ pub struct FragileCalls {
     pub in_voicemail: u32,
     /// A party has another channel driver than PJSIP, or there is no party.
     pub not_over_pjsip: u32,
+    /// An ARI program controls a channel, which may be of any driver.
+    pub has_application: bool,
 }
 
 fn driver(entry: &Message) -> &str {
     let name = entry.get("Channel").unwrap_or_default();
     name.split('/').next().unwrap_or_default()
+}
+
+fn is_in_stasis(entry: &Message) -> bool {
+    entry.get("Application") == Some("Stasis")
 }
 
 /// The unique ids of the channels in Stasis that are no phone's, with both halves of a Local channel. A phone behind that has a channel of its own.
@@ -154,9 +161,7 @@ fn added_by_programs(entries: &[Message]) -> BTreeSet<String> {
         let name = entry.get("Channel").unwrap_or_default();
         name.rsplit_once(';').map_or(name, |(pair, _)| pair)
     }
-    let in_stasis = entries
-        .iter()
-        .filter(|it| it.get("Application") == Some("Stasis"));
+    let in_stasis = entries.iter().filter(|it| is_in_stasis(it));
     let added = in_stasis.filter(|it| driver(it) == "Local" || ADDED_DRIVERS.contains(&driver(it)));
     let names: BTreeSet<&str> = added.map(without_half).collect();
     let all = entries.iter().filter(|it| names.contains(without_half(it)));
@@ -192,6 +197,7 @@ impl FragileCalls {
         }
         let mut fragile = Self {
             of_all: all.count(),
+            has_application: entries.iter().any(is_in_stasis),
             ..Self::default()
         };
         for channels in calls.values() {
@@ -446,14 +452,16 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_waits_for_two_media_channels_until_one_of_them_ends() {
-        let mut calls = draining(&[
-            ("AudioSocket/person", "Stasis", "room"),
-            ("AudioSocket/bot", "Stasis", "room"),
-        ]);
-        assert!(!calls.has_only_moved());
-        calls.on_hangup("AudioSocket/person");
-        assert!(calls.has_only_moved());
+    fn a_drain_waits_for_a_bridge_without_a_phone_until_one_channel_is_left() {
+        for partner in ["AudioSocket/bot", "Local/600@office-01;1"] {
+            let mut calls = draining(&[
+                ("AudioSocket/person", "Stasis", "room"),
+                (partner, "Stasis", "room"),
+            ]);
+            assert!(!calls.has_only_moved(), "{partner}");
+            calls.on_hangup("AudioSocket/person");
+            assert!(calls.has_only_moved(), "{partner}");
+        }
     }
 
     #[test]

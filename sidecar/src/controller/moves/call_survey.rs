@@ -46,9 +46,12 @@ impl CallSurvey {
         if self.fragile.of_all == 0 {
             return Calls::default();
         }
+        let tracked = calls_of(&self.summary);
         Calls {
             move_disturbs_one: self.disturbed_by_move().next().is_some(),
-            ..calls_of(&self.summary)
+            // The tracker knows only the calls over SIP.
+            has_application: tracked.has_application || self.fragile.has_application,
+            ..tracked
         }
     }
 
