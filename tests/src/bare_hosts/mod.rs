@@ -332,10 +332,12 @@ impl BareHosts {
 
     /// The Asterisk of a host.
     pub fn asterisk(&self, index: usize) -> Result<Process> {
+        // Its ID may be the lower one.
+        let is_console = |process: &Process| process.arguments.iter().any(|it| it == "-rx");
         let found = self
             .processes(index)?
             .into_iter()
-            .find(|process| process.program() == "asterisk");
+            .find(|process| process.program() == "asterisk" && !is_console(process));
         found.with_context(|| format!("no Asterisk runs on host {index}"))
     }
 
