@@ -268,6 +268,10 @@ impl Controller {
                 _ = backups.changed() => {}
                 _ = peer_states.changed() => self.settings.adopt_pause(&self.context),
                 _ = terminate.recv() => {
+                    if self.is_container_restart() {
+                        tracing::warn!("this container is stopped while its pod goes on, as after a failed liveness probe: ending without leaving the cluster");
+                        return;
+                    }
                     self.shutdown.on_signal();
                     self.on_terminating(None);
                 }

@@ -1,16 +1,17 @@
 //! Processes that are killed, frozen, out of memory or short of processor time.
 
+use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use anyhow::Result;
-
-use rustix::process::Signal;
+use anyhow::{Context, Result};
+use pbx_testkit::process::rustix_pid;
+use rustix::process::{Signal, kill_process};
 
 use super::Trait::{
-    EndsAsterisk, EndsSidecar, HangsAsterisk, Instant, OnActive, OnAll, OnPlain, OutlastsLimit,
-    StopsCopies, StopsLeash, StopsNode, StopsRecords, StopsVote,
+    EndsAsterisk, EndsSidecar, HangsAsterisk, Instant, OnActive, OnAll, OnKubernetes, OnPlain,
+    OutlastsLimit, StopsCopies, StopsLeash, StopsNode, StopsRecords, StopsVote,
 };
 use super::deadlock::BlockedThreads;
 use super::freeze::stop;
@@ -28,6 +29,7 @@ const PARTS: u32 = 10;
 pub(super) const ALL: &[Trouble] = &[
     Trouble::new("kill-asterisk", &[OnPlain, Instant, EndsAsterisk], |site, node| kill(site, node, Asterisk)),
     Trouble::new("kill-sidecar", &[Instant, EndsSidecar], |site, node| kill(site, node, Sidecar)),
+    Trouble::new("restart-sidecar-container", &[OnKubernetes, Instant, StopsNode, StopsVote, EndsSidecar], restart_sidecar_container),
     Trouble::new("kill-guard", &[Instant, StopsNode, EndsAsterisk], |site, node| kill(site, node, Guard)),
     Trouble::new("kill-all", &[OnPlain, Instant, StopsNode, StopsVote, EndsAsterisk], |site, node| kill(site, node, All)),
     Trouble::new("freeze-asterisk", &[OnPlain, HangsAsterisk], |site, node| freeze(site, node, Asterisk)),
@@ -54,6 +56,18 @@ pub(super) const VARIANTS: &[Trouble] = &[
 
 fn kill(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
     send(site, node, program, &[Signal::KILL])
+}
+
+/// As kubelet does after a failed liveness probe: SIGTERM to the container's first process.
+fn restart_sidecar_container(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let status = fs::read_to_string(format!("/proc/{}/status", Sidecar.one(site, node)?.pid))?;
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
+    let parent = parent
+        .context("the sidecar has no parent")?
+        .trim()
+        .parse()?;
+    kill_process(rustix_pid(parent)?, Signal::TERM)?;
+    Ok(by_dropping(()))
 }
 
 fn send<'a>(
@@ -108,7 +122,7 @@ fn deny_memory(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_
 
 /// As the process's own user, since root would need `CAP_SYS_RESOURCE`.
 fn limit_data(process: &Process, bytes: &str) -> Result<()> {
-    let owner = std::fs::metadata(format!("/proc/{}", process.pid))?;
+    let owner = fs::metadata(format!("/proc/{}", process.pid))?;
     let mut prlimit = Command::new("prlimit");
     prlimit.uid(owner.uid()).gid(owner.gid());
     output_of(prlimit.args([format!("--pid={}", process.pid), format!("--data={bytes}:")]))

@@ -344,6 +344,13 @@ impl Controller {
         }
     }
 
+    /// Whether a SIGTERM is for the sidecar's container alone. At a pod's end kubelet stops the guard first, and a pod that has left never votes again.
+    pub(crate) fn is_container_restart(&self) -> bool {
+        self.context.config.resource_namespace().is_some()
+            && self.asterisk.supervisor.has_guard()
+            && !self.shutdown.is_started()
+    }
+
     /// Begins the shutdown, which must finish by `grace_ends` if that is known.
     pub(crate) fn on_terminating(&mut self, grace_ends: Option<BootTime>) {
         if self.shutdown.is_started() {
