@@ -399,6 +399,10 @@ fn phones(evidence: &Evidence) -> String {
         Cause::HealthFailed if has_stopped_answering(evidence) => {
             ", and before that for as long as Asterisk failed its health checks"
         }
+        // The log that names the sensors has gone with a deleted pod.
+        Cause::HealthFailed if evidence.sensors.is_none() => {
+            ", and before that if Asterisk had stopped answering"
+        }
         Cause::TrafficFailed => ", and before that for 2 s",
         _ => "",
     };
@@ -620,6 +624,7 @@ mod tests {
     #[test]
     fn a_move_for_health_names_the_time_before_it_only_if_asterisk_did_not_answer() {
         let mut sick = evidence("cause: HealthFailed");
+        assert_tells(&sick, &["about 3 ms, and before that if"]);
         sick.sensors = Some("Disk".into());
         assert_tells(&sick, &["about 3 ms."]);
         sick.sensors = Some("Disk, SipOptions".into());
