@@ -24,6 +24,7 @@ use crate::office::data::{Inventory, Item};
 use crate::office::{Office, StopOnDrop, joined};
 use crate::site::{Network, OfficeSite, Pods, Servers, Settings, Setup, Site, only};
 use crate::troubles::Trait;
+use pbx_crds::backups::BACKUP_SCHEDULE;
 
 /// The office works for this long before the first trouble, and after the last.
 const MARGIN: Duration = Duration::from_secs(2);
@@ -107,8 +108,19 @@ impl Experiment {
                 Box::new(Pods::start(Cluster::attach()?, mode, run.settings)?)
             }
         })?;
+        let mut is_acknowledged = false;
         let status = retry(RECOVERY_LIMIT, || {
-            whole(&*cluster.site, Status::ask(&*cluster.site, 0))
+            let status = Status::ask(&*cluster.site, 0);
+            // The office's schedule has seconds on purpose. The warning comes once the store has been listed.
+            if run.settings.makes_backups && !is_acknowledged {
+                ensure!(
+                    status.has(BACKUP_SCHEDULE),
+                    "no warning of the schedule yet"
+                );
+                let words = format!("--yes acknowledge {BACKUP_SCHEDULE}");
+                is_acknowledged = cluster.site.ctl(0, &words)?.code == 0;
+            }
+            whole(&*cluster.site, status)
         });
         let status = status.and_then(|status| cluster.office.place_calls().map(|()| status));
         cluster.site.save_logs(&run.folder)?;

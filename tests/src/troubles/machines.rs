@@ -70,8 +70,9 @@ fn boot_copy(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
         &format!(
             "systemctl stop {units}; sed -i.own '{edit}' {FILE}; {hide_data}; systemctl start {units}"
         ),
+        // Another trouble may have replaced the server meanwhile.
         &format!(
-            "systemctl stop {units}; mv {FILE}.own {FILE}; umount {DATA}; systemctl start {units}"
+            "test -e {FILE}.own || exit 0; systemctl stop {units}; mv {FILE}.own {FILE}; umount {DATA}; systemctl start {units}"
         ),
     )
 }
