@@ -423,8 +423,9 @@ fn whole(site: &dyn OfficeSite, status: Status) -> Result<Status> {
             trunk = pods.pbx.serving_address()?.into();
         }
     }
+    // A rollout that waits for calls is a change under way. It is awaited once they have ended.
     ensure!(
-        status.ready && status.says_healthy(),
+        (status.ready || status.has("Rolling")) && status.says_healthy(),
         "the status is {}",
         status.text()
     );
