@@ -209,6 +209,7 @@ impl FragileCalls {
             let drivers = || channels.iter().map(|it| driver(it));
             if drivers().any(|it| !RECOVERED_DRIVERS.contains(&it) && !ADDED_DRIVERS.contains(&it))
                 || drivers().all(|it| it == "Local")
+                || channels.len() > 1 && drivers().all(|it| MEDIA_DRIVERS.contains(&it))
             {
                 fragile.not_over_pjsip += 1;
             } else if values("ChannelStateDesc").all(|it| it != "Up") {
@@ -462,6 +463,14 @@ mod tests {
             calls.on_hangup("AudioSocket/person");
             assert!(calls.has_only_moved(), "{partner}");
         }
+    }
+
+    #[test]
+    fn two_media_channels_are_a_call_that_is_not_over_pjsip() {
+        let text = channel("AudioSocket/person", "a", "a")
+            + &channel("UnicastRTP/bot", "b", "a")
+            + &channel("UnicastRTP/alone", "c", "c");
+        assert_eq!(FragileCalls::of(&read_messages(&text)).not_over_pjsip, 1);
     }
 
     #[test]
