@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use pbx_testkit::process::rustix_pid;
@@ -17,7 +18,7 @@ use super::deadlock::BlockedThreads;
 use super::freeze::stop;
 use super::throttle::Throttle;
 use super::{Trouble, by_dropping, on_all};
-use crate::cluster::Process;
+use crate::cluster::{Process, wait_until};
 use crate::progress::output_of;
 use crate::site::Program::{self, All, Asterisk, Guard, Sidecar};
 use crate::site::{Heal, Site, console};
@@ -60,13 +61,18 @@ fn kill(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
 
 /// As kubelet does after a failed liveness probe: SIGTERM to the container's first process.
 fn restart_sidecar_container(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
-    let status = fs::read_to_string(format!("/proc/{}/status", Sidecar.one(site, node)?.pid))?;
+    let path = format!("/proc/{}/status", Sidecar.one(site, node)?.pid);
+    let status = fs::read_to_string(&path)?;
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
     let parent = parent
         .context("the sidecar has no parent")?
         .trim()
         .parse()?;
     kill_process(rustix_pid(parent)?, Signal::TERM)?;
+    // It first waits for its guard's notice that the pod ends.
+    wait_until("the sidecar's end", Duration::from_secs(10), || {
+        Ok(!fs::exists(&path)?)
+    })?;
     Ok(by_dropping(()))
 }
 
