@@ -5,11 +5,11 @@ use std::fmt::Write;
 use anyhow::{Result, ensure};
 use clap::Args;
 use pbx_tests::measure::{Figure, Goal, markdown_table};
+use pbx_tests::results::ensure_met;
 use pbx_tests::scenario::latency::{LatencyBreakdown, of_kill, of_node_off};
 use pbx_tests::test_cluster::{self, TestCluster};
 
 use super::output::Output;
-use pbx_tests::results::ensure_met;
 
 /// How far the sum of the phases may differ from the total.
 const TOLERANCE_PERCENT: f64 = 10.0;

@@ -73,10 +73,6 @@ use crate::metrics::Metrics;
 use crate::state_store::history::History;
 use crate::switchover::request_file;
 use crate::switchover::state_machine::Switchover;
-use tokio::time::{Instant, sleep_until};
-
-/// At a machine's shutdown systemd signals both containers, in any order. A failed liveness probe leaves 5 s.
-const GUARD_NOTICE_TIME: Duration = Duration::from_secs(2);
 
 /// The longest wait of the loop. Limits of many seconds, such as those of a trial, have no deadline of their own and are noticed this late.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -243,7 +239,6 @@ impl Controller {
         let mut calls_behind = self.context.channels.calls.behind.clone();
         let mut host = self.context.channels.host.subscribe();
         let mut backups = self.context.channels.data.backups.subscribe();
-        let mut guard_notice_due = None;
         loop {
             let wait = self.next_wait();
             tokio::select! {
@@ -272,23 +267,17 @@ impl Controller {
                 _ = host.changed() => {}
                 _ = backups.changed() => {}
                 _ = peer_states.changed() => self.settings.adopt_pause(&self.context),
-                _ = terminate.recv() => {
-                    self.shutdown.on_signal();
-                    if self.is_container_restart() {
-                        guard_notice_due = guard_notice_due.or(Some(Instant::now() + GUARD_NOTICE_TIME));
-                    } else {
-                        self.on_terminating(None);
-                    }
-                }
-                () = sleep_until(guard_notice_due.unwrap_or_else(Instant::now)), if guard_notice_due.is_some() => {
-                    if self.is_container_restart() {
-                        tracing::warn!("this container is stopped while its pod goes on, as after a failed liveness probe: ending without leaving the cluster");
-                        return;
-                    }
-                    guard_notice_due = None;
-                    self.on_terminating(None);
-                }
+                _ = terminate.recv() => self.on_sigterm(),
                 () = tokio::time::sleep(wait) => {}
+            }
+            if self.shutdown.take_overdue_notice(now()) {
+                if self.is_container_restart() {
+                    tracing::warn!(
+                        "this container is stopped while its pod goes on, as after a failed liveness probe: ending without leaving the cluster"
+                    );
+                    return;
+                }
+                self.on_terminating(None);
             }
             self.tick_delivery();
             if self.shutdown.can_exit(self.delivery_conditions()) {

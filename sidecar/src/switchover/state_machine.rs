@@ -369,9 +369,9 @@ impl Switchover {
             .is_some_and(|it| it.request.on_calls == OnCalls::WaitsOrGivesUp)
     }
 
-    /// Asterisk did not commit AstDB. One that drains does so by itself.
+    /// Asterisk did not commit AstDB. A drain may end with a kill too.
     pub fn on_flush_failed(&mut self) {
-        self.is_unflushed = self.strategy() != Some(SwitchoverStrategy::Drain);
+        self.is_unflushed = true;
     }
 
     /// The trunks are unregistered, as far as they could be.

@@ -218,16 +218,13 @@ fn move_goes_on_after_the_time_for_its_sync_and_says_so() {
 
 #[test]
 fn move_says_when_asterisk_is_killed_without_a_commit() {
-    for (strategy, is_killed) in [
-        (SwitchoverStrategy::Immediate, true),
-        (SwitchoverStrategy::Drain, false),
-    ] {
+    for strategy in [SwitchoverStrategy::Immediate, SwitchoverStrategy::Drain] {
         let mut switchover = started(strategy);
         switchover.on_flush_failed();
         switchover.on_unregistered(at(3));
         switchover.on_demoted();
         let message = &switchover.progress().unwrap().message;
-        assert_eq!(message.contains("may be lost"), is_killed, "{message}");
+        assert!(message.contains("may be lost"), "{message}");
     }
 }
 

@@ -9,6 +9,7 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use pbx_crds::backups::BACKUP_SCHEDULE;
 
 use super::Run;
 use super::alerts::{Monitor, NOBODY_SERVES};
@@ -24,7 +25,6 @@ use crate::office::data::{Inventory, Item};
 use crate::office::{Office, StopOnDrop, joined};
 use crate::site::{Network, OfficeSite, Pods, Servers, Settings, Setup, Site, only};
 use crate::troubles::Trait;
-use pbx_crds::backups::BACKUP_SCHEDULE;
 
 /// The office works for this long before the first trouble, and after the last.
 const MARGIN: Duration = Duration::from_secs(2);

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use pbx_crds::Cause;
 use pbx_crds::asterisk_exit::AsteriskExit;
+use pbx_crds::health::SensorKind;
 use pbx_recorder::replay::RoleChange;
 use serde::Serialize;
 
@@ -18,7 +19,6 @@ use crate::terminal::{age, counted};
 use crate::verbs::history::{
     Move, duration_in_words, exit_in_words, is_crash, milliseconds, pause, words_for,
 };
-use pbx_crds::health::SensorKind;
 
 /// A move in words.
 #[derive(Serialize)]

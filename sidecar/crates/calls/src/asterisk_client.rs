@@ -12,8 +12,10 @@ use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Events, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
+use pbx_call_state::admission::Challenge;
 use pbx_call_state::give_up::Unrecoverable;
 use pbx_call_state::redial::{Destination, Redial};
+use pbx_call_state::tracker::{ListedCalls, OneWay};
 use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
 use pbx_support::fs;
@@ -27,8 +29,6 @@ use super::originate::{self, Originator};
 use super::record_writer::{Record, RecordWriter};
 use super::transfer_contexts::TransferContexts;
 use super::{dialplan, inquiries};
-use pbx_call_state::admission::Challenge;
-use pbx_call_state::tracker::{ListedCalls, OneWay};
 
 /// A list of thousands takes Asterisk a while.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);

@@ -50,6 +50,7 @@ impl Controller {
         let until_drill = self.settings.drills.wait(Timestamp::now());
         earliest([
             self.switchover.next_deadline(),
+            self.shutdown.next_deadline(),
             self.successor_wait.next_deadline(now()),
             until_drill.map(|wait| now().after(wait)),
         ])

@@ -11,11 +11,20 @@
 //!
 //! Beside the last two stages the node delivers its last changes to the active, if there is one, once its own Asterisk can write no more.
 
+use std::time::Duration;
+
+use pbx_core::BootTime;
+
+/// At a machine's shutdown systemd signals both containers, in any order. A failed liveness probe leaves 5 s.
+const GUARD_NOTICE_TIME: Duration = Duration::from_secs(2);
+
 #[derive(Debug, Default)]
 pub(crate) struct Shutdown {
     stage: Stage,
     /// This process has received SIGTERM.
     is_signalled: bool,
+    /// Until when the guard may still say that this SIGTERM is the pod's end.
+    notice_due: Option<BootTime>,
     guard: Guard,
     /// It left as the active, with a successor. A node that has left may not learn any more that this one serves.
     has_handed_over: bool,
@@ -64,11 +73,26 @@ impl Shutdown {
         if self.stage == Stage::Serving {
             self.stage = Stage::HandingOver;
         }
+        self.notice_due = None;
     }
 
     /// SIGTERM has come.
     pub(crate) fn on_signal(&mut self) {
         self.is_signalled = true;
+    }
+
+    /// A pod's SIGTERM has come before any notice of the guard.
+    pub(super) fn await_guard_notice(&mut self, now: BootTime) {
+        self.notice_due.get_or_insert(now.after(GUARD_NOTICE_TIME));
+    }
+
+    /// Whether that notice has not come in time; true only once.
+    pub(crate) fn take_overdue_notice(&mut self, now: BootTime) -> bool {
+        self.notice_due.take_if(|due| *due <= now).is_some()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<BootTime> {
+        self.notice_due
     }
 
     /// The guard is gone or silent.
@@ -155,6 +179,21 @@ mod tests {
         is_writing: false,
         has_recipient: false,
     };
+
+    #[test]
+    fn the_guards_notice_is_awaited_from_the_first_sigterm_until_it_comes() {
+        let at = |seconds| BootTime::default().after(Duration::from_secs(seconds));
+        let mut shutdown = Shutdown::default();
+        shutdown.await_guard_notice(at(10));
+        shutdown.await_guard_notice(at(11));
+        assert_eq!(shutdown.next_deadline(), Some(at(12)));
+        assert!(!shutdown.take_overdue_notice(at(11)));
+        assert!(shutdown.take_overdue_notice(at(12)) && !shutdown.take_overdue_notice(at(12)));
+
+        shutdown.await_guard_notice(at(20));
+        shutdown.on_requested();
+        assert!(!shutdown.take_overdue_notice(at(30)));
+    }
 
     #[test]
     fn last_changes_are_delivered_after_asterisk_and_before_the_exit() {

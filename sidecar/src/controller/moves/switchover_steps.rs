@@ -344,6 +344,15 @@ impl Controller {
         }
     }
 
+    pub(crate) fn on_sigterm(&mut self) {
+        self.shutdown.on_signal();
+        if self.is_container_restart() {
+            self.shutdown.await_guard_notice(now());
+        } else {
+            self.on_terminating(None);
+        }
+    }
+
     /// Whether a SIGTERM is for the sidecar's container alone. At a pod's end kubelet stops the guard first, and a pod that has left never votes again.
     pub(crate) fn is_container_restart(&self) -> bool {
         self.context.config.resource_namespace().is_some()
