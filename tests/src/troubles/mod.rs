@@ -14,6 +14,7 @@ mod kubernetes;
 mod machines;
 mod networks;
 mod ongoing;
+mod port_scan;
 mod processes;
 mod slow_disk;
 

@@ -11,7 +11,9 @@ use super::Trait::{
     OutlastsLimit, OutlastsReboot, Slight, StopsCopies, StopsDns, StopsNode, StopsVote, Visible,
 };
 use super::impairment::{ActiveImpairment, Impairment};
-use super::{Trouble, by_dropping, by_scripts, disks, kubernetes, on_all, on_others, together};
+use super::{
+    Trouble, by_dropping, by_scripts, disks, kubernetes, on_all, on_others, port_scan, together,
+};
 use crate::clock::Moment;
 use crate::netns::command_in;
 use crate::progress::output_of;
@@ -33,6 +35,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("block-reports", &[OnKubernetes], |site, node| drop_packets(site, node, &["input"], &["ip saddr & 0.0.0.255 != 0.0.0.1 tcp dport 8081"])),
     Trouble::new("packet-loss", &[OnPlain, Slight], |site, node| drop_packets(site, node, &["input"], &["iifname != lo numgen random mod 20 0"])),
     Trouble::new("delay", &[OnServers, Slight], |site, node| impair(site, node, Impairment::Distance(Duration::from_millis(40)))),
+    Trouble::new("port-scan", &[Instant, Slight], port_scan::scan),
     Trouble::new("link-down", &[OnPlain, StopsDns, StopsNode, StopsVote, StopsCopies, Visible], cut_link),
     Trouble::new("all-links-down", &[OnPlain, OnActive, OnAll, StopsDns, StopsNode, StopsVote, StopsCopies, Visible], |site, node| on_all(site, node, cut_link)),
     Trouble::new("bond-fails-over", &[OnServers, OnPlain, Instant, StopsVote], lose_carrier),

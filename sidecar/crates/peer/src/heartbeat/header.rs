@@ -51,8 +51,9 @@ impl Header {
         out.extend(self.link_and_counter().to_le_bytes());
     }
 
-    /// `None` for a malformed header.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
+    /// `None` for a malformed header. Anybody can send `datagram`.
+    pub fn decode(datagram: &[u8]) -> Option<Self> {
+        let bytes: &[u8; HEADER_BYTES] = datagram.first_chunk()?;
         let u64_at = |at: usize| {
             bytes[at..]
                 .first_chunk()

@@ -123,6 +123,15 @@ fn a_duplicate_over_another_link_is_not_a_replay() {
 }
 
 #[test]
+fn a_datagram_that_is_shorter_than_a_header_has_none() {
+    let datagram = sealed(&mut session(1));
+    for length in 0..=datagram.len() {
+        let header = Header::decode(&datagram[..length]);
+        assert_eq!(header.is_some(), length >= HEADER_BYTES, "{length} bytes");
+    }
+}
+
+#[test]
 fn the_link_number_is_authenticated() {
     let mut opener = opener();
     let mut datagram = sealed(&mut session(1));
