@@ -33,7 +33,7 @@ impl Tracker {
         let until = now.after(RECOVERY_TIMEOUT);
         self.succession = match (self.role.is_active, role.is_active) {
             (true, true) | (false, false) => return,
-            (false, true) if self.legs() == 0 => Succession::Promoted {
+            (false, true) if self.legs_with_ringing() == 0 => Succession::Promoted {
                 until,
                 known_epoch: self.source.has_stood_by.then(|| self.source.known_epoch()),
             },
@@ -43,6 +43,11 @@ impl Tracker {
             }
             _ => Succession::None,
         };
+    }
+
+    /// A node that knows any of them begins a takeover. A greeting may come after that has ended a leg, and must not bring it back.
+    fn legs_with_ringing(&self) -> usize {
+        self.legs() + self.store.ringing()
     }
 
     /// The [greeting](Self::greeting) for a peer, which may be this node's successor.
@@ -102,8 +107,7 @@ impl Tracker {
         } else {
             Succession::None
         };
-        let count = |tracker: &Self| tracker.legs() + tracker.store.ringing();
-        let before = count(self);
+        let before = self.legs_with_ringing();
         for leg in greeting.iter().flat_map(|batch| &batch.legs) {
             if leg.event.is_none()
                 && leg.is_within_limits()
@@ -112,7 +116,7 @@ impl Tracker {
                 self.store.upsert(leg.clone(), false);
             }
         }
-        if count(self) > before {
+        if self.legs_with_ringing() > before {
             // Otherwise this node has had them, and its hub has ended some.
             if self.store.ari_records.uris().next().is_none() {
                 for change in greeting.iter().flat_map(|it| it.ari_records.clone()) {

@@ -385,6 +385,23 @@ fn a_node_that_is_promoted_without_calls_gets_the_ringing_ones_from_a_standby() 
 }
 
 #[test]
+fn a_late_greeting_does_not_bring_back_a_ringing_call_that_is_taken_over() {
+    let mut predecessor = standby_while_bob_rings("tT");
+    predecessor.on_role_change(at(5), active(4));
+    predecessor.on_role_change(at(10), RoleState::default());
+    let mut tracker = lost_while_bob_rings("tT");
+    of_bob(&mut tracker, "200 OK", "INVITE");
+    tracker.on_opened(at(300), 0, predecessor.greeting_at(at(300)));
+    let later = run(&mut tracker, at(2000));
+    assert!(
+        !byes(&later).iter().any(|it| it.starts_with("CANCEL ")),
+        "{later:?}"
+    );
+    assert_eq!(replays(&later), [""; 0]);
+    assert_eq!(tracker.store.ringing(), 0);
+}
+
+#[test]
 fn a_caller_who_gives_up_meanwhile_is_neither_replayed_nor_counted() {
     let mut tracker = lost_while_bob_rings("");
     of_caller(&mut tracker, "in", "CANCEL sip:5@h SIP/2.0", "");
