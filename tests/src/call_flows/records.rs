@@ -76,7 +76,7 @@ impl Records {
         emptied.context("empty a log")
     }
 
-    /// Reads the logs of the hosts in this order, and the recordings of calls that began at `since` or later.
+    /// Reads the logs of the hosts in this order, and the recordings, of calls that began at `since` or later.
     pub(super) fn read(
         roots: &[PathBuf],
         since: Timestamp,
@@ -90,7 +90,11 @@ impl Records {
             // Asterisk creates a log with its first line.
             let text = |log| fs::read_to_string(root.join(log)).unwrap_or_default();
             for cdr in text(CALL_RECORDS).lines().filter_map(Cdr::parse) {
-                records.call(&cdr.account).cdrs.push(cdr);
+                // The sidecar may have written one of the last flow after the logs were emptied.
+                let since = since.as_second();
+                if cdr.seconds.start >= since || cdr.seconds.end > since {
+                    records.call(&cdr.account).cdrs.push(cdr);
+                }
             }
             for line in text(EFFECTS).lines() {
                 let mut fields = line.split('|');

@@ -355,12 +355,6 @@ impl Cluster {
         }
     }
 
-    /// All processes of the pod with this UID, as numbered on the machine.
-    pub fn pod_processes(&self, uid: &str) -> Vec<Process> {
-        let pods = self.running_pods().into_iter().filter(|pod| pod.uid == uid);
-        pods.flat_map(|pod| pod.processes()).collect()
-    }
-
     /// The folders with the logs of every pod that the nodes' disks hold, each called
     /// `namespace_pod_uid`; of pods that ended too, until their kubelet removes them.
     pub fn pod_log_folders(&self) -> Result<Vec<PathBuf>> {

@@ -339,10 +339,12 @@ fn changes_are_applied(office: &TestCluster) -> Result<()> {
 /// The restart count of the operator's container, by pod.
 fn ends_of_operator(office: &TestCluster) -> Result<String> {
     let of = ["get", "pods", "--namespace", OPERATOR_NAMESPACE];
-    let counts = "jsonpath={range .items[*]}{.metadata.name} {.status.containerStatuses[*].restartCount};{end}";
-    office
+    let counts = "jsonpath={range .items[*]}{.metadata.name} {.status.containerStatuses[*].restartCount} {.metadata.deletionTimestamp};{end}";
+    let pods = office
         .cluster
-        .kubectl(&[&of[..], &["--output", counts]].concat())
+        .kubectl(&[&of[..], &["--output", counts]].concat())?;
+    // One that an earlier test has had evicted may still be terminating.
+    Ok(pods.split(';').filter(|it| it.ends_with(' ')).collect())
 }
 
 /// A pending pod is scheduled on the first machine that is uncordoned, so the active's machine comes last.
