@@ -68,12 +68,16 @@ pub(super) enum Refusal {
     /// Asterisk is starting, or hung.
     #[error("Asterisk does not answer: connect again in a second")]
     NoAnswer,
+    /// A rewritten request does not fit into a URI.
+    #[error("the request's path and api_key are too long: shorten them")]
+    TooLong,
 }
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let status = match self {
             Self::Path => StatusCode::NOT_FOUND,
+            Self::TooLong => StatusCode::URI_TOO_LONG,
             Self::NotActive | Self::TooManyClients | Self::NoAnswer => {
                 StatusCode::SERVICE_UNAVAILABLE
             }

@@ -174,8 +174,9 @@ impl AriDoor {
                 .await;
             let admitted = pass.insert(admitted.ok_or(Failure::Refused(Refusal::NoAnswer))?);
             if let Some(rewritten) = admitted.rewritten() {
+                // The target is encoded, so only its length can be wrong.
                 let uri = format!("{}{}", self.root(), rewritten.target()).parse();
-                head.uri = uri.expect("the target is encoded");
+                head.uri = uri.map_err(|_| Failure::Refused(Refusal::TooLong))?;
                 head.headers
                     .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
                 (body, request) = (rewritten.body_text().into(), rewritten);

@@ -129,6 +129,10 @@ fn requests_get_the_same_responses() {
     // The hub writes a request for a recovered channel anew.
     office.fail_over(office.replicated(), &mut call);
     let request = format!("POST /ari/channels/{id}/variable?variable=NOTE");
+    // Encoded, this key is three times as long.
+    let oversized = format!("{FORM}value=a&api_key={}", "~".repeat(22_000));
+    let refused = response(send(&program.client, &request, &oversized));
+    assert_eq!(refused["status"], "HTTP/1.1 414 URI Too Long");
     let written = response(send(
         &program.client,
         &request,
