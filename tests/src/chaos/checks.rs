@@ -10,8 +10,8 @@ use crate::clock::Ms;
 use crate::office::data::Kind;
 use crate::split_brain::overlaps;
 use crate::troubles::Trait::{
-    self, ChangesFiles, EndsPod, LosesDisk, OnKubernetes, OpensFence, StopsCopies, StopsDatabase,
-    StopsDns, StopsNode, StopsVote, StopsWrites, Visible,
+    self, ChangesFiles, DeniesMemory, EndsPod, LosesDisk, OnKubernetes, OpensFence, StopsCopies,
+    StopsDatabase, StopsDns, StopsNode, StopsVote, StopsWrites, Visible,
 };
 
 /// The slowest failover: a hung Asterisk is replaced within 2 s, and kube-proxy follows within another.
@@ -220,6 +220,10 @@ fn never_worse(history: &History) -> Vec<Objection> {
         found.push((text, exemptions::of_outage(history, &gap, allowed)));
     }
     found.extend(long_silences(history, allowed));
+    // A sidecar is back so soon that the office may not notice.
+    if !history.has(DeniesMemory) {
+        found.extend(history.panics.iter().map(|line| (line.clone(), None)));
+    }
     // What is never acknowledged escapes the second check.
     let plain = unserved_requests(&history.control);
     for (request @ (kind, exists), tried) in unserved_requests(&history.cluster) {

@@ -39,6 +39,8 @@ pub(super) struct History {
     pub(super) control: Outcome,
     /// How standbys differ from the active, long after the status has said healthy.
     pub(super) stale_copies: Vec<String>,
+    /// The lines of the logs that tell of a panic.
+    pub(super) panics: Vec<String>,
     /// Why the cluster did not become whole.
     pub(super) unhealed: Option<String>,
 }

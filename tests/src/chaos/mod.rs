@@ -3,11 +3,13 @@
 //! Reading order: [`schedule`] draws rounds of troubles; [`round`] runs one and writes its [`history`]; [`checks`] and [`reporting_checks`] judge that, with the
 //! [`exemptions`], which rest on [`causes`]; [`report`] and [`timeline`] show the result. [`status`] reads the status, [`alerts`] asks Prometheus, [`usage`] is for the soak test.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::site::Settings;
 
@@ -58,6 +60,7 @@ impl Run {
             Instant::now(),
         );
         let mut usage = usage::Usage::default();
+        let mut known_panics = panics_in(&self.folder)?;
         for round in &schedule.0 {
             if self.soak.is_some_and(|duration| began.elapsed() > duration) {
                 break;
@@ -65,7 +68,9 @@ impl Run {
             let mut experiment = kept.take().map_or_else(|| Experiment::start(self), Ok)?;
             let history = experiment.run(round);
             experiment.save_logs(&self.folder)?;
-            let history = history?;
+            let (mut history, panics) = (history?, panics_in(&self.folder)?);
+            history.panics = panics.difference(&known_panics).cloned().collect();
+            known_panics = panics;
             print!("{}", report.add(round, &history));
             if self.soak.is_some() {
                 usage.sample(experiment.site());
@@ -77,4 +82,19 @@ impl Run {
         }
         Ok(report)
     }
+}
+
+/// The lines of the saved logs that tell of a panic. Each has its time.
+fn panics_in(folder: &Path) -> Result<BTreeSet<String>> {
+    let mut grep = Command::new("grep");
+    grep.args(["-rha", "--include=*.log", "panicked at"]);
+    let found = grep.arg(folder).output().context("start grep")?;
+    // It ends with 1 if no line matches.
+    ensure!(
+        matches!(found.status.code(), Some(0 | 1)),
+        "cannot search the logs in {}",
+        folder.display()
+    );
+    let text = String::from_utf8_lossy(&found.stdout);
+    Ok(text.lines().map(Into::into).collect())
 }

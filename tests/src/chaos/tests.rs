@@ -81,6 +81,16 @@ pub(super) fn refuse(outcome: &mut history::Outcome, span: Range<Ms>) {
 }
 
 #[test]
+fn a_panic_is_a_violation_unless_memory_was_denied() {
+    let with_panic = |trouble| History {
+        panics: vec!["thread 'core' panicked at header.rs".into()],
+        ..history(&[trouble])
+    };
+    assert_eq!(violations(&with_panic("kill-sidecar")), [Check::NeverWorse]);
+    assert_eq!(violations(&with_panic("no-memory-sidecar")), []);
+}
+
+#[test]
 fn second_node_that_answers_is_a_violation_unless_its_rules_were_just_flushed() {
     for (trouble, at, expected) in [
         ("partition", 50_510, 1),

@@ -122,6 +122,8 @@ pub enum Trait {
     EndsPod,
     /// The sidecar ends while its Asterisk goes on.
     EndsSidecar,
+    /// A program of pbx-ha gets no memory. Rust's library then panics when it starts a thread.
+    DeniesMemory,
     /// The rules of nftables are flushed.
     OpensFence,
     /// Recordings get another path.

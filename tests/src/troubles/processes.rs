@@ -11,8 +11,8 @@ use pbx_testkit::process::rustix_pid;
 use rustix::process::{Signal, kill_process};
 
 use super::Trait::{
-    EndsAsterisk, EndsSidecar, HangsAsterisk, Instant, OnActive, OnAll, OnKubernetes, OnPlain,
-    OutlastsLimit, StopsCopies, StopsLeash, StopsNode, StopsRecords, StopsVote,
+    DeniesMemory, EndsAsterisk, EndsSidecar, HangsAsterisk, Instant, OnActive, OnAll, OnKubernetes,
+    OnPlain, OutlastsLimit, StopsCopies, StopsLeash, StopsNode, StopsRecords, StopsVote,
 };
 use super::deadlock::BlockedThreads;
 use super::freeze::stop;
@@ -40,8 +40,8 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("all-stalled", &[OnPlain, OnActive, OnAll, StopsNode, StopsVote, StopsCopies, StopsLeash], |site, node| on_all(site, node, |site, node| freeze(site, node, All))),
     Trouble::new("all-sidecars-stalled", &[OnActive, OnAll, StopsNode, StopsVote, StopsCopies], |site, node| on_all(site, node, |site, node| freeze(site, node, Sidecar))),
     Trouble::new("no-memory-asterisk", &[OnPlain, EndsAsterisk], |site, node| deny_memory(site, node, Asterisk)),
-    Trouble::new("no-memory-sidecar", &[EndsSidecar], |site, node| deny_memory(site, node, Sidecar)),
-    Trouble::new("no-memory-guard", &[StopsNode, EndsAsterisk], |site, node| deny_memory(site, node, Guard)),
+    Trouble::new("no-memory-sidecar", &[EndsSidecar, DeniesMemory], |site, node| deny_memory(site, node, Sidecar)),
+    Trouble::new("no-memory-guard", &[StopsNode, EndsAsterisk, DeniesMemory], |site, node| deny_memory(site, node, Guard)),
     Trouble::new("starve-asterisk", &[OnPlain, HangsAsterisk], |site, node| starve(site, node, Asterisk)),
     Trouble::new("late-events", &[OnPlain, OnActive], hold_events),
     Trouble::new("deadlock", &[OnPlain, OutlastsLimit, HangsAsterisk, StopsRecords], hold_cdr_engine),

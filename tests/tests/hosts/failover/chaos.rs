@@ -41,7 +41,7 @@ mod extended {
             super::super::assert_passes(
                 "chaosx",
                 "restart-network@active:0-200,renew-certificate@active+dns-silent@active:0-40000,renew-certificate+good-file:9000,\
-                 link-down:0-36000,switchover,freeze-guard@standby:0-7000+switchover@active:500",
+                 link-down:0-36000,port-scan@active,switchover,freeze-guard@standby:0-7000+switchover@active:500",
             );
         }
 
