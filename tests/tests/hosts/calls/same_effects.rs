@@ -210,10 +210,9 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
         office.fail_over(&mut [&mut first, &mut second], 2);
         office.wait_printed("core show channels concise", &["CBRec/board"]);
         let active = office.active();
-        let part = format!(
-            "board.part{}.sln",
-            office.hosts.report(active).unwrap().epoch
-        );
+        // The epoch may have been raised since the promotion.
+        let history = office.hosts.report(active).unwrap().ledger.history();
+        let part = format!("board.part{}.sln", history[0].epoch);
         let root = office.hosts.folder(active).join("root");
         let monitor = office.hosts.voicemail(active).with_file_name("monitor");
         wait_until("the next part", TIMEOUT / 4, || {
