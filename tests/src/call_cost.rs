@@ -168,9 +168,15 @@ impl LongDialplan {
                 seconds: RATE_SECONDS,
             };
             let calls = self.place(target, load, end_after_talk);
-            calls
-                .iter()
-                .all(|it| it.as_ref().is_ok_and(|wait| *wait <= ANSWER_LIMIT))
+            let failure = calls.iter().find_map(|call| match call {
+                Ok(wait) if *wait <= ANSWER_LIMIT => None,
+                Ok(wait) => Some(format!("an answer took {wait:.1?}")),
+                Err(error) => Some(format!("{error:#}")),
+            });
+            if let Some(failure) = &failure {
+                eprintln!("    {target} does not carry {rate:.0} calls a second: {failure}");
+            }
+            failure.is_none()
         };
         let rate = rates.take_while(is_carried).last();
         // Asterisk works off its queues.
@@ -245,17 +251,20 @@ impl LongDialplan {
             let call = Call::begin(&caller.path(), caller.address, target, "777")?;
             go_on(call, dialled_at.elapsed())
         };
+        let result_of =
+            |it: thread::ScopedJoinHandle<_>| it.join().expect("a caller does not panic");
         thread::scope(|scope| {
+            let (mut threads, mut results) = (Vec::new(), Vec::new());
             let times = (0..).map(|number: u32| f64::from(number) / load.rate);
-            let threads = times.take_while(|it| *it < load.seconds).map(|at| {
+            for at in times.take_while(|it| *it < load.seconds) {
                 thread::sleep(Duration::from_secs_f64(at).saturating_sub(began.elapsed()));
-                scope.spawn(call)
-            });
-            let threads: Vec<_> = threads.collect();
-            let results = threads.into_iter().map(thread::ScopedJoinHandle::join);
+                threads.push(scope.spawn(call));
+                // A thread keeps its stack until it is joined, and vm.max_map_count allows about 30,000 stacks.
+                let finished = threads.extract_if(.., |it| it.is_finished());
+                results.extend(finished.map(result_of));
+            }
+            results.extend(threads.into_iter().map(result_of));
             results
-                .map(|it| it.expect("a caller does not panic"))
-                .collect()
         })
     }
 }
