@@ -27,7 +27,7 @@ mod state;
 pub(crate) enum Command {
     /// The AMI hub against Asterisk's own manager, on a real Asterisk (needs root; up to 10 minutes)
     Ami(ami::Arguments),
-    /// Answered calls that outlive their Asterisk, on bare hosts, with audio (needs root; 10 minutes)
+    /// Answered calls that outlive their Asterisk, on bare hosts, with audio (needs root; 45 minutes)
     Calls(calls::Arguments),
     /// 10,000 endpoints in PostgreSQL: idle queries, and the time until a queue rings after a takeover (needs root; 10 minutes)
     Database(database::Arguments),
