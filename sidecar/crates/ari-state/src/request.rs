@@ -9,7 +9,9 @@ use crate::record::text;
 const METHODS: [&str; 6] = ["GET", "POST", "HEAD", "PUT", "DELETE", "OPTIONS"];
 const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/json";
-/// Asterisk reads 4 KiB of a request's first line (`MAX_HTTP_LINE_LENGTH`). The rest is for the method, the prefix and a password.
+/// Asterisk reads 4 KiB of a request's first line (`MAX_HTTP_LINE_LENGTH`), with the method and the version.
+pub const MAX_URI_BYTES: usize = (4 << 10) - "DELETE  HTTP/1.1\r\n\0".len();
+/// The rest of that is for the prefix and a password.
 const MAX_TARGET_BYTES: usize = 3 << 10;
 /// The parameters whose entries commas separate in a query, and not in a body.
 const LISTS: [&str; 5] = ["channel", "eventSource", "media", "source", "variables"];

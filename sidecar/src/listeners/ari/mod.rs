@@ -19,7 +19,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use pbx_api::OnDropped;
 use pbx_ari_state::mute::MuteChange;
-use pbx_ari_state::request::Request as AriRequest;
+use pbx_ari_state::request::{MAX_URI_BYTES, Request as AriRequest};
 use pbx_calls::hub_link::{DoorEnd, FromDoor};
 use pbx_crds::calls::CallsSpec;
 use pbx_support::role::RoleState;
@@ -27,7 +27,7 @@ use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::hub_task::HubHandle;
+use self::hub_task::{HubHandle, Pass};
 use super::asterisk_http::{Refusal, Upstream};
 use super::http::{ClientSocket, OverTls};
 use super::local_door::Servers;
@@ -172,15 +172,22 @@ impl AriDoor {
                     self.bot_of(upstream, &head, &request).await,
                 )
                 .await;
-            let admitted = pass.insert(admitted.ok_or(Failure::Refused(Refusal::NoAnswer))?);
-            if let Some(rewritten) = admitted.rewritten() {
-                // The target is encoded, so only its length can be wrong.
-                let uri = format!("{}{}", self.root(), rewritten.target()).parse();
-                head.uri = uri.map_err(|_| Failure::Refused(Refusal::TooLong))?;
-                head.headers
-                    .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-                (body, request) = (rewritten.body_text().into(), rewritten);
-            }
+            pass = Some(admitted.ok_or(Failure::Refused(Refusal::NoAnswer))?);
+        }
+        // The door has percent-encoded bytes that Asterisk takes as they are, so a line that fitted may no longer fit.
+        let uri = head.uri.path_and_query();
+        let is_too_long =
+            !request.path.is_empty() && uri.is_some_and(|it| it.as_str().len() > MAX_URI_BYTES);
+        let rewritten = pass.as_mut().and_then(Pass::rewritten);
+        let rewritten =
+            rewritten.or_else(|| is_too_long.then(|| request.clone().within_line_limit()));
+        if let Some(rewritten) = rewritten {
+            // The target is encoded, so only its length can be wrong.
+            let uri = format!("{}{}", self.root(), rewritten.target()).parse();
+            head.uri = uri.map_err(|_| Failure::Refused(Refusal::TooLong))?;
+            head.headers
+                .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            (body, request) = (rewritten.body_text().into(), rewritten);
         }
         let mut response = self.send(upstream, &head, body).await?;
         let is_accepted = response.status().is_success();

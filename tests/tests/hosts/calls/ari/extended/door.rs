@@ -114,6 +114,15 @@ fn requests_get_the_same_responses() {
         ("GET /ari/api-docs/resources.json", ""),
         ("GET /ari/recordings/stored/nothing/file", ""),
         ("GET /media/nothing", ""),
+        // It fits into Asterisk's line only as long as it is not encoded.
+        (
+            &format!(
+                "POST /ari/asterisk/variable?variable=RAW&value={}",
+                "é".repeat(1500)
+            ),
+            "",
+        ),
+        ("GET /ari/asterisk/variable?variable=RAW", ""),
     ];
     let [door, own] = both_ports(&office)
         .map(|client| requests.map(|(request, rest)| response(send(&client, request, rest))));
