@@ -105,6 +105,14 @@ impl Callees {
     }
 }
 
+/// How this node knows of a phone's 200.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Answer {
+    Seen,
+    /// It would have gone to the dead node. Most likely the phone has only rung.
+    Assumed,
+}
+
 impl Tracker {
     /// Notes the callees among the legs of a dead PBX.
     pub(super) fn watch_callees(&mut self, now: BootTime, lost: &[Arc<str>]) {
@@ -208,7 +216,7 @@ impl Tracker {
                 self.callees.release(call_id, false);
             }
             (StartLine::Response(200..300), "INVITE", false, _) => {
-                return self.on_answer(now, call_id, captured);
+                return self.on_answer(now, call_id, captured, Answer::Seen);
             }
             _ => {}
         }
@@ -231,7 +239,7 @@ impl Tracker {
                 message,
                 ..*response
             };
-            self.on_answer(now, &callee.call_id, &answer);
+            self.on_answer(now, &callee.call_id, &answer, Answer::Assumed);
         }
         self.callees.release(&callee.call_id, false);
     }
@@ -255,7 +263,13 @@ impl Tracker {
     }
 
     /// Returns whether the 200 is for a dead PBX's INVITE.
-    fn on_answer(&mut self, now: BootTime, call_id: &str, answer: &CapturedMessage) -> bool {
+    fn on_answer(
+        &mut self,
+        now: BootTime,
+        call_id: &str,
+        answer: &CapturedMessage,
+        kind: Answer,
+    ) -> bool {
         let (message, ringing_name) = (&answer.message, name(call_id, ""));
         // Its turn comes with a later retransmission.
         if (self.store.get(&ringing_name)).is_some_and(|leg| !leg.is_lost) {
@@ -290,7 +304,7 @@ impl Tracker {
         if is_fork {
             self.steps.push_back(Step::Teardown(Box::new(leg)));
         } else if let Err(reason) = self.connect(now, callee.as_ref(), &leg) {
-            if self.recovery.is_enabled() {
+            if self.recovery.is_enabled() && kind == Answer::Seen {
                 self.steps.push_back(Step::Unconnected(reason));
             }
             let name = leg.name().into();

@@ -8,7 +8,7 @@ use pbx_core::BootTime;
 use super::{SIP_PORT, Step, TeardownOutcome, Tracker};
 use crate::dialog_tracker::CapturedMessage;
 use crate::hep::HepPacket;
-use crate::message::Message;
+use crate::message::{Message, StartLine};
 use crate::relay::RELAY_PORT;
 
 #[derive(Debug, Default)]
@@ -114,7 +114,7 @@ impl Tracker {
     }
 
     pub(super) fn on_captured(&mut self, now: BootTime, captured: &CapturedMessage) {
-        let is_active = self.role.is_active;
+        let (is_active, ringing) = (self.role.is_active, self.store.ringing());
         let ended = self.dialogs.on_message(
             &mut self.store,
             captured,
@@ -124,6 +124,10 @@ impl Tracker {
         if ended.is_some_and(|leg| leg.is_lost && leg.is_answered()) {
             self.steps
                 .push_back(Step::Ended(TeardownOutcome::Acknowledged));
+        }
+        let is_answer = matches!(captured.message.start, StartLine::Response(200..300));
+        if self.store.ringing() < ringing && !is_answer {
+            self.replicate_at_once(now);
         }
         self.schedule_replication(now);
     }

@@ -213,6 +213,13 @@ impl Tracker {
         self.store.on_closed(seat);
     }
 
+    /// For a change without which a successor would ring a phone for nobody.
+    pub(super) fn replicate_at_once(&mut self, now: BootTime) {
+        if self.role.is_active {
+            self.outbox.send_at = Some(now);
+        }
+    }
+
     pub(super) fn schedule_replication(&mut self, now: BootTime) {
         if self.role.is_active && self.store.has_pending() {
             self.outbox.send_at.get_or_insert(now.after(DEBOUNCE_DELAY));

@@ -145,6 +145,26 @@ fn an_invite_is_replayed_to_one_new_pbx_only() {
 }
 
 #[test]
+fn a_caller_who_has_just_hung_up_or_been_refused_is_not_replayed() {
+    for ends in [
+        ["CANCEL sip:5@h SIP/2.0", "SIP/2.0 487 Request Terminated"],
+        ["SIP/2.0 486 Busy Here", "ACK sip:5@h SIP/2.0"],
+    ] {
+        let (mut tracker, mut successor) = (pbx(), standby());
+        waits(&mut tracker, "r", "", None);
+        tracker.on_opened(at(0), 1, Vec::new());
+        replicate(&mut tracker, &mut successor, at(5));
+        assert_eq!(successor.store.ringing(), 1);
+        for start in ends {
+            of_caller(&mut tracker, "r", start, "");
+        }
+        replicate(&mut tracker, &mut successor, at(0));
+        successor.on_role_change(at(10), active(2));
+        assert_eq!(replays(&run(&mut successor, at(9000))), [""; 0], "{ends:?}");
+    }
+}
+
+#[test]
 fn an_invite_that_is_unconfirmed_or_has_a_key_is_refused_and_the_key_is_not_kept() {
     for (more, now) in [
         ("", at(61_000)),
@@ -479,5 +499,7 @@ fn a_phone_whose_answer_would_go_to_the_dead_machine_is_released_at_once() {
         "{all:?}"
     );
     assert!(byes(&all)[0].starts_with("BYE sip:bob@"), "{all:?}");
+    let has_reason = all.iter().any(|it| matches!(it, Step::Unconnected(_)));
+    assert!(!has_reason, "nobody is known to have answered: {all:?}");
     assert_eq!(replays(&all).len(), 1);
 }
