@@ -273,14 +273,15 @@ pub(super) fn markdown(rows: &[Row]) -> String {
             .longest
             .map_or_else(String::new, |longest| format!("{longest:.1}"));
         let n = runs_text(row);
+        let [min, median, max] = [row.min, row.median, row.max].map(|it| match row.n {
+            0 => String::new(),
+            _ => format!("{it:.1}"),
+        });
         writeln!(
             table,
-            "| `{}` | {} | {n} | {:.1} | {:.1} | {:.1} | {} | {longest} | {} | {} | {ratio} | {} | {met} |",
+            "| `{}` | {} | {n} | {min} | {median} | {max} | {} | {longest} | {} | {} | {ratio} | {} | {met} |",
             row.figure,
             row.system,
-            row.min,
-            row.median,
-            row.max,
             row.unit,
             row.dual,
             row.moved,
