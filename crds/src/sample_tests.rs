@@ -1,5 +1,6 @@
-//! What sidecars and the operator of released versions exchange and store. The spec's names are held by the CRD in the chart.
+//! What sidecars and the operator of released versions exchange and store.
 
+use kube::CustomResourceExt as _;
 use pbx_testkit::samples::{
     assert_exact_round_trip, assert_has_lines, assert_round_trip, assert_serializes,
 };
@@ -30,6 +31,10 @@ fn reports() {
         include_str!("samples/0.4.0/report-with-backups.json"),
         include_str!("samples/0.4.0/report-suspended.json"),
         include_str!("samples/0.4.0/report-acknowledged.json"),
+        include_str!("samples/0.5.0/report.json"),
+        include_str!("samples/0.5.0/report-standby.json"),
+        include_str!("samples/0.5.0/report-forced.json"),
+        include_str!("samples/0.5.0/report-without-active.json"),
     ] {
         let mut status: serde_json::Map<String, serde_json::Value> =
             serde_json::from_str(sample).unwrap();
@@ -66,6 +71,34 @@ fn resource_and_status() {
     assert_round_trip::<PbxCluster>(&as_json(include_str!("samples/0.1.0/pbxcluster.yaml")));
     assert_round_trip::<PbxClusterStatus>(include_str!("samples/0.1.0/status.json"));
     assert_round_trip::<PbxCluster>(&as_json(include_str!("samples/0.4.0/pbxcluster.yaml")));
+    assert_round_trip::<PbxCluster>(&as_json(include_str!("samples/0.5.0/pbxcluster.yaml")));
+}
+
+/// The API server drops a field that its CRD lacks, and refuses a value that its enum lacks.
+#[test]
+fn crd_serves_every_released_field_and_value() {
+    fn list(path: &str, schema: &Value, lines: &mut Vec<String>) {
+        let kind = schema["type"].as_str().unwrap_or("any");
+        lines.push(format!("{path}: {kind}"));
+        let values = schema["enum"].as_array().into_iter().flatten();
+        lines.extend(values.filter_map(|value| Some(format!("{path} = {}", value.as_str()?))));
+        for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+            list(&format!("{path}.{name}"), field, lines);
+        }
+        for (key, step) in [("items", "[]"), ("additionalProperties", ".*")] {
+            if schema[key].is_object() {
+                list(&format!("{path}{step}"), &schema[key], lines);
+            }
+        }
+    }
+    let mut lines = Vec::new();
+    for version in PbxCluster::crd().spec.versions {
+        if version.served {
+            let schema = serde_json::to_value(version.schema).unwrap();
+            list(&version.name, &schema["openAPIV3Schema"], &mut lines);
+        }
+    }
+    assert_has_lines(include_str!("samples/0.5.0/crd.txt"), &lines);
 }
 
 #[test]
@@ -78,6 +111,7 @@ fn sidecar_configuration() {
         include_str!("samples/0.2.0/sidecar.yaml"),
         include_str!("samples/0.3.0/sidecar.yaml"),
         include_str!("samples/0.4.0/sidecar.yaml"),
+        include_str!("samples/0.5.0/sidecar.yaml"),
     ] {
         let of_server: SidecarConfig = serde_yaml::from_str(sample).unwrap();
         assert_eq!(of_server.nodes.len(), 3);
@@ -85,6 +119,7 @@ fn sidecar_configuration() {
     for sample in [
         include_str!("samples/0.3.0/sidecar-with-services.yaml"),
         include_str!("samples/0.4.0/sidecar-by-operator.yaml"),
+        include_str!("samples/0.5.0/sidecar-by-operator.yaml"),
     ] {
         assert_round_trip::<SidecarConfig>(&as_json(sample));
     }

@@ -113,7 +113,7 @@ impl Part {
             Self::ChaosKubernetes => one("chaos --on kubernetes --troubles 40"),
             Self::Flows => batches("ten_generated_flows"),
             Self::Programs => batches("generated_programs"),
-            Self::Upgrade => one("test --all --only hosts,kubernetes --filter release_0_4"),
+            Self::Upgrade => one("test --all --only hosts,kubernetes --filter release_0_5"),
         }
     }
 }

@@ -95,6 +95,7 @@ mod tests {
                 include_str!("samples/0.2.0/configuration-awaited.json"),
             ),
             ("Probe", include_str!("samples/0.3.0/probes.jsonl")),
+            ("Deadlock", include_str!("samples/0.5.0/deadlock.json")),
         ] {
             for sample in samples.lines() {
                 let message = PeerMessage::parse(sample.into());

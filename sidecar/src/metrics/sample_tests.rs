@@ -23,6 +23,8 @@ fn series() {
         &metrics.hooks,
         &metrics.calls.ended_legs,
         &metrics.calls.refused,
+        &metrics.calls.left_applications,
+        &metrics.calls.unrecoverable,
     ];
     let reason = Reason { reason: "Reason" };
     for family in families {
@@ -34,10 +36,9 @@ fn series() {
         .record_sensor("Disk", false, false, Some(1.0));
     metrics.heartbeat.link(Seat(1), 0).unwrap();
     metrics.ami_hub.set(Arc::default());
-    assert_has_lines(
-        include_str!("samples/0.1.0/series.txt"),
-        &metric_series(&metrics.text()),
-    );
+    let series = metric_series(&metrics.text());
+    assert_has_lines(include_str!("samples/0.1.0/series.txt"), &series);
+    assert_has_lines(include_str!("samples/0.5.0/series.txt"), &series);
 }
 
 #[test]

@@ -27,6 +27,10 @@ fn fields() {
     assert_round_trip::<Stored<Ledger>>(include_str!("samples/0.4.0/ledger.json"));
     assert_round_trip::<Stored<u64>>(include_str!("samples/0.4.0/session.json"));
     assert_round_trip::<Stored<TimingRange>>(include_str!("samples/0.4.0/timings.json"));
+    assert_round_trip::<Stored<Record>>(include_str!("samples/0.5.0/record.json"));
+    assert_round_trip::<Stored<Ledger>>(include_str!("samples/0.5.0/ledger.json"));
+    assert_round_trip::<Stored<u64>>(include_str!("samples/0.5.0/session.json"));
+    assert_round_trip::<Stored<bool>>(include_str!("samples/0.5.0/forced.json"));
 }
 
 #[test]

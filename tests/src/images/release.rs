@@ -19,6 +19,8 @@ const TARGET: &str = Architecture::Amd64.target();
 pub enum Release {
     /// The working tree.
     Present,
+    /// Version 0.5.0.
+    V0_5,
     /// Version 0.4.0.
     V0_4,
     /// Version 0.3.0.
@@ -35,6 +37,7 @@ impl Release {
     fn commit(self) -> Option<&'static str> {
         match self {
             Self::Present => None,
+            Self::V0_5 => Some("78ee25d3"),
             Self::V0_4 => Some("313c3846"),
             Self::V0_3 => Some("48516c36"),
             Self::V0_2 => Some("02ed2841"),
@@ -46,7 +49,7 @@ impl Release {
     /// The programs of this release that tests or benchmarks run.
     fn programs(self) -> &'static [&'static str] {
         match self {
-            Self::V0_4 => &[
+            Self::V0_5 | Self::V0_4 => &[
                 "pbx-ami",
                 "pbx-guard",
                 "pbx-operator",

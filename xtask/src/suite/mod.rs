@@ -47,11 +47,12 @@ const TUTORIAL: &str = "binary(=kubernetes) & test(/^manual::tutorial::/)";
 /// Tests of programs that no package source has: the module, and the variable that names the installed program.
 const INSTALLED: [(&str, &str); 1] = [("fluentd", "FLUENTD")];
 /// The earlier releases, and the tests that run their programs.
-const RELEASES: [(Release, &str); 4] = [
+const RELEASES: [(Release, &str); 5] = [
     (Release::V0_1, "test(release_0_1)"),
     (Release::V0_2, "test(release_0_2)"),
     (Release::V0_3, "test(release_0_3)"),
     (Release::V0_4, "test(release_0_4)"),
+    (Release::V0_5, "test(release_0_5)"),
 ];
 
 /// What to test.

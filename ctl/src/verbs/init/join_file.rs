@@ -251,6 +251,15 @@ mod tests {
     }
 
     #[test]
+    fn manifest_of_format_3_keeps_the_settings() {
+        let sample = include_str!("samples/0.5.0/cluster.json");
+        let manifest: Manifest = serde_json::from_str(sample).unwrap();
+        let read = serde_json::to_value(manifest).unwrap();
+        let sample: serde_json::Value = serde_json::from_str(sample).unwrap();
+        assert_eq!(read["settings"], sample["settings"]);
+    }
+
+    #[test]
     fn a_voter_gets_no_passwords_and_a_truncated_file_is_refused() {
         let contents = Contents {
             manifest: serde_json::from_str(SAMPLE).unwrap(),

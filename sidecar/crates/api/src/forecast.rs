@@ -76,7 +76,11 @@ impl Fate {
 mod tests {
     #[test]
     fn forecast_of_a_released_version() {
-        let sample = include_str!("samples/0.4.0/forecast.json");
-        pbx_testkit::samples::assert_round_trip::<super::Forecast>(sample);
+        for sample in [
+            include_str!("samples/0.4.0/forecast.json"),
+            include_str!("samples/0.5.0/forecast.json"),
+        ] {
+            pbx_testkit::samples::assert_round_trip::<super::Forecast>(sample);
+        }
     }
 }

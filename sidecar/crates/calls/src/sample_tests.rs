@@ -16,6 +16,8 @@ fn journal() {
         include_str!("samples/0.3.0/calls-1.jsonl"),
         include_str!("samples/0.4.0/calls-1.jsonl"),
         WITH_ARI,
+        include_str!("samples/0.5.0/calls-1.jsonl"),
+        include_str!("samples/0.5.0/calls-1-with-ari.jsonl"),
     ] {
         let folder = tempfile::tempdir().unwrap();
         assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);
@@ -43,4 +45,16 @@ fn journal_gives_back_the_records_of_the_ari_hub_and_the_mute() {
     let leg = batches.iter().find_map(|batch| batch.legs.first()).unwrap();
     let mute = &leg.snapshot.as_ref().unwrap().mute;
     assert!(mute.is_in && !mute.is_out, "{mute:?}");
+}
+
+#[test]
+fn journal_gives_back_the_local_channels_of_a_call() {
+    let sample = include_str!("samples/0.5.0/calls-1-with-local.jsonl");
+    assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("calls-1.jsonl"), sample).unwrap();
+    let batches = Journal::new(folder.path()).read(BootTime(1));
+    let legs = batches.iter().flat_map(|batch| &batch.legs);
+    let mut snapshots = legs.filter_map(|leg| leg.snapshot.as_ref());
+    assert!(snapshots.any(|snapshot| !snapshot.chain.is_empty()));
 }

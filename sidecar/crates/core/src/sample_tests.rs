@@ -18,10 +18,10 @@ use crate::peer::Peer;
 use crate::seats::Membership;
 use crate::suspension::{Stage, Suspended};
 use crate::{
-    ApiAnswer, ApiCall, Body, BootTime, CallId, Cause, Command, Condition, Effect, Epoch,
-    FoundAtStart, GuardEvent, Holder, Incarnation, Input, LeaseContent, LeaseView, LeaseWrite,
-    MAX_NODES, Message, Node, Notice, Occupant, OnQuorumLoss, PeerCondition, Record, Refusal, Seat,
-    Seats, Settings, Start, Suppression, SuspensionEnd, SuspensionState, Timing,
+    ApiAnswer, ApiCall, Body, BootTime, CallId, Cause, Command, Condition, Effect, Epoch, Force,
+    ForceEnd, FoundAtStart, GuardEvent, Holder, Incarnation, Input, LeaseContent, LeaseView,
+    LeaseWrite, MAX_NODES, Message, Node, Notice, Occupant, OnQuorumLoss, PeerCondition, Record,
+    Refusal, Seat, Seats, Settings, Start, Suppression, SuspensionEnd, SuspensionState, Timing,
 };
 
 const SEAT: Seat = Seat(1);
@@ -373,6 +373,23 @@ fn checkpoints_of_a_suspension() {
     });
     check(include_str!("samples/0.4.0/checkpoint.hex"), &[stopping]);
     check(include_str!("samples/0.4.0/suspensions.hex"), &suspensions);
+}
+
+#[test]
+fn force() {
+    let input = Input::Command(Command::Force);
+    check(include_str!("samples/0.5.0/inputs.hex"), &[input]);
+    let ends = [ForceEnd::Majority, ForceEnd::OtherActive];
+    let effects = ends.map(|end| Effect::Notice(Notice::ForceEnded { end }));
+    check(include_str!("samples/0.5.0/effects.hex"), &effects);
+    let forces = [Force::Off, Force::Listening(BootTime(1)), Force::Serving];
+    check(include_str!("samples/0.5.0/forces.hex"), &forces);
+}
+
+#[test]
+fn further_waits_for_a_former_active() {
+    let waits = [Wait::Unsettled(BootTime(3)), Wait::CutOffAgain];
+    check(include_str!("samples/0.5.0/waits.hex"), &waits);
 }
 
 fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node {

@@ -1,9 +1,9 @@
 //! Flight recordings of released versions. The core's own types have their samples in `pbx-core`.
 
-use pbx_core::{BootTime, CallId, Epoch, GuardEvent, Input, Seat, SuspensionState};
+use pbx_core::{BootTime, CallId, Command, Epoch, Force, GuardEvent, Input, Seat, SuspensionState};
 use pbx_testkit::samples::assert_encodes;
 
-use super::entry::{self, Entry, MAX_ENTRY_BYTES, Mark};
+use super::entry::{self, Entry, MAX_ENTRY_BYTES, Mark, Obstacle};
 use super::{file, layout, replay};
 
 #[test]
@@ -52,6 +52,49 @@ fn checkpoint_with_suspension() {
 }
 
 #[test]
+fn entries_of_a_force_and_of_a_failed_suspension() {
+    let obstacles = [
+        Obstacle::LeashLate,
+        Obstacle::ThreadLate,
+        Obstacle::Debugger,
+        Obstacle::PendingCall,
+        Obstacle::NoPtrace,
+    ];
+    let state = SuspensionState::default();
+    let mut entries = vec![Entry::CheckpointWithForce(
+        7_u8,
+        None,
+        state,
+        Force::Serving,
+    )];
+    entries.extend(obstacles.map(|obstacle| Entry::Mark {
+        at: BootTime(1000),
+        mark: Mark::NotSuspended(obstacle),
+    }));
+    assert_encodes(
+        include_str!("samples/0.5.0/entries.hex"),
+        &entries,
+        |entry| postcard::to_slice(entry, &mut [0; 64]).unwrap().to_vec(),
+    );
+}
+
+#[test]
+fn recording_of_a_force_replays() {
+    let flight = file::parse(include_bytes!("samples/0.5.0/forced.pbxflight"), layout()).unwrap();
+    let is_force = |entry: &Entry| {
+        matches!(
+            entry,
+            Entry::Step {
+                input: Input::Command(Command::Force),
+                ..
+            }
+        )
+    };
+    assert!(flight.entries.iter().any(is_force));
+    assert_eq!(replay::replay(&flight).diverged, 0);
+}
+
+#[test]
 fn recording_replays() {
     assert_replays(
         include_bytes!("samples/0.1.0/promoted.pbxflight"),
@@ -72,6 +115,11 @@ fn recording_replays() {
         include_bytes!("samples/0.4.0/promoted.pbxflight"),
         "0.4.0",
         "pbx-a",
+    );
+    assert_replays(
+        include_bytes!("samples/0.5.0/promoted.pbxflight"),
+        "0.5.0",
+        "pbx-b",
     );
 }
 

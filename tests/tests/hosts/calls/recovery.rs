@@ -222,8 +222,8 @@ mod extended {
     }
 
     #[test]
-    fn ringing_call_moves_from_release_0_4_and_to_it() {
-        move_ringing_call(Release::V0_4, ["ringOld4", "ringNew4"]);
+    fn ringing_call_moves_from_release_0_5_and_to_it() {
+        move_ringing_call(Release::V0_5, ["ringOld5", "ringNew5"]);
     }
 
     fn move_ringing_call(release: Release, names: [&str; 2]) {

@@ -98,27 +98,27 @@ mod extended {
         }
     }
 
-    mod release_0_4 {
+    mod release_0_5 {
         use super::*;
 
         #[test]
         fn data_and_a_call_move_from_it_and_back() {
-            move_data_and_a_call("mixed4", Release::V0_4);
+            move_data_and_a_call("mixed5", Release::V0_5);
         }
 
         #[test]
         fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
-            upgrade_twice("rolling4", Release::V0_4);
+            upgrade_twice("rolling5", Release::V0_5);
         }
 
         #[test]
         fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
-            upgrade_and_roll_back("rollcol4", Release::V0_4, StandbyMode::Cold);
+            upgrade_and_roll_back("rollcol5", Release::V0_5, StandbyMode::Cold);
         }
 
         #[test]
         fn call_files_and_stored_backups_move_from_it_and_back() {
-            move_call_files_and_backups("stored4", Release::V0_4);
+            move_call_files_and_backups("stored5", Release::V0_5);
         }
     }
 }

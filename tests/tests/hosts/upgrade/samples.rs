@@ -1,4 +1,4 @@
-//! The programs of the working tree on what releases 0.2.0 to 0.4.0 wrote and printed. Formats that one crate can read alone have their samples there.
+//! The programs of the working tree on what releases 0.2.0 to 0.5.0 wrote and printed. Formats that one crate can read alone have their samples there.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -46,6 +46,12 @@ const V0_4: Samples = Samples {
     message_bytes: 17_644,
     commands: 34,
 };
+const V0_5: Samples = Samples {
+    version: "0.5.0",
+    written: "2027-01-04",
+    message_bytes: 17_964,
+    commands: 36,
+};
 
 impl Samples {
     fn path(&self, name: &str) -> PathBuf {
@@ -77,13 +83,30 @@ mod extended {
     }
 
     #[test]
+    fn disk_and_backup_of_0_5_open_whole_and_all_metrics_are_still_there() {
+        let (hosts, active) = open_disk_and_backup("disk05", &V0_5);
+        let standby = (active + 1) % hosts.count();
+        assert_has_metrics(&hosts, standby, &V0_5.path("metrics-standby.txt"));
+    }
+
+    #[test]
     fn new_cluster_starts_from_an_encrypted_archive_of_0_4_and_lists_the_store() {
-        let samples = repository().join("sidecar/crates/backup-store/src/samples/0.4.0");
+        start_from_the_store("start04", &V0_4);
+    }
+
+    #[test]
+    fn new_cluster_starts_from_an_encrypted_archive_of_0_5_and_lists_the_store() {
+        start_from_the_store("start05", &V0_5);
+    }
+
+    fn start_from_the_store(name: &str, release: &Samples) {
+        let samples = repository().join("sidecar/crates/backup-store/src/samples");
+        let samples = samples.join(release.version);
         let folder = tempfile::tempdir().unwrap();
         let mut copy = Command::new("cp");
         copy.args(["--recursive", "--no-target-directory"]);
         output_of(copy.arg(samples).arg(folder.path())).unwrap();
-        let listing = fs::read_to_string(V0_4.path("v1-backups.json")).unwrap();
+        let listing = fs::read_to_string(release.path("v1-backups.json")).unwrap();
         let listing: serde_json::Value = serde_json::from_str(&listing).unwrap();
         let backups = serde_json::json!({"backups": {
             "folder": folder.path().join("stored"),
@@ -98,7 +121,7 @@ mod extended {
                 ("modules.conf".into(), ONE_VOICEMAIL.into()),
             ],
             sections: vec![backups.to_string(); 3],
-            ..BareSettings::plain("start04", 3)
+            ..BareSettings::plain(name, 3)
         })
         .unwrap();
         let active = hosts.wait_healthy(TIMEOUT).unwrap();
@@ -124,7 +147,7 @@ mod extended {
             assert_serializes(&expected.to_string(), found);
         }
         // The sample's cluster also had a floating address, with metrics of its own.
-        let released = fs::read_to_string(V0_4.path("metrics-with-backups.txt")).unwrap();
+        let released = fs::read_to_string(release.path("metrics-with-backups.txt")).unwrap();
         let mut released = metric_series(&released);
         released.retain(|series| series.contains("pbxha_backup"));
         let series = metric_series(&hosts.metrics(active).unwrap());
@@ -230,6 +253,7 @@ fn all_commands_flags_and_variables_are_still_there() {
     assert_has_commands(&V0_2);
     assert_has_commands(&V0_3);
     assert_has_commands(&V0_4);
+    assert_has_commands(&V0_5);
 }
 
 fn assert_has_commands(samples: &Samples) {

@@ -96,8 +96,8 @@ mod extended {
     }
 
     #[test]
-    fn upgrade_from_release_0_4_and_the_way_back_cut_no_call_and_keep_the_data() {
-        upgrade_and_go_back(Release::V0_4, "0.4.0");
+    fn upgrade_from_release_0_5_and_the_way_back_cut_no_call_and_keep_the_data() {
+        upgrade_and_go_back(Release::V0_5, "0.5.0");
     }
 
     fn upgrade_and_go_back(release: Release, version: &str) {

@@ -2,7 +2,7 @@
 
 use pbx_testkit::samples::{assert_encodes, hex_lines};
 
-use super::{Command, Event, ExitKind, RunId, StartRefusal};
+use super::{Command, Event, ExitKind, Obstacle, RunId, StartRefusal};
 use crate::deadline::SuspendPolicy;
 
 const RUN: RunId = RunId(0x0102);
@@ -107,6 +107,21 @@ fn events_of_a_suspension() {
         include_str!("samples/0.4.0/events.hex"),
         &[Event::CanSuspend, suspended(true), suspended(false)],
     );
+}
+
+#[test]
+fn obstacles_to_a_suspension() {
+    let commands = [Command::AskObstacles];
+    assert_commands(include_str!("samples/0.5.0/commands.hex"), &commands);
+    let obstacles = [
+        Obstacle::LeashLate,
+        Obstacle::ThreadLate,
+        Obstacle::NoPtrace,
+        Obstacle::PendingCall,
+        Obstacle::Debugger,
+    ];
+    let events = obstacles.map(|obstacle| Event::NotSuspended { run: RUN, obstacle });
+    assert_events(include_str!("samples/0.5.0/events.hex"), &events);
 }
 
 fn assert_events(sample: &str, events: &[Event]) {

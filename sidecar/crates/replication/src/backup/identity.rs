@@ -20,7 +20,7 @@ pub(super) const STARTED_FROM: &str = "/pbx-ha-cluster/started-from";
 /// The same, while its large folders are not restored yet.
 pub(super) const RESTORING: &str = "/pbx-ha-cluster/restoring";
 /// What the restore of those folders has left out, until that is acknowledged.
-const UNRESTORED: &str = "/pbx-ha-cluster/unrestored";
+pub(super) const UNRESTORED: &str = "/pbx-ha-cluster/unrestored";
 const ALL: [&str; 5] = [KEY, LAST_BACKUP, STARTED_FROM, RESTORING, UNRESTORED];
 
 /// What a cluster remembers of its backups.

@@ -5,7 +5,7 @@ use pbx_testkit::samples::{assert_has_lines, assert_round_trip, assert_serialize
 use super::archive_reader::{ArchiveFile, Item};
 use super::format::{EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind};
 use super::forward::{Answer, Request};
-use super::report::{Origin, RestoreCounts, RestoreReport, SkippedItem};
+use super::report::{Origin, Part, RestoreCounts, RestoreReport, SkippedItem};
 use super::staged_archive::{Scope, StagedArchive};
 use super::{archive_reader, identity, start};
 use crate::folders::uncopied::FIRST_BOOT;
@@ -89,6 +89,18 @@ fn restore_report() {
         ..report
     };
     assert_serializes(include_str!("samples/0.4.0/restore-report.json"), &report);
+    let left = [Part::Configuration, Part::Service].map(|part| SkippedItem {
+        what: "a".into(),
+        why: "b".into(),
+        part: Some(part),
+    });
+    let report = RestoreReport {
+        left: left.into(),
+        damage: Some("c".into()),
+        is_incomplete: true,
+        ..report
+    };
+    assert_serializes(include_str!("samples/0.5.0/restore-report.json"), &report);
 }
 
 #[test]
@@ -106,6 +118,11 @@ fn manifest_of_a_stored_archive_has_the_identity() {
     assert_eq!(manifest.identity.as_deref(), Some("410d2f3f782f1252"));
 }
 
+#[test]
+fn manifest_with_modes_and_gaps() {
+    assert_round_trip::<Manifest>(include_str!("samples/0.5.0/manifest.json"));
+}
+
 /// The files are empty, so their names are all of their format.
 #[test]
 fn names_of_the_identity_and_of_markers() {
@@ -114,6 +131,11 @@ fn names_of_the_identity_and_of_markers() {
         format!("unfinished start: {}", start::MARKER),
         format!("audio on disk: {}", audio_on_disk::SIGN),
         format!("first boot: {FIRST_BOOT}"),
+        format!("last backup: {}", identity::LAST_BACKUP),
+        format!("started from: {}", identity::STARTED_FROM),
+        format!("restoring: {}", identity::RESTORING),
+        format!("unrestored: {}", identity::UNRESTORED),
     ];
     assert_has_lines(include_str!("samples/0.4.0/constants.txt"), &constants);
+    assert_has_lines(include_str!("samples/0.5.0/constants.txt"), &constants);
 }

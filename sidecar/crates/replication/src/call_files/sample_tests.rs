@@ -14,23 +14,31 @@ use super::folders::Folders;
 use super::round::Spool as _;
 use super::state::CallFile;
 
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/call_files/samples/0.4.0");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/call_files/samples");
 const NAMES: [&str; 3] = ["busy.call", "talking.call", "waiting.call"];
 
-/// Just after the samples were written.
-fn now() -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_887_750)
+/// A release, and a Unix time just after its samples were written.
+#[derive(Clone, Copy)]
+struct Release(&'static str, u64);
+
+const V0_4: Release = Release("0.4.0", 1_798_887_750);
+const V0_5: Release = Release("0.5.0", 1_799_104_320);
+
+impl Release {
+    fn now(self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(self.1)
+    }
 }
 
 /// The crate `tar` would drop the fractions of the times, which stand for the files' texts.
-fn unpack(name: &str) -> (TempDir, Folders, [CallFile; 3]) {
+fn unpack(release: Release, name: &str) -> (TempDir, Folders, [CallFile; 3]) {
     let spool = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
     tar.args(["--no-same-owner", "--warning=no-timestamp", "-xzf"]);
-    tar.arg(format!("{SAMPLES}/{name}.tar.gz"));
+    tar.arg(format!("{SAMPLES}/{}/{name}.tar.gz", release.0));
     assert!(tar.arg("-C").arg(spool.path()).status().unwrap().success());
     let mut folders = Folders::new(spool.path().into());
-    let listing = folders.list(now(), true).unwrap();
+    let listing = folders.list(release.now(), true).unwrap();
     assert_eq!(listing.keys().collect::<Vec<_>>(), NAMES);
     let files = NAMES.map(|name| CallFile {
         is_indexed: true,
@@ -41,14 +49,19 @@ fn unpack(name: &str) -> (TempDir, Folders, [CallFile; 3]) {
 
 #[test]
 fn upgraded_active_knows_its_copies_and_places_no_call_twice() {
-    let (_spool, folders, files) = unpack("active");
-    assert_eq!(folders.claimant().as_deref(), Some("pbx-b"));
+    assert_active_knows_its_copies(V0_4, "pbx-b");
+    assert_active_knows_its_copies(V0_5, "pbx-a");
+}
+
+fn assert_active_knows_its_copies(release: Release, node: &str) {
+    let (_spool, folders, files) = unpack(release, "active");
+    assert_eq!(folders.claimant().as_deref(), Some(node));
     let [busy, _, waiting] = files;
     for file in [busy, waiting] {
         assert_eq!(file.paired, Some(file.original.unwrap().version));
         assert_eq!(file.paired, Some(file.copy.unwrap().version));
     }
-    let steps = |phase| files.map(|file| context(phase).next_step(&file, now()));
+    let steps = |phase| files.map(|file| context(phase).next_step(&file, release.now()));
     assert_eq!(steps(Phase::Serving), [None; 3]);
     assert_eq!(
         steps(Phase::Starting),
@@ -58,20 +71,24 @@ fn upgraded_active_knows_its_copies_and_places_no_call_twice() {
 
 #[test]
 fn promoted_standby_places_the_waiting_calls_and_not_the_one_in_doubt() {
-    let (_spool, _, files) = unpack("standby");
-    assert_eq!(
-        files.map(|file| context(Phase::Serving).next_step(&file, now()).unwrap()),
-        [
-            Step::Install,
-            Step::SetAside(Reason::InDoubt),
-            Step::Install
-        ]
-    );
+    for release in [V0_4, V0_5] {
+        let (_spool, _, files) = unpack(release, "standby");
+        assert_eq!(
+            files.map(|file| context(Phase::Serving)
+                .next_step(&file, release.now())
+                .unwrap()),
+            [
+                Step::Install,
+                Step::SetAside(Reason::InDoubt),
+                Step::Install
+            ]
+        );
+    }
 }
 
 #[test]
 fn folders_of_what_is_set_aside() {
-    let (_spool, mut folders, files) = unpack("standby");
+    let (_spool, mut folders, files) = unpack(V0_4, "standby");
     let mut found = Vec::new();
     for ((name, file), reason) in NAMES.into_iter().zip(files).zip(Reason::ALL) {
         let step = Step::SetAside(reason);
@@ -83,23 +100,23 @@ fn folders_of_what_is_set_aside() {
 }
 
 fn step_of_waiting(folders: &mut Folders) -> Option<Step> {
-    let (mut file, _) = folders.list(now(), true).unwrap()[OsStr::new("waiting.call")];
+    let (mut file, _) = folders.list(V0_4.now(), true).unwrap()[OsStr::new("waiting.call")];
     file.is_indexed = true;
-    let step = context(Phase::Serving).next_step(&file, now())?;
+    let step = context(Phase::Serving).next_step(&file, V0_4.now())?;
     folders.apply("waiting.call".as_ref(), &file, step).unwrap();
     Some(step)
 }
 
 #[test]
 fn emptying_outgoing_cancels_a_call_of_the_earlier_release() {
-    let (spool, mut folders, _) = unpack("active");
+    let (spool, mut folders, _) = unpack(V0_4, "active");
     fs::remove_dir_all(spool.path().join("outgoing")).unwrap();
     assert_eq!(step_of_waiting(&mut folders), Some(Step::Finish));
 }
 
 #[test]
 fn a_file_that_a_power_cut_has_left_empty_is_made_again() {
-    let (spool, mut folders, _) = unpack("standby");
+    let (spool, mut folders, _) = unpack(V0_4, "standby");
     let paths = ["outgoing", "call-files"].map(|it| spool.path().join(it).join("waiting.call"));
     let text = fs::read(&paths[1]).unwrap();
     let mut settle = || {
@@ -119,7 +136,7 @@ fn a_file_that_a_power_cut_has_left_empty_is_made_again() {
 
 #[test]
 fn a_file_that_is_set_aside_replaces_no_earlier_one() {
-    let (spool, mut folders, [_, _, waiting]) = unpack("active");
+    let (spool, mut folders, [_, _, waiting]) = unpack(V0_4, "active");
     for file in [
         waiting,
         CallFile {
