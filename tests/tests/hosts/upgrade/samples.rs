@@ -131,11 +131,20 @@ mod extended {
             "{keys}"
         );
         assert_eq!(hosts.new_messages(active).unwrap(), "1");
-        let recording = fs::metadata(spool(&hosts, active).join("monitor/sample.wav"));
-        assert_eq!(recording.unwrap().len(), 20_000);
 
         let backup = |flag| pbxctl(&hosts, active, &["backup", flag, "--output=json"]).unwrap();
-        backup("--now").assert(0, &[]);
+        // The recordings are restored while the cluster serves, and no backup is made before that has ended.
+        let mut made = backup("--now");
+        wait_until("the end of the restore", TIMEOUT, || {
+            if made.errors.contains("RestoringRecordings") {
+                made = backup("--now");
+            }
+            Ok(!made.errors.contains("RestoringRecordings"))
+        })
+        .unwrap();
+        made.assert(0, &[]);
+        let recording = fs::metadata(spool(&hosts, active).join("monitor/sample.wav"));
+        assert_eq!(recording.unwrap().len(), 20_000);
         let listed = backup("--list").json().unwrap();
         for released in listing["archives"].as_array().unwrap() {
             let mut archives = listed["archives"].as_array().unwrap().iter();
