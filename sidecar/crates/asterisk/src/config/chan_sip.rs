@@ -6,6 +6,7 @@
 use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::FencedPorts;
 
+use super::extconfig::RealtimeMappings;
 use super::parser;
 use super::sources::Files;
 use super::transports::{host_of, port_in};
@@ -45,13 +46,23 @@ fn load_users(files: &Files) -> Option<Tree> {
     is_used.then_some(tree)
 }
 
+/// Whether a database may have its peers. `sipfriends` is an older name of `sippeers`, and without a sip.conf the module does not start.
+fn is_in_database(files: &Files) -> bool {
+    let mappings = RealtimeMappings::read(files).unwrap_or_default();
+    let is_mapped = |family| !mappings.of(family).is_empty();
+    is_mapped(SIP)
+        || (files.contains_key(SIP) && (is_mapped("sippeers") || is_mapped("sipfriends")))
+}
+
 /// sip.conf, if there is a peer or a registration. FreePBX keeps an empty one, also for an Asterisk that has no such module.
 fn load_used(files: &Files) -> Option<Tree> {
     let tree = Tree::load(files, SIP, OnUnresolved::Ignore).ok()?;
     let registers = tree
         .section("general")
         .is_some_and(|it| it.values("register").next().is_some());
-    (registers || tree.sections.iter().any(is_peer) || load_users(files).is_some()).then_some(tree)
+    let has_peers =
+        tree.sections.iter().any(is_peer) || load_users(files).is_some() || is_in_database(files);
+    (registers || has_peers).then_some(tree)
 }
 
 pub(super) fn is_used(files: &Files) -> bool {
@@ -179,6 +190,27 @@ mod tests {
             "{standby}"
         );
         assert!(role_files.plan.has_chan_sip);
+    }
+
+    #[test]
+    fn peers_that_are_only_in_a_database_count() {
+        let with = |family: &str| {
+            let mut files = files("[general]\n");
+            let extconfig = format!("[settings]\n{family} => odbc,pbx\n");
+            files.insert("extconfig.conf".into(), extconfig.into());
+            files
+        };
+        for family in ["sippeers", "sipfriends", SIP] {
+            assert_eq!(ports(&with(family)).len(), 1, "{family}");
+            let mut role_files =
+                trunks::split_by_role(with(family), Trunks::ActiveOnly, true).unwrap();
+            assert_eq!(hold_back(&mut role_files, Trunks::ActiveOnly), None);
+            assert!(role_files.plan.has_chan_sip, "{family}");
+        }
+        assert!(!is_used(&with("ps_endpoints")));
+        let mut without_file = with("sippeers");
+        without_file.remove(SIP);
+        assert!(!is_used(&without_file));
     }
 
     #[test]
