@@ -29,6 +29,9 @@ maxConcurrentUpgrades: 3
 # Groups that may read the operator's own Lease, by which kubectl pbx knows that a status is current. ServiceAccounts of the served
 # namespaces always may: the sidecars find the operator's key there.
 leaseReaders: ["system:authenticated"]
+# Whether everyone with the role edit or admin in a namespace may create and change PbxClusters there. That also lets them point an EndpointSlice
+# into another namespace (CVE-2021-25740). Otherwise bind the chart's ClusterRole that ends in -edit to those whom you trust.
+aggregateToEdit: false
 
 crds:
   # Whether the chart brings the PbxCluster resource. It is kept when the chart is removed.

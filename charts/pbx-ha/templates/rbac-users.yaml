@@ -1,4 +1,4 @@
-# The usual roles of a cluster, view, edit and admin, learn about PbxClusters.
+# The usual roles of a cluster, view, edit and admin, may read PbxClusters.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -13,14 +13,17 @@ rules:
     resources: [pbxclusters, pbxclusters/status]
     verbs: [get, list, watch]
 ---
+# Whoever makes a PbxCluster gets a ServiceAccount that writes an EndpointSlice, which Kubernetes withholds from edit and admin (CVE-2021-25740).
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ include "pbx-ha.clusterName" . }}-edit
   labels:
     {{- include "pbx-ha.labels" . | nindent 4 }}
+    {{- if .Values.aggregateToEdit }}
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
+    {{- end }}
 rules:
   - apiGroups: [pbxha.dev]
     resources: [pbxclusters]

@@ -139,6 +139,28 @@ fn the_manuals_kustomization_changes_a_dialplan_under_the_same_name() {
 }
 
 #[test]
+fn edit_and_admin_may_change_clusters_only_by_choice() {
+    let chart = chart().unwrap();
+    let aggregated_verbs = |values: &str, role: &str| {
+        let template = ["template", "pbx-ha", &chart];
+        let rendered = helm(&test_cluster().cluster, &template, &["--set", values]);
+        let label = format!("rbac.authorization.k8s.io/aggregate-to-{role}");
+        let mut roles = documents(&rendered.unwrap());
+        roles.retain(|object| object["metadata"]["labels"][&label] == "true");
+        let rules = roles.iter().flat_map(|it| it["rules"].as_array().unwrap());
+        let verbs = rules.flat_map(|rule| rule["verbs"].as_array().unwrap());
+        verbs.cloned().collect::<Vec<_>>()
+    };
+    for role in ["edit", "admin"] {
+        assert_eq!(
+            aggregated_verbs("replicas=1", role),
+            ["get", "list", "watch"]
+        );
+        assert!(aggregated_verbs("aggregateToEdit=true", role).contains(&json!("create")));
+    }
+}
+
+#[test]
 fn the_chart_has_monitors_and_alerts_by_choice() {
     let chart = chart().unwrap();
     let monitoring = |values: &str| {
