@@ -68,6 +68,7 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
             .is_some_and(|config| config.doors.webrtc.is_some()),
         recovers_calls: server.as_ref().is_some_and(|config| config.calls.recover),
         has_voicemail_folder: true,
+        is_in_pod: false,
         vips: vips
             .filter_map(|vip| vip.address.split('/').next()?.parse().ok())
             .collect(),

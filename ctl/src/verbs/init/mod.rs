@@ -369,6 +369,7 @@ fn take_over(
         has_ari: false,
         recovers_calls: plan.recovers_calls,
         has_voicemail_folder: true,
+        is_in_pod: false,
         vips: plan.vips.iter().map(|vip| vip.ip).collect(),
         values: Values::from([(ADDRESS.into(), own.address.to_string())]),
         own_address: None,

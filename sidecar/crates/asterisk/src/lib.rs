@@ -136,7 +136,9 @@ pub fn user_dirs(asterisk: &AsteriskConfig) -> Vec<PathBuf> {
 
 fn build_inputs(settings: &Settings) -> BuildInputs {
     let asterisk = &settings.asterisk;
+    let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
     BuildInputs {
+        is_in_pod,
         defaults_dir: asterisk.defaults_dir.clone(),
         user_dirs: user_dirs(asterisk),
         managed: asterisk
@@ -156,7 +158,7 @@ fn build_inputs(settings: &Settings) -> BuildInputs {
         own_address: settings.own_address,
         recovers_calls: settings.recovers_calls,
         // A pod with floating addresses mounts no spool into the sidecar, unless it has a volume. A server may get its folders later.
-        has_voicemail_folder: std::env::var_os("KUBERNETES_SERVICE_HOST").is_none()
+        has_voicemail_folder: !is_in_pod
             || asterisk
                 .voicemail_folder()
                 .parent()

@@ -192,6 +192,30 @@ mod extended {
     }
 
     #[test]
+    fn a_password_from_the_environment_is_refused_and_one_in_use_ends_no_service() {
+        let dialplan = "[globals]\nHOME=${ENV(HOME)}\n[default]\nexten => 100,1,Answer()\n same => n,Wait(3600)\n";
+        let (hosts, active, standby) = start("envpw", StandbyMode::default(), dialplan);
+        let before = hosts.report(active).unwrap().config_hash;
+        let auth = "[200]\ntype=auth\nusername=200\npassword=${ENV(PW)}\n";
+        write(&hosts, &[("phones.conf", auth)]);
+        let parts = ["phones.conf:4: Asterisk does not expand ENV()"];
+        let message = wait_problem(&hosts, standby, "ConfigRejected", &parts);
+        assert!(!message.contains("extensions.conf"), "{message}");
+        assert_eq!(hosts.report(active).unwrap().config_hash, before);
+
+        // To servers that boot with these files, they are like those that an earlier release has applied.
+        for index in 0..hosts.count() {
+            hosts.crash(index).unwrap();
+        }
+        for index in 0..hosts.count() {
+            hosts.boot(index).unwrap();
+        }
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        wait_problem(&hosts, active, "ConfigIgnored", &parts);
+        assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
+    }
+
+    #[test]
     fn a_standby_that_boots_with_a_typo_keeps_it_from_the_active() {
         assert_booting_standby_refuses_a_typo("bootypo", StandbyMode::default());
     }

@@ -179,16 +179,26 @@ mod extended {
         assert_eq!((outcome.held.failed, outcome.fresh.failed), (0, 0));
     }
 
-    /// The only remaining copy of the good files is the one that the active's sidecar saved.
     #[test]
     fn last_good_configuration_serves_after_all_pods_are_lost_with_invalid_files() {
+        lose_all_pods_with("[udp\ntype=transport\n", "pjsip.conf:1: ");
+    }
+
+    #[test]
+    fn no_pod_starts_with_a_password_from_the_environment() {
+        let pjsip = "[udp]\ntype=transport\nbind=0.0.0.0\n[100]\ntype=auth\nusername=100\npassword=${ENV(PW)}\n";
+        lose_all_pods_with(pjsip, "pjsip.conf:7: Asterisk does not expand ENV()");
+    }
+
+    /// The only remaining copy of the good files is the one that the active's sidecar saved.
+    fn lose_all_pods_with(pjsip: &str, fault: &str) {
         let office = test_cluster();
         let good = office.wait_healthy().unwrap().status.config_hash.unwrap();
         wait_until("the configuration to be kept", LAST_GOOD_TIMEOUT, || {
             Ok(last_good_hash(office)? == good)
         })
         .unwrap();
-        write_files(office, &json!({ "pjsip.conf": "[udp\ntype=transport\n" })).unwrap();
+        write_files(office, &json!({ "pjsip.conf": pjsip })).unwrap();
         delete_all(office).unwrap();
         let reported = office.watcher.wait_until(
             "an active with the kept files",
@@ -196,7 +206,9 @@ mod extended {
             |view| {
                 // The first pod gets the files from the Secret; the second may get them from the first.
                 let is_reported = reason(view).is_some_and(|(reason, message)| {
-                    reason == "ConfigRejected" && message.contains("the last good configuration")
+                    reason == "ConfigRejected"
+                        && message.contains("the last good configuration")
+                        && message.contains(fault)
                 });
                 view.status.active.is_some() && is_reported
             },

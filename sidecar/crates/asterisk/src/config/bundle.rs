@@ -84,7 +84,7 @@ pub fn unpack(
     doors: &HttpDoors,
 ) -> Result<Snapshot, ConfigError> {
     if bytes.first() == Some(&template::VERSION) {
-        return build_from(template::unpack(bytes)?, inputs, doors);
+        return build_from(template::unpack(bytes)?, inputs, doors, |_| Ok(()));
     }
     unpack_snapshot(bytes, &inputs.out_dir)
 }
@@ -109,7 +109,7 @@ pub fn without_restart(
         let mut sources = template::unpack(&packed)?;
         restore_startup_only(&template::unpack(&pack(old)?)?.files, &mut sources.files)?;
         sources.files.extend(kept);
-        build_from(sources, inputs, doors)
+        build_from(sources, inputs, doors, |_| Ok(()))
     } else {
         unpack_changing(&packed, &inputs.out_dir, |copy, files| {
             files.extend(kept.clone());

@@ -149,6 +149,16 @@ pub enum ConfigError {
         /// The fault.
         cause: PlaceholderError,
     },
+    /// An `ENV()` that Asterisk would take as text, such as for a password.
+    #[error("{file}:{line}: {problem}")]
+    UnexpandedEnv {
+        /// The file's name.
+        file: String,
+        /// Its line, from 1.
+        line: usize,
+        /// The fault and its cure.
+        problem: String,
+    },
     /// Includes that are nested too deep, or repeated too often.
     #[error(
         "{file} and its includes have more than {limit} statements or are nested too deep: include each file once"
@@ -235,7 +245,9 @@ impl ConfigError {
             Self::NotText { .. } | Self::NotUtf8 { .. } | Self::LineEnds { .. } => "ConfigNotText",
             Self::UnresolvableInclude { .. } | Self::UnresolvableExec { .. } => "UnseenInclude",
             Self::MissingInclude { .. } => "MissingInclude",
-            Self::Syntax { .. } | Self::Placeholder { .. } => "ConfigRefused",
+            Self::Syntax { .. } | Self::Placeholder { .. } | Self::UnexpandedEnv { .. } => {
+                "ConfigRefused"
+            }
             Self::IncludeLoop { .. } => "IncludeLoop",
             Self::SharedInclude { .. } => "SharedInclude",
             Self::InheritsFromRegistration { .. } => "InheritsFromRegistration",

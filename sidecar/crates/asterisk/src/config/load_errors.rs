@@ -11,6 +11,7 @@ use std::path::Path;
 use super::ignored_settings::unlogged_error;
 use super::sources::Files;
 use super::tree::{LineKind, OnUnresolved, Tree};
+use super::unexpanded_env;
 use crate::raw_text;
 
 /// Limit of a message in the status.
@@ -151,7 +152,13 @@ pub(super) fn unlogged_errors(files: &Files) -> Vec<LoadError> {
             statement: String::new(),
         })
     });
-    errors.collect()
+    let unexpanded = unexpanded_env::find(files).into_iter().map(|it| LoadError {
+        message: it.message(),
+        file: Some(it.file),
+        line: Some(it.line),
+        statement: it.value.to_string(),
+    });
+    errors.chain(unexpanded).collect()
 }
 
 /// The default file and the message of a line such as `[Jan  1 10:00:00] WARNING[7] pbx.c: text`. A line of a call has its ID after the thread's.

@@ -23,7 +23,7 @@
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
 //! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot),
 //! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk),
-//! `named_files.rs` (programs, sounds and certificates that they call for), `error.rs`.
+//! `named_files.rs` (programs, sounds and certificates that they call for), `unexpanded_env.rs` (`ENV()` that stays text), `error.rs`.
 //! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced).
 //! For the doors to the HTTP server: `acl.rs` (address rules), `http_access.rs` (where they apply), `private_http.rs` (if they shut out the sidecar).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
@@ -87,6 +87,7 @@ mod transports;
 mod tree;
 mod trunks;
 mod trunks_static;
+mod unexpanded_env;
 mod verified;
 mod voicemail;
 
@@ -183,6 +184,8 @@ pub struct BuildInputs {
     pub recovers_calls: bool,
     /// Whether the sidecar has the voicemail folder. Without it, nothing could remove a PIN that Asterisk saved there.
     pub has_voicemail_folder: bool,
+    /// Whether this node is a pod. Only pods have a last good configuration after all nodes were lost, whatever their settings.
+    pub is_in_pod: bool,
     /// The floating addresses, from which RTP is to leave.
     pub vips: Vec<IpAddr>,
     /// This node's values.
@@ -229,7 +232,17 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
     let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
     sources.user_files.remove(ACCEPT_FILE);
     let earlier_contents = std::mem::take(&mut sources.earlier_contents);
-    let mut snapshot = build_from(sources, inputs, doors)?;
+    let mut snapshot = build_from(sources, inputs, doors, |files| {
+        // A server with such files must still start after a power cut, so there only a trial refuses them (`load_errors.rs`).
+        let found = inputs.is_in_pod.then(|| unexpanded_env::find(files));
+        found.into_iter().flatten().next().map_or(Ok(()), |it| {
+            Err(ConfigError::UnexpandedEnv {
+                problem: it.message(),
+                file: it.file,
+                line: it.line,
+            })
+        })
+    })?;
     snapshot
         .warnings
         .splice(..0, earlier_contents.iter().cloned());
@@ -251,10 +264,12 @@ pub fn rebuild(
     unpack(&template::read_packed(&snapshot.path)?, inputs, doors)
 }
 
+/// `check` gets the files as Asterisk will read them, before the sidecar's additions. Files that have served already are not checked again.
 fn build_from(
     mut sources: sources::Sources,
     inputs: &BuildInputs,
     doors: &HttpDoors,
+    check: impl FnOnce(&sources::Files) -> Result<(), ConfigError>,
 ) -> Result<Snapshot, ConfigError> {
     let config_dir = snapshot::config_dir_of(&inputs.out_dir);
     let template = placeholders::may_have_any(&sources).then(|| Template::of(&sources));
@@ -265,6 +280,7 @@ fn build_from(
     let mut template = template.filter(|_| !replaced.files.is_empty());
     path_rewrite::rewrite_paths(&mut sources, &config_dir);
     let samples = sample_filter::remove(&mut sources);
+    check(&sources.files)?;
     if let Some(template) = &mut template {
         let names = Dialplan::file_names(&sources.files);
         if !names.is_disjoint(&replaced.files) {

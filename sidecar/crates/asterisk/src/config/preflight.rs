@@ -188,6 +188,7 @@ mod tests {
             has_ari: false,
             recovers_calls: false,
             has_voicemail_folder: true,
+            is_in_pod: false,
             vips: Vec::new(),
             values: BTreeMap::new(),
             own_address: None,
@@ -237,6 +238,16 @@ mod tests {
             "part.conf:2",
         ];
         assert_eq!(places(&found.errors), expected, "{found:?}");
+    }
+
+    #[test]
+    fn a_password_from_the_environment_is_an_error_outside_the_dialplan() {
+        let found = preflight_of(&[
+            ("pjsip.conf", "#include /etc/asterisk/phones.conf\n"),
+            ("phones.conf", "[100]\ntype=auth\npassword=${ENV(PW)}\n"),
+            ("extensions.conf", "[globals]\nPW=${ENV(PW)}\n"),
+        ]);
+        assert_eq!(places(&found.errors), ["phones.conf:3"], "{found:?}");
     }
 
     #[test]

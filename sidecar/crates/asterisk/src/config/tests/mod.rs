@@ -60,6 +60,7 @@ impl Fixture {
             has_webrtc: false,
             has_ari: false,
             has_voicemail_folder: true,
+            is_in_pod: false,
             vips: Vec::new(),
             values: Values::new(),
             own_address: None,
@@ -69,6 +70,25 @@ impl Fixture {
 
 fn read(dir: &Path, name: &str) -> String {
     fs::read_to_string(dir.join(name)).unwrap()
+}
+
+#[test]
+fn a_pod_refuses_a_password_from_the_environment_but_takes_a_configuration_that_has_served() {
+    // With a placeholder the receiver builds the files again.
+    for user in ["100", "$(PBXHA_NODE)"] {
+        let fixture = Fixture::new();
+        let auth = format!("[100]\ntype=auth\nusername={user}\npassword=${{ENV(PW)}}\n");
+        fixture.write("user/pjsip.conf", auth);
+        let mut inputs = BuildInputs {
+            values: Values::from([("NODE".into(), "a".into())]),
+            ..fixture.inputs()
+        };
+        let served = pack(&build(&inputs).unwrap()).unwrap();
+        inputs.is_in_pod = true;
+        let refusal = build(&inputs).unwrap_err().to_string();
+        assert!(refusal.starts_with("pjsip.conf:4: "), "{refusal}");
+        unpack(&served, &inputs, &HttpDoors::default()).unwrap();
+    }
 }
 
 #[test]
