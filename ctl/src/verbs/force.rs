@@ -58,7 +58,7 @@ pub fn run(options: &Options) -> Result<Outcome> {
     Done::print(
         options,
         format!(
-            "{node} serves without a majority, until the others are back. After a reboot, run this command again."
+            "{node} serves without a majority, until the others are back. After a reboot, or a stop of a minute, run this command again."
         ),
     )
 }
@@ -78,7 +78,7 @@ fn risks(report: &Report, current_at: Option<Timestamp>, has_services: bool) -> 
     let silent = report.peers.iter().flatten().filter(|it| !it.heard);
     let silent: Vec<_> = silent.map(|it| &*it.name).collect();
     let mut sentences = vec![format!(
-        "Make sure that these servers are off: {}. From here a server that is only out of reach looks dead too. Then two Asterisks answer, and when the servers hear each other again, the one that was out of reach usually loses its calls",
+        "Make sure that these servers are off, and stay off until they can reach this one: {}. A BIOS or a hypervisor may start them unasked. From here a server that is only out of reach looks dead too. Then two Asterisks answer, and when the servers hear each other again, the one that was out of reach usually loses its calls",
         silent.join(", ")
     )];
     sentences.push(match data_time(current_at, report.active_lost_at.as_ref().map(|it| it.0)) {

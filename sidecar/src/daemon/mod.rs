@@ -35,10 +35,12 @@ use crate::daemon::guard_link::{GuardLink, LinkEvent, read_initial_state};
 use crate::metrics::Metrics;
 use crate::state_store::record::RecordStore;
 
+mod force_word;
 mod guard_link;
 mod view;
 mod writing;
 
+use self::force_word::ForceWord;
 use self::view::core_view;
 pub use self::view::{CoreView, view_before_start};
 use self::writing::Writing;
@@ -152,6 +154,7 @@ pub struct Daemon {
     bind_addresses: BindAddresses,
     timer: BootTimer,
     records: RecordStore,
+    force: ForceWord,
     channels: Channels,
     metrics: Metrics,
     recorder: Recorder,
@@ -241,6 +244,7 @@ impl Daemon {
             network,
             bind_addresses: BindAddresses::default(),
             timer: BootTimer::new()?,
+            force: ForceWord::load(records.clone(), now()),
             records,
             channels,
             metrics,
@@ -256,12 +260,7 @@ impl Daemon {
         };
         daemon.follow_timings(now());
         daemon.set_suspension(&daemon.timings.range().shortest);
-        if daemon.records.is_forced() {
-            daemon
-                .work
-                .inputs
-                .push_front(Input::Command(Command::Force));
-        }
+        daemon.repeat_force();
         // First: the core would not wait for the kill of an Asterisk that it finds suspended.
         let limit = Input::SuspendLimit(daemon.suspend_limit);
         daemon.work.inputs.push_front(limit);
@@ -281,6 +280,11 @@ impl Daemon {
         loop {
             let wakeup = self.wait(&mut buffer).await;
             let now = now();
+            if self.force.renew_or_lapse(&self.node, now) {
+                let lapse = Input::Command(Command::LapseForce);
+                self.work.inputs.push_front(lapse);
+                self.run_pending_work(now);
+            }
             match wakeup {
                 Wakeup::Datagram(arrival) => self.on_datagram(now, arrival, &mut buffer),
                 Wakeup::Guard(LinkEvent::Event(event)) => {
@@ -388,7 +392,7 @@ impl Daemon {
             ToCore::Reannounce(reason) => self.gate.request_announcement(now(), reason),
             ToCore::Witness(requested_at, holder) => self.gate.on_witness(requested_at, holder),
             ToCore::Force => {
-                self.record_force(true);
+                self.force.give(now());
                 self.work.inputs.push_back(Input::Command(Command::Force));
             }
             ToCore::StopGuard => Driver::exit(&mut self.work.orders),
@@ -470,16 +474,18 @@ impl Daemon {
             Effect::Notice(notice) => {
                 tracing::info!(?notice, boot_ns = now.0, "core");
                 if matches!(notice, Notice::ForceEnded { .. }) {
-                    self.record_force(false);
+                    self.force.end();
                 }
                 self.send_to_controller(FromCore::Notice(*notice));
             }
         }
     }
 
-    fn record_force(&self, is_forced: bool) {
-        if let Err(error) = self.records.set_forced(is_forced) {
-            tracing::error!(is_forced, error = %pbx_crds::error_chain::chain(&error), "a restarted sidecar will not know whether this node is forced");
+    /// R20: gives a new core the word that the last sidecar had, unless that has lapsed.
+    fn repeat_force(&mut self) {
+        self.force.renew_or_lapse(&self.node, now());
+        if self.force.stands() {
+            self.work.inputs.push_front(Input::Command(Command::Force));
         }
     }
 
@@ -578,8 +584,12 @@ impl Daemon {
         publish_change(&self.channels.is_writing, is_writing);
         publish_change(&self.channels.acknowledged_at, view.acknowledged_at);
         let is_since_link_down = |at| self.link_down_at.is_some() && at > self.link_down_at;
+        if matches!(view.role, Role::Active | Role::Standby) && view.active.is_some() {
+            self.force.has_lapsed = false;
+        }
         let view = CoreView {
             is_writing,
+            has_force_lapsed: self.force.has_lapsed,
             is_peer_heard_anew: view.peers.map(|peer| is_since_link_down(peer.last_seen_at)),
             addresses: self.network.addresses(),
             keys: self.network.key_view(now),

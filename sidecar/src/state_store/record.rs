@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use pbx_core::{Record, TimingRange};
+use pbx_core::{BootTime, Record, TimingRange};
 use pbx_crds::ledger::Ledger;
 use pbx_support::fs;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -14,6 +14,7 @@ use thiserror::Error;
 /// The types that statfs(2) gives tmpfs and ramfs.
 const MEMORY_FS_TYPES: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
 
+const RECORD: &str = "record.json";
 const FORCED: &str = "forced.json";
 
 /// Why the folder of the record cannot be used.
@@ -54,6 +55,16 @@ struct Stored<T> {
     content: T,
 }
 
+/// The content of [`FORCED`].
+#[derive(Serialize, Deserialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+enum Forced {
+    /// Format 1, which has no time.
+    Undated(bool),
+    /// Format 2: when a sidecar last ran with the word, by the boot clock.
+    Dated { ran_at: BootTime },
+}
+
 /// The boot of this machine, as its Kubernetes node shows it. `PBXHA_BOOT_ID` names it where several nodes share one kernel.
 #[expect(
     clippy::disallowed_methods,
@@ -88,12 +99,12 @@ impl RecordStore {
 
     /// The core's record of this boot, if there is one.
     pub fn read_record(&self) -> Option<Record> {
-        self.read("record.json")
+        self.read(RECORD)
     }
 
     /// Writes the core's record.
     pub fn write_record(&self, record: &Record) -> Result<(), RecordError> {
-        self.write("record.json", record)
+        self.write(RECORD, record)
     }
 
     /// The timings with which the last sidecar of this boot ran.
@@ -106,18 +117,23 @@ impl RecordStore {
         self.write("timings.json", range)
     }
 
-    /// Whether this node was told in this boot to serve without a majority, and that still holds (R20).
-    pub fn is_forced(&self) -> bool {
-        self.read(FORCED) == Some(true)
+    /// When a sidecar last ran with the word to serve without a majority (R20), if that was given in this boot and has not ended.
+    pub fn read_forced(&self, now: BootTime) -> Option<BootTime> {
+        match self.read(FORCED)? {
+            Forced::Dated { ran_at } => Some(ran_at),
+            // A sidecar that is stopped writes its record last. One without a usable time counts as old.
+            Forced::Undated(is_forced) => is_forced.then(|| {
+                let written = fs::metadata(self.folder.join(RECORD)).and_then(|it| it.modified());
+                let age = written.ok().and_then(|it| it.elapsed().ok());
+                age.map_or(BootTime::default(), |age| now.before(age))
+            }),
+        }
     }
 
-    /// Keeps that word, or ends it. Ending needs no free space.
-    pub fn set_forced(&self, is_forced: bool) -> Result<(), RecordError> {
-        if is_forced {
-            return self.write(FORCED, &true);
-        }
-        let path = self.folder.join(FORCED);
-        fs::remove_file(&path).map_err(|source| RecordError::Write { path, source })
+    /// Keeps that word, or ends it.
+    pub fn write_forced(&self, ran_at: Option<BootTime>) -> Result<(), RecordError> {
+        let forced = ran_at.map_or(Forced::Undated(false), |ran_at| Forced::Dated { ran_at });
+        self.write(FORCED, &forced)
     }
 
     /// The ledger of this boot, or an empty one.

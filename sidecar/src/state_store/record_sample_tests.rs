@@ -1,6 +1,8 @@
 //! The files in `recordDir` as a released version wrote them.
 
-use pbx_core::{Record, TimingRange};
+use std::time::{Duration, SystemTime};
+
+use pbx_core::{BootTime, Record, TimingRange};
 use pbx_crds::ledger::Ledger;
 use pbx_crds::suspension::SuspensionOutcome;
 use pbx_testkit::samples::{assert_round_trip, assert_serializes};
@@ -66,4 +68,28 @@ fn files() {
     // Every heartbeat carries this digest.
     let digest = History::open(store, "pbx-a".into()).digest();
     assert_serializes(include_str!("samples/0.1.0/ledger-digest.json"), &digest);
+}
+
+#[test]
+fn a_word_without_a_time_is_as_old_as_the_record() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = RecordStore {
+        folder: folder.path().into(),
+        boot_id: "b".into(),
+    };
+    let now = BootTime(0).after(Duration::from_hours(2));
+    let age = || store.read_forced(now).map(|at| now.since(at).as_secs());
+    assert_eq!(age(), None);
+    let format_1 = r#"{"boot_id":"b","content":true}"#;
+    std::fs::write(folder.path().join("forced.json"), format_1).unwrap();
+    assert_eq!(age(), Some(7200));
+    let record = std::fs::File::create(folder.path().join("record.json")).unwrap();
+    let stopped_at = SystemTime::now() - Duration::from_secs(100);
+    record.set_modified(stopped_at).unwrap();
+    assert!(matches!(age(), Some(100..110)));
+    let format_2 = r#"{"boot_id":"b","content":{"ranAt":7195000000000}}"#;
+    std::fs::write(folder.path().join("forced.json"), format_2).unwrap();
+    assert_eq!(age(), Some(5));
+    store.write_forced(None).unwrap();
+    assert_eq!(age(), None);
 }

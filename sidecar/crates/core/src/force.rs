@@ -5,13 +5,21 @@
 //!                          └─ it hears a majority, or a node that serves or is suspended ──► Off
 //! ```
 //!
+//! In both states the word lapses when no sidecar has run for [`FORCE_LAPSE`]. The shell keeps the time at which one last ran, since that has to outlive it.
+//!
 //! While it listens the node lends its vote to nobody, so a grant from before has expired by the end (R6). The rules for its own vote all hold, and so
 //! the nodes that are not forced still serve one at a time.
+
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
+use crate::rule::{Rule, holds};
 use crate::{Body, BootTime, Effect, Message, Notice, OnQuorumLoss, Refusal};
+
+/// Longer than a restart or an upgrade takes. After that the others may have been started, since this node seemed to be off.
+pub const FORCE_LAPSE: Duration = Duration::from_mins(1);
 
 /// How far a node has come with that word. It is no part of the serialised node, whose format is fixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -32,6 +40,8 @@ pub enum ForceEnd {
     Majority,
     /// Another node serves, or is suspended.
     OtherActive,
+    /// No sidecar ran for [`FORCE_LAPSE`].
+    Lapsed,
 }
 
 impl Node {
@@ -43,6 +53,14 @@ impl Node {
     /// Completes a deserialised node with its [`Node::force`].
     pub fn restore_force(&mut self, force: Force) {
         self.force = force;
+    }
+
+    /// Whether the word has lapsed, if a sidecar last ran with it at `ran_at`. The shell asks at its start and before each step, since it may have
+    /// been frozen or its machine asleep, and then gives [`crate::Command::LapseForce`] before any other input.
+    pub fn has_force_lapsed(&self, ran_at: BootTime, now: BootTime) -> bool {
+        let deadline = self.asterisk.latest_deadline();
+        let serves = self.is_serving() && deadline.is_some_and(|deadline| deadline > now);
+        now.since(ran_at) >= FORCE_LAPSE && !serves && holds(Rule::ForceLapses)
     }
 
     pub(crate) fn is_forced(&self) -> bool {
@@ -138,7 +156,7 @@ impl Node {
             && !self.is_leaving()
     }
 
-    fn end_force(&mut self, end: ForceEnd, effects: &mut Vec<Effect>) {
+    pub(crate) fn end_force(&mut self, end: ForceEnd, effects: &mut Vec<Effect>) {
         self.force = Force::Off;
         effects.push(Effect::Notice(Notice::ForceEnded { end }));
     }

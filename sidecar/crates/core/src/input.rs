@@ -122,4 +122,6 @@ pub enum Command {
     ReadSeatMap,
     /// A person says that the other nodes are off: serve without them (R20).
     Force,
+    /// That word has lapsed: see [`crate::Node::has_force_lapsed`].
+    LapseForce,
 }

@@ -81,7 +81,7 @@ mod witness;
 pub use ballot::{Ballot, BidView};
 pub use cause::Cause;
 pub use effect::{ApiCall, Effect, Notice, Suppression};
-pub use force::{Force, ForceEnd};
+pub use force::{FORCE_LAPSE, Force, ForceEnd};
 pub use former_active::PORT_SPREAD;
 pub use identity::{Epoch, Incarnation, MAX_NODES, Occupant, Seat};
 pub use input::{ApiAnswer, CallId, Command, Condition, GuardEvent, Input};

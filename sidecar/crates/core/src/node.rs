@@ -265,6 +265,7 @@ impl Node {
             Command::TrafficFailed { epoch } => self.on_traffic_failed(now, epoch, effects),
             Command::SeenEpoch(epoch) => self.on_epoch_in_api(now, epoch, effects),
             Command::Force => self.on_force(now),
+            Command::LapseForce => self.end_force(crate::ForceEnd::Lapsed, effects),
             Command::ReadSeatMap => self.on_seat_map_differs(),
         }
     }

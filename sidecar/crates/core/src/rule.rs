@@ -33,6 +33,8 @@ pub enum Rule {
     AttestVotes,
     /// R18: the witness attests that only by an unchanged Lease.
     AttestWitness,
+    /// R20: the word to serve without a majority lapses while no sidecar runs.
+    ForceLapses,
 }
 
 #[cfg(not(feature = "mutation"))]

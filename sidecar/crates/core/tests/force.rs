@@ -3,6 +3,7 @@
 use pbx_core::{Body, Command, Epoch, Force, ForceEnd, Input, Notice, SuspensionEnd};
 use pbx_model::node_harness::NodeHarness;
 use pbx_model::world::faults::Fault;
+use pbx_model::world::force::{Absence, run_true_word_world};
 use pbx_model::world::{SECOND, World};
 
 /// Returns the active too.
@@ -121,4 +122,40 @@ fn r20_of_two_forced_nodes_one_stops_when_they_hear_each_other() {
     assert_eq!(world.serving().len(), 1);
     world.run_for(2_000);
     assert_eq!([1, 2].map(|it| world.node(it).force()), [Force::Off; 2]);
+}
+
+#[test]
+fn r20_a_true_word_makes_no_second_active_after_a_long_absence() {
+    for seed in 1..=60 {
+        let world = run_true_word_world(seed);
+        assert_eq!(world.overlap, None, "seed {seed}");
+        assert_eq!(world.serving().len(), 1, "seed {seed}");
+        assert_eq!(ends(&world), [ForceEnd::Lapsed], "seed {seed}");
+    }
+}
+
+#[test]
+fn r20_the_word_outlasts_any_service_and_short_absences_and_can_be_given_again() {
+    for absence in [Absence::Stopped, Absence::Frozen, Absence::Asleep] {
+        let (mut world, last) = steady(3);
+        for step in [1, 2] {
+            world.crash((last + step) % 3);
+        }
+        world.run_for(5_000);
+        force(&mut world, last);
+        world.run_for(200_000);
+        for _ in 0..2 {
+            world.make_absent(last, absence, 58 * SECOND);
+            world.run_for(65_000);
+            assert_eq!((world.serving(), ends(&world)), (vec![last], vec![]));
+        }
+        world.make_absent(last, absence, 61 * SECOND);
+        world.run_for(70_000);
+        assert_eq!(
+            (world.serving(), ends(&world)),
+            (vec![], vec![ForceEnd::Lapsed])
+        );
+        force(&mut world, last);
+        assert_eq!(world.serving(), [last], "{absence:?}");
+    }
 }

@@ -290,3 +290,14 @@ fn r16_with_each_node_on_its_own_timings_two_serve() {
     assert!(found.is_some(), "R16 can be dropped unnoticed");
     assert_eq!(first_overlap(None, 200, changing_world), None);
 }
+
+#[test]
+fn r20_with_a_word_that_never_lapses_two_serve() {
+    drop_rule(Some(Rule::ForceLapses));
+    let found = (1..=60).find(|seed| {
+        let world = pbx_model::world::force::run_true_word_world(*seed);
+        world.overlap.is_some()
+    });
+    drop_rule(None);
+    assert!(found.is_some(), "the lapse can be dropped unnoticed");
+}

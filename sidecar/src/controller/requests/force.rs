@@ -1,7 +1,7 @@
 //! The action `force`, by which the last server serves without a majority (R20), and what the status says of it.
 
 use pbx_api::{Action, Refusal};
-use pbx_core::{ForceEnd, Role};
+use pbx_core::{FORCE_LAPSE, ForceEnd, Role};
 use pbx_crds::report::{FORCED, NO_MAJORITY, Problem};
 
 use super::job_completion::JobOutcome;
@@ -33,18 +33,19 @@ impl Controller {
     }
 
     pub(crate) fn on_force_ended(&mut self, end: ForceEnd) {
-        if self
-            .jobs
-            .running()
-            .is_some_and(|job| job.action == Action::Force)
-        {
+        let job = self.jobs.running();
+        let is_refused = job.is_some_and(|job| job.action == Action::Force);
+        if is_refused || end == ForceEnd::Lapsed {
             // The others may have newer data.
             self.data_wait.set_overruled(false);
+        }
+        if is_refused {
             let reason = match end {
                 ForceEnd::Majority => "it hears a majority, which chooses the active by itself",
                 ForceEnd::OtherActive => {
                     "it hears another server that is active, suspended or forced"
                 }
+                ForceEnd::Lapsed => "its sidecar stood still meanwhile",
             };
             self.jobs.end(&JobOutcome::Refused(reason.into()));
         }
@@ -80,6 +81,13 @@ pub(crate) fn with_remedy(
     mut problem: Problem,
 ) -> Problem {
     if config.file.kubernetes.is_none() && !config.file.vote_only && view.active.is_none() {
+        if view.has_force_lapsed {
+            problem.message = format!(
+                "{}. It was forced, but that has lapsed, since its sidecar did not run for {} s or more",
+                problem.message,
+                FORCE_LAPSE.as_secs()
+            );
+        }
         problem.message +=
             ". If the others are off and cannot be started, run `pbxctl force` on this server";
     }

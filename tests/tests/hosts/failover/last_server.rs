@@ -141,6 +141,47 @@ mod extended {
     }
 
     #[test]
+    fn the_word_lapses_while_the_sidecar_is_stopped_or_frozen() {
+        let lapse = |name: &str, is_frozen: bool| {
+            let (hosts, active) = start(name, 3, OnQuorumLoss::Demote);
+            let [last, other] = [1, 2].map(|it| (active + it) % 3);
+            hosts.console(active, "database put made before 1").unwrap();
+            for index in [other, active] {
+                hosts.crash(index).unwrap();
+            }
+            force(&hosts, last);
+            let sidecar = hosts.sidecar(last).unwrap();
+            if is_frozen {
+                sidecar.signal(Signal::STOP).unwrap();
+            } else {
+                hosts.shut_down(last).unwrap();
+            }
+            hosts.host(last).cut().unwrap();
+            for index in [other, active] {
+                hosts.boot(index).unwrap();
+            }
+            std::thread::sleep(Duration::from_secs(61));
+            let kept = call(&hosts);
+            if is_frozen {
+                sidecar.signal(Signal::CONT).unwrap();
+            } else {
+                hosts.upgrade(last).unwrap();
+            }
+            wait_problem(&hosts, last, "that has lapsed");
+            // Longer than a forced server listens.
+            std::thread::sleep(Duration::from_secs(5));
+            assert!(!hosts.actives().contains(&last));
+            hosts.host(last).heal().unwrap();
+            assert_ne!(hosts.wait_healthy(TIMEOUT).unwrap(), last);
+            kept.hang_up().unwrap();
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| lapse("lapseF", true));
+            lapse("lapseS", false);
+        });
+    }
+
+    #[test]
     fn two_servers_need_a_person_only_when_the_actives_machine_is_lost() {
         let (hosts, first) = start("pair", 2, OnQuorumLoss::Continue);
         hosts.kill_asterisk(first).unwrap();

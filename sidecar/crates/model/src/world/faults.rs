@@ -275,9 +275,8 @@ impl World {
             Fault::AllLinksDown { for_ns, spread_ns } => self.isolate_all(for_ns, spread_ns),
             Fault::StopClock { seat, for_ns } => self.stop_clock(self.pod_in(seat), for_ns),
             Fault::Force { seat } => {
-                self.still_forced.push(self.pod_in(seat));
                 self.forced.push(self.pod_in(seat));
-                self.command(self.pod_in(seat), Command::Force);
+                self.force(self.pod_in(seat));
             }
             Fault::StopClockOfActive { for_ns } => {
                 self.inject_on_active(|world, pod| world.stop_clock(pod, for_ns));

@@ -17,6 +17,7 @@
 pub mod api;
 pub mod event;
 pub mod faults;
+pub mod force;
 mod guard;
 mod operator;
 pub mod pod;
@@ -121,8 +122,8 @@ pub struct World {
     pub clock_stops: u64,
     /// The pods that were told to serve without a majority.
     pub forced: Vec<usize>,
-    /// Those whose record still has that word.
-    pub still_forced: Vec<usize>,
+    /// Those whose record still has that word, and when their sidecar last ran.
+    pub still_forced: Vec<(usize, pbx_core::BootTime)>,
     /// When the last period with two actives ended.
     pub contended_until: u64,
     /// The longest period with two actives after all faults and pauses had ended.
@@ -314,6 +315,9 @@ impl World {
             return;
         }
         let local = self.pods[pod].clock.local(self.now);
+        if self.take_lapsed_force(pod) {
+            self.pods[pod].inputs.push_front(force::LAPSE);
+        }
         let mut effects = std::mem::take(&mut self.effects);
         while let Some(input) = self.pods[pod].inputs.pop_front() {
             let Some(node) = self.pods[pod].node.as_mut() else {
@@ -439,10 +443,9 @@ impl World {
         let is_suspending = !suspend_limit.is_zero();
         p.inputs
             .extend(is_suspending.then_some(Input::SuspendLimit(suspend_limit)));
-        self.still_forced.retain(|it| keeps_record || *it != pod);
-        let force = Input::Command(pbx_core::Command::Force);
-        p.inputs
-            .extend(self.still_forced.contains(&pod).then_some(force));
+        self.still_forced.retain(|it| keeps_record || it.0 != pod);
+        self.repeat_force(pod);
+        let p = &mut self.pods[pod];
         p.inputs.extend(range.map(Input::Timings));
         let mut orders = Vec::new();
         let lead = p.timings.range().shortest.stop_lead();

@@ -276,7 +276,7 @@ impl World {
 
     fn on_notice(&mut self, pod: usize, notice: Notice) {
         if matches!(notice, Notice::ForceEnded { .. }) {
-            self.still_forced.retain(|it| *it != pod);
+            self.still_forced.retain(|it| it.0 != pod);
         }
         if notice == Notice::Left {
             self.pods[pod].is_terminating = true;

@@ -250,6 +250,7 @@ impl<'a> Describer<'a> {
                 format!("the traffic could not be moved (epoch {})", epoch.0)
             }
             Command::Force => "serve without a majority".into(),
+            Command::LapseForce => "the word to serve without a majority has lapsed".into(),
             Command::ReadSeatMap => "the Lease has other seats".into(),
             Command::SeenEpoch(epoch) => {
                 format!("epoch {} stands where the traffic is written", epoch.0)
