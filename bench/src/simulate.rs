@@ -21,7 +21,7 @@ pub(crate) struct Arguments {
     /// The first seed [default: random]
     #[arg(long)]
     from: Option<u64>,
-    /// The number of nodes, 2 to 5; without it 2, 3 and 4 for each seed
+    /// The number of nodes, 2 to 5; without it all of them for each seed
     #[arg(long, value_parser = clap::value_parser!(u8).range(2..=5))]
     nodes: Option<u8>,
     /// The shortest timing (deadtime 30 ms) instead of the defaults: 3 nodes, or 5
@@ -39,7 +39,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let (make, usual): (MakeWorld, _) = if arguments.shortest {
         (fast_timing_world, vec![3])
     } else {
-        (random_world, vec![2, 3, 4])
+        (random_world, vec![2, 3, 4, 5])
     };
     let nodes = arguments.nodes.map_or(usual, |nodes| vec![nodes]);
     ensure!(

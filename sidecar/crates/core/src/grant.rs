@@ -89,18 +89,19 @@ impl Node {
     }
 
     /// R6: frees only the grant of exactly the sender's incarnation, at or below that epoch.
-    pub(crate) fn on_release(&mut self, now: BootTime, release: &Message) {
+    pub(crate) fn on_release(
+        &mut self,
+        now: BootTime,
+        release: &Message,
+        effects: &mut Vec<Effect>,
+    ) {
         let is_exact = |grant: Grant| grant.matches_sender(release) && grant.epoch <= release.epoch;
         if !self.grant.is_some_and(is_exact) {
             return;
         }
         self.grant = None;
-        // A higher epoch means that the successor has served or another node has bid, so the next promotion is a separate move.
-        let is_superseded =
-            |successor: &Successor| self.highest_epoch.max(release.epoch) > successor.epoch;
-        if let Some(successor) = self.successor.take().filter(is_superseded) {
-            self.forget_successor(now, successor);
-        }
+        // An epoch above a successor's means that it has served or another node has bid, so the next promotion is a separate move.
+        let highest = self.highest_epoch.max(release.epoch);
         self.may_bid_at = now;
         self.witness.poll_soon(now);
         if self
@@ -113,6 +114,11 @@ impl Node {
                 from: Some(release.from),
                 since: now,
             };
+        }
+        match self.successor.take() {
+            Some(successor) if highest > successor.epoch => self.forget_successor(now, successor),
+            Some(successor) => self.on_declined(now, successor, effects),
+            None => self.await_successor(now, release),
         }
     }
 
@@ -197,9 +203,12 @@ impl Node {
         if self.bid.is_none() {
             return true;
         }
-        if !self.asterisk.is_idle()
-            || !(has_calls || (self.is_better(beat.from) && !self.is_forced()))
-        {
+        // The former active's last beat may arrive after its handover.
+        if beat.sent_at < self.peer(beat.from).last_sent_at && !self.is_before_0_6 {
+            return false;
+        }
+        let is_chosen = self.is_forced() || self.is_chosen_successor(now);
+        if !self.asterisk.is_idle() || !(has_calls || (self.is_better(beat.from) && !is_chosen)) {
             return false;
         }
         self.drop_bid(now, effects);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::asterisk::AfterStop;
-use crate::bid::{Origin, Vacancy};
+use crate::bid::{Bid, Origin, Vacancy};
 use crate::node::Node;
 use crate::rule::{Rule, holds};
 use crate::{Body, BootTime, Cause, Condition, Effect, Epoch, Message, Notice, Seat, Suppression};
@@ -97,7 +97,10 @@ impl Node {
         if self.condition.is_held_back && !cause.is_planned() {
             return Err(Suppression::HeldBack);
         }
-        let successor = self.choose_successor(now, to)?;
+        self.allow_move(cause, self.choose_successor(now, to)?)
+    }
+
+    fn allow_move(&self, cause: Cause, successor: Seat) -> Result<Seat, Suppression> {
         let is_for_health = matches!(cause, Cause::AsteriskHung | Cause::HealthFailed);
         let rank = self.peer(successor).condition.rank;
         let is_last_resort = cause == Cause::AsteriskExited && rank == Condition::LAST_RESORT;
@@ -117,6 +120,46 @@ impl Node {
         effects: &mut Vec<Effect>,
     ) {
         let bid = self.bid.take().expect("only a bid is handed over");
+        let epoch = self.pass_vote(now, successor, (cause, since), effects);
+        let released = if self.is_before_0_6 { bid.epoch } else { epoch };
+        self.send_to_others(now, Some(successor), released, Body::Release, effects);
+        if bid.promoted_at.is_some() {
+            effects.push(Effect::Notice(Notice::Demoted {
+                epoch: bid.epoch,
+                cause,
+            }));
+        }
+        self.next_beat_at = now.after(self.settings.timing.keepalive);
+    }
+
+    /// R12: the vote that a successor has declined goes to the next best, for the same cause. The other voters are still waiting.
+    pub(crate) fn on_declined(
+        &mut self,
+        now: BootTime,
+        declined: Successor,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_candidate = |seat: &Seat| *seat != declined.seat && self.is_staying(now, *seat);
+        let best = self
+            .peer_seats()
+            .filter(is_candidate)
+            .fold(Err(Suppression::NoSuccessor), |best, seat| {
+                self.better_of(best, seat)
+            });
+        let allowed = best.and_then(|seat| self.allow_move(declined.cause, seat));
+        if let (Ok(seat), false) = (allowed, self.is_before_0_6) {
+            self.pass_vote(now, seat, (declined.cause, declined.since), effects);
+        }
+    }
+
+    /// Lends the free vote to the successor and tells it so. Returns the successor's epoch.
+    fn pass_vote(
+        &mut self,
+        now: BootTime,
+        successor: Seat,
+        (cause, since): (Cause, BootTime),
+        effects: &mut Vec<Effect>,
+    ) -> Epoch {
         let epoch = self.highest_epoch.next_of(successor);
         let peer = *self.peer(successor);
         let occupant = peer.occupant.expect("a successor has sent a message");
@@ -136,14 +179,33 @@ impl Node {
             since,
         };
         self.tick_handover(now, effects);
-        self.send_to_others(now, Some(successor), bid.epoch, Body::Release, effects);
-        if bid.promoted_at.is_some() {
-            effects.push(Effect::Notice(Notice::Demoted {
-                epoch: bid.epoch,
-                cause,
-            }));
+        epoch
+    }
+
+    /// R5: a voter whose release names another node's epoch leaves that node warntime to ask for the vote. With four or five nodes the successor
+    /// needs it. If the successor fails to ask, it is the node that fell silent.
+    pub(crate) fn await_successor(&mut self, now: BootTime, release: &Message) {
+        let successor = release.epoch.seat();
+        if successor == release.from || successor == self.settings.seat || self.is_before_0_6 {
+            return;
         }
-        self.next_beat_at = now.after(self.settings.timing.keepalive);
+        self.raise_highest_epoch(release.epoch, None);
+        self.may_bid_at = now.after(self.longest().warntime);
+        self.vacancy = Vacancy {
+            cause: Cause::NodeSilent,
+            from: Some(successor),
+            since: now,
+        };
+    }
+
+    /// R11: whether the former active votes for this node's new bid. A better node that has missed the release does not displace it.
+    pub(crate) fn is_chosen_successor(&self, now: BootTime) -> bool {
+        let is_chosen = |bid: Bid| {
+            let is_new = now < bid.origin.decided_at.after(self.settings.timing.warntime);
+            let has_vote = |former: Seat| bid.counted[usize::from(former.0)] > now;
+            is_new && bid.origin.from.is_some_and(has_vote)
+        };
+        self.bid.is_some_and(is_chosen) && !self.is_before_0_6
     }
 
     /// After Asterisk has stopped: hands over to a successor, else restarts in place if authority remains, else demotes this node.
@@ -320,13 +382,17 @@ impl Node {
     fn is_reachable_successor(&self, now: BootTime, seat: Seat) -> bool {
         let silence = self.settings.timing.max_silence();
         let fresh = now.after(self.counted_grant()).before(silence);
+        let has_acknowledged = |bid: Bid| bid.counted[usize::from(seat.0)] > fresh;
+        self.is_staying(now, seat) && self.bid.is_some_and(has_acknowledged)
+    }
+
+    /// Whether the peer is heard, and is not leaving the cluster.
+    fn is_staying(&self, now: BootTime, seat: Seat) -> bool {
         let peer = self.peer(seat);
-        let is_staying = !peer.is_leaving && !self.is_struck(seat) && !self.is_requested(seat);
-        is_staying
-            && peer.is_seen_within(now, silence)
-            && self
-                .bid
-                .is_some_and(|bid| bid.counted[usize::from(seat.0)] > fresh)
+        !peer.is_leaving
+            && !self.is_struck(seat)
+            && !self.is_requested(seat)
+            && peer.is_seen_within(now, self.settings.timing.max_silence())
     }
 
     fn better_of(&self, best: Result<Seat, Suppression>, seat: Seat) -> Result<Seat, Suppression> {

@@ -34,4 +34,9 @@ impl Epoch {
         let ahead = (u64::from(seat.0) + seats - self.0 % seats) % seats;
         Self(self.0 + if ahead == 0 { seats } else { ahead })
     }
+
+    /// The seat to which this epoch belongs.
+    pub(crate) fn seat(self) -> Seat {
+        Seat((self.0 % MAX_NODES as u64) as u8)
+    }
 }

@@ -124,4 +124,6 @@ pub enum Command {
     Force,
     /// That word has lapsed: see [`crate::Node::has_force_lapsed`].
     LapseForce,
+    /// The pod is about to be killed: never vote again, whoever may still need this vote (R13 2c).
+    Depart,
 }

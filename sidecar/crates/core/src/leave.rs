@@ -64,6 +64,25 @@ impl Node {
         }
     }
 
+    /// Departs without waiting for a dismissal, or for the guard's word that Asterisk has stopped. So nothing is released (R4): the votes for this
+    /// node expire, and Asterisk's deadline before them.
+    pub(crate) fn on_depart_command(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+        if self.has_departed() {
+            return;
+        }
+        let cause = Cause::PodDeleted;
+        if !self.asterisk.is_idle() {
+            self.begin_stop(now, AfterStop::Nothing, cause, effects);
+        }
+        self.depart_at_once(now);
+        self.end_force_with_bid(effects);
+        if let Some(bid) = self.bid.take().filter(|bid| bid.promoted_at.is_some()) {
+            let epoch = bid.epoch;
+            effects.push(Effect::Notice(Notice::Demoted { epoch, cause }));
+        }
+        self.save_record(effects);
+    }
+
     /// The Lease asks this node to go, or names another occupant in its seat.
     pub(crate) fn leave_seat(&mut self, now: BootTime, read: &Seats, effects: &mut Vec<Effect>) {
         self.on_leave_command(now, effects);
@@ -72,8 +91,8 @@ impl Node {
         }
     }
 
-    /// Resumes from a record with `has_left`: the node never votes again, and assumes that its last grant was given just now.
-    pub(crate) fn resume_leaving(&mut self, now: BootTime) {
+    /// The node never votes again. One that resumes from a record with `has_left` assumes that its last grant was given just now.
+    pub(crate) fn depart_at_once(&mut self, now: BootTime) {
         self.leaving = Some(Leaving {
             since: now,
             stage: Stage::Announced { is_dismissed: true },

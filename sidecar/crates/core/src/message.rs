@@ -67,7 +67,7 @@ pub enum Body {
         /// Time from the cause to the sending of this message.
         detected_after_us: u32,
     },
-    /// The sender withdraws its bid for this epoch, or declines a handover.
+    /// The sender withdraws its bid up to this epoch, or declines a handover. After a handover the epoch is the successor's, and so names it (R5).
     Release,
     /// The sender leaves permanently: the active must cover its deadline with other votes (R13).
     Leave,

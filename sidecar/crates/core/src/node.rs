@@ -67,6 +67,9 @@ pub struct Node {
     /// Only in a replay: see [`Node::follow_earlier_rules`].
     #[serde(skip)]
     pub(crate) has_earlier_rules: bool,
+    /// Only in a replay or a simulation: see [`Node::follow_rules_of_0_5`].
+    #[serde(skip)]
+    pub(crate) is_before_0_6: bool,
 }
 
 impl Node {
@@ -94,6 +97,12 @@ impl Node {
     /// Makes this node beat and wait as the releases before 0.5.0 do, so that their flight recordings replay.
     pub fn follow_earlier_rules(&mut self) {
         self.has_earlier_rules = true;
+        self.follow_rules_of_0_5();
+    }
+
+    /// Makes this node hand over and admit peers as 0.5.0 does, so that its flight recordings replay.
+    pub fn follow_rules_of_0_5(&mut self) {
+        self.is_before_0_6 = true;
     }
 
     /// Applies one input at `now`.
@@ -167,6 +176,7 @@ impl Node {
             suspension: SuspensionState::default(),
             force: Force::Off,
             has_earlier_rules: false,
+            is_before_0_6: false,
         };
         if !holds(Rule::Quarantine) {
             node.quarantine_until = now;
@@ -190,7 +200,7 @@ impl Node {
         self.membership.resume(record);
         self.witness.may_own = true;
         if record.has_left {
-            self.resume_leaving(now);
+            self.depart_at_once(now);
             return self.adopt_orphaned_asterisk(now, guard, effects);
         }
         self.grant = record.grant.map(|grant| self.resumed_grant(now, grant));
@@ -262,6 +272,7 @@ impl Node {
         match command {
             Command::Switchover { to, cause } => self.on_switchover(now, to, cause, effects),
             Command::Leave => self.on_leave_command(now, effects),
+            Command::Depart => self.on_depart_command(now, effects),
             Command::TrafficFailed { epoch } => self.on_traffic_failed(now, epoch, effects),
             Command::SeenEpoch(epoch) => self.on_epoch_in_api(now, epoch, effects),
             Command::Force => self.on_force(now),

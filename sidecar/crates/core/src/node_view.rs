@@ -25,6 +25,7 @@ impl Node {
             holds_witness,
             is_without_quorum,
             is_forced: self.force != crate::Force::Off,
+            has_departed: self.has_departed(),
             is_alone: self.is_alone(now),
             confirmed,
             acknowledged_at: match self.bid {

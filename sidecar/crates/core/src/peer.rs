@@ -218,7 +218,7 @@ impl Node {
                 let detected_after = Duration::from_micros(detected_after_us.into());
                 self.on_handover(now, message, echo, (cause, detected_after), effects);
             }
-            Body::Release => self.on_release(now, message),
+            Body::Release => self.on_release(now, message, effects),
             Body::Leave => self.on_leave(now, message, effects),
             Body::Dismiss => self.on_dismiss(message),
         }

@@ -85,7 +85,7 @@ impl Node {
         self.adopt_seat_count(now, &content.seats, effects);
         let mut seats = self.membership.seats.unwrap_or(seats);
         for seat in self.peer_seats() {
-            self.adopt_seat_entry(now, seat, &content.seats, &mut seats, effects);
+            self.adopt_seat_entry(now, seat, &content, &mut seats, effects);
         }
         self.membership.seats = Some(seats);
         for seat in self.peer_seats() {
@@ -128,14 +128,17 @@ impl Node {
         &mut self,
         now: BootTime,
         seat: Seat,
-        read: &Seats,
+        content: &LeaseContent,
         seats: &mut Seats,
         effects: &mut Vec<Effect>,
     ) {
-        let index = usize::from(seat.0);
+        let (index, read) = (usize::from(seat.0), &content.seats);
         let (old, new) = (seats.occupants[index], read.occupants[index]);
         if new.is_some() && new == self.membership.former[index] {
-            return;
+            if old.is_some() || !self.may_readmit(content) {
+                return;
+            }
+            self.membership.former[index] = None;
         }
         if old == new {
             seats.requested[index] = read.requested[index];
@@ -147,6 +150,12 @@ impl Node {
             seats.requested[index] = read.requested[index];
             effects.push(Effect::Notice(Notice::SeatsChanged));
         }
+    }
+
+    /// A recreated Lease may list a struck occupant, which then serves with the witness and needs this node's vote (I4). Of two nodes, a newcomer
+    /// that this one has never counted had only the lost Lease for a majority, and the holds of that are over once the new one has been taken or freed.
+    fn may_readmit(&self, content: &LeaseContent) -> bool {
+        self.node_count() == 2 && content.holder != Holder::Created && !self.is_before_0_6
     }
 
     /// R13 2a: the one remaining node of two strikes the other, once its deadline rests on other votes.
@@ -166,7 +175,7 @@ impl Node {
         self.is_authority_sufficient(now, self.authority_without(now, seat))
     }
 
-    /// A replaced or struck occupant never returns. One that is merely missing may: a Lease recreated from an older map lacks the newest occupant.
+    /// A replaced occupant never returns, and a struck one only by [`Self::may_readmit`]. One that is merely missing may: a Lease recreated from an older map lacks the newest occupant.
     pub(crate) fn forget_occupant(
         &mut self,
         seat: Seat,

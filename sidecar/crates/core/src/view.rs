@@ -66,6 +66,8 @@ pub struct View {
     pub is_without_quorum: bool,
     /// A person has told it to serve without a majority, and that still holds (R20).
     pub is_forced: bool,
+    /// It never votes again, and Asterisk gets no further deadline (R13 2c).
+    pub has_departed: bool,
     /// The node uses the long hold: it has depended on the witness for long, or no other node stays.
     pub is_alone: bool,
     /// Since when a quorum has confirmed its bid; zero without one.

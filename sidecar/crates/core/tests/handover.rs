@@ -1,14 +1,16 @@
-//! Handovers whose messages come late.
+//! Who takes over after a handover, also when its messages come late.
 
 use std::time::Duration;
 
 use pbx_core::{Body, Cause, Command, Epoch, GuardEvent, Input, Notice, Refusal, Seat};
+use pbx_model::drill::{self, DRILLS, Drill};
 use pbx_model::node_harness::NodeHarness;
+use pbx_model::world::World;
 
 /// The successor's fate before this node serves again.
 #[derive(Clone, Copy, Debug)]
 enum SuccessorOutcome {
-    /// It declines.
+    /// It declines, and no other node is ready.
     Declines,
     /// It declines, and a later bid was seen.
     DeclinesLate,
@@ -30,7 +32,12 @@ fn r12_promotion_is_unplanned_if_the_successor_may_have_served() {
         let (mut harness, handed_over) = handed_over();
         let later = Epoch(handed_over.0 + 5);
         match outcome {
-            SuccessorOutcome::Declines => harness.receive(1, handed_over, Body::Release),
+            SuccessorOutcome::Declines => {
+                let mut unready = harness.message(2, Epoch(0), Body::Hello);
+                unready.condition.is_ready = false;
+                harness.input(Input::Message(unready));
+                harness.receive(1, handed_over, Body::Release);
+            }
             SuccessorOutcome::DeclinesLate => {
                 let because = Refusal::Committed;
                 harness.receive(2, later, Body::Nack { because });
@@ -124,5 +131,63 @@ fn r6_an_active_that_leaves_without_a_successor_says_so_before_its_release() {
             .windows(2)
             .any(|it| it == [Body::Leave, Body::Release]),
         "{bodies:?}"
+    );
+}
+
+/// A steady world, in which seat 0 serves.
+fn steady(nodes: u8, seed: u64) -> World {
+    let mut world = World::new(nodes, seed);
+    world.run_for(5_000);
+    world
+}
+
+#[test]
+fn r5_the_expected_node_takes_over_among_any_number() {
+    for (nodes, drill) in (2..=5).flat_map(|nodes| DRILLS.map(|drill| (nodes, drill))) {
+        for seed in 1..=10 {
+            let result = drill::run(&mut steady(nodes, seed), drill);
+            assert!(result.is_ok(), "{nodes} nodes, seed {seed}: {result:?}");
+        }
+    }
+}
+
+#[test]
+fn r5_without_the_wait_for_the_successor_another_node_takes_over() {
+    for nodes in [4, 5] {
+        let is_wrong = |seed| {
+            let mut world = steady(nodes, seed);
+            for node in world.pods.iter_mut().filter_map(|pod| pod.node.as_mut()) {
+                node.follow_rules_of_0_5();
+            }
+            drill::run(&mut world, Drill::MoveToNamed(Cause::Switchover)).is_err()
+        };
+        assert!((1..=10).any(is_wrong), "{nodes} nodes");
+    }
+}
+
+#[test]
+fn r11_a_successor_does_not_yield_to_a_beat_that_the_handover_has_overtaken() {
+    let mut harness = NodeHarness::hot_standby(5);
+    let late = harness.message(1, Epoch(6), Body::Beat { is_active: true });
+    harness.advance_ms(1);
+    let handover = Body::Handover {
+        echo: harness.now,
+        cause: Cause::Switchover,
+        detected_after_us: 0,
+    };
+    harness.receive(1, Epoch(10), handover);
+    harness.input(Input::Message(late));
+    assert_eq!(harness.view().epoch, Some(Epoch(10)));
+}
+
+#[test]
+fn r12_a_declined_vote_goes_to_the_next_best() {
+    let (mut harness, handed_over) = handed_over();
+    harness.receive(1, handed_over, Body::Release);
+    let cause = Cause::Switchover;
+    let sent = harness.sent_to(2);
+    assert!(
+        matches!(sent[..], [Body::Handover { cause: it, .. }] if it == cause),
+        "{sent:?}"
     );
 }

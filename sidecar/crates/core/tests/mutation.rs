@@ -253,6 +253,38 @@ fn r13_with_votes_of_a_boot_that_the_lease_does_not_show_two_serve() {
     assert!(found.is_some(), "a reboot may prove a death that is none");
 }
 
+/// Of three, the active has only the vote of one standby. That one's pod is deleted by force, and its replacement hears the other standby.
+fn departing_world(seed: u64) -> World {
+    let mut world = World::new(3, seed);
+    world.suspend_limit = Duration::ZERO;
+    let for_ns = 30 * SECOND;
+    let cut = |one, other| Event::Fault(Fault::CutBoth { one, other, for_ns });
+    world.schedule(4 * SECOND, cut(0, 2));
+    let deletion = Fault::DeleteByForce {
+        seat: 1,
+        keeps_api: false,
+        hands_over: seed.is_multiple_of(2),
+        for_ns,
+    };
+    let at = world.random.between(8 * SECOND, 9 * SECOND);
+    world.schedule(at, Event::Fault(deletion));
+    world
+}
+
+#[test]
+fn r13_with_a_word_that_is_given_or_used_too_early_two_serve() {
+    let found = |gives_word_early, vacates_early| {
+        first_overlap(None, 200, |seed| {
+            let mut world = departing_world(seed);
+            (world.gives_word_early, world.vacates_early) = (gives_word_early, vacates_early);
+            world
+        })
+    };
+    assert!(found(true, false).is_some(), "a voter may give its word");
+    assert!(found(false, true).is_some(), "the operator need not wait");
+    assert_eq!(found(false, false), None);
+}
+
 #[test]
 fn with_all_rules_a_machine_that_brings_its_old_pod_back_is_harmless() {
     for nodes in [2, 3] {

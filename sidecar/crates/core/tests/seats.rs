@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pbx_core::{
-    ApiAnswer, ApiCall, Body, Epoch, FoundAtStart, Holder, Incarnation, Input, LeaseContent,
-    LeaseView, Occupant,
+    ApiAnswer, ApiCall, Body, Effect, Epoch, FoundAtStart, Holder, Incarnation, Input,
+    LeaseContent, LeaseView, Occupant,
 };
 use pbx_model::node_harness::{NodeHarness, OWN_INCARNATION, seats};
 use pbx_model::world::faults::Fault;
@@ -324,4 +324,55 @@ fn i2_vacating_node_writes_its_highest_epoch_to_the_lease() {
         }
     }
     panic!("it never emptied its seat");
+}
+
+#[test]
+fn r13_an_active_that_departs_releases_nothing_and_gets_no_further_deadline() {
+    let mut harness = NodeHarness::active();
+    let epoch = harness.view().epoch.unwrap();
+    harness.input(Input::Command(pbx_core::Command::Depart));
+    let has_left = |it: &Effect| matches!(it, Effect::Record(record) if record.has_left);
+    assert!(harness.view().has_departed && harness.effects.iter().any(has_left));
+    assert!(harness.effects.contains(&Effect::Stop));
+    harness.advance_ms(200);
+    assert!(harness.sent().all(|sent| sent.body == Body::Leave));
+    let beat_sent_at = harness.now;
+    harness.receive(1, epoch, Body::Ack { beat_sent_at });
+    assert_eq!(harness.armed(), None);
+    harness.receive(2, Epoch(99), Body::Beat { is_active: false });
+    assert_eq!(harness.sent_to(2), []);
+}
+
+#[test]
+fn r13_all_pods_deleted_by_force_are_replaced_on_their_own_word() {
+    for nodes in 2..=5 {
+        let mut world = World::new(nodes, 1);
+        world.run_for(5_000);
+        for pod in 0..usize::from(nodes) {
+            world.pods[pod].api_cut_until = u64::MAX;
+            world.pods[pod].is_end_unproven = true;
+            world.new_pod(world.pods[pod].seat.0);
+            world.command(pod, pbx_core::Command::Depart);
+        }
+        world.run_for(10_000);
+        let active = world.active();
+        assert!(active >= Some(nodes.into()), "{nodes} nodes: {active:?}");
+        assert_eq!(world.overlap, None);
+    }
+}
+
+#[test]
+fn r13_a_struck_occupant_returns_with_a_recreated_lease_once_its_holds_are_over() {
+    for (holder, is_counted) in [(Holder::Created, false), (Holder::Nobody, true)] {
+        let mut record = pbx_model::node_harness::record(2);
+        record.seats.as_mut().unwrap().occupants[1] = None;
+        record.former[1] = Some(Occupant(1));
+        let mut harness = NodeHarness::started(2, Some(record), FoundAtStart::Nothing);
+        harness.advance_ms(1);
+        let mut lease = free_lease();
+        lease.content.holder = holder;
+        harness.answer(ApiAnswer::Lease(lease));
+        harness.receive(1, Epoch(6), Body::Beat { is_active: true });
+        assert_eq!(harness.view().peers[1].is_granted, is_counted, "{holder:?}");
+    }
 }

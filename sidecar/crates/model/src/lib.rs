@@ -5,10 +5,12 @@
 //!
 //! - [`world`]: a deterministic virtual world with faults, driven by events in nanoseconds; a seed determines a whole run.
 //! - [`simulation`]: one random world from its seed to its verdict, and many of them on all cores.
+//! - [`drill`]: the last part of that verdict: who takes over in the healed world, and with which cause.
 //! - [`checker`]: all interleavings of a few faults, explored with stateright.
 //! - [`node_harness`]: one node alone, its peers, guard and API played by a test, message by message.
 
 pub mod checker;
+pub mod drill;
 pub mod node_harness;
 pub mod simulation;
 pub mod world;

@@ -1,7 +1,7 @@
 //! A random world from its seed to its verdict, and many of them on all cores.
 //!
 //! Each world suffers its faults for 25 s, is healed, and has then to serve within [`RECOVERY_TIMEOUT`] and to stay as it is.
-//! Checked on every step: I1, I8, and the core's own invariants; at the end: I2, I3 and I4.
+//! Checked on every step: I1, I8, and the core's own invariants; at the end: I2, I3 and I4, and then one [`drill`].
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use pbx_core::{Cause, Epoch, Notice, SuspensionEnd};
 
+use crate::drill::{self, DRILLS, Drill};
 use crate::world::faults::FAULTS_END;
 use crate::world::pod::Pod;
 use crate::world::{MS, World};
@@ -107,6 +108,22 @@ pub enum Failure {
         wanted: u8,
         /// The number in the Lease.
         count: Option<u8>,
+    },
+    /// R5, R12.
+    #[error("{drill:?}: expected the promotion of {expected:?}, and there were {promotions:?}")]
+    WrongSuccessor {
+        /// What happened.
+        drill: Drill,
+        /// The pod and the cause.
+        expected: (usize, Cause),
+        /// All that followed.
+        promotions: Vec<(usize, Cause)>,
+    },
+    /// R13 2c.
+    #[error("R13: pod {pod} has no seat, or nobody serves, though its predecessor has departed")]
+    NotSeated {
+        /// The new pod.
+        pod: usize,
     },
     /// Service did not recover.
     #[error("nobody serves {RECOVERY_TIMEOUT:?} after the last fault")]
@@ -245,6 +262,7 @@ fn run_to_verdict(world: &mut World) -> Result<Outcome, Failure> {
     world.run_for(STEADY_STATE_MS);
     check_single_active(world)?;
     check_resumptions(world)?;
+    let random_promotions = promotions(world).count() as u64;
     // Two pods of one name may keep taking the seat from each other. In that case only I1 is checked.
     if !world.has_zombie_pod {
         check_seat_count(world)?;
@@ -252,10 +270,13 @@ fn run_to_verdict(world: &mut World) -> Result<Outcome, Failure> {
         check_epochs(world)?;
         check_causes(world)?;
         check_rivals(world)?;
+        let drill = world.random.pick(&DRILLS);
+        drill::run(world, drill)?;
+        check_single_active(world)?;
     }
     Ok(Outcome {
         steps: world.steps,
-        promotions: promotions(world).count() as u64,
+        promotions: random_promotions,
         resumptions: world
             .suspension_ends()
             .filter(|end| *end == SuspensionEnd::Resumed)

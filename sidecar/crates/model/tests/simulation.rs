@@ -4,7 +4,7 @@
 
 use std::thread;
 
-use pbx_model::simulation::{MakeWorld, run_many, run_world};
+use pbx_model::simulation::{Failure, MakeWorld, run_many, run_world};
 use pbx_model::world::faults::{fast_timing_world, random_world, random_world_without_suspension};
 
 fn soak(make: MakeWorld, nodes: u8, seeds: u64) {
@@ -29,6 +29,30 @@ fn three_nodes_never_serve_together_and_recover() {
 #[test]
 fn four_nodes_never_serve_together_and_recover() {
     soak(random_world, 4, 500);
+}
+
+#[test]
+fn five_nodes_never_serve_together_and_recover() {
+    soak(random_world, 5, 200);
+}
+
+/// The Lease was made anew from the map before a strike. The struck pod served with the witness for ever, since the other never counted it again.
+#[test]
+fn a_struck_pod_in_a_recreated_lease_is_counted_again() {
+    let seed = 857_567_498_019_517;
+    let result = run_world(random_world, 2, seed, false);
+    assert!(result.is_ok(), "{result:?}");
+    let of_0_5 = |nodes, seed| {
+        let mut world = random_world(nodes, seed);
+        world.first_pods_of_0_5.fill(true);
+        world
+    };
+    let before = run_world(of_0_5, 2, seed, false);
+    let is_renewed = matches!(before, Err(Failure::WritesInSteadyState { .. }));
+    assert!(
+        is_renewed,
+        "the seed no longer makes that world: {before:?}"
+    );
 }
 
 /// In both the Lease was lost just after a pod had taken its seat, before the operator had copied the map.

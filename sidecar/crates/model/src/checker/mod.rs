@@ -45,6 +45,8 @@ pub enum Action {
     Switchover { pod: usize },
     Replace { seat: u8 },
     Leave { pod: usize },
+    Depart { pod: usize },
+    Vacate { pod: usize },
     Resize,
     ReadSeatMap { pod: usize },
     NewLease,
@@ -199,6 +201,9 @@ impl Scenario {
         if self.may_suspend(it) {
             actions.push(Action::Suspend { pod });
         }
+        if it.vacated_in == Some(0) {
+            actions.push(Action::Vacate { pod });
+        }
         if it.is_paused {
             return actions.push(Action::Resume { pod });
         }
@@ -247,6 +252,7 @@ impl Scenario {
             Action::StopClock { pod },
         );
         offer(used.forces < limits.forces, Action::Force { pod });
+        offer(used.departures < limits.departures, Action::Depart { pod });
         let is_active = node.view(NOW).role == Role::Active;
         offer(
             is_active && used.switchovers < limits.switchovers,
@@ -311,6 +317,7 @@ impl Scenario {
             Action::LoseAnswer { call } => self.answer_call(state, call, true),
             Action::Boot { pod } => self.boot(state, pod),
             Action::Suspend { pod } => self.suspend(state, pod),
+            Action::Vacate { pod } => Self::vacate(state, pod),
             Action::Reboot { pod } => self.start(state, pod, false),
             Action::ReadSeatMap { pod } => self.read_seat_map(state, pod),
             Action::Report { from, to } => {
@@ -370,6 +377,10 @@ impl Scenario {
             Action::Leave { pod } => {
                 used.leaves += 1;
                 self.leave(state, pod);
+            }
+            Action::Depart { pod } => {
+                used.departures += 1;
+                self.depart(state, pod);
             }
             Action::Resize => {
                 used.resizes += 1;

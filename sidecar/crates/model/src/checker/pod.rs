@@ -32,6 +32,8 @@ pub struct Pod {
     pub is_clock_stopped: bool,
     /// Remaining ticks during which the pod may count expired votes, because its clock was stopped (R15).
     pub behind_for: u8,
+    /// Once it has given its word: the ticks for which the operator still waits (R13 2c).
+    pub vacated_in: Option<u8>,
     /// Orders on their way to the guard.
     pub orders: Vec<Order>,
     /// Guard events in flight to the node.

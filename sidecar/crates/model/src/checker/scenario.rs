@@ -34,6 +34,8 @@ pub struct FaultCounts {
     pub lease_losses: u8,
     /// Pods that were ordered to leave.
     pub leaves: u8,
+    /// Pods that were deleted by force, and departed at once.
+    pub departures: u8,
     /// Changes of the number of seats.
     pub resizes: u8,
     /// Sidecars that started with the other timings.
@@ -102,6 +104,7 @@ pub const NO_FAULTS: FaultCounts = FaultCounts {
     replacements: 0,
     lease_losses: 0,
     leaves: 0,
+    departures: 0,
     resizes: 0,
     timing_changes: 0,
 };
@@ -147,7 +150,7 @@ const BASE: Scenario = Scenario {
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 32] = [
+pub const SCENARIOS: [Scenario; 35] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -404,6 +407,34 @@ pub const SCENARIOS: [Scenario; 32] = [
         limits: FaultCounts {
             replacements: 1,
             crashes: 1,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "depart",
+        initial_state: InitialState::Alone,
+        limits: FaultCounts {
+            departures: 1,
+            ..NO_FAULTS
+        },
+        slow_guard: true,
+        ..BASE
+    },
+    Scenario {
+        name: "three-depart",
+        nodes: 3,
+        limits: FaultCounts {
+            departures: 1,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "four-switchover",
+        nodes: 4,
+        limits: FaultCounts {
+            switchovers: 1,
             ..NO_FAULTS
         },
         ..BASE

@@ -41,6 +41,7 @@ impl Scenario {
             + used.restarts
             + used.restarts_without_record
             + used.replacements
+            + used.departures
             + used.resizes;
         let start = Start {
             now: NOW,
@@ -227,6 +228,29 @@ impl Scenario {
         self.input(state, index, Input::Command(Command::Leave));
     }
 
+    /// A pod is deleted by force, and departs at once. The operator waits for one quarantine here, which is less than it really does.
+    pub(super) fn depart(&self, state: &mut State, index: usize) {
+        self.input(state, index, Input::Command(Command::Depart));
+        let quarantine = self.timing.quarantine().as_nanos();
+        let ticks = quarantine.div_ceil(STEP.as_nanos()) as u8;
+        state.change(index, |pod| pod.vacated_in = Some(ticks));
+        self.replace(state, state.pods[index].seat);
+    }
+
+    /// R13 2c: the operator empties the seat, if the departed pod still has it.
+    pub(super) fn vacate(state: &mut State, index: usize) {
+        let (seat, occupant) = (state.pods[index].seat, state.pods[index].occupant);
+        state.change(index, |pod| pod.vacated_in = None);
+        let Some(lease) = &mut state.lease else {
+            return;
+        };
+        let (seat, seats) = (usize::from(seat.0), &mut lease.content.seats);
+        if seats.occupants[seat] == Some(occupant) {
+            (seats.occupants[seat], seats.requested[seat]) = (None, false);
+            lease.version += 1;
+        }
+    }
+
     pub(super) fn read_seat_map(&self, state: &mut State, index: usize) {
         self.input(state, index, Input::Command(Command::ReadSeatMap));
     }
@@ -370,6 +394,7 @@ impl Scenario {
                     timings.rebase(by);
                 }
                 self.age(pod, by);
+                pod.vacated_in = pod.vacated_in.map(|ticks| ticks.saturating_sub(1));
                 pod.behind_for = pod
                     .behind_for
                     .saturating_sub(u8::from(!pod.is_clock_stopped));
@@ -596,6 +621,7 @@ impl Pod {
             is_paused: false,
             is_clock_stopped: false,
             behind_for: 0,
+            vacated_in: None,
             orders: Vec::new(),
             guard_events: Vec::new(),
         }

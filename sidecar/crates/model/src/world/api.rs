@@ -5,12 +5,21 @@ use pbx_core::{
 };
 use std::time::Duration;
 
+/// What the Lease says of an occupant beside its seat (R13 2c).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Boot {
+    /// The boot of its machine in which it has voted last.
+    pub id: u32,
+    /// It never votes again in that boot.
+    pub has_left: bool,
+}
+
 /// The stored Lease and request counters.
 pub struct Api {
     /// The object, while there is one.
     pub lease: Option<LeaseView>,
     /// Per seat: the occupant and the boot of its machine (R13 2c).
-    pub boots: [Option<(Occupant, u32)>; MAX_NODES],
+    pub boots: [Option<(Occupant, Boot)>; MAX_NODES],
     /// GETs so far.
     pub reads: u64,
     /// Writes so far that took effect.
@@ -66,7 +75,7 @@ impl Api {
     }
 
     /// Records the pod's boot beside its seat if the map lists the pod, as the sidecar does before it passes an answer to the core.
-    pub fn record_boot(&mut self, seat: Seat, occupant: Occupant, boot: u32) {
+    pub fn record_boot(&mut self, seat: Seat, occupant: Occupant, boot: Boot) {
         let Some(lease) = &mut self.lease else { return };
         let index = usize::from(seat.0);
         let is_there = lease.content.seats.occupants[index] == Some(occupant);

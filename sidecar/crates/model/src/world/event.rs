@@ -88,6 +88,15 @@ pub enum Event {
     NewPod {
         seat: u8,
     },
+    /// The guard's container is gone, and the sidecar gets SIGTERM.
+    Depart {
+        pod: usize,
+    },
+    /// A departed pod's write of its word reaches the Lease.
+    WriteWord {
+        pod: usize,
+        generation: u32,
+    },
     EndPod {
         pod: usize,
     },
@@ -213,6 +222,14 @@ pub enum Fault {
         seat: u8,
         keeps_api: bool,
         /// How long the old pod keeps running.
+        for_ns: u64,
+    },
+    /// The same on a machine that runs, whose kubelet gives the old pod two seconds. Its Asterisk and its sidecar may outlast those.
+    DeleteByForce {
+        seat: u8,
+        keeps_api: bool,
+        /// Otherwise the old pod spends the time waiting for calls.
+        hands_over: bool,
         for_ns: u64,
     },
     /// The machine is off until its pod is deleted, and a new one made elsewhere; then it comes back.

@@ -14,7 +14,14 @@ pub const FAULTS_END: u64 = 25 * SECOND;
 
 /// A world with noise and random faults.
 pub fn random_world(nodes: u8, seed: u64) -> World {
-    random_world_without_suspension(nodes, seed).with_suspension(seed)
+    let mut world = random_world_without_suspension(nodes, seed).with_suspension(seed);
+    if seed % 19 < 3 {
+        world.first_pods_of_0_5 = std::array::from_fn(|_| world.random.chance(50));
+    }
+    if seed % 23 < 6 {
+        world.delete_by_force_at_random();
+    }
+    world
 }
 
 /// The same with `suspendLimit: 0s`. A seed that has shown a fault in such a world goes on making that world.
@@ -126,6 +133,20 @@ impl World {
                 seat,
                 for_ns,
                 old_pod_returns: for_ns.is_multiple_of(2),
+            };
+            self.schedule(at, Event::Fault(fault));
+        }
+    }
+
+    /// Deletes pods by force on machines that run.
+    pub fn delete_by_force_at_random(&mut self) {
+        for _ in 0..self.random.between(1, 4) {
+            let at = self.random.between(3 * SECOND, FAULTS_END - 3 * SECOND);
+            let fault = Fault::DeleteByForce {
+                seat: self.random.between(0, self.nodes.into()) as u8,
+                keeps_api: self.random.chance(50),
+                hands_over: self.random.chance(50),
+                for_ns: self.random.between(SECOND, 12 * SECOND),
             };
             self.schedule(at, Event::Fault(fault));
         }
@@ -315,6 +336,12 @@ impl World {
                 keeps_api,
                 for_ns,
             } => self.force_replace(seat, keeps_api, for_ns),
+            Fault::DeleteByForce {
+                seat,
+                keeps_api,
+                hands_over,
+                for_ns,
+            } => self.delete_by_force(seat, keeps_api, hands_over, for_ns),
             Fault::Evict {
                 seat,
                 for_ns,
@@ -390,7 +417,7 @@ impl World {
     }
 
     /// Replaces pods in only one seat at a time, because the strike rule needs a remaining node.
-    fn force_replace(&mut self, seat: u8, keeps_api: bool, for_ns: u64) {
+    pub(super) fn force_replace(&mut self, seat: u8, keeps_api: bool, for_ns: u64) {
         let is_old_elsewhere = (0..self.pods.len()).any(|pod| {
             let Pod {
                 seat: own,

@@ -3,7 +3,7 @@
 //! The world counts as *serving* every Asterisk that is alive under an armed leash, whether or not its node has
 //! received the confirmation: that is stricter than I1. What it leaves out: traffic, and whatever depends on it.
 //!
-//! Reading order: this file (the event loop), [`event`], [`pod`], [`random`]; `shell`, `guard`, [`api`], `operator` (the models); [`faults`];
+//! Reading order: this file (the event loop), [`event`], [`pod`], [`random`]; `shell`, `guard`, [`api`], `operator`, `departure` (the models); [`faults`];
 //! `serving` (checks I1); `trace`.
 
 #![allow(
@@ -15,6 +15,7 @@
 )]
 
 pub mod api;
+mod departure;
 pub mod event;
 pub mod faults;
 pub mod force;
@@ -74,8 +75,8 @@ pub struct World {
     /// An old pod came back though its object was gone. It remembers nothing and asks for its seat, again and again. A real one cannot: its
     /// token ends with its object.
     pub has_zombie_pod: bool,
-    /// Occupants that the operator knows to be ended by a reboot: the occupant, its boot in the Lease, and the time of discovery.
-    pub rebooted: Vec<(Occupant, u32, u64)>,
+    /// Occupants that the operator knows to be ended by a reboot or their word: the occupant, its boot in the Lease, and the time of discovery.
+    pub ended: Vec<(Occupant, api::Boot, u64)>,
     /// The operator's watch of the Lease: uid, version, since when it is unchanged.
     pub lease_watched: (u128, u64, u64),
     /// Another number was asked for at least once.
@@ -90,6 +91,12 @@ pub struct World {
     pub suspend_limit: Duration,
     /// The pods in this seat run a release that knows no suspension.
     pub seat_of_earlier_release: Option<Seat>,
+    /// By seat: the first pod runs the release 0.5.0, and its replacement is the upgrade.
+    pub first_pods_of_0_5: [bool; MAX_NODES],
+    /// The operator empties a seat as soon as it has the occupant's word (R13 dropped).
+    pub vacates_early: bool,
+    /// A pod gives its word when it begins to leave, though it still votes (R13 dropped).
+    pub gives_word_early: bool,
     /// The first time that an Asterisk was resumed after another had served, and its pod.
     pub stale_resumption: Option<(u64, usize)>,
     /// All pods, including dead ones.
@@ -174,7 +181,7 @@ impl World {
             lost_seats: None,
             hides_reboots: false,
             has_zombie_pod: false,
-            rebooted: Vec::new(),
+            ended: Vec::new(),
             lease_watched: (0, 0, 0),
             has_resized: false,
             traffic_needs_api: false,
@@ -182,6 +189,9 @@ impl World {
             on_quorum_loss: OnQuorumLoss::Demote,
             suspend_limit: Duration::from_mins(1),
             seat_of_earlier_release: None,
+            first_pods_of_0_5: [false; MAX_NODES],
+            vacates_early: false,
+            gives_word_early: false,
             stale_resumption: None,
             pods: Vec::new(),
             api: Api::new(nodes, timing.witness_hold_alone),
@@ -354,6 +364,9 @@ impl World {
             asterisk: Process::default(),
             condition: Condition::default(),
             dead_since: None,
+            is_end_unproven: false,
+            is_of_0_5: self.first_pods_of_0_5[usize::from(seat)]
+                && self.pods.iter().all(|pod| pod.seat != Seat(seat)),
             is_evicted: false,
             paused_until: 0,
             leash_paused_until: 0,
@@ -438,7 +451,10 @@ impl World {
             self.lost_records.push((self.now, pod));
         }
         let mut effects = Vec::new();
-        p.node = Some(Node::new(settings, start, &mut effects));
+        let node = p.node.insert(Node::new(settings, start, &mut effects));
+        if p.is_of_0_5 {
+            node.follow_rules_of_0_5();
+        }
         let range = p.timings.poll(start.now, settings.nodes);
         let is_suspending = !suspend_limit.is_zero();
         p.inputs
@@ -530,6 +546,8 @@ impl World {
                 }
             }
             Event::NewLease => self.new_lease(),
+            Event::Depart { pod } => self.depart(pod),
+            Event::WriteWord { pod, generation } => self.write_word(pod, generation),
             Event::EndPod { pod } => self.end_pod(pod),
             Event::Fault(fault) => self.inject(fault),
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pbx_core::{Holder, LeaseContent, MAX_NODES, Occupant, Seats};
 
+use super::api::Boot;
 use super::event::Event;
 use super::pod::Pod;
 use super::{MS, SECOND, World};
@@ -14,7 +15,8 @@ impl World {
     pub(super) fn run_operator(&mut self) {
         self.schedule(self.now + 500 * MS, Event::Operator);
         self.collect_epochs();
-        self.detect_reboots();
+        self.collect_words();
+        self.detect_ends();
         let Some(lease) = self.api.lease else { return };
         let (uid, version, _) = self.lease_watched;
         if (uid, version) != (lease.uid, lease.version) {
@@ -33,8 +35,10 @@ impl World {
                 .iter()
                 .find(|pod| pod.occupant == occupant)
                 .expect("a pod");
-            let since = pod.dead_since.or_else(|| self.ended_by_reboot(seat));
-            let is_gone = since.is_some_and(|since| self.now > since + vacate_delay);
+            let proven = pod.dead_since.filter(|_| !pod.is_end_unproven);
+            let since = proven.or_else(|| self.ended_since(seat));
+            let is_gone =
+                since.is_some_and(|since| self.vacates_early || self.now > since + vacate_delay);
             let is_superfluous = seat >= usize::from(self.wanted_nodes);
             if is_gone && (lease.content.seats.requested[seat] || is_superfluous) {
                 self.api.vacate(seat, occupant);
@@ -42,16 +46,16 @@ impl World {
         }
     }
 
-    /// R13 2c: the pod's object is gone, so kubelet starts it no more, and its machine has booted since the occupant voted last. Returns
-    /// since when that has been known.
-    fn ended_by_reboot(&self, seat: usize) -> Option<u64> {
+    /// R13 2c: the pod's object is gone, so kubelet starts it no more, and the occupant has left or its machine has booted since it voted
+    /// last. Returns since when that has been known.
+    fn ended_since(&self, seat: usize) -> Option<u64> {
         let (occupant, boot) = self.api.boots[seat]?;
         let known =
-            |(known, before, _): &&(Occupant, u32, u64)| (*known, *before) == (occupant, boot);
-        self.rebooted.iter().find(known).map(|(.., since)| *since)
+            |(known, before, _): &&(Occupant, Boot, u64)| (*known, *before) == (occupant, boot);
+        self.ended.iter().find(known).map(|(.., since)| *since)
     }
 
-    fn detect_reboots(&mut self) {
+    fn detect_ends(&mut self) {
         for seat in 0..MAX_NODES {
             let Some((occupant, boot)) = self.api.boots[seat] else {
                 continue;
@@ -59,9 +63,9 @@ impl World {
             let is_occupant = |pod: &usize| self.pods[*pod].occupant == occupant;
             let pod = (0..self.pods.len()).find(is_occupant).expect("a pod");
             let is_deleted = self.pod_in(self.pods[pod].seat.0) != pod;
-            let is_known = self.ended_by_reboot(seat).is_some();
-            if is_deleted && self.pods[pod].boot != boot && !is_known {
-                self.rebooted.push((occupant, boot, self.now));
+            let is_known = self.ended_since(seat).is_some();
+            if is_deleted && (boot.has_left || self.pods[pod].boot != boot.id) && !is_known {
+                self.ended.push((occupant, boot, self.now));
             }
         }
     }

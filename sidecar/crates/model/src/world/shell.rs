@@ -25,7 +25,12 @@ impl World {
         let mut orders = Vec::new();
         for effect in effects.drain(..) {
             match effect {
-                Effect::Record(record) => self.pods[pod].record = Some(record),
+                Effect::Record(record) => {
+                    self.pods[pod].record = Some(record);
+                    if record.has_left {
+                        self.send_word(pod);
+                    }
+                }
                 Effect::Send(message) => self.send(pod, &message),
                 Effect::Call { id, call } => self.call(pod, id, call),
                 Effect::Arm { deadline } | Effect::RestartInPlace { deadline } => {
@@ -226,12 +231,7 @@ impl World {
     }
 
     pub(super) fn apply_call(&mut self, pod: usize, generation: u32, id: CallId, call: &ApiCall) {
-        let Pod {
-            seat,
-            occupant,
-            boot,
-            ..
-        } = self.pods[pod];
+        let Pod { seat, occupant, .. } = self.pods[pod];
         let is_new = self.api.boots[usize::from(seat.0)].is_none_or(|(known, _)| known != occupant);
         let is_seated = |world: &Self| {
             let seats = world.api.lease.map(|lease| lease.content.seats);
@@ -242,7 +242,10 @@ impl World {
         // A replaced pod has forgotten its replacement and taken the seat again.
         self.has_zombie_pod |= !was_seated && is_seated(self) && self.pod_in(seat.0) != pod;
         if matches!(answer, ApiAnswer::Lease(_)) && (is_new || !self.hides_reboots) {
-            self.api.record_boot(seat, occupant, boot);
+            // A call of an ended sidecar is not followed by this write.
+            if self.pods[pod].generation == generation {
+                self.api.record_boot(seat, occupant, self.boot_of(pod));
+            }
             answer = self.api.lease.map_or(ApiAnswer::Missing, ApiAnswer::Lease);
         }
         let delay = self.api_delay();
@@ -265,7 +268,11 @@ impl World {
         if self.pods[pod].dead_since.is_some() {
             return;
         }
+        let boot = self.pods[pod].boot;
         self.crash(pod);
+        if self.pods[pod].is_end_unproven {
+            self.pods[pod].boot = boot;
+        }
         self.pods[pod].dead_since = Some(self.now);
         let seat = self.pods[pod].seat.0;
         if self.pod_in(seat) == pod {
@@ -280,6 +287,10 @@ impl World {
         }
         if notice == Notice::Left {
             self.pods[pod].is_terminating = true;
+            // The operator gets a report at once, and not only with its next turn.
+            if self.pod_in(self.pods[pod].seat.0) != pod {
+                self.record_word(pod);
+            }
             self.schedule(self.now + 50 * MS, Event::EndPod { pod });
         }
     }

@@ -246,6 +246,7 @@ impl<'a> Describer<'a> {
                 to.map_or_else(|| "the best".into(), |to| self.name(to))
             ),
             Command::Leave => "told to leave for good".into(),
+            Command::Depart => "told to vote no more, since the pod is about to be killed".into(),
             Command::TrafficFailed { epoch } => {
                 format!("the traffic could not be moved (epoch {})", epoch.0)
             }

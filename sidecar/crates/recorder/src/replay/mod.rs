@@ -93,6 +93,7 @@ pub fn replay(flight: &Flight) -> ReplayReport {
         has_earlier_rules: EARLIER_RELEASES
             .iter()
             .any(|it| flight.header.program.starts_with(it)),
+        is_of_0_5: flight.header.program.starts_with("0.5."),
         node: None,
         before: None,
         steps: 0,
@@ -153,6 +154,7 @@ struct Player<'a> {
     describer: Describer<'a>,
     collector: Collector<'a>,
     has_earlier_rules: bool,
+    is_of_0_5: bool,
     node: Option<Box<Node>>,
     before: Option<NodeState>,
     steps: usize,
@@ -227,6 +229,8 @@ impl Player<'_> {
         let before = self.before.as_ref().expect("set with the node");
         if self.has_earlier_rules {
             node.follow_earlier_rules();
+        } else if self.is_of_0_5 {
+            node.follow_rules_of_0_5();
         }
         let mut effects = Vec::new();
         let delay = at.since(node.next_deadline().max(before.at));

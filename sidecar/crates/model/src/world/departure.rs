@@ -1,0 +1,82 @@
+//! R13 2c: a pod that ends in a hurry, and the two ways in which its word that it never votes again reaches the Lease.
+
+use pbx_core::{Command, Role};
+
+use super::api::Boot;
+use super::event::Event;
+use super::{MS, SECOND, World};
+
+impl World {
+    pub(super) fn delete_by_force(
+        &mut self,
+        seat: u8,
+        keeps_api: bool,
+        hands_over: bool,
+        for_ns: u64,
+    ) {
+        let pod = self.pod_in(seat);
+        self.force_replace(seat, keeps_api, for_ns);
+        if self.pod_in(seat) == pod {
+            return;
+        }
+        if hands_over {
+            self.command(pod, Command::Leave);
+        }
+        let at = self.now + self.random.between(0, 2 * SECOND);
+        if self.gives_word_early {
+            self.command(pod, Command::Leave);
+        } else {
+            self.schedule(at, Event::Depart { pod });
+        }
+    }
+
+    pub(super) fn depart(&mut self, pod: usize) {
+        if !self.pods[pod].is_of_0_5 {
+            self.command(pod, Command::Depart);
+        }
+    }
+
+    /// The pod's boot, with its word if it has departed.
+    pub(super) fn boot_of(&self, pod: usize) -> Boot {
+        let p = &self.pods[pod];
+        let view = p.node.as_ref().map(|it| it.view(p.clock.local(self.now)));
+        let has_left = view.is_some_and(|view| {
+            view.has_departed || (self.gives_word_early && view.role == Role::Leaving)
+        });
+        Boot {
+            id: p.boot,
+            has_left: has_left && !p.is_of_0_5,
+        }
+    }
+
+    /// The sidecar has recorded its departure.
+    pub(super) fn send_word(&mut self, pod: usize) {
+        let generation = self.pods[pod].generation;
+        let at = self.now + self.network.api_us.1 * MS / 1_000;
+        self.schedule(at, Event::WriteWord { pod, generation });
+    }
+
+    pub(super) fn write_word(&mut self, pod: usize, generation: u32) {
+        let p = &self.pods[pod];
+        if p.generation == generation && p.api_cut_until <= self.now {
+            self.record_word(pod);
+        }
+    }
+
+    /// The token of a deleted pod is void, so the operator takes the word from its report.
+    pub(super) fn collect_words(&mut self) {
+        for pod in 0..self.pods.len() {
+            let p = &self.pods[pod];
+            if p.paused_until <= self.now && self.pod_in(p.seat.0) != pod {
+                self.record_word(pod);
+            }
+        }
+    }
+
+    pub(super) fn record_word(&mut self, pod: usize) {
+        let (boot, p) = (self.boot_of(pod), &self.pods[pod]);
+        if boot.has_left {
+            self.api.record_boot(p.seat, p.occupant, boot);
+        }
+    }
+}
