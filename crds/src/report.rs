@@ -95,6 +95,9 @@ pub struct Report {
     pub key_rotation: Option<KeyRotation>,
     /// Its pod was told to end.
     pub terminating: bool,
+    /// It has given up its vote for good.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub departed: bool,
     /// Maintenance: the role does not move. A sidecar of an earlier version does not tell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,

@@ -8,6 +8,7 @@
 use std::any::TypeId;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -19,6 +20,10 @@ use serde::de::DeserializeOwned;
 use crate::cluster_key::ClusterKey;
 use crate::facts::PodFacts;
 use crate::facts::claims::{ClaimFacts, Claims};
+use crate::observe::seats::departure;
+
+/// An observer copies kubelet's word into the Lease, which may have to wait for an outage of the API server.
+const ENDED_POD_MEMORY: Duration = Duration::from_mins(30);
 
 /// The caches of one scope.
 #[derive(Default)]
@@ -26,6 +31,8 @@ pub struct Caches {
     objects: Mutex<HashMap<TypeId, Cache<Box<str>>>>,
     pods: Mutex<Cache<Option<CachedPod>>>,
     claims: Mutex<Cache<Option<ClaimFacts>>>,
+    /// By UID, when kubelet confirmed a pod's end. The StatefulSet deletes such a pod before any observer has had its turn.
+    ended_pods: Mutex<HashMap<String, Instant>>,
 }
 
 #[derive(Clone)]
@@ -79,7 +86,19 @@ impl Caches {
         cache.on_event(event, to_json)
     }
 
+    /// Whether kubelet has lately confirmed that no container of this pod runs, or ever will.
+    pub fn has_pod_ended(&self, uid: &str) -> bool {
+        lock(&self.ended_pods).contains_key(uid)
+    }
+
     pub fn on_pod_event(&self, event: &Event<Pod>) {
+        if let Event::Apply(pod) | Event::InitApply(pod) | Event::Delete(pod) = event
+            && departure::is_end_confirmed(pod)
+        {
+            let mut ended = lock(&self.ended_pods);
+            ended.retain(|_, at| at.elapsed() < ENDED_POD_MEMORY);
+            ended.extend(pod.uid().map(|uid| (uid, Instant::now())));
+        }
         lock(&self.pods).on_event(event, |pod| {
             Some(CachedPod {
                 cluster: pod.labels().get(names::CLUSTER_LABEL)?.clone(),

@@ -201,6 +201,7 @@ pub fn report(name: &str) -> NodeReport {
         data: None,
         timings: None,
         terminating: false,
+        departed: false,
         paused: false,
         fenced: false,
         active_lost_at: None,

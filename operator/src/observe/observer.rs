@@ -79,6 +79,8 @@ pub struct Observer {
 
 struct ReportStreamTask {
     address: String,
+    /// The stream is kept only for the pod's word that it has departed.
+    is_pod_gone: bool,
     pinned: watch::Sender<String>,
     task: JoinHandle<()>,
 }
@@ -96,7 +98,12 @@ impl Observer {
         let status = StatusPatcher::new(context.client.clone(), &key);
         Self {
             writer: Writer::new(context.client.clone(), key.clone(), status.clone()),
-            seats: SeatReconciler::new(context.client.clone(), key.clone(), status),
+            seats: SeatReconciler::new(
+                context.client.clone(),
+                key.clone(),
+                status,
+                context.stores.caches.clone(),
+            ),
             rollouts: RolloutReconciler::new(context.client.clone(), context.upgrades.clone()),
             refusals: RefusalWatch::new(context.client.clone(), key.clone()),
             restart: Restart::default(),
@@ -148,6 +155,10 @@ impl Observer {
         match event {
             StreamEvent::Report(report) => {
                 self.paths.on_alive(&uid, now);
+                let stream = self.report_streams.get(&uid);
+                if report.departed && stream.is_some_and(|it| it.is_pod_gone) {
+                    self.seats.on_departed(&uid);
+                }
                 let node_report = NodeReport {
                     report: *report,
                     is_connected: true,
@@ -183,6 +194,7 @@ impl Observer {
         let pods = if is_ours {
             self.pods(&cluster)
         } else {
+            self.report_streams.clear();
             BTreeMap::new()
         };
         self.sync_report_streams(&pods);
@@ -325,6 +337,8 @@ impl Observer {
         let template = set.map_or_else(TemplateFacts::default, |set| TemplateFacts::of(&set));
         let slice = slice.filter(|_| is_slice_written(&cluster.spec.network, &template, &pods));
         let data = DataFacts::with_claims(cluster, caches.claims(&self.key), pods.values());
+        let mut reports = self.reports.clone();
+        reports.retain(|uid, _| pods.values().any(|pod| pod.uid == *uid));
         Observed {
             name: self.key.name.clone(),
             created_at: created_at(cluster),
@@ -333,7 +347,7 @@ impl Observer {
             status: self.writer.known_status(cluster),
             objects: self.mailbox.objects(),
             pods,
-            reports: self.reports.clone(),
+            reports,
             template,
             rollout: RolloutFacts::of(cluster),
             data,
@@ -344,11 +358,20 @@ impl Observer {
         }
     }
 
-    /// Keeps one report stream per pod with an address, and drops the reports of deleted pods.
+    /// Keeps one report stream per pod with an address, and drops the reports of deleted pods. A pod that was deleted by force may still
+    /// run, and is heard to its end.
     fn sync_report_streams(&mut self, pods: &BTreeMap<String, PodFacts>) {
         let is_present = |uid: &String| pods.values().any(|pod| pod.uid == *uid);
-        self.report_streams.retain(|uid, _| is_present(uid));
-        self.reports.retain(|uid, _| is_present(uid));
+        self.report_streams.retain(|uid, stream| {
+            stream.is_pod_gone = !is_present(uid);
+            let heard = self.reports.get(uid).filter(|it| it.is_connected);
+            if stream.is_pod_gone && heard.is_some_and(|it| it.report.departed) {
+                self.seats.on_departed(uid);
+            }
+            !stream.is_pod_gone || heard.is_some()
+        });
+        self.reports
+            .retain(|uid, _| is_present(uid) || self.report_streams.contains_key(uid));
         self.deleted.retain(is_present);
         self.writer.forget_marks(is_present);
         let detour: Option<Lease> = self.cached(&names::detour(&self.key.name));
@@ -371,6 +394,7 @@ impl Observer {
                     report_stream::follow(ip, pod.uid.clone(), keys, self.sender.clone());
                 let stream_task = ReportStreamTask {
                     address: address.clone(),
+                    is_pod_gone: false,
                     pinned,
                     task: tokio::spawn(following),
                 };

@@ -290,6 +290,7 @@ impl Controller {
 
     /// Does what is due. The order matters: each part sees what the earlier ones did, and the report sees all.
     fn tick(&mut self) {
+        self.tick_departure();
         if !self.context.view().is_suspended {
             self.tick_unless_suspended();
         } else if self.shutdown.on_tick(false) {

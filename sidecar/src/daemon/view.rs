@@ -33,6 +33,8 @@ pub struct CoreView {
     pub is_without_quorum: bool,
     /// As [`View::is_forced`].
     pub is_forced: bool,
+    /// As [`View::has_departed`].
+    pub has_departed: bool,
     /// The word that forced it has lapsed, and no node has been known to serve since.
     pub has_force_lapsed: bool,
     /// Whether each peer is up.
@@ -85,6 +87,7 @@ pub fn view_before_start() -> CoreView {
         holds_witness: false,
         is_without_quorum: false,
         is_forced: false,
+        has_departed: false,
         has_force_lapsed: false,
         is_peer_up: [false; pbx_core::MAX_NODES],
         is_peer_ready: [false; pbx_core::MAX_NODES],
@@ -118,6 +121,7 @@ pub(super) fn core_view(
         holds_witness: view.holds_witness,
         is_without_quorum: view.is_without_quorum,
         is_forced: view.is_forced,
+        has_departed: view.has_departed,
         has_force_lapsed: false,
         is_peer_up: view.peers.map(|peer| {
             peer.last_seen_at

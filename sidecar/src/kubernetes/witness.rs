@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -21,6 +21,9 @@ use serde_json::json;
 
 use super::{KubeError, call_with_timeout, format_uid, parse_uid};
 
+/// All pods of a cluster may depart together, and each write makes the others' conflict.
+const DEPARTURE_ATTEMPTS: usize = 2 * MAX_NODES;
+
 /// This pod's identity, and its machine's boot ID.
 #[derive(Clone, Debug)]
 pub struct Voter {
@@ -28,6 +31,8 @@ pub struct Voter {
     /// The pod's UID.
     pub occupant: Occupant,
     pub boot_id: String,
+    /// The core has departed, and its record says so.
+    pub has_departed: Arc<AtomicBool>,
 }
 
 /// The Lease of one cluster.
@@ -76,6 +81,22 @@ impl WitnessLease {
             ApiCall::Write(write) => self.write(write).await,
         };
         self.answer_of(result)
+    }
+
+    /// R13 2c: adds to the boot ID that this pod never votes again, so that the operator can empty the seat if the pod is killed before it has done so
+    /// itself. Only the first call writes.
+    pub fn record_departure(&self) {
+        if self.voter.has_departed.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let lease = self.clone();
+        tokio::task::spawn_local(async move {
+            for _ in 0..DEPARTURE_ATTEMPTS {
+                if lease.read().await.is_ok() {
+                    break;
+                }
+            }
+        });
     }
 
     /// Like a read by [`Self::call`], but answered from the API server's cache, without a call to etcd. The Lease may be outdated, so the core must
@@ -184,7 +205,10 @@ impl WitnessLease {
 impl Voter {
     /// Name and value of the boot annotation for this pod's seat.
     fn boot(&self) -> (String, String) {
-        let value = names::boot(&format_uid(self.occupant.0), &self.boot_id);
+        let mut value = names::boot(&format_uid(self.occupant.0), &self.boot_id);
+        if self.has_departed.load(Ordering::Relaxed) {
+            value.push_str(names::BOOT_LEFT_SUFFIX);
+        }
         (names::boot_annotation(self.seat.0), value)
     }
 
@@ -354,6 +378,7 @@ mod tests {
             seat: Seat(seat),
             occupant: Occupant(occupant),
             boot_id: "boot".into(),
+            has_departed: Arc::default(),
         }
     }
 
@@ -383,6 +408,15 @@ mod tests {
             None,
             "not its seat"
         );
+    }
+
+    #[test]
+    fn a_departure_is_written_and_a_pod_that_votes_again_takes_it_back() {
+        let seated = voter(5, 0);
+        assert!(seated.boot_id_patch(&lease(Some("boot left"))).is_some());
+        seated.has_departed.store(true, Ordering::Relaxed);
+        assert!(seated.boot_id_patch(&lease(Some("boot"))).is_some());
+        assert_eq!(seated.boot_id_patch(&lease(Some("boot left"))), None);
     }
 
     #[test]

@@ -367,6 +367,7 @@ async fn objects(
             seat: config.settings.seat,
             occupant: config.settings.occupant,
             boot_id: record::boot_id(),
+            has_departed: std::sync::Arc::default(),
         },
         deadline,
     );

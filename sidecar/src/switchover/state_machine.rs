@@ -140,6 +140,7 @@ pub struct Progress {
 
 /// The state machine of planned moves.
 #[derive(Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Switchover {
     stage: Stage,
     progress: Option<Progress>,
@@ -147,6 +148,10 @@ pub struct Switchover {
     is_sync_late: bool,
     /// Asterisk may be killed with uncommitted keys.
     is_unflushed: bool,
+    /// The role is handed over, and the node that has taken it is not known yet.
+    awaits_successor: bool,
+    /// A node that was not asked for has taken it.
+    has_missed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -202,6 +207,7 @@ impl Switchover {
         let waits = request.strategy == SwitchoverStrategy::WhenIdle
             || request.on_calls != OnCalls::FollowsStrategy;
         (self.is_sync_late, self.is_unflushed) = (false, false);
+        (self.awaits_successor, self.has_missed) = (false, false);
         self.progress = Some(Progress {
             request,
             state: SwitchoverState::Waiting,
@@ -443,6 +449,7 @@ impl Switchover {
 
     /// This node has ceased to be active.
     pub fn on_demoted(&mut self) {
+        self.awaits_successor = matches!(self.stage, Stage::HandingOver { .. });
         match self.stage {
             Stage::Idle | Stage::Draining => {}
             Stage::HandingOver { .. } if self.strategy() == Some(SwitchoverStrategy::Drain) => {
@@ -468,11 +475,40 @@ impl Switchover {
         }
     }
 
+    /// Another node is active. If that is the first since the handover, and not one that was asked for, the move has failed.
+    pub fn on_other_active(&mut self, active: Seat, name_of: impl Fn(Seat) -> String) {
+        let is_first = std::mem::take(&mut self.awaits_successor);
+        let Some(progress) = self.progress.as_mut().filter(|_| is_first) else {
+            return;
+        };
+        let among = &progress.request.wish.among;
+        let is_wished = among.is_empty() || among.contains(&usize::from(active.0));
+        let Some(named) = progress.request.to.filter(|_| !is_wished) else {
+            return;
+        };
+        let (active, named) = (name_of(active), name_of(named));
+        progress.message = format!(
+            "{named} did not take over, and {active} is active instead: see the status of {named}"
+        );
+        if self.stage == Stage::Draining {
+            self.has_missed = true;
+        } else {
+            progress.state = SwitchoverState::Refused;
+        }
+    }
+
     /// The action `fence` ends the drain, and its calls.
     pub fn on_fenced(&mut self) {
         if self.stage == Stage::Draining {
             let message = "the role has moved; the action fence has ended the drain";
-            self.end(SwitchoverState::Done, message);
+            self.end_drain(message);
+        }
+    }
+
+    fn end_drain(&mut self, message: &str) {
+        match self.progress.as_ref().filter(|_| self.has_missed) {
+            Some(missed) => self.end(SwitchoverState::Refused, &missed.message.clone()),
+            None => self.end(SwitchoverState::Done, message),
         }
     }
 
@@ -488,7 +524,7 @@ impl Switchover {
                 Some(0) => "the role has moved, all calls have ended".to_owned(),
                 Some(left) => format!("the role has moved; {left} calls were cut at the timeout"),
             };
-            self.end(SwitchoverState::Done, &message);
+            self.end_drain(&message);
         }
     }
 

@@ -102,6 +102,28 @@ fn an_immediate_move_syncs_unregisters_asks_and_is_done_with_the_demotion() {
 }
 
 #[test]
+fn a_move_fails_if_the_first_new_active_is_not_the_named_one() {
+    let cases = [(2, SwitchoverState::Done), (1, SwitchoverState::Refused)];
+    for strategy in [SwitchoverStrategy::Immediate, SwitchoverStrategy::Drain] {
+        for (first_active, expected) in cases {
+            let (mut switchover, mut named) = (Switchover::default(), request(strategy));
+            (named.to, named.wish.among) = (Some(Seat(2)), vec![2]);
+            switchover.begin(NOW, named).unwrap();
+            switchover.on_synced(NOW, true);
+            switchover.on_unregistered(NOW);
+            switchover.on_demoted();
+            for active in [first_active, 3] {
+                switchover.on_other_active(Seat(active), |seat| format!("pbx-{}", seat.0));
+            }
+            switchover.on_exited();
+            assert_eq!(state(&switchover), expected, "{strategy:?}");
+            let message = &switchover.progress().unwrap().message;
+            assert_eq!(message.contains("pbx-1 is active"), first_active == 1);
+        }
+    }
+}
+
+#[test]
 fn move_strategy_replicates_calls_first_and_reports_lost_ones() {
     for (forecast, expected) in [
         (None, "the role has moved"),

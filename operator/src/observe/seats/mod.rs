@@ -1,12 +1,13 @@
-//! The operator's part in the seat map of the witness Lease (R13): it keeps the copy in the status, and vacates the seat of an occupant whose
-//! Kubernetes node is certainly gone. [`count`] changes the number of seats, and [`withheld`] is the map of a restored cluster.
+//! The operator's part in the seat map of the witness Lease (R13): it keeps the copy in the status, and vacates the seat of an occupant that
+//! certainly never votes again. [`count`] changes the number of seats, and [`withheld`] is the map of a restored cluster.
 //!
 //! The sidecars do the rest: they fill seats, ask occupants to leave and vacate their seats. The operator steps in only where it alone can know that
-//! the occupant is dead: the pod is gone, and its node was deleted, tainted out-of-service or rebooted ([`reboot`]). In case the Lease is lost
-//! midway, the request is written first to the status, then to the Lease; the seat is emptied Tq later. The holder and its hold are preserved, and
+//! the occupant is dead: the pod is gone, and either it or kubelet has said so ([`departure`]), or its node was deleted, tainted out-of-service or
+//! rebooted ([`reboot`]). In case the Lease is lost midway, the request is written first to the status, then to the Lease; the seat is emptied Tq later. The holder and its hold are preserved, and
 //! each write is conditional on the version read.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -21,6 +22,7 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::status_patch::{StatusError, StatusPatcher};
+use crate::cache::Caches;
 use crate::cluster_key::ClusterKey;
 use crate::facts::Observed;
 
@@ -30,6 +32,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 pub mod count;
+pub mod departure;
 pub mod predecessor;
 pub mod reboot;
 pub mod withheld;
@@ -162,21 +165,36 @@ pub struct SeatReconciler {
     status: StatusPatcher,
     /// By occupant UID: the boot in which the occupant voted, and since when it has been known to be dead.
     dead_since: HashMap<String, (String, Instant)>,
+    /// The UIDs of pods that have reported their departure after their object was gone.
+    departed: HashSet<String>,
+    caches: Arc<Caches>,
     machines: reboot::BootIdLookups,
     /// The version of the Lease that was seen last, and since when.
     watched: Option<(String, Instant)>,
 }
 
 impl SeatReconciler {
-    pub fn new(client: Client, key: ClusterKey, status: StatusPatcher) -> Self {
+    pub fn new(
+        client: Client,
+        key: ClusterKey,
+        status: StatusPatcher,
+        caches: Arc<Caches>,
+    ) -> Self {
         Self {
             status,
             client,
             key,
             dead_since: HashMap::new(),
+            departed: HashSet::new(),
+            caches,
             machines: reboot::BootIdLookups::default(),
             watched: None,
         }
+    }
+
+    /// A pod whose object is gone reports that it has departed. Kubelet never starts it again, so that is final.
+    pub fn on_departed(&mut self, uid: &str) {
+        self.departed.insert(uid.to_owned());
     }
 
     /// Runs one turn; returns when the next is due if no event comes first.
@@ -242,8 +260,9 @@ impl SeatReconciler {
             self.write_status(cluster, &now).await?;
         }
         let occupants = &record.seats.occupants;
-        self.dead_since
-            .retain(|uid, _| occupants.iter().flatten().any(|occupant| occupant == uid));
+        let is_seated = |uid: &String| occupants.iter().flatten().any(|occupant| occupant == uid);
+        self.dead_since.retain(|uid, _| is_seated(uid));
+        self.departed.retain(is_seated);
         for (seat, uid) in occupants.iter().enumerate() {
             let Some(uid) = uid else { continue };
             if observed.pods.values().any(|pod| pod.uid == *uid) {
@@ -252,7 +271,12 @@ impl SeatReconciler {
             is_settled = false;
             let node = now.node_names.get(seat).cloned().unwrap_or_default();
             let machine = now.machines.get(seat).cloned().unwrap_or_default();
-            if !node.is_empty() && self.is_certainly_dead(&node, &machine).await? {
+            let has_left = departure::has_left(lease, seat as u8, uid);
+            if !has_left && (self.departed.contains(uid) || self.caches.has_pod_ended(uid)) {
+                let with_word = departure::with_word(lease, seat as u8, uid);
+                return self.write_lease(&with_word, record).await.map(|()| false);
+            }
+            if has_left || (!node.is_empty() && self.is_certainly_dead(&node, &machine).await?) {
                 let since = self.dead_for(uid, machine.boot_id);
                 // A node that has not got new timings yet counts the dead occupant's vote by its own (R16).
                 let reported = observed
@@ -264,7 +288,11 @@ impl SeatReconciler {
                     .fold(cluster.spec.failover.deadtime, Ord::max);
                 let quarantine = deadtime.get() * 2;
                 let step = for_dead_occupant(seat, record, &now, since, quarantine);
-                self.apply_step(step, cluster, lease, record).await?;
+                // A second write would rest on the version before this one.
+                if step != SeatStep::Wait {
+                    self.apply_step(step, cluster, lease, record).await?;
+                    return Ok(false);
+                }
             }
         }
         let unchanged_for = self.watch(lease);

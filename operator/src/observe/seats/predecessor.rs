@@ -1,4 +1,4 @@
-//! Reports a new pod whose seat is held by a predecessor that cannot confirm its own end. Only an administrator knows whether that machine is off. Pure.
+//! Reports a new pod whose seat is held by a predecessor whose end is not proven. Only an administrator knows whether that machine is off. Pure.
 
 use pbx_crds::report::Problem;
 
@@ -19,8 +19,8 @@ pub fn seat_taken_problem(observed: &Observed, name: &str) -> Option<Problem> {
     Some(Problem {
         reason: "SeatTaken".into(),
         message: format!(
-            "{name} waits for the seat of the pod before it, which may still run on {machine}: if that machine is certainly off, \
-             kubectl taint node {machine} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+            "{name} waits for the seat of the pod before it, which may still run on {machine}. If this lasts and that machine runs, \
+             kubectl drain {machine} --ignore-daemonsets and reboot it. Only if it is certainly off, kubectl taint node {machine} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
         ),
     })
 }

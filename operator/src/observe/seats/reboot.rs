@@ -38,9 +38,8 @@ impl BootIdLookups {
 pub fn boot_of(lease: &Lease, seat: u8, uid: &str) -> String {
     let written = lease.annotations().get(&names::boot_annotation(seat));
     let boot = written.and_then(|text| text.strip_prefix(uid)?.strip_prefix(' '));
-    boot.filter(|_| !uid.is_empty())
-        .unwrap_or_default()
-        .to_owned()
+    let boot = boot.filter(|_| !uid.is_empty()).unwrap_or_default();
+    boot.trim_end_matches(names::BOOT_LEFT_SUFFIX).to_owned()
 }
 
 /// The machine, if the node shows this boot.

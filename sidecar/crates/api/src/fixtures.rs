@@ -83,6 +83,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         data: None,
         timings: None,
         terminating: false,
+        departed: false,
         paused: false,
         fenced: false,
         active_lost_at: None,

@@ -64,6 +64,8 @@ enum Stage {
     Serving,
     HandingOver,
     Leaving,
+    /// The pod is about to be killed.
+    Departing,
     Left,
 }
 
@@ -118,6 +120,18 @@ impl Shutdown {
         is_due
     }
 
+    /// Whether to depart without waiting for anybody; true only once. The guard stays until the core has left, so its container was killed: the
+    /// pod's grace period is over, and kubelet kills this process a second or two after its SIGTERM.
+    pub(crate) fn must_depart(&mut self) -> bool {
+        let is_due = self.is_signalled
+            && self.guard == Guard::Gone
+            && matches!(self.stage, Stage::HandingOver | Stage::Leaving);
+        if is_due {
+            self.stage = Stage::Departing;
+        }
+        is_due
+    }
+
     /// The core has left the cluster.
     pub(crate) fn on_left(&mut self) {
         self.stage = Stage::Left;
@@ -140,7 +154,7 @@ impl Shutdown {
 
     /// Whether to deliver the last changes now; true only once.
     pub(super) fn begins_delivery(&mut self, conditions: DeliveryConditions) -> bool {
-        let is_due = matches!(self.stage, Stage::Leaving | Stage::Left)
+        let is_due = matches!(self.stage, Stage::Leaving | Stage::Departing | Stage::Left)
             && self.delivery == Delivery::Idle
             && self.has_recipient(conditions)
             && !conditions.is_writing;
@@ -224,6 +238,22 @@ mod tests {
         assert!(shutdown.on_tick(false) && !shutdown.on_tick(false));
         shutdown.on_requested();
         assert!(!shutdown.on_tick(false), "it leaves once");
+    }
+
+    #[test]
+    fn pod_departs_once_its_guard_is_killed_and_sigterm_has_come() {
+        for (is_guard_lost, is_signalled) in [(true, false), (false, true), (true, true)] {
+            let mut shutdown = Shutdown::default();
+            shutdown.on_requested();
+            if is_guard_lost {
+                shutdown.on_guard_lost();
+            }
+            if is_signalled {
+                shutdown.on_signal();
+            }
+            assert_eq!(shutdown.must_depart(), is_guard_lost && is_signalled);
+            assert!(!shutdown.must_depart());
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use pbx_call_state::tracker::HandoverForecast;
-use pbx_core::{BootTime, Command, Suppression};
+use pbx_core::{BootTime, Command, Seat, Suppression};
 use pbx_crds::switchover::{HookEvent, SwitchoverStrategy};
 use pbx_planner::Wish;
 use pbx_planner::facts::Calls;
@@ -127,6 +127,15 @@ impl Controller {
         } else if !lacks_data {
             // A refused switchover is retried later.
             let _ = self.begin_or_refuse(request, objection.map(Into::into));
+        }
+    }
+
+    /// Tells the last move who has taken over.
+    pub(crate) fn check_successor(&mut self, active: Option<Seat>) {
+        let config = &self.context.config;
+        if let Some(active) = active.filter(|seat| *seat != config.settings.seat) {
+            self.switchover
+                .on_other_active(active, |seat| config.name_of(seat));
         }
     }
 
@@ -372,6 +381,20 @@ impl Controller {
         }
         self.shutdown.on_requested();
         self.asterisk.supervisor.on_leaving();
+    }
+
+    /// R13 2c: a pod that is about to be killed gives its word first, and the operator does the waiting.
+    pub(crate) fn tick_departure(&mut self) {
+        let Some(objects) = self.api.objects() else {
+            return;
+        };
+        if self.shutdown.must_depart() {
+            tracing::warn!("the pod is about to be killed: giving up its vote at once");
+            self.context.command(Command::Depart);
+        }
+        if self.context.view().has_departed {
+            objects.lease.record_departure();
+        }
     }
 
     /// Leaves once no planned move keeps calls here any more; the guard ends them all before the grace period is over.

@@ -43,7 +43,9 @@ impl Controller {
 
     /// Ends the current job once its awaited condition is met or has timed out.
     pub(crate) fn tick_job(&mut self) {
-        if let Some(outcome) = self.jobs.outcome(&self.context, &self.switchover) {
+        let view = self.context.view();
+        self.check_successor(view.active);
+        if let Some(outcome) = self.jobs.outcome(&self.context, &view, &self.switchover) {
             self.end_job(outcome);
         }
     }

@@ -64,11 +64,13 @@ impl WaitFor {
 
     /// The job's outcome, if it has ended. After a completed move the job goes on to wait for the new active.
     pub(crate) fn check(&mut self, observed: Observed<'_>) -> Option<JobOutcome> {
-        if *self == Self::Switchover {
-            let (state, message) = observed.finished_switchover?;
-            if state != SwitchoverState::Done {
-                return Some(JobOutcome::Refused(message.to_owned()));
-            }
+        if let (Self::Switchover | Self::Successor(_), Some((state, message))) =
+            (*self, observed.finished_switchover)
+            && state != SwitchoverState::Done
+        {
+            return Some(JobOutcome::Refused(message.to_owned()));
+        }
+        if *self == Self::Switchover && observed.finished_switchover.is_some() {
             *self = Self::Successor(observed.now.after(PROMOTION_TIMEOUT));
         }
         let serves = |name: &str| format!("{name} is active under epoch {}", observed.epoch);
@@ -135,6 +137,12 @@ mod tests {
         };
         let done = JobOutcome::Done("b is active under epoch 7; b is behind".into());
         assert_eq!(wait_for.check(unsynced), Some(done));
+        let missed = Observed {
+            finished_switchover: Some((SwitchoverState::Refused, "b instead of c")),
+            ..successor
+        };
+        let refused = JobOutcome::Refused("b instead of c".into());
+        assert_eq!(wait_for.check(missed), Some(refused));
         let nobody = Observed {
             now: late(),
             ..moved

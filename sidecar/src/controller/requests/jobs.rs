@@ -15,6 +15,7 @@ use tokio::sync::{broadcast, mpsc};
 use super::job_completion::{ActiveNode, JobOutcome, Observed, WaitFor};
 use crate::controller::context::Context;
 use crate::controller::now;
+use crate::daemon::CoreView;
 use crate::switchover::state_machine::Switchover;
 
 pub(super) const DONE: i32 = 0;
@@ -144,10 +145,10 @@ impl Jobs {
     pub(crate) fn outcome(
         &mut self,
         context: &Context,
+        view: &CoreView,
         switchover: &Switchover,
     ) -> Option<JobOutcome> {
         let wait_for = &mut self.running.as_mut()?.wait_for;
-        let view = context.view();
         let own = context.config.settings.seat;
         let name = view.active.map(|seat| context.config.name_of(seat));
         let active = match &name {

@@ -146,6 +146,7 @@ pub fn build_report(
             .awaited
             .map(|awaited| key_rotation(config, awaited)),
         terminating: inputs.is_terminating,
+        departed: inputs.view.has_departed,
         paused: inputs.is_paused,
         fenced: inputs.is_fenced,
         active_lost_at: previous
