@@ -68,8 +68,14 @@ pub fn run(sidecar: &Sidecar, name: &str, details: &Value) -> Result<String> {
             .filter(|switchover| !switchover.state.is_final())
         {
             let has_moved = switchover.state == SwitchoverState::Draining
-                && report.active.is_some_and(|active| active != report.node);
+                && report.active.as_ref().is_some_and(|it| *it != report.node);
             if has_moved && job.is_some_and(|job| job.action != Action::Fence) {
+                let is_named = details["to"].is_string();
+                ensure!(
+                    !is_named || switchover.to == report.active,
+                    "{}",
+                    switchover.message
+                );
                 return Ok(switchover.message);
             }
             let left = switchover

@@ -6,6 +6,7 @@ pub mod graceful_stop;
 mod last_calls;
 mod last_writes;
 mod missing_data;
+mod named;
 mod new_configuration;
 mod strategies;
 mod unasked;

@@ -7,3 +7,4 @@ mod host_network;
 mod lease;
 mod outages;
 mod scaling;
+mod sizes;
