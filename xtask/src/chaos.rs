@@ -9,7 +9,7 @@ use pbx_tests::chaos::{self, Layout, Run, Schedule};
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::Cluster;
 use pbx_tests::site::{Network, Settings};
-use pbx_tests::test_cluster::{self, NODES, repository};
+use pbx_tests::test_cluster::{self, repository};
 use pbx_tests::{prerequisites, programs};
 
 #[derive(Args)]
@@ -30,7 +30,10 @@ pub(crate) struct Arguments {
     /// The soak test: for this long, only troubles that the sidecars outlive; what they use must not grow
     #[arg(long, conflicts_with = "troubles")]
     hours: Option<f64>,
-    /// On servers: the third one only votes
+    /// 2 to 5 pods, or 3 or 5 servers [default: drawn from the seed; with --schedule the fewest]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=5))]
+    nodes: Option<u8>,
+    /// On servers: the last one only votes
     #[arg(long)]
     voter: bool,
     /// On servers: Asterisk's configuration is in PostgreSQL, which has troubles too
@@ -67,16 +70,34 @@ enum Platform {
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let is_plain = !arguments.database && !arguments.gui;
+    let fresh = Moment::now().0 % 1_000_000;
+    let seed = arguments.seed.unwrap_or(fresh);
+    let counts: &[u8] = match arguments.on {
+        Platform::Servers => &[3, 5],
+        Platform::Kubernetes | Platform::KubernetesHost => &[2, 3, 4, 5],
+    };
+    let draw = if arguments.schedule.is_some() {
+        0
+    } else {
+        seed
+    };
+    let count = arguments
+        .nodes
+        .unwrap_or(counts[draw as usize % counts.len()]);
+    ensure!(counts.contains(&count), "--nodes: choose from {counts:?}");
     let layout = match (arguments.on, arguments.voter, arguments.volumes) {
         (Platform::Servers, has_voter, false) => Layout::Servers {
+            count,
             has_voter,
             has_database: arguments.database,
             has_gui: arguments.gui,
         },
         (Platform::Kubernetes, false, has_volumes) if is_plain => {
-            Layout::Kubernetes(Network::Pod { has_volumes })
+            Layout::Kubernetes(Network::Pod { has_volumes }, count)
         }
-        (Platform::KubernetesHost, false, _) if is_plain => Layout::Kubernetes(Network::Host),
+        (Platform::KubernetesHost, false, _) if is_plain => {
+            Layout::Kubernetes(Network::Host, count)
+        }
         _ => bail!("--voter, --database and --gui go with servers, and --volumes with kubernetes"),
     };
     let settings = Settings {
@@ -88,10 +109,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         .hours
         .map(|hours| Duration::try_from_secs_f64(hours * 3600.0))
         .transpose()?;
-    let fresh = Moment::now().0 % 1_000_000;
     let schedule = arguments.schedule.unwrap_or_else(|| {
-        let seed = arguments.seed.unwrap_or(fresh);
-        println!("--seed {seed}");
+        println!("--seed {seed} --nodes {count}");
         match soak {
             Some(duration) => Schedule::draw_for_soak(seed, duration, layout, settings),
             None => Schedule::draw(seed, arguments.troubles, layout, settings),
@@ -102,7 +121,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let copies = tempfile::tempdir().context("make a folder for the programs")?;
     programs::build_for_this_process(copies.path())?;
     if arguments.on != Platform::Servers {
-        test_cluster::ready_on(Cluster::up(NODES)?, copies.path())?;
+        // One more machine routes the phones.
+        test_cluster::ready_on(Cluster::up(count + 1)?, copies.path())?;
     }
     let run = Run {
         name: format!("c{fresh}"),

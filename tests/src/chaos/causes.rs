@@ -3,7 +3,6 @@
 
 use std::ops::Range;
 
-use super::Layout;
 use super::history::{Event, History, length, reaches};
 use crate::clock::Ms;
 use crate::site::Settings;
@@ -93,7 +92,10 @@ impl History {
             is_cut || (event.is(OnOthers) && self.layout.is_kubernetes())
         });
         let has_turns = events.iter().any(|event| event.is(InTurn));
-        nodes.filter(is_lost).count() + usize::from(is_lease_lost) + usize::from(has_turns)
+        let has_witness = self.layout.nodes().is_multiple_of(2);
+        nodes.filter(is_lost).count()
+            + usize::from(has_witness && is_lease_lost)
+            + usize::from(has_turns)
     }
 
     fn has_fit_node(&self, events: &[&Event]) -> bool {
@@ -105,14 +107,15 @@ impl History {
             && !(is_paused && stopped().any(|event| event.befalls_active()))
     }
 
-    /// When there was no majority of the three votes, or no node was fit to serve.
+    /// When there was no majority of the votes, or no node was fit to serve.
     pub(super) fn without_quorum(&self) -> Vec<Range<Ms>> {
-        self.when(|events| self.lost_votes(events) > 1 || !self.has_fit_node(events))
+        let spare_votes = self.layout.nodes() / 2;
+        self.when(|events| self.lost_votes(events) > spare_votes || !self.has_fit_node(events))
     }
 
     /// The same, until a Lease that its holder has left can be taken, or a server is forced.
     pub(super) fn without_service(&self) -> Vec<Range<Ms>> {
-        let hold = LEASE_HOLD * Ms::from(self.layout.is_kubernetes());
+        let hold = LEASE_HOLD * Ms::from(self.layout.nodes().is_multiple_of(2));
         if let [event] = &self.events[..]
             && event.is(Forces)
         {
@@ -214,14 +217,9 @@ impl History {
     pub(super) fn spares_a_standby(&self) -> bool {
         let is_on_several = |it: &Event| it.is(OnAll) || it.is(OnOthers);
         let on_standbys = self.events.iter().filter(|it| !it.was_active);
-        matches!(
-            self.layout,
-            Layout::Servers {
-                has_voter: false,
-                ..
-            }
-        ) && !self.events.iter().any(is_on_several)
-            && on_standbys.count() == 1
+        let spare_standbys = self.layout.asterisks() - 2;
+        !self.events.iter().any(is_on_several)
+            && (1..=spare_standbys).contains(&on_standbys.count())
     }
 
     /// Whether there was no quorum while a voter that had lost its record came back.

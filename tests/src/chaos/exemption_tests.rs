@@ -13,10 +13,11 @@ use crate::site::Network;
 use How::{Changed, Doubled, Lost, Returned};
 
 const END: Ms = 150_000;
-const POD: Layout = Layout::Kubernetes(Network::Pod { has_volumes: false });
-const VOLUMES: Layout = Layout::Kubernetes(Network::Pod { has_volumes: true });
-const HOST: Layout = Layout::Kubernetes(Network::Host);
+const POD: Layout = Layout::Kubernetes(Network::Pod { has_volumes: false }, 2);
+const VOLUMES: Layout = Layout::Kubernetes(Network::Pod { has_volumes: true }, 2);
+const HOST: Layout = Layout::Kubernetes(Network::Host, 2);
 const VOTER: Layout = Layout::Servers {
+    count: 3,
     has_voter: true,
     has_database: false,
     has_gui: false,

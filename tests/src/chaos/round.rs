@@ -87,14 +87,15 @@ impl Experiment {
         let control = Subject::control(run)?;
         let mut cluster = Subject::new(match run.layout {
             Layout::Servers {
+                count,
                 has_voter,
                 has_database,
                 has_gui,
             } => {
                 let setup = if has_voter {
-                    Setup::WithVoter
+                    Setup::WithVoter(count)
                 } else {
-                    Setup::Three
+                    Setup::WithoutVoter(count)
                 };
                 Box::new(Servers::start(
                     &run.name,
@@ -104,8 +105,8 @@ impl Experiment {
                     run.settings,
                 )?)
             }
-            Layout::Kubernetes(mode) => {
-                Box::new(Pods::start(Cluster::attach()?, mode, run.settings)?)
+            Layout::Kubernetes(mode, nodes) => {
+                Box::new(Pods::start(Cluster::attach()?, mode, nodes, run.settings)?)
             }
         })?;
         let mut is_acknowledged = false;

@@ -13,8 +13,8 @@ use crate::clock::Ms;
 use crate::site::{Network, Settings};
 use crate::troubles::{Trait, Trouble};
 
-/// The nodes by their roles when a round begins. The third is a voter or another standby.
-const ROLES: [&str; 3] = ["active", "standby", "third"];
+/// The nodes by their roles when a round begins. The last may be a voter.
+const ROLES: [&str; 5] = ["active", "standby", "third", "fourth", "fifth"];
 /// Below deadtime, around a failover, beyond the sensors, and now and then beyond all that the status may take.
 const DURATIONS: [Ms; 10] = [300, 500, 1000, 1500, 3000, 5000, 7000, 7000, 14_000, 36_000];
 const SHORTEST_REBOOT: Ms = 3000;
@@ -28,22 +28,25 @@ const DATABASE_REPEATS: usize = 4;
 /// The installation under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
-    /// Three servers.
+    /// Servers with systemd.
     Servers {
-        /// The third only votes.
+        /// Three or five.
+        count: u8,
+        /// The last only votes.
         has_voter: bool,
         /// Asterisk's configuration is in PostgreSQL.
         has_database: bool,
         /// They have a stand-in for FreePBX, with its MariaDB.
         has_gui: bool,
     },
-    /// Two pods.
-    Kubernetes(Network),
+    /// Two to five pods, each on a machine of its own.
+    Kubernetes(Network, u8),
 }
 
 impl Default for Layout {
     fn default() -> Self {
         Self::Servers {
+            count: 3,
             has_voter: false,
             has_database: false,
             has_gui: false,
@@ -53,30 +56,35 @@ impl Default for Layout {
 
 impl Layout {
     pub(super) fn is_kubernetes(self) -> bool {
-        matches!(self, Self::Kubernetes(_))
+        matches!(self, Self::Kubernetes(..))
     }
 
     pub(super) fn has_service(self) -> bool {
-        matches!(self, Self::Kubernetes(Network::Pod { .. }))
+        matches!(self, Self::Kubernetes(Network::Pod { .. }, _))
     }
 
     /// Whether a node's data outlives its programs.
     pub(super) fn has_disks(self) -> bool {
-        self != Self::Kubernetes(Network::Pod { has_volumes: false })
+        !matches!(
+            self,
+            Self::Kubernetes(Network::Pod { has_volumes: false }, _)
+        )
     }
 
     pub(super) fn nodes(self) -> usize {
-        3 - usize::from(self.is_kubernetes())
+        let (Self::Servers { count, .. } | Self::Kubernetes(_, count)) = self;
+        count.into()
     }
 
     pub(super) fn asterisks(self) -> usize {
-        2 + usize::from(matches!(
-            self,
-            Self::Servers {
-                has_voter: false,
-                ..
-            }
-        ))
+        self.nodes()
+            - usize::from(matches!(
+                self,
+                Self::Servers {
+                    has_voter: true,
+                    ..
+                }
+            ))
     }
 
     pub(super) fn has_database(self) -> bool {
@@ -226,7 +234,7 @@ impl Schedule {
         for step in self.0.iter().flatten() {
             ensure!(
                 layout.can_have(step.trouble) && step.role < layout.nodes(),
-                "{step} needs another value of --on, --volumes or --database"
+                "{step} needs another value of --on, --nodes, --volumes or --database"
             );
         }
         Ok(())
@@ -241,9 +249,9 @@ impl Schedule {
             Layout::Servers {
                 has_voter: true, ..
             } => "servers --voter",
-            Layout::Kubernetes(Network::Pod { has_volumes: false }) => "kubernetes",
-            Layout::Kubernetes(Network::Pod { has_volumes: true }) => "kubernetes --volumes",
-            Layout::Kubernetes(Network::Host) => "kubernetes-host",
+            Layout::Kubernetes(Network::Pod { has_volumes: false }, _) => "kubernetes",
+            Layout::Kubernetes(Network::Pod { has_volumes: true }, _) => "kubernetes --volumes",
+            Layout::Kubernetes(Network::Host, _) => "kubernetes-host",
         };
         let database = if layout.has_database() {
             " --database"
@@ -265,8 +273,9 @@ impl Schedule {
         } else {
             ""
         };
+        let nodes = layout.nodes();
         format!(
-            "cargo xtask chaos --on {on}{database}{gui}{backups}{recovery}{limit} --schedule {self}"
+            "cargo xtask chaos --on {on} --nodes {nodes}{database}{gui}{backups}{recovery}{limit} --schedule {self}"
         )
     }
 }

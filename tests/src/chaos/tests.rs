@@ -200,6 +200,7 @@ fn exemption_that_is_used_too_often_fails_the_run() {
         history(&["partition", "power-off"]),
     );
     history.layout = Layout::Servers {
+        count: 3,
         has_voter: true,
         has_database: false,
         has_gui: false,
@@ -225,7 +226,7 @@ fn the_manual_states_each_exemption() {
 
 #[test]
 fn drawn_schedule_fits_its_layout_and_can_be_typed_again() {
-    for layout in [Layout::default(), Layout::Kubernetes(Network::Host)] {
+    for layout in [Layout::default(), Layout::Kubernetes(Network::Host, 2)] {
         let text = Schedule::draw(7, 200, layout, Settings::default()).to_string();
         let typed: Schedule = text.parse().unwrap();
         typed.ensure_fits(layout).unwrap();

@@ -1,4 +1,4 @@
-//! The office's PBX on the local Kubernetes, with two nodes behind a Service or at a floating address. The third machine runs none of its pods: it is the phones' router.
+//! The office's PBX on the local Kubernetes, behind a Service or at a floating address. The last machine runs none of its pods: it is the phones' router.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -50,6 +50,7 @@ pub struct Pods {
     pub router: NodeId,
     /// How phones reach it.
     pub mode: Network,
+    nodes: u8,
     address: Ipv4Addr,
     network: OfficeNetwork,
     folder: TempDir,
@@ -58,7 +59,7 @@ pub struct Pods {
 
 impl Pods {
     /// Replaces the PBX of a cluster that has the chart installed.
-    pub fn start(cluster: Cluster, mode: Network, settings: Settings) -> Result<Self> {
+    pub fn start(cluster: Cluster, mode: Network, nodes: u8, settings: Settings) -> Result<Self> {
         remove(&cluster)?;
         let router = *cluster.nodes().last().context("the cluster has no nodes")?;
         let lan = Lan::create("phones", PHONES, setup::HOSTS)?;
@@ -70,6 +71,7 @@ impl Pods {
             pbx: TestCluster::watch(cluster)?,
             router,
             mode,
+            nodes,
             address: Ipv4Addr::UNSPECIFIED,
             network: OfficeNetwork::start(lan.hosts())?,
             folder: tempfile::tempdir().context("make a folder")?,
@@ -122,6 +124,7 @@ impl Pods {
             {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "hub-users"}, "stringData": {"users.yaml": setup::hub_users()}},
             {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "store"}, "stringData": {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}},
             {"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "metadata": {"name": NAME}, "spec": {
+                "nodes": self.nodes,
                 "asterisk": {
                     "config": {"configMap": CONFIG_MAP},
                     "storage": has_volumes.then(|| json!({"size": "1Gi", "storageClassName": CLASS})),
@@ -233,7 +236,7 @@ impl Site for Pods {
     }
 
     fn nodes(&self) -> usize {
-        2
+        self.nodes.into()
     }
 
     fn machine(&self, node: usize) -> Result<Host> {

@@ -41,10 +41,10 @@ const WITH_GUI: &str = "cd /etc/asterisk; sed -n '/^.admin/,$p' manager.conf; rm
 pub enum Setup {
     /// One server with Asterisk alone.
     Plain,
-    /// Two nodes with an Asterisk, and one that only votes.
-    WithVoter,
-    /// Three nodes with an Asterisk.
-    Three,
+    /// So many nodes, of which the last only votes.
+    WithVoter(u8),
+    /// So many nodes with an Asterisk.
+    WithoutVoter(u8),
 }
 
 /// The servers and their network, gone when dropped.
@@ -74,7 +74,10 @@ impl Servers {
         has_gui: bool,
         settings: Settings,
     ) -> Result<Self> {
-        let count = if setup == Setup::Plain { 1 } else { 3 };
+        let count = match setup {
+            Setup::Plain => 1,
+            Setup::WithVoter(count) | Setup::WithoutVoter(count) => count,
+        };
         // The last two hosts are the probe's client and observer. A database comes before them.
         let lan = Lan::create(
             name,
@@ -152,7 +155,7 @@ impl Servers {
         }
         match setup {
             Setup::Plain => drop(first.run("systemctl enable --now asterisk")?),
-            Setup::WithVoter | Setup::Three => site.form_cluster(settings)?,
+            Setup::WithVoter(_) | Setup::WithoutVoter(_) => site.form_cluster(settings)?,
         }
         if settings.makes_backups && setup != Setup::Plain {
             site.set_backups()?;
@@ -180,13 +183,16 @@ impl Servers {
 
     fn form_cluster(&self, settings: Settings) -> Result<()> {
         const FILE: &str = "/etc/pbx-ha/sidecar.yaml";
-        let [a, b, c] =
-            [0, 1, 2].map(|node| format!("{}={}", self.name(node), self.all[node].host.address));
-        let voter = if self.setup == Setup::WithVoter {
-            "--voter"
-        } else {
-            ""
+        let member = |(node, server): (usize, &Server)| {
+            let voter = if node < self.asterisks() {
+                ""
+            } else {
+                "--voter "
+            };
+            format!("{voter}{}={}", self.name(node), server.host.address)
         };
+        let members: Vec<_> = self.all.iter().enumerate().map(member).collect();
+        let members = members.join(" ");
         let recovery = if settings.recovers_calls {
             ""
         } else {
@@ -195,12 +201,15 @@ impl Servers {
         // The programs of a release before 0.5.0 lack the flag, and always have these timings.
         let timings = "$(pbxctl init --help | grep -o -m 1 -e --short-timings)";
         self.all[0].run(&format!(
-            "pbxctl init --yes {timings} {recovery} --vip {VIP} {a} {b} {voter} {c}"
+            "pbxctl init --yes {timings} {recovery} --vip {VIP} {members}"
         ))?;
-        for node in [2, 1] {
+        for node in (1..self.nodes()).rev() {
             let file = format!("{}.join", self.name(node));
             self.all[node].receive(&self.all[0].home(&file)?)?;
-            self.all[node].run(&format!("pbxctl join {file}"))?;
+            // The first of five to join finds no majority yet, and says so by 4.
+            let is_early = 2 * (self.nodes() - node + 1) < self.nodes();
+            let tolerated = if is_early { " || [ $? = 4 ]" } else { "" };
+            self.all[node].run(&format!("pbxctl join {file}{tolerated}"))?;
         }
         // By the steps of docs/ari.md.
         let mut edit = format!(
@@ -343,7 +352,7 @@ impl Site for Servers {
 
 impl OfficeSite for Servers {
     fn asterisks(&self) -> usize {
-        self.nodes() - usize::from(self.setup == Setup::WithVoter)
+        self.nodes() - usize::from(matches!(self.setup, Setup::WithVoter(_)))
     }
 
     fn network(&self) -> &OfficeNetwork {

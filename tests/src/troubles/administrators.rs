@@ -22,6 +22,7 @@ const CANCEL_AFTER: Duration = Duration::from_secs(2);
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
     Trouble::new("switchover", &[Instant, Planned, MovesRole], |site, node| run(site, node, &["switchover"])),
+    Trouble::new("switchover-named", &[Instant, Planned, MovesRole], |site, node| run(site, node, &[&format!("switchover {}", site.name((node + 1) % site.nodes()))])),
     Trouble::new("switchover-move", &[Instant, Planned, MovesRole], |site, node| run(site, node, &["switchover --strategy Move"])),
     Trouble::new("switchover-immediate", &[Instant, Planned, MovesRole], |site, node| run(site, node, &["switchover --strategy Immediate"])),
     Trouble::new("switchover-drain", &[WithService, Instant, Planned, MovesRole, SparesCalls], drain),
@@ -213,8 +214,14 @@ fn roll_out(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
 fn scale(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     let pods = only::<Pods>(site)?;
     let scale = |count| pods.kubectl(&format!("scale pbx {NAME} --replicas={count}"));
-    scale(3)?;
-    Ok(Box::new(move || scale(2)))
+    // The only change that keeps the majority.
+    let nodes = site.nodes();
+    scale(if nodes.is_multiple_of(2) {
+        nodes + 1
+    } else {
+        nodes - 1
+    })?;
+    Ok(Box::new(move || scale(nodes)))
 }
 
 /// A cluster without volumes refuses it.

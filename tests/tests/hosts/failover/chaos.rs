@@ -12,6 +12,7 @@ fn assert_passes(name: &str, schedule: &str) {
     let run = Run {
         name: name.into(),
         layout: Layout::Servers {
+            count: 3,
             has_voter: true,
             has_database,
             has_gui: schedule.contains("gui"),
