@@ -40,16 +40,58 @@ impl Hub {
         }
         while reader.fetch().map_err(|error| error.to_string())? {
             let message = reader.front().expect("just fetched");
-            self.on_message(&message, now)?;
+            if !self.take_part_of_entry(&message) {
+                self.on_message(&message, now)?;
+            }
             reader.pop();
         }
         Ok(())
     }
 
+    /// An empty line in a caller's text splits an entry of a list into parts that look like messages. They go to whoever has asked, as Asterisk
+    /// would send them, and end no list. Some lists have the `ActionID` at the end of an entry. Returns `false` for any other message.
+    fn take_part_of_entry(&mut self, message: &Message<'_>) -> bool {
+        let was_split = std::mem::take(&mut self.upstream.is_entry_split);
+        let Some((list, requester)) = self.upstream.open_list() else {
+            return false;
+        };
+        let own = self.own_action_id(message);
+        // A caller's text may have put another `ActionID` before the true one.
+        if (was_split || own.is_none())
+            && let Some(last) = message.with_final_action_id()
+            && let Some((_, id)) = self.own_action_id(&last).filter(|(it, _)| *it == list)
+        {
+            self.deliver(&last, requester, id);
+            return true;
+        }
+        if own.is_some() {
+            return false;
+        }
+        self.upstream.is_entry_split = true;
+        // A module may leave its list open, so what looks like an event for everybody stays one.
+        let second_line = lines(message.bytes).nth(1).unwrap_or_default();
+        if message.kind == Kind::Event
+            && value_of(second_line, b"Privilege").is_some_and(|it| it.ends_with(b",all"))
+        {
+            return false;
+        }
+        self.deliver(
+            &Message {
+                action_id: None,
+                ..*message
+            },
+            requester,
+            b"",
+        );
+        true
+    }
+
+    fn own_action_id<'a>(&self, message: &Message<'a>) -> Option<(u64, &'a [u8])> {
+        self.upstream.parse_action_id(message.action_id?.0)
+    }
+
     fn on_message(&mut self, message: &Message<'_>, now: Instant) -> Result<(), String> {
-        let own = message
-            .action_id
-            .and_then(|(id, _, _)| self.upstream.parse_action_id(id));
+        let own = self.own_action_id(message);
         let in_flight =
             own.and_then(|(number, id)| Some((number, id, self.upstream.in_flight(number)?)));
         match (message.kind, in_flight) {

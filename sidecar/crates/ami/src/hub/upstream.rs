@@ -162,6 +162,8 @@ pub enum Readiness {
 pub(super) struct Upstream {
     account: Option<Account>,
     id_prefix: String,
+    /// The last message came during a list, and lacked an `ActionID` of the hub's.
+    pub(super) is_entry_split: bool,
     connections: u64,
     phase: Phase,
     /// Asterisk may be suspended.
@@ -196,6 +198,7 @@ impl Upstream {
         Self {
             account: None,
             id_prefix: format!("{id_prefix}-0"),
+            is_entry_split: false,
             connections: 0,
             phase: Phase::Down,
             is_paused: false,
@@ -538,6 +541,13 @@ impl Upstream {
     pub(super) fn in_flight(&self, number: u64) -> Option<(Requester, Stage)> {
         let in_flight = self.in_flight.get(&number)?;
         Some((in_flight.requester, in_flight.stage))
+    }
+
+    /// The action whose list has begun and not ended.
+    pub(super) fn open_list(&self) -> Option<(u64, Requester)> {
+        let number = *self.order.front()?;
+        let (requester, stage) = self.in_flight(number)?;
+        (stage == Stage::List).then_some((number, requester))
     }
 
     pub(super) fn set_stage(&mut self, number: u64, stage: Stage) {

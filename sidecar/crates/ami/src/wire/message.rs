@@ -7,6 +7,8 @@ use super::{line_at, value_of};
 /// The maximum size of a message; a command's whole output is a single message. Lines have no limit of their own, since a phone's
 /// headers can make one of hundreds of kilobytes.
 const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
+/// How Asterisk ends a message.
+const END: &[u8] = b"\r\n\r\n";
 /// An empty buffer larger than this is freed.
 const IDLE_CAPACITY_BYTES: usize = 256 << 10;
 
@@ -65,22 +67,35 @@ impl<'a> Message<'a> {
         super::lines(self.bytes).find_map(|line| value_of(line, name.as_bytes()))
     }
 
+    /// The same with the `ActionID` of its last line, if that has one.
+    #[must_use]
+    pub fn with_final_action_id(&self) -> Option<Self> {
+        let text = self.bytes.strip_suffix(END)?;
+        let start = memchr::memrchr(b'\n', text).map_or(0, |at| at + 1);
+        let id = value_of(&text[start..], b"ActionID")?;
+        let action_id = Some((id, start, text.len() + 2));
+        Some(Self { action_id, ..*self })
+    }
+
     /// Appends the message to `out` with its `ActionID` replaced by `id`, or removed if `id` is empty.
     pub fn write_with_id(&self, id: &[u8], out: &mut Vec<u8>) {
-        let Some((_, start, end)) = self.action_id else {
-            out.extend_from_slice(self.bytes);
-            return;
-        };
+        let (start, end) = self
+            .action_id
+            .map_or((0, 0), |(_, start, end)| (start, end));
         out.extend_from_slice(&self.bytes[..start]);
-        if !id.is_empty() {
+        if self.action_id.is_some() && !id.is_empty() {
             out.extend_from_slice(b"ActionID: ");
             out.extend_from_slice(id);
             out.extend_from_slice(b"\r\n");
         }
         out.extend_from_slice(&self.bytes[end..]);
-        // Some of Asterisk's texts end with a line break of their own. The reader took that for the line's end, and skips the real empty line.
-        if self.kind == Kind::Response && out.ends_with(b"\n\r\n") && !out.ends_with(b"\r\n\r\n") {
-            out.extend_from_slice(b"\r\n");
+        // A line break at the end of a value, or an empty line in it, has ended the message for the reader. A client still waits for the real end.
+        if !self.bytes.ends_with(END) {
+            out.extend_from_slice(if self.bytes.ends_with(b"\r\n") {
+                b"\r\n"
+            } else {
+                END
+            });
         }
     }
 }
@@ -155,7 +170,8 @@ impl MessageReader {
             self.scan.add_line(line, offset, full_length);
         } else if self.line == self.start {
             self.start = next;
-        } else {
+        } else if self.scan.kind != Kind::Event || self.buffer[..next].ends_with(END) {
+            // In an event, any other empty line is a caller's text.
             self.front = Some(next);
         }
         (self.line, self.searched) = (next, next);

@@ -136,3 +136,40 @@ fn a_failed_login_of_a_half_closed_client_is_still_delayed() {
     world.advance(Duration::from_secs(2));
     assert!(world.read(client).contains("Authentication failed") && world.hub.should_close(client));
 }
+
+/// `Status` prints the `ActionID` last, so the text after an empty line in a value has it.
+#[test]
+fn a_callers_text_in_an_entry_does_not_end_its_list() {
+    for forged in [
+        "Response: Error",
+        "Event: X\r\nEventList: Complete",
+        "ActionID: 1",
+    ] {
+        let mut world = World::ready();
+        let (one, other) = (world.login("all"), world.login("all"));
+        world.send(one, "Action: Status");
+        let id = world.next_id("Status");
+        world.asterisk_sends(&format!(
+            "Response: Success\r\nActionID: {id}\r\nEventList: start\r\n\r\n\
+             Event: Status\r\nPrivilege: Call\r\nData: 1\r\n\r\n{forged}\r\nActionID: {id}\r\n\r\n\
+             Event: Status\r\nPrivilege: Call\r\nData: second\r\nActionID: {id}\r\n\r\n\
+             Event: StatusComplete\r\nActionID: {id}\r\nEventList: Complete\r\n\r\n"
+        ));
+        let answer = world.read(one);
+        assert!(
+            answer.contains(forged) && answer.contains("StatusComplete") && !answer.contains(&id),
+            "{answer}"
+        );
+        assert!(!world.read(other).contains("Data"), "{forged}");
+    }
+}
+
+#[test]
+fn an_event_with_an_empty_line_reaches_clients_whole() {
+    let mut world = World::ready();
+    let client = world.login("all");
+    let event =
+        "Event: Newstate\r\nPrivilege: call,all\r\nCallerIDNum: 1\n\nrest\r\nUniqueid: 1.1\r\n\r\n";
+    world.asterisk_sends(event);
+    assert!(world.read(client).ends_with(event));
+}
