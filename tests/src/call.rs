@@ -51,6 +51,8 @@ pub struct Caller {
     pub number: String,
     /// The user in Contact.
     pub contact: String,
+    /// The user in a `Diversion` header.
+    pub diverted_from: Option<String>,
     /// It sends the rest of the call to the Contact of the answer, and not to the address that it has dialled.
     pub follows_contact: bool,
 }
@@ -61,6 +63,7 @@ impl Default for Caller {
             name: String::new(),
             number: "caller".into(),
             contact: "caller".into(),
+            diverted_from: None,
             follows_contact: false,
         }
     }
@@ -413,6 +416,9 @@ impl Call {
         );
         if self.is_timed && ["INVITE", "UPDATE"].contains(&method) {
             write!(text, "{SESSION};refresher=uac\r\n").expect("a text can grow");
+        }
+        if let Some(user) = &self.caller.diverted_from {
+            write!(text, "Diversion: <sip:{user}@{client}>\r\n").expect("a text can grow");
         }
         if let Some(extension) = self.transfer_target.as_ref().filter(|_| method == "REFER") {
             write!(text, "Refer-To: <sip:{extension}@{}>\r\n", self.target.ip())

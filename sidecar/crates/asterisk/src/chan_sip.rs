@@ -103,8 +103,10 @@ async fn renew_device_states(ami: &Ami, peers: &[String]) -> Result<(), AmiError
         listed => listed?.entries,
     };
     let stale = members.iter().filter(|it| {
-        it.get("Status")
-            .is_some_and(|status| PASSED_OVER.contains(&status))
+        it.event() == Some("QueueMember")
+            && it
+                .get("Status")
+                .is_some_and(|status| PASSED_OVER.contains(&status))
     });
     let names = stale.filter_map(|it| peer_of(it.get("StateInterface")?));
     let devices: BTreeSet<_> = names

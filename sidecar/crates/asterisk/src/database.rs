@@ -405,7 +405,7 @@ impl BuiltConfig {
         let ami = self.sequential_ami();
         let settings = ami.action("CoreSettings", &[]);
         let settings = settings.await.map_err(|error| chain(&error))?.message;
-        let servers = system_names(settings.only("SystemName").unwrap_or_default(), node, nodes);
+        let servers = system_names(settings.get("SystemName").unwrap_or_default(), node, nodes);
         let own = contacts.iter().filter(|it| is_registered_at(it, &servers));
         let bound: Vec<_> = own.filter_map(connection_of).collect();
         for contacts in bound.chunks(CONTACTS_PER_LIST) {
@@ -444,19 +444,19 @@ fn system_names(own: &str, node: &str, nodes: &[String]) -> BTreeSet<String> {
 /// Another server may share the table. Asterisk tells its own contacts in the same way (`prune_boot_contacts_cb`).
 fn is_registered_at(contact: &Message, servers: &BTreeSet<String>) -> bool {
     contact
-        .only("RegServer")
+        .get("RegServer")
         .is_some_and(|server| servers.contains(server))
 }
 
 /// The name of a contact that ends with its connection, and that connection's remote end, which is in its URI.
 fn connection_of(contact: &Message) -> Option<(&str, SocketAddr)> {
-    if contact.only("PruneOnBoot")? != "yes" {
+    if contact.get("PruneOnBoot")? != "yes" {
         return None;
     }
-    let uri = contact.only("Uri")?;
+    let uri = contact.get("Uri")?;
     let (_, host) = uri.split_once('@').or(uri.split_once(':'))?;
     Some((
-        contact.only("ObjectName")?,
+        contact.get("ObjectName")?,
         host.split(';').next()?.parse().ok()?,
     ))
 }

@@ -66,8 +66,8 @@ impl CallSet {
                 .collect(),
         };
         let bridges = entries.iter().filter_map(|entry| {
-            let bridge = entry.only("BridgeId").filter(|bridge| !bridge.is_empty())?;
-            Some((entry.only("Uniqueid")?.to_owned(), bridge.to_owned()))
+            let bridge = entry.get("BridgeId").filter(|bridge| !bridge.is_empty())?;
+            Some((entry.get("Uniqueid")?.to_owned(), bridge.to_owned()))
         });
         Self {
             channels,
@@ -165,7 +165,7 @@ fn added_by_programs(entries: &[Message]) -> BTreeSet<String> {
     let added = in_stasis.filter(|it| driver(it) == "Local" || ADDED_DRIVERS.contains(&driver(it)));
     let names: BTreeSet<&str> = added.map(without_half).collect();
     let all = entries.iter().filter(|it| names.contains(without_half(it)));
-    all.filter_map(|it| it.only("Uniqueid"))
+    all.filter_map(|it| it.get("Uniqueid"))
         .map(str::to_owned)
         .collect()
 }
@@ -175,7 +175,7 @@ fn media_bridges(entries: &[Message]) -> BTreeSet<String> {
         let members = entries
             .iter()
             .filter(|it| MEDIA_DRIVERS.contains(&driver(it)) == is_media);
-        members.filter_map(|it| it.only("BridgeId")).collect()
+        members.filter_map(|it| it.get("BridgeId")).collect()
     };
     let (with_media, with_others) = (bridges(true), bridges(false));
     with_media
@@ -190,7 +190,7 @@ impl FragileCalls {
         let all = CallSet::of(entries);
         let mut calls: BTreeMap<&String, Vec<&Message>> = BTreeMap::new();
         for entry in entries {
-            let id = entry.only("Uniqueid").or(entry.get("Channel"));
+            let id = entry.get("Uniqueid").or(entry.get("Channel"));
             if let Some(call) = id.and_then(|id| all.channels.get(id)) {
                 calls.entry(call).or_default().push(entry);
             }
@@ -234,7 +234,7 @@ impl Draining {
     pub async fn next(&mut self) -> Option<u32> {
         let hangup = self.hangups.next().await?;
         self.calls
-            .on_hangup(hangup.only("Uniqueid").unwrap_or_default());
+            .on_hangup(hangup.get("Uniqueid").unwrap_or_default());
         Some(self.calls.count())
     }
 }

@@ -59,19 +59,15 @@ const MESSAGE_CHANNEL_PREFIX: &str = "Message/";
 pub fn channels(entries: &[Message]) -> Result<Vec<Channel<'_>>, UnknownFormat> {
     let mut channels = Vec::with_capacity(entries.len());
     for entry in entries {
-        let fields = (
-            entry.get("Channel"),
-            entry.get("Uniqueid"),
-            entry.get("Linkedid"),
-        );
-        let (Some(name), Some(_), Some(_)) = fields else {
+        let has_ids = entry.has("Uniqueid") && entry.has("Linkedid");
+        let Some(name) = entry.get("Channel").filter(|_| has_ids) else {
             return Err(UnknownFormat::of_entry("CoreShowChannels", entry));
         };
         if !name.starts_with(MESSAGE_CHANNEL_PREFIX) {
             // A channel whose caller forged an ID counts as a call of its own.
             channels.push(Channel {
-                unique_id: entry.only("Uniqueid").unwrap_or(name),
-                linked_id: entry.only("Linkedid").unwrap_or(name),
+                unique_id: entry.get("Uniqueid").unwrap_or(name),
+                linked_id: entry.get("Linkedid").unwrap_or(name),
             });
         }
     }
@@ -132,15 +128,14 @@ pub fn contacts(entries: &[Message]) -> Result<Vec<Contact<'_>>, UnknownFormat> 
     const QUERY: &str = "PJSIPShowContacts";
     let mut contacts = Vec::new();
     for entry in entries_of_type(QUERY, entries, "ContactList")? {
-        let (Some(name), Some(status)) = (entry.get("ObjectName"), entry.get("Status")) else {
+        let Some(name) = entry.get("ObjectName").filter(|_| entry.has("Status")) else {
             return Err(UnknownFormat::of_entry(QUERY, entry));
         };
-        let is_unreachable = match status {
-            // Forged by a line break in the phone's Contact.
-            _ if entry.only("Status").is_none() => false,
-            "Unreachable" => true,
-            "Reachable" | "Unknown" | "NonQualified" | "Removed" => false,
-            other => return Err(UnknownFormat::new(QUERY, other)),
+        let is_unreachable = match entry.get("Status") {
+            Some("Unreachable") => true,
+            // There is none if a line break in the phone's Contact has forged a second.
+            Some("Reachable" | "Unknown" | "NonQualified" | "Removed") | None => false,
+            Some(other) => return Err(UnknownFormat::new(QUERY, other)),
         };
         contacts.push(Contact {
             permanent_of: name.split_once("@@").map(|(aor, _)| aor),
@@ -295,19 +290,22 @@ pub fn alerted_subsystems<'a>(
     Err(UnknownFormat::new(QUERY, last.copied().unwrap_or_default()))
 }
 
+/// A conference's queue is named after the conference, and so perhaps by a caller, with line breaks and numbers. That text is at most 50 bytes
+/// long, which is less than the columns take, and is followed by a suffix such as `-0000001c`.
 fn task_processor(line: &str) -> Option<TaskProcessor> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let is_number = |word: &&&str| word.parse::<i64>().is_ok();
-    let numbers = words.iter().rev().take_while(is_number).count();
-    let (name, numbers) = words.split_at(words.len() - numbers);
-    let [processed, queued, _deepest, _low_water, high_water, ..] = numbers else {
+    const COLUMNS_BYTES: usize = 55;
+    let is_number = |word: &str| !word.starts_with("-0") && word.parse::<i64>().is_ok();
+    let mut name = line.trim_end();
+    while let Some((rest, _)) = name.rsplit_once(' ').filter(|(_, word)| is_number(word)) {
+        name = rest.trim_end_matches(' ');
+    }
+    let columns = Some(&line[name.len()..]).filter(|it| it.len() >= COLUMNS_BYTES)?;
+    let numbers: Vec<&str> = columns.split_whitespace().collect();
+    let [processed, queued, _deepest, _low_water, high_water, ..] = numbers[..] else {
         return None;
     };
-    if name.is_empty() {
-        return None;
-    }
     Some(TaskProcessor {
-        name: name.join(" "),
+        name: name.into(),
         processed: processed.parse().ok()?,
         queued: queued.parse().ok()?,
         high_water: high_water.parse().ok()?,

@@ -154,6 +154,26 @@ fn task_processors_are_read_in_both_forms() {
     assert_eq!(older[1].name, "stasis/m:endpoint:PJSIP/my phone-0000001c");
 }
 
+/// A conference has a task processor, and a dialplan may name it after what the caller has dialled.
+#[test]
+fn the_name_of_a_conference_poses_as_no_queue() {
+    for name in [
+        "1 1 999 1 1 500 ",
+        "1 1 999 1 1 500\n",
+        "1 1 999 1 1 500 1 1\nx",
+        "1\n\n0 taskprocessors\n",
+        "\nx         1       999         1         1 500\n",
+    ] {
+        let name = format!("Confbridge/{name}-00000041");
+        let rows = [(&*name, [12, 0, 5, 450, 500])];
+        for printed in [five_columns(&rows), seven_columns(&rows)] {
+            let read = task_processors(printed.join("\n").lines()).unwrap();
+            let numbers: Vec<_> = read.iter().map(|it| (it.processed, it.queued)).collect();
+            assert_eq!(numbers, [(12, 0)], "{name:?}");
+        }
+    }
+}
+
 #[test]
 fn task_processors_in_unknown_format_are_an_error() {
     let mut lines = seven_columns(&[("a", [12, 3, 5, 450, 500])]);

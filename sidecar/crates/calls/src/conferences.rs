@@ -7,7 +7,7 @@ use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_call_state::application::{Application, CONFBRIDGE, Member};
 use tokio::time::{Instant, sleep_until};
 
-use crate::dialplan::{UNLOCK, is_accepted};
+use crate::dialplan::{UNLOCK, accepted, is_accepted};
 
 /// Time for the last recovered member to enter a conference, before that is locked or recorded.
 pub const ENTRY_DELAY: Duration = Duration::from_secs(1);
@@ -46,8 +46,8 @@ impl Conferences {
     /// Has the next scan list the members of the event's conference, if it has one.
     pub fn on_event(&mut self, event: &Message) {
         if event.event() == Some("VarSet")
-            && event.only("Variable") == Some(UNLOCK)
-            && let Some(name) = event.only("Value")
+            && event.get("Variable") == Some(UNLOCK)
+            && let Some(name) = event.get("Value")
         {
             self.entered
                 .insert(name.to_lowercase(), Instant::now() + ENTRY_DELAY);
@@ -61,7 +61,7 @@ impl Conferences {
             self.invalidate();
         }
         let is_of_conference = event.event().is_some_and(|it| it.starts_with("Confbridge"));
-        let Some(name) = event.get("Conference").filter(|_| is_of_conference) else {
+        let Some(name) = whole_name(event, "BridgeUniqueid").filter(|_| is_of_conference) else {
             return;
         };
         let name = name.to_lowercase();
@@ -126,13 +126,15 @@ impl Conferences {
         let before = std::mem::take(&mut self.listed);
         let mut members = Vec::new();
         for room in list(ami, "ConfbridgeListRooms", &[]).await? {
-            let name = room.get("Conference").unwrap_or_default();
+            let Some(name) = whole_name(&room, "Parties") else {
+                continue;
+            };
             let (key, flags) = (
                 name.to_lowercase(),
                 [
                     is_set(&room, "Muted"),
                     is_set(&room, "Locked") || self.entered.contains_key(&name.to_lowercase()),
-                    room.only("Marked").is_some_and(|it| it != "0"),
+                    room.get("Marked").is_some_and(|it| it != "0"),
                 ],
             );
             let state = (flags, room.get("Parties").and_then(|it| it.parse().ok()));
@@ -142,14 +144,14 @@ impl Conferences {
                     let member = Member {
                         is_muted: is_set(row, "Muted"),
                         is_waiting: is_set(row, "Waiting"),
-                        is_admin: row.only("Admin") == Some("Yes"),
-                        is_marked: row.only("MarkedUser") == Some("Yes"),
+                        is_admin: row.get("Admin") == Some("Yes"),
+                        is_marked: row.get("MarkedUser") == Some("Yes"),
                         leaves_with_marked: is_set(row, "EndMarked"),
                         has_marked_user: flags[2],
                         is_locked: flags[1],
                         is_recorded: self.recorded.contains(&key),
                     };
-                    Some((row.only("Channel")?.into(), member))
+                    Some((row.get("Channel")?.into(), member))
                 }));
             }
             self.listed.insert(key, state);
@@ -159,9 +161,15 @@ impl Conferences {
     }
 }
 
+/// A dialplan may name a conference after what a caller has dialled. Up to a line break, that may be another conference's name.
+fn whole_name<'a>(message: &'a Message, next_header: &str) -> Option<&'a str> {
+    let is_whole = message.has_run("", &["Conference", next_header]);
+    message.get("Conference").filter(|_| is_whole)
+}
+
 /// In doubt a member counts as muted.
 fn is_set(row: &Message, header: &str) -> bool {
-    row.only(header) != Some("No")
+    row.get(header) != Some("No")
 }
 
 /// Asterisk refuses to list nothing.
@@ -170,9 +178,38 @@ pub async fn list(
     action: &str,
     headers: &[(&str, &str)],
 ) -> Result<Vec<Message>, AmiError> {
-    match ami.action(action, headers).await {
-        Ok(answer) => Ok(answer.entries),
-        Err(AmiError::Refused { .. }) => Ok(Vec::new()),
-        Err(error) => Err(error),
+    let answer = accepted(ami.action(action, headers).await)?;
+    Ok(answer.unwrap_or_default().entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use pbx_asterisk::ami_client::FakeManager;
+
+    use super::*;
+
+    /// A dialplan may name a conference after what the caller has dialled.
+    #[tokio::test]
+    async fn a_line_break_in_a_conferences_name_changes_no_other_conference() {
+        let manager = FakeManager::start(|action| {
+            let room = |name, locked| {
+                format!(
+                    "Event: ConfbridgeListRooms\r\nConference: {name}\r\nParties: 1\r\nMarked: 0\r\nLocked: {locked}\r\nMuted: No\r\n\r\n"
+                )
+            };
+            let entries = match action {
+                "ConfbridgeListRooms" => {
+                    room("1", "No") + &room("1\nrest", "Yes") + &room("1\rrest", "Yes")
+                }
+                _ => "Event: ConfbridgeList\r\nChannel: PJSIP/a-1\r\n\r\n".to_owned(),
+            };
+            format!(
+                "Response: Success\r\nEventList: start\r\n\r\n{entries}Event: End\r\nEventList: Complete\r\n\r\n"
+            )
+        });
+        let ami = manager.connect(Duration::from_secs(10)).await;
+        let members = Conferences::new().scan(&ami).await.unwrap();
+        let locks: Vec<_> = members.iter().map(|(_, it)| it.is_locked).collect();
+        assert_eq!(locks, [false]);
     }
 }

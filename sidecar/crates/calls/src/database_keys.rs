@@ -66,7 +66,10 @@ impl DatabaseKeys {
         }
         let (family, key) = key.split_once('/').unwrap_or((key, ""));
         let rows = list(ami, "DBGet", &[("Family", family), ("Key", key)]).await?;
-        Ok(rows.first().and_then(|it| it.only("Val")).map(Into::into))
+        let whole = rows
+            .first()
+            .filter(|it| it.has_run("", &["Val", "ActionID"]));
+        Ok(whole.and_then(|it| it.get("Val")).map(Into::into))
     }
 }
 

@@ -543,13 +543,18 @@ pub async fn add_steps(
 
 /// Whether Asterisk has accepted an action.
 pub fn is_accepted(response: Result<Response, AmiError>) -> Result<bool, AmiError> {
+    Ok(accepted(response)?.is_some())
+}
+
+/// The answer, if the action [is accepted](is_accepted).
+pub fn accepted(response: Result<Response, AmiError>) -> Result<Option<Response>, AmiError> {
     match response {
-        Ok(_) => Ok(true),
-        Err(AmiError::Refused { .. }) => Ok(false),
-        // Nothing was sent, and the connection is intact. A caller's text can exceed an AMI line.
+        Ok(answer) => Ok(Some(answer)),
+        Err(AmiError::Refused { .. }) => Ok(None),
+        // Nothing was sent, and the connection is intact. A caller's text can exceed an AMI line, or have a CR in it.
         Err(AmiError::Protocol { source }) => {
             tracing::warn!(error = %source, "cannot send an AMI action for a call");
-            Ok(false)
+            Ok(None)
         }
         Err(error) => Err(error),
     }

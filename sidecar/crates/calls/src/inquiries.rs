@@ -8,6 +8,7 @@ use pbx_call_state::message::to_bytes;
 use pbx_syntax::arguments::escape;
 
 use crate::conferences::list;
+use crate::dialplan::accepted;
 
 /// The client URIs of the registrations by whose `line` Asterisk identifies the endpoint.
 pub async fn client_uris(ami: &Ami, endpoint: &str) -> Result<Vec<Box<str>>, AmiError> {
@@ -42,17 +43,17 @@ pub async fn may_have_h(ami: &Ami, context: &str) -> Result<bool, AmiError> {
 
 async fn may_exist(ami: &Ami, place: &str) -> Result<bool, AmiError> {
     let question = format!("DIALPLAN_EXISTS({place})");
-    match ami.action("Getvar", &[("Variable", &question)]).await {
-        Ok(answer) => Ok(answer.message.get("Value") != Some("0")),
-        Err(AmiError::Refused { .. }) => Ok(true),
-        Err(error) => Err(error),
-    }
+    let answer = accepted(ami.action("Getvar", &[("Variable", &question)]).await)?;
+    Ok(answer.is_none_or(|it| it.message.get("Value") != Some("0")))
 }
 
 /// The model that has registered at the endpoint, if all its contacts agree.
 pub async fn user_agent(ami: &Ami, name: &str) -> Result<Option<Box<str>>, AmiError> {
     let rows = endpoint(ami, name).await?;
-    let mut models = rows.iter().filter_map(|row| row.get("UserAgent"));
+    let contacts = rows
+        .iter()
+        .filter(|row| row.event() == Some("ContactStatusDetail"));
+    let mut models = contacts.filter_map(|row| row.get("UserAgent"));
     let first = models
         .next()
         .filter(|first| !first.is_empty() && models.all(|it| it == *first));
@@ -61,18 +62,10 @@ pub async fn user_agent(ami: &Ami, name: &str) -> Result<Option<Box<str>>, AmiEr
 
 /// The value of a variable or function; `None` if it is empty, or the channel has ended.
 pub async fn variable(ami: &Ami, channel: &str, name: &str) -> Result<Option<Box<str>>, AmiError> {
-    match ami
-        .action("Getvar", &[("Channel", channel), ("Variable", name)])
-        .await
-    {
-        Ok(answer) => Ok(answer
-            .message
-            .get("Value")
-            .filter(|it| !it.is_empty())
-            .map(Into::into)),
-        Err(AmiError::Refused { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
+    let headers = [("Channel", channel), ("Variable", name)];
+    let answer = accepted(ami.action("Getvar", &headers).await)?;
+    let value = answer.as_ref().and_then(|it| it.message.get("Value"));
+    Ok(value.filter(|it| !it.is_empty()).map(Into::into))
 }
 
 async fn endpoint(ami: &Ami, name: &str) -> Result<Vec<Message>, AmiError> {

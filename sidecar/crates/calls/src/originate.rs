@@ -265,6 +265,7 @@ async fn keep_agent_in_use(ami: &Ami, call: &QueueCall, agent_seed: u64) -> Resu
     };
     let has_own_state = rows
         .iter()
+        .filter(|row| row.event() == Some("QueueMember"))
         .any(|row| row.get("StateInterface") == Some(interface));
     let goto = format!("{CONTEXT},s,{}", dialplan::IN_USE);
     let for_caller = format!("{extension}/{IN_USE_CALLER}");
@@ -318,7 +319,7 @@ pub async fn record(
     let (started, muted) = futures::join!(ami.action("MixMonitor", &start), mute);
     let response = started.as_ref().ok();
     let id = response
-        .and_then(|it| it.message.only("MixMonitorID"))
+        .and_then(|it| it.message.get("MixMonitorID"))
         .map(Into::into);
     if !is_accepted(started)? {
         tracing::warn!(

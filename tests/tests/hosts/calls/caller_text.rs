@@ -1,5 +1,5 @@
 //! Callers whose number, extension or headers hold line breaks, or are too long for AMI. Their calls may end at a failover, but they
-//! choose no dialplan location and disturb no other call.
+//! choose no dialplan location, number or account, and disturb no other call.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,6 +18,8 @@ const DIALPLAN: &str = "[default]
 exten => _1.,1,Answer()
  same => n,NoOp(${URIDECODE(${PJSIP_HEADER(read,From)})})
  same => n,WaitExten(600)
+exten => _2.,1,Answer()
+ same => n,ConfBridge(${EXTEN})
 [outside]
 exten => _X.,1,Wait(600)
  same => n,Wait(600)
@@ -32,6 +34,13 @@ fn call(hosts: &BareHosts, caller: Caller, extension: &str) -> Call {
 fn from(number: &str) -> Caller {
     Caller {
         number: encoded(number),
+        ..Caller::default()
+    }
+}
+
+fn diverted_from(number: &str) -> Caller {
+    Caller {
+        diverted_from: Some(encoded(number)),
         ..Caller::default()
     }
 }
@@ -54,6 +63,12 @@ fn forged_step(channel: &str) -> String {
     )
 }
 
+/// A number, and then a complete entry of `Status` with another number and account. It fits the 511 bytes that Asterisk prints of a function.
+const FORGED_STATUS: &str = "1\n\nEvent: Status\nChannel:\nChannelState:\nChannelStateDesc:\nCallerIDNum:999\nCallerIDName:\nConnectedLineNum:\n\
+    ConnectedLineName:\nLanguage:\nAccountCode:boss\nContext:default\nExten:18\nPriority:3\nUniqueid:9\nLinkedid:9\nType:\nDNID:\nEffectiveConnectedLineNum:\n\
+    EffectiveConnectedLineName:\nTimeToHangup:0\nBridgeID:\nApplication:WaitExten\nData:600\nNativeformats:ulaw\nReadformat:\nReadtrans:\nWriteformat:\n\
+    Writetrans:\nCallgroup:\nPickupgroup:\nSeconds:";
+
 /// The name and `extension@context` of each channel.
 fn channels(hosts: &BareHosts, index: usize) -> Vec<(String, String)> {
     let printed = hosts.console(index, "core show channels concise").unwrap();
@@ -72,23 +87,9 @@ fn sessions(hosts: &BareHosts, index: usize) -> BTreeSet<[String; 2]> {
         .collect()
 }
 
-#[test]
-fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
-    let hosts = BareHosts::start_with(BareSettings {
-        calls: CallsSpec {
-            recover: true,
-            ..CallsSpec::default()
-        },
-        clients: 1,
-        has_vip: true,
-        files: [("extensions.conf".into(), DIALPLAN.into())].into(),
-        ..BareSettings::plain("text", 3)
-    })
-    .unwrap();
-    let active = hosts.wait_healthy(TIMEOUT).unwrap();
-    let ordinary = call(&hosts, Caller::default(), "10");
-    let (other_channel, _) = channels(&hosts, active).remove(0);
-    let ended = [
+/// Callers with odd text, and what each dials. Only the one who dials 16 can be recovered.
+fn odd_callers() -> Vec<(Caller, &'static str)> {
+    vec![
         (from("1\nContext: outside\nExten: 901"), "11"),
         (from("1\r\nContext: outside\r\nExten: 902"), "12"),
         (from("1\r\n\r\nEvent: Newexten\r\nContext: outside"), "13"),
@@ -108,8 +109,38 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
             },
             "16",
         ),
+        // No event shows this number.
+        (diverted_from(FORGED_STATUS), "18"),
+        (diverted_from("1\r\nVariable: GROUP_LIST()="), "19"),
+        // The name of its conference cannot be sent back to Asterisk.
+        (Caller::default(), "20%0Dx"),
     ]
-    .map(|(caller, extension)| call(&hosts, caller, extension));
+}
+
+fn start(name: &str) -> BareHosts {
+    BareHosts::start_with(BareSettings {
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
+        clients: 1,
+        has_vip: true,
+        files: [("extensions.conf".into(), DIALPLAN.into())].into(),
+        ..BareSettings::plain(name, 3)
+    })
+    .unwrap()
+}
+
+#[test]
+fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
+    let hosts = start("text");
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
+    let ordinary = call(&hosts, Caller::default(), "10");
+    let (other_channel, _) = channels(&hosts, active).remove(0);
+    let odd = odd_callers().into_iter();
+    let odd: Vec<_> = odd
+        .map(|(caller, extension)| call(&hosts, caller, extension))
+        .collect();
     let event = format!("x\r\n\r\n{}\r\n\r\n", forged_step(&other_channel));
     let forger = Caller {
         name: format!("\"{}\" ", encoded(&event)),
@@ -129,13 +160,20 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
         .collect();
 
     hosts.kill_asterisk(active).unwrap();
-    let mut calls: Vec<Call> = ended.into_iter().chain([ordinary, forger]).collect();
+    let mut calls: Vec<Call> = odd.into_iter().chain([ordinary, forger]).collect();
     std::thread::scope(|scope| {
         for call in &mut calls {
             scope.spawn(|| call.accept_reinvites(QUIET));
         }
     });
     let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
+    let printed = hosts
+        .console(successor, "core show channels concise")
+        .unwrap();
+    assert!(
+        !printed.contains("!999!") && !printed.contains("!boss!"),
+        "{printed}"
+    );
     let mut locations: Vec<_> = channels(&hosts, successor)
         .into_iter()
         .map(|(_, location)| location)
@@ -150,6 +188,28 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
     assert_eq!(closed, BTreeSet::new());
     hosts.wait_recovered(active, 3).unwrap();
     let history = hosts.report(successor).unwrap().ledger.history();
-    assert_eq!(history[0].calls_lost, Some(5));
+    assert_eq!(history[0].calls_lost, Some(8));
     assert!(metrics.contains("pbxha_calls_refused_total{reason=\"LineBreak\"}"));
+}
+
+mod extended {
+    use super::*;
+
+    /// Two readings of the sensor, which then would count as failing.
+    const READINGS_TIME: Duration = Duration::from_secs(25);
+
+    #[test]
+    fn the_name_of_a_conference_fails_no_sensor() {
+        let hosts = start("textq");
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let names = ["21 1 999 1 1 500 ", "22 1 999 1 1 500\n"];
+        let _calls = names.map(|it| call(&hosts, Caller::default(), &encoded(it)));
+        std::thread::sleep(READINGS_TIME);
+        let queues = hosts.console(active, "core show taskprocessors").unwrap();
+        assert!(queues.contains("Confbridge/21 1 999"), "{queues}");
+        for name in ["failing", "unreadable"] {
+            let metric = format!("pbxha_sensor_{name}{{sensor=\"TaskProcessors\"}} 0");
+            assert!(hosts.metrics(active).unwrap().contains(&metric), "{name}");
+        }
+    }
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use pbx_support::suspension::timeout;
 use tokio::sync::{mpsc, oneshot};
 
+use super::answer::Response;
 use super::codec;
-use super::connection::{self, REQUESTS_LIMIT, Request, Response};
+use super::connection::{self, REQUESTS_LIMIT, Request};
 use super::error::{AmiError, check_response};
 use super::events::Events;
 use super::pool::Pool;

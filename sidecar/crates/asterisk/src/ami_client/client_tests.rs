@@ -194,7 +194,7 @@ async fn messages_inside_a_callers_number_stay_in_their_list_entry() {
     };
     let listed = tokio::join!(ami.action("CoreShowChannels", &[]), answer).0;
     let entries = listed.unwrap().entries;
-    let ids: Vec<_> = entries.iter().map(|row| row.only("Uniqueid")).collect();
+    let ids: Vec<_> = entries.iter().map(|row| row.get("Uniqueid")).collect();
     assert_eq!(ids, [Some("1.1"), Some("1.2")]);
 }
 

@@ -8,9 +8,10 @@
 //!
 //! | forged | defence |
 //! |---|---|
-//! | a header | the true one is there too: [`Message::only`] and [`Message::has_run`] |
+//! | a header | the true one is there too, so [`Message::get`] gives neither. A header that only some entries have needs a check of [`Message::event`] |
+//! | the end of a value | the next line is not the expected header: [`Message::has_run`] |
 //! | an event inside an event | the outer one is dropped: `event_framing.rs` |
-//! | a message inside a list entry | it is joined to the entry: `Response::append` |
+//! | a message inside a list entry | it is joined to the entry: `answer.rs` |
 //! | a response | its `ActionID` cannot be guessed: [`new_id`] |
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -26,6 +27,11 @@ const LINE_SENT_LIMIT_BYTES: usize = 1000;
 const HEADERS_SENT_LIMIT: usize = 100;
 /// Without a line end within this many bytes, the server is not Asterisk.
 const BANNER_LIMIT_BYTES: usize = 1024;
+/// What Asterisk may print before a message's own headers. No remote party chooses these values.
+#[rustfmt::skip]
+const PREAMBLE: [&str; 11] = [
+    "Event", "Privilege", "Response", "ActionID", "Timestamp", "SequenceNumber", "File", "Line", "Func", "SystemName", "ObjectType",
+];
 
 /// Why a message cannot be decoded, or an action cannot be encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,15 +82,24 @@ impl Message {
         }
     }
 
-    /// The first value of a header. Names are case-insensitive.
+    /// The value of a header, unless a remote party may have forged it. Names are case-insensitive.
+    ///
+    /// A header counts if it occurs once, or if none of the message's own values precedes it. That is where a message has its `Channel` or
+    /// `ObjectName`, so a forger's entry keeps its name.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.all(name).next()
+        let (mut lines, mut is_leading) = (self.lines(), true);
+        while let Some(line) = lines.next() {
+            if let Some(value) = value_of(line, name) {
+                return (is_leading || !lines.any(|it| has_name(it, name))).then_some(value);
+            }
+            is_leading = is_leading && PREAMBLE.iter().any(|it| has_name(line, it));
+        }
+        None
     }
 
-    /// The value of a header that occurs once. For headers that follow a remote party's text.
-    pub fn only(&self, name: &str) -> Option<&str> {
-        let mut values = self.all(name);
-        values.next().filter(|_| values.next().is_none())
+    /// Whether a line has this name, be it forged or not.
+    pub fn has(&self, name: &str) -> bool {
+        self.all(name).next().is_some()
     }
 
     /// Whether each of these headers occurs once, on consecutive lines. Then none of them is forged, and none but the last is cut short by
@@ -112,12 +127,16 @@ impl Message {
         last.is_some_and(|line| value_of(line, name).is_some())
     }
 
-    /// Adds the text that followed an empty line inside a value.
-    pub(super) fn append(&mut self, rest: &Self) {
-        self.text = [&*self.text, &*rest.text].concat().into();
+    /// The lines from the first with this name to the end, with the empty one that ends the message.
+    pub fn lines_from<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.lines().skip_while(move |line| !has_name(line, name))
     }
 
-    /// All values of a header, in order.
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// All values of a header, in order. After a remote party's text, some may be forged.
     pub fn all<'a, 'n>(&'a self, name: &'n str) -> impl Iterator<Item = &'a str> + use<'a, 'n> {
         self.lines().filter_map(move |line| value_of(line, name))
     }

@@ -6,11 +6,11 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
-use pbx_ami::wire::message::ListMark;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
+use super::answer::{PartialAnswer, Response};
 use super::codec::Message;
 use super::error::AmiError;
 use super::pool::Pool;
@@ -18,17 +18,6 @@ use super::session::{FullyBooted, Login, Session};
 
 /// The most requests waiting to be sent.
 pub(super) const REQUESTS_LIMIT: usize = 64;
-/// The most entries of one list (`CoreShowChannels` of the largest systems).
-const LIST_LIMIT: usize = 100_000;
-
-/// An answer: the response, and the entries if it announced a list.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Response {
-    /// The response itself.
-    pub message: Message,
-    /// The events of the list that it announced, without the one that ends it.
-    pub entries: Vec<Message>,
-}
 
 /// An encoded action, and the channel for its response.
 #[derive(Debug)]
@@ -38,42 +27,9 @@ pub(super) struct Request {
     pub(super) answer: oneshot::Sender<Result<Response, AmiError>>,
 }
 
-impl Response {
-    /// Takes the next message with this answer's `ActionID`, and says whether the answer is complete.
-    pub(super) fn push(&mut self, message: Message) -> io::Result<bool> {
-        if message.event().is_none() {
-            self.message = message;
-            return Ok(!self.is_list());
-        }
-        if message.list == Some(ListMark::End) {
-            return Ok(true);
-        }
-        // An event that came before the response is no part of it.
-        if self.message != Message::default() {
-            if self.entries.len() == LIST_LIMIT {
-                return Err(io::Error::other("a list beyond the limit"));
-            }
-            self.entries.push(message);
-        }
-        Ok(false)
-    }
-
-    fn is_list(&self) -> bool {
-        self.message.list == Some(ListMark::Start)
-    }
-
-    /// Takes a message without this answer's `ActionID`. Asterisk sends no event during a list, so it is the rest of the last entry, in
-    /// which a value had an empty line.
-    pub(super) fn append(&mut self, rest: &Message) {
-        if let Some(entry) = self.entries.last_mut() {
-            entry.append(rest);
-        }
-    }
-}
-
 struct PendingAction {
     answer: oneshot::Sender<Result<Response, AmiError>>,
-    partial: Response,
+    partial: PartialAnswer,
 }
 
 /// Serves until the `Ami` is gone.
@@ -143,27 +99,23 @@ async fn send(
         id,
         PendingAction {
             answer,
-            partial: Response::default(),
+            partial: PartialAnswer::default(),
         },
     );
     sent
 }
 
 fn dispatch(message: Message, pending: &mut HashMap<String, PendingAction>) -> io::Result<()> {
-    let id = message.get("ActionID").unwrap_or_default().to_owned();
-    if let Some(waiter) = pending.get_mut(&id) {
-        if waiter.partial.push(message)? {
-            finish(&id, pending);
-        }
-    } else if let Some(waiter) = pending.values_mut().find(|one| one.partial.is_list()) {
-        waiter.partial.append(&message);
+    let own = message.all("ActionID").find(|id| pending.contains_key(*id));
+    let of_list = || pending.iter().find(|(_, it)| it.partial.is_in_list());
+    let id = own.or_else(|| Some(of_list()?.0.as_str()));
+    let id = id.unwrap_or_default().to_owned();
+    if let Some(waiter) = pending.get_mut(&id)
+        && let Some(response) = waiter.partial.push(&id, message)?
+        && let Some(waiter) = pending.remove(&id)
+    {
+        // The caller may have given up meanwhile.
+        let _ = waiter.answer.send(Ok(response));
     }
     Ok(())
-}
-
-fn finish(id: &str, pending: &mut HashMap<String, PendingAction>) {
-    if let Some(PendingAction { answer, partial }) = pending.remove(id) {
-        // The caller may have given up meanwhile.
-        let _ = answer.send(Ok(partial));
-    }
 }

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::answer::Response;
 use super::codec::{CodecError, Message};
-use super::connection::Response;
 
 /// Failures of AMI.
 #[derive(Debug, thiserror::Error)]

@@ -14,8 +14,8 @@ use pbx_support::suspension::timeout;
 use rustix::net::{SendFlags, send};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 
+use super::answer::Response;
 use super::codec::{self, Message};
-use super::connection::Response;
 use super::error::{AmiError, check_response};
 use super::event_framing::{self, EventDecoder};
 use super::session::{FullyBooted, Login, Session};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::connection::Response;
+use super::answer::Response;
 use super::error::AmiError;
 use super::pool::Pool;
 use super::session::{FullyBooted, Login};

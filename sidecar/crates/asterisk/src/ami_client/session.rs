@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
+use super::answer::{PartialAnswer, Response};
 use super::codec::{self, Decoder, Message};
-use super::connection::Response;
 use super::error::{AmiError, check_response};
 
 const READ_BYTES: usize = 16 << 10;
@@ -89,15 +89,14 @@ impl Session {
         name: &str,
         headers: &[(&str, &str)],
     ) -> Result<Response, AmiError> {
-        let (id, mut response) = (codec::new_id(), Response::default());
+        let (id, mut partial) = (codec::new_id(), PartialAnswer::default());
         let bytes = codec::encode(name, &id, headers)?;
         let sent = self.socket.write_all(&bytes).await;
         sent.map_err(|_| AmiError::lost(name))?;
         loop {
             let message = self.next_message(name).await?;
-            if message.get("ActionID") != Some(&id) {
-                response.append(&message);
-            } else if response.push(message).map_err(|_| AmiError::lost(name))? {
+            let answer = partial.push(&id, message);
+            if let Some(response) = answer.map_err(|_| AmiError::lost(name))? {
                 return check_response(name, response);
             }
         }

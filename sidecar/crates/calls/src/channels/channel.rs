@@ -612,8 +612,8 @@ impl Channel {
     }
 
     pub fn on_recording_mute(&mut self, event: &Message) {
-        let direction = event.only("Direction").unwrap_or("both");
-        let is_muted = event.only("State") != Some("0");
+        let direction = event.get("Direction").unwrap_or("both");
+        let is_muted = event.get("State") != Some("0");
         for recording in &mut self.state.recordings {
             if !direction.eq_ignore_ascii_case("write") {
                 recording.is_read_muted = is_muted;
@@ -626,7 +626,7 @@ impl Channel {
 
     pub fn on_queue_join(&mut self, now: Duration, event: &Message) {
         let [Some(id), Some(queue), Some(position)] =
-            ["Uniqueid", "Queue", "Position"].map(|it| event.only(it))
+            ["Uniqueid", "Queue", "Position"].map(|it| event.get(it))
         else {
             return;
         };
@@ -652,11 +652,11 @@ impl Channel {
         let names = ["Channel", "Linkedid", "DestChannel", "DestUniqueid"].into_iter();
         if let Some(call) = &mut self.state.queue_call
             && let [Some(name), Some(interface)] =
-                ["MemberName", "Interface"].map(|it| event.only(it))
+                ["MemberName", "Interface"].map(|it| event.get(it))
         {
             call.agent = Some(Agent {
                 channel_headers: names
-                    .filter_map(|name| Some((name.into(), event.only(name)?.into())))
+                    .filter_map(|name| Some((name.into(), event.get(name)?.into())))
                     .collect(),
                 name: name.into(),
                 interface: interface.into(),

@@ -45,7 +45,7 @@ fn missing_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr>
     let since = channel
         .without_cdr_since
         .filter(|_| !is_cdr_disabled(channel.variables.plain()))?;
-    let header = |name| event.only(name).filter(|it| *it != "<unknown>");
+    let header = |name| event.get(name).filter(|it| *it != "<unknown>");
     Some(Cdr {
         linkedid: header("Linkedid").map(|it| original_channel_id(it).into()),
         from: header("CallerIDNum").unwrap_or_default().into(),
@@ -60,7 +60,7 @@ fn missing_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr>
 /// The record that a Local channel would have written at this `Hangup`.
 fn outbound_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr> {
     let call = channel.state.outbound_call.as_ref()?;
-    let linkedid = original_channel_id(event.only("Linkedid").unwrap_or_default());
+    let linkedid = original_channel_id(event.get("Linkedid").unwrap_or_default());
     let since = call.recovered_at?;
     Some(Cdr::of_outbound_call(call, linkedid, since, now.as_secs()))
 }
@@ -79,9 +79,7 @@ impl Channels {
         };
         let name = match kind {
             "ParkedCall" => event.get("ParkeeChannel"),
-            // The name of a bridge or a conference, which may be a caller's text, comes before the channel.
-            "BridgeEnter" | "BridgeLeave" | "ConfbridgeLeave" => event.only("Channel"),
-            _ if kind.starts_with("Confbridge") => None,
+            _ if kind.starts_with("Confbridge") && kind != "ConfbridgeLeave" => None,
             _ => event.get("Channel"),
         };
         let Some(name) = name else { return };
@@ -89,7 +87,7 @@ impl Channels {
             "Newchannel" => {
                 self.count += 1;
                 self.remove(now, name);
-                let unique_id = event.only("Uniqueid").unwrap_or_default();
+                let unique_id = event.get("Uniqueid").unwrap_or_default();
                 self.by_name
                     .insert(name.into(), Channel::new(self.count, unique_id));
             }
@@ -107,7 +105,7 @@ impl Channels {
                 }
             }
             "BridgeLeave" => self.leave(now, name),
-            "DTMFBegin" | "DTMFEnd" if event.only("Direction") == Some("Received") => {
+            "DTMFBegin" | "DTMFEnd" if event.get("Direction") == Some("Received") => {
                 self.on_key(name);
             }
             "DTMFBegin" | "DTMFEnd" => {}
@@ -184,7 +182,7 @@ impl Channels {
             "ParkedCall" => channel.on_parked(now, event),
             "Pickup" => {
                 let target = event
-                    .only("TargetChannel")
+                    .get("TargetChannel")
                     .and_then(|it| self.by_name.get(it));
                 let variables = target.map(|it| it.variables.plain().to_vec());
                 self.channel(name).on_pickup(&variables.unwrap_or_default());
@@ -196,7 +194,7 @@ impl Channels {
     fn on_local_bridge(&mut self, event: &Message) {
         let first_half = event.get("LocalOneChannel");
         if let Some(channel) = first_half.and_then(|it| self.by_name.get_mut(it)) {
-            channel.state.may_optimize = event.only("LocalOptimization") == Some("Yes");
+            channel.state.may_optimize = event.get("LocalOptimization") == Some("Yes");
         }
     }
 
@@ -204,7 +202,7 @@ impl Channels {
     fn on_local_optimization(&mut self, event: &Message) {
         for half in ["LocalOneChannel", "LocalTwoChannel"]
             .iter()
-            .filter_map(|it| event.only(it))
+            .filter_map(|it| event.get(it))
         {
             let successor = self.other_half(half).and_then(|(other, channel)| {
                 let mut names = self.partners(channel).map(|(name, _)| name);
@@ -238,7 +236,7 @@ impl Channels {
             Some(linkedid),
             Some(name),
             Some(unique_id),
-        ] = headers.map(|it| event.only(it))
+        ] = headers.map(|it| event.get(it))
         else {
             return;
         };
@@ -276,12 +274,12 @@ impl Channels {
 
     /// After a transfer to an application, or to a phone that still rings, the transferee runs the dialplan of the transferer's channel.
     fn on_attended_transfer(&mut self, event: &Message) {
-        let names = ["OrigTransfererChannel", "SecondTransfererChannel"].map(|it| event.only(it));
+        let names = ["OrigTransfererChannel", "SecondTransfererChannel"].map(|it| event.get(it));
         let mut transferers = names.into_iter().filter_map(|name| self.by_name.get(name?));
         let transferee = event
-            .only("TransfereeChannel")
-            .or(event.only("TransferTargetChannel"));
-        if event.only("DestType") == Some("App")
+            .get("TransfereeChannel")
+            .or(event.get("TransferTargetChannel"));
+        if event.get("DestType") == Some("App")
             && let Some(masquerade) = transferers
                 .find(|it| self.conversation_of(it).is_none() && it.previous_bridge.is_none())
                 .map(Channel::masquerade)

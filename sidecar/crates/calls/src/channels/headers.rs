@@ -75,7 +75,7 @@ impl Status {
 
     /// `None` if a value has a line break.
     pub fn of(row: &Message) -> Option<Self> {
-        if !is_intact(row, "", &STATUS) || !row.ends_with("ActionID") {
+        if !is_intact(row, "", &STATUS) || !has_whole_functions(row) {
             return None;
         }
         let header = |name| {
@@ -83,12 +83,9 @@ impl Status {
                 .filter(|value| !["", "<unknown>", "(null)"].contains(value))
         };
         let function = |name: &str| {
-            let mut values = row
-                .all("Variable")
-                .filter_map(|it| it.strip_prefix(name)?.strip_prefix('='));
-            values
-                .next()
-                .filter(|value| !value.is_empty() && values.next().is_none())
+            row.all("Variable")
+                .find_map(|it| it.strip_prefix(name)?.strip_prefix('='))
+                .filter(|value| !value.is_empty())
         };
         let name = |name| {
             header(name)
@@ -172,9 +169,22 @@ impl Status {
     }
 }
 
+/// Whether an entry of `Status` ends with a line for each of some [`FUNCTIONS`], in their order, and its `ActionID`. Asterisk prints all that are
+/// asked for, so a line break in one makes a line too many.
+fn has_whole_functions(row: &Message) -> bool {
+    let mut functions = FUNCTIONS.split(',');
+    let is_next = |it: &str| {
+        it.split_once('=')
+            .is_some_and(|(name, _)| functions.any(|it| it == name))
+    };
+    // These two are the `ActionID` and the empty line.
+    let has_no_others = row.lines_from("Variable").count() <= row.all("Variable").count() + 2;
+    has_no_others && row.ends_with("ActionID") && row.all("Variable").all(is_next)
+}
+
 /// What the dialled channel of a `DialBegin` has inherited beside its variables.
 pub fn inherited_settings(event: &Message) -> Vec<Assignment> {
-    let header = |name| event.only(name).filter(|it| !it.is_empty());
+    let header = |name| event.get(name).filter(|it| !it.is_empty());
     let settings = [
         ("CHANNEL(language)", header("DestLanguage")),
         ("CHANNEL(accountcode)", header("DestAccountCode")),

@@ -112,7 +112,7 @@ impl LateChannels {
 
 /// Whether events of this answered channel are still on their way. The legs of a recovery know their calls already.
 fn is_late(known: &Channels, name: &str, row: &Message) -> bool {
-    let bridge = row.only("BridgeId").filter(|id| !id.is_empty());
+    let bridge = row.get("BridgeId").filter(|id| !id.is_empty());
     // A step has no event until its arguments are evaluated, which may take long.
     let [application, data] =
         ["Application", "ApplicationData"].map(|it| row.get(it).unwrap_or_default());

@@ -186,7 +186,7 @@ impl Channels {
             self.remove(now, &name);
         }
         for (name, row) in listed {
-            let bridge = row.only("BridgeId").filter(|id| !id.is_empty());
+            let bridge = row.get("BridgeId").filter(|id| !id.is_empty());
             let channel = self.channel(name);
             channel.answer = Answer::Outdated;
             match (bridge, kinds.get(&bridge)) {

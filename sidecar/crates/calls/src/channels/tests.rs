@@ -19,6 +19,8 @@ struct Pbx {
     /// The priority whose arguments are being evaluated.
     evaluated: Option<u32>,
     number: String,
+    /// `CALLERID(rdnis)`, which no event shows.
+    diverted_from: String,
 }
 
 impl Pbx {
@@ -33,6 +35,7 @@ impl Pbx {
             steps: BTreeMap::new(),
             evaluated: None,
             number: "1".into(),
+            diverted_from: String::new(),
         };
         for name in names {
             pbx.event("Newchannel", name, "");
@@ -129,8 +132,10 @@ impl Pbx {
             let text = format!(
                 "Event: Status\r\n{}Type: PJSIP\r\nDNID: 10\r\nEffectiveConnectedLineNum: 2\r\nEffectiveConnectedLineName: B\r\nTimeToHangup: 0\r\n\
                  BridgeID: \r\nApplication: {application}\r\nData: \r\nNativeformats: (alaw)\r\nReadformat: alaw\r\nReadtrans: \r\nWriteformat: alaw\r\n\
-                 Writetrans: \r\nCallgroup: 0\r\nPickupgroup: 0\r\nSeconds: 1\r\nVariable: GROUP_LIST()=\r\nVariable: CONTEXT=in\r\nVariable: PRIORITY={priority}\r\nActionID: 1\r\n\r\n",
-                self.headers(&channel)
+                 Writetrans: \r\nCallgroup: 0\r\nPickupgroup: 0\r\nSeconds: 1\r\nVariable: CALLERID(rdnis)={}\r\nVariable: GROUP_LIST()=\r\n\
+                 Variable: CONTEXT=in\r\nVariable: PRIORITY={priority}\r\nActionID: 1\r\n\r\n",
+                self.headers(&channel),
+                self.diverted_from
             );
             self.channels.on_answer(
                 &channel,
@@ -274,6 +279,23 @@ fn a_dial_whose_conversation_is_over_is_not_repeated() {
     pbx.updates();
     pbx.bridge("BridgeLeave", "a", &[BOB, ALICE]);
     assert_eq!(pbx.updates()[ALICE].endpoint, None);
+}
+
+#[test]
+fn a_line_break_in_a_function_of_status_gives_the_call_up() {
+    for number in [
+        "1\nrest",
+        "1\r\nUnknown: header",
+        "1\r\nVariable: GROUP_LIST()=",
+        "1\r\nVariable: CALLERID(rdnis)=2",
+        "1\r\nActionID: 1",
+    ] {
+        let mut pbx = Pbx::new(&[ALICE]);
+        pbx.diverted_from = number.into();
+        pbx.step(ALICE, "Wait", "9");
+        assert!(pbx.updates()[ALICE].application.is_none(), "{number:?}");
+        assert_eq!(pbx.channels.take_ambiguous(), 1);
+    }
 }
 
 #[test]

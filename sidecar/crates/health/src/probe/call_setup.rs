@@ -206,7 +206,7 @@ impl Calls {
         let before = self.channels.take();
         let mut channels = BTreeMap::new();
         for entry in &list.entries {
-            let header = |name| entry.only(name).unwrap_or_default();
+            let header = |name| entry.get(name).unwrap_or_default();
             let (id, step) = (
                 header("Uniqueid"),
                 ["Context", "Exten", "Priority"].map(|it| header(it).to_owned()),

@@ -77,7 +77,7 @@ pub(super) async fn holds_up(ami: &SequentialAmi, channel: &str) -> Option<bool>
     let read = async |variable| {
         let headers = [("Channel", channel), ("Variable", variable)];
         let answer = ami.action("Getvar", &headers).await.ok()?;
-        Some(answer.message.only("Value").unwrap_or_default().to_owned())
+        Some(answer.message.get("Value").unwrap_or_default().to_owned())
     };
     // It is empty without func_channel.
     let is_hung_up = read("CHANNEL(checkhangup)").await?.parse::<u8>().ok()? != 0;

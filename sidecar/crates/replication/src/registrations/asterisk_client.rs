@@ -184,14 +184,14 @@ impl AsteriskClient<'_> {
     }
 
     async fn on_event(&mut self, ami: &Ami, event: &Message) -> Result<(), AmiError> {
-        if event.only("PeerStatus") == Some("Reachable")
+        if event.get("PeerStatus") == Some("Reachable")
             && let Some(endpoint) = event
-                .only("Peer")
+                .get("Peer")
                 .and_then(|peer| peer.strip_prefix("PJSIP/"))
         {
             return self.on_endpoint_reachable(ami, endpoint).await;
         }
-        let contact = (event.only("AOR"), event.only("URI"));
+        let contact = (event.get("AOR"), event.get("URI"));
         let (Some(aor), Some(uri)) = contact else {
             return Ok(());
         };
@@ -200,7 +200,7 @@ impl AsteriskClient<'_> {
         if found.is_some() {
             self.removed.retain(|other| **other != *id);
         }
-        let is_reachable = event.only("ContactStatus") != Some("Unreachable");
+        let is_reachable = event.get("ContactStatus") != Some("Unreachable");
         let found = found.map(|found| Registration {
             is_reachable,
             ..found
@@ -301,7 +301,7 @@ async fn unreachable(ami: &Ami) -> Result<BTreeSet<String>, AmiError> {
     };
     let unreachable = contacts
         .iter()
-        .filter(|contact| contact.only("Status") == Some("Unreachable"));
+        .filter(|contact| contact.get("Status") == Some("Unreachable"));
     Ok(unreachable
         .filter_map(|contact| Some(contact.get("ObjectName")?.to_owned()))
         .collect())
