@@ -271,6 +271,8 @@ pub const NO_MAJORITY: &str = "NoMajority";
 
 /// Problem reason, a warning: a link is too slow for the timing rules.
 pub const LINK_TOO_SLOW: &str = "LinkTooSlow";
+/// Problem reason: a security policy would keep the guard from ending Asterisk, so the node never serves.
+pub const CANNOT_KILL: &str = "GuardCannotKill";
 
 /// Problem reason, a warning: not all nodes have the same timings.
 pub const TIMINGS_DIFFER: &str = "TimingsDiffer";

@@ -181,6 +181,14 @@ impl Controller {
         if self.context.config.settings.fixed_seats.is_some() {
             self.shutdown.on_guard();
         }
+        self.diagnosis.refused_signal = None;
+        if let GuardNote::CannotKill(signal) = note {
+            tracing::error!(
+                refused = signal.name(),
+                "the guard could not kill Asterisk, so this node does not serve: see the problem GuardCannotKill"
+            );
+            return self.diagnosis.refused_signal = Some(signal);
+        }
         self.serving.on_guard(true);
         self.asterisk.supervisor.on_guard(true);
         let is_first = self.asterisk.config.current().is_none();
@@ -242,7 +250,7 @@ impl Controller {
                 self.asterisk.supervisor.on_exited(now(), 0);
                 self.published.forget_condition();
             }
-            GuardNote::Suspension(_) => {}
+            GuardNote::Suspension(_) | GuardNote::CannotKill(_) => {}
             GuardNote::Silent => self.on_guard_lost(),
             GuardNote::Terminating { grace_ends } => self.on_terminating(Some(grace_ends)),
         }
@@ -253,6 +261,7 @@ impl Controller {
         tracing::warn!("the guard of Asterisk is gone or does not answer: waiting for it");
         diagnosis::forget_pending_exit(&self.context, &mut self.history);
         self.clear_boot();
+        self.diagnosis.refused_signal = None;
         self.shutdown.on_guard_lost();
         self.serving.on_guard(false);
         self.asterisk.supervisor.on_guard(false);

@@ -146,13 +146,13 @@ impl GuardLink {
     }
 }
 
-/// The guard's state, if it answers. Without a guard no Asterisk runs: the guard's exit ends its pid namespace.
+/// The guard's answer to Hello, if it comes. Without a guard no Asterisk runs: the guard's exit ends its pid namespace.
 pub async fn read_initial_state(link: &mut GuardLink, timeout: Duration) -> Option<Event> {
     if !link.is_connected() {
         return None;
     }
     match tokio::time::timeout(timeout, link.next()).await {
-        Ok(LinkEvent::Event(event @ Event::State { .. })) => Some(event),
+        Ok(LinkEvent::Event(event @ (Event::State { .. } | Event::CannotKill(_)))) => Some(event),
         _ => None,
     }
 }

@@ -32,7 +32,7 @@ use pbx_asterisk::config::{self, BuildInputs, Replacements, Snapshot, Takeover, 
 use pbx_crds::names::HEARTBEAT_PORT;
 use pbx_crds::node_values::ADDRESS;
 use pbx_crds::node_values::Values;
-use pbx_crds::report::{Problem, SIP_SILENT};
+use pbx_crds::report::{CANNOT_KILL, Problem, SIP_SILENT};
 use pbx_crds::sidecar_config::{FencedPorts, SidecarConfig};
 use pbx_crds::status::AsteriskState;
 use pbx_crds::timing;
@@ -51,7 +51,13 @@ use crate::{Outcome, firewall, terminal};
 
 const BOOT_TIMEOUT: Duration = Duration::from_mins(2);
 /// How the reasons begin that no further server ends.
-const FATAL_REASONS: [&str; 4] = ["AsteriskCrashLoop", "ConfigInvalid", "Fence", SIP_SILENT];
+const FATAL_REASONS: [&str; 5] = [
+    "AsteriskCrashLoop",
+    "ConfigInvalid",
+    "Fence",
+    CANNOT_KILL,
+    SIP_SILENT,
+];
 const WITHOUT_VOTER: &str = "without a voter, crashes of Asterisk and planned moves work as ever, and the active goes on when the standby is lost (onQuorumLoss: Continue). \
                              If the active's machine is lost, nobody serves until a person has made sure that it is off, and runs pbxctl force on the other";
 const WITHOUT_REAL_TIME: &str = "asterisk.service starts Asterisk with -p, for real-time priority. Under pbx-ha it has normal priority: a busy real-time Asterisk \

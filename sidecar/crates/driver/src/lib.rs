@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pbx_core::{BootTime, FoundAtStart, GuardEvent};
 use pbx_guard::deadline::SuspendPolicy;
-use pbx_guard::protocol::{Command, Event, ExitKind, NO_RUN, RunId, StartRefusal};
+use pbx_guard::protocol::{Command, Event, ExitKind, NO_RUN, RefusedSignal, RunId, StartRefusal};
 
 /// A run shorter than this counts towards a crash loop.
 const QUICK_EXIT_THRESHOLD: Duration = Duration::from_secs(10);
@@ -51,6 +51,8 @@ pub enum GuardNote {
     Draining,
     /// The guard does not answer. It reports what runs when it does again.
     Silent,
+    /// The guard could not end Asterisk, and so starts none. To the core that is a node without a guard.
+    CannotKill(RefusedSignal),
     /// What the guard can do about a lost majority. Only told if suspensions are wanted.
     Suspension(SuspensionSupport),
     /// The pod is terminating.
@@ -335,8 +337,12 @@ impl Driver {
 
     /// The guard reports.
     pub fn on_event(&mut self, now: BootTime, event: Event, orders: &mut Vec<Order>) {
-        self.answer_due_at = None;
+        // A guard that cannot kill answers no order, so the core must still learn of its silence.
+        if !matches!(event, Event::CannotKill(_)) {
+            self.answer_due_at = None;
+        }
         match event {
+            Event::CannotKill(signal) => orders.push(Order::Note(GuardNote::CannotKill(signal))),
             Event::State {
                 run, deadline_ns, ..
             } => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use crate::kill_check::{self, StandIn};
 use crate::pbx::PbxOptions;
 use crate::seed::Seed;
 
@@ -31,6 +32,8 @@ pub enum Mode {
     Pbx(PbxOptions),
     /// The leash (started by the guard only, its socket on standard input).
     Leash(Vec<OsString>),
+    /// A process on which the guard tries its signals (started by the guard only).
+    KillCheck(StandIn),
     /// PID 1 of the sidecar's container.
     Sidecar(Vec<OsString>),
     /// Copy this binary into a directory.
@@ -95,6 +98,11 @@ pub fn parse(arguments: &[OsString]) -> Result<Mode, ArgumentsError> {
         Some("--version" | "-V") => Ok(Mode::Print(VERSION)),
         Some("pbx") => parse_pbx(rest).map(Mode::Pbx),
         Some("leash") => parse_command("leash", rest).map(Mode::Leash),
+        Some(kill_check::MODE) => match rest {
+            [name] if name == StandIn::PARENT => Ok(Mode::KillCheck(StandIn::Parent)),
+            [name] if name == StandIn::CHILD => Ok(Mode::KillCheck(StandIn::Child)),
+            _ => Err(ArgumentsError::Mode),
+        },
         Some("sidecar") => parse_command("sidecar", rest).map(Mode::Sidecar),
         Some("install") => match rest {
             [directory] => Ok(Mode::Install(directory.into())),

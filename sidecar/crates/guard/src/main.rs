@@ -30,6 +30,7 @@ fn run(mode: Mode) -> ExitCode {
     match mode {
         Mode::Pbx(options) => exit_code(pbx::run(options), pbx::PbxError::reason),
         Mode::Leash(command) => exit_code(leash::run(&command), leash::LeashError::reason),
+        Mode::KillCheck(stand_in) => exit_code(stand_in.run(), |_| "KillCheck"),
         Mode::Sidecar(command) => match sidecar::run(&command) {
             Ok(code) => code,
             Err(error) => exit_code(Err(error), sidecar::SidecarError::reason),

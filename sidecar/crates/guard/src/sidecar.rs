@@ -84,8 +84,16 @@ struct Supervisor<'a> {
 impl Supervisor<'_> {
     /// Runs one iteration; returns an exit code if the guard is to end.
     fn step(&mut self, signals: &Signals) -> Option<u8> {
-        if let Some(signal) = signals.take().terminate {
-            self.forward(signal);
+        if let Some(signal) = signals.take().terminate
+            && let Err(error) = self.forward(signal)
+        {
+            // The end of the container or unit kills the sidecar, which would otherwise run until the end of the grace period.
+            log(
+                Level::Error,
+                "the sidecar cannot be told to end: let the security policy allow signals among the guard's processes",
+                &[("error", &error)],
+            );
+            return Some(1);
         }
         let ended = self.reap_all();
         if let Some(code) = ended.and_then(|kind| self.on_ended(kind)) {
@@ -98,11 +106,12 @@ impl Supervisor<'_> {
         }
     }
 
-    fn forward(&mut self, signal: Signal) {
+    fn forward(&mut self, signal: Signal) -> rustix::io::Result<()> {
         self.is_terminating = true;
-        if let State::Running(pid) = self.state {
-            // The sidecar is not reaped, so its pid is still valid. If it is dead, the signal is not needed.
-            let _ = kill_process(pid, signal);
+        match self.state {
+            // The sidecar is not reaped, so its pid is still valid.
+            State::Running(pid) => kill_process(pid, signal),
+            State::Waiting { .. } => Ok(()),
         }
     }
 

@@ -10,9 +10,10 @@ use pbx_asterisk::requirements;
 use pbx_asterisk::sip_readiness::Inventory;
 use pbx_core::{Epoch, Seat};
 use pbx_crds::asterisk_exit::AsteriskExit;
+use pbx_crds::report::{CANNOT_KILL, Problem};
 use pbx_crds::status::AsteriskStatus;
 use pbx_driver::GuardNote;
-use pbx_guard::protocol::ExitKind;
+use pbx_guard::protocol::{ExitKind, RefusedSignal};
 use pbx_guard::seed::not_copied;
 use rustix::process::Signal;
 
@@ -35,11 +36,31 @@ pub(crate) struct AsteriskDiagnosis {
     served_epoch: Option<Epoch>,
     /// The sidecar has told this Asterisk to end with its last call.
     is_draining: bool,
+    /// Why the present guard starts no Asterisk.
+    pub(crate) refused_signal: Option<RefusedSignal>,
 }
 
 impl AsteriskDiagnosis {
     pub(crate) fn last_exit(&self) -> Option<&AsteriskExit> {
         self.last_exit.as_ref()
+    }
+
+    /// The problem of a guard that could not end Asterisk.
+    pub(crate) fn kill_problem(&self, context: &Context) -> Option<Problem> {
+        let (node, signal) = (&context.config.node, self.refused_signal?.name());
+        let remedy = if context.config.resource_namespace().is_some() {
+            "set spec.asterisk.podSecurityContext.appArmorProfile to a profile that allows signals among a container's processes, \
+             or to Unconfined, and keep runAsUser and runAsGroup; with SELinux or seccomp, change that policy"
+        } else {
+            "let AppArmor, SELinux or SystemCallFilter allow signals among the processes of pbx-ha-asterisk, and run systemctl \
+             restart pbx-ha-asterisk there"
+        };
+        Some(Problem {
+            reason: CANNOT_KILL.into(),
+            message: format!(
+                "{node} starts no Asterisk, which it could not stop for a failover: a security policy refuses {signal} there; {remedy}"
+            ),
+        })
     }
 
     /// For the report, which adds the state.
@@ -102,7 +123,10 @@ impl AsteriskDiagnosis {
                     )
                 });
             }
-            GuardNote::Silent | GuardNote::Terminating { .. } | GuardNote::Suspension(_) => {}
+            GuardNote::Silent
+            | GuardNote::CannotKill(_)
+            | GuardNote::Terminating { .. }
+            | GuardNote::Suspension(_) => {}
         }
     }
 

@@ -281,6 +281,7 @@ impl Controller {
         let behind = behind.or_else(|| self.calls_behind_problem());
         let of_files = self.call_records_problem().or_else(refused_path_problem);
         let cannot_write = self.write_fault.problem(context, &self.health);
+        let cannot_kill = self.diagnosis.kill_problem(context);
         let inputs = ReportInputs {
             view,
             replication: &replication,
@@ -308,6 +309,7 @@ impl Controller {
                 .map(|built_config| built_config.snapshot.hash.as_str()),
             problem: suspended
                 .as_ref()
+                .or(cannot_kill.as_ref())
                 .or(self.asterisk.crash_loop())
                 .or(configs.fatal_problem())
                 .or(self.traffic.endpoints.problem())

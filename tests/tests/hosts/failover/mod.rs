@@ -6,6 +6,7 @@ mod first_promotion;
 mod heartbeat_key;
 mod last_server;
 mod quorum;
+mod refused_signals;
 mod short_troubles;
 mod suspension;
 mod timings;

@@ -14,6 +14,9 @@ pub enum PbxError {
     /// It could not become the parent of orphans.
     #[error("failed to become the reaper of orphans")]
     BecomeReaper(#[source] io::Error),
+    /// The processes on which it tries its signals could not be run.
+    #[error("failed to check that Asterisk can be killed; is /proc mounted?")]
+    KillCheck(#[source] io::Error),
     /// The socket could not be opened.
     #[error("failed to listen on {}: its directory must exist and be writable", path.display())]
     Listen {
@@ -33,6 +36,7 @@ impl PbxError {
         match self {
             Self::BlockSignals(_) => "BlockSignals",
             Self::BecomeReaper(_) => "BecomeReaper",
+            Self::KillCheck(_) => "KillCheck",
             Self::Listen { .. } => "Listen",
             Self::Poll(_) => "Poll",
         }

@@ -3,7 +3,8 @@
 //!
 //! It never starts Asterisk by itself, never ends because Asterisk did, and stops it only when ordered
 //! to, when its deadline has passed and the kernel did not (the backup), or shortly before kubelet
-//! would. Loss of the sidecar's connection changes nothing: the deadline stands.
+//! would. Loss of the sidecar's connection changes nothing: the deadline stands. A guard that has failed its
+//! [kill check](crate::kill_check) starts nothing, and stays to tell the sidecar so.
 //!
 //! Each turn of the loop handles what is ready in a fixed order, without waiting: ended threads, signals and dead children, then the
 //! leash's reports, then the sidecar, then the time. A leash's last reports are thus read before its run is finished, and its confirmations
@@ -23,11 +24,12 @@ use crate::child::{Reaped, reap};
 use crate::connection::{Connection, ConnectionError, listen};
 use crate::deadline::{SuspendPolicy, Termination, Verdict};
 use crate::exit_detection::WATCHED_THREADS;
+use crate::kill_check::refused_signal;
 use crate::leash_link::Report;
 use crate::log::{Level, log, log_error};
 use crate::memory::lock_memory;
 use crate::process::{AsteriskProcess, Outcome, log_exit};
-use crate::protocol::{Command, Event, RunId, StartRefusal};
+use crate::protocol::{Command, Event, RefusedSignal, RunId, StartRefusal};
 use crate::schedule::raise_priority;
 use crate::signals::Signals;
 use crate::{boot_now_ns, timespec_until};
@@ -97,6 +99,8 @@ struct Ready {
 struct Guard {
     options: PbxOptions,
     signals: Signals,
+    /// What the kill check has found.
+    refused_signal: Option<RefusedSignal>,
     listener: UnixListener,
     /// Asterisk runs without it, if it cannot be opened.
     root_listener: Option<UnixListener>,
@@ -116,6 +120,14 @@ impl Guard {
         let signals = Signals::block().map_err(PbxError::BlockSignals)?;
         // Adopt processes that outlive the leash, even when the guard is not PID 1.
         set_child_subreaper(Some(getpid())).map_err(|e| PbxError::BecomeReaper(e.into()))?;
+        let refused_signal = refused_signal().map_err(PbxError::KillCheck)?;
+        if let Some(signal) = refused_signal {
+            log(
+                Level::Error,
+                "Asterisk could not be killed here, and is not started: let the security policy (AppArmor, SELinux or seccomp) allow signals among the guard's processes, and restart the guard",
+                &[("refused", &signal.name())],
+            );
+        }
         let listener = listen(&options.socket).map_err(|source| PbxError::Listen {
             path: options.socket.clone(),
             source,
@@ -129,6 +141,7 @@ impl Guard {
             root_listener: listen(&crate::root_folder::socket_of(&options.socket)).ok(),
             options,
             signals,
+            refused_signal,
             listener,
             connection: None,
             process: None,
@@ -405,6 +418,8 @@ impl Guard {
     fn on_command(&mut self, command: Command) {
         match command {
             Command::Hello => self.on_hello(),
+            Command::Exit => self.begin_exit(),
+            _ if self.refused_signal.is_some() => {}
             Command::Start { deadline_ns } => self.on_start(deadline_ns),
             Command::Arm { run, deadline_ns } => {
                 self.on_arm(run, deadline_ns, true);
@@ -413,7 +428,6 @@ impl Guard {
                 self.on_arm(run, deadline_ns, false);
             }
             Command::Stop { run } => self.on_stop(run),
-            Command::Exit => self.begin_exit(),
             Command::AskSuspension => {
                 self.policy.get_or_insert_default();
                 self.emit(Event::CanSuspend);
@@ -433,7 +447,8 @@ impl Guard {
         if let Some(connection) = &mut self.connection {
             connection.enable_events();
         }
-        self.emit(self.state());
+        let refusal = self.refused_signal.map(Event::CannotKill);
+        self.emit(refusal.unwrap_or_else(|| self.state()));
         if let Some(termination) = self.termination {
             self.emit(termination.into());
         }

@@ -5,7 +5,7 @@
 //! fixed sizes, so a frame that is longer or shorter than its message is an error.
 //! Left out: sockets, and what a message does (`pbx/`).
 //!
-//! Every `Start` is answered by exactly one of [`Event::Started`], [`Event::StartRefused`], and
+//! Unless the guard [cannot kill](Event::CannotKill), every `Start` is answered by exactly one of [`Event::Started`], [`Event::StartRefused`], and
 //! [`Event::Exited`] for a run that was never announced (Asterisk could not be executed, or was
 //! stopped or outlived its deadline before it was).
 
@@ -84,7 +84,7 @@ pub enum Command {
 /// The guard's reports to the sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The answer to [`Command::Hello`], always the first event of a connection.
+    /// The answer to [`Command::Hello`], and the first event of a connection unless that is [`Event::CannotKill`].
     State {
         /// The present run, from the order to start until everything of it is gone.
         run: Option<RunId>,
@@ -170,6 +170,41 @@ pub enum Event {
         /// Why.
         obstacle: Obstacle,
     },
+    /// Answers [`Command::Hello`] in the place of [`Event::State`]: this guard could not end Asterisk, so it takes no order but [`Command::Exit`].
+    /// It is sent as an [`Event::ArmRefused`] of [`NO_RUN`]. A sidecar before 0.6.0 ignores that, and goes on as without a guard.
+    CannotKill(RefusedSignal),
+}
+
+/// A signal that the guard needs, and that did not end a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RefusedSignal {
+    /// SIGKILL from the guard to its child.
+    Kill,
+    /// SIGKILL from the kernel to the child of a process that has died.
+    ParentDeath,
+}
+
+impl RefusedSignal {
+    /// For a message.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Kill => "SIGKILL",
+            Self::ParentDeath => "the parent-death signal",
+        }
+    }
+
+    /// Far from the deadlines of the commands that ask by [`NO_RUN`], which an earlier guard's refusal repeats.
+    fn code(self) -> u64 {
+        match self {
+            Self::Kill => u64::MAX,
+            Self::ParentDeath => u64::MAX - 1,
+        }
+    }
+
+    fn of_code(code: u64) -> Option<Self> {
+        let all = [Self::Kill, Self::ParentDeath];
+        all.into_iter().find(|it| it.code() == code)
+    }
 }
 
 /// What keeps the leash from suspending Asterisk. Of several, the greatest is reported.
@@ -408,6 +443,9 @@ impl Event {
                     .bool(requested)
                     .end();
             }
+            Self::CannotKill(signal) => {
+                Frame::begin(out, 69).u64(NO_RUN.0).u64(signal.code()).end();
+            }
             Self::CanSuspend => Frame::begin(out, 73).end(),
             Self::NotSuspended { run, obstacle } => {
                 Frame::begin(out, 75).u64(run.0).u8(obstacle.code()).end();
@@ -451,10 +489,11 @@ impl Event {
                 run: RunId(fields.u64()?),
                 deadline_ns: fields.u64()?,
             },
-            69 => Self::ArmRefused {
-                run: RunId(fields.u64()?),
-                deadline_ns: fields.u64()?,
-            },
+            69 => {
+                let (run, deadline_ns) = (RunId(fields.u64()?), fields.u64()?);
+                let signal = RefusedSignal::of_code(deadline_ns).filter(|_| run == NO_RUN);
+                signal.map_or(Self::ArmRefused { run, deadline_ns }, Self::CannotKill)
+            }
             70 => Self::Exited {
                 run: RunId(fields.u64()?),
                 status: fields.exit_kind()?,

@@ -54,6 +54,8 @@ fn events() -> Vec<Event> {
             run: RUN,
             deadline_ns: 2,
         },
+        Event::CannotKill(RefusedSignal::Kill),
+        Event::CannotKill(RefusedSignal::ParentDeath),
         exited(ExitKind::Code(255), true),
         exited(ExitKind::Signal(9), false),
         exited(ExitKind::SpawnError(2), false),
