@@ -27,7 +27,7 @@ pub enum Reaped {
 }
 
 /// Executes `command` (the program first) with default signals and an empty standard input; the
-/// kernel kills it when the calling thread ends, however it ends. Returns once it is executed.
+/// kernel kills it when the calling thread ends, however it ends, unless a security module [refuses that](crate::kill_check). Returns once it is executed.
 ///
 /// A program with set-user-ID or file capabilities, or one that changes its user itself, loses that
 /// parent-death signal (prctl(2), `PR_SET_PDEATHSIG`): start it as the user that it shall run as.
@@ -132,11 +132,8 @@ pub fn exit_kind(status: WaitStatus) -> ExitKind {
     }
 }
 
-/// Sends `SIGKILL` to every child of this thread and returns how many it reached. Those that it has
-/// no right to kill do not count.
-pub fn kill_children() -> io::Result<usize> {
+/// Sends `SIGKILL` to every child of this thread. Returns those that it reached, and those that it has no right to kill.
+pub(crate) fn kill_children() -> io::Result<(Vec<Pid>, Vec<Pid>)> {
     let children = fs::read_to_string("/proc/thread-self/children")?;
-    Ok(parse_pids(&children)
-        .filter(|&pid| kill_process(pid, Signal::KILL).is_ok())
-        .count())
+    Ok(parse_pids(&children).partition(|&pid| kill_process(pid, Signal::KILL).is_ok()))
 }

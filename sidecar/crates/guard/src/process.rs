@@ -103,6 +103,7 @@ pub(crate) struct AsteriskProcess {
     is_leash_reaped: bool,
     is_asterisk_reaped: bool,
     kill_reason: KillReason,
+    is_kill_refused: bool,
     outcome: Option<Outcome>,
 }
 
@@ -145,6 +146,7 @@ impl AsteriskProcess {
             is_leash_reaped: false,
             is_asterisk_reaped: false,
             kill_reason: KillReason::None,
+            is_kill_refused: false,
             outcome: None,
         })
     }
@@ -338,7 +340,7 @@ impl AsteriskProcess {
         self.kill_reason = self.kill_reason.max(KillReason::ByGuard);
         if !self.is_leash_reaped {
             // Not reaped, so the pid is still the leash's.
-            let _ = kill_process(self.leash, Signal::KILL);
+            self.is_kill_refused |= kill_process(self.leash, Signal::KILL).is_err();
             self.lower_asterisk_priority();
         }
     }
@@ -356,6 +358,11 @@ impl AsteriskProcess {
         self.kill_reason != KillReason::None
     }
 
+    /// Whether the guard had to kill the leash, or an Asterisk that is left without it, and was not allowed to.
+    pub(crate) fn is_kill_refused(&self) -> bool {
+        self.is_kill_refused
+    }
+
     /// Whether the leash is reaped, so that only leftover processes remain.
     pub(crate) fn is_ending(&self) -> bool {
         self.is_leash_reaped
@@ -369,18 +376,26 @@ impl AsteriskProcess {
         }
         let is_gone = !has_children || self.kill_leftovers();
         let killed = Outcome::Exited(ExitKind::Signal(libc::SIGKILL));
-        is_gone.then(|| self.outcome.unwrap_or(killed))
+        (is_gone && !self.is_kill_refused).then(|| self.outcome.unwrap_or(killed))
     }
 
     /// Kills every child of the guard; true if none was left that it could kill, and Asterisk is
     /// not among those it could not.
-    fn kill_leftovers(&self) -> bool {
+    fn kill_leftovers(&mut self) -> bool {
         match kill_children() {
-            Ok(reached) => reached == 0 && (self.asterisk.is_none() || self.is_asterisk_reaped),
+            Ok((reached, refused)) => {
+                // A leash can die between starting Asterisk and reporting its pid.
+                let may_be_asterisk = |pid: &Pid| self.asterisk.is_none_or(|it| it == *pid);
+                self.is_kill_refused |=
+                    self.outcome.is_none() && refused.iter().any(may_be_asterisk);
+                reached.is_empty() && (self.asterisk.is_none() || self.is_asterisk_reaped)
+            }
             // Without /proc only Asterisk's own pid is known. It is not reaped, so the pid has not been reused.
             Err(_) => match self.asterisk {
                 Some(pid) if !self.is_asterisk_reaped => {
-                    kill_process(pid, Signal::KILL) == Err(Errno::SRCH)
+                    let killed = kill_process(pid, Signal::KILL);
+                    self.is_kill_refused |= killed.is_err_and(|error| error != Errno::SRCH);
+                    killed == Err(Errno::SRCH)
                 }
                 Some(_) => true,
                 None => false,

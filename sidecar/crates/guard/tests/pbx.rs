@@ -362,3 +362,35 @@ fn an_idle_guard_terminates_on_exit_alone() {
     sidecar.send(Command::Exit);
     assert_eq!(guard.exit_status().code(), Some(0));
 }
+
+/// A program that changes its user loses its parent-death signal, and a guard without `CAP_KILL` may not signal it.
+#[test]
+#[ignore = "needs root"]
+fn an_asterisk_that_outlives_its_leash_ends_with_the_guards_container_as_root() {
+    let _alone = serialize_test();
+    let mut container = std::process::Command::new("unshare");
+    container.args(["--pid", "--kill-child", "--mount-proc"]);
+    container.args(["setpriv", "--bounding-set=-kill", support::PROGRAM]);
+    let as_nobody = ["setpriv", "--reuid=65534", "sleep", "60"];
+    let mut guard = Guard::start_by(container, &[], &as_nobody);
+    let mut sidecar = guard.connect_with_hello();
+    sidecar.send(Command::Start { deadline_ns: None });
+    let Event::Started { run, .. } = sidecar.next() else {
+        panic!("a guard that can kill its own processes starts Asterisk");
+    };
+    // The guard's pids are those of its namespace.
+    let asterisk = support::only_child(support::only_child(support::only_child(guard.pid())));
+    let begin = std::time::Instant::now();
+    while support::status_number(asterisk, "Uid:") == 0 {
+        assert!(begin.elapsed() < TIMEOUT, "it stays root");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+
+    let deadline_ns = boot_now_ns() + 300 * MS;
+    sidecar.send(Command::Arm { run, deadline_ns });
+    assert_eq!(sidecar.next(), Event::Armed { run, deadline_ns });
+    let died_at_ns = died_at_ns(asterisk, TIMEOUT).expect("Asterisk ends");
+    assert!(died_at_ns >= deadline_ns);
+    assert_eq!(guard.exit_status().code(), Some(1));
+    assert!(sidecar.is_closed(), "no word of an exit");
+}

@@ -6,6 +6,7 @@ mod gui;
 mod mariadb;
 mod office;
 mod package;
+mod refused_signals;
 mod replacement;
 mod rights;
 mod root_inputs;

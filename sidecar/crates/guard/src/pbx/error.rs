@@ -25,6 +25,11 @@ pub enum PbxError {
         /// The OS error.
         source: io::Error,
     },
+    /// Asterisk may still run. Only the end of the guard's container or unit can kill it.
+    #[error(
+        "no right to kill Asterisk, so the guard exits and leaves that to its container or unit: start Asterisk as the guard's user, and let the security policy allow the guard's signals to it"
+    )]
+    KillRefused,
     /// Waiting failed.
     #[error("failed to wait for events")]
     Poll(#[source] io::Error),
@@ -38,6 +43,7 @@ impl PbxError {
             Self::BecomeReaper(_) => "BecomeReaper",
             Self::KillCheck(_) => "KillCheck",
             Self::Listen { .. } => "Listen",
+            Self::KillRefused => "KillRefused",
             Self::Poll(_) => "Poll",
         }
     }

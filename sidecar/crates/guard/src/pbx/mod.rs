@@ -54,7 +54,7 @@ pub struct PbxOptions {
     pub command: Vec<OsString>,
 }
 
-/// Runs the guard until the sidecar orders its exit or the grace period ends.
+/// Runs the guard until the sidecar orders its exit, the grace period ends, or a kill is refused.
 pub fn run(options: PbxOptions) -> Result<(), PbxError> {
     raise_priority();
     let mut guard = Guard::prepare(options)?;
@@ -76,6 +76,15 @@ pub fn run(options: PbxOptions) -> Result<(), PbxError> {
             guard.handle_commands();
         }
         guard.enforce_deadlines();
+        // The end of PID 1 kills its namespace without asking any policy, and systemd empties a unit before it starts it again. The sidecar is
+        // told nothing: it must not take Asterisk for stopped.
+        if guard
+            .process
+            .as_ref()
+            .is_some_and(AsteriskProcess::is_kill_refused)
+        {
+            return Err(PbxError::KillRefused);
+        }
         if guard.is_exiting && guard.process.is_none() {
             return Ok(());
         }

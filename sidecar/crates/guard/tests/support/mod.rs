@@ -17,6 +17,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use tempfile::TempDir;
 
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_pbx-guard");
 /// How long anything may take before a test fails.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const MS: u64 = 1_000_000;
@@ -41,8 +42,13 @@ impl Guard {
     }
 
     pub(crate) fn start_with(options: &[&str], command: &[&str]) -> Self {
+        Self::start_by(Process::new(PROGRAM), options, command)
+    }
+
+    /// `launcher` ends with [`PROGRAM`].
+    pub(crate) fn start_by(mut launcher: Process, options: &[&str], command: &[&str]) -> Self {
         let directory = TempDir::new().unwrap();
-        let process = Process::new(env!("CARGO_BIN_EXE_pbx-guard"))
+        let process = launcher
             .arg("pbx")
             .arg("--socket")
             .arg(directory.path().join("guard.sock"))
@@ -218,6 +224,11 @@ pub(crate) fn parent_of(pid: Pid) -> Pid {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).unwrap();
     let after_name = stat.rsplit(") ").next().unwrap();
     Pid::from_raw(after_name.split(' ').nth(1).unwrap().parse().unwrap()).unwrap()
+}
+
+pub(crate) fn only_child(pid: Pid) -> Pid {
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
+    Pid::from_raw(children.trim().parse().unwrap()).unwrap()
 }
 
 pub(crate) fn kill(pid: Pid, signal: Signal) {
