@@ -7,7 +7,8 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
-const BACKLOG: i32 = 256;
+/// The kernel's default maximum. A client whose SYN finds the queue full repeats it only after a second, when a probe may have failed.
+const BACKLOG: i32 = 4096;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Spawns `serve` with a listener on `address`. An error is that of the first attempt: the task goes on trying until the port is free.

@@ -42,13 +42,17 @@ impl Reader {
     }
 }
 
+/// Whether a request is from loopback, or forwarded by a peer.
+#[derive(Clone, Copy)]
+pub struct IsLocal(pub bool);
+
 #[derive(Clone)]
 pub struct Access {
     pub token: Token,
     pub is_token_required: bool,
 }
 
-/// Adds the [`Reader`] to a request, or refuses it.
+/// Adds the [`Reader`] and [`IsLocal`] to a request, or refuses it.
 pub async fn check(State(access): State<Access>, mut request: Request, next: Next) -> Response {
     let extensions = request.extensions();
     let from = extensions.get::<ConnectInfo<SocketAddr>>();
@@ -92,6 +96,9 @@ pub async fn check(State(access): State<Access>, mut request: Request, next: Nex
         Reader::Anonymous
     };
     request.extensions_mut().insert(reader);
+    request
+        .extensions_mut()
+        .insert(IsLocal(is_local || is_forwarded));
     next.run(request).await
 }
 

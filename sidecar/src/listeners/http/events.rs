@@ -21,7 +21,7 @@ use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
 
-use super::access::Reader;
+use super::access::{IsLocal, Reader};
 use super::{HttpState, page_events};
 
 /// The interval of the comments that show the reader, and any proxy, that the stream is alive.
@@ -102,9 +102,10 @@ pub async fn jobs(State(shared): State<HttpState>) -> Response {
 pub async fn events(
     State(shared): State<HttpState>,
     axum::Extension(reader): axum::Extension<Reader>,
+    axum::Extension(is_local): axum::Extension<IsLocal>,
     RawQuery(query): RawQuery,
 ) -> Response {
-    let Ok(permit) = shared.event_clients.clone().try_acquire_owned() else {
+    let Some(permit) = shared.event_clients.admit(is_local) else {
         let message = "too many event streams: close some\n";
         return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     };

@@ -1,4 +1,4 @@
-//! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections) with [`request_line`], [`operator`] (its TLS), [`access`] (who may read),
+//! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections) with [`places`] and [`request_line`], [`stream_limit`], [`operator`] (its TLS), [`access`] (who may read),
 //! [`status`] (read-only endpoints),
 //! [`events`], [`page`] and [`page_events`] (for browsers), [`flights`] (the flight recorder), [`actions`], [`backup`], [`stored_backups`], [`trash`], [`server_routes`] and [`call_records`] (these need the token), [`forecast`] (a switchover's dry run),
 //! [`forward`] (requests for another node), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
@@ -18,11 +18,13 @@ mod memory_trim;
 mod operator;
 mod page;
 mod page_events;
+mod places;
 mod request_line;
 mod server;
 mod server_routes;
 mod status;
 mod stored_backups;
+mod stream_limit;
 mod trash;
 mod websocket;
 
@@ -43,12 +45,13 @@ use pbx_replication::StoredData;
 use pbx_replication::backup::Backups;
 use pbx_replication::call_records::CallRecords;
 use pbx_replication::managed_dir::ManagedDir;
-use tokio::sync::{Mutex, Semaphore, mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 
 use self::access::Access;
 use self::events::JobList;
 pub use self::operator::OperatorPort;
 pub use self::server::{ClientSocket, OverTls, Transport, serve, serve_with_sockets};
+use self::stream_limit::StreamLimit;
 use crate::backups::StoredBackups;
 use crate::host_checks::HostChecks;
 use crate::kubernetes::operator_trust::OperatorTrust;
@@ -108,8 +111,8 @@ struct HttpState {
     host: HostChecks,
     jobs: JobList,
     forecasts: Arc<Mutex<mpsc::Sender<ForecastRequest>>>,
-    streams: Arc<Semaphore>,
-    event_clients: Arc<Semaphore>,
+    streams: StreamLimit,
+    event_clients: StreamLimit,
 }
 
 /// What the operator is served.
@@ -149,11 +152,11 @@ pub fn router(inputs: HttpInputs) -> Router {
         host: inputs.host,
         jobs,
         forecasts: Arc::new(Mutex::new(inputs.forecasts)),
-        streams: Arc::new(Semaphore::new(MAX_STREAMS)),
-        event_clients: Arc::new(Semaphore::new(MAX_EVENT_CLIENTS)),
+        streams: StreamLimit::new(MAX_STREAMS),
+        event_clients: StreamLimit::new(MAX_EVENT_CLIENTS),
     };
     tokio::spawn(memory_trim::watch(
-        shared.event_clients.clone(),
+        shared.event_clients.common.clone(),
         MAX_EVENT_CLIENTS,
     ));
     let router = Router::new()

@@ -18,12 +18,13 @@ use pbx_api::tls::Tls;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
+use super::places::Places;
 use super::{OperatorPort, request_line};
 use crate::listeners::fd_limit;
 
-/// Further connections are closed at once. Also capped at a quarter of the descriptor limit.
+/// Each further connection takes the place of another. Also capped at a quarter of the descriptor limit.
 const MAX_CONNECTIONS: usize = 4096;
 /// The timeout for reading a request's head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +36,8 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after a failed `accept`, such as when descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// A full port is logged at most this often.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Whether a request came over TLS, or on a peer's encrypted stream.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +75,7 @@ pub enum Transport {
     Tls(Tls),
 }
 
-/// Serves `router` on `listener` until the process ends; `on_dropped` gets the reason for each refused client.
+/// Serves `router` on `listener` until the process ends; `on_dropped` gets the reason for each client that is dropped.
 pub async fn serve(
     listener: TcpListener,
     transport: Transport,
@@ -98,26 +101,25 @@ async fn accept(
     (router, has_sockets): (Router, bool),
     on_dropped: OnDropped,
 ) {
-    let permits = MAX_CONNECTIONS.min(fd_limit::soft_limit() / 4);
-    let permits = Arc::new(Semaphore::new(permits));
+    let places = Places::new(MAX_CONNECTIONS.min(fd_limit::soft_limit() / 4));
+    let mut logged_at = None::<Instant>;
     loop {
         let Ok((socket, from)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let Ok(permit) = permits.clone().try_acquire_owned() else {
+        if let Some(client) = places.make_room() {
             on_dropped.report("HttpCrowd");
-            if let Transport::PlainAndOperator(operator) = transport.clone()
-                && let Some(place) = operator.spare_place(from.ip())
-            {
-                let (on_dropped, _) = (on_dropped.clone(), set_socket_options(&socket));
-                tokio::spawn(async move { operator.serve(socket, from, place, &on_dropped).await });
+            if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+                logged_at = Some(Instant::now());
+                let port = listener.local_addr().ok().map(|it| it.port());
+                tracing::warn!(port, %client, "a port is full: closing the oldest connections of the client that holds the most");
             }
-            continue;
-        };
+        }
+        let (place, eviction) = places.take(from.ip()).await;
         let (transport, router, on_dropped) =
             (transport.clone(), router.clone(), on_dropped.clone());
-        tokio::spawn(async move {
+        tokio::spawn(eviction.or_end_of(Box::pin(async move {
             // A client that has already gone is not worth a log line.
             let _ = set_socket_options(&socket);
             let mut extensions = Extensions::new();
@@ -126,7 +128,7 @@ async fn accept(
             }
             match transport {
                 Transport::PlainAndOperator(operator) if begins_tls(&socket).await => {
-                    Box::pin(operator.serve(socket, from, permit, &on_dropped)).await;
+                    Box::pin(operator.serve(socket, from, place, &on_dropped)).await;
                 }
                 Transport::Plain | Transport::PlainAndOperator(_) => {
                     let own = OwnAddress(socket.local_addr().ok());
@@ -139,7 +141,7 @@ async fn accept(
                     Err(error) => on_dropped.report(error.reason()),
                 },
             }
-        });
+        })));
     }
 }
 

@@ -19,7 +19,7 @@ use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::HttpState;
-use super::access::Reader;
+use super::access::{IsLocal, Reader};
 use crate::metrics::Metrics;
 
 /// An empty line this often shows a reader that the stream is alive.
@@ -77,8 +77,9 @@ pub async fn status(
 pub async fn stream(
     State(shared): State<HttpState>,
     Extension(reader): Extension<Reader>,
+    Extension(is_local): Extension<IsLocal>,
 ) -> Response {
-    let Ok(permit) = shared.streams.clone().try_acquire_owned() else {
+    let Some(permit) = shared.streams.admit(is_local) else {
         return (
             StatusCode::SERVICE_UNAVAILABLE,
             "too many streams: close some\n",

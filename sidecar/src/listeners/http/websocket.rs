@@ -1,23 +1,24 @@
 //! SysAdm's events over websockets: `/sysadm`, and `/sysadm/bridge` for clients that reach the other nodes through this one. SysAdm's own client
 //! knows only `/`, and distinguishes server from bridge by port.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use pbx_compat::sysadm::Sysadm;
 use pbx_compat::sysadm::codec::MAX_TEXT_BYTES;
 use pbx_compat::sysadm::server::{End, OriginalFormat, TextTransport};
 use pbx_support::metrics::count_reason;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tungstenite::error::ProtocolError;
 
+use super::access::IsLocal;
+use super::stream_limit::StreamLimit;
 use crate::metrics::Metrics;
 
 /// The write buffer limit for a client that does not read; a message is written whole or not at all.
@@ -30,12 +31,12 @@ const BRIDGE_PORT: &str = "12149";
 #[derive(Clone)]
 struct WebsocketState {
     sysadm: Sysadm,
-    permits: Arc<Semaphore>,
+    permits: StreamLimit,
     metrics: Metrics,
 }
 
 /// The paths; `permits` bounds the clients, and those that were dropped are counted in `metrics`.
-pub fn router(sysadm: Sysadm, permits: Arc<Semaphore>, metrics: Metrics) -> Router {
+pub fn router(sysadm: Sysadm, permits: StreamLimit, metrics: Metrics) -> Router {
     Router::new()
         .route("/", get(original))
         .route("/sysadm", get(direct))
@@ -49,22 +50,24 @@ pub fn router(sysadm: Sysadm, permits: Arc<Semaphore>, metrics: Metrics) -> Rout
 
 async fn direct(
     State(shared): State<WebsocketState>,
+    Extension(is_local): Extension<IsLocal>,
     headers: HeaderMap,
     up: WebSocketUpgrade,
 ) -> Response {
     let is_authenticated = shared.is_authenticated(&headers);
-    upgrade(shared, up, move |sysadm, mut texts| async move {
+    upgrade(shared, is_local, up, move |sysadm, mut texts| async move {
         sysadm.serve(&mut texts, is_authenticated).await
     })
 }
 
 async fn bridge(
     State(shared): State<WebsocketState>,
+    Extension(is_local): Extension<IsLocal>,
     headers: HeaderMap,
     up: WebSocketUpgrade,
 ) -> Response {
     let is_authenticated = shared.is_authenticated(&headers);
-    upgrade(shared, up, move |sysadm, mut texts| async move {
+    upgrade(shared, is_local, up, move |sysadm, mut texts| async move {
         sysadm.serve_bridge(&mut texts, is_authenticated).await
     })
 }
@@ -72,6 +75,7 @@ async fn bridge(
 /// Serves SysAdm's own client. It must identify a bridge before it receives any event, so at a bridge it is admitted only by its own auth request.
 async fn original(
     State(shared): State<WebsocketState>,
+    Extension(is_local): Extension<IsLocal>,
     headers: HeaderMap,
     up: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
@@ -80,11 +84,11 @@ async fn original(
     };
     let is_authenticated = shared.is_authenticated(&headers);
     if is_for_bridge(&headers) {
-        return upgrade(shared, up, |sysadm, texts| async move {
+        return upgrade(shared, is_local, up, |sysadm, texts| async move {
             sysadm.serve_bridge(&mut OriginalFormat(texts), false).await
         });
     }
-    upgrade(shared, up, move |sysadm, texts| async move {
+    upgrade(shared, is_local, up, move |sysadm, texts| async move {
         sysadm
             .serve(&mut OriginalFormat(texts), is_authenticated)
             .await
@@ -111,12 +115,17 @@ impl WebsocketState {
 }
 
 /// Upgrades to a websocket and runs `serve` on it.
-fn upgrade<S, F>(shared: WebsocketState, up: WebSocketUpgrade, serve: S) -> Response
+fn upgrade<S, F>(
+    shared: WebsocketState,
+    is_local: IsLocal,
+    up: WebSocketUpgrade,
+    serve: S,
+) -> Response
 where
     S: FnOnce(Sysadm, SocketTexts) -> F + Send + 'static,
     F: Future<Output = End> + Send,
 {
-    let Ok(permit) = shared.permits.clone().try_acquire_owned() else {
+    let Some(permit) = shared.permits.admit(is_local) else {
         let message = "too many clients: close some\n";
         return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     };

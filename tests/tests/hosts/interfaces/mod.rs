@@ -4,5 +4,6 @@ mod address_rules;
 mod ami;
 mod bad_input;
 mod events;
+mod full_port;
 mod linux_ha;
 mod webrtc;
