@@ -246,7 +246,8 @@ impl Controller {
         }
         let has_data = config.file.asterisk.managed_dir.is_some()
             || data::data_report(&self.context).is_some_and(|it| it.has_items);
-        let no_majority = force::no_majority_problem(config, view).filter(|_| has_data);
+        let no_majority =
+            force::no_majority_problem(config, view).filter(|_| has_data || view.has_force_lapsed);
         (false, quorum.problem(config, view, has_api).or(no_majority))
     }
 

@@ -156,7 +156,7 @@ mod extended {
             } else {
                 hosts.shut_down(last).unwrap();
             }
-            hosts.host(last).cut().unwrap();
+            hosts.host(last).silence().unwrap();
             for index in [other, active] {
                 hosts.boot(index).unwrap();
             }
@@ -171,7 +171,7 @@ mod extended {
             // Longer than a forced server listens.
             std::thread::sleep(Duration::from_secs(5));
             assert!(!hosts.actives().contains(&last));
-            hosts.host(last).heal().unwrap();
+            hosts.host(last).unsilence().unwrap();
             assert_ne!(hosts.wait_healthy(TIMEOUT).unwrap(), last);
             kept.hang_up().unwrap();
         };
