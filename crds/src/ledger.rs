@@ -120,13 +120,13 @@ impl Ledger {
         *self != before
     }
 
-    /// The ledger as release 0.1.0 knows it, which drops the fields `exit`, `call_outcomes` and `suspensions`. Peers compare digests of this form.
+    /// The ledger as release 0.1.0 knows it, which drops the fields `exit`, `call_outcomes`, `forced` and `suspensions`. Peers compare digests of this form.
     #[must_use]
     pub fn without_exits(&self) -> Self {
         let mut ledger = self.clone();
         ledger.suspensions.clear();
         for record in ledger.entries.values_mut() {
-            (record.exit, record.call_outcomes) = (None, None);
+            (record.exit, record.call_outcomes, record.forced) = (None, None, false);
         }
         ledger
     }
@@ -216,6 +216,8 @@ fn complete(known: &mut FailoverRecord, later: &FailoverRecord) {
         known.call_outcomes.get_or_insert_default().merge(later);
     }
     known.exit = known.exit.take().or_else(|| later.exit.clone());
+    // A server that is forced after a boot may repeat the epoch of another.
+    known.forced |= later.forced && known.to == later.to && known.cause == later.cause;
 }
 
 /// The counts that one change adds to `node`. The very first start replaces nobody, and is neither failover nor switchover.
@@ -287,6 +289,7 @@ mod tests {
             calls_recovered: None,
             calls_lost: None,
             call_outcomes: None,
+            forced: false,
             exit: None,
         }
     }

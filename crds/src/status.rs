@@ -324,6 +324,10 @@ pub struct FailoverRecord {
     /// With cause AsteriskExited: how the previous active's Asterisk ended, if its sidecar could tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<AsteriskExit>,
+    /// A person had told the node to serve without a majority. Only on servers, so the resource lacks it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(skip)]
+    pub forced: bool,
 }
 
 /// The witness Lease as the operator made it.

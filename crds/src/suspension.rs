@@ -28,6 +28,10 @@ pub struct SuspensionRecord {
     pub duration_ms: i64,
     /// How it ended.
     pub outcome: SuspensionOutcome,
+    /// A person had told the node to serve without a majority. Only on servers, so the resource lacks it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(skip)]
+    pub forced: bool,
 }
 
 /// How a suspension ended.
@@ -75,6 +79,9 @@ impl SuspensionRecord {
             _ => "its node had no majority of the votes",
         };
         let end = match self.outcome {
+            SuspensionOutcome::Resumed if self.forced => {
+                "it went on with its calls, as a person forced it to serve without a majority"
+            }
             SuspensionOutcome::Resumed => "it went on with its calls",
             SuspensionOutcome::Limit => "it was killed when failover.suspendLimit had passed",
             SuspensionOutcome::Doubt => {

@@ -73,6 +73,7 @@ pub fn change(epoch: i64, from: Option<&str>, to: &str) -> FailoverRecord {
         calls_recovered: None,
         calls_lost: None,
         call_outcomes: None,
+        forced: false,
         exit: None,
     }
 }

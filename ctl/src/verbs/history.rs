@@ -157,7 +157,7 @@ impl Move {
     pub fn new(cluster: String, ends_outage: bool, record: FailoverRecord) -> Self {
         Self {
             cluster,
-            summary: if ends_outage {
+            summary: if ends_outage && !record.forced {
                 "no node was active for a time".into()
             } else {
                 cause_in_words(&record)
@@ -192,7 +192,7 @@ pub fn table(moves: &[Move], has_clusters: bool, is_wide: bool) -> String {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
     let row = |one: &Move| {
         let record = &one.record;
-        let unknown = || one.ends_outage.then(|| "unknown".to_owned());
+        let unknown = || (one.ends_outage || record.forced).then(|| "unknown".to_owned());
         let cells = [
             one.cluster.clone(),
             terminal::local_time(record.time.0),
@@ -221,6 +221,7 @@ pub fn table(moves: &[Move], has_clusters: bool, is_wide: bool) -> String {
 
 pub fn cause_in_words(record: &FailoverRecord) -> String {
     match record.cause {
+        _ if record.forced => "a person forced it to serve without a majority".into(),
         Cause::AsteriskExited => format!("Asterisk {}", exit_in_words(record.exit.as_ref())),
         cause => words_for(cause).into(),
     }
@@ -269,13 +270,15 @@ pub fn is_crash(signal: &str) -> bool {
 }
 
 /// From the cause until the traffic pointed at the new active. Before a start nobody served, for a time that no node knows.
+/// Before a force the old active may have served all the time.
 pub fn pause(record: &FailoverRecord) -> Option<Duration> {
     let parts = [
         record.detection_ms,
         record.promotion_ms,
         record.traffic_ms.unwrap_or(0),
     ];
-    (record.cause != Cause::Startup).then(|| parts.into_iter().map(milliseconds).sum())
+    (record.cause != Cause::Startup && !record.forced)
+        .then(|| parts.into_iter().map(milliseconds).sum())
 }
 
 fn calls_in_words(record: &FailoverRecord) -> Option<String> {

@@ -45,6 +45,7 @@ impl Controller {
                     cause,
                     detection: Duration::from_micros(detection_us),
                     took: Duration::from_micros(promotion_us),
+                    is_forced: self.context.view().is_forced,
                 };
                 // Moving the traffic comes first, since clients wait for it.
                 self.on_active(epoch, false);

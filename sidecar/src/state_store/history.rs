@@ -4,7 +4,7 @@
 //! parts may be lost, doubled and reordered. Peers notice a difference by the digest in every beat.
 //!
 //! How an Asterisk ended is known only to its own node, which adds it to the successor's entry. The digest leaves it out, since peers of 0.1.0
-//! drop it: so that entry is sent unasked. The same holds for the outcomes of calls.
+//! drop it: so that entry is sent unasked. The same holds for the outcomes of calls. That a node was forced follows its entry in the same way.
 
 use std::time::Duration;
 
@@ -62,6 +62,8 @@ pub struct Promotion {
     pub detection: Duration,
     /// From the decision to the authority.
     pub took: Duration,
+    /// It serves on a person's word (R20).
+    pub is_forced: bool,
 }
 
 impl History {
@@ -109,6 +111,7 @@ impl History {
             calls_lost: None,
             call_outcomes: None,
             exit: None,
+            forced: promotion.is_forced,
         });
         self.save();
         self.own_epochs = Some((promotion.epoch, promotion.epoch));
@@ -262,7 +265,7 @@ impl History {
     }
 }
 
-/// The counts first, then the entries a few at a time, then again each that has an exit or outcomes of calls.
+/// The counts first, then the entries a few at a time, then again each that has an exit or outcomes of calls, or was forced.
 fn parts(ledger: &Ledger) -> Vec<Vec<u8>> {
     let mut head = ledger.without_exits();
     let entries: Vec<_> = std::mem::take(&mut head.entries).into_values().collect();
@@ -272,9 +275,9 @@ fn parts(ledger: &Ledger) -> Vec<Vec<u8>> {
     head.chain(tails).chain(exits).collect()
 }
 
-/// `None` if the entry has neither, or node names are so long that it does not fit into a datagram.
+/// `None` if the entry has none of these, or node names are so long that it does not fit into a datagram.
 fn part_with_details(record: &FailoverRecord) -> Option<Vec<u8>> {
-    if record.exit.is_none() && record.call_outcomes.is_none() {
+    if record.exit.is_none() && record.call_outcomes.is_none() && !record.forced {
         return None;
     }
     Some(part_of(std::slice::from_ref(record))).filter(|part| part.len() < MAX_PAYLOAD_BYTES)
@@ -336,6 +339,7 @@ mod tests {
             cause: Cause::AsteriskExited,
             detection: Duration::from_micros(300),
             took: Duration::from_millis(2),
+            is_forced: false,
         };
         let time = Time(k8s_openapi::jiff::Timestamp::from_second(1_700_000_000).unwrap());
         history.on_promoted(time, Some(from.into()), promotion);
@@ -456,6 +460,20 @@ mod tests {
             new.on_part(&part);
         }
         assert_eq!(new.ledger(), ended.ledger());
+    }
+
+    #[test]
+    fn a_force_reaches_the_peers_and_leaves_the_digest_of_older_ones_equal() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut forced, mut peer) = (history(&folder, "a"), history(&folder, "b"));
+        promote(&mut forced, 6, "b");
+        let digest = forced.digest();
+        forced.ledger.entries.get_mut(&6).unwrap().forced = true;
+        assert_eq!(forced.digest(), digest);
+        for part in parts(forced.ledger()) {
+            peer.on_part(&part);
+        }
+        assert!(peer.ledger().entries[&6].forced);
     }
 
     #[test]

@@ -12,6 +12,9 @@ use crate::verbs::history::{duration_in_words, is_crash};
 const LOG_MARGIN: SignedDuration = SignedDuration::from_secs(60);
 
 pub fn advice(evidence: &Evidence) -> Vec<String> {
+    if evidence.record.forced {
+        return for_force(evidence);
+    }
     if let Some(outage) = &evidence.outage {
         return for_outage(outage, &evidence.program);
     }
@@ -55,6 +58,20 @@ pub fn advice(evidence: &Evidence) -> Vec<String> {
         ));
     }
     lines
+}
+
+fn for_force(evidence: &Evidence) -> Vec<String> {
+    let program = &evidence.program;
+    if evidence.rival_stopped_at().is_none() {
+        let new = &evidence.record.to;
+        return vec![format!(
+            "Start servers that are still off only where they reach {new}."
+        )];
+    }
+    vec![
+        "Force a server only while the others are off: the status cannot tell that from a cut network.".into(),
+        format!("What both sides saved is merged. Where both changed the same item, {program} set-aside has the other version."),
+    ]
 }
 
 fn for_outage(outage: &Outage, program: &str) -> Vec<String> {

@@ -84,6 +84,12 @@ impl Evidence {
         Some(stall + demotion.keepalive)
     }
 
+    /// When the old active stopped, if it had served beside a forced node.
+    pub fn rival_stopped_at(&self) -> Option<Timestamp> {
+        let demotion = self.demotion.as_ref().filter(|_| self.record.forced)?;
+        (demotion.cause == pbx_core::Cause::Contention).then_some(demotion.time)
+    }
+
     /// Whether the old active lost the role for lack of contact, and not by a decision.
     pub fn is_unannounced(&self) -> bool {
         matches!(

@@ -49,14 +49,18 @@ pub fn tell(evidence: &Evidence) -> Story {
         evidence,
         steps: Vec::new(),
     };
-    match &evidence.outage {
-        Some(outage) => teller.outage(outage),
-        None => teller.cause(),
+    if evidence.record.forced {
+        teller.force();
+    } else {
+        match &evidence.outage {
+            Some(outage) => teller.outage(outage),
+            None => teller.cause(),
+        }
+        teller.old_side();
+        teller.failed_suspension();
+        teller.takeover();
+        teller.aftermath();
     }
-    teller.old_side();
-    teller.failed_suspension();
-    teller.takeover();
-    teller.aftermath();
     Story {
         entry: Move::new(
             evidence.cluster.clone(),
@@ -80,6 +84,28 @@ struct Teller<'a> {
 impl Teller<'_> {
     fn say(&mut self, time: Option<Timestamp>, text: String) {
         self.steps.push(Step { time, text });
+    }
+
+    /// The two nodes did not hear each other, so only the times give an order.
+    fn force(&mut self) {
+        let evidence = self.evidence;
+        let (old, new) = (evidence.old_name(), &evidence.record.to);
+        if evidence.record.cause == Cause::NodeSilent {
+            let text = format!("{new} heard from {old} for the last time.");
+            self.say(Some(evidence.caused_at()), text);
+        }
+        self.say(
+            Some(evidence.promoted_at()),
+            format!("{new} became active without a majority, since a person had run pbxctl force."),
+        );
+        if let Some(time) = evidence.rival_stopped_at() {
+            self.say(
+                Some(time),
+                format!("{old} was not off, and had served all the time. It heard {new} again, and stopped its Asterisk."),
+            );
+        }
+        self.aftermath();
+        self.steps.sort_by_key(|step| step.time);
     }
 
     fn outage(&mut self, outage: &Outage) {
@@ -369,6 +395,9 @@ fn has_stopped_answering(evidence: &Evidence) -> bool {
 
 fn phones(evidence: &Evidence) -> String {
     let record = &evidence.record;
+    if record.forced {
+        return phones_after_force(evidence);
+    }
     let Some(mut pause) = pause(record) else {
         return "While no node was active, no phone was answered.".into();
     };
@@ -426,6 +455,24 @@ fn phones(evidence: &Evidence) -> String {
     )
 }
 
+fn phones_after_force(evidence: &Evidence) -> String {
+    let (old, new) = (evidence.old_name(), &evidence.record.to);
+    let promoted_at = evidence.promoted_at();
+    let between =
+        |one: Timestamp| duration_in_words(one.duration_since(promoted_at).unsigned_abs());
+    match evidence.rival_stopped_at() {
+        Some(stopped_at) => format!(
+            "For {} both {old} and {new} answered the phones that reached them. Calls that began at {old} in that time ended with it, and are not counted.",
+            between(stopped_at)
+        ),
+        None if evidence.record.cause == Cause::NodeSilent => format!(
+            "If {old} was off, phones were not answered for up to {}.",
+            between(evidence.caused_at())
+        ),
+        None => "If the other servers were off, no phone was answered until then.".into(),
+    }
+}
+
 fn calls(evidence: &Evidence) -> String {
     answered_calls(evidence) + &crate::verbs::history::call_outcomes(&evidence.record)
 }
@@ -472,6 +519,7 @@ impl Story {
         let record = &self.entry.record;
         let moved_at = record.time.0.to_zoned(zone.clone());
         let kind = match (&record.from, record.planned) {
+            _ if record.forced => format!("was served by {}", record.to),
             _ if self.entry.ends_outage => "served again".into(),
             (None, true) => "started".into(),
             (Some(old), true) => format!("moved as planned from {old} to {}", record.to),
@@ -590,6 +638,25 @@ mod tests {
                 "about 3 ms",
                 "2 went on through b and 1 ended",
                 "core dump",
+            ],
+        );
+    }
+
+    #[test]
+    fn a_force_is_named_and_no_pause_is_claimed_while_the_old_active_served() {
+        let mut forced =
+            evidence("cause: NodeSilent, detectionMs: 12000, trafficMs: 5, forced: true");
+        forced.promotion = Some(change("03:04:05.1", pbx_core::Cause::NodeSilent));
+        assert_tells(&forced, &["a person forced it", "If a was off", "12.0 s"]);
+        forced.demotion = Some(change("03:04:25.1", pbx_core::Cause::Contention));
+        assert_tells(
+            &forced,
+            &[
+                "04:04:05.100  b became active without a majority",
+                "04:04:05.105  The traffic",
+                "04:04:25.100  a was not off",
+                "For 20.0 s both a and b answered",
+                "set-aside",
             ],
         );
     }

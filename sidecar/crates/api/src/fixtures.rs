@@ -135,6 +135,7 @@ pub fn change(
         calls_recovered: None,
         calls_lost: None,
         call_outcomes: None,
+        forced: false,
         exit: None,
     }
 }

@@ -103,6 +103,7 @@ impl Controller {
                 cause: crd_cause(cause),
                 duration_ms: ceil_ms(length),
                 outcome,
+                forced: self.context.view().is_forced,
             });
         }
         if end != SuspensionEnd::Resumed {

@@ -269,13 +269,15 @@ impl Controller {
         let [suspended, silent_peers] =
             [suspended, silent_peers].map(|it| Some(force::with_remedy(config, &view, it?)));
         let timings = timings_problem(config, &view);
-        let no_quorum = force::forced_problem(config, &view).or_else(|| no_quorum_problem(&view));
+        let no_quorum = no_quorum_problem(&view);
         let key_mismatch = key_mismatch_problem(config, &view);
         let traffic = self.traffic.wait.problem(&config.node);
         let has_asterisk = !config.file.vote_only;
         let serving = self.serving.problem(context, &self.asterisk.graceful_stop);
         let serving = serving.filter(|_| has_asterisk);
         let [elsewhere, check_failed] = self.traffic.address.problems(context);
+        let of_address = self.traffic.vips.problem().or(elsewhere.as_ref());
+        let forced = force::forced_problem(config, &view, of_address);
         let unfenced = self.asterisk.unfenced_problem(context);
         let not_saved = self.last_good_writer.problem(context, configs);
         let (replication, behind) = data::copies(context);
@@ -319,8 +321,8 @@ impl Controller {
                 .or(database.as_ref())
                 .or(serving.as_ref())
                 .or(stalled.as_ref())
-                .or_else(|| self.traffic.vips.problem())
-                .or(elsewhere.as_ref())
+                .or(forced.as_ref())
+                .or(of_address)
                 .or(no_quorum.as_ref())
                 .or(traffic.as_ref())
                 .or(cannot_write.as_ref().filter(|_| view.is_writing))

@@ -1,6 +1,7 @@
 //! One server is left, and a person tells it to serve.
 
 mod extended {
+    use std::net::SocketAddrV4;
     use std::time::Duration;
 
     use pbx_crds::cluster::{FailoverSpec, OnQuorumLoss};
@@ -9,10 +10,17 @@ mod extended {
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
     use pbx_tests::maintenance::wait_for_other;
+    use pbx_tests::phone::Phone;
     use rustix::process::Signal;
 
     const TIMEOUT: Duration = Duration::from_secs(40);
     const DIALPLAN: &str = "[default]\nexten => 10,1,Answer()\n same => n,Wait(600)\n";
+
+    const PHONES: [&str; 4] = ["100", "101", "102", "103"];
+
+    fn phone_sections(name: &str) -> String {
+        format!("[{name}]\ntype=endpoint\naors={name}\n[{name}]\ntype=aor\nmax_contacts=1\n")
+    }
 
     /// Returns the active too.
     fn start(name: &str, count: u8, on_quorum_loss: OnQuorumLoss) -> (BareHosts, usize) {
@@ -23,7 +31,10 @@ mod extended {
             },
             clients: 1,
             has_vip: true,
-            files: vec![("extensions.conf".into(), DIALPLAN.into())],
+            files: vec![
+                ("extensions.conf".into(), DIALPLAN.into()),
+                ("phones.conf".into(), PHONES.map(phone_sections).concat()),
+            ],
             ..BareSettings::plain(name, count)
         })
         .unwrap();
@@ -179,6 +190,50 @@ mod extended {
             scope.spawn(|| lapse("lapseF", true));
             lapse("lapseS", false);
         });
+    }
+
+    #[test]
+    fn after_a_mistaken_force_no_registration_is_lost_and_the_history_names_it() {
+        let (hosts, first) = start("mistake", 3, OnQuorumLoss::Demote);
+        let forced = (first + 1) % 3;
+        hosts.console(first, "database put made before 1").unwrap();
+        let client = hosts.host(hosts.count());
+        let phone = Phone::start(&client.path(), client.address, "100").unwrap();
+        let register = |name, seconds| phone.register_as(name, PBX, seconds).unwrap();
+        register("100", 600);
+        register("101", 600);
+        hosts.wait_metrics(&["pbxha_phones 2"], TIMEOUT).unwrap();
+        hosts.host(forced).silence().unwrap();
+        force(&hosts, forced);
+        register("101", 0);
+        register("102", 600);
+        let cut_off = hosts.host(forced);
+        let own = SocketAddrV4::new(cut_off.address, 5099);
+        let near = Phone::start_at(&cut_off.path(), own, "103").unwrap();
+        wait_until("the forced server to take a phone", TIMEOUT, || {
+            Ok(near.register(hosts.sip(forced), 600).is_ok())
+        })
+        .unwrap();
+        let epoch = hosts.report(forced).unwrap().epoch.to_string();
+        // A split of less than two seconds counts as an ordinary failover.
+        std::thread::sleep(Duration::from_secs(3));
+        cut_off.unsilence().unwrap();
+        // The third server may take over at that moment, and then both lose.
+        assert_ne!(hosts.wait_healthy(TIMEOUT).unwrap(), first);
+        wait_until("the contacts of both sides on all hosts", TIMEOUT, || {
+            Ok((0..3).all(|index| {
+                let shown = hosts
+                    .console(index, "database show registrar")
+                    .unwrap_or_default();
+                PHONES.map(|name| shown.contains(&format!("/{name};@")))
+                    == [true, false, true, true]
+            }))
+        })
+        .unwrap();
+        let history = pbxctl(&hosts, first, &["history"]).unwrap();
+        history.assert(0, &["a person forced it"]);
+        let why = pbxctl(&hosts, forced, &["why", &epoch]).unwrap();
+        why.assert(0, &["pbxctl force", "had served all the time"]);
     }
 
     #[test]

@@ -105,6 +105,11 @@ impl Cursors {
         }
     }
 
+    /// Whether each peer is connected.
+    pub fn connected(&self) -> [bool; MAX_NODES] {
+        self.peers.each_ref().map(Option::is_some)
+    }
+
     /// Whether every connected peer is up to date.
     pub fn are_up_to_date(&self, change_log: &ChangeLog) -> bool {
         let mut peers = self.peers.iter().flatten();

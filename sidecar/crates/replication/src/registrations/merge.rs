@@ -8,20 +8,23 @@
 //! Only a list from within the gap counts: an older one has phones that unregistered or moved since, and so has one of a node that was cut off from
 //! this active. An ordinary failover has no gap. Nothing is stored for this: after a restart, a node's list is that of its Asterisk, and is as
 //! old as AstDB's file. Times travel as ages, because the nodes' clocks differ.
+//!
+//! A node that went on serving after the gap offers its list too, with the times of its changes: see [`super::rivals`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_core::BootTime;
+use pbx_core::{BootTime, MAX_NODES};
 use pbx_support::role::RoleState;
 use serde::{Deserialize, Serialize};
 
-use super::change_log::{ChangeLog, Entry, MAX_REGISTRATIONS, ROUNDING_SECONDS};
+use super::change_log::{ChangeLog, Entry, MAX_HISTORY, MAX_REGISTRATIONS, ROUNDING_SECONDS};
 use super::registration::{BATCH_SIZE, Registration, aor_of, is_connection_bound};
+use super::rivals::{PhoneChange, PhoneChanges, Receivers};
 
 /// Milliseconds of this node's boot clock; negative before the boot.
-type Moment = i64;
+pub type Moment = i64;
 
 /// Nodes notice the loss of an active at different times, and Asterisk commits AstDB a second after a write.
 const TOLERANCE_MS: i64 = 2000;
@@ -45,6 +48,8 @@ pub struct Offer {
     from: usize,
     coverage: Coverage,
     registrations: Vec<Registration>,
+    /// From a node that served beside the active.
+    changes: Vec<(Box<str>, Moment)>,
 }
 
 /// One message of an [`Offer`].
@@ -57,6 +62,8 @@ pub struct OfferPart {
     since_ms_ago: Option<i64>,
     until_ms_ago: i64,
     registrations: Vec<Registration>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    changes: Vec<PhoneChange>,
     is_first: bool,
     is_last: bool,
 }
@@ -95,6 +102,11 @@ impl Coverage {
         let early = at.saturating_sub(TOLERANCE_MS);
         self.since.is_none_or(|since| early > since) && early < self.until
     }
+
+    /// Whether a list of that moment is from after this gap.
+    fn ends_before(self, at: Moment) -> bool {
+        at.saturating_sub(TOLERANCE_MS) >= self.until
+    }
 }
 
 /// Where this node's own list is.
@@ -130,7 +142,22 @@ pub struct Merger {
     /// AORs with a contact from the former active's last batches. Those are read from AstDB, and so can be newer than its offer.
     handed_over_aors: BTreeSet<Box<str>>,
     /// Offers that are being received, by seat.
-    received: BTreeMap<usize, Vec<Registration>>,
+    received: BTreeMap<usize, Received>,
+    phone_changes: PhoneChanges,
+    /// How this node has lost the role, if that was after its last list from an active.
+    demotion: Option<Demotion>,
+}
+
+#[derive(Debug, Default)]
+struct Received {
+    list: Vec<Registration>,
+    changes: Vec<(Box<str>, Moment)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Demotion {
+    WhileServing,
+    WhileSuspended,
 }
 
 impl Merger {
@@ -147,6 +174,10 @@ impl Merger {
         self.advance(now);
         // A restarted sidecar whose Asterisk went on serving has missed nothing.
         let Some(before) = self.role.replace(role) else {
+            self.gap = role.is_active.then(|| Coverage {
+                since: Some(moment(now)),
+                until: moment(now),
+            });
             return;
         };
         // The stream of a dead active stays open for a while.
@@ -156,6 +187,11 @@ impl Merger {
         if before.is_active == role.is_active {
             return;
         }
+        self.demotion = before.is_active.then_some(if before.is_suspended {
+            Demotion::WhileSuspended
+        } else {
+            Demotion::WhileServing
+        });
         self.gap = role.is_active.then(|| Coverage {
             since: self.synced_until,
             until: moment(now),
@@ -190,10 +226,23 @@ impl Merger {
         service_time: u32,
     ) {
         self.on_stream_ended(now);
+        let phone_changes = std::mem::take(&mut self.phone_changes);
+        let demotion = self.demotion.take();
         let Some((gap, until)) = gap.zip(self.synced_until) else {
             return;
         };
-        if !Coverage::of_ages(now, gap.began_ms_ago, gap.ended_ms_ago).contains(until) {
+        let missed = Coverage::of_ages(now, gap.began_ms_ago, gap.ended_ms_ago);
+        let mut changes = Vec::new();
+        if demotion.is_some() && !missed.contains(until) {
+            // The gap alone is too short if the active's sidecar has restarted, or the role has moved on its side, even while the two met.
+            changes = phone_changes.select(|at, receivers| {
+                let is_in_gap = missed.ends_before(until)
+                    && missed.since < Some(at.saturating_add(TOLERANCE_MS));
+                let was_sent = receivers.get(gap.seat) == Some(&true);
+                is_in_gap || (!was_sent && demotion == Some(Demotion::WhileServing))
+            });
+        }
+        if !missed.contains(until) && changes.is_empty() {
             return;
         }
         let since = self.synced_since;
@@ -211,7 +260,7 @@ impl Merger {
             Source::ChangeLog => {
                 let entries = change_log.after(None);
                 let list = entries.filter_map(|(id, entry)| entry.registration(id, service_time));
-                self.set_offer(gap.seat, coverage, list.collect());
+                self.set_offer(gap.seat, coverage, list.collect(), changes);
             }
         }
     }
@@ -248,8 +297,16 @@ impl Merger {
     }
 
     /// A phone has registered or unregistered this contact at this active.
-    pub fn on_changed(&mut self, id: &str) {
+    pub fn on_changed(&mut self, now: BootTime, id: &str, receivers: Receivers) {
         self.changed_aors.insert(aor_of(id).into());
+        self.phone_changes.note(id, moment(now), receivers);
+    }
+
+    /// The same at the active that sends this node its batches. The contacts of a list are of any age.
+    pub fn on_changed_at_active(&mut self, now: BootTime, id: &str) {
+        if self.followed_epoch.is_some() {
+            self.phone_changes.note(id, moment(now), [true; MAX_NODES]);
+        }
     }
 
     /// The former active has sent this contact after the promotion.
@@ -272,15 +329,25 @@ impl Merger {
     ) -> Option<Changes> {
         let gap = self.gap.as_mut()?;
         if part.is_first {
-            self.received.insert(part.seat, Vec::new());
+            self.received.insert(part.seat, Received::default());
         }
-        let list = self.received.get_mut(&part.seat)?;
+        let Received { list, changes } = self.received.get_mut(&part.seat)?;
+        let room = (MAX_REGISTRATIONS + MAX_HISTORY).saturating_sub(changes.len());
+        let dated = |it: PhoneChange| (it.id, moment(now).saturating_sub(it.ms_ago));
+        changes.extend(part.changes.into_iter().take(room).map(dated));
         let room = MAX_REGISTRATIONS.saturating_sub(list.len());
         list.extend(part.registrations.into_iter().take(room));
         if !part.is_last {
             return None;
         }
-        let list = self.received.remove(&part.seat)?;
+        let Received { list, changes } = self.received.remove(&part.seat)?;
+        if !changes.is_empty() {
+            let taken = self.phone_changes.merge(&list, &changes, change_log);
+            let registered = taken.registrations.iter().map(|one| &*one.id);
+            let ids = registered.chain(taken.ended.iter().map(|id| &**id));
+            self.changed_aors.extend(ids.map(|id| aor_of(id).into()));
+            return Some(taken);
+        }
         let coverage = Coverage::of_ages(now, part.since_ms_ago, part.until_ms_ago);
         if !gap.contains(coverage.until) {
             return None;
@@ -309,17 +376,24 @@ impl Merger {
     /// An empty AstDB may be that of a new server, which knows nothing.
     fn offer_astdb(&mut self, to: usize, coverage: Coverage, list: Vec<Registration>) {
         if !list.is_empty() {
-            self.set_offer(to, coverage, list);
+            self.set_offer(to, coverage, list, Vec::new());
         }
     }
 
-    fn set_offer(&mut self, to: usize, coverage: Coverage, mut registrations: Vec<Registration>) {
+    fn set_offer(
+        &mut self,
+        to: usize,
+        coverage: Coverage,
+        mut registrations: Vec<Registration>,
+        changes: Vec<(Box<str>, Moment)>,
+    ) {
         registrations.retain(|one| !is_connection_bound(&one.fields));
         self.offer = Some(Offer {
             to,
             from: self.seat,
             coverage,
             registrations,
+            changes,
         });
     }
 
@@ -371,17 +445,29 @@ impl Contacts<'_> {
 }
 
 impl Offer {
+    /// Whether its node has served beside the active.
+    pub fn is_of_rival(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
     /// Its messages, to be sent at `now`.
     pub fn parts(&self, now: BootTime) -> impl Iterator<Item = OfferPart> {
         let (since_ms_ago, until_ms_ago) = self.coverage.ages(now);
-        let count = self.registrations.len().div_ceil(BATCH_SIZE).max(1);
+        let longest = self.registrations.len().max(self.changes.len());
+        let count = longest.div_ceil(BATCH_SIZE).max(1);
         (0..count).map(move |number| {
-            let rest = self.registrations[number * BATCH_SIZE..].iter();
+            let rest = self.registrations.iter().skip(number * BATCH_SIZE);
+            let changes = self.changes.iter().skip(number * BATCH_SIZE);
+            let changes = changes.map(|(id, at)| PhoneChange {
+                id: id.clone(),
+                ms_ago: moment(now).saturating_sub(*at),
+            });
             OfferPart {
                 seat: self.from,
                 since_ms_ago,
                 until_ms_ago,
                 registrations: rest.take(BATCH_SIZE).cloned().collect(),
+                changes: changes.take(BATCH_SIZE).collect(),
                 is_first: number == 0,
                 is_last: number + 1 == count,
             }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Reading order: [`registration`] (one of them), [`serving_clock`] (their expiry), [`change_log`] (all of them), [`cursors`] (each peer's position),
-//! [`backlog`] and [`apply`] (writes to Asterisk), [`merge`] (what an active has missed), [`replica`] (the pure state machine that joins these);
+//! [`backlog`] and [`apply`] (writes to Asterisk), [`merge`] (what an active has missed), [`rivals`] (after two actives), [`replica`] (the pure state machine that joins these);
 //! around it [`asterisk_client`] (the I/O) and this file's loop; [`handover`] for the last changes of a former active.
 //! Not here: the streams ([`crate::link`]), which node serves, and a standby's configuration (`config/contacts.rs` in `pbx-asterisk`).
 
@@ -18,6 +18,7 @@ mod handover;
 mod merge;
 mod registration;
 mod replica;
+mod rivals;
 #[cfg(test)]
 mod sample_tests;
 mod serving_clock;
@@ -53,6 +54,8 @@ use crate::sync::{self, SyncRequest};
 const EVENT_QUEUE_CAPACITY: usize = 64;
 /// Refresh interval of the lag gauge while there is a lag.
 const LAG_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// The active has just sent its list, so it can be reached.
+const RIVAL_OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
 pub struct Inputs {
@@ -105,6 +108,7 @@ pub async fn run(mut inputs: Inputs) {
         is_vote_only: inputs.is_vote_only,
         dialer,
         offer_task: None,
+        is_offer_of_rival: false,
         waiting_syncs: Vec::new(),
         sync: SyncProgress::new(inputs.is_hot),
         progress: inputs.progress,
@@ -149,6 +153,7 @@ struct ReplicationTask {
     dialer: Dialer,
     /// Sends this node's offer to the active.
     offer_task: Option<AbortHandle>,
+    is_offer_of_rival: bool,
     /// Requests that wait for a peer.
     waiting_syncs: Vec<SyncRequest>,
     sync: SyncProgress,
@@ -183,8 +188,9 @@ impl ReplicationTask {
     fn on_role_change(&mut self, role: RoleState) {
         self.replica.on_role_change(now(), role);
         self.replicator.set_active(role.is_active);
-        // An offer is for one active: a standby would take the end of its stream for the end of the active's.
-        if std::mem::replace(&mut self.role, role).epoch != role.epoch {
+        // An offer is for one active: a standby would take the end of its stream for the end of the active's. After two actives the epoch changes
+        // though the winner stays, so that offer ends by its timeout.
+        if std::mem::replace(&mut self.role, role).epoch != role.epoch && !self.is_offer_of_rival {
             self.abort_offer();
         }
     }
@@ -216,10 +222,18 @@ impl ReplicationTask {
             seat: offer.to,
         };
         let events = self.events.clone();
+        self.is_offer_of_rival = offer.is_of_rival();
         let task = tokio::spawn(async move {
-            let mut backoff = Backoff::default();
+            let (mut backoff, began_at) = (Backoff::default(), now());
             while let Err(error) = write_offer(&link, &offer).await {
                 let reason = error.reason();
+                if offer.is_of_rival() && now().since(began_at) > RIVAL_OFFER_TIMEOUT {
+                    tracing::warn!(
+                        reason,
+                        "cannot reach the active: a phone that registered here while both served is unknown there until it registers again"
+                    );
+                    break;
+                }
                 tracing::debug!(reason, "cannot offer registrations to the active");
                 backoff.wait().await;
             }

@@ -82,6 +82,11 @@ pub fn endpoint_of(fields: &str) -> Option<String> {
     value(fields, "endpoint").filter(|name| !name.is_empty())
 }
 
+/// The make of its phone.
+pub fn user_agent_of(fields: &str) -> Option<String> {
+    value(fields, "user_agent")
+}
+
 fn value(fields: &str, name: &str) -> Option<String> {
     parse_fields(fields).remove(name)
 }

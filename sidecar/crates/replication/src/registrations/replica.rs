@@ -14,7 +14,7 @@ use super::change_log::{
 };
 use super::cursors::{Batch, Cursors, SEND_TIMEOUT};
 use super::merge::{Changes, Merger, Offer, OfferPart};
-use super::registration::{Registration, aor_of, is_connection_bound};
+use super::registration::{BATCH_SIZE, Registration, aor_of, is_connection_bound};
 use super::serving_clock::ServingClock;
 
 /// Interval between sweeps for expired registrations.
@@ -23,6 +23,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 const EXPIRY_GRACE_SECONDS: u32 = 60;
 /// How long after the removal of a contact a busy Asterisk may send its event.
 const REMOVAL_EVENT_WAIT: Duration = Duration::from_secs(2);
+/// The longest list, and as many changes.
+const MAX_RIVAL_BATCHES: usize = 2 * MAX_REGISTRATIONS / BATCH_SIZE;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -67,6 +69,8 @@ pub struct RegistrationReplica {
     swept_at: BootTime,
     /// Since when a connected peer has lacked a change.
     unsent_since: Option<BootTime>,
+    /// The stream of an active that outranks this one, from the beginning of its list. It may arrive before the heartbeat that demotes this node.
+    rival_batches: Vec<Batch>,
 }
 
 impl RegistrationReplica {
@@ -89,6 +93,9 @@ impl RegistrationReplica {
         if !role.is_active {
             self.listing = Listing::Unknown;
             self.peers = Cursors::default();
+            for batch in std::mem::take(&mut self.rival_batches) {
+                self.on_batch(now, batch);
+            }
             return;
         }
         if self.listing == Listing::Current {
@@ -147,7 +154,7 @@ impl RegistrationReplica {
                     && self.source_epoch.is_some()
                     && self.is_from_phone(now, &registration)
                 {
-                    self.merger.on_changed(&registration.id);
+                    self.on_changed(now, &registration.id);
                 }
                 self.compare(service_time, registration);
             } else {
@@ -248,15 +255,9 @@ impl RegistrationReplica {
         {
             return;
         }
-        let seconds_left = known.map(|known| known.expires_at.saturating_sub(service_time));
-        // Neither an expiry nor the result of OPTIONS is news from the phone.
-        let is_by_phone = match (&found, seconds_left) {
-            (Some(found), Some(left)) => found.seconds_left.abs_diff(left) > ROUNDING_SECONDS,
-            (None, Some(left)) => left > ROUNDING_SECONDS,
-            (found, None) => found.is_some(),
-        };
+        let is_by_phone = self.is_by_phone(now, id, found.as_ref());
         if is_by_phone {
-            self.merger.on_changed(id);
+            self.on_changed(now, id);
         }
         if let Some(found) = found {
             self.upsert(service_time, found);
@@ -276,6 +277,21 @@ impl RegistrationReplica {
         }
     }
 
+    /// Neither an expiry nor the result of OPTIONS is news from the phone.
+    fn is_by_phone(&self, now: BootTime, id: &str, found: Option<&Registration>) -> bool {
+        let known = self.change_log.get(id).filter(|one| one.fields.is_some());
+        let seconds_left = known.map(|it| it.expires_at.saturating_sub(self.clock.seconds(now)));
+        match (found, seconds_left) {
+            (Some(found), Some(left)) => found.seconds_left.abs_diff(left) > ROUNDING_SECONDS,
+            (None, Some(left)) => left > ROUNDING_SECONDS,
+            (found, None) => found.is_some(),
+        }
+    }
+
+    fn on_changed(&mut self, now: BootTime, id: &str) {
+        self.merger.on_changed(now, id, self.peers.connected());
+    }
+
     /// The request in flight removes this contact. If its phone has just registered it again, the event may come too late, so it is written back.
     pub fn on_removing(&mut self, now: BootTime, found: Registration) {
         if self.is_from_phone(now, &found) {
@@ -293,6 +309,16 @@ impl RegistrationReplica {
     pub fn on_batch(&mut self, now: BootTime, batch: Batch) {
         let is_stale = self.source_epoch.is_some_and(|epoch| epoch > batch.epoch);
         if is_stale {
+            return;
+        }
+        let is_of_rival = self.role.is_active && batch.epoch >= self.role.epoch;
+        if is_of_rival && (batch.begins_list || !self.rival_batches.is_empty()) {
+            if batch.begins_list || self.rival_batches.len() == MAX_RIVAL_BATCHES {
+                self.rival_batches.clear();
+            }
+            if batch.begins_list || !self.rival_batches.is_empty() {
+                self.rival_batches.push(batch);
+            }
             return;
         }
         let mut changes = Changes {
@@ -321,6 +347,12 @@ impl RegistrationReplica {
             self.merger
                 .on_list_begins(now, batch.gap, &self.change_log, service_time);
             self.change_log.begin_list();
+        }
+        let registered = changes.registrations.iter().map(|it| (&*it.id, Some(it)));
+        for (id, found) in registered.chain(changes.ended.iter().map(|id| (&**id, None))) {
+            if self.is_by_phone(now, id, found) {
+                self.merger.on_changed_at_active(now, id);
+            }
         }
         self.apply(now, changes);
         if batch.ends_list {
@@ -369,6 +401,7 @@ impl RegistrationReplica {
 
     /// The active's stream has ended.
     pub fn on_stream_ended(&mut self, now: BootTime) {
+        self.rival_batches.clear();
         self.merger.on_stream_ended(now);
     }
 
@@ -491,7 +524,7 @@ impl RegistrationReplica {
                 continue;
             }
             if self.upsert(service_time, registration) == UpsertOutcome::Changed {
-                self.merger.on_changed(&id);
+                self.on_changed(now, &id);
                 self.enqueue(now, id);
                 restored += 1;
             }

@@ -129,7 +129,12 @@ fn pair(unqualified_aors: &[&str]) -> (Node, Node) {
     let mut active = Node::booted(ACTIVE, unqualified_aors);
     active.replica.on_opened(1);
     active.run(at(0));
-    let mut standby = Node::booted(STANDBY, unqualified_aors);
+    let mut standby = Node {
+        replica: RegistrationReplica::new(at(0), 1, None),
+        ..Node::default()
+    };
+    standby.replica.on_role_change(at(0), STANDBY);
+    standby.boot(at(0), unqualified_aors);
     deliver(at(0), &mut active, &mut standby);
     (active, standby)
 }
@@ -720,4 +725,119 @@ fn offer_does_not_end_a_contact_that_was_handed_over() {
     connect(at(11), &mut new, &mut old);
     assert!(offer(at(11), &mut old, &mut new));
     assert_eq!(ids(&new), ["100;@new"]);
+}
+
+/// Two nodes with these contacts. The second is cut off at second 10 and forced at second 20. Returns the one that wins first.
+fn two_actives(does_forced_win: bool, contacts: &[Registration]) -> (Node, Node) {
+    let (mut majority, mut forced) = pair(&AORS);
+    for contact in contacts {
+        majority.register(at(1), contact);
+    }
+    deliver(at(1), &mut majority, &mut forced);
+    majority.replica.on_closed(1);
+    forced.replica.on_role_change(at(10), NO_ACTIVE);
+    forced.replica.on_role_change(at(20), ACTIVE);
+    forced.list(at(20));
+    if does_forced_win {
+        (forced, majority)
+    } else {
+        (majority, forced)
+    }
+}
+
+fn unregister(now: BootTime, node: &mut Node, id: &str) {
+    node.asterisk.remove(id);
+    node.replica.on_registration(now, id, None);
+    node.run(now);
+}
+
+#[test]
+fn after_two_actives_the_last_word_of_each_phone_counts_whichever_wins() {
+    for (does_forced_win, is_list_first) in
+        [(true, true), (true, false), (false, true), (false, false)]
+    {
+        let before = ["stays", "leftL", "leftW", "back", "gone", "longer"];
+        let before = before.map(|name| contact(name, "a", 300));
+        let (mut winner, mut loser) = two_actives(does_forced_win, &before);
+        loser.register(at(30), &contact("new", "a", 300));
+        loser.register(at(30), &contact("expired", "a", 20));
+        loser.register(at(30), &contact("longer", "a", 900));
+        unregister(at(30), &mut loser, "leftL;@a");
+        unregister(at(30), &mut winner, "leftW;@a");
+        unregister(at(30), &mut winner, "back;@a");
+        loser.register(at(40), &contact("back", "a", 100));
+        loser.register(at(30), &contact("gone", "a", 900));
+        unregister(at(40), &mut winner, "gone;@a");
+        winner.register(at(30), &contact("toL", "w", 900));
+        loser.register(at(40), &contact("toL", "l", 100));
+        loser.register(at(30), &contact("toW", "l", 900));
+        winner.register(at(40), &contact("toW", "w", 100));
+        loser.register(at(30), &phone("two", r#","user_agent":"desk""#));
+        winner.register(at(40), &contact("two", "w", 300));
+        if is_list_first {
+            winner.replica.on_opened(1);
+            winner.run(at(60));
+            deliver(at(60), &mut winner, &mut loser);
+            loser.replica.on_role_change(at(60), STANDBY);
+        } else {
+            connect(at(60), &mut winner, &mut loser);
+        }
+        assert!(offer(at(60), &mut loser, &mut winner));
+        let expected = [
+            "back;@a",
+            "longer;@a",
+            "new;@a",
+            "stays;@a",
+            "toL;@l",
+            "toW;@w",
+            "two;@1",
+            "two;@w",
+        ];
+        assert_eq!(ids(&winner), expected);
+        assert_eq!(winner.asterisk["longer;@a"].seconds_left, 870);
+        assert_eq!(loser.replica.count(), expected.len());
+    }
+}
+
+#[test]
+fn losers_registrations_reach_a_winner_whose_sidecar_has_restarted() {
+    let (mut winner, mut loser) = two_actives(true, &[]);
+    for number in 0..150 {
+        loser.register(at(15), &contact(&number.to_string(), "a", 300));
+    }
+    winner.replica = RegistrationReplica::new(at(40), 1, None);
+    promote(at(40), &mut winner);
+    connect(at(60), &mut winner, &mut loser);
+    assert!(offer(at(60), &mut loser, &mut winner));
+    assert_eq!(winner.asterisk.len(), 150);
+}
+
+#[test]
+fn losers_registrations_reach_a_third_node_that_takes_over_as_the_two_meet() {
+    let (mut majority, mut third) = pair(&AORS);
+    let mut forced = restarted(20, Some(10), &[]);
+    promote(at(20), &mut forced);
+    forced.register(at(30), &contact("100", "a", 300));
+    majority.register(at(30), &contact("200", "a", 300));
+    deliver(at(30), &mut majority, &mut third);
+    third.replica.on_role_change(at(60), ACTIVE);
+    third.list(at(60));
+    connect(at(60), &mut third, &mut forced);
+    assert!(offer(at(60), &mut forced, &mut third));
+    assert_eq!(ids(&third), ["100;@a", "200;@a"]);
+}
+
+#[test]
+fn suspended_node_brings_back_no_contact_that_has_ended_meanwhile() {
+    let mut old = Node::booted(ACTIVE, &AORS);
+    old.register(at(1), &contact("100", "a", 900));
+    let suspended = RoleState {
+        is_suspended: true,
+        ..ACTIVE
+    };
+    old.replica.on_role_change(at(10), suspended);
+    let mut next = restarted(30, Some(1), &[]);
+    promote(at(30), &mut next);
+    connect(at(60), &mut next, &mut old);
+    assert!(!offer(at(60), &mut old, &mut next));
 }
