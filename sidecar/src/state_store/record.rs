@@ -1,8 +1,10 @@
-//! The files that survive a restart of the sidecar: the core's record (R7), its timings (R16) and the ledger, on tmpfs, each written whole and renamed.
+//! The files that survive a restart of the sidecar: the core's record (R7), its timings (R16) and the ledger, on tmpfs.
+//!
+//! Each has a spare, which is overwritten and then exchanged with it. So a kill leaves no half file, and a vote needs no new room when /run is full.
 //!
 //! A record from another boot is ignored. A reboot clears tmpfs; where the folder is on a disk, the stored boot ID reveals it.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use pbx_core::{BootTime, Record, TimingRange};
@@ -15,7 +17,11 @@ use thiserror::Error;
 const MEMORY_FS_TYPES: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
 
 const RECORD: &str = "record.json";
+const TIMINGS: &str = "timings.json";
 const FORCED: &str = "forced.json";
+const SESSION: &str = "session.json";
+/// Each fits into one block of a file system. The ledger does not, but the peers have it too.
+const RESERVED: [&str; 4] = [RECORD, TIMINGS, FORCED, SESSION];
 
 /// Why the folder of the record cannot be used.
 #[derive(Debug, Error)]
@@ -26,6 +32,17 @@ pub enum RecordError {
     )]
     MakeFolder {
         /// The folder.
+        path: PathBuf,
+        /// The I/O error.
+        #[source]
+        source: io::Error,
+    },
+    /// There is no room for the files.
+    #[error(
+        "cannot reserve {path} for the record of votes: free some space there, and let this user write"
+    )]
+    Reserve {
+        /// The file.
         path: PathBuf,
         /// The I/O error.
         #[source]
@@ -78,7 +95,7 @@ pub fn boot_id() -> String {
 }
 
 impl RecordStore {
-    /// Uses `folder`, making it if need be.
+    /// Uses `folder`, making it if need be, and takes the room that votes need.
     pub fn open(folder: &Path) -> Result<Self, RecordError> {
         let failed = |source| RecordError::MakeFolder {
             path: folder.to_owned(),
@@ -90,6 +107,11 @@ impl RecordStore {
                 folder = %folder.display(),
                 "the record is on a disk, and a failover waits while that is busy: set recordDir to a folder on tmpfs, such as /run/pbx-ha/record"
             );
+        }
+        for name in RESERVED {
+            for path in [folder.join(name), spare_of(folder, name)] {
+                reserve(&path).map_err(|source| RecordError::Reserve { path, source })?;
+            }
         }
         Ok(Self {
             folder: folder.to_owned(),
@@ -109,12 +131,12 @@ impl RecordStore {
 
     /// The timings with which the last sidecar of this boot ran.
     pub fn read_timings(&self) -> Option<TimingRange> {
-        self.read("timings.json")
+        self.read(TIMINGS)
     }
 
     /// Writes the core's timings.
     pub fn write_timings(&self, range: &TimingRange) -> Result<(), RecordError> {
-        self.write("timings.json", range)
+        self.write(TIMINGS, range)
     }
 
     /// When a sidecar last ran with the word to serve without a majority (R20), if that was given in this boot and has not ended.
@@ -148,9 +170,9 @@ impl RecordStore {
 
     /// The start time of a new heartbeat session: `wall_us`, but always later than the previous session's, even if the clock was set back.
     pub fn begin_session(&self, wall_us: u64) -> u64 {
-        let before: u64 = self.read("session.json").unwrap_or(0);
+        let before: u64 = self.read(SESSION).unwrap_or(0);
         let begins = wall_us.max(before + 1);
-        if let Err(error) = self.write("session.json", &begins) {
+        if let Err(error) = self.write(SESSION, &begins) {
             // Peers can still recognise the next session as new by its echo.
             tracing::warn!(
                 error = %pbx_crds::error_chain::chain(&error),
@@ -177,11 +199,33 @@ impl RecordStore {
             content,
         };
         let text = serde_json::to_vec(&stored).map_err(|error| failed(error.into()))?;
-        let temporary = self.folder.join(format!(".{name}"));
-        fs::write(&temporary, text)
-            .and_then(|()| fs::rename(&temporary, &path))
+        let spare = spare_of(&self.folder, name);
+        overwrite(&spare, &text).map_err(failed)?;
+        // The file may not exist yet, and not every file system can exchange.
+        fs::exchange(&spare, &path)
+            .or_else(|_| fs::rename(&spare, &path))
             .map_err(failed)
     }
+}
+
+fn spare_of(folder: &Path, name: &str) -> PathBuf {
+    folder.join(format!(".{name}"))
+}
+
+/// Gives an empty file a block. A blank line reads as no content.
+fn reserve(path: &Path) -> io::Result<()> {
+    let mut file = fs::open_or_create(path)?;
+    if file.metadata()?.len() == 0 {
+        file.write_all(b"\n")?;
+    }
+    Ok(())
+}
+
+/// Does not empty the file first: another program could take its block.
+fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = fs::open_or_create(path)?;
+    file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)
 }
 
 /// On a disk each vote, and so each move of the role, waits for whatever else is written there.
@@ -211,6 +255,28 @@ mod tests {
         let store = RecordStore::open(folder.path()).unwrap();
         let begins = [5_000, 7_000, 3_000, 7_001, 8_000].map(|wall| store.begin_session(wall));
         assert_eq!(begins, [5_000, 7_000, 7_001, 7_002, 8_000]);
+    }
+
+    #[test]
+    fn writes_use_only_the_files_that_the_start_has_reserved() {
+        use std::os::unix::fs::MetadataExt as _;
+
+        let folder = tempfile::tempdir().unwrap();
+        let store = RecordStore::open(folder.path()).unwrap();
+        let entries = || fs::read_dir(folder.path()).unwrap().flatten();
+        let reserved: Vec<_> = entries().map(|it| fs::open(it.path()).unwrap()).collect();
+        assert_eq!(store.read_record(), None);
+        // Longer and shorter contents, in both files.
+        for at in [Some(1 << 60), Some(1 << 50), Some(1), None, Some(2)] {
+            store.write_forced(at.map(BootTime)).unwrap();
+            let restarted = RecordStore::open(folder.path()).unwrap();
+            assert_eq!(restarted.read_forced(BootTime(0)), at.map(BootTime));
+        }
+        assert_eq!(entries().count(), reserved.len());
+        for file in reserved {
+            let found = file.metadata().unwrap();
+            assert!(found.nlink() == 1 && found.len() > 0);
+        }
     }
 
     #[test]

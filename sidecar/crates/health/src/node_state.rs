@@ -22,4 +22,6 @@ pub struct SensorContext {
     pub vips: Arc<[IpAddr]>,
     /// Where the sidecar finds the root folder that Asterisk sees; `None` on a node that only votes.
     pub file_system: Option<Arc<Path>>,
+    /// The sidecar's own folder in memory.
+    pub record_dir: Option<Arc<Path>>,
 }

@@ -55,6 +55,7 @@ impl HealthState {
             vips,
             file_system: (!config.file.vote_only)
                 .then(|| config.file.asterisk.file_system().into()),
+            record_dir: Some(config.file.record_dir.as_path().into()),
             ..SensorContext::default()
         };
         let (sensors, scoreboard) = HealthMonitor::start(

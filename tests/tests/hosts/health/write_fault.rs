@@ -24,11 +24,11 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 const QUICK_SENSOR: &str =
     "{recovery: 500ms, sensors: [{name: writes, kind: Writable, interval: 200ms}]}";
 
-/// A host's spool is read-only until this is dropped.
-struct ReadOnly(PathBuf);
+/// Lasts until it is dropped.
+struct Mount(PathBuf);
 
-impl ReadOnly {
-    fn spool(hosts: &BareHosts, index: usize) -> Self {
+impl Mount {
+    fn read_only_spool(hosts: &BareHosts, index: usize) -> Self {
         let folder = spool(hosts, index);
         output_of(
             Command::new("mount")
@@ -40,7 +40,7 @@ impl ReadOnly {
     }
 }
 
-impl Drop for ReadOnly {
+impl Drop for Mount {
     fn drop(&mut self) {
         output_of(Command::new("umount").arg("--lazy").arg(&self.0)).ok();
     }
@@ -70,7 +70,9 @@ fn start_without_drain(mut settings: BareSettings) -> (BareHosts, usize, Call) {
 fn role_stays_until_another_node_can_write_and_the_last_call_has_ended() {
     let (hosts, active, call) = start_without_drain(vip_settings("wfStays"));
     let epoch = hosts.report(active).unwrap().epoch;
-    let mut faults: Vec<_> = (0..3).map(|index| ReadOnly::spool(&hosts, index)).collect();
+    let mut faults: Vec<_> = (0..3)
+        .map(|index| Mount::read_only_spool(&hosts, index))
+        .collect();
     wait_problem(
         &hosts,
         active,
@@ -90,6 +92,12 @@ fn role_stays_until_another_node_can_write_and_the_last_call_has_ended() {
 }
 
 mod extended {
+    use std::io::Write as _;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::time::Instant;
+
+    use rustix::process::Signal;
+
     use super::*;
 
     #[test]
@@ -97,11 +105,67 @@ mod extended {
         let mut settings = vip_settings("wfMove");
         settings.calls.recover = true;
         let (hosts, active, mut call) = start_without_drain(settings);
-        let _fault = ReadOnly::spool(&hosts, active);
+        let _fault = Mount::read_only_spool(&hosts, active);
         call.wait_reinvite(WAIT_TIMEOUT).unwrap();
         let done = wait_state(&hosts, active, SwitchoverState::Done).unwrap();
         assert_eq!(done.strategy, SwitchoverStrategy::Move);
         hosts.wait_recovered(active, 1).unwrap();
+    }
+
+    #[test]
+    fn hosts_with_a_full_run_say_so_and_still_take_over() {
+        let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let runs = folders.each_ref().map(|folder| {
+            let tmpfs = ["-t", "tmpfs", "-o", "size=16m", "tmpfs"];
+            output_of(Command::new("mount").args(tmpfs).arg(folder.path())).unwrap();
+            Mount(folder.path().into())
+        });
+        let section = |run: &Mount| format!("recordDir: {}/record", run.0.display());
+        let hosts = BareHosts::start_with(BareSettings {
+            sections: runs.each_ref().map(section).into(),
+            ..vip_settings("wfRun")
+        })
+        .unwrap();
+        let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let is_filling = AtomicBool::new(true);
+        let fill = || {
+            let open = |run: &Mount| fs::File::create(run.0.join("filler")).unwrap();
+            let mut fillers = runs.each_ref().map(open);
+            let began_at = Instant::now();
+            // Whatever is freed is taken at once.
+            while is_filling.load(Ordering::Relaxed) && began_at.elapsed() < 3 * WAIT_TIMEOUT {
+                for filler in &mut fillers {
+                    while filler.write_all(&[0; 4096]).is_ok() {}
+                }
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(fill);
+            for index in 0..3 {
+                wait_problem(&hosts, index, "record: the disk is full");
+            }
+            let caller = hosts.host(3);
+            for end in [BareHosts::kill_asterisk, BareHosts::crash] {
+                let standby = hosts.sidecar((active + 1) % 3).unwrap();
+                standby.signal(Signal::KILL).unwrap();
+                wait_until("all to be ready", WAIT_TIMEOUT, || {
+                    let is_new = hosts
+                        .sidecar((active + 1) % 3)
+                        .is_ok_and(|it| it.pid != standby.pid);
+                    Ok(is_new && (0..3).all(|index| hosts.report(index).is_ok_and(|it| it.ready)))
+                })
+                .unwrap();
+                end(&hosts, active).unwrap();
+                active = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+                wait_until("an answer", WAIT_TIMEOUT, || {
+                    let call = Call::begin(&caller.path(), caller.address, PBX, "100");
+                    Ok(call.and_then(Call::hang_up).is_ok())
+                })
+                .unwrap();
+            }
+            is_filling.store(false, Ordering::Relaxed);
+        });
     }
 
     #[test]
@@ -124,7 +188,7 @@ mod extended {
             })
             .unwrap();
         }
-        let _fault = ReadOnly::spool(&hosts, active);
+        let _fault = Mount::read_only_spool(&hosts, active);
         wait_problem(&hosts, active, "the role stays: no ready standby");
         fs::remove_file(day(standbys[1])).unwrap();
         assert_eq!(

@@ -149,9 +149,16 @@ async fn read_disk(
         sensor.target.clone(),
         context.file_system.clone(),
     );
+    let record_dir = context.record_dir.clone();
     let read = move |(): &mut ()| match (kind, root) {
         (SensorKind::Disk, _) => disk::read(&path),
-        (_, Some(root)) => writable::read(&root, &path),
+        (_, Some(root)) => match writable::read(&root, &path) {
+            reading if reading.verdict == Verdict::Critical => reading,
+            reading => record_dir
+                .as_deref()
+                .and_then(writable::read_room)
+                .unwrap_or(reading),
+        },
         (_, None) => Reading::new(Verdict::Skipped, "this node only votes"),
     };
     thread.run(read).await

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use pbx_crds::copied_folders::{ALWAYS, CALL_RECORDS, VOICEMAIL};
 use pbx_support::fs::{self, File, Pinned};
-use rustix::fs::{Access, Mode, OFlags};
+use rustix::fs::{Access, Mode, OFlags, StatVfs};
 use rustix::io::Errno;
 
 use super::super::score::{Reading, Verdict};
@@ -48,6 +48,14 @@ pub(super) fn read(root: &Path, extra: &str) -> Reading {
     Reading::new(Verdict::Good, "Asterisk's folders are writable")
 }
 
+/// The fault, if the sidecar's folder has no room. On a server that is /run, which a change of Asterisk's files needs too. Rights are not
+/// checked, since the sidecar may have another user.
+pub(super) fn read_room(folder: &Path) -> Option<Reading> {
+    let disk = rustix::fs::statvfs(Pinned::target(folder).ok()?.path()).ok()?;
+    let text = format!("{}: {}", folder.display(), check_room(&disk).err()?);
+    Some(Reading::new(Verdict::Critical, text))
+}
+
 /// The contexts of voicemail, as Asterisk names them.
 fn contexts(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(folder);
@@ -85,7 +93,11 @@ fn check(path: &Path, devices: &mut BTreeSet<u64>) -> io::Result<()> {
     if !found.is_dir() || !devices.insert(found.dev()) {
         return Ok(());
     }
-    let disk = rustix::fs::statvfs(path)?;
+    check_room(&rustix::fs::statvfs(path)?)?;
+    write_unnamed_file(path)
+}
+
+fn check_room(disk: &StatVfs) -> io::Result<()> {
     let is_root = rustix::process::geteuid().is_root();
     let blocks = if is_root { disk.f_bfree } else { disk.f_bavail };
     // A file system without a limit reports a total of 0.
@@ -95,7 +107,7 @@ fn check(path: &Path, devices: &mut BTreeSet<u64>) -> io::Result<()> {
     if disk.f_files > 0 && disk.f_favail < MIN_FREE_INODES {
         return Err(io::Error::other("the disk has no inodes left"));
     }
-    write_unnamed_file(path)
+    Ok(())
 }
 
 /// Finds what only a write shows: a quota, or a file system that has shut down after an error. The file has no name, so nothing is left or replicated.

@@ -178,6 +178,14 @@ pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     fs::rename(Pinned::entry(from)?.path(), Pinned::entry(to)?.path())
 }
 
+/// Lets two files that exist change their names with each other, in one step.
+pub fn exchange(one: impl AsRef<Path>, other: impl AsRef<Path>) -> io::Result<()> {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+    let (one, other) = (Pinned::entry(one)?, Pinned::entry(other)?);
+    renameat_with(CWD, one.path(), CWD, other.path(), RenameFlags::EXCHANGE).map_err(Into::into)
+}
+
 /// See [`fs::hard_link`].
 pub fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     fs::hard_link(Pinned::entry(from)?.path(), Pinned::entry(to)?.path())
