@@ -144,10 +144,14 @@ impl Default for DroongaDoor {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AmiDoor {
-    /// Where it listens.
+    /// Where it listens. Default with `asterisk.managedDir`: where manager.conf says.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
-    /// Where it listens for TLS.
+    /// An address of manager.conf counts here even if it does not single out a server: `0.0.0.0`, `::` or a floating one. Otherwise loopback takes
+    /// its place, since this server may lack the firewall of the one for which that was written.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub any_bindaddr: bool,
+    /// Where it listens for TLS. The default is as for `listen`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_listen: Option<SocketAddr>,
     /// Path of a unix socket.

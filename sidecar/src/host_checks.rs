@@ -35,6 +35,14 @@ const PROBE: &[u8] = b"\r\n\r\n";
 pub struct HostFindings {
     pub blocked_ports: Vec<BlockedPort>,
     pub problem: Option<Problem>,
+    pub ami: AmiFindings,
+}
+
+/// What has come of manager.conf's addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AmiFindings {
+    pub ports: Vec<u16>,
+    pub problem: Option<Problem>,
 }
 
 /// Probes the peers.
@@ -46,6 +54,7 @@ pub struct HostChecks {
     vips: Vec<IpAddr>,
     /// Two rounds of probes at once would take each other's answers: see [`blocked_at`].
     probing: Arc<Mutex<()>>,
+    findings: watch::Sender<HostFindings>,
 }
 
 impl HostChecks {
@@ -67,14 +76,20 @@ impl HostChecks {
                 .map(|it| it.ip)
                 .collect(),
             probing: Arc::default(),
+            findings,
         };
         if is_server {
-            tokio::spawn(checks.clone().repeat(findings));
+            tokio::spawn(checks.clone().repeat());
         }
         checks
     }
 
-    async fn repeat(self, findings: watch::Sender<HostFindings>) {
+    pub fn report_ami(&self, ami: &AmiFindings) {
+        self.findings
+            .send_if_modified(|known| std::mem::replace(&mut known.ami, ami.clone()) != *ami);
+    }
+
+    async fn repeat(self) {
         let (mut blocked_before, mut problem_before) = (Vec::new(), None);
         loop {
             sleep_coalesced(INTERVAL).await;
@@ -92,8 +107,10 @@ impl HostChecks {
             let new = HostFindings {
                 blocked_ports,
                 problem,
+                ami: self.findings.latest().ami,
             };
-            findings.send_if_modified(|known| std::mem::replace(known, new.clone()) != new);
+            self.findings
+                .send_if_modified(|known| std::mem::replace(known, new.clone()) != new);
         }
     }
 

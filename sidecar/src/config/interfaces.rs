@@ -35,8 +35,9 @@ pub fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
         problems
             .push("doors.haast.listen: needs a token: set doors.tokenFile, or remove it".into());
     }
-    if let Some(interface) = ami {
-        if interface.users_file.is_none() && file.asterisk.managed_dir.is_none() {
+    // With `managedDir`, manager.conf has the users and the address.
+    if let Some(interface) = ami.filter(|_| file.asterisk.managed_dir.is_none()) {
+        if interface.users_file.is_none() {
             problems.push("doors.ami.usersFile: missing: name a file that lists the users".into());
         }
         if interface.listen.is_none()

@@ -13,6 +13,10 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use axum::Router;
+use axum::extract::{ConnectInfo, Request};
+use axum::http::StatusCode;
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse as _, Response};
 use pbx_ami::class::Classes;
 use pbx_ami::config::{AmiConfig, SpoolConfig, TlsConfig, UserConfig, read_secret, users_of};
 use pbx_ami::hub::Account;
@@ -20,7 +24,8 @@ use pbx_ami::queue::Queue;
 use pbx_ami::shell::{self, Connection, Connector, Stream};
 use pbx_ami::user::{Secret, Users};
 use pbx_api::{ApiContext, View};
-use pbx_asterisk::config::{AMI_PORT, AMI_USER, ManagerUser, ami_secret, manager_users};
+use pbx_asterisk::config::{AMI_PORT, AMI_USER, Manager, ManagerUser, ami_secret, read_manager};
+use pbx_crds::node_values::Values;
 use pbx_crds::report::Report;
 use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_crds::sidecar_doors::AmiDoor;
@@ -32,6 +37,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
 use super::ListenerInputs;
+use super::ami_addresses::{AmiAddresses, has_own_listener};
+use crate::host_checks::HostChecks;
 
 /// The queue's file in the record folder: it survives a sidecar restart, and lasts as long as the node.
 const QUEUE_FILE: &str = "ami-queue.redb";
@@ -41,8 +48,13 @@ const MAX_SECRET_BYTES: usize = 256;
 const USERS_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts the hub if it is configured, and returns its HTTP routes.
-pub fn open(inputs: &ListenerInputs, api: &ApiContext, routes: &mut Routes) -> Option<Router> {
+/// Starts the hub if it is configured or manager.conf may ask for it, and returns its HTTP routes.
+pub fn open(
+    inputs: &ListenerInputs,
+    api: &ApiContext,
+    host: HostChecks,
+    routes: &mut Routes,
+) -> Option<Router> {
     let file = &inputs.config.file;
     let local = LocalConnector {
         config_dir: file.asterisk.config_dir.clone(),
@@ -50,14 +62,22 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, routes: &mut Routes) -> O
     };
     // Even without a hub here, a peer's clients may need this node's Asterisk.
     tokio::spawn(serve_peers(routes.subscribe(Service::Ami), local.clone()));
-    let interface = file.doors.ami.as_ref()?;
+    let has_manager = file.asterisk.managed_dir.is_some() && !file.vote_only;
+    let interface = file.doors.ami.clone();
+    let interface = interface.or_else(|| has_manager.then(AmiDoor::default))?;
+    let is_needed = watch::Sender::new(has_own_listener(&interface));
     let (connector_tx, route) = watch::channel(None);
     let connectors = Connectors {
         local: Arc::new(local),
         dialer: api.dialer.clone(),
     };
-    tokio::spawn(follow_active(api.view.clone(), connectors, connector_tx));
-    let opened = start(interface, inputs, route);
+    tokio::spawn(follow_active(
+        api.view.clone(),
+        is_needed.subscribe(),
+        connectors,
+        connector_tx,
+    ));
+    let opened = start(&interface, inputs, route, (host, is_needed));
     opened
         .inspect_err(|error| {
             tracing::error!(
@@ -72,12 +92,15 @@ fn start(
     interface: &AmiDoor,
     inputs: &ListenerInputs,
     route: shell::Route,
+    (host, is_needed): (HostChecks, watch::Sender<bool>),
 ) -> anyhow::Result<Router> {
     let file = &inputs.config.file;
     let mut source = UserSource {
         file: interface.users_file.clone(),
         asterisk: file.asterisk.clone(),
+        values: inputs.config.values.clone(),
         of_manager: None,
+        manager: Manager::default(),
     };
     let tls = file.doors.tls.as_ref().zip(interface.tls_listen);
     let config = AmiConfig {
@@ -95,27 +118,52 @@ fn start(
             .clone()
             .map(|dir| SpoolConfig { dir, user: None }),
     };
-    let settings = config.check("doors.ami.");
+    let settings = config.check_without_listeners("doors.ami.");
     let settings = settings.map_err(|problems| anyhow!(problems.join("; ")))?;
     let hub = shell::start(&settings, route)?;
     inputs.metrics.ami_hub.set(hub.counters.clone());
+    let addresses = file.asterisk.managed_dir.is_some().then(|| AmiAddresses {
+        config: inputs.config.clone(),
+        listeners: hub.listeners.clone(),
+        host,
+        is_needed,
+    });
     let queue = Queue::start(&file.record_dir.join(QUEUE_FILE), hub)?;
     if let Some((folder, write)) = settings.spool {
         pbx_ami::spool::start(folder, write, queue.clone())?;
     }
-    tokio::spawn(watch_users(
+    tokio::spawn(watch_files(
         source,
+        addresses,
         inputs.report.clone(),
         config.users,
         settings.users.clone(),
     ));
-    Ok(pbx_ami::http::router(queue, settings.users))
+    let router = pbx_ami::http::router(queue, settings.users);
+    let has_address = interface.listen.or(interface.tls_listen).is_some();
+    if has_address || interface.users_file.is_some() {
+        return Ok(router);
+    }
+    Ok(router.route_layer(middleware::from_fn(only_loopback)))
+}
+
+/// The sidecar's HTTP port must not lead around manager.conf's address.
+async fn only_loopback(request: Request, next: Next) -> Response {
+    let from = request.extensions().get::<ConnectInfo<SocketAddr>>();
+    if from.is_some_and(|from| from.ip().to_canonical().is_loopback()) {
+        return next.run(request).await;
+    }
+    let message = "AMI by HTTP is only for this server: for other machines set doors.ami.usersFile or doors.ami.listen\n";
+    (StatusCode::FORBIDDEN, message).into_response()
 }
 
 /// Where the users are: in `usersFile`, and with `asterisk.managedDir` also in manager.conf.
 struct UserSource {
     file: Option<PathBuf>,
     asterisk: AsteriskConfig,
+    values: Values,
+    /// Without its users.
+    manager: Manager,
     /// With the folders that they were read from, the first of which is a version.
     of_manager: Option<(Vec<PathBuf>, Vec<UserConfig>)>,
 }
@@ -123,7 +171,6 @@ struct UserSource {
 impl UserSource {
     /// Of two users with one name, that of the file counts.
     fn read(&mut self) -> anyhow::Result<Vec<UserConfig>> {
-        let mut all = self.file.as_deref().map_or(Ok(Vec::new()), users)?;
         let folders = pbx_asterisk::user_dirs(&self.asterisk);
         let is_known = self
             .of_manager
@@ -132,10 +179,15 @@ impl UserSource {
         // The build reports files that cannot be read, and the earlier users stay.
         if self.asterisk.managed_dir.is_some()
             && !is_known
-            && let Ok(found) = manager_users(&folders)
+            && let Ok(mut found) = read_manager(&folders, &self.values)
         {
-            self.of_manager = Some((folders, found.into_iter().filter_map(hub_user).collect()));
+            let users = std::mem::take(&mut found.users);
+            if !found.is_incomplete || self.of_manager.is_none() {
+                self.manager = found;
+            }
+            self.of_manager = Some((folders, users.into_iter().filter_map(hub_user).collect()));
         }
+        let mut all = self.file.as_deref().map_or(Ok(Vec::new()), users)?;
         for user in self.of_manager.iter().flat_map(|(_, users)| users) {
             if all.iter().all(|known| known.name != user.name) {
                 all.push(user.clone());
@@ -200,9 +252,10 @@ fn with_secret(user: UserConfig) -> UserConfig {
     }
 }
 
-/// Reloads the users when their file, or a secret file that it names, changes. An invalid list changes nothing.
-async fn watch_users(
+/// Reloads the users when their file, or a secret file that it names, changes, and follows manager.conf. An invalid list changes nothing.
+async fn watch_files(
     mut source: UserSource,
+    mut addresses: Option<AmiAddresses>,
     mut report: watch::Receiver<Arc<Report>>,
     mut known: Vec<UserConfig>,
     users: Users,
@@ -210,8 +263,12 @@ async fn watch_users(
     let version = |report: &Report| report.managed_dir.as_ref()?.version.clone();
     loop {
         let before = version(&report.latest());
+        if let Some(addresses) = &mut addresses {
+            addresses.follow(&source.manager.addresses);
+        }
         tokio::select! {
             () = sleep_coalesced(USERS_POLL_INTERVAL) => {}
+            Some(true) = async { Some(addresses.as_mut()?.failures_changed().await) } => {}
             true = async { report.wait_for(|it| version(it) != before).await.is_ok() } => {}
         }
         match reload_users(&mut source, &mut known, &users) {
@@ -262,9 +319,10 @@ impl Connectors {
     }
 }
 
-/// Points the hub at the active's Asterisk whenever the active changes.
+/// Points the hub at the active's Asterisk whenever the active changes, as long as it is needed.
 async fn follow_active(
     mut view: watch::Receiver<Arc<View>>,
+    mut is_needed: watch::Receiver<bool>,
     connectors: Connectors,
     connector_tx: watch::Sender<Option<Arc<dyn Connector>>>,
 ) {
@@ -276,6 +334,8 @@ async fn follow_active(
             let view = view.latest_and_update();
             (view.active, view.own)
         };
+        let needs_asterisk = is_needed.latest_and_update();
+        let active = active.filter(|_| needs_asterisk);
         if active != known {
             known = active;
             connector_tx.send_replace(active.map(|seat| {
@@ -284,8 +344,10 @@ async fn follow_active(
                 connector.clone()
             }));
         }
-        if view.changed().await.is_err() {
-            return;
+        tokio::select! {
+            Ok(()) = view.changed() => {}
+            Ok(()) = is_needed.changed() => {}
+            else => return,
         }
     }
 }
@@ -401,7 +463,9 @@ mod tests {
         let mut source = UserSource {
             file: Some(path.clone()),
             asterisk: serde_yaml::from_str("{}").unwrap(),
+            values: Values::default(),
             of_manager: None,
+            manager: Manager::default(),
         };
         let mut known = users(&path).unwrap();
         let live = Users::new(users_of(&known, &mut Vec::new()));

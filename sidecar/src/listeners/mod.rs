@@ -1,10 +1,11 @@
 //! The interfaces for clients: HTTP, AMI, ARI, WebRTC and the compatibility protocols.
 //!
 //! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`route`] and [`actions`] (which node carries out a request), [`http`],
-//! [`ami_hub`], [`asterisk_http`], [`address_rules`], [`local_door`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
+//! [`ami_hub`], [`ami_addresses`], [`asterisk_http`], [`address_rules`], [`local_door`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
 
 mod actions;
 mod address_rules;
+mod ami_addresses;
 mod ami_hub;
 pub mod ari;
 mod asterisk_http;

@@ -57,7 +57,7 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, served: super::Served, ro
     if let Some(interface) = &doors.heartbeat {
         open_heartbeat(inputs, api, routes, interface);
     }
-    let ami = ami_hub::open(inputs, api, routes);
+    let ami = ami_hub::open(inputs, api, served.2.clone(), routes);
     open_http(
         inputs,
         api,

@@ -1,5 +1,6 @@
 //! The thread `network`: streams between the nodes, replication, and the clients' listeners. Neither the core nor the controller waits for it (I5).
 
+use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 use anyhow::Context;
@@ -108,7 +109,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         config,
         view.clone(),
         inputs.configurations.in_use.clone(),
-        inputs.host,
+        inputs.host.clone(),
     );
     crate::data_age::start(&config.file, &view);
     let is_database_read_only = do_services_follow(inputs.replication.subscribe());
@@ -136,10 +137,6 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         metrics: metrics.backups.clone(),
     });
     let plan = config.vip_plan.as_ref();
-    let ports = |protocol| {
-        plan.map(|it| it.service_ports(protocol))
-            .unwrap_or_default()
-    };
     let (calls_end, door_end) = pbx_calls::hub_link::pair();
     let ari = start_ari_door(&inputs.listeners, inputs.role.clone(), door_end);
     pbx_calls::start(pbx_calls::Inputs {
@@ -155,8 +152,8 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         seats: config.possible_peer_seats().collect(),
         vips: plan.map(VipPlan::service_addresses).unwrap_or_default(),
         has_own_address: plan.is_some_and(|plan| plan.addresses.is_empty()),
-        udp_ports: ports(Protocol::Udp),
-        tcp_ports: [ports(Protocol::Tcp), door_ports(config)].concat(),
+        udp_ports: service_ports(config, Protocol::Udp),
+        tcp_ports: tcp_ports(config, inputs.host.subscribe()),
         websockets: inputs.listeners.websockets.clone(),
         traffic: inputs.traffic,
         traffic_arrivals: inputs.traffic_arrivals,
@@ -179,8 +176,31 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     std::future::pending::<()>().await;
 }
 
+fn service_ports(config: &ValidatedConfig, protocol: Protocol) -> Vec<RangeInclusive<u16>> {
+    let plan = config.vip_plan.as_ref();
+    plan.map(|it| it.service_ports(protocol))
+        .unwrap_or_default()
+}
+
+/// All at which clients connect to a floating address, with those that manager.conf has at the time.
+fn tcp_ports(
+    config: &ValidatedConfig,
+    mut host: watch::Receiver<HostFindings>,
+) -> watch::Receiver<Vec<RangeInclusive<u16>>> {
+    let fixed = [service_ports(config, Protocol::Tcp), door_ports(config)].concat();
+    let (sender, receiver) = watch::channel(fixed.clone());
+    tokio::spawn(async move {
+        while host.changed().await.is_ok() {
+            let of_ami = host.latest_and_update().ami.ports.into_iter();
+            let all = fixed.iter().cloned().chain(of_ami.map(|it| it..=it));
+            sender.send_replace(all.collect());
+        }
+    });
+    receiver
+}
+
 /// Those of browsers, and of the clients of AMI and ARI, which need no fence.
-fn door_ports(config: &ValidatedConfig) -> Vec<std::ops::RangeInclusive<u16>> {
+fn door_ports(config: &ValidatedConfig) -> Vec<RangeInclusive<u16>> {
     let doors = &config.file.doors;
     let webrtc = doors
         .webrtc

@@ -32,6 +32,8 @@ const NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 168, 0);
 const VIP: Ipv4Addr = Ipv4Addr::new(198, 18, 168, 50);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(6);
 const INSTALL: &str = "dpkg --install pbx-ha_*.deb";
+/// By the steps of docs/ami.md: the office's AMI client uses the floating address.
+const OPEN_AMI: &str = r"grep -q -e voteOnly -e '^  ami:' /etc/pbx-ha/sidecar.yaml || sed -i '/^doors:/a\  ami: {anyBindaddr: true}' /etc/pbx-ha/sidecar.yaml";
 /// Of the GUI's own files only those of call records stay. Prints its AMI user.
 const WITH_GUI: &str = "cd /etc/asterisk; sed -n '/^.admin/,$p' manager.conf; rm extensions.conf
     cp -a res_odbc.conf cdr_adaptive_odbc.conf ../asterisk.debian; cp -a ../asterisk.debian/. .";
@@ -215,6 +217,7 @@ impl Servers {
         let mut edit = format!(
             "grep -q voteOnly {FILE} || sed -i -e '/^doors:/a\\  ari: {{listen: \"0.0.0.0:8088\"}}' -e '/^  recover: true/a\\  applications: [office]' {FILE}"
         );
+        edit = format!("{edit}; {OPEN_AMI}");
         if let Some(limit) = settings.suspend_limit {
             edit = format!("{edit}; echo 'failover: {{suspendLimit: {limit}}}' >> {FILE}");
         }
@@ -288,7 +291,9 @@ impl Servers {
         }
         server.receive(&active.home(&format!("{name}.join"))?)?;
         server
-            .run(&format!("pbxctl join --yes {name}.join"))
+            .run(&format!(
+                "pbxctl join --yes {name}.join; {OPEN_AMI}; systemctl reload pbx-ha-sidecar"
+            ))
             .map(drop)
     }
 

@@ -16,7 +16,7 @@ use pbx_crds::report::Report;
 use super::join_file::{self, Contents};
 use super::network::{self, Interface};
 use super::plan::Node;
-use super::{folders, install, outside_files, prerequisites, services, units};
+use super::{ami, folders, install, outside_files, prerequisites, services, units};
 use crate::asterisk_access::AsteriskUser;
 use crate::cluster::Cluster;
 use crate::options::Options;
@@ -184,7 +184,7 @@ fn configure(
     let plan = &contents.manifest.plan;
     let sidecar_file = match &contents.manifest.settings {
         Some(settings) => settings.sidecar_file(own, interfaces)?,
-        None => plan.sidecar_file(own, interfaces)?,
+        None => plan.sidecar_file(own, interfaces, false)?,
     };
     if !own.vote_only {
         folders::check(plan, asterisk)?;
@@ -210,7 +210,14 @@ fn configure(
         services::join(&contents.service_files, own)?;
         outside_files::place(file, asterisk)?;
     }
-    install::commit(&contents.manifest, own, asterisk)
+    install::commit(&contents.manifest, own, asterisk)?;
+    let settings = contents.manifest.settings.as_ref();
+    let of_manager = plan.ami_listen.or_else(|| settings?.ami_listen());
+    let file = serde_yaml::from_str(&sidecar_file)?;
+    if let Some(note) = of_manager.and_then(|it| ami::at_join(&file, it, interfaces)) {
+        terminal::note(&note);
+    }
+    Ok(())
 }
 
 /// Why no server is active, with the remedy.

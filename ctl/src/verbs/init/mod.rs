@@ -1,10 +1,11 @@
 //! `init` makes a cluster of servers from the first one's Asterisk, and `join` adds each of the others.
 //!
 //! Reading order: [`plan`] (the cluster, and each server's sidecar.yaml), [`network`] (this server's interfaces), [`join_file`] (what the other
-//! servers get), [`outside_files`] (keys, sounds and scripts), [`prerequisites`], [`services`] (MariaDB, a GUI), [`files`] (how one is written),
+//! servers get), [`outside_files`] (keys, sounds and scripts), [`prerequisites`], [`ami`] (who reaches AMI), [`services`] (MariaDB, a GUI), [`files`] (how one is written),
 //! [`install`] (/etc/pbx-ha), [`folders`] (Asterisk's), [`units`] (systemd), [`undo`], [`join`], [`replacement`] (a later server).
 //! Asterisk's files, AstDB, voicemail and recordings are left to the sidecars, which replicate them from the first active.
 
+mod ami;
 mod files;
 mod folders;
 mod install;
@@ -114,13 +115,13 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let own = plan.own_node(&interfaces)?.clone();
     install::check_programs(&own)?;
     // A wrong address is refused before anything is said of the files.
-    let file: SidecarConfig = serde_yaml::from_str(&plan.sidecar_file(&own, &interfaces)?)?;
+    let file: SidecarConfig = serde_yaml::from_str(&plan.sidecar_file(&own, &interfaces, true)?)?;
     if let Some(problem) = timing::problems(&file.failover, true).first() {
         bail!("--{}: {}", problem.field, problem.message);
     }
     prerequisites::check_versions(options)?;
     let (takeover, snapshot, ports) = take_over(&file, &plan, &own, &interfaces)?;
-    plan.ami_listen = takeover.ami_listen;
+    plan.ami_listen = takeover.ami.plain;
     if arguments.no_vip {
         plan.fenced_ports = snapshot.ports_to_fence();
     }
@@ -130,7 +131,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     if arguments.mariadb {
         services::add_mariadb(&mut plan)?;
     }
-    let sidecar_file = plan.sidecar_file(&own, &interfaces)?;
+    let sidecar_file = plan.sidecar_file(&own, &interfaces, true)?;
     folders::check(&plan, &asterisk)?;
     check_current_folder(&plan, &asterisk)?;
     let outside = outside_files::find(&takeover, &plan.copied_folders, &asterisk)?;
@@ -389,6 +390,9 @@ fn take_over(
     }
     if takeover.changes.is_empty() {
         terminal::note("  nothing differs");
+    }
+    for note in ami::at_init(file, &takeover.ami, &own.name) {
+        terminal::note(&note);
     }
     for warning in takeover.warnings.iter().chain(&snapshot.warnings) {
         terminal::warn(warning);

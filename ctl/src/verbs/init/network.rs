@@ -75,7 +75,7 @@ fn bits(ip: IpAddr) -> (u128, u32) {
 }
 
 impl Interface {
-    fn is_in_network(&self, ip: IpAddr) -> bool {
+    pub fn is_in_network(&self, ip: IpAddr) -> bool {
         let ((own, length), (other, other_length)) = (bits(self.ip), bits(ip));
         length == other_length && (own ^ other).unbounded_shr(length - self.prefix) == 0
     }

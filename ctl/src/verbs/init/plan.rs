@@ -45,7 +45,7 @@ pub struct Plan {
     /// None in a join file of format 1, which has the files for /etc/pbx-ha/asterisk.
     #[serde(default)]
     pub managed_dir: Option<PathBuf>,
-    /// Where the first server's Asterisk served AMI.
+    /// Where the first server's Asterisk served AMI. Only for messages: the hubs read manager.conf.
     #[serde(default)]
     pub ami_listen: Option<SocketAddr>,
     /// Fields of `failover`.
@@ -178,8 +178,13 @@ impl Plan {
         }
     }
 
-    /// The text of sidecar.yaml for `node`, whose interfaces these are.
-    pub fn sidecar_file(&self, node: &Node, interfaces: &[Interface]) -> Result<String> {
+    /// The text of sidecar.yaml for `node`, whose interfaces these are. `is_first`: Asterisk's files were written for this server, and its firewall.
+    pub fn sidecar_file(
+        &self,
+        node: &Node,
+        interfaces: &[Interface],
+        is_first: bool,
+    ) -> Result<String> {
         let mut text = format!(
             "{FILE_HEADING}cluster: {}\nnode: {}\nnodes:\n",
             self.cluster, node.name
@@ -207,14 +212,8 @@ impl Plan {
         if node.vote_only {
             return Ok(text + "asterisk:\n  userDirs: []\nvoteOnly: true\n");
         }
-        if let Some(mut listen) = self.ami_listen {
-            if !listen.ip().is_loopback() && !listen.ip().is_unspecified() {
-                listen.set_ip(node.address);
-            }
-            writeln!(
-                text,
-                "  # For the users of manager.conf.\n  ami: {{listen: \"{listen}\"}}"
-            )?;
+        if is_first && self.managed_dir.is_some() {
+            text += "  # AMI is open wherever manager.conf says. Without this line, loopback takes the place of 0.0.0.0, :: and a floating address.\n  ami: {anyBindaddr: true}\n";
         }
         text += &self.network_section(node, interfaces)?;
         writeln!(
@@ -313,7 +312,7 @@ mod tests {
         ];
         let (servers, voters) = (nodes(servers)?, nodes(voters)?);
         let plan = Plan::new("office", (&servers, &voters), &[vip.parse()?], true, false)?;
-        let text = plan.sidecar_file(plan.own_node(&interfaces)?, &interfaces)?;
+        let text = plan.sidecar_file(plan.own_node(&interfaces)?, &interfaces, true)?;
         Ok(serde_yaml::from_str(&text)?)
     }
 
@@ -338,7 +337,7 @@ mod tests {
         let nodes =
             ["a=10.0.1.1", "b=10.0.2.1", "c=10.0.3.1"].map(|it| it.parse::<Node>().unwrap());
         let network_of = |plan: Plan| {
-            let file = plan.sidecar_file(&nodes[0], &[]).unwrap();
+            let file = plan.sidecar_file(&nodes[0], &[], true).unwrap();
             serde_yaml::from_str::<SidecarConfig>(&file)
                 .unwrap()
                 .network

@@ -22,7 +22,7 @@ use super::files::{self, Rights};
 use super::join_file::{self, Contents, Manifest};
 use super::network::{Interface, Vip};
 use super::plan::{FILE_HEADING, Node, Plan};
-use super::{install, outside_files, services};
+use super::{ami, install, outside_files, services};
 use crate::asterisk_access::{AsteriskUser, NAME};
 use crate::cluster::Cluster;
 use crate::cluster::server::DEFAULT_FILE;
@@ -104,6 +104,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         entries: Vec::new(),
     };
     let (mut outside, mut service_files) = (outside_files::Found::default(), BTreeMap::new());
+    let mut ami_listen = None;
     if !node.vote_only {
         warn_of_programs(&settings.sidecar_file);
         settings.entries = entries_of(Path::new(FOLDER), &asterisk)?;
@@ -117,6 +118,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             &Replacements::of(config),
         );
         let takeover = takeover.context("cannot read Asterisk's files")?;
+        ami_listen = takeover.ami.plain;
         outside = outside_files::find(&takeover, &plan.copied_folders, &asterisk)?;
         super::confirm_left_out(&outside.left_out, options)?;
         service_files = services::of_active(&plan)?;
@@ -126,7 +128,10 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             format: join_file::FORMAT_WITH_SETTINGS,
             node: name.clone(),
             first: server.node.clone(),
-            plan: plan.clone(),
+            plan: Plan {
+                ami_listen,
+                ..plan.clone()
+            },
             key,
             token,
             named_paths: outside.named,
@@ -328,9 +333,16 @@ fn entries_of(folder: &Path, asterisk: &AsteriskUser) -> Result<Vec<Entry>> {
 }
 
 impl Settings {
+    /// `doors.ami.listen`, as the file has brought it.
+    pub fn ami_listen(&self) -> Option<SocketAddr> {
+        let file: SidecarConfig = serde_yaml::from_str(&self.sidecar_file).ok()?;
+        file.doors.ami?.listen
+    }
+
     /// The sidecar's file for a server with these interfaces, whose names may be others.
     pub fn sidecar_file(&self, own: &Node, interfaces: &[Interface]) -> Result<String> {
         let mut file: Value = serde_yaml::from_str(&self.sidecar_file)?;
+        ami::close(&mut file);
         let vips = file
             .get_mut("network")
             .and_then(|it| it.get_mut("vip")?.as_sequence_mut());
@@ -386,7 +398,7 @@ nodes:
 heartbeat: {keyFile: /etc/pbx-ha/key}
 failover: {deadtime: 3s}
 asterisk: {managedDir: /etc/asterisk}
-doors: {tokenFile: /etc/pbx-ha/token, ami: {listen: '192.0.2.11:5038'}}
+doors: {tokenFile: /etc/pbx-ha/token, ami: {listen: '192.0.2.11:5038', usersFile: /etc/pbx-ha/users}}
 hooks: [{name: pager, events: [Failover], url: 'http://192.0.2.11/pager'}]
 network: {vip: [{address: 192.0.2.50/24, interface: eth0}]}
 ";

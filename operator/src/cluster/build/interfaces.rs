@@ -92,6 +92,7 @@ pub fn config(doors: &DoorsSpec) -> DoorsConfig {
         }),
         ami: ami.enabled.then(|| AmiDoor {
             listen: Some(any_address(ami.port)),
+            any_bindaddr: false,
             tls_listen: ami.tls_port.map(any_address),
             socket: Some("/run/pbx-ha/ami.sock".into()),
             spool_dir: None,

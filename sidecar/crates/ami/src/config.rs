@@ -111,6 +111,18 @@ impl AmiConfig {
     /// Validates the configuration and reads the files it names. The error lists every problem, with its field path below `path` and the fix.
     pub fn check(&self, path: &str) -> Result<Settings, Vec<String>> {
         let mut problems = Vec::new();
+        if self.listen.is_empty() && self.tls.is_none() && self.socket.is_none() {
+            problems.push("listen: nothing is listened on: give listen, tls or socket".into());
+        }
+        self.settings(path, problems)
+    }
+
+    /// Likewise for a hub that gets addresses while it runs, and so needs none here.
+    pub fn check_without_listeners(&self, path: &str) -> Result<Settings, Vec<String>> {
+        self.settings(path, Vec::new())
+    }
+
+    fn settings(&self, path: &str, mut problems: Vec<String>) -> Result<Settings, Vec<String>> {
         let users = Users::new(users_of(&self.users, &mut problems));
         let tls = self.tls.as_ref().and_then(|tls| {
             let read = Certificate::read(&tls.certificate, &tls.key, &[])
@@ -118,9 +130,6 @@ impl AmiConfig {
             Some((tls.listen.clone(), read.ok()?))
         });
         let spool = self.spool(&users, &mut problems);
-        if self.listen.is_empty() && self.tls.is_none() && self.socket.is_none() {
-            problems.push("listen: nothing is listened on: give listen, tls or socket".into());
-        }
         if !problems.is_empty() {
             let with_path = problems.iter().map(|problem| format!("{path}{problem}"));
             return Err(with_path.collect());

@@ -10,6 +10,7 @@ use std::time::Duration;
 use pbx_call_state::resets::{MAX_CONNECTIONS, SocketPair};
 use pbx_support::role::wait_until_active;
 use pbx_support::tcp_table;
+use pbx_support::watch::Latest as _;
 use socket2::Protocol;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -29,7 +30,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
 #[derive(Clone)]
 pub struct ConnectionWatch {
     pub addresses: Vec<IpAddr>,
-    pub ports: Vec<RangeInclusive<u16>>,
+    pub ports: watch::Receiver<Vec<RangeInclusive<u16>>>,
     pub events: mpsc::Sender<Event>,
 }
 
@@ -47,7 +48,7 @@ impl ConnectionWatch {
     async fn watch(&self) {
         let warn = |error: &io::Error| tracing::warn!(%error, "cannot watch for new connections: after a failover some phones may connect again late");
         let open = |ip: &IpAddr| {
-            open_filtered(*ip, Protocol::TCP, &self.ports)
+            open_filtered(*ip, Protocol::TCP, &self.ports.latest())
                 .inspect_err(warn)
                 .ok()
         };
@@ -69,9 +70,10 @@ impl ConnectionWatch {
     }
 
     pub fn list(&self) -> Vec<SocketPair> {
+        let ports = self.ports.latest();
         let is_served = |(local, _): &SocketPair| {
             self.addresses.contains(&local.ip())
-                && self.ports.iter().any(|it| it.contains(&local.port()))
+                && ports.iter().any(|it| it.contains(&local.port()))
         };
         let mut connections: Vec<_> = tcp_table::connections().filter(is_served).collect();
         // The kernel can list one twice while others come and go.
@@ -95,7 +97,7 @@ mod tests {
             let client = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
             let watch = ConnectionWatch {
                 addresses: vec![Ipv4Addr::LOCALHOST.into()],
-                ports: vec![port..=port],
+                ports: watch::channel(vec![port..=port]).1,
                 events: mpsc::channel(1).0,
             };
             assert_eq!(

@@ -3,6 +3,7 @@
 use pbx_crds::copies::DataProblemStatus;
 use pbx_crds::report::Problem;
 use pbx_crds::status::AsteriskStatus;
+use pbx_support::watch::Latest as _;
 
 use super::report::slow_link_problem;
 use crate::controller::{Controller, data};
@@ -40,14 +41,12 @@ impl Controller {
         if asterisk.problem(node).is_some_and(|it| !is_new(&it)) {
             asterisk.missing.clear();
         }
+        let of_ami = context.channels.host.latest().ami.problem;
+        let of_files = self.asterisk.load_checks.ignored_problem(context, configs);
         Warnings {
             slow_link: slow_link_problem(&context.config, view).filter(&mut is_new),
             of_service: of_services.into_iter().next(),
-            ignored: self
-                .asterisk
-                .load_checks
-                .ignored_problem(context, configs)
-                .filter(&mut is_new),
+            ignored: of_ami.filter(&mut is_new).or(of_files.filter(&mut is_new)),
             of_data: data_problems.first().map(|it| it.to_problem(node)),
             incomplete: asterisk.problem(node),
             data_problems,

@@ -1,5 +1,6 @@
 //! The TCP, TLS and unix socket listeners, and the socket options that detect dead clients.
 
+use std::future::pending;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener as StdTcpListener};
 use std::os::fd::AsFd;
@@ -106,7 +107,7 @@ pub(super) async fn serve(
                     continue;
                 };
                 if let Ok(permit) = permits.clone().try_acquire_owned() {
-                    spawn(&shared, Some(peer), stream, permit);
+                    spawn(&shared, Some(peer), stream, permit, pending());
                 }
             }
         }
@@ -119,7 +120,9 @@ pub(super) async fn serve(
                 if let Ok(permit) = permits.clone().try_acquire_owned() {
                     let acceptor = TlsAcceptor::from(certificate.newest(Instant::now()));
                     let shared = shared.clone();
-                    tokio::task::spawn_local(tls_handshake(shared, acceptor, peer, stream, permit));
+                    let handshake =
+                        tls_handshake(shared, acceptor, peer, stream, permit, pending());
+                    tokio::task::spawn_local(handshake);
                 }
             }
         }
@@ -132,7 +135,7 @@ pub(super) async fn serve(
                 };
                 limit_send_buffer(&stream);
                 if let Ok(permit) = permits.clone().try_acquire_owned() {
-                    spawn(&shared, None, stream, permit);
+                    spawn(&shared, None, stream, permit, pending());
                 }
             }
         }
@@ -144,7 +147,7 @@ pub(super) fn permits() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(CLIENTS_LIMIT))
 }
 
-async fn accept(listener: &TcpListener) -> Option<(TcpStream, IpAddr)> {
+pub(super) async fn accept(listener: &TcpListener) -> Option<(TcpStream, IpAddr)> {
     match listener.accept().await {
         Ok((stream, peer)) => {
             limit_send_buffer(&stream);
@@ -181,22 +184,29 @@ fn limit_send_buffer(stream: &impl AsFd) {
         .ok();
 }
 
-async fn tls_handshake(
+pub(super) async fn tls_handshake(
     shared: Rc<Shared>,
     acceptor: TlsAcceptor,
     peer: IpAddr,
     stream: TcpStream,
     permit: OwnedSemaphorePermit,
+    until: impl Future<Output = ()> + 'static,
 ) {
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => spawn(&shared, Some(peer), stream, permit),
+        Ok(Ok(stream)) => spawn(&shared, Some(peer), stream, permit, until),
         Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS handshake with an AMI client failed"),
         Err(_) => tracing::debug!(%peer, "TLS handshake with an AMI client timed out"),
     }
 }
 
-fn spawn<S>(shared: &Rc<Shared>, peer: Option<IpAddr>, stream: S, permit: OwnedSemaphorePermit)
-where
+/// Serves a client, at most until `until` is ready.
+pub(super) fn spawn<S>(
+    shared: &Rc<Shared>,
+    peer: Option<IpAddr>,
+    stream: S,
+    permit: OwnedSemaphorePermit,
+    until: impl Future<Output = ()> + 'static,
+) where
     S: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     let challenge = challenge();
@@ -204,7 +214,11 @@ where
     let shared = shared.clone();
     if let Some(id) = opened {
         tokio::task::spawn_local(async move {
-            client::serve(shared, id, stream).await;
+            tokio::select! {
+                biased;
+                () = until => shared.apply(|hub, _| hub.close(id)),
+                () = client::serve(shared.clone(), id, stream) => {}
+            }
             drop(permit);
         });
     }

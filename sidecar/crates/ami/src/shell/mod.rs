@@ -1,8 +1,9 @@
 //! The sockets around the hub, all on one thread. All their traffic goes through [`Hub`].
 //!
 //! Reading order: this file (access to the hub), `client.rs` (a client's socket), `link.rs` (Asterisk's socket), `dedicated.rs` (Originates on
-//! separate connections), `listen.rs` (the listeners), `start.rs` (the thread).
+//! separate connections), `listen.rs` (the listeners), `changing.rs` (those that come and go), `start.rs` (the thread).
 
+mod changing;
 mod client;
 mod dedicated;
 mod link;
@@ -16,6 +17,7 @@ use std::time::Instant;
 use pbx_support::watch::Latest as _;
 use tokio::sync::{Notify, mpsc, watch};
 
+pub use changing::{ChangingListeners, Endpoint};
 pub use link::{Connection, Connector, Route, Stream, TcpConnector};
 pub use listen::BindError;
 pub use start::{Handle, StartError, start};

@@ -9,6 +9,7 @@ use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 use tokio::task::LocalSet;
 
+use super::changing::{self, ChangingListeners};
 use super::listen::{self, BindError, Listener};
 use super::{HubEvent, Route, Shared, dedicated, link};
 use crate::config::Settings;
@@ -49,6 +50,8 @@ pub struct Handle {
     pub notifications: mpsc::UnboundedReceiver<HubEvent>,
     /// The hub's readiness.
     pub readiness: watch::Receiver<Readiness>,
+    /// Listeners beside those of the settings.
+    pub listeners: ChangingListeners,
 }
 
 /// Binds everything, then runs the hub on a thread of its own.
@@ -63,9 +66,10 @@ pub fn start(settings: &Settings, route: Route) -> Result<Handle, StartError> {
         watch::channel(Readiness::Unready("it has not connected yet".to_owned()));
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(StartError::Thread)?;
+    let (control, orders) = changing::pair();
     let run = move || {
         let shared = Rc::new(Shared::new(hub, outbox, readiness));
-        LocalSet::new().block_on(&runtime, serve(shared, listeners, inbox, route));
+        LocalSet::new().block_on(&runtime, serve(shared, (listeners, orders), inbox, route));
     };
     std::thread::Builder::new()
         .name("ami".into())
@@ -76,6 +80,7 @@ pub fn start(settings: &Settings, route: Route) -> Result<Handle, StartError> {
         submissions,
         notifications,
         readiness: readiness_rx,
+        listeners: control,
     })
 }
 
@@ -97,7 +102,7 @@ fn listeners(settings: &Settings) -> Result<Vec<Listener>, BindError> {
 
 async fn serve(
     shared: Rc<Shared>,
-    listeners: Vec<Listener>,
+    (listeners, orders): (Vec<Listener>, changing::Orders),
     mut inbox: mpsc::Receiver<Submission>,
     route: Route,
 ) {
@@ -110,6 +115,7 @@ async fn serve(
             }
         });
     }
+    tokio::task::spawn_local(changing::run(shared.clone(), orders, permits));
     tokio::task::spawn_local(dedicated::run(shared.clone(), route.clone()));
     tokio::task::spawn_local(link::run(shared.clone(), route));
     let submissions = async {

@@ -28,7 +28,7 @@
 //! For the doors to the HTTP server: `acl.rs` (address rules), `http_access.rs` (where they apply), `private_http.rs` (if they shut out the sidecar).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
-//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users),
+//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`],
 //! `earlier_content.rs` (an Apply of a GUI beside a file with a syntax error).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
@@ -53,6 +53,7 @@ mod expected;
 mod extconfig;
 mod hep;
 mod http_access;
+pub mod hub_addresses;
 mod ignored_settings;
 mod invalid_files;
 mod load_errors;
@@ -115,7 +116,7 @@ pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
 pub(crate) use load_errors::source_and_message;
 pub use load_report::LoadReport;
 pub use log_channel::LogChannel;
-pub use manager::{ManagerUser, manager_users};
+pub use manager::{Manager, ManagerAddresses, ManagerTls, ManagerUser, read_manager};
 pub use media_address::OwnAddress;
 pub(crate) use named_files::{Kind, NamedFiles, Need};
 pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_DOMAIN, SELF_ENDPOINT};
@@ -302,7 +303,7 @@ fn build_from(
     };
     let mut warnings = Vec::new();
     if inputs.managed.is_some() {
-        warnings = manager::warnings(&sources.files);
+        warnings = manager::overlay(&mut sources.files);
     }
     warnings.extend(overrides::overlay(&mut sources, &settings)?);
     warnings.extend(replaced.warnings);

@@ -1,0 +1,170 @@
+//! Who reaches AMI on servers that `init` and `join` have set up (docs/ami.md).
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
+
+use pbx_tests::cluster::wait_until;
+use pbx_tests::systemd_server::TIMEOUT;
+
+use super::office::{Office, PLAIN};
+
+const FILE: &str = "/etc/pbx-ha/sidecar.yaml";
+const FIRST: &str = "198.18.169.1/5038";
+const JOINED: &str = "198.18.169.2/5038";
+const FLOATING: &str = "198.18.169.50/5038";
+const LOOPBACK: &str = "127.0.0.1/5038";
+/// The machine that is no server.
+const OUTSIDE: usize = 3;
+const LOGIN: &str = r"printf 'Action: Login\r\nUsername: crm\r\nSecret: s\r\nEvents: off\r\n\r\n'";
+
+/// Writes manager.conf with these lines of `[general]`.
+fn manager_conf(general: &str) -> String {
+    format!(
+        r"printf '[general]\nenabled=yes\n{general}\n[crm]\nsecret=s\nread=all\nwrite=all\n' > /etc/asterisk/manager.conf"
+    )
+}
+
+fn start(name: &str, script: &str) -> (Office, String) {
+    let office = Office::boot(name);
+    let first = &office.servers[0];
+    first.run(&format!("{PLAIN}\n{script}")).unwrap();
+    let said = office.form_cluster();
+    (office, said)
+}
+
+fn apply(office: &Office, general: &str) {
+    let script = format!("{}; pbxctl apply --no-trial", manager_conf(general));
+    office.servers[0].run(&script).unwrap();
+}
+
+fn bash(office: &Office, from: usize, script: &str) -> Command {
+    let mut command = office.lan.hosts()[from].command("bash");
+    command.args(["-ec", script]).stderr(Stdio::null());
+    command
+}
+
+/// `place` is `ADDRESS/PORT`.
+fn logs_in(office: &Office, from: usize, place: &str) -> bool {
+    let script = format!(
+        r#"timeout 9 bash -ec "exec 3<> /dev/tcp/{place}; {LOGIN} >&3; head -n 2 <&3" | grep -q Success"#
+    );
+    bash(office, from, &script).status().unwrap().success()
+}
+
+fn wait_for_login(office: &Office, from: usize, place: &str, is_expected: bool) {
+    let what = format!("a login of host {from} at {place} to be {is_expected}");
+    wait_until(&what, TIMEOUT, || {
+        Ok(logs_in(office, from, place) == is_expected)
+    })
+    .unwrap();
+}
+
+/// A client that has logged in, and runs until its connection ends.
+fn session(office: &Office, from: usize, place: &str) -> Child {
+    let script = format!("exec 3<> /dev/tcp/{place}; {LOGIN} >&3; exec cat <&3");
+    let mut command = bash(office, from, &script);
+    let mut client = command.stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(client.stdout.as_mut().unwrap()).lines();
+    let mut lines = lines.map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("Success")));
+    client
+}
+
+fn wait_for_end(client: &mut Child) {
+    wait_until("the session's end", TIMEOUT, || {
+        Ok(client.try_wait()?.is_some())
+    })
+    .unwrap();
+}
+
+/// Replaces the line `ami` of a server's sidecar file.
+fn set_door(office: &Office, at: usize, line: &str) {
+    let script = format!(
+        r"sed -i -e '/^  ami:/d' -e '/^doors:/a\  {line}' {FILE}; systemctl reload pbx-ha-sidecar"
+    );
+    office.servers[at].run(&script).unwrap();
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn joined_server_offers_ami_to_other_machines_only_at_its_owners_word() {
+        let (office, said) = start("amiJoin", &manager_conf("bindaddr=0.0.0.0"));
+        wait_for_login(&office, 1, LOOPBACK, true);
+        assert!(!logs_in(&office, OUTSIDE, JOINED));
+        assert!(logs_in(&office, OUTSIDE, FIRST) && logs_in(&office, OUTSIDE, FLOATING));
+        for text in ["AMI stays at 0.0.0.0:5038 on a", "ami: {anyBindaddr: true}"] {
+            assert!(said.contains(text), "{said}");
+        }
+
+        office.servers[2].run("pbxctl switchover --yes").unwrap();
+        office.wait_healthy(1);
+        assert!(!logs_in(&office, OUTSIDE, JOINED) && !logs_in(&office, OUTSIDE, FLOATING));
+        assert!(logs_in(&office, OUTSIDE, FIRST));
+        set_door(&office, 1, "ami: {anyBindaddr: true}");
+        wait_for_login(&office, OUTSIDE, FLOATING, true);
+    }
+
+    #[test]
+    fn hub_follows_manager_conf_and_ends_the_sessions_that_it_shuts_out() {
+        let management = "ip address add 198.18.170.1/24 dev lo";
+        let script = format!("{management}; {}", manager_conf("bindaddr=198.18.170.1"));
+        let (office, _) = start("amiEdit", &script);
+        wait_for_login(&office, 1, LOOPBACK, true);
+        for place in [FIRST, JOINED, FLOATING] {
+            assert!(!logs_in(&office, OUTSIDE, place), "{place}");
+        }
+        assert!(logs_in(&office, 0, "198.18.170.1/5038"));
+        let mut local = session(&office, 0, LOOPBACK);
+
+        apply(&office, "bindaddr=198.18.169.50");
+        wait_for_login(&office, OUTSIDE, FLOATING, true);
+        assert!(!logs_in(&office, OUTSIDE, FIRST));
+        apply(&office, "bindaddr=::");
+        wait_for_login(&office, OUTSIDE, FIRST, true);
+        let mut remote = session(&office, OUTSIDE, FIRST);
+        apply(&office, "bindaddr=127.0.0.1");
+        wait_for_end(&mut remote);
+        assert!(!logs_in(&office, OUTSIDE, FIRST));
+        assert!(local.try_wait().unwrap().is_none());
+
+        let certificate = "cd /etc/asterisk; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=a -keyout ami.key -out ami.crt 2> /dev/null; chown asterisk ami.*";
+        office.servers[0].run(certificate).unwrap();
+        let tls = r"tlsenable=yes\ntlsbindaddr=0.0.0.0\ntlscertfile=/etc/asterisk/ami.crt\ntlsprivatekey=/etc/asterisk/ami.key";
+        apply(&office, &format!(r"bindaddr=127.0.0.1\nport=5040\n{tls}"));
+        wait_for_end(&mut local);
+        wait_for_login(&office, 0, "127.0.0.1/5040", true);
+        let over_tls = |ip: &str| {
+            format!(
+                "({LOGIN}; sleep 2) | timeout 9 openssl s_client -connect {ip}:5039 | grep Success"
+            )
+        };
+        office.wait(2, &over_tls("198.18.169.1"));
+        office.wait(1, &over_tls("127.0.0.1"));
+        office.refusal(2, &over_tls("198.18.169.2"));
+        office.wait(2, "pbxctl status");
+
+        apply(&office, "enabled=no");
+        for at in [0, 1] {
+            office.wait(at, "! ss -Hlnt | grep -E ':50(38|39|40) '");
+        }
+    }
+
+    #[test]
+    fn listen_that_is_wider_than_manager_conf_is_a_problem_until_its_line_is_removed() {
+        let (office, _) = start("amiWide", &manager_conf("bindaddr=0.0.0.0"));
+        // As 0.5.0 has written it.
+        let line = r#"ami: {listen: "0.0.0.0:5038"}"#;
+        set_door(&office, 1, line);
+        wait_for_login(&office, OUTSIDE, JOINED, true);
+        office.wait(2, "pbxctl status");
+        apply(&office, "bindaddr=127.0.0.1");
+        office.wait_status("on b: AMI is open at 0.0.0.0:5038");
+        assert!(office.status().contains(line), "{}", office.status());
+        set_door(&office, 1, "# removed");
+        wait_for_login(&office, 1, LOOPBACK, true);
+        assert!(!logs_in(&office, OUTSIDE, JOINED));
+        office.wait(2, "pbxctl status");
+    }
+}
