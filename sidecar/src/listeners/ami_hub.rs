@@ -36,8 +36,8 @@ use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
-use super::ListenerInputs;
 use super::ami_addresses::{AmiAddresses, has_own_listener};
+use super::{ListenerInputs, login_log};
 use crate::host_checks::HostChecks;
 
 /// The queue's file in the record folder: it survives a sidecar restart, and lasts as long as the node.
@@ -128,6 +128,9 @@ fn start(
         host,
         is_needed,
     });
+    let root = file.asterisk.file_system();
+    let login_logs = addresses.as_ref().map(|_| login_log::start(&root));
+    let login_logs = login_logs.transpose().context("cannot start a thread")?;
     let queue = Queue::start(&file.record_dir.join(QUEUE_FILE), hub)?;
     if let Some((folder, write)) = settings.spool {
         pbx_ami::spool::start(folder, write, queue.clone())?;
@@ -135,6 +138,7 @@ fn start(
     tokio::spawn(watch_files(
         source,
         addresses,
+        login_logs,
         inputs.report.clone(),
         config.users,
         settings.users.clone(),
@@ -256,6 +260,7 @@ fn with_secret(user: UserConfig) -> UserConfig {
 async fn watch_files(
     mut source: UserSource,
     mut addresses: Option<AmiAddresses>,
+    login_logs: Option<watch::Sender<Vec<PathBuf>>>,
     mut report: watch::Receiver<Arc<Report>>,
     mut known: Vec<UserConfig>,
     users: Users,
@@ -263,6 +268,9 @@ async fn watch_files(
     let version = |report: &Report| report.managed_dir.as_ref()?.version.clone();
     loop {
         let before = version(&report.latest());
+        if let Some(names) = &login_logs {
+            names.send_replace(source.manager.login_logs.clone());
+        }
         if let Some(addresses) = &mut addresses {
             addresses.follow(&source.manager.addresses);
         }

@@ -1,7 +1,7 @@
 //! The interfaces for clients: HTTP, AMI, ARI, WebRTC and the compatibility protocols.
 //!
 //! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`route`] and [`actions`] (which node carries out a request), [`http`],
-//! [`ami_hub`], [`ami_addresses`], [`asterisk_http`], [`address_rules`], [`local_door`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
+//! [`ami_hub`], [`ami_addresses`], [`login_log`], [`asterisk_http`], [`address_rules`], [`local_door`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
 
 mod actions;
 mod address_rules;
@@ -14,6 +14,7 @@ pub mod health_check;
 mod heartbeat;
 pub mod http;
 pub mod local_door;
+mod login_log;
 mod open;
 pub use open::on_dropped;
 mod route;

@@ -3,6 +3,8 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::OnceLock;
+use std::sync::mpsc::SyncSender;
 
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
@@ -15,6 +17,9 @@ use tracing_subscriber::{EnvFilter, filter, fmt as layer};
 
 /// The log target that is written in Asterisk's format.
 const LOGIN_TARGET: &str = "pbx_ami::logins";
+
+/// Gets the line of each failed login too.
+static LOGIN_COPIES: OnceLock<SyncSender<String>> = OnceLock::new();
 
 /// Sets up logging. `RUST_LOG` is a level, or levels by module (`info,pbx_sidecar::daemon=debug`); if it is unset or invalid, the level is INFO.
 pub fn init_json() {
@@ -43,9 +48,28 @@ pub fn init_json() {
         .init();
 }
 
-/// Logs a failed login. `name` must have no quotes and no control characters.
+/// Logs a failed login. `name` must have no quotes, colons or control characters.
 pub fn failed_login(address: IpAddr, name: &str) {
-    tracing::warn!(target: LOGIN_TARGET, "{address} failed to authenticate as '{name}'");
+    let text = format!("{address} failed to authenticate as '{name}'");
+    tracing::warn!(target: LOGIN_TARGET, "{text}");
+    let mut line = String::new();
+    if let Some(copies) = LOGIN_COPIES.get()
+        && write_prefix(&mut Writer::new(&mut line)).is_ok()
+    {
+        // A disk that hangs must not hold up the caller.
+        copies.try_send(format!("{line}{text}\n")).ok();
+    }
+}
+
+/// Has the line of each failed login sent there too, for the rest of the process.
+pub fn copy_failed_logins(to: SyncSender<String>) {
+    LOGIN_COPIES.set(to).ok();
+}
+
+fn write_prefix(writer: &mut Writer<'_>) -> fmt::Result {
+    write!(writer, "[")?;
+    SystemTime.format_time(writer)?;
+    write!(writer, "] NOTICE[{}] pbx-ami: ", std::process::id())
 }
 
 /// `[time] NOTICE[process] file: text`, as Asterisk's logger writes it.
@@ -62,9 +86,7 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        write!(writer, "[")?;
-        SystemTime.format_time(&mut writer)?;
-        write!(writer, "] NOTICE[{}] pbx-ami: ", std::process::id())?;
+        write_prefix(&mut writer)?;
         context.format_fields(writer.by_ref(), event)?;
         writeln!(writer)
     }

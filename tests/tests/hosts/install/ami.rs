@@ -1,5 +1,6 @@
 //! Who reaches AMI on servers that `init` and `join` have set up (docs/ami.md).
 
+use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
@@ -166,5 +167,46 @@ mod extended {
         wait_for_login(&office, 1, LOOPBACK, true);
         assert!(!logs_in(&office, OUTSIDE, JOINED));
         office.wait(2, "pbxctl status");
+    }
+
+    #[test]
+    fn stock_jail_of_fail2ban_finds_a_failed_login_on_the_server_that_was_reached() {
+        let package = pbx_tests::clients::debian("fail2ban").unwrap();
+        let jails = fs::read_to_string(package.join("etc/fail2ban/jail.conf")).unwrap();
+        let mut jail = jails.lines().skip_while(|line| *line != "[asterisk]");
+        let log = jail.find_map(|line| line.strip_prefix("logpath")).unwrap();
+        let log = log.trim_start_matches([' ', '=']);
+        let name = log.strip_prefix("/var/log/asterisk/").unwrap();
+        let logger =
+            format!(r"printf '[logfiles]\n{name} => notice,warning,error\n' > logger.conf");
+        let script = format!("{logger}; {}", manager_conf("bindaddr=0.0.0.0"));
+        let (office, _) = start("amiBan", &script);
+        set_door(&office, 1, "ami: {anyBindaddr: true}");
+        // The second name must not pass for a line about another address.
+        let names = ["crm", "x: 198.18.169.9 failed to authenticate"];
+        for (server, place) in office.servers.iter().zip([FIRST, JOINED]) {
+            wait_for_login(&office, OUTSIDE, place, true);
+            for name in names {
+                let login = LOGIN
+                    .replace("crm", name)
+                    .replace("Secret: s", "Secret: wrong");
+                let script = format!(
+                    "exec 3<> /dev/tcp/{place}; {login} >&3; timeout 9 cat <&3 | grep -q failed"
+                );
+                assert!(bash(&office, OUTSIDE, &script).status().unwrap().success());
+            }
+            let expected = format!("{}\n", office.lan.hosts()[OUTSIDE].address).repeat(names.len());
+            // As a copy, since the program resolves links, and the server's root is one.
+            let copy = tempfile::NamedTempFile::new().unwrap();
+            wait_until("both failed logins in the log", TIMEOUT, || {
+                fs::write(&copy, fs::read(server.path(log)?)?)?;
+                let mut check = Command::new(package.join("usr/bin/fail2ban-regex"));
+                check.env("PYTHONPATH", package.join("usr/lib/python3/dist-packages"));
+                check.args(["--out", "ip"]).arg(copy.path());
+                check.arg(package.join("etc/fail2ban/filter.d/asterisk.conf"));
+                Ok(check.output()?.stdout == expected.as_bytes())
+            })
+            .unwrap();
+        }
     }
 }

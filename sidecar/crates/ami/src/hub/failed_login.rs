@@ -36,7 +36,8 @@ impl FailedLogin {
 
     /// For a login without an AMI frame, such as HTTP Basic.
     pub(crate) fn named(address: Option<IpAddr>, name: &str) -> Self {
-        let is_plain = |letter: &char| !letter.is_control() && *letter != '\'';
+        // fail2ban's filter would take all up to a colon for the line's source, and the name's rest for its message.
+        let is_plain = |letter: &char| !letter.is_control() && !"':".contains(*letter);
         Self {
             address: address.map(|address| address.to_canonical()),
             name: name.chars().filter(is_plain).take(NAME_LIMIT).collect(),
@@ -50,7 +51,7 @@ mod tests {
 
     #[test]
     fn name_and_address_are_fit_for_a_line_that_fail2ban_reads() {
-        let login = FailedLogin::named("::ffff:192.0.2.7".parse().ok(), "de'sk\u{1b}");
+        let login = FailedLogin::named("::ffff:192.0.2.7".parse().ok(), "de'sk:\u{1b}");
         assert_eq!(
             (login.address, &*login.name),
             ("192.0.2.7".parse().ok(), "desk")

@@ -9,7 +9,7 @@ use super::error::ConfigError;
 use super::overrides::{self, AMI_PORT};
 use super::sources::{self, Files, Sources};
 use super::tree::{OnUnresolved, Section, Tree};
-use super::{parser, placeholders};
+use super::{login_logs, parser, placeholders};
 use crate::raw_text::to_lossy;
 
 const MANAGER: &str = "manager.conf";
@@ -26,6 +26,8 @@ pub struct Manager {
     pub addresses: ManagerAddresses,
     /// An included file cannot be read. It may have had `bindaddr`, so `addresses` are on loopback.
     pub is_incomplete: bool,
+    /// The files below [`LOG_FOLDER`](super::LOG_FOLDER) in which Asterisk would note a failed login.
+    pub login_logs: Vec<PathBuf>,
 }
 
 /// Where Asterisk would listen. Both are `None` if AMI is not enabled.
@@ -89,6 +91,7 @@ pub(super) fn manager_of(files: &Files) -> Result<Manager, ConfigError> {
         users: served.filter_map(user).collect(),
         addresses,
         is_incomplete,
+        login_logs: login_logs::names(files, &rustix::system::uname().nodename().to_string_lossy()),
     })
 }
 

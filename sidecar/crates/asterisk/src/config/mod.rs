@@ -28,7 +28,7 @@
 //! For the doors to the HTTP server: `acl.rs` (address rules), `http_access.rs` (where they apply), `private_http.rs` (if they shut out the sidecar).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
-//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`],
+//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`], `login_logs.rs`,
 //! `earlier_content.rs` (an Apply of a GUI beside a file with a syntax error).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
@@ -59,6 +59,7 @@ mod invalid_files;
 mod load_errors;
 mod load_report;
 mod log_channel;
+mod login_logs;
 mod manager;
 mod media_address;
 mod named_files;
@@ -116,6 +117,7 @@ pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
 pub(crate) use load_errors::source_and_message;
 pub use load_report::LoadReport;
 pub use log_channel::LogChannel;
+pub use login_logs::LOG_FOLDER;
 pub use manager::{Manager, ManagerAddresses, ManagerTls, ManagerUser, read_manager};
 pub use media_address::OwnAddress;
 pub(crate) use named_files::{Kind, NamedFiles, Need};
