@@ -21,7 +21,7 @@ const NEEDRESTART: &str = "etc/needrestart/conf.d/pbx-ha.conf";
 const DOC: &str = "usr/share/doc/pbx-ha";
 /// Files of the repository, and their places.
 #[rustfmt::skip]
-const FILES: [(&str, &str); 18] = [
+const FILES: [(&str, &str); 20] = [
     ("CHANGELOG.md", "usr/share/doc/pbx-ha/CHANGELOG.md"),
     ("README.md", "usr/share/doc/pbx-ha/README.md"),
     ("examples/systemd/pbx-ha-asterisk.service", "usr/lib/systemd/system/pbx-ha-asterisk.service"),
@@ -33,8 +33,10 @@ const FILES: [(&str, &str); 18] = [
     ("packaging/deb/copyright", "usr/share/doc/pbx-ha/copyright"),
     ("packaging/deb/init-functions", "usr/lib/lsb/init-functions.d/30-pbx-ha"),
     ("packaging/deb/lintian-overrides", "usr/share/lintian/overrides/pbx-ha"),
+    ("packaging/deb/mariadb-firewall.conf", "usr/lib/systemd/system/mariadb.service.d/pbx-ha-firewall.conf"),
     ("packaging/deb/mariadb-stops-last.conf", "usr/lib/systemd/system/mariadb.service.d/pbx-ha.conf"),
     ("packaging/deb/needrestart.conf", NEEDRESTART),
+    ("packaging/deb/nftables-keeps-mariadb-closed.conf", "usr/lib/systemd/system/nftables.service.d/pbx-ha.conf"),
     ("packaging/deb/not-in-a-cluster.conf", "usr/lib/systemd/system/freepbx.service.d/pbx-ha.conf"),
     ("packaging/deb/not-in-a-cluster.conf", "usr/lib/systemd/system/issabelpbx.service.d/pbx-ha.conf"),
     ("packaging/services/pbx-ha-fwconsole.service", "usr/lib/systemd/system/pbx-ha-fwconsole.service"),

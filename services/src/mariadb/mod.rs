@@ -3,7 +3,7 @@
 //! Reading order: [`gtid`], [`history`] (what to do with two histories), [`procedure`] (the order of the steps) and [`status`] (what `check` prints),
 //! which do no IO; [`files`], [`connection`], [`client`] and [`accounts`]; [`dump`], with [`schema`]; [`import`], with [`lexer`], [`statements`],
 //! [`ambiguity`], [`login`] and [`definitions`]; [`server`] (the steps), with [`trial`], [`records`] and [`events`]; [`dump_threads`]; [`backup`];
-//! [`setup`], with [`prerequisites`], [`secrets`] and [`settings`].
+//! [`setup`], with [`prerequisites`], [`secrets`], [`settings`] and [`firewall`].
 //!
 //! Any account of the database chooses names and the text of errors. So a name enters a statement only in backticks or in hexadecimal.
 //!
@@ -20,6 +20,7 @@ mod dump;
 mod dump_threads;
 mod events;
 mod files;
+mod firewall;
 mod gtid;
 mod history;
 mod import;
@@ -86,6 +87,7 @@ pub fn run(arguments: &[&str]) -> Result<ExitCode> {
 }
 
 fn check() -> Result<()> {
+    let unprotected = firewall::restore().err();
     let mut own = Connection::with_timeout(Some(CHECK_TIMEOUT))?;
     dump_threads::end_unanswered(&mut own)?;
     let mut status = own.status()?;
@@ -101,6 +103,7 @@ fn check() -> Result<()> {
         .and_then(|it| it.trim().parse().ok());
     let mut fields = status.report(Marks(status.datadir.clone()).data(), goal.unwrap_or(0));
     fields.extend(files::set_aside_message().map(|it| ("setAside", it)));
+    fields.extend(unprotected.map(|it| ("warning", format!("{it:#}"))));
     system::print_fields(&fields)
 }
 

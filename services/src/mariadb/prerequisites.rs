@@ -11,7 +11,7 @@ use super::files::{self, CNF, SETTINGS};
 use super::settings;
 use crate::system::{self, systemctl, text_of, warn};
 
-const PROGRAMS: [&str; 7] = [
+const PROGRAMS: [&str; 8] = [
     "mariadb",
     "mariadb-install-db",
     "my_print_defaults",
@@ -19,6 +19,7 @@ const PROGRAMS: [&str; 7] = [
     "setpriv",
     "systemctl",
     "ip",
+    "nft",
 ];
 const OLDEST: (u32, u32) = (10, 11);
 
@@ -30,7 +31,7 @@ fn is_supported(version: &str) -> bool {
 pub fn check_server() -> Result<Connection> {
     if let Some(program) = PROGRAMS.into_iter().find(|it| !system::is_installed(it)) {
         bail!(
-            "{program} is missing. Install mariadb-server, mariadb-client, openssl, util-linux and iproute2"
+            "{program} is missing. Install mariadb-server, mariadb-client, openssl, util-linux, iproute2 and nftables"
         );
     }
     let folder = Path::new(CNF).parent().context("the file is in a folder")?;

@@ -54,6 +54,22 @@ pub fn bind_address(present: Option<&str>, own: IpAddr) -> String {
     }
 }
 
+/// Whether MariaDB would listen at `own` without the file of [`of_server`]. `defaults` is the output of `my_print_defaults` with that file.
+pub fn listens_by_itself(defaults: &str, own: IpAddr) -> bool {
+    // The last value is that of the file.
+    let former = |option: &str| {
+        let options = defaults.lines().filter_map(|it| it.strip_prefix("--"));
+        let pairs = options.map(|it| it.split_once('=').unwrap_or((it, "ON")));
+        let is_named = |name: &str| name.replace('-', "_").trim_start_matches("loose_") == option;
+        let mut values = pairs.filter(|(name, _)| is_named(name));
+        values.nth_back(1).map(|(_, value)| value)
+    };
+    let is_off = |value: &str| ["0", "off", "false"].contains(&&*value.to_lowercase());
+    let addresses = former("bind_address").filter(|it| !it.is_empty());
+    let addresses = addresses.unwrap_or("*");
+    former("skip_networking").is_none_or(is_off) && bind_address(Some(addresses), own) == addresses
+}
+
 /// The options in the output of `my_print_defaults` that keep changes from being replicated.
 pub fn filters(defaults: &str) -> Vec<&str> {
     let names = defaults
@@ -159,6 +175,25 @@ mod tests {
             (server_id_in(&renewed), renewed),
             (Some(7), of_server(7, "*"))
         );
+    }
+
+    #[test]
+    fn address_counts_as_added_unless_the_owners_settings_have_it() {
+        for (of_owner, is_own) in [
+            ("", true),
+            ("--bind-address=0.0.0.0", true),
+            ("--bind-address=127.0.0.1,192.0.2.11", true),
+            ("--skip-networking=0", true),
+            ("--bind-address=127.0.0.1", false),
+            ("--bind-address=0.0.0.0\n--bind_address=localhost", false),
+            ("--bind-address=::", false),
+            ("--skip-networking", false),
+        ] {
+            let defaults =
+                format!("{of_owner}\n--bind_address=127.0.0.1,192.0.2.11\n--skip_networking=OFF\n");
+            let found = listens_by_itself(&defaults, "192.0.2.11".parse().unwrap());
+            assert_eq!(found, is_own, "{of_owner}");
+        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use super::prerequisites::{check_addresses, check_server};
 use super::procedure::Database as _;
 use super::secrets::Secrets;
 use super::server::{Server, remove_scratch_files};
-use super::{accounts, events, settings};
+use super::{accounts, events, firewall, settings};
 use crate::system::{
     self, Account, PRIVATE, command, input, output_of, say, systemctl, text_of, warn,
 };
@@ -182,6 +182,12 @@ fn configure(mut own: Connection, address: IpAddr, secrets: &Secrets) -> Result<
     systemctl(&["enable", UNIT])?;
     let (was_set_up, text) = (files::is_set_up(), settings::of_server(id, &bind_address));
     system::put(CNF, (0o644, 0), text.as_bytes())?;
+    if let Err(error) = protect(address, secrets) {
+        if !was_set_up {
+            system::remove(CNF)?;
+        }
+        return Err(error);
+    }
     let fingerprint = hex(Md5::digest(
         [text.as_bytes(), &secrets.certificate].concat(),
     ));
@@ -191,6 +197,7 @@ fn configure(mut own: Connection, address: IpAddr, secrets: &Secrets) -> Result<
             Err(error) if !was_set_up => {
                 system::remove(CNF)?;
                 systemctl(&["restart", UNIT])?;
+                firewall::remove()?;
                 bail!("{error:#}. MariaDB has its former settings again");
             }
             restarted => restarted?,
@@ -202,6 +209,18 @@ fn configure(mut own: Connection, address: IpAddr, secrets: &Secrets) -> Result<
         anyhow!("MariaDB cannot be reached at {address} as the other servers will try: {error:#}. See this server's clock, its firewall, and mariadb.socket if that is in use")
     })?;
     Ok(own)
+}
+
+/// Closes `address` to all but the servers, unless MariaDB's own settings open it.
+fn protect(address: IpAddr, secrets: &Secrets) -> Result<()> {
+    if settings::listens_by_itself(&text_of(&["my_print_defaults", "--mysqld"])?, address) {
+        return firewall::remove();
+    }
+    firewall::set(address, secrets.port, &secrets.servers)?;
+    say(&format!(
+        "MariaDB also listens at {address}, where nftables admits only the cluster's servers"
+    ));
+    Ok(())
 }
 
 fn restart(id: u32, bind_address: &str) -> Result<Connection> {
@@ -270,6 +289,7 @@ pub fn leave() -> Result<()> {
         systemctl(&["restart", UNIT]).is_ok(),
         "MariaDB does not start, so its account for replication is still there. See journalctl -u mariadb"
     );
+    firewall::remove()?;
     let mut own = Connection::open()?;
     let marks = Marks(own.status()?.datadir);
     if marks.data() != Data::Complete {

@@ -5,6 +5,7 @@ mod backups;
 mod editing;
 mod gui;
 mod mariadb;
+mod mariadb_access;
 mod office;
 mod package;
 mod refused_signals;
