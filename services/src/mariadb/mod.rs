@@ -87,7 +87,7 @@ pub fn run(arguments: &[&str]) -> Result<ExitCode> {
 }
 
 fn check() -> Result<()> {
-    let unprotected = firewall::restore().err();
+    let unprotected = firewall::update().err();
     let mut own = Connection::with_timeout(Some(CHECK_TIMEOUT))?;
     dump_threads::end_unanswered(&mut own)?;
     let mut status = own.status()?;

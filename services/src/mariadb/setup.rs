@@ -182,11 +182,13 @@ fn configure(mut own: Connection, address: IpAddr, secrets: &Secrets) -> Result<
     systemctl(&["enable", UNIT])?;
     let (was_set_up, text) = (files::is_set_up(), settings::of_server(id, &bind_address));
     system::put(CNF, (0o644, 0), text.as_bytes())?;
-    if let Err(error) = protect(address, secrets) {
-        if !was_set_up {
-            system::remove(CNF)?;
-        }
-        return Err(error);
+    match firewall::update() {
+        Ok(true) => say(&format!(
+            "MariaDB also listens at {address}, where nftables admits only the cluster's servers"
+        )),
+        Ok(false) => {}
+        Err(error) if was_set_up => return Err(error),
+        Err(error) => return system::remove(CNF).and(Err(error)),
     }
     let fingerprint = hex(Md5::digest(
         [text.as_bytes(), &secrets.certificate].concat(),
@@ -209,18 +211,6 @@ fn configure(mut own: Connection, address: IpAddr, secrets: &Secrets) -> Result<
         anyhow!("MariaDB cannot be reached at {address} as the other servers will try: {error:#}. See this server's clock, its firewall, and mariadb.socket if that is in use")
     })?;
     Ok(own)
-}
-
-/// Closes `address` to all but the servers, unless MariaDB's own settings open it.
-fn protect(address: IpAddr, secrets: &Secrets) -> Result<()> {
-    if settings::listens_by_itself(&text_of(&["my_print_defaults", "--mysqld"])?, address) {
-        return firewall::remove();
-    }
-    firewall::set(address, secrets.port, &secrets.servers)?;
-    say(&format!(
-        "MariaDB also listens at {address}, where nftables admits only the cluster's servers"
-    ));
-    Ok(())
 }
 
 fn restart(id: u32, bind_address: &str) -> Result<Connection> {

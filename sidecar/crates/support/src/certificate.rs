@@ -108,29 +108,6 @@ pub fn fault_of_pair(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
         .then_some("the key is not that of the first certificate: copy both again, and in a chain put your own certificate first")
 }
 
-/// For PEM files that the caller has read itself, because Asterisk's user chooses their paths. The error has none of their text.
-pub fn config_of_pair(certificate: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, &'static str> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
-    let pair = chain.ok().zip(PrivateKeyDer::from_pem_slice(key).ok());
-    let config = pair.and_then(|(chain, key)| server_config(chain, key).ok());
-    config.map(Arc::new).ok_or_else(|| {
-        fault_of_pair(certificate, key).unwrap_or(
-            "these cannot be used: take a certificate of X.509 version 3, and an unencrypted key of ECDSA, or of RSA with 2048 bits or more",
-        )
-    })
-}
-
-fn server_config(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<ServerConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-}
-
 impl Source {
     fn read(&self) -> Result<Arc<ServerConfig>, CertificateError> {
         let chain = CertificateDer::pem_file_iter(&self.certificate).and_then(Iterator::collect);
@@ -138,7 +115,10 @@ impl Source {
             chain.map_err(|why| CertificateError::ReadChain(self.certificate.clone(), why))?;
         let key = PrivateKeyDer::from_pem_file(&self.key)
             .map_err(|why| CertificateError::ReadKey(self.key.clone(), why))?;
-        let mut config = server_config(chain, key)
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
             .map_err(|why| CertificateError::Pair(self.certificate.clone(), why))?;
         config.alpn_protocols.clone_from(&self.protocols);
         Ok(Arc::new(config))

@@ -50,6 +50,8 @@ mod extended {
             "systemctl reload nftables",
             "systemctl stop nftables",
             &format!("nft flush ruleset; {SERVICE} check"),
+            // As on a server that 0.5.0 has set up.
+            &format!("rm /etc/mysql/pbx-ha/firewall.nft; nft flush ruleset; {SERVICE} check"),
             // As `pbxctl join-file` does for a replacement.
             &format!("{SERVICE} init > /dev/null"),
         ] {
@@ -68,9 +70,7 @@ mod extended {
 
         // What the owner's own settings open stays open.
         let open = r"printf '[mariadbd]\nbind-address = 0.0.0.0\n' > /etc/mysql/mariadb.conf.d/60-open.cnf";
-        first
-            .run(&format!("{open}; {SERVICE} init > /dev/null"))
-            .unwrap();
+        first.run(&format!("{open}; {SERVICE} check")).unwrap();
         assert!(connects(&office, OUTSIDE, 0));
         let leave = format!("{SERVICE} leave; test -z \"$(nft list tables)\"");
         office.servers[1].run(&leave).unwrap();
