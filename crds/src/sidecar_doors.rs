@@ -151,7 +151,7 @@ pub struct AmiDoor {
     /// its place, since this server may lack the firewall of the one for which that was written.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub any_bindaddr: bool,
-    /// Where it listens for TLS. The default is as for `listen`.
+    /// Where it listens for TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_listen: Option<SocketAddr>,
     /// Path of a unix socket.

@@ -38,10 +38,10 @@ pub struct HostFindings {
     pub ami: AmiFindings,
 }
 
-/// What has come of manager.conf's addresses.
+/// What has come of manager.conf's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AmiFindings {
-    pub ports: Vec<u16>,
+    pub port: Option<u16>,
     pub problem: Option<Problem>,
 }
 

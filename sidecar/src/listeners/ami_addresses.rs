@@ -5,14 +5,11 @@ use std::sync::Arc;
 
 use nix::sys::socket::SockaddrStorage;
 use pbx_ami::shell::{ChangingListeners, Endpoint};
-use pbx_asterisk::config::{ManagerAddresses, ManagerTls, hub_addresses};
+use pbx_asterisk::config::hub_addresses;
 use pbx_crds::report::{CONFIG_IGNORED, Problem};
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_crds::sidecar_doors::AmiDoor;
-use pbx_support::certificate::config_of_pair;
-use pbx_support::fs;
-use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
-use rustls::ServerConfig;
+use pbx_support::watch::LatestAndUpdate as _;
 use tokio::sync::watch;
 
 use crate::config::ValidatedConfig;
@@ -28,34 +25,19 @@ pub struct AmiAddresses {
 }
 
 impl AmiAddresses {
-    /// Also reads the certificate again.
-    pub fn follow(&mut self, manager: &ManagerAddresses) {
+    /// `of_manager` is `None` if manager.conf does not enable AMI.
+    pub fn follow(&mut self, of_manager: Option<SocketAddr>) {
         let file = &self.config.file;
         let door = file.doors.ami.clone().unwrap_or_default();
-        let endpoints = |address, tls: Option<Arc<ServerConfig>>| {
-            let all = hub_addresses::followed(file, address).into_iter();
-            all.map(move |address| Endpoint {
+        let followed = of_manager.filter(|_| door.listen.is_none()).into_iter();
+        let wanted: Vec<_> = followed
+            .flat_map(|it| hub_addresses::followed(file, it))
+            .map(|address| Endpoint {
                 address,
                 is_floating: hub_addresses::is_floating(file, address.ip()),
-                tls: tls.clone(),
             })
-        };
-        let (mut wanted, mut messages) = (Vec::new(), Vec::new());
-        messages.extend(too_wide(file, manager.plain, is_in_network_of));
-        if let Some(address) = manager.plain.filter(|_| door.listen.is_none()) {
-            wanted.extend(endpoints(address, None));
-        }
-        if let Some(tls) = manager.tls.as_ref().filter(|_| door.tls_listen.is_none()) {
-            // Certificate and key are renewed one after the other, and the clients must outlast that.
-            let read = read_certificate(tls).map_err(|message| messages.push(message));
-            let earlier = || {
-                let all = self.listeners.wanted.latest();
-                all.into_iter().find_map(|it| it.tls)
-            };
-            if let Some(config) = read.ok().or_else(earlier) {
-                wanted.extend(endpoints(tls.address, Some(config)));
-            }
-        }
+            .collect();
+        let mut messages = Vec::from_iter(too_wide(file, of_manager, is_in_network_of));
         for (address, cause) in self.listeners.failures.latest_and_update() {
             messages.push(format!(
                 "the AMI hub cannot listen on {address} ({cause}): free that port, or change manager.conf"
@@ -64,11 +46,11 @@ impl AmiAddresses {
         let is_needed = has_own_listener(&door) || !wanted.is_empty();
         self.is_needed
             .send_if_modified(|known| std::mem::replace(known, is_needed) != is_needed);
-        self.listeners.wanted.send_replace(wanted);
-        let of_tls = manager.tls.as_ref().map(|it| it.address);
-        let all = manager.plain.into_iter().chain(of_tls);
+        self.listeners
+            .wanted
+            .send_if_modified(|known| std::mem::replace(known, wanted.clone()) != wanted);
         self.host.report_ami(&AmiFindings {
-            ports: all.map(|it| it.port()).collect(),
+            port: of_manager.map(|it| it.port()),
             problem: (!messages.is_empty()).then(|| Problem {
                 reason: CONFIG_IGNORED.into(),
                 message: format!("on {}: {}", self.config.node, messages.join("; ")),
@@ -89,19 +71,6 @@ pub fn has_own_listener(door: &AmiDoor) -> bool {
         ..AmiDoor::default()
     };
     *door != follows_only
-}
-
-fn read_certificate(tls: &ManagerTls) -> Result<Arc<ServerConfig>, String> {
-    let [certificate, key] = [&tls.certificate, &tls.key].map(|path| {
-        fs::read(path).map_err(|error| {
-            format!(
-                "the AMI hub cannot read {} ({error}): correct tlscertfile and tlsprivatekey in manager.conf",
-                path.display()
-            )
-        })
-    });
-    config_of_pair(&certificate?, &key?)
-        .map_err(|why| format!("tlscertfile and tlsprivatekey of manager.conf: {why}"))
 }
 
 /// What to say of a `listen` at which machines reach AMI that manager.conf shuts out. `pbxctl init` wrote such lines up to 0.5.0.

@@ -144,20 +144,20 @@ fn start(
         settings.users.clone(),
     ));
     let router = pbx_ami::http::router(queue, settings.users);
-    let has_address = interface.listen.or(interface.tls_listen).is_some();
-    if has_address || interface.users_file.is_some() {
+    if interface.users_file.is_some() {
         return Ok(router);
     }
     Ok(router.route_layer(middleware::from_fn(only_loopback)))
 }
 
-/// The sidecar's HTTP port must not lead around manager.conf's address.
+/// The sidecar's HTTP port must not lead around manager.conf's address, or around a firewall for its port.
 async fn only_loopback(request: Request, next: Next) -> Response {
     let from = request.extensions().get::<ConnectInfo<SocketAddr>>();
     if from.is_some_and(|from| from.ip().to_canonical().is_loopback()) {
         return next.run(request).await;
     }
-    let message = "AMI by HTTP is only for this server: for other machines set doors.ami.usersFile or doors.ami.listen\n";
+    let message =
+        "AMI by HTTP is only for this server: for other machines set doors.ami.usersFile\n";
     (StatusCode::FORBIDDEN, message).into_response()
 }
 
@@ -186,6 +186,7 @@ impl UserSource {
             && let Ok(mut found) = read_manager(&folders, &self.values)
         {
             let users = std::mem::take(&mut found.users);
+            // The build refuses such files, so the earlier address stays in effect too.
             if !found.is_incomplete || self.of_manager.is_none() {
                 self.manager = found;
             }
@@ -272,7 +273,7 @@ async fn watch_files(
             names.send_replace(source.manager.login_logs.clone());
         }
         if let Some(addresses) = &mut addresses {
-            addresses.follow(&source.manager.addresses);
+            addresses.follow(source.manager.address);
         }
         tokio::select! {
             () = sleep_coalesced(USERS_POLL_INTERVAL) => {}

@@ -182,16 +182,17 @@ fn service_ports(config: &ValidatedConfig, protocol: Protocol) -> Vec<RangeInclu
         .unwrap_or_default()
 }
 
-/// All at which clients connect to a floating address, with those that manager.conf has at the time.
+/// All at which clients connect to a floating address, with the one that manager.conf has at the time.
 fn tcp_ports(
     config: &ValidatedConfig,
     mut host: watch::Receiver<HostFindings>,
 ) -> watch::Receiver<Vec<RangeInclusive<u16>>> {
     let fixed = [service_ports(config, Protocol::Tcp), door_ports(config)].concat();
     let (sender, receiver) = watch::channel(fixed.clone());
+    host.mark_changed();
     tokio::spawn(async move {
         while host.changed().await.is_ok() {
-            let of_ami = host.latest_and_update().ami.ports.into_iter();
+            let of_ami = host.latest_and_update().ami.port;
             let all = fixed.iter().cloned().chain(of_ami.map(|it| it..=it));
             sender.send_replace(all.collect());
         }

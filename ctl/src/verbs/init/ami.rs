@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use pbx_asterisk::config::{ManagerAddresses, hub_addresses};
+use pbx_asterisk::config::hub_addresses;
 use pbx_crds::sidecar_config::SidecarConfig;
 use serde_yaml::Value;
 
@@ -10,28 +10,19 @@ use super::network::Interface;
 use crate::cluster::server::DEFAULT_FILE;
 
 /// What `init` says on the server `own`.
-pub fn at_init(file: &SidecarConfig, manager: &ManagerAddresses, own: &str) -> Vec<String> {
-    let of_tls = manager.tls.as_ref().map(|it| ("AMI over TLS", it.address));
-    let all = manager
-        .plain
-        .map(|it| ("AMI", it))
-        .into_iter()
-        .chain(of_tls);
-    let note = |(what, address): (&str, SocketAddr)| {
-        if address.ip().is_loopback() {
-            return format!("{what} stays at {address}, as manager.conf says, on each server.");
-        }
-        let reach = if hub_addresses::is_floating(file, address.ip()) {
-            format!("Other machines reach it while {own} is active")
-        } else {
-            format!("At an address of {own}'s own, clients reach whichever server is active")
-        };
-        format!(
-            "{what} stays at {address} on {own}, as manager.conf says. {reach}. The other servers lack this one's firewall, so they offer it only \
-             on loopback: pbxctl join says how to open it there."
-        )
+pub fn at_init(file: &SidecarConfig, address: SocketAddr, own: &str) -> String {
+    if address.ip().is_loopback() {
+        return format!("AMI stays at {address}, as manager.conf says, on each server.");
+    }
+    let reach = if hub_addresses::is_floating(file, address.ip()) {
+        format!("Other machines reach it while {own} is active")
+    } else {
+        format!("At an address of {own}'s own, clients reach whichever server is active")
     };
-    all.map(note).collect()
+    format!(
+        "AMI stays at {address} on {own}, as manager.conf says. {reach}. The other servers lack this one's firewall, so they offer it only \
+         on loopback: pbxctl join says how to open it there."
+    )
 }
 
 /// What `join` says, if the first server offers AMI to other machines at `of_manager`, and the one with `file` does not.

@@ -121,7 +121,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     }
     prerequisites::check_versions(options)?;
     let (takeover, snapshot, ports) = take_over(&file, &plan, &own, &interfaces)?;
-    plan.ami_listen = takeover.ami.plain;
+    plan.ami_listen = takeover.ami_listen;
     if arguments.no_vip {
         plan.fenced_ports = snapshot.ports_to_fence();
     }
@@ -391,8 +391,8 @@ fn take_over(
     if takeover.changes.is_empty() {
         terminal::note("  nothing differs");
     }
-    for note in ami::at_init(file, &takeover.ami, &own.name) {
-        terminal::note(&note);
+    if let Some(address) = takeover.ami_listen {
+        terminal::note(&ami::at_init(file, address, &own.name));
     }
     for warning in takeover.warnings.iter().chain(&snapshot.warnings) {
         terminal::warn(warning);

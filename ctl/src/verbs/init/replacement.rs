@@ -118,7 +118,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             &Replacements::of(config),
         );
         let takeover = takeover.context("cannot read Asterisk's files")?;
-        ami_listen = takeover.ami.plain;
+        ami_listen = takeover.ami_listen;
         outside = outside_files::find(&takeover, &plan.copied_folders, &asterisk)?;
         super::confirm_left_out(&outside.left_out, options)?;
         service_files = services::of_active(&plan)?;

@@ -139,7 +139,7 @@ pub struct Inputs {
     pub has_own_address: bool,
     /// The UDP ports at which it serves there.
     pub udp_ports: Vec<RangeInclusive<u16>>,
-    /// The TCP ports. Those of AMI can change.
+    /// The TCP ports. That of AMI can change.
     pub tcp_ports: watch::Receiver<Vec<RangeInclusive<u16>>>,
     /// Those of WebRTC phones.
     pub websockets: Websockets,

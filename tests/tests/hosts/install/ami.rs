@@ -60,6 +60,16 @@ fn wait_for_login(office: &Office, from: usize, place: &str, is_expected: bool) 
     .unwrap();
 }
 
+/// The first line of the answer to that user's request for its transactions. `place` is `ADDRESS/PORT`.
+fn by_http(office: &Office, from: usize, place: &str) -> String {
+    let script = format!(
+        r"exec 3<> /dev/tcp/{place}; printf 'GET /v1/ami/actions HTTP/1.1\r\nHost: {}\r\nAuthorization: Basic Y3JtOnM=\r\n\r\n' >&3; timeout 9 head -n 1 <&3",
+        place.replace('/', ":")
+    );
+    let output = bash(office, from, &script).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
 /// A client that has logged in, and runs until its connection ends.
 fn session(office: &Office, from: usize, place: &str) -> Child {
     let script = format!("exec 3<> /dev/tcp/{place}; {LOGIN} >&3; exec cat <&3");
@@ -130,25 +140,28 @@ mod extended {
         assert!(!logs_in(&office, OUTSIDE, FIRST));
         assert!(local.try_wait().unwrap().is_none());
 
-        let certificate = "cd /etc/asterisk; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=a -keyout ami.key -out ami.crt 2> /dev/null; chown asterisk ami.*";
-        office.servers[0].run(certificate).unwrap();
-        let tls = r"tlsenable=yes\ntlsbindaddr=0.0.0.0\ntlscertfile=/etc/asterisk/ami.crt\ntlsprivatekey=/etc/asterisk/ami.key";
-        apply(&office, &format!(r"bindaddr=127.0.0.1\nport=5040\n{tls}"));
+        apply(&office, r"bindaddr=127.0.0.1\nport=5040");
         wait_for_end(&mut local);
         wait_for_login(&office, 0, "127.0.0.1/5040", true);
-        let over_tls = |ip: &str| {
-            format!(
-                "({LOGIN}; sleep 2) | timeout 9 openssl s_client -connect {ip}:5039 | grep Success"
-            )
-        };
-        office.wait(2, &over_tls("198.18.169.1"));
-        office.wait(1, &over_tls("127.0.0.1"));
-        office.refusal(2, &over_tls("198.18.169.2"));
         office.wait(2, "pbxctl status");
 
         apply(&office, "enabled=no");
         for at in [0, 1] {
-            office.wait(at, "! ss -Hlnt | grep -E ':50(38|39|40) '");
+            office.wait(at, "! ss -Hlnt | grep -E ':50(38|40) '");
+        }
+    }
+
+    #[test]
+    fn http_port_does_not_lead_other_machines_around_manager_conf() {
+        let (office, _) = start("amiHttp", &manager_conf("bindaddr=127.0.0.1"));
+        // As 0.5.0 has written it.
+        set_door(&office, 1, r#"ami: {listen: "127.0.0.1:5038"}"#);
+        for at in [0, 1] {
+            wait_for_login(&office, at, LOOPBACK, true);
+            let answer = by_http(&office, at, "127.0.0.1/8081");
+            assert!(answer.contains(" 200 "), "{answer}");
+            let answer = by_http(&office, OUTSIDE, &format!("198.18.169.{}/8081", at + 1));
+            assert!(answer.contains(" 403 "), "{answer}");
         }
     }
 

@@ -7,14 +7,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
+use pbx_support::watch::LatestAndUpdate as _;
 use rustix::io::Errno;
-use rustls::ServerConfig;
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
-use tokio_rustls::TlsAcceptor;
 
 use super::{Shared, listen};
 
@@ -25,14 +23,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const ABSENT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Where the hub is to listen.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     /// The address.
     pub address: SocketAddr,
     /// It is bound even while the machine does not have it.
     pub is_floating: bool,
-    /// For AMI over TLS.
-    pub tls: Option<Arc<ServerConfig>>,
 }
 
 /// Controls the listeners.
@@ -152,26 +148,15 @@ async fn serve(
         else {
             continue;
         };
-        let endpoint = wanted.latest().into_iter().find(|it| it.covers(local));
-        let Some(Endpoint { tls, .. }) = endpoint else {
-            continue;
-        };
-        let until = shut_out(wanted.clone(), local, tls.is_some());
-        if let Some(acceptor) = tls.map(TlsAcceptor::from) {
-            let shared = shared.clone();
-            let handshake = listen::tls_handshake(shared, acceptor, peer, stream, permit, until);
-            tokio::task::spawn_local(handshake);
-        } else {
-            listen::spawn(&shared, Some(peer), stream, permit, until);
-        }
+        let until = shut_out(wanted.clone(), local);
+        listen::spawn(&shared, Some(peer), stream, permit, until);
     }
 }
 
-/// Waits until a client of this kind can no longer connect to `local`.
-async fn shut_out(mut wanted: watch::Receiver<Vec<Endpoint>>, local: SocketAddr, has_tls: bool) {
-    let admits = |it: &Endpoint| it.covers(local) && it.tls.is_some() == has_tls;
+/// Waits until a client can no longer connect to `local`.
+async fn shut_out(mut wanted: watch::Receiver<Vec<Endpoint>>, local: SocketAddr) {
     let has_no_control = wanted
-        .wait_for(|all| !all.iter().any(admits))
+        .wait_for(|all| !all.iter().any(|it| it.covers(local)))
         .await
         .is_err();
     if has_no_control {

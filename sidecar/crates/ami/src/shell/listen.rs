@@ -120,9 +120,7 @@ pub(super) async fn serve(
                 if let Ok(permit) = permits.clone().try_acquire_owned() {
                     let acceptor = TlsAcceptor::from(certificate.newest(Instant::now()));
                     let shared = shared.clone();
-                    let handshake =
-                        tls_handshake(shared, acceptor, peer, stream, permit, pending());
-                    tokio::task::spawn_local(handshake);
+                    tokio::task::spawn_local(tls_handshake(shared, acceptor, peer, stream, permit));
                 }
             }
         }
@@ -184,16 +182,15 @@ fn limit_send_buffer(stream: &impl AsFd) {
         .ok();
 }
 
-pub(super) async fn tls_handshake(
+async fn tls_handshake(
     shared: Rc<Shared>,
     acceptor: TlsAcceptor,
     peer: IpAddr,
     stream: TcpStream,
     permit: OwnedSemaphorePermit,
-    until: impl Future<Output = ()> + 'static,
 ) {
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => spawn(&shared, Some(peer), stream, permit, until),
+        Ok(Ok(stream)) => spawn(&shared, Some(peer), stream, permit, pending()),
         Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS handshake with an AMI client failed"),
         Err(_) => tracing::debug!(%peer, "TLS handshake with an AMI client timed out"),
     }

@@ -118,7 +118,7 @@ pub(crate) use load_errors::source_and_message;
 pub use load_report::LoadReport;
 pub use log_channel::LogChannel;
 pub use login_logs::LOG_FOLDER;
-pub use manager::{Manager, ManagerAddresses, ManagerTls, ManagerUser, read_manager};
+pub use manager::{Manager, ManagerUser, read_manager};
 pub use media_address::OwnAddress;
 pub(crate) use named_files::{Kind, NamedFiles, Need};
 pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_DOMAIN, SELF_ENDPOINT};
@@ -305,7 +305,7 @@ fn build_from(
     };
     let mut warnings = Vec::new();
     if inputs.managed.is_some() {
-        warnings = manager::overlay(&mut sources.files);
+        warnings = manager::warnings(&sources.files);
     }
     warnings.extend(overrides::overlay(&mut sources, &settings)?);
     warnings.extend(replaced.warnings);

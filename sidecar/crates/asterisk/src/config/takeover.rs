@@ -57,8 +57,8 @@ pub struct Takeover {
     pub obstacles: Vec<String>,
     /// A message for each file that has the content of an earlier version.
     pub earlier_contents: Vec<String>,
-    /// Where AMI listened.
-    pub ami: manager::ManagerAddresses,
+    /// Where AMI listened, if it was enabled.
+    pub ami_listen: Option<SocketAddr>,
     /// Keys, certificates and included files outside of the folder.
     pub needed_files: BTreeSet<PathBuf>,
     /// All other absolute paths in values, such as those of programs and sounds.
@@ -322,9 +322,7 @@ impl Takeover {
             let value = general.and_then(|general| general.values("enabled").last());
             value.is_some_and(parser::is_true)
         };
-        self.ami = manager::manager_of(&self.files)
-            .unwrap_or_default()
-            .addresses;
+        self.ami_listen = manager::manager_of(&self.files).unwrap_or_default().address;
         if is_enabled(&load(&self.files, "http.conf")?) {
             self.warnings.push(
                 "http.conf: Asterisk's HTTP server moves to 127.0.0.1. For WebRTC phones and ARI clients on other machines set up doors.webrtc \
@@ -509,7 +507,7 @@ mod tests {
         ]);
         assert!(takeover.obstacles[0].starts_with("pjsip.conf:3: only this server"));
         assert!(takeover.obstacles[1].contains("astspooldir => /data"));
-        assert_eq!(takeover.ami.plain, "[::]:5038".parse().ok());
+        assert_eq!(takeover.ami_listen, "[::]:5038".parse().ok());
         assert_eq!(takeover.needed_files, ["/etc/ssl/a.key".into()].into());
         let named = ["/data".into(), "/opt/lookup".into()];
         assert_eq!(takeover.named_paths, named.into());
