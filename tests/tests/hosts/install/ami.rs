@@ -122,10 +122,11 @@ mod extended {
         let management = "ip address add 198.18.170.1/24 dev lo";
         let script = format!("{management}; {}", manager_conf("bindaddr=198.18.170.1"));
         let (office, _) = start("amiEdit", &script);
-        wait_for_login(&office, 1, LOOPBACK, true);
         for place in [FIRST, JOINED, FLOATING] {
             assert!(!logs_in(&office, OUTSIDE, place), "{place}");
         }
+        wait_for_login(&office, 1, LOOPBACK, true);
+        assert!(!logs_in(&office, OUTSIDE, JOINED));
         assert!(logs_in(&office, 0, "198.18.170.1/5038"));
         let mut local = session(&office, 0, LOOPBACK);
 
@@ -157,6 +158,11 @@ mod extended {
         // As 0.5.0 has written it.
         set_door(&office, 1, r#"ami: {listen: "127.0.0.1:5038"}"#);
         for at in [0, 1] {
+            // That setting would refuse all without TLS.
+            let open = format!(
+                "sed -i '/requireToken/s/true/false/' {FILE}; systemctl reload pbx-ha-sidecar"
+            );
+            office.servers[at].run(&open).unwrap();
             wait_for_login(&office, at, LOOPBACK, true);
             let answer = by_http(&office, at, "127.0.0.1/8081");
             assert!(answer.contains(" 200 "), "{answer}");
@@ -194,7 +200,7 @@ mod extended {
             format!(r"printf '[logfiles]\n{name} => notice,warning,error\n' > logger.conf");
         let script = format!("{logger}; {}", manager_conf("bindaddr=0.0.0.0"));
         let (office, _) = start("amiBan", &script);
-        set_door(&office, 1, "ami: {anyBindaddr: true}");
+        set_door(&office, 1, r#"ami: {listen: "198.18.169.2:5038"}"#);
         // The second name must not pass for a line about another address.
         let names = ["crm", "x: 198.18.169.9 failed to authenticate"];
         for (server, place) in office.servers.iter().zip([FIRST, JOINED]) {
