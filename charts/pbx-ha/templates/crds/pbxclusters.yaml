@@ -1590,7 +1590,7 @@ spec:
                     nullable: true
                     type: integer
                   env:
-                    description: Environment of the Asterisk container, such as TZ for its time zone. Asterisk's files read it with ENV(NAME).
+                    description: 'Environment of the Asterisk container, such as TZ for its time zone. The dialplan reads it with ENV(NAME). pjsip.conf and most other files cannot: put a file with passwords into a Secret of config.secrets.'
                     items:
                       description: EnvVar represents an environment variable present in a Container.
                       properties:
