@@ -140,12 +140,10 @@ impl Node {
         effects: &mut Vec<Effect>,
     ) {
         let is_candidate = |seat: &Seat| *seat != declined.seat && self.is_staying(now, *seat);
-        let best = self
-            .peer_seats()
-            .filter(is_candidate)
-            .fold(Err(Suppression::NoSuccessor), |best, seat| {
-                self.better_of(best, seat)
-            });
+        let mut best = Err(Suppression::NoSuccessor);
+        for seat in self.peer_seats().filter(is_candidate) {
+            best = self.better_of(best, seat);
+        }
         let allowed = best.and_then(|seat| self.allow_move(declined.cause, seat));
         if let (Ok(seat), false) = (allowed, self.is_before_0_6) {
             self.pass_vote(now, seat, (declined.cause, declined.since), effects);

@@ -437,6 +437,7 @@ fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node 
         suspension: SuspensionState::default(),
         force: crate::Force::Off,
         has_earlier_rules: false,
+        is_before_0_6: false,
         settings: settings(OnQuorumLoss::Demote),
         incarnation: INCARNATION,
         former_incarnation: Some(Incarnation(14)),

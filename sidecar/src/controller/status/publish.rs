@@ -266,15 +266,14 @@ impl Controller {
         let stalled = self.stalled_problem();
         let (context, config) = (&self.context, &self.context.config);
         let configs = &self.asterisk.config;
-        let [suspended, silent_peers] =
-            [suspended, silent_peers].map(|it| Some(force::with_remedy(config, &view, it?)));
-        let timings = timings_problem(config, &view);
-        let no_quorum = no_quorum_problem(&view);
+        let with_remedy = |it: Option<_>| Some(force::with_remedy(config, &view, it?));
+        let (suspended, silent_peers) = (with_remedy(suspended), with_remedy(silent_peers));
+        let (timings, no_quorum) = (timings_problem(config, &view), no_quorum_problem(&view));
+        let effective = configs.effective(context.is_active());
         let key_mismatch = key_mismatch_problem(config, &view);
         let traffic = self.traffic.wait.problem(&config.node);
-        let has_asterisk = !config.file.vote_only;
         let serving = self.serving.problem(context, &self.asterisk.graceful_stop);
-        let serving = serving.filter(|_| has_asterisk);
+        let serving = serving.filter(|_| !config.file.vote_only);
         let [elsewhere, check_failed] = self.traffic.address.problems(context);
         let of_address = self.traffic.vips.problem().or(elsewhere.as_ref());
         let forced = force::forced_problem(config, &view, of_address);
@@ -307,9 +306,7 @@ impl Controller {
             asterisk: &warnings.asterisk,
             sounds: self.diagnosis.local_files.sounds.as_ref(),
             acknowledged: &warnings.acknowledged,
-            config_hash: configs
-                .effective(context.is_active())
-                .map(|built_config| built_config.snapshot.hash.as_str()),
+            config_hash: effective.map(|built_config| built_config.snapshot.hash.as_str()),
             problem: suspended
                 .as_ref()
                 .or(cannot_kill.as_ref())

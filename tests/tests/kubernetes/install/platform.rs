@@ -145,9 +145,11 @@ fn edit_and_admin_may_change_clusters_only_by_choice() {
         let template = ["template", "pbx-ha", &chart];
         let rendered = helm(&test_cluster().cluster, &template, &["--set", values]);
         let label = format!("rbac.authorization.k8s.io/aggregate-to-{role}");
-        let mut roles = documents(&rendered.unwrap());
-        roles.retain(|object| object["metadata"]["labels"][&label] == "true");
-        let rules = roles.iter().flat_map(|it| it["rules"].as_array().unwrap());
+        let mut objects = documents(&rendered.unwrap());
+        objects.retain(|object| object["metadata"]["labels"][&label] == "true");
+        let rules = objects
+            .iter()
+            .flat_map(|it| it["rules"].as_array().unwrap());
         let verbs = rules.flat_map(|rule| rule["verbs"].as_array().unwrap());
         verbs.cloned().collect::<Vec<_>>()
     };

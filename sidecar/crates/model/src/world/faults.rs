@@ -266,6 +266,14 @@ impl World {
         }
     }
 
+    fn change_timings(&mut self, [keepalive, warntime, deadtime]: [Duration; 3]) {
+        self.previous_timings.push(self.timing);
+        self.timing = Timing {
+            witness_hold_alone: self.timing.witness_hold_alone,
+            ..Timing::from_detection(keepalive, warntime, deadtime)
+        };
+    }
+
     /// Injects the fault now.
     pub fn inject(&mut self, fault: Fault) {
         match fault {
@@ -355,15 +363,7 @@ impl World {
                 keepalive,
                 warntime,
                 deadtime,
-            } => {
-                let [keepalive, warntime, deadtime] =
-                    [keepalive, warntime, deadtime].map(Duration::from_millis);
-                self.previous_timings.push(self.timing);
-                self.timing = Timing {
-                    witness_hold_alone: self.timing.witness_hold_alone,
-                    ..Timing::from_detection(keepalive, warntime, deadtime)
-                };
-            }
+            } => self.change_timings([keepalive, warntime, deadtime].map(Duration::from_millis)),
             Fault::LeaseDeleted { for_ns } => {
                 if let Some(lost) = self.api.lease.take() {
                     self.lost_seats = Some(lost.content.seats);

@@ -54,13 +54,13 @@ impl PhoneChanges {
         change_log: &ChangeLog,
     ) -> Changes {
         let listed: BTreeMap<&str, _> = list.iter().map(|one| (&*one.id, one)).collect();
-        let changed: BTreeSet<&str> = changes.iter().map(|(id, _)| &**id).collect();
+        let touched: BTreeSet<&str> = changes.iter().map(|(id, _)| &**id).collect();
         // The active's contacts that the sender has not heard of, by AOR and kind of phone.
         let mut unknown: BTreeMap<_, Vec<&Arc<str>>> = BTreeMap::new();
         for (id, entry) in change_log.after(None) {
             if let Some(fields) = &entry.fields
                 && !listed.contains_key(&**id)
-                && !changed.contains(&**id)
+                && !touched.contains(&**id)
             {
                 let phone = (aor_of(id), user_agent_of(fields));
                 unknown.entry(phone).or_default().push(id);
