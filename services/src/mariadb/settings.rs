@@ -38,36 +38,57 @@ pub fn with_server_id(text: &str, id: u32) -> String {
     text.split_inclusive('\n').map(changed).collect()
 }
 
+/// Whether MariaDB listens at `other` if it listens at `entry`. Both are entries of `bind_address`.
+fn covers(entry: &str, other: &str) -> bool {
+    let ips = entry.parse().ok().zip(other.parse().ok());
+    let covers_ip = |(entry, other): (IpAddr, IpAddr)| {
+        entry == other || entry.is_unspecified() && entry.is_ipv4() == other.is_ipv4()
+    };
+    entry == "*" || entry == other || ips.is_some_and(covers_ip)
+}
+
 /// `bind_address` with this server's address. `present` is `None` while MariaDB has no network.
 pub fn bind_address(present: Option<&str>, own: IpAddr) -> String {
-    let covers = |entry: &str| {
-        entry == "*"
-            || entry.parse().is_ok_and(|it: IpAddr| {
-                it == own || it.is_unspecified() && it.is_ipv4() == own.is_ipv4()
-            })
-    };
+    let own = own.to_string();
     match present {
-        None => own.to_string(),
+        None => own,
         Some("") => "*".into(),
-        Some(present) if present.split(',').any(covers) => present.into(),
+        Some(present) if present.split(',').any(|it| covers(it, &own)) => present.into(),
         Some(present) => format!("{present},{own}"),
     }
 }
 
-/// Whether MariaDB would listen at `own` without the file of [`of_server`]. `defaults` is the output of `my_print_defaults` with that file.
-pub fn listens_by_itself(defaults: &str, own: IpAddr) -> bool {
+/// The entries of `bind_address`, by who has asked for them.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Listened<'a> {
+    /// Where MariaDB would listen without the file of [`of_server`].
+    pub of_owner: Vec<&'a str>,
+    /// What that file has beyond them: the server's address, and whatever the owner has taken back since it was written.
+    pub added: Vec<&'a str>,
+}
+
+/// `defaults` is the output of `my_print_defaults` with that file.
+pub fn listened(defaults: &str) -> Listened<'_> {
     // The last value is that of the file.
-    let former = |option: &str| {
+    let value = |option: &str, from_last| {
         let options = defaults.lines().filter_map(|it| it.strip_prefix("--"));
         let pairs = options.map(|it| it.split_once('=').unwrap_or((it, "ON")));
         let is_named = |name: &str| name.replace('-', "_").trim_start_matches("loose_") == option;
         let mut values = pairs.filter(|(name, _)| is_named(name));
-        values.nth_back(1).map(|(_, value)| value)
+        values.nth_back(from_last).map(|(_, value)| value)
+    };
+    let entries = |from_last| {
+        let addresses = value("bind_address", from_last).filter(|it| !it.is_empty());
+        addresses.unwrap_or("*").split(',')
     };
     let is_off = |value: &str| ["0", "off", "false"].contains(&&*value.to_lowercase());
-    let addresses = former("bind_address").filter(|it| !it.is_empty());
-    let addresses = addresses.unwrap_or("*");
-    former("skip_networking").is_none_or(is_off) && bind_address(Some(addresses), own) == addresses
+    let has_network = value("skip_networking", 1).is_none_or(is_off);
+    let of_owner: Vec<_> = entries(1).filter(|_| has_network).collect();
+    let added = entries(0).filter(|it| !of_owner.iter().any(|entry| covers(entry, it)));
+    Listened {
+        added: added.collect(),
+        of_owner,
+    }
 }
 
 /// The options in the output of `my_print_defaults` that keep changes from being replicated.
@@ -191,9 +212,11 @@ mod tests {
         ] {
             let defaults =
                 format!("{of_owner}\n--bind_address=127.0.0.1,192.0.2.11\n--skip_networking=OFF\n");
-            let found = listens_by_itself(&defaults, "192.0.2.11".parse().unwrap());
-            assert_eq!(found, is_own, "{of_owner}");
+            let is_added = listened(&defaults).added.contains(&"192.0.2.11");
+            assert_eq!(is_added, !is_own, "{of_owner}");
         }
+        let narrowed = listened("--bind-address=192.0.2.11\n--bind_address=0.0.0.0\n");
+        assert_eq!(narrowed.added, ["0.0.0.0"]);
     }
 
     #[test]

@@ -494,6 +494,15 @@ mod extended {
         set_nft("test $1 = --check");
         let said = office.refusal(0, INIT);
         assert!(
+            said.contains("cannot close MariaDB") && said.contains("The former PBX runs again"),
+            "{said}"
+        );
+        assert_plain();
+
+        // Only the sidecar's fence fails, which is the last step.
+        set_nft(r#"test $(id -u) = 0 && exec /usr/sbin/real-nft "$@""#);
+        let said = office.refusal(0, INIT);
+        assert!(
             said.contains("FenceNotLoaded") && said.contains("The former PBX runs again"),
             "{said}"
         );

@@ -8,9 +8,12 @@ const OUTSIDE: usize = 3;
 
 /// Whether the host `from` gets a connection to the MariaDB of the server `to`.
 fn connects(office: &Office, from: usize, to: usize) -> bool {
-    let hosts = office.lan.hosts();
-    let script = format!("exec 2> /dev/null 3<> /dev/tcp/{}/3306", hosts[to].address);
-    let mut command = hosts[from].command("timeout");
+    connects_at(office, from, &office.lan.hosts()[to].address.to_string())
+}
+
+fn connects_at(office: &Office, from: usize, address: &str) -> bool {
+    let script = format!("exec 2> /dev/null 3<> /dev/tcp/{address}/3306");
+    let mut command = office.lan.hosts()[from].command("timeout");
     let ended = command.args(["2", "bash", "-c", &script]).status();
     ended.unwrap().success()
 }
@@ -72,6 +75,17 @@ mod extended {
         let open = r"printf '[mariadbd]\nbind-address = 0.0.0.0\n' > /etc/mysql/mariadb.conf.d/60-open.cnf";
         first.run(&format!("{open}; {SERVICE} check")).unwrap();
         assert!(connects(&office, OUTSIDE, 0));
+        // What they close again is closed at every address, although the file of `init` has taken over the wider setting.
+        let wide =
+            "sed -i '/^bind_address/s/=.*/= 0.0.0.0/' /etc/mysql/mariadb.conf.d/90-pbx-ha.cnf";
+        let second = "ip address add 198.18.169.50/32 dev lo";
+        let restart = format!("{wide}; {second}; systemctl restart mariadb; {SERVICE} check");
+        first.run(&restart).unwrap();
+        assert!(connects_at(&office, OUTSIDE, "198.18.169.50"));
+        let close = format!("rm /etc/mysql/mariadb.conf.d/60-open.cnf; {SERVICE} check");
+        first.run(&close).unwrap();
+        assert_closed("the owner has closed it");
+        assert!(!connects_at(&office, OUTSIDE, "198.18.169.50"));
         let leave = format!("{SERVICE} leave; test -z \"$(nft list tables)\"");
         office.servers[1].run(&leave).unwrap();
     }
