@@ -40,9 +40,10 @@ const EXPANDED_FILES: [&str; 13] = [
 ];
 
 /// Single options of the other files. A channel variable or an application's argument counts too, since the dialplan can give it to `EVAL` or `Exec`.
-const EXPANDED_OPTIONS: [&str; 16] = [
+const EXPANDED_OPTIONS: [&str; 19] = [
     "appdata",
     "basedn",
+    "channelvars",
     "client_uri_pattern",
     "contact_pattern",
     "emailbody",
@@ -51,9 +52,11 @@ const EXPANDED_OPTIONS: [&str; 16] = [
     "exec_after_rotate",
     "fromstring",
     "hint_application",
+    "membergosub",
     "pagerbody",
     "pagerfromstring",
     "pagersubject",
+    "record_command",
     "server_uri_pattern",
     "set_var",
     "setvar",
@@ -183,6 +186,8 @@ mod tests {
             ("logger.conf", "[general]\nexec_after_rotate=mv a @\n"),
             ("pjsip_wizard.conf", "[a]\nserver_uri_pattern=sip:@\n"),
             ("pjsip.conf", "[a]\n;password=@\nset_var=A=@ ; @\n"),
+            ("manager.conf", "[general]\nchannelvars=ENV(SITE)\n"),
+            ("confbridge.conf", "[a]\nrecord_command=mv a @\n"),
             ("unused.conf", "[a]\npassword=@\n"),
             (
                 "voicemail.conf",
