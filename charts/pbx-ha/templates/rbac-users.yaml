@@ -27,7 +27,7 @@ metadata:
 rules:
   - apiGroups: [pbxha.dev]
     resources: [pbxclusters]
-    verbs: [create, update, patch, delete, deletecollection]
+    verbs: [get, list, watch, create, update, patch, delete, deletecollection]
   # kubectl scale
   - apiGroups: [pbxha.dev]
     resources: [pbxclusters/scale]
