@@ -66,7 +66,7 @@ pub(super) fn start_runtime(layout: &Layout, node: NodeId, others: &[NodeId]) ->
 
 /// Starts the node's kubelet and kube-proxy.
 pub(super) fn start_agents(layout: &Layout, node: NodeId, kube: &Path) -> Result<()> {
-    let command = process::with_nice(AGENT_NICE, &inside(node, kubelet(layout, node, kube)));
+    let command = process::with_nice(AGENT_NICE, &inside(node, kubelet(layout, node, kube)?));
     process::start(&layout.log(), &format!("kubelet-{node}"), &command)?;
     start_proxy(layout, node, kube)
 }
@@ -227,9 +227,9 @@ fn inside(node: NodeId, command: impl IntoIterator<Item = String>) -> Vec<String
         .collect()
 }
 
-fn kubelet(layout: &Layout, node: NodeId, kube: &Path) -> Vec<String> {
+fn kubelet(layout: &Layout, node: NodeId, kube: &Path) -> Result<Vec<String>> {
     let folder = layout.node(node);
-    command(
+    let mut words = command(
         kube,
         "kubelet",
         &[
@@ -244,7 +244,13 @@ fn kubelet(layout: &Layout, node: NodeId, kube: &Path) -> Vec<String> {
             ("cert-dir", path(&folder.join("pki"))),
             ("boot-id-file", path(&folder.join(BOOT_ID))),
         ],
-    )
+    );
+    // Without `cgroupsPerQOS`, a forced deletion can make kubelet resize the pod, and panic (kubernetes/kubernetes#137993). 1.35 has locked the gate.
+    let version = output_of(Command::new(kube).args(["kubelet", "--version"]))?;
+    if version.as_str() < "Kubernetes v1.35" {
+        words.push("--feature-gates=InPlacePodVerticalScaling=false".into());
+    }
+    Ok(words)
 }
 
 fn proxy(layout: &Layout, node: NodeId, kube: &Path) -> Vec<String> {
