@@ -145,6 +145,21 @@ fn available(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
 
 /// The verdict when a node is active: whether phones reach it, and the evidence.
 fn serving(observed: &Observed, active: &str) -> Verdict {
+    let is_confirmed_by_peer = observed
+        .all_connected()
+        .any(|(_, report)| report.active.as_deref() == Some(active));
+    // The pod that serves has no object any more, so nothing is known of its traffic.
+    let seat_taken = seats::predecessor::seat_taken_problem(observed, active);
+    if let Some(problem) = seat_taken.filter(|_| is_confirmed_by_peer) {
+        let message = format!(
+            "a deleted pod serves, as the others tell; {}",
+            problem.message
+        );
+        return Verdict {
+            is_true: None,
+            ..verdict("Available", false, &problem.reason, message)
+        };
+    }
     if !observed.has_traffic(Some(active)) {
         let traffic_problem =
             node_problem(observed, active).filter(|problem| problem.reason == TRAFFIC_FAILED);
@@ -177,9 +192,6 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
         }
     }
     let message = format!("{active} serves");
-    let is_confirmed_by_peer = observed
-        .all_connected()
-        .any(|(_, report)| report.active.as_deref() == Some(active));
     match node_problem(observed, active).filter(|_| observed.is_unreachable(active)) {
         None => verdict("Available", true, "NodeServes", message),
         Some(problem) if is_confirmed_by_peer => {

@@ -11,6 +11,7 @@ use super::{Verdict, describe_node, verdict};
 use crate::facts::Observed;
 use crate::observe::backups;
 use crate::observe::readiness::{node_problem, ready_standbys};
+use crate::observe::seats::predecessor::seat_taken_problem;
 
 /// How long a pod may take to become ready, for a new machine and its images. A Deployment's default `progressDeadlineSeconds`.
 pub const PROGRESS_DEADLINE: SignedDuration = SignedDuration::from_mins(10);
@@ -74,7 +75,10 @@ fn why_not_ready(
     if is_blocked {
         return of(progressing);
     }
-    if let Some(problem) = observed.pods.values().find_map(|pod| pod.problem.clone()) {
+    let of_pod = observed.pods.values().find_map(|pod| pod.problem.clone());
+    let mut names = observed.node_names();
+    let problem = of_pod.or_else(|| names.find_map(|name| seat_taken_problem(observed, &name)));
+    if let Some(problem) = problem {
         return Some((problem.reason, problem.message));
     }
     // While only an upgrade of pbx-ha is held, the pods are as the spec asks.

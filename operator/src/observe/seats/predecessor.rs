@@ -6,7 +6,9 @@ use crate::facts::Observed;
 
 /// The decision that a person must make before the pod `name` can take over, with its command.
 pub fn seat_taken_problem(observed: &Observed, name: &str) -> Option<Problem> {
-    let waits = observed.connected(name)?.detail == "Quarantined";
+    // Where kubelet is down, the old pod goes on, and the new one may not even start.
+    let report = observed.connected(name);
+    let waits = report.is_none_or(|report| report.detail == "Quarantined");
     let seat = observed.node_names().position(|known| known == name)?;
     let witness = observed.status.witness.as_ref().filter(|_| waits)?;
     let occupant = witness.seats.get(seat).filter(|uid| !uid.is_empty())?;
@@ -20,7 +22,7 @@ pub fn seat_taken_problem(observed: &Observed, name: &str) -> Option<Problem> {
         reason: "SeatTaken".into(),
         message: format!(
             "{name} waits for the seat of the pod before it, which may still run on {machine}. If this lasts and that machine runs, \
-             kubectl drain {machine} --ignore-daemonsets and reboot it. Only if it is certainly off, kubectl taint node {machine} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+             see that its kubelet does, or kubectl drain {machine} --ignore-daemonsets --delete-emptydir-data, reboot and uncordon it. Only if it is certainly off, kubectl taint node {machine} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
         ),
     })
 }

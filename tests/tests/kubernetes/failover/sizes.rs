@@ -125,6 +125,34 @@ mod extended {
         office.replace(&[0, 1, 2].map(|seat| names::pod(NAME, seat)), "--force");
     }
 
+    #[test]
+    fn a_deleted_pod_that_kubelet_does_not_end_is_named_with_a_safe_step() {
+        let office = Office::of(3);
+        let pbx = office.pbx;
+        for (pod, available) in [
+            (pbx.standbys().unwrap().remove(0), "True"),
+            (pbx.active().unwrap(), "Unknown"),
+        ] {
+            let before = pbx.watcher.view().status.witness.unwrap().seats;
+            let at = seat(&pod).unwrap();
+            let frozen = troubles::begin("freeze-kubelet", pbx, at).unwrap();
+            drop(troubles::begin("force-delete-pod", pbx, at).unwrap());
+            let is_named = |View { status, .. }: &View| {
+                let of = |name| status.conditions.iter().find(|it| it.type_ == name);
+                status.problem.as_deref() == Some("SeatTaken")
+                    && of("Ready").is_some_and(|it| it.message.contains("see that its kubelet"))
+                    && of("Available").is_some_and(|it| it.status == available)
+            };
+            let named = pbx.watcher.wait_until("SeatTaken", WHOLE_TIMEOUT, is_named);
+            named.unwrap();
+            drop(frozen);
+            office.wait_whole("the new pod's seat", |status| {
+                let now = &status.witness.as_ref().unwrap().seats[at];
+                !now.is_empty() && *now != before[at]
+            });
+        }
+    }
+
     /// An eviction under memory pressure has this grace period too.
     #[test]
     fn a_pod_that_can_say_nothing_is_replaced_on_the_word_of_kubelet() {
