@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::Snapshot;
+use pbx_asterisk::config::{Manager, Snapshot};
 use pbx_call_state::tracker::{CallLoss, CallsBehind};
 use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_crds::calls::CallOutcomes;
@@ -76,4 +76,6 @@ pub struct ConfigurationChannels {
     pub fetches: mpsc::Sender<FetchReply>,
     /// The configuration that this node offers to its peers.
     pub in_use: watch::Sender<Option<Arc<Snapshot>>>,
+    /// Tells the AMI hub of manager.conf, once its files are past their trial or reload.
+    pub manager: watch::Sender<Option<Arc<Manager>>>,
 }

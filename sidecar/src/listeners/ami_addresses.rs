@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nix::sys::socket::SockaddrStorage;
 use pbx_ami::shell::{ChangingListeners, Endpoint};
-use pbx_asterisk::config::hub_addresses;
+use pbx_asterisk::config::{Manager, ManagerUser, hub_addresses};
 use pbx_crds::report::{CONFIG_IGNORED, Problem};
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_crds::sidecar_doors::AmiDoor;
@@ -25,9 +25,8 @@ pub struct AmiAddresses {
 }
 
 impl AmiAddresses {
-    /// `of_manager` is `None` if manager.conf does not enable AMI.
-    pub fn follow(&mut self, of_manager: Option<SocketAddr>) {
-        let file = &self.config.file;
+    pub fn follow(&mut self, manager: &Manager) {
+        let (file, of_manager) = (&self.config.file, manager.address);
         let door = file.doors.ami.clone().unwrap_or_default();
         let followed = of_manager.filter(|_| door.listen.is_none()).into_iter();
         let wanted: Vec<_> = followed
@@ -38,6 +37,7 @@ impl AmiAddresses {
             })
             .collect();
         let mut messages = Vec::from_iter(too_wide(file, of_manager, is_in_network_of));
+        messages.extend(too_narrow(file, manager));
         for (address, cause) in self.listeners.failures.latest_and_update() {
             messages.push(format!(
                 "the AMI hub cannot listen on {address} ({cause}): free that port, or change manager.conf"
@@ -71,6 +71,23 @@ pub fn has_own_listener(door: &AmiDoor) -> bool {
         ..AmiDoor::default()
     };
     *door != follows_only
+}
+
+/// What to say where manager.conf admits clients on other machines, and this server would refuse them after a failover.
+fn too_narrow(file: &SidecarConfig, manager: &Manager) -> Option<String> {
+    let door = file.doors.ami.clone().unwrap_or_default();
+    let address = manager.address?;
+    let is_closed = hub_addresses::is_shared(file, address.ip())
+        && !door.any_bindaddr
+        && door.listen.is_none()
+        && manager.users.iter().any(ManagerUser::admits_other_machines);
+    is_closed.then(|| {
+        format!(
+            "other machines do not reach AMI here, also while this server is active, although manager.conf has {address}: set up its firewall, \
+             set `ami: {{anyBindaddr: true}}` below `doors` in the sidecar's file, and run systemctl reload pbx-ha-sidecar. \
+             If none needs AMI, write bindaddr = 127.0.0.1"
+        )
+    })
 }
 
 /// What to say of a `listen` at which machines reach AMI that manager.conf shuts out. `pbxctl init` wrote such lines up to 0.5.0.

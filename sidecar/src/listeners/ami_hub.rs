@@ -25,14 +25,12 @@ use pbx_ami::shell::{self, Connection, Connector, Stream};
 use pbx_ami::user::{Secret, Users};
 use pbx_api::{ApiContext, View};
 use pbx_asterisk::config::{AMI_PORT, AMI_USER, Manager, ManagerUser, ami_secret, read_manager};
-use pbx_crds::node_values::Values;
-use pbx_crds::report::Report;
-use pbx_crds::sidecar_config::AsteriskConfig;
+use pbx_asterisk::user_dirs;
 use pbx_crds::sidecar_doors::AmiDoor;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, Routes, Service, serve_each_peer};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
-use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
+use pbx_support::watch::LatestAndUpdate as _;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
@@ -97,11 +95,13 @@ fn start(
     let file = &inputs.config.file;
     let mut source = UserSource {
         file: interface.users_file.clone(),
-        asterisk: file.asterisk.clone(),
-        values: inputs.config.values.clone(),
-        of_manager: None,
-        manager: Manager::default(),
+        of_manager: Vec::new(),
     };
+    if file.asterisk.managed_dir.is_some() {
+        // A listener of the sidecar's file opens before a configuration is in use, and must not take its clients for intruders meanwhile.
+        let newest = read_manager(&user_dirs(&file.asterisk), &inputs.config.values);
+        source.take_users(&newest.unwrap_or_default());
+    }
     let tls = file.doors.tls.as_ref().zip(interface.tls_listen);
     let config = AmiConfig {
         listen: interface.listen.into_iter().collect(),
@@ -122,24 +122,28 @@ fn start(
     let settings = settings.map_err(|problems| anyhow!(problems.join("; ")))?;
     let hub = shell::start(&settings, route)?;
     inputs.metrics.ami_hub.set(hub.counters.clone());
-    let addresses = file.asterisk.managed_dir.is_some().then(|| AmiAddresses {
-        config: inputs.config.clone(),
-        listeners: hub.listeners.clone(),
-        host,
-        is_needed,
-    });
-    let root = file.asterisk.file_system();
-    let login_logs = addresses.as_ref().map(|_| login_log::start(&root));
-    let login_logs = login_logs.transpose().context("cannot start a thread")?;
+    let following = if file.asterisk.managed_dir.is_some() {
+        let login_logs = login_log::start(&file.asterisk.file_system());
+        Some(Following {
+            manager: inputs.manager.clone(),
+            addresses: AmiAddresses {
+                config: inputs.config.clone(),
+                listeners: hub.listeners.clone(),
+                host,
+                is_needed,
+            },
+            login_logs: login_logs.context("cannot start a thread")?,
+        })
+    } else {
+        None
+    };
     let queue = Queue::start(&file.record_dir.join(QUEUE_FILE), hub)?;
     if let Some((folder, write)) = settings.spool {
         pbx_ami::spool::start(folder, write, queue.clone())?;
     }
     tokio::spawn(watch_files(
         source,
-        addresses,
-        login_logs,
-        inputs.report.clone(),
+        following,
         config.users,
         settings.users.clone(),
     ));
@@ -164,41 +168,42 @@ async fn only_loopback(request: Request, next: Next) -> Response {
 /// Where the users are: in `usersFile`, and with `asterisk.managedDir` also in manager.conf.
 struct UserSource {
     file: Option<PathBuf>,
-    asterisk: AsteriskConfig,
-    values: Values,
-    /// Without its users.
-    manager: Manager,
-    /// With the folders that they were read from, the first of which is a version.
-    of_manager: Option<(Vec<PathBuf>, Vec<UserConfig>)>,
+    of_manager: Vec<UserConfig>,
 }
 
 impl UserSource {
+    fn take_users(&mut self, manager: &Manager) {
+        self.of_manager = manager.users.iter().cloned().filter_map(hub_user).collect();
+    }
+
     /// Of two users with one name, that of the file counts.
-    fn read(&mut self) -> anyhow::Result<Vec<UserConfig>> {
-        let folders = pbx_asterisk::user_dirs(&self.asterisk);
-        let is_known = self
-            .of_manager
-            .as_ref()
-            .is_some_and(|(known, _)| *known == folders);
-        // The build reports files that cannot be read, and the earlier users stay.
-        if self.asterisk.managed_dir.is_some()
-            && !is_known
-            && let Ok(mut found) = read_manager(&folders, &self.values)
-        {
-            let users = std::mem::take(&mut found.users);
-            // The build refuses such files, so the earlier address stays in effect too.
-            if !found.is_incomplete || self.of_manager.is_none() {
-                self.manager = found;
-            }
-            self.of_manager = Some((folders, users.into_iter().filter_map(hub_user).collect()));
-        }
+    fn read(&self) -> anyhow::Result<Vec<UserConfig>> {
         let mut all = self.file.as_deref().map_or(Ok(Vec::new()), users)?;
-        for user in self.of_manager.iter().flat_map(|(_, users)| users) {
+        for user in &self.of_manager {
             if all.iter().all(|known| known.name != user.name) {
                 all.push(user.clone());
             }
         }
         Ok(all)
+    }
+}
+
+/// What follows manager.conf, as it is in the configuration in use: refused files change nothing here either.
+struct Following {
+    manager: watch::Receiver<Option<Arc<Manager>>>,
+    addresses: AmiAddresses,
+    login_logs: watch::Sender<Vec<PathBuf>>,
+}
+
+impl Following {
+    /// Waits until manager.conf has changed, or other addresses fail than were reported.
+    async fn changed(&mut self) -> Option<Arc<Manager>> {
+        tokio::select! {
+            Ok(()) = self.manager.changed() => {}
+            true = self.addresses.failures_changed() => {}
+            else => std::future::pending().await,
+        }
+        self.manager.latest_and_update()
     }
 }
 
@@ -260,27 +265,19 @@ fn with_secret(user: UserConfig) -> UserConfig {
 /// Reloads the users when their file, or a secret file that it names, changes, and follows manager.conf. An invalid list changes nothing.
 async fn watch_files(
     mut source: UserSource,
-    mut addresses: Option<AmiAddresses>,
-    login_logs: Option<watch::Sender<Vec<PathBuf>>>,
-    mut report: watch::Receiver<Arc<Report>>,
+    mut following: Option<Following>,
     mut known: Vec<UserConfig>,
     users: Users,
 ) {
-    let version = |report: &Report| report.managed_dir.as_ref()?.version.clone();
     loop {
-        let before = version(&report.latest());
-        if let Some(names) = &login_logs {
-            names.send_replace(source.manager.login_logs.clone());
+        let manager = tokio::select! {
+            () = sleep_coalesced(USERS_POLL_INTERVAL) => None,
+            Some(manager) = async { following.as_mut()?.changed().await } => Some(manager),
+        };
+        if let Some(manager) = &manager {
+            source.take_users(manager);
         }
-        if let Some(addresses) = &mut addresses {
-            addresses.follow(source.manager.address);
-        }
-        tokio::select! {
-            () = sleep_coalesced(USERS_POLL_INTERVAL) => {}
-            Some(true) = async { Some(addresses.as_mut()?.failures_changed().await) } => {}
-            true = async { report.wait_for(|it| version(it) != before).await.is_ok() } => {}
-        }
-        match reload_users(&mut source, &mut known, &users) {
+        match reload_users(&source, &mut known, &users) {
             Ok(true) => tracing::info!("the AMI hub's users were read again"),
             Ok(false) => {}
             Err(error) => tracing::warn!(
@@ -288,12 +285,19 @@ async fn watch_files(
                 "the AMI hub's new users are invalid: keeping the previous ones"
             ),
         }
+        // After the users, who may log in as soon as an address is open.
+        if let Some((following, manager)) = following.as_mut().zip(manager) {
+            following
+                .login_logs
+                .send_replace(manager.login_logs.clone());
+            following.addresses.follow(&manager);
+        }
     }
 }
 
 /// Reloads the users, and returns whether they changed.
 fn reload_users(
-    source: &mut UserSource,
+    source: &UserSource,
     known: &mut Vec<UserConfig>,
     users: &Users,
 ) -> anyhow::Result<bool> {
@@ -469,12 +473,9 @@ mod tests {
         );
         std::fs::write(&secret, "first\n").unwrap();
         std::fs::write(&path, &list).unwrap();
-        let mut source = UserSource {
+        let source = UserSource {
             file: Some(path.clone()),
-            asterisk: serde_yaml::from_str("{}").unwrap(),
-            values: Values::default(),
-            of_manager: None,
-            manager: Manager::default(),
+            of_manager: Vec::new(),
         };
         let mut known = users(&path).unwrap();
         let live = Users::new(users_of(&known, &mut Vec::new()));
@@ -482,12 +483,12 @@ mod tests {
             let proof = Credentials::Secret(secret.as_bytes());
             live.authenticate(name, proof, None).is_some()
         };
-        assert!(!reload_users(&mut source, &mut known, &live).unwrap() && accepts("desk", "first"));
+        assert!(!reload_users(&source, &mut known, &live).unwrap() && accepts("desk", "first"));
         std::fs::write(&secret, "second\n").unwrap();
-        assert!(reload_users(&mut source, &mut known, &live).unwrap());
+        assert!(reload_users(&source, &mut known, &live).unwrap());
         assert!(accepts("desk", "second") && !accepts("desk", "first"));
         std::fs::write(&path, format!("{list}\n- {{name: desk, secret: ''}}")).unwrap();
-        let problem = reload_users(&mut source, &mut known, &live)
+        let problem = reload_users(&source, &mut known, &live)
             .unwrap_err()
             .to_string();
         assert!(
@@ -495,7 +496,7 @@ mod tests {
             "{problem}"
         );
         std::fs::write(&path, "- {name: a, secretFile: /none}\n- {name: b}").unwrap();
-        let problems = reload_users(&mut source, &mut known, &live)
+        let problems = reload_users(&source, &mut known, &live)
             .unwrap_err()
             .to_string();
         let both = ["users[0].secretFile: /none", "users[1].secret: give either"];
@@ -505,6 +506,6 @@ mod tests {
         );
         assert!(accepts("desk", "second"));
         std::fs::write(&path, format!("{list}\n- {{name: new, secret: x}}")).unwrap();
-        assert!(reload_users(&mut source, &mut known, &live).unwrap() && accepts("new", "x"));
+        assert!(reload_users(&source, &mut known, &live).unwrap() && accepts("new", "x"));
     }
 }

@@ -64,6 +64,8 @@ pub struct ListenerInputs {
     pub next_job_id: Arc<AtomicU64>,
     /// Asterisk's HTTP server, and who may reach it.
     pub http_server: local_door::CurrentServer,
+    /// What the configuration in use says of AMI; `None` before the first.
+    pub manager: watch::Receiver<Option<Arc<pbx_asterisk::config::Manager>>>,
     /// Those of WebRTC phones.
     pub websockets: pbx_calls::Websockets,
 }

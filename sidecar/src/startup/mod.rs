@@ -96,6 +96,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         configuration: controller::ConfigurationChannels {
             fetches: fetch_tx,
             in_use: in_use_tx,
+            manager: watch::Sender::default(),
         },
         peer_states: watch::Sender::default(),
         host: watch::Sender::default(),
@@ -124,6 +125,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
             jobs: job_updates.clone(),
             next_job_id: next_job_id.clone(),
             http_server: channels.http_server.clone(),
+            manager: channels.configuration.manager.subscribe(),
             websockets: pbx_calls::Websockets::default(),
         },
         to_core: channels.to_core.clone(),

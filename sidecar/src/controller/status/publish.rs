@@ -355,6 +355,11 @@ impl Controller {
     }
 
     fn send_report(&self, inputs: &ReportInputs<'_>) {
+        if let Some(settled) = self.asterisk.config.settled() {
+            let manager = Some(settled.snapshot.manager.clone());
+            let channel = &self.context.channels.configuration.manager;
+            channel.send_if_modified(|known| std::mem::replace(known, manager.clone()) != manager);
+        }
         self.context.channels.report.send_if_modified(|before| {
             let report = build_report(&self.context.config, inputs, Some(before));
             let is_new = **before != report;

@@ -109,12 +109,14 @@ mod extended {
             assert!(said.contains(text), "{said}");
         }
 
+        office.wait_status("on b: other machines do not reach AMI here");
         office.servers[2].run("pbxctl switchover --yes").unwrap();
         office.wait_healthy(1);
         assert!(!logs_in(&office, OUTSIDE, JOINED) && !logs_in(&office, OUTSIDE, FLOATING));
         assert!(logs_in(&office, OUTSIDE, FIRST));
         set_door(&office, 1, "ami: {anyBindaddr: true}");
         wait_for_login(&office, OUTSIDE, FLOATING, true);
+        office.wait(2, "pbxctl status");
     }
 
     #[test]
@@ -141,6 +143,22 @@ mod extended {
         assert!(!logs_in(&office, OUTSIDE, FIRST));
         assert!(local.try_wait().unwrap().is_none());
 
+        // Files that are refused open nothing and close nothing, also after a new start.
+        let broken = "echo '#include missing.conf' >> /etc/asterisk/extensions.conf";
+        let script = format!("{broken}; {}; pbxctl apply", manager_conf("bindaddr=::"));
+        assert!(office.refusal(0, &script).contains("refused"));
+        assert!(!logs_in(&office, OUTSIDE, FIRST));
+        assert!(local.try_wait().unwrap().is_none());
+        office.servers[0]
+            .run("systemctl reload pbx-ha-sidecar")
+            .unwrap();
+        wait_for_end(&mut local);
+        wait_for_login(&office, 0, LOOPBACK, true);
+        assert!(!logs_in(&office, OUTSIDE, FIRST));
+        let mended = "sed -i /missing.conf/d /etc/asterisk/extensions.conf";
+        office.servers[0].run(mended).unwrap();
+
+        let mut local = session(&office, 0, LOOPBACK);
         apply(&office, r"bindaddr=127.0.0.1\nport=5040");
         wait_for_end(&mut local);
         wait_for_login(&office, 0, "127.0.0.1/5040", true);

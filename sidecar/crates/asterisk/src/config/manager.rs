@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use pbx_crds::node_values::Values;
 
 use super::error::ConfigError;
-use super::overrides::AMI_PORT;
+use super::overrides::{AMI_PORT, AMI_USER};
 use super::sources::{self, Files, Sources};
 use super::tree::{OnUnresolved, Section, Tree};
 use super::{login_logs, parser, placeholders};
@@ -22,8 +22,6 @@ pub struct Manager {
     pub users: Vec<ManagerUser>,
     /// Where Asterisk would listen, if AMI is enabled.
     pub address: Option<SocketAddr>,
-    /// An included file cannot be read. It may have had `bindaddr`, so `address` is on loopback.
-    pub is_incomplete: bool,
     /// The files below [`LOG_FOLDER`](super::LOG_FOLDER) in which Asterisk would note a failed login.
     pub login_logs: Vec<PathBuf>,
 }
@@ -56,18 +54,48 @@ pub fn read_manager(user_dirs: &[PathBuf], values: &Values) -> Result<Manager, C
 
 pub(super) fn manager_of(files: &Files) -> Result<Manager, ConfigError> {
     let tree = Tree::load(files, MANAGER, OnUnresolved::Ignore)?;
-    let is_incomplete = Tree::load(files, MANAGER, OnUnresolved::Fail).is_err();
-    let mut address = enabled_general(&tree).and_then(address_of);
-    if is_incomplete && let Some(address) = &mut address {
-        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    Ok(Manager::of_tree(&tree, files))
+}
+
+impl Manager {
+    /// From the files of a snapshot, without what `overrides.rs` has appended to them.
+    pub(super) fn of_built(files: &Files) -> Self {
+        let mut tree = Tree::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
+        tree.sections.retain(|it| &*it.name != AMI_USER);
+        let is_general = |it: &&mut Section| it.name.eq_ignore_ascii_case("general");
+        if let Some(general) = tree.sections.iter_mut().find(is_general) {
+            for option in ["enabled", "port", "bindaddr"] {
+                let mut names = general.variables.iter().map(|(name, _)| name);
+                if let Some(own) = names.rposition(|name| &**name == option) {
+                    general.variables.remove(own);
+                }
+            }
+        }
+        Self::of_tree(&tree, files)
     }
-    let served = user_sections(&tree).filter(|user| !has_named_acl(user));
-    Ok(Manager {
-        users: served.filter_map(user).collect(),
-        address,
-        is_incomplete,
-        login_logs: login_logs::names(files, &rustix::system::uname().nodename().to_string_lossy()),
-    })
+
+    fn of_tree(tree: &Tree, files: &Files) -> Self {
+        let served = user_sections(tree).filter(|user| !has_named_acl(user));
+        let host = rustix::system::uname();
+        Self {
+            users: served.filter_map(user).collect(),
+            address: enabled_general(tree).and_then(address_of),
+            login_logs: login_logs::names(files, &host.nodename().to_string_lossy()),
+        }
+    }
+}
+
+impl ManagerUser {
+    /// Whether its rules admit an address other than loopback, after the last that denies all.
+    pub fn admits_other_machines(&self) -> bool {
+        let rules = self.acl.iter().rev();
+        let mut rules = rules.take_while(|it| !it.starts_with("!0.0.0.0/0"));
+        rules.any(|it| {
+            !["!", "127.", "::1"]
+                .iter()
+                .any(|start| it.starts_with(start))
+        })
+    }
 }
 
 fn address_of(general: &Section) -> Option<SocketAddr> {
@@ -169,6 +197,7 @@ fn user(section: &Section) -> Option<ManagerUser> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::overrides;
     use super::*;
 
     fn files(general: &str) -> Files {
@@ -176,9 +205,41 @@ mod tests {
         Files::from([(MANAGER.to_owned(), text.into_bytes())])
     }
 
+    fn built(files: Files) -> Files {
+        let mut sources = Sources {
+            files,
+            ..Sources::default()
+        };
+        let settings = overrides::OverrideSettings {
+            config_dir: "/run/c/current".into(),
+            secret_file: "/run/c/ami-secret.conf".into(),
+            changes_user: false,
+            has_webrtc: false,
+            has_ari: false,
+        };
+        overrides::overlay(&mut sources, &settings).unwrap();
+        sources.files
+    }
+
+    #[test]
+    fn built_files_have_the_owners_users_and_no_ami_without_a_file() {
+        assert_eq!(Manager::of_built(&built(Files::new())), Manager::default());
+        let deny = "secret = s\ndeny = 0.0.0.0/0.0.0.0";
+        let users = format!(
+            "[any]\nsecret = s\n[gui]\n{deny}\npermit = 127.0.0.1/8\n[crm]\n{deny}\npermit = 192.0.2.7"
+        );
+        let found = Manager::of_built(&built(files(&users))).users;
+        let found = found
+            .iter()
+            .map(|it| (&*it.name, it.admits_other_machines()));
+        let expected = [("any", true), ("gui", false), ("crm", true)];
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+    }
+
     fn address(general: &str) -> String {
-        let found = manager_of(&files(general)).unwrap().address;
-        found.map(|it| it.to_string()).unwrap_or_default()
+        let of_user = manager_of(&files(general)).unwrap();
+        assert_eq!(Manager::of_built(&built(files(general))), of_user);
+        of_user.address.map(|it| it.to_string()).unwrap_or_default()
     }
 
     #[test]
@@ -191,7 +252,6 @@ mod tests {
             ("bindaddr = 127.0.0.1:7000", "127.0.0.1:5038"),
             ("bindaddr = [::1]", "[::1]:5038"),
             ("bindaddr = localhost", "127.0.0.1:5038"),
-            ("#include /opt/bindaddr.conf", "127.0.0.1:5038"),
             ("port = 15038", ""),
         ] {
             assert_eq!(address(general), expected, "{general}");

@@ -40,6 +40,7 @@ use super::error::ConfigError;
 use super::http_access::HttpAccess;
 use super::invalid_files::InvalidFile;
 use super::log_channel::LogChannel;
+use super::manager::Manager;
 use super::overwritten::Checksums;
 use super::ports::rtp_ports;
 use super::source_archive::KeptFiles;
@@ -91,6 +92,8 @@ pub struct Snapshot {
     pub contacts: ContactPlan,
     /// Who may reach the HTTP server.
     pub http_access: Arc<HttpAccess>,
+    /// Who may reach AMI, and where.
+    pub manager: Arc<Manager>,
     /// What it keeps in databases.
     pub databases: Arc<Databases>,
     /// Messages about settings of the user that have no effect.
@@ -273,6 +276,7 @@ pub(super) fn write(
         acknowledged: acknowledged_in(&role_files.active),
         earlier_contents: Vec::new(),
         http_access: Arc::new(HttpAccess::read(&role_files.active)),
+        manager: Arc::new(Manager::of_built(&role_files.active)),
         databases: Arc::new(Databases::read(&role_files.active, &role_files.standby)),
         warnings: analysis.warnings,
         invalid_files: analysis.invalid_files,

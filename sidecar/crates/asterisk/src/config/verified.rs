@@ -13,6 +13,7 @@ use super::ari::AriEndpoint;
 use super::contacts::ContactPlan;
 use super::databases::Databases;
 use super::http_access::HttpAccess;
+use super::manager::Manager;
 use super::overwritten::Checksums;
 use super::snapshot::{self, Snapshot};
 use super::sources;
@@ -81,6 +82,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
             unqualified_aors: Arc::new(record.unqualified_aors),
         },
         http_access: Arc::new(HttpAccess::read(&files)),
+        manager: Arc::new(Manager::of_built(&files)),
         databases: Arc::new(Databases::read(&files, &standby)),
         warnings: record.warnings,
         invalid_files: Vec::new(),
