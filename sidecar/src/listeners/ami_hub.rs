@@ -99,8 +99,9 @@ fn start(
     };
     if file.asterisk.managed_dir.is_some() {
         // A listener of the sidecar's file opens before a configuration is in use, and must not take its clients for intruders meanwhile.
-        let newest = read_manager(&user_dirs(&file.asterisk), &inputs.config.values);
-        source.take_users(&newest.unwrap_or_default());
+        let (asterisk, values) = (&file.asterisk, &inputs.config.values);
+        let first = read_manager(&asterisk.config_dir, &user_dirs(asterisk), values);
+        source.take_users(&first.unwrap_or_default());
     }
     let tls = file.doors.tls.as_ref().zip(interface.tls_listen);
     let config = AmiConfig {

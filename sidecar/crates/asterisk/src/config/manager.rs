@@ -1,7 +1,7 @@
 //! The AMI users of manager.conf and their address, which the hub serves in Asterisk's place. The reference is `__init_manager` in main/manager.c.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use pbx_crds::node_values::Values;
 
@@ -43,8 +43,17 @@ pub struct ManagerUser {
     pub event_filters: Vec<String>,
 }
 
-/// Reads the files of these folders.
-pub fn read_manager(user_dirs: &[PathBuf], values: &Values) -> Result<Manager, ConfigError> {
+/// Reads the files that an earlier sidecar has left in use below `out_dir`, since those of `user_dirs` may have been refused. After a boot it reads these.
+pub fn read_manager(
+    out_dir: &Path,
+    user_dirs: &[PathBuf],
+    values: &Values,
+) -> Result<Manager, ConfigError> {
+    if let Ok(in_use) = pbx_support::fs::read_link(super::config_dir_of(out_dir)) {
+        return Ok(Manager::of_built(&sources::read_dir(
+            &out_dir.join(in_use),
+        )?));
+    }
     let mut sources = Sources::default();
     sources::add_user_dirs(&mut sources, user_dirs)?;
     placeholders::replace(&mut sources, values);
@@ -234,6 +243,26 @@ mod tests {
             .map(|it| (&*it.name, it.admits_other_machines()));
         let expected = [("any", true), ("gui", false), ("crm", true)];
         assert_eq!(found.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn files_in_use_count_before_newer_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let (out, newest) = (folder.path(), folder.path().join("newest"));
+        for (name, files) in [
+            ("newest", files("[refused]\nsecret = s")),
+            ("a/active", built(files("[good]\nsecret = s"))),
+        ] {
+            std::fs::create_dir_all(out.join(name)).unwrap();
+            std::fs::write(out.join(name).join(MANAGER), &files[MANAGER]).unwrap();
+        }
+        let user = || {
+            let read = read_manager(out, std::slice::from_ref(&newest), &Values::default());
+            read.unwrap().users.remove(0).name
+        };
+        assert_eq!(user(), "refused");
+        std::os::unix::fs::symlink("a/active", super::super::config_dir_of(out)).unwrap();
+        assert_eq!(user(), "good");
     }
 
     fn address(general: &str) -> String {
