@@ -52,6 +52,9 @@ impl Node {
     ) {
         let is_suspended = beat.body == Body::SuspendedBeat;
         let has_calls = is_active || is_suspended;
+        if is_active {
+            self.end_overtaken_handover(now, beat);
+        }
         let is_too_early = !has_calls && self.keeps_vote_from(beat);
         if is_too_early || !self.yields_to(now, beat, has_calls, effects) || !self.may_grant(beat) {
             return self.refuse(now, beat, has_calls, effects);
@@ -248,6 +251,10 @@ impl Node {
                 let raised_by = now.after(self.settings.timing.keepalive * 2);
                 self.may_bid_at = self.may_bid_at.max(raised_by);
             }
+        } else if self.bid.is_none() && self.is_better(beat.from) && !self.is_before_0_6 {
+            // R11: the vote may expire in the next moment, and that node's next beat must come before this one's bid.
+            let repeated_by = now.after(self.settings.timing.rank_delay);
+            self.may_bid_at = self.may_bid_at.max(repeated_by);
         }
         let (because, epoch) = self.refusal(beat);
         self.send(now, beat.from, epoch, Body::Nack { because }, effects);

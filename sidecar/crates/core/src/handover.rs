@@ -293,6 +293,16 @@ impl Node {
         self.send(now, successor.seat, successor.epoch, body, effects);
     }
 
+    /// R5: a successor that votes for a third node neither takes the role nor declines it. The vote that is renewed for it would never reach that active.
+    pub(crate) fn end_overtaken_handover(&mut self, now: BootTime, beat_of_active: &Message) {
+        let active = beat_of_active.from;
+        let is_newest = beat_of_active.sent_at >= self.peer(active).last_sent_at;
+        let overtaken = self.successor.filter(|it| it.seat != active && is_newest);
+        if let Some(successor) = overtaken.filter(|_| !self.is_before_0_6) {
+            self.forget_successor(now, successor);
+        }
+    }
+
     /// Stops tracking the handover without revoking the vote. If the successor falls silent later, that is an unplanned move.
     pub(crate) fn forget_successor(&mut self, now: BootTime, successor: Successor) {
         self.successor = None;

@@ -53,6 +53,7 @@ pub fn run(world: &mut World, drill: Drill) -> Result<(), Failure> {
     let order = |pod: &usize| (world.pods[*pod].rank, world.pods[*pod].seat);
     let best = standbys.iter().copied().min_by_key(order);
     let best = best.expect("there are two nodes or more");
+    let is_certain = is_successor_certain(world, &pods, drill);
     let earlier_notices = world.notices.len();
     let expected = match drill {
         Drill::Move(cause) => {
@@ -90,8 +91,6 @@ pub fn run(world: &mut World, drill: Drill) -> Result<(), Failure> {
     };
     let notices = &world.notices[earlier_notices..];
     let promotions: Vec<_> = notices.iter().filter_map(promoted).collect();
-    // A voter of 0.5.0 bids at once after a handover, and with four nodes or more it can win.
-    let is_certain = pods.len() < 4 || pods.iter().all(|pod| !world.pods[*pod].is_of_0_5);
     let has_moved = world.active().is_some();
     if has_moved && (promotions == [expected] || !is_certain) {
         return Ok(());
@@ -101,6 +100,22 @@ pub fn run(world: &mut World, drill: Drill) -> Result<(), Failure> {
         expected,
         promotions,
     })
+}
+
+/// Whether the rules say who takes over.
+fn is_successor_certain(world: &World, pods: &[usize], drill: Drill) -> bool {
+    // A world with the shortest timing may have been resized to use the witness, which the product refuses.
+    let is_valid = world.timing.problems(world.wanted_nodes).is_empty();
+    is_valid
+        && pods.iter().all(|index| {
+            let pod = &world.pods[*index];
+            let view = world.node(*index).view(pod.clock.local(world.now));
+            // A voter of 0.5.0 bids at once after a handover, and with four nodes or more it can win. It may also still lend its vote to a successor that was overtaken.
+            let follows_rules = !pod.is_of_0_5 || pods.len() < 4 && view.active.is_some();
+            // Until a change of timings has ended, the votes for a silent node expire at different times (R16).
+            let range = pod.timings.range();
+            follows_rules && (drill != Drill::MachineStops || range.shortest == range.longest)
+        })
 }
 
 /// R13 2c: the old pod's own word must do.

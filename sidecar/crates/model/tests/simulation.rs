@@ -36,6 +36,22 @@ fn five_nodes_never_serve_together_and_recover() {
     soak(random_world, 5, 200);
 }
 
+/// A third node won while the former active handed over. That one renewed its vote for the successor for ever, so it never voted for the active.
+#[test]
+fn a_handover_that_is_overtaken_ends_2114218002010654() {
+    for (nodes, seed) in [(3, 2_114_218_002_010_654), (4, 2_114_218_002_076_519)] {
+        let result = run_world(random_world, nodes, seed, false);
+        assert!(result.is_ok(), "{result:?}");
+    }
+}
+
+/// The best standby asked just before the votes expired, and a worse one bid just before it asked again.
+#[test]
+fn the_best_standby_wins_although_it_asked_too_early_2114218002135131() {
+    let result = run_world(random_world, 4, 2_114_218_002_135_131, false);
+    assert!(result.is_ok(), "{result:?}");
+}
+
 /// The Lease was made anew from the map before a strike. The struck pod served with the witness for ever, since the other never counted it again.
 #[test]
 fn a_struck_pod_in_a_recreated_lease_is_counted_again() {
