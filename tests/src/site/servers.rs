@@ -205,13 +205,18 @@ impl Servers {
         self.all[0].run(&format!(
             "pbxctl init --yes {timings} {recovery} --vip {VIP} {members}"
         ))?;
+        let join = |node: usize| format!("pbxctl join {}.join", self.name(node));
+        // The first of five to join finds no majority yet. It says so by 4, and is run again later (docs/servers/install.md).
+        let is_early =
+            |node: usize| node < self.asterisks() && 2 * (self.nodes() - node + 1) < self.nodes();
         for node in (1..self.nodes()).rev() {
             let file = format!("{}.join", self.name(node));
             self.all[node].receive(&self.all[0].home(&file)?)?;
-            // The first of five to join finds no majority yet, and says so by 4.
-            let is_early = 2 * (self.nodes() - node + 1) < self.nodes();
-            let tolerated = if is_early { " || [ $? = 4 ]" } else { "" };
-            self.all[node].run(&format!("pbxctl join {file}{tolerated}"))?;
+            let tolerated = if is_early(node) { " || [ $? = 4 ]" } else { "" };
+            self.all[node].run(&(join(node) + tolerated))?;
+        }
+        for node in (1..self.nodes()).filter(|node| is_early(*node)) {
+            self.all[node].run(&join(node))?;
         }
         // By the steps of docs/ari.md.
         let mut edit = format!(
