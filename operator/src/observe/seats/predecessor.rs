@@ -22,7 +22,7 @@ pub fn seat_taken_problem(observed: &Observed, name: &str) -> Option<Problem> {
         reason: "SeatTaken".into(),
         message: format!(
             "{name} waits for the seat of the pod before it, which may still run on {machine}. If this lasts and that machine runs, \
-             see that its kubelet does, or kubectl drain {machine} --ignore-daemonsets --delete-emptydir-data, reboot and uncordon it. Only if it is certainly off, kubectl taint node {machine} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+             see that its kubelet does, or kubectl drain {machine} --ignore-daemonsets --delete-emptydir-data --timeout=60s, reboot it even if that fails, and uncordon it. Only if it is certainly off, kubectl taint node {machine} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
         ),
     })
 }
