@@ -16,7 +16,7 @@ use pbx_crds::report::{BlockedPort, Problem, RESTART_DUE, VOTER};
 use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::FencedPorts;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
-use pbx_support::watch::Latest as _;
+use pbx_support::watch::{Latest as _, Publish as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -109,8 +109,7 @@ impl HostChecks {
                 problem,
                 ami: self.findings.latest().ami,
             };
-            self.findings
-                .send_if_modified(|known| std::mem::replace(known, new.clone()) != new);
+            self.findings.publish(new);
         }
     }
 

@@ -538,7 +538,7 @@ fn endpoint(
 }
 
 /// A pod's UID as it is; a bare host's name by its digest.
-fn occupant(uid: &str) -> Occupant {
+pub(crate) fn occupant(uid: &str) -> Occupant {
     let digest = Sha256::digest(uid.as_bytes());
     let hashed = digest
         .first_chunk()

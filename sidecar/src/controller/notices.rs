@@ -1,5 +1,6 @@
 //! Passes news on to the parts that it concerns, in order: the core's notices, the guard's notes, and the traffic's events.
 
+use pbx_support::watch::Publish as _;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -393,11 +394,7 @@ impl Controller {
             Traffic::Here | Traffic::Overdue if holds_calls => Traffic::DatabaseAwaited,
             traffic => traffic,
         };
-        self.context
-            .channels
-            .calls
-            .traffic
-            .send_if_modified(|known| std::mem::replace(known, traffic) != traffic);
+        self.context.channels.calls.traffic.publish(traffic);
     }
 
     fn run_trunk_step(&mut self, step: Option<TrunkStep>) {

@@ -3,6 +3,7 @@
 //! One owner, no locks. Nothing here waits for the API server, for Asterisk or for a client: calls, notices and the peers' ledgers go to the controller's
 //! thread through bounded queues, and come back as inputs.
 
+use pbx_support::watch::Publish as _;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -76,7 +77,7 @@ pub enum ToCore {
     /// A peer's address, read from its pod.
     PeerAddress(Seat, SocketAddr),
     /// The timings that a peer reports.
-    PeerTimings(Seat, Option<Timings>),
+    PeerTimings(Seat, pbx_core::Occupant, Option<Timings>),
     /// A datagram that came through the API server.
     Detoured(Vec<u8>),
     /// The heartbeat key files changed; the newest key is last.
@@ -159,8 +160,6 @@ pub struct Daemon {
     metrics: Metrics,
     recorder: Recorder,
     timings: TimingChange,
-    /// The configured number of nodes, then that of the seat map.
-    nodes: u8,
     silence: Duration,
     suspend_limit: Duration,
     link_down_at: Option<BootTime>,
@@ -250,7 +249,6 @@ impl Daemon {
             metrics,
             recorder,
             timings: *timings,
-            nodes: settings.nodes,
             silence: settings.timing.max_silence(),
             suspend_limit: config.file.failover.suspend_limit(),
             link_down_at: None,
@@ -370,9 +368,9 @@ impl Daemon {
             ToCore::EndDrain => self.driver.end_drain(&mut self.work.orders),
             ToCore::LinkDown => self.link_down_at = Some(now()),
             ToCore::PeerAddress(seat, address) => self.network.set_peer_address(seat, address),
-            ToCore::PeerTimings(seat, timings) => {
+            ToCore::PeerTimings(seat, from, timings) => {
                 self.timings
-                    .on_report(seat, timings.map(config::core_timing));
+                    .on_report(seat, from, timings.map(config::core_timing));
             }
             ToCore::Detoured(mut datagram) => {
                 let message = self.network.open_from_detour(now(), &mut datagram);
@@ -406,7 +404,7 @@ impl Daemon {
 
     /// R16: passes changed timings to the node, ahead of its other inputs.
     fn follow_timings(&mut self, now: BootTime) {
-        let Some(range) = self.timings.poll(now, self.nodes) else {
+        let Some(range) = self.timings.poll(now, self.node.seats()) else {
             return;
         };
         tracing::info!(counted = ?range.shortest.deadtime, lent = ?range.longest.deadtime, "the time of a vote has changed");
@@ -572,7 +570,6 @@ impl Daemon {
         let links = self.network.views(now);
         if let Some(seats) = view.seats {
             self.network.set_nodes(seats.count);
-            self.nodes = seats.count;
         }
         self.writing.on_role(matches!(
             view.role,
@@ -581,8 +578,8 @@ impl Daemon {
         pbx_support::suspension::set_suspended(view.is_suspended);
         // First, so that whoever acts on the view or the role finds it up to date.
         let is_writing = self.writing.is_writing();
-        publish_change(&self.channels.is_writing, is_writing);
-        publish_change(&self.channels.acknowledged_at, view.acknowledged_at);
+        self.channels.is_writing.publish(is_writing);
+        self.channels.acknowledged_at.publish(view.acknowledged_at);
         let is_since_link_down = |at| self.link_down_at.is_some() && at > self.link_down_at;
         if matches!(view.role, Role::Active | Role::Standby) && view.active.is_some() {
             self.force.has_lapsed = false;
@@ -593,16 +590,12 @@ impl Daemon {
             is_peer_heard_anew: view.peers.map(|peer| is_since_link_down(peer.last_seen_at)),
             addresses: self.network.addresses(),
             keys: self.network.key_view(now),
-            lacks_timings: self.timings.awaited(self.nodes).unwrap_or_default(),
+            lacks_timings: self.timings.awaited(self.node.seats()).unwrap_or_default(),
             ..core_view(view, now, self.silence, links)
         };
-        publish_change(&self.channels.view, view);
-        publish_change(&self.channels.role, RoleState::from(&view));
+        self.channels.view.publish(view);
+        self.channels.role.publish(RoleState::from(&view));
     }
-}
-
-fn publish_change<T: Copy + PartialEq>(channel: &watch::Sender<T>, value: T) {
-    channel.send_if_modified(|published| std::mem::replace(published, value) != value);
 }
 
 fn recorded(obstacle: pbx_guard::protocol::Obstacle) -> pbx_recorder::entry::Obstacle {

@@ -9,7 +9,7 @@ use pbx_asterisk::config::{Manager, ManagerUser, hub_addresses};
 use pbx_crds::report::{CONFIG_IGNORED, Problem};
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_crds::sidecar_doors::AmiDoor;
-use pbx_support::watch::LatestAndUpdate as _;
+use pbx_support::watch::{LatestAndUpdate as _, Publish as _};
 use tokio::sync::watch;
 
 use crate::config::ValidatedConfig;
@@ -44,11 +44,8 @@ impl AmiAddresses {
             ));
         }
         let is_needed = has_own_listener(&door) || !wanted.is_empty();
-        self.is_needed
-            .send_if_modified(|known| std::mem::replace(known, is_needed) != is_needed);
-        self.listeners
-            .wanted
-            .send_if_modified(|known| std::mem::replace(known, wanted.clone()) != wanted);
+        self.is_needed.publish(is_needed);
+        self.listeners.wanted.publish(wanted);
         self.host.report_ami(&AmiFindings {
             port: of_manager.map(|it| it.port()),
             problem: (!messages.is_empty()).then(|| Problem {

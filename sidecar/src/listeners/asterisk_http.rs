@@ -27,7 +27,7 @@ use pbx_asterisk::http_server::HttpServer;
 use pbx_calls::Websockets;
 use pbx_crds::doors::AddressRules;
 use pbx_support::role::RoleState;
-use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _, Publish as _};
 use socket2::SockRef;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -139,7 +139,7 @@ async fn follow_role(mut core: watch::Receiver<CoreView>, active: watch::Sender<
     loop {
         // The phones of a suspended Asterisk keep their connections.
         let now = RoleState::from(&core.latest_and_update()).is_active;
-        active.send_if_modified(|known| std::mem::replace(known, now) != now);
+        active.publish(now);
         if core.changed().await.is_err() {
             return;
         }

@@ -132,7 +132,8 @@ async fn receive_stream(
         match serde_json::from_slice::<Report>(&json) {
             Ok(report) => {
                 if let Some(to_core) = to_core.take() {
-                    let timings = ToCore::PeerTimings(Seat(seat as u8), report.timings);
+                    let from = crate::config::occupant(&report.uid);
+                    let timings = ToCore::PeerTimings(Seat(seat as u8), from, report.timings);
                     let _ = to_core.send(timings).await;
                 }
                 let reason = report.problem.as_ref().map(|problem| &*problem.reason);

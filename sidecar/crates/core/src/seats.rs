@@ -43,6 +43,11 @@ impl Membership {
 }
 
 impl Node {
+    /// The adopted map.
+    pub fn seats(&self) -> Option<&Seats> {
+        self.membership.seats.as_ref()
+    }
+
     /// Whether the adopted map lists this node in its seat.
     pub(crate) fn is_seated(&self) -> bool {
         self.membership

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
 use crate::rule::{Rule, holds};
-use crate::{BootTime, MAX_NODES, Seat, Timing};
+use crate::{BootTime, MAX_NODES, Occupant, Seat, Seats, Timing};
 
 /// The timings that nodes of the cluster may be using.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -38,8 +38,9 @@ pub struct TimingChange {
     range: TimingRange,
     /// The range that the node has.
     passed_on: TimingRange,
-    /// By seat: it has reported the configured timings.
-    agrees: [bool; MAX_NODES],
+    own: Seat,
+    /// By seat: who has reported the configured timings for it. A pod that waits for the seat does not speak for the one that still has it.
+    agreed_by: [Option<Occupant>; MAX_NODES],
     /// When the change ends, once all nodes agree.
     ends_at: Option<BootTime>,
 }
@@ -53,7 +54,8 @@ impl TimingChange {
             configured,
             range,
             passed_on: TimingRange::of(range.longest, None),
-            agrees: std::array::from_fn(|other| other == usize::from(seat.0)),
+            own: seat,
+            agreed_by: [None; MAX_NODES],
             ends_at: None,
         }
     }
@@ -69,22 +71,27 @@ impl TimingChange {
     }
 
     /// Takes a peer's configured timings; release 0.1.0 reports none. Shorter ones need nothing: that peer counts by them.
-    pub fn on_report(&mut self, seat: Seat, reported: Option<Timing>) {
-        self.agrees[usize::from(seat.0)] = reported == Some(self.configured);
+    pub fn on_report(&mut self, seat: Seat, from: Occupant, reported: Option<Timing>) {
+        self.agreed_by[usize::from(seat.0)] = (reported == Some(self.configured)).then_some(from);
         if let Some(reported) = reported.filter(|_| holds(Rule::TimingRange)) {
             self.range.longest = self.range.longest.combine(&reported, Ord::max);
         }
     }
 
-    /// By seat: the change waits for that node. `None` without a change.
-    pub fn awaited(&self, nodes: u8) -> Option<[bool; MAX_NODES]> {
-        let is_awaited = |seat: usize| seat < usize::from(nodes) && !self.agrees[seat];
+    /// By seat: the change waits for that node. `None` without a change, and until this node has a seat map.
+    pub fn awaited(&self, seats: Option<&Seats>) -> Option<[bool; MAX_NODES]> {
+        let seats = seats?;
+        let agrees = |seat: usize| {
+            seat == usize::from(self.own.0)
+                || self.agreed_by[seat].is_some_and(|by| seats.occupants[seat] == Some(by))
+        };
+        let is_awaited = |seat: usize| seat < usize::from(seats.count) && !agrees(seat);
         (self.range.shortest != self.range.longest).then(|| std::array::from_fn(is_awaited))
     }
 
-    /// The range, if the node does not have it yet. A change ends when all `nodes` have agreed for so long that no earlier vote counts.
-    pub fn poll(&mut self, now: BootTime, nodes: u8) -> Option<TimingRange> {
-        let do_all_agree = self.awaited(nodes) == Some([false; MAX_NODES]);
+    /// The range, if the node does not have it yet. A change ends when the occupants of all `seats` have agreed for so long that no earlier vote counts.
+    pub fn poll(&mut self, now: BootTime, seats: Option<&Seats>) -> Option<TimingRange> {
+        let do_all_agree = self.awaited(seats) == Some([false; MAX_NODES]);
         let ends_at = || now.after(self.range.longest.quarantine());
         self.ends_at = do_all_agree.then(|| self.ends_at.unwrap_or_else(ends_at));
         if self.ends_at.take_if(|at| now >= *at).is_some() {

@@ -52,6 +52,13 @@ fn the_best_standby_wins_although_it_asked_too_early_2114218002135131() {
     assert!(result.is_ok(), "{result:?}");
 }
 
+/// The successor of a pod that was deleted by force reported shorter timings. The standby lent its vote by those, while the old pod served and counted by the former.
+#[test]
+fn a_pod_without_its_seat_ends_no_change_of_timings_3377041900145843() {
+    let result = run_world(random_world, 2, 3_377_041_900_145_843, false);
+    assert!(result.is_ok(), "{result:?}");
+}
+
 /// The Lease was made anew from the map before a strike. The struck pod served with the witness for ever, since the other never counted it again.
 #[test]
 fn a_struck_pod_in_a_recreated_lease_is_counted_again() {

@@ -16,7 +16,7 @@ use pbx_crds::role_services::RoleService;
 use pbx_support::clock::now;
 use pbx_support::fs;
 pub use pbx_support::fs::root_only::check_owner;
-use pbx_support::watch::Latest as _;
+use pbx_support::watch::{Latest as _, Publish as _};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -135,7 +135,7 @@ async fn follow_orders(
             _ => Some(Goal::Follow(None)),
         };
         let goal = goal.map(|goal| (goal, order.as_ref().map_or(0, |it| it.serial)));
-        goals.send_if_modified(|known| std::mem::replace(known, goal) != goal);
+        goals.publish(goal);
         if let Ok(Some(next)) = tokio::time::timeout(ORDER_INTERVAL, orders.recv()).await {
             (order, ordered_at) = (Some(next), now());
             asterisk = asterisk.filter(Process::is_alive).or_else(open_asterisk);

@@ -39,3 +39,18 @@ impl<T: Clone> LatestAndUpdate<T> for Receiver<T> {
         self.borrow_and_update().clone()
     }
 }
+
+/// The sending side.
+pub trait Publish<T> {
+    /// Wakes the receivers only if `value` differs from the channel's.
+    fn publish(&self, value: T);
+}
+
+impl<T: PartialEq> Publish<T> for Sender<T> {
+    fn publish(&self, value: T) {
+        self.send_if_modified(|known| {
+            let former = std::mem::replace(known, value);
+            former != *known
+        });
+    }
+}

@@ -15,7 +15,7 @@ use pbx_crds::managed_dir::{ManagedDirReport, VersionState};
 use pbx_crds::report::{Problem, Report};
 use pbx_crds::status::AsteriskStatus;
 use pbx_crds::switchover::{HookEvent, SwitchoverStatus};
-use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
+use pbx_support::watch::{Latest as _, LatestAndUpdate as _, Publish as _};
 
 use super::hooks::HookPayload;
 use super::quorum_diagnosis::QuorumDiagnosis;
@@ -358,7 +358,7 @@ impl Controller {
         if let Some(settled) = self.asterisk.config.settled() {
             let manager = Some(settled.snapshot.manager.clone());
             let channel = &self.context.channels.configuration.manager;
-            channel.send_if_modified(|known| std::mem::replace(known, manager.clone()) != manager);
+            channel.publish(manager);
         }
         self.context.channels.report.send_if_modified(|before| {
             let report = build_report(&self.context.config, inputs, Some(before));

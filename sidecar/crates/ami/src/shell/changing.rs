@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_support::watch::LatestAndUpdate as _;
+use pbx_support::watch::{LatestAndUpdate as _, Publish as _};
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
@@ -123,9 +123,7 @@ pub(super) async fn run(shared: Rc<Shared>, mut orders: Orders, permits: Arc<Sem
         } else {
             RETRY_INTERVAL
         };
-        orders
-            .failures
-            .send_if_modified(|known| std::mem::replace(known, failures.clone()) != failures);
+        orders.failures.publish(failures);
         tokio::select! {
             Ok(()) = orders.wanted.changed() => {}
             () = tokio::time::sleep(pause), if open.len() < wanted.len() => {}

@@ -122,6 +122,7 @@ impl Scenario {
         let (sender, mut timings) = (&state.pods[from], state.pods[to].timings?);
         timings.on_report(
             sender.seat,
+            sender.occupant,
             sender.timings.map(|timings| timings.configured()),
         );
         Some(timings)
@@ -131,7 +132,8 @@ impl Scenario {
         let Some(mut timings) = state.pods[index].timings else {
             return;
         };
-        let range = timings.poll(NOW, self.nodes);
+        let seats = state.pods[index].node.as_ref().and_then(Node::seats);
+        let range = timings.poll(NOW, seats);
         if state.pods[index].timings != Some(timings) {
             state.change(index, |pod| pod.timings = Some(timings));
         }

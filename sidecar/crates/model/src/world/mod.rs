@@ -455,7 +455,7 @@ impl World {
         if p.is_of_0_5 {
             node.follow_rules_of_0_5();
         }
-        let range = p.timings.poll(start.now, settings.nodes);
+        let range = p.timings.poll(start.now, None);
         let is_suspending = !suspend_limit.is_zero();
         p.inputs
             .extend(is_suspending.then_some(Input::SuspendLimit(suspend_limit)));

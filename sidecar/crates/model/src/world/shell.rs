@@ -181,10 +181,6 @@ impl World {
         else {
             return;
         };
-        let nodes = node
-            .view(local)
-            .seats
-            .map_or(self.nodes, |seats| seats.count);
         let mut timings = p.timings;
         for peer in self
             .pods
@@ -192,10 +188,10 @@ impl World {
             .filter(|peer| peer.node.is_some() && peer.seat != p.seat)
         {
             if self.cut_until[usize::from(peer.seat.0)][own] <= self.now {
-                timings.on_report(peer.seat, Some(peer.timings.configured()));
+                timings.on_report(peer.seat, peer.occupant, Some(peer.timings.configured()));
             }
         }
-        let range = timings.poll(local, nodes);
+        let range = timings.poll(local, node.seats());
         self.pods[pod].timings = timings;
         if let Some(range) = range {
             let (limit, mut orders) = (self.suspend_limit_of(pod), Vec::new());
