@@ -113,7 +113,10 @@ impl Node {
             is_newest: is_known_incarnation && order == Ordering::Greater,
             may_be_stale: !is_known_incarnation || is_overdue,
         };
-        peer.record_message(now, message);
+        // An overtaken message is no sign of life, and would make the next late one seem punctual.
+        if order != Ordering::Less || self.is_before_0_6 {
+            peer.record_message(now, message);
+        }
         if self.on_message_while_listening(now, message, effects) {
             return;
         }

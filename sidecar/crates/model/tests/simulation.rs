@@ -59,6 +59,18 @@ fn a_pod_without_its_seat_ends_no_change_of_timings_3377041900145843() {
     assert!(result.is_ok(), "{result:?}");
 }
 
+/// An overtaken beat of a former active came just before its last one, which then did not seem late. The new active gave way.
+#[test]
+fn an_overtaken_beat_makes_no_later_one_punctual_5120270105131028() {
+    let without_0_5 = |nodes, seed| {
+        let mut world = random_world(nodes, seed);
+        world.first_pods_of_0_5.fill(false);
+        world
+    };
+    let result = run_world(without_0_5, 2, 5_120_270_105_131_028, false);
+    assert!(result.is_ok(), "{result:?}");
+}
+
 /// The Lease was made anew from the map before a strike. The struck pod served with the witness for ever, since the other never counted it again.
 #[test]
 fn a_struck_pod_in_a_recreated_lease_is_counted_again() {
