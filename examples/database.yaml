@@ -87,7 +87,5 @@ apiVersion: pbxha.dev/v1alpha1
 kind: PbxCluster
 metadata: {name: realtime}
 spec:
-  doors: {http: {requireToken: true}}
   asterisk:
     config: {configMap: realtime-asterisk, secrets: [realtime-login]}
-  calls: {recover: true}

@@ -11,7 +11,6 @@ apiVersion: pbxha.dev/v1alpha1
 kind: PbxCluster
 metadata: {name: desk}
 spec:
-  doors: {http: {requireToken: true}}
   asterisk:
     config: {configMap: desk-asterisk}
   network:

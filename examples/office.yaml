@@ -9,6 +9,5 @@ apiVersion: pbxha.dev/v1alpha1
 kind: PbxCluster
 metadata: {name: office}
 spec:
-  doors: {http: {requireToken: true}}
   asterisk:
     config: {configMap: office-asterisk}

@@ -64,6 +64,5 @@ apiVersion: pbxha.dev/v1alpha1
 kind: PbxCluster
 metadata: {name: phones}
 spec:
-  doors: {http: {requireToken: true}}
   asterisk:
     config: {configMap: phones-asterisk}

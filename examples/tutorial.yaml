@@ -3,8 +3,6 @@ apiVersion: pbxha.dev/v1alpha1
 kind: PbxCluster
 metadata: {name: office}
 spec:
-  calls: {recover: true}
-  doors: {http: {requireToken: true}}
   asterisk:
     config: {configMap: office-asterisk}
 ---

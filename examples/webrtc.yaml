@@ -62,6 +62,5 @@ spec:
       - {name: sip, port: 5060}
       - {name: wss, port: 8089, protocol: TCP}
   doors:
-    http: {requireToken: true}
     tlsSecret: webrtc-tls
     webrtc: {enabled: true, tlsPort: 8089}

@@ -49,7 +49,7 @@ pub struct AsteriskSpec {
     /// Hot: a standby's Asterisk runs, fully booted. Cold: it is stopped, and started at promotion. Default: Hot.
     #[serde(default)]
     pub standby: StandbyMode,
-    /// CPU and memory of the Asterisk container. If no amount of CPU is named, 250m are requested: the request is its share of a busy machine.
+    /// CPU and memory of the Asterisk container. Unless an amount is named, it requests 250m of CPU, its share of a busy machine, and 64Mi of memory.
     /// Set no CPU limit: throttling stops the telephone system for moments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceRequirements>,
@@ -92,9 +92,9 @@ pub struct AsteriskSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(transform = pod_parts::brief)]
     pub pod_security_context: Option<PodSecurityContext>,
-    /// A volume claim for each node, so that what Asterisk writes outlives the pods: /var/lib/asterisk (its database, sounds) and
-    /// /var/spool/asterisk (voicemail, recordings). It can be set, changed and taken away while the cluster serves. Default: none, and these
-    /// folders end with their pod.
+    /// A volume claim for each node, so that what Asterisk writes outlives the pods: /var/lib/asterisk (its database, sounds),
+    /// /var/spool/asterisk (voicemail, recordings) and /var/log/asterisk. It can be changed while the cluster serves. Default: 10Gi of the default
+    /// StorageClass; pods that run without volumes get them only when this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageSpec>,
     /// Further folders that are copied to every node, with their subfolders, such as /var/lib/asterisk/agi-bin. Recordings (monitor, recording, dictate),
@@ -116,8 +116,8 @@ pub struct AsteriskSpec {
     /// How long the standbys keep voicemail, files and AstDB keys that were deleted on the active. With 0s they delete at once. Default: 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_retention: Option<ShortDuration>,
-    /// For how many days every node keeps the call records that Asterisk writes into files (CDR, CEL, the queue log), for GET /v1/call-records.
-    /// With 0 none are collected, and those that were are deleted. A change replaces the pods one after the other. Default: 400.
+    /// For how many days every node keeps the call records that Asterisk writes into files (CDR, CEL, the queue log), for `kubectl pbx records`.
+    /// With 0 none are collected, and those that were are deleted. A change replaces the pods one after the other. Default: for ever.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 36500))]
     pub call_record_retention_days: Option<i32>,
@@ -146,6 +146,13 @@ pub struct AsteriskSpec {
     #[schemars(length(max = 8), transform = pod_parts::brief, transform = pod_parts::short_names)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub containers: Vec<Container>,
+}
+
+impl AsteriskSpec {
+    /// The owner wants no volumes.
+    pub fn is_ephemeral(&self) -> bool {
+        self.storage.as_ref().is_some_and(|it| it.ephemeral)
+    }
 }
 
 /// How strictly the pods are spread over zones.

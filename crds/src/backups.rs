@@ -52,12 +52,18 @@ pub const CA_ENTRY: &str = "ca.crt";
 /// Optional entry of the Secret: the age identity that decrypts the archive of `startFrom`.
 pub const IDENTITY_ENTRY: &str = "identity.agekey";
 
+const NEEDS_ENCRYPTION: &str = "an archive holds passwords, and s3 would store it readable: set encryptTo to a public key of age-keygen, or set unencrypted to true";
+const NEEDS_RETENTION: &str = "each archive holds all recordings anew: set retention, such as {days: 30}, or set recordings to false";
+
 /// Backups by schedule, to another place. The active node makes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("has(self.s3) != has(self.claimName)").message("backups need one destination: set either s3 or claimName"),
-    validation = Rule::new("!has(self.s3) || has(self.secretName)").message("s3 needs credentials: set secretName to a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+    validation = Rule::new("!has(self.s3) || has(self.secretName)").message("s3 needs credentials: set secretName to a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+    // Kubernetes does not apply these to a stored section while it stays as it is.
+    validation = Rule::new("!has(self.s3) || has(self.encryptTo) && size(self.encryptTo) > 0 || has(self.unencrypted) && self.unencrypted").message(NEEDS_ENCRYPTION),
+    validation = Rule::new("!has(self.schedule) || has(self.recordings) && !self.recordings || has(self.retention) && (has(self.retention.days) || has(self.retention.count))").message(NEEDS_RETENTION)
 )]
 pub struct BackupsSpec {
     /// When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2) or `@daily`, in UTC. The first is made at once. Default: only on request.
@@ -80,20 +86,27 @@ pub struct BackupsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub folder: Option<PathBuf>,
-    /// Which of this cluster's archives are kept. The newest good one always is. Default: all.
+    /// Which of this cluster's archives are kept. The newest good one always is. A schedule needs this, unless recordings is false. Default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<RetentionSpec>,
-    /// Further folders in each archive, such as monitor and recording, or all. Default: none.
+    /// Whether each archive has the recordings, faxes and other replicated folders of the spool. It always has the call records. Default: true, except
+    /// in a destination that has this cluster's archives of 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recordings: Option<bool>,
+    /// Further folders in each archive, such as fax. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 255)))]
     pub include: Vec<String>,
-    /// Public keys of age (`age1...`). The identity of any of them decrypts an archive. Default: no encryption.
+    /// Public keys of age (`age1...`). The identity of any of them decrypts an archive. s3 needs this, or unencrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = 16),
         inner(length(max = 2048), pattern(r"^age1[a-z0-9]+$"))
     )]
     pub encrypt_to: Vec<String>,
+    /// Archives may go to s3 without encryptTo, although they hold passwords. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unencrypted: bool,
     /// A new cluster restores an archive from the destination before it serves; `{}` takes the newest. The original must be stopped. A cluster
     /// that has served, or has data, ignores this. Default: it starts empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,6 +114,16 @@ pub struct BackupsSpec {
 }
 
 impl BackupsSpec {
+    /// What the owner has to decide before archives are stored in a new destination.
+    pub fn open_decision(&self) -> Option<&'static str> {
+        if self.s3.is_some() && self.encrypt_to.is_empty() && !self.unencrypted {
+            return Some(NEEDS_ENCRYPTION);
+        }
+        let keeps_all = self.retention.unwrap_or_default() == RetentionSpec::default();
+        (self.schedule.is_some() && self.recordings != Some(false) && keeps_all)
+            .then_some(NEEDS_RETENTION)
+    }
+
     /// The files of a server that open the store or its archives.
     pub fn secret_files(&self) -> impl Iterator<Item = &PathBuf> {
         let credentials = self.s3.iter().flat_map(|it| &it.credentials_file);
@@ -143,6 +166,24 @@ pub struct S3Spec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub ca_file: Option<PathBuf>,
+    /// What those two files hold, if they are another server's.
+    #[serde(skip)]
+    pub copied_files: Option<S3Files>,
+}
+
+/// The contents of `credentialsFile` and `caFile`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct S3Files {
+    /// Secret.
+    pub credentials: String,
+    /// In PEM.
+    pub authorities: Option<String>,
+}
+
+impl std::fmt::Debug for S3Files {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("S3Files").finish_non_exhaustive()
+    }
 }
 
 /// Where the bucket's name stands in a URL.
@@ -200,6 +241,9 @@ pub struct BackupsStatus {
     /// The name of that archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_archive: Option<String>,
+    /// The folders with data that this archive leaves out, as its settings ask.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
     /// What is wrong or awaited, the gravest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<BackupProblem>,

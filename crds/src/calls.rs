@@ -27,8 +27,10 @@ const DEFAULT_RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct CallsSpec {
     /// Answered calls go on through the new active, after a tenth of a second: conversations, and callers in queues, conferences, parking
     /// spaces and menus. With false they end, and the phones are told at once. In network.mode Pod, phones and pods must reach each other
-    /// directly. Not every phone takes it: try yours first. A change replaces the pods one after the other. Default: false.
+    /// directly. A change replaces the pods one after the other. Default: true.
+    // In the sidecar's file the default is false: `pbxctl init` writes the field.
     #[serde(default)]
+    #[schemars(extend("default" = true))]
     pub recover: bool,
     /// Channel variables that are not sent to the other nodes, such as PINs and card numbers: names without leading underscores, where a
     /// final `*` stands for any rest. A call that has one does not go on in the dialplan after its Dial.

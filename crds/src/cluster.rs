@@ -44,9 +44,9 @@ use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, Switcho
     validation = Rule::new("!has(self.spec.network.keepService) || !self.spec.network.keepService || !self.metadata.name.matches('^[0-9]')").message("the name begins with a digit, which Kubernetes refuses for the Service of keepService: make a cluster whose name begins with a letter"),
     validation = Rule::new("self.spec.nodes % 2 != 0 || duration(self.spec.failover.deadtime) - duration(self.spec.failover.warntime) >= duration('350ms')").message("with an even number of nodes deadtime must be at least 350ms above warntime, the time to take the witness: raise deadtime, lower warntime, or use 3 or 5 nodes"),
     validation = Rule::new("self.spec.network.mode == 'Host' || duration(self.spec.failover.deadtime) >= duration('80ms')").message("deadtime is below 80ms, which only the floating addresses of network.mode Host allow: raise deadtime"),
-    validation = Rule::new("(has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))").message("the strategy Move takes calls along by calls.recover: set that to true (it needs network.mode Host), or choose another strategy"),
+    validation = Rule::new("!has(self.spec.calls) || self.spec.calls.recover || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))").message("the strategy Move takes calls along by calls.recover: set that to true, or choose another strategy"),
     validation = Rule::new("self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)").message("with network.mode Host the sidecar must know Asterisk's user: set asterisk.podSecurityContext.runAsUser"),
-    validation = Rule::new("!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != 'Move' || (has(self.spec.calls) && self.spec.calls.recover)").message("rollout.strategy Move takes calls along by calls.recover: set that to true, or choose another strategy"),
+    validation = Rule::new("!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != 'Move' || !has(self.spec.calls) || self.spec.calls.recover").message("rollout.strategy Move takes calls along by calls.recover: set that to true, or choose another strategy"),
     validation = Rule::new("!has(self.spec.calls) || !has(self.spec.calls.applications) || size(self.spec.calls.applications) == 0 || (has(self.spec.doors) && ((has(self.spec.doors.ari) && self.spec.doors.ari.enabled) || (has(self.spec.doors.webrtc) && self.spec.doors.webrtc.enabled && has(self.spec.doors.webrtc.paths))))").message("calls.applications needs programs that connect through the sidecar: set doors.ari.enabled"),
     printcolumn(name = "Active", type_ = "string", json_path = ".status.active", description = "The node that serves"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.ready", description = "Standbys that could take over, of those configured"),
@@ -80,9 +80,9 @@ pub struct PbxClusterSpec {
     /// When a standby takes over.
     #[serde(default)]
     pub failover: FailoverSpec,
-    /// The handling of answered calls whose Asterisk has died.
-    #[serde(default, skip_serializing_if = "CallsSpec::is_default")]
-    pub calls: CallsSpec,
+    /// The handling of answered calls whose Asterisk has died. Default: they are recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calls: Option<CallsSpec>,
     /// When a node counts as sick. A change is applied at once.
     #[serde(default)]
     pub health: HealthSpec,
@@ -104,13 +104,23 @@ pub struct PbxClusterSpec {
     /// again in place. A change is applied at once. Default: false.
     #[serde(default)]
     pub paused: bool,
-    /// Stops all pods, and with them the telephone system; false starts them again. Without asterisk.storage that is refused, unless the annotation
+    /// Stops all pods, and with them the telephone system; false starts them again. Without volumes that is refused, unless the annotation
     /// pbxha.dev/accept-data-loss is `hibernate`. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hibernate: bool,
     /// Interfaces for other programs: status, events and actions, AMI, ARI, WebRTC phones.
     #[serde(default)]
     pub doors: DoorsSpec,
+}
+
+impl PbxClusterSpec {
+    /// `calls`, or its default. A default in the schema would reach every stored cluster before its operator is upgraded.
+    pub fn calls(&self) -> CallsSpec {
+        self.calls.clone().unwrap_or(CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        })
+    }
 }
 
 impl LiveSettings {

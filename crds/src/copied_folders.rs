@@ -23,8 +23,6 @@ pub const SOUNDS: &str = "/var/lib/asterisk/sounds";
 
 /// Where the sidecars collect the CDR, CEL and `queue_log` lines of all nodes.
 pub const CALL_RECORDS: &str = "/var/spool/asterisk/call-records";
-/// How long they are kept by default: a year, and a month to evaluate it.
-pub const CALL_RECORD_RETENTION_DAYS: u32 = 400;
 
 /// Where the sidecars keep call files until they are due. It is replicated too, but has no trash and is in no backup: a call file that came back
 /// would be placed again.

@@ -10,6 +10,8 @@ pub const COPY_BEHIND: &str = "CopyBehind";
 
 /// The reason of a problem: the sidecar cannot read Asterisk's files of call records, or store their records.
 pub const CALL_RECORDS_FAILED: &str = "CallRecordsFailed";
+/// Problem reason, a warning: the call records take more room than their disk has left.
+pub const CALL_RECORDS_LARGE: &str = "CallRecordsLarge";
 /// Reason of the problem of a node whose sidecar did not follow a link or another path out of Asterisk's folders.
 pub const PATH_REFUSED: &str = "PathRefused";
 

@@ -14,16 +14,17 @@ pub const DATA_NOT_COPIED: &str = "DataNotCopied";
 pub const DATA_AWAY: &str = "DataAway";
 /// Condition and reason: a node's claim is deleted, so its volume ends with its pod, or is gone.
 pub const CLAIM_DELETED: &str = "ClaimDeleted";
+/// Condition and reason: the pods have no volumes, and the owner has not chosen that.
+pub const NO_VOLUMES: &str = "NoVolumes";
 /// These conditions are warnings, and are listed only while they are True.
-pub const DATA_WARNINGS: [&str; 5] = [
+pub const DATA_WARNINGS: [&str; 6] = [
     DATA_LOST,
     DATA_AWAY,
     CLAIM_DELETED,
     ONLY_COPY,
     DATA_NOT_COPIED,
+    NO_VOLUMES,
 ];
-/// Those of [`DATA_WARNINGS`] that 0.3.0 has.
-pub const DATA_CONDITIONS: [&str; 3] = [DATA_LOST, ONLY_COPY, DATA_NOT_COPIED];
 
 /// Where the cluster's data is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

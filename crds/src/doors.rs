@@ -89,9 +89,9 @@ pub struct HttpDoorSpec {
     #[schemars(range(min = 1024, max = 65535))]
     pub tls_port: Option<u16>,
     /// Closes port 8081 to all but probes and metrics, except over TLS and from the pod itself (kubectl port-forward). There reading needs a token
-    /// too. A change replaces the pods. Default: false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub require_token: bool,
+    /// too. A change replaces the pods. Default: true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub require_token: Option<bool>,
 }
 
 /// HAAst's socket.

@@ -191,7 +191,7 @@ pub struct AsteriskConfig {
     /// How long this node keeps what was deleted on the active. Default: a day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_retention: Option<ShortDuration>,
-    /// For how many days the call records of all nodes are kept; 0: none are collected. The same on all nodes. Default: 400.
+    /// For how many days the call records of all nodes are kept; 0: none are collected. The same on all nodes. Default: for ever.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call_record_retention_days: Option<u32>,
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::metadata::MetadataSpec;
 
-/// The pod volume for `/var/lib/asterisk` and `/var/spool/asterisk` when storage is set; also the prefix of the claims' names.
+/// The pod volume for Asterisk's folders below `/var/lib`, `/var/spool` and `/var/log`; also the prefix of the claims' names.
 pub const VOLUME: &str = "asterisk-data";
 
 /// A volume claim for each node.
@@ -18,7 +18,8 @@ pub const VOLUME: &str = "asterisk-data";
 )]
 pub struct StorageSpec {
     /// Size of each claim, such as 10Gi. A larger size also expands existing claims, if their StorageClass allows it. A smaller size takes back a growth
-    /// that has not happened yet, and otherwise applies to new claims only.
+    /// that has not happened yet, and otherwise applies to new claims only. Default: 10Gi.
+    #[serde(default = "default_size")]
     #[schemars(with = "String", length(max = 32))]
     pub size: Quantity,
     /// StorageClass of new claims. Default: that of the Kubernetes cluster.
@@ -28,12 +29,30 @@ pub struct StorageSpec {
     /// Labels and annotations of the claims, also of those that exist. A change replaces no pod.
     #[serde(default, skip_serializing_if = "MetadataSpec::is_empty")]
     pub claim_metadata: MetadataSpec,
+    /// No volumes: the data is copied between the pods, and is lost when all of them end. Claims that exist stay, unused. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ephemeral: bool,
+}
+
+fn default_size() -> Quantity {
+    Quantity("10Gi".into())
+}
+
+impl Default for StorageSpec {
+    fn default() -> Self {
+        Self {
+            size: default_size(),
+            storage_class_name: None,
+            claim_metadata: MetadataSpec::default(),
+            ephemeral: false,
+        }
+    }
 }
 
 /// Validation of `spec.asterisk`: `volumes` must not use the storage volume's name.
 pub fn own_volume_name() -> Rule {
     Rule::new(format!(
-        "!has(self.storage) || !has(self.volumes) || !self.volumes.exists(volume, volume.name == '{VOLUME}')"
+        "!has(self.storage) || has(self.storage.ephemeral) && self.storage.ephemeral || !has(self.volumes) || !self.volumes.exists(volume, volume.name == '{VOLUME}')"
     ))
     .message(Message::Message(format!(
         "volumes has the name {VOLUME}, which storage gives to a volume of its own: choose another, such as office-data"

@@ -27,7 +27,7 @@ pub enum FailoverMode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SwitchoverSpec {
-    /// Immediate: the role moves at once, and calls end. Drain: the role moves at once, and calls go on at the old active for up to timeout.
+    /// Immediate: the role moves at once; as Move with calls.recover, and otherwise calls end. Drain: the role moves at once, and calls go on at the old active for up to timeout.
     /// WhenIdle: the role moves when the last call has ended, or after timeout. Move: the role moves at once and takes the calls along, as far as
     /// calls.recover can. Default: Immediate.
     #[serde(default)]

@@ -103,3 +103,16 @@ fn the_crd_fits_into_an_annotation() {
     let bytes = serde_json::to_vec(&PbxCluster::crd()).unwrap().len();
     assert!(bytes < 230_000, "{bytes} bytes");
 }
+
+/// `kubectl apply` keeps the whole object as JSON in an annotation, and Kubernetes allows 256 KiB for all of those.
+#[test]
+fn kubectl_apply_can_take_the_crd() {
+    const ROOM_FOR_METADATA: usize = 4096;
+    // Go's encoder writes each of these as six bytes.
+    let json = serde_json::to_string(&PbxCluster::crd()).expect("a CRD is JSON");
+    let size = json.len() + 5 * json.matches(['<', '>', '&']).count();
+    assert!(
+        size + ROOM_FOR_METADATA <= 256 * 1024,
+        "the CRD has {size} bytes: shorten descriptions, as pod_parts::brief does"
+    );
+}

@@ -60,7 +60,13 @@ fn the_same_spec_gives_the_sidecars_file_the_same_hash() {
     let samples: Vec<serde_yaml::Value> =
         serde_yaml::from_str(include_str!("samples/0.5.0/file-hashes.yaml")).unwrap();
     for sample in samples {
-        let cluster = testing::validated(&serde_yaml::to_string(&sample["spec"]).unwrap());
+        // What were the defaults of 0.5.0.
+        let mut spec = sample["spec"].clone();
+        spec["doors"]["http"]["requireToken"] = false.into();
+        if spec["calls"].is_null() {
+            spec["calls"]["recover"] = false.into();
+        }
+        let cluster = testing::validated(&serde_yaml::to_string(&spec).unwrap());
         let (hash, file) = (file_hash(&cluster), sidecar_yaml(&cluster));
         assert_eq!(sample["hash"], hash, "{file}");
     }

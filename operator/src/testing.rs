@@ -42,6 +42,7 @@ pub fn validated(spec: &str) -> ValidatedCluster {
         cluster: &cluster,
         config: ConfigFound::Hash("c0ffee".into()),
         last_users: Vec::new(),
+        runs_without_volumes: false,
     };
     validate(&dereferenced, &settings()).expect("the test's spec is valid")
 }

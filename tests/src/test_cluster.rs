@@ -180,7 +180,7 @@ pub fn apply(cluster: &Cluster) -> Result<()> {
         .map(drop)
 }
 
-/// Deletes the PBX and waits until its pods are gone.
+/// Deletes the PBX and its data, and waits until its pods are gone.
 pub fn remove(cluster: &Cluster) -> Result<()> {
     let own = ["--namespace", NAMESPACE, "--ignore-not-found"];
     if cluster
@@ -193,17 +193,18 @@ pub fn remove(cluster: &Cluster) -> Result<()> {
     // The demo leaves the tutorial's caller, which would go on dialling.
     cluster.kubectl(&[&["delete", "pod,configmap", "caller"], &own[..]].concat())?;
     let selector = format!("{}={NAME}", pbx_crds::names::CLUSTER_LABEL);
+    cluster.kubectl(&[
+        "wait",
+        "pods",
+        "--for=delete",
+        "--timeout=90s",
+        "--namespace",
+        NAMESPACE,
+        "--selector",
+        &selector,
+    ])?;
     cluster
-        .kubectl(&[
-            "wait",
-            "pods",
-            "--for=delete",
-            "--timeout=90s",
-            "--namespace",
-            NAMESPACE,
-            "--selector",
-            &selector,
-        ])
+        .kubectl(&[&["delete", "pvc", "--selector", &selector], &own[..]].concat())
         .map(drop)
 }
 
@@ -261,6 +262,18 @@ impl TestCluster {
         let office = Self::deploy(cluster)?;
         std::fs::write(pristine, definitions(&office.cluster)?).context("note the example")?;
         Ok(office)
+    }
+
+    /// The example made anew, with `storage: {ephemeral: true}`.
+    pub fn attach_without_volumes() -> Result<Self> {
+        let cluster = Cluster::attach()?;
+        cluster.repair()?;
+        remove(&cluster)?;
+        let example = std::fs::read_to_string(repository().join("examples/office.yaml"))?;
+        let ephemeral = "  asterisk:\n    storage: {ephemeral: true}\n";
+        let example = example.replace("  asterisk:\n", ephemeral);
+        cluster.apply_text(&["--namespace", NAMESPACE], &example)?;
+        Self::watch(cluster)
     }
 
     /// Applies the example and waits until it is healthy. Recreates a PBX that a failed test left broken.

@@ -42,9 +42,9 @@ pub(crate) struct Arguments {
     /// On servers: they have a stand-in for FreePBX, whose MariaDB follows the role
     #[arg(long, conflicts_with = "database")]
     gui: bool,
-    /// On Kubernetes: each node has a volume
+    /// On Kubernetes: the pods have no volumes
     #[arg(long)]
-    volumes: bool,
+    ephemeral: bool,
     /// Backups go to an S3 server, which has troubles too
     #[arg(long)]
     backups: bool,
@@ -85,20 +85,25 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         .nodes
         .unwrap_or(counts[draw as usize % counts.len()]);
     ensure!(counts.contains(&count), "--nodes: choose from {counts:?}");
-    let layout = match (arguments.on, arguments.voter, arguments.volumes) {
+    let layout = match (arguments.on, arguments.voter, arguments.ephemeral) {
         (Platform::Servers, has_voter, false) => Layout::Servers {
             count,
             has_voter,
             has_database: arguments.database,
             has_gui: arguments.gui,
         },
-        (Platform::Kubernetes, false, has_volumes) if is_plain => {
-            Layout::Kubernetes(Network::Pod { has_volumes }, count)
-        }
+        (Platform::Kubernetes, false, is_ephemeral) if is_plain => Layout::Kubernetes(
+            Network::Pod {
+                has_volumes: !is_ephemeral,
+            },
+            count,
+        ),
         (Platform::KubernetesHost, false, _) if is_plain => {
             Layout::Kubernetes(Network::Host, count)
         }
-        _ => bail!("--voter, --database and --gui go with servers, and --volumes with kubernetes"),
+        _ => {
+            bail!("--voter, --database and --gui go with servers, and --ephemeral with kubernetes")
+        }
     };
     let settings = Settings {
         recovers_calls: !arguments.no_call_recovery,

@@ -203,7 +203,7 @@ impl Resource {
             },
         };
         let token = self.reading_token.get_or_init(find).as_ref().ok().cloned();
-        let is_required = self.object["spec"]["doors"]["http"]["requireToken"] == true;
+        let is_required = self.object["spec"]["doors"]["http"]["requireToken"] != false;
         match self.missing_token().filter(|_| is_required) {
             Some(problem) => bail!(problem.message),
             None => Ok(token),

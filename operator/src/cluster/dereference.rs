@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::Api;
 use kube::{Client, ResourceExt};
@@ -21,6 +22,8 @@ pub struct Dereferenced<'a> {
     pub config: ConfigFound,
     /// The pods that run on a deleted claim.
     pub last_users: Vec<String>,
+    /// The spec is silent on storage, and the cluster's StatefulSet makes no claims.
+    pub runs_without_volumes: bool,
 }
 
 /// Why something could not be read.
@@ -32,6 +35,8 @@ pub enum DereferenceError {
         name: String,
         source: kube::Error,
     },
+    #[error("cannot read StatefulSet {name}")]
+    GetStatefulSet { name: String, source: kube::Error },
 }
 
 impl DereferenceError {
@@ -39,6 +44,7 @@ impl DereferenceError {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::GetConfigMap { .. } => "ConfigMapUnreadable",
+            Self::GetStatefulSet { .. } => "ObjectUnreadable",
         }
     }
 }
@@ -61,7 +67,27 @@ pub async fn dereference<'a>(
         cluster,
         config,
         last_users: claims.last_users(pods.iter().map(|pod| &pod.facts)),
+        runs_without_volumes: cluster.spec.asterisk.storage.is_none()
+            && lacks_claim_templates(context, cluster).await?,
     })
+}
+
+/// The cache has no StatefulSet that was restored and is not adopted yet, and none that was just written.
+async fn lacks_claim_templates(
+    context: &Context,
+    cluster: &PbxCluster,
+) -> Result<bool, DereferenceError> {
+    let ClusterKey { namespace, name } = ClusterKey::of(cluster);
+    let uid = cluster.uid().unwrap_or_default();
+    let set: Option<StatefulSet> = match context.caches.get_owned(&namespace, &name, &uid) {
+        Some(cached) => Some(cached),
+        None => Api::namespaced(context.client.clone(), &namespace)
+            .get_opt(&name)
+            .await
+            .map_err(|source| DereferenceError::GetStatefulSet { name, source })?,
+    };
+    let spec = set.and_then(|set| set.spec);
+    Ok(spec.is_some_and(|spec| spec.volume_claim_templates.unwrap_or_default().is_empty()))
 }
 
 async fn read_config(

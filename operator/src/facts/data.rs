@@ -10,9 +10,12 @@ use super::pod::PodFacts;
 
 /// What the resource says about its data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct DataFacts {
-    /// New pods get their node's volume.
+    /// A pod that has its node's volume passes it on to its successor.
     pub has_storage: bool,
+    /// The spec is silent on storage.
+    pub has_default_storage: bool,
     pub has_backups: bool,
     pub claims: Claims,
     /// The value of [`DATA_LOSS_ANNOTATION`].
@@ -27,7 +30,8 @@ impl DataFacts {
     /// Without knowledge of the claims.
     pub fn of(cluster: &PbxCluster) -> Self {
         Self {
-            has_storage: cluster.spec.asterisk.storage.is_some(),
+            has_storage: !cluster.spec.asterisk.is_ephemeral(),
+            has_default_storage: cluster.spec.asterisk.storage.is_none(),
             has_backups: cluster.spec.backups.is_some(),
             accepted: cluster.annotations().get(DATA_LOSS_ANNOTATION).cloned(),
             scale_down_wait: None,

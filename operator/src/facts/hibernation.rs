@@ -13,19 +13,19 @@ const ACCEPTED: &str = "hibernate";
 pub fn is_hibernated(cluster: &PbxCluster, last_users: &[String]) -> bool {
     let data = cluster.status.iter().flat_map(|status| &status.data);
     let mut holders = data.flat_map(|data| &data.holders);
-    let is_kept = cluster.spec.asterisk.storage.is_some()
+    let is_kept = !cluster.spec.asterisk.is_ephemeral()
         && holders.all(|one| one.on_volume && !last_users.contains(&one.name));
     let accepted = cluster.annotations().get(DATA_LOSS_ANNOTATION);
     cluster.spec.hibernate && (is_kept || accepted.is_some_and(|value| value == ACCEPTED))
 }
 
 /// Why the pods run although the spec asks to stop them.
-pub fn refusal(cluster: &PbxCluster, is_hibernated: bool) -> Option<Problem> {
+pub fn refusal(cluster: &PbxCluster, has_storage: bool, is_hibernated: bool) -> Option<Problem> {
     let (name, namespace) = (cluster.name_any(), cluster.namespace()?);
-    let cause = if cluster.spec.asterisk.storage.is_some() {
+    let cause = if has_storage {
         "since a pod has no volume yet, or one whose claim is deleted (see the condition ClaimDeleted). The pods stop once each has a volume that outlives it"
     } else {
-        "which are on no volume: set spec.asterisk.storage, and the pods stop once they have theirs"
+        "which are on no volume: set spec.asterisk.storage to {size: 10Gi}, and the pods stop once they have theirs"
     };
     (cluster.spec.hibernate && !is_hibernated).then(|| Problem {
         reason: pbx_crds::status::HIBERNATION_REFUSED.into(),

@@ -191,7 +191,7 @@ fn volume_problem(pod: &Pod, detail: &str) -> Option<Problem> {
     } else if mentions(&["\" not found"]) && !mentions(&["storageclass"]) {
         "create that claim, or correct its name"
     } else {
-        "name a StorageClass that makes volumes here (spec.asterisk.storage.storageClassName; see `kubectl get storageclass`), or make a PersistentVolume for it"
+        "set spec.asterisk.storage.storageClassName to a class that makes volumes here (see `kubectl get storageclass`), or go without volumes by spec.asterisk.storage.ephemeral: true, which loses the data when all pods end"
     };
     let message = format!("pod {pod} waits for the volume of claim {names}: {remedy} ({detail})");
     Some(Problem {
@@ -268,7 +268,7 @@ status: {{conditions: [{{type: PodScheduled, status: 'False', reason: Unschedula
         for (detail, expected) in [
             (
                 "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
-                "name a StorageClass",
+                "storageClassName to a class that makes volumes here (see `kubectl get storageclass`), or go without volumes",
             ),
             (
                 "0/3 nodes are available: 3 node(s) didn't match PersistentVolume's node affinity.",

@@ -64,7 +64,7 @@ impl Strategies {
         };
         let preferred = match (spec.rollout.strategy, spec.failover.switchover.strategy) {
             (Some(Immediate), Immediate) => return None,
-            (None, Immediate) if spec.calls.recover && !is_traffic_slow => Move,
+            (None, Immediate) if spec.calls().recover && !is_traffic_slow => Move,
             (None, Immediate) => waiting,
             (Some(chosen), _) | (None, chosen) => chosen,
         };

@@ -111,6 +111,7 @@ mod tests {
             message: format!("{reason} on {node}"),
         };
         report_mut(observed, node).report.backups = Some(BackupsStatus {
+            left_out: Vec::new(),
             last_good_at: last.map(|seconds| Time(ago(seconds))),
             last_archive: last.map(|seconds| seconds.to_string()),
             problems: reasons.iter().map(problem).collect(),

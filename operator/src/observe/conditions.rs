@@ -5,7 +5,9 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
 use pbx_crds::calls::CALLS_BEHIND;
-use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, PATH_REFUSED, why_behind};
+use pbx_crds::copies::{
+    CALL_RECORDS_FAILED, CALL_RECORDS_LARGE, COPY_BEHIND, PATH_REFUSED, why_behind,
+};
 use pbx_crds::data_holders::CLAIM_DELETED;
 use pbx_crds::health::{ASTERISK_STALLED, CANNOT_WRITE, DATABASE_DEGRADED, DATABASE_UNREACHABLE};
 use pbx_crds::report::{
@@ -383,6 +385,7 @@ fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
         COPY_BEHIND,
         CALLS_BEHIND,
         CALL_RECORDS_FAILED,
+        CALL_RECORDS_LARGE,
         DATABASE_DEGRADED,
         PATH_REFUSED,
         ROUTE_EXPIRES_LATE,

@@ -5,7 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::PbxClusterStatus;
-use pbx_crds::data_holders::{CLAIM_DELETED, DATA_AWAY, DATA_LOST};
+use pbx_crds::data_holders::{CLAIM_DELETED, DATA_AWAY, DATA_LOST, NO_VOLUMES};
 
 use super::{Verdict, describe_node, verdict};
 use crate::facts::Observed;
@@ -126,6 +126,8 @@ pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String>
         // A past loss must not hide a present fault for a day.
         DATA_LOST => 2,
         other if backups::WARNINGS.contains(&other) => 3,
+        // It can stand for months.
+        NO_VOLUMES => 4,
         _ => 1,
     };
     of_conditions

@@ -125,6 +125,9 @@ mod tests {
         assert_eq!(pod_to_create(&behind_complete_pod, &storage), None);
         assert_eq!(pod_to_create(&first, &storage), None);
         pod_mut(&mut behind_complete_pod, "office-0").own_claim = None;
-        assert_eq!(pod_to_create(&behind_complete_pod, &set("")), None);
+        assert_eq!(
+            pod_to_create(&behind_complete_pod, &set(", storage: {ephemeral: true}")),
+            None
+        );
     }
 }

@@ -242,7 +242,7 @@ impl Observer {
         if !self.permit.try_acquire() {
             return None;
         }
-        retry |= self.label_pods(&observed, &status).await;
+        retry |= self.label_pods(&cluster, &observed, &status).await;
         retry |= self.roll(&rollout).await;
         let rollout_recheck_at = self
             .rollouts
@@ -452,7 +452,12 @@ impl Observer {
         false
     }
 
-    async fn label_pods(&mut self, observed: &Observed, status: &PbxClusterStatus) -> bool {
+    async fn label_pods(
+        &mut self,
+        cluster: &PbxCluster,
+        observed: &Observed,
+        status: &PbxClusterStatus,
+    ) -> bool {
         let mut has_failed = false;
         for pod in observed.pods.values().filter(|pod| !pod.is_terminating) {
             let role = if status.active.as_ref() == Some(&pod.name) {
@@ -461,7 +466,11 @@ impl Observer {
                 "standby"
             };
             let hash = observed.objects.user_hash.as_deref();
-            if let Err(error) = self.writer.mark_pod(pod, role, hash).await {
+            if let Err(error) = self
+                .writer
+                .mark_pod(pod, role, hash, &cluster.spec.asterisk.pod_metadata)
+                .await
+            {
                 tracing::warn!(pod = %pod.name, namespace = %self.key.namespace, reason = error.reason(), error = %chain(&error), "pod not labelled");
                 has_failed = true;
             }

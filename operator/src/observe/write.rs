@@ -7,6 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Client, ResourceExt as _};
+use pbx_crds::metadata::MetadataSpec;
 use pbx_crds::{PbxCluster, PbxClusterStatus, names};
 use serde_json::json;
 use tokio::time::timeout;
@@ -70,6 +71,12 @@ pub struct Writer {
     marked: HashMap<String, Mark>,
 }
 
+/// By these, Karpenter and the Cluster Autoscaler leave a pod's machine alone. They would otherwise drain it at any time of day.
+const NOT_DISRUPTED: [(&str, &str); 2] = [
+    ("karpenter.sh/do-not-disrupt", "true"),
+    ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
+];
+
 /// A pod's role label, and the hash of the user's files.
 type Mark = (&'static str, Option<String>);
 
@@ -117,11 +124,13 @@ impl Writer {
     }
 
     /// Updates the pod's role label and its hash of the user's files, if they differ. A changed hash makes kubelet refresh the mounted files.
+    /// With the role go the annotations for autoscalers, except those that the owner sets in `users`.
     pub async fn mark_pod(
         &mut self,
         pod: &PodFacts,
         role: &'static str,
         user_hash: Option<&str>,
+        users: &MetadataSpec,
     ) -> Result<(), WriteError> {
         let hash = user_hash.or(pod.user_hash.as_deref());
         if pod.role_label.as_deref() == Some(role) && pod.user_hash.as_deref() == hash {
@@ -135,8 +144,13 @@ impl Writer {
         let mut patch = json!({
             "metadata": {"uid": pod.uid, "labels": {names::ROLE_LABEL: role}}
         });
+        for (key, value) in NOT_DISRUPTED {
+            if !users.annotations.contains_key(key) {
+                patch["metadata"]["annotations"][key] = json!((role == "active").then_some(value));
+            }
+        }
         if let Some(hash) = hash {
-            patch["metadata"]["annotations"] = json!({names::USER_CONFIG_ANNOTATION: hash});
+            patch["metadata"]["annotations"][names::USER_CONFIG_ANNOTATION] = json!(hash);
         }
         let params = PatchParams {
             field_manager: Some(names::OPERATOR_MANAGER.into()),

@@ -234,7 +234,7 @@ impl Schedule {
         for step in self.0.iter().flatten() {
             ensure!(
                 layout.can_have(step.trouble) && step.role < layout.nodes(),
-                "{step} needs another value of --on, --nodes, --volumes or --database"
+                "{step} needs another value of --on, --nodes, --ephemeral or --database"
             );
         }
         Ok(())
@@ -249,8 +249,8 @@ impl Schedule {
             Layout::Servers {
                 has_voter: true, ..
             } => "servers --voter",
-            Layout::Kubernetes(Network::Pod { has_volumes: false }, _) => "kubernetes",
-            Layout::Kubernetes(Network::Pod { has_volumes: true }, _) => "kubernetes --volumes",
+            Layout::Kubernetes(Network::Pod { has_volumes: false }, _) => "kubernetes --ephemeral",
+            Layout::Kubernetes(Network::Pod { has_volumes: true }, _) => "kubernetes",
             Layout::Kubernetes(Network::Host, _) => "kubernetes-host",
         };
         let database = if layout.has_database() {

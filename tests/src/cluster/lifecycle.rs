@@ -156,6 +156,7 @@ fn start(cluster: &Cluster, images: &[Image]) -> Result<()> {
         })?;
         control_plane::start_controllers(layout, kube)?;
         apply_dns(cluster)?;
+        cluster.restock_volumes()?;
         runtimes
             .join()
             .map_err(|_| anyhow!("starting the nodes panicked"))?

@@ -29,6 +29,7 @@ mod node;
 pub mod pods;
 pub(crate) mod process;
 mod runtime_images;
+pub mod volumes;
 
 pub(crate) use layout::BRIDGE;
 pub use layout::{
@@ -225,8 +226,14 @@ impl Cluster {
                 node::restart_proxy(&self.layout, node, &self.kube)?;
             }
         }
+        self.restock_volumes()?;
         self.kubectl(&["uncordon", "--selector=kubernetes.io/hostname"])
             .map(drop)
+    }
+
+    /// Does a provisioner's work for the default StorageClass.
+    pub fn restock_volumes(&self) -> Result<()> {
+        volumes::restock(self)
     }
 
     /// The process of `etcd`, `kubelet-NODE` or `proxy-NODE`.

@@ -79,7 +79,7 @@ impl OfficeNetwork {
             "schedule": "*/20 * * * * *",
             "s3": {"endpoint": store.endpoint(), "bucket": BUCKET},
             "retention": {"count": 3},
-            "include": ["all"],
+            "unencrypted": true,
         }))
     }
 }

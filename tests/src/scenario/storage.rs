@@ -1,4 +1,4 @@
-//! Persistent volumes. The local cluster has no provisioner, so each node gets a local folder through a static StorageClass.
+//! Volumes that are bound to a machine each, unlike those of the default StorageClass, and the files on them.
 
 use std::fs;
 use std::os::unix::fs::chown;
@@ -82,8 +82,14 @@ impl<'a> Volumes<'a> {
 
     fn remove(&self) -> Result<()> {
         let kubectl = |arguments: &[&str]| self.office.cluster.kubectl(arguments);
-        let claims = format!("--selector={}={NAME}", pbx_crds::names::CLUSTER_LABEL);
-        kubectl(&["delete", "pvc", &claims, "--namespace", NAMESPACE])?;
+        let of_class = format!(
+            "--output=jsonpath={{.items[?(@.spec.storageClassName=='{CLASS}')].metadata.name}}"
+        );
+        for claim in
+            kubectl(&["get", "pvc", &of_class, "--namespace", NAMESPACE])?.split_whitespace()
+        {
+            kubectl(&["delete", "pvc", claim, "--namespace", NAMESPACE])?;
+        }
         for node in self.office.cluster.nodes() {
             let name = volume_name(&node.to_string());
             kubectl(&["delete", "pv", &name, "--ignore-not-found"])?;
@@ -102,8 +108,11 @@ impl Drop for Volumes<'_> {
     fn drop(&mut self) {
         let end = || {
             let old = pod_uids(self.office);
-            if has_storage(self.office)? {
-                set_storage(self.office, &json!(null))?;
+            if names_class(self.office)? {
+                set_storage(
+                    self.office,
+                    &json!({"ephemeral": true, "storageClassName": null}),
+                )?;
                 wait_pods_replaced_within(self.office, &old, REPLACED_LIMIT)?;
             }
             self.office.wait_healthy()?;
@@ -191,8 +200,8 @@ pub fn set_storage(office: &TestCluster, storage: &Value) -> Result<()> {
     office.patch("pbxcluster", NAME, &patch.to_string())
 }
 
-fn has_storage(office: &TestCluster) -> Result<bool> {
-    let path = "jsonpath={.spec.asterisk.storage}";
+fn names_class(office: &TestCluster) -> Result<bool> {
+    let path = "jsonpath={.spec.asterisk.storage.storageClassName}";
     let get = [
         "get",
         "pbxcluster",

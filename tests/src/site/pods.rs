@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -27,7 +26,6 @@ use crate::test_cluster::{self, CONFIG_MAP, NAME, NAMESPACE, SIP_PORT, TestClust
 const PHONES: Ipv4Addr = Ipv4Addr::new(198, 18, 250, 0);
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 18, 250, 253);
 const PHONES_LINK: &str = "ph";
-const CLASS: &str = "pbxha-office";
 const VIP: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 201);
 
 /// How phones reach the pods.
@@ -79,7 +77,6 @@ impl Pods {
         };
         for &machine in site.pbx.cluster.nodes() {
             site.add_route(machine)?;
-            site.add_volume()?;
         }
         if mode == Network::Host {
             site.kubectl(&format!(
@@ -127,7 +124,7 @@ impl Pods {
                 "nodes": self.nodes,
                 "asterisk": {
                     "config": {"configMap": CONFIG_MAP},
-                    "storage": has_volumes.then(|| json!({"size": "1Gi", "storageClassName": CLASS})),
+                    "storage": (!has_volumes).then(|| json!({"ephemeral": true})),
                     "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": [elsewhere]}]}}},
                 },
                 "backups": backups,
@@ -140,18 +137,6 @@ impl Pods {
         self.pbx
             .cluster
             .apply_text(&["--namespace", NAMESPACE], &objects.to_string())
-    }
-
-    /// Does a provisioner's work: one more empty volume, which any machine can mount.
-    pub fn add_volume(&self) -> Result<()> {
-        let name = format!("office-{}", crate::clock::now_ms());
-        let path = self.folder.path().join(&name);
-        fs::create_dir(&path)
-            .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o777)))
-            .context("make a volume")?;
-        let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name, "labels": {"class": CLASS}},
-            "spec": {"storageClassName": CLASS, "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": path}}});
-        self.pbx.cluster.apply_text(&[], &volume.to_string())
     }
 
     fn add_route(&self, machine: NodeId) -> Result<()> {
@@ -211,11 +196,7 @@ fn remove(cluster: &Cluster) -> Result<()> {
     test_cluster::remove(cluster)?;
     // Restricts the namespace again after mode Host.
     test_cluster::create_namespace(cluster, NAMESPACE)?;
-    kubectl(cluster, "delete pvc --all --timeout=60s")?;
-    kubectl(
-        cluster,
-        &format!("delete pv --selector=class={CLASS} --timeout=60s"),
-    )
+    kubectl(cluster, "delete pvc --all --timeout=60s")
 }
 
 impl Drop for Pods {

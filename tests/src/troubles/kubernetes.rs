@@ -135,14 +135,14 @@ fn delete<'a>(site: &'a dyn Site, kind: &str, name: &str) -> Result<Heal<'a>> {
 }
 
 pub(super) fn delete_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
-    only::<Pods>(site)?.add_volume()?;
+    only::<Pods>(site)?.pbx.cluster.restock_volumes()?;
     drop(delete(site, "pvc", &names::claim(NAME, node as u8))?);
     delete(site, "pod", &site.name(node))
 }
 
 /// Kubernetes keeps the claim for as long as its pod, which the administrator replaces in the end.
 fn prune_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
-    only::<Pods>(site)?.add_volume()?;
+    only::<Pods>(site)?.pbx.cluster.restock_volumes()?;
     let before = uid_of_claim(site, node)?;
     drop(delete(site, "pvc", &names::claim(NAME, node as u8))?);
     Ok(Box::new(move || {

@@ -589,8 +589,8 @@ spec:
                     type: object
                   callRecordRetentionDays:
                     description: |-
-                      For how many days every node keeps the call records that Asterisk writes into files (CDR, CEL, the queue log), for GET /v1/call-records.
-                      With 0 none are collected, and those that were are deleted. A change replaces the pods one after the other. Default: 400.
+                      For how many days every node keeps the call records that Asterisk writes into files (CDR, CEL, the queue log), for `kubectl pbx records`.
+                      With 0 none are collected, and those that were are deleted. A change replaces the pods one after the other. Default: for ever.
                     format: int32
                     maximum: 36500.0
                     minimum: 0.0
@@ -1862,7 +1862,7 @@ spec:
                     type: string
                   resources:
                     description: |-
-                      CPU and memory of the Asterisk container. If no amount of CPU is named, 250m are requested: the request is its share of a busy machine.
+                      CPU and memory of the Asterisk container. Unless an amount is named, it requests 250m of CPU, its share of a busy machine, and 64Mi of memory.
                       Set no CPU limit: throttling stops the telephone system for moments.
                     nullable: true
                     properties:
@@ -2003,9 +2003,9 @@ spec:
                     type: string
                   storage:
                     description: |-
-                      A volume claim for each node, so that what Asterisk writes outlives the pods: /var/lib/asterisk (its database, sounds) and
-                      /var/spool/asterisk (voicemail, recordings). It can be set, changed and taken away while the cluster serves. Default: none, and these
-                      folders end with their pod.
+                      A volume claim for each node, so that what Asterisk writes outlives the pods: /var/lib/asterisk (its database, sounds),
+                      /var/spool/asterisk (voicemail, recordings) and /var/log/asterisk. It can be changed while the cluster serves. Default: 10Gi of the default
+                      StorageClass; pods that run without volumes get them only when this is set.
                     nullable: true
                     properties:
                       claimMetadata:
@@ -2029,10 +2029,14 @@ spec:
                           rule: '!has(self.labels) || !self.labels.exists(key, key.startsWith(''pbxha.dev/'') || key in [''app.kubernetes.io/name'', ''app.kubernetes.io/instance'', ''app.kubernetes.io/managed-by''])'
                         - message: 'annotations has a key that begins with pbxha.dev/, which pbx-ha sets itself: remove it'
                           rule: '!has(self.annotations) || !self.annotations.exists(key, key.startsWith(''pbxha.dev/''))'
+                      ephemeral:
+                        description: 'No volumes: the data is copied between the pods, and is lost when all of them end. Claims that exist stay, unused. Default: false.'
+                        type: boolean
                       size:
+                        default: 10Gi
                         description: |-
                           Size of each claim, such as 10Gi. A larger size also expands existing claims, if their StorageClass allows it. A smaller size takes back a growth
-                          that has not happened yet, and otherwise applies to new claims only.
+                          that has not happened yet, and otherwise applies to new claims only. Default: 10Gi.
                         maxLength: 32
                         type: string
                       storageClassName:
@@ -2040,8 +2044,6 @@ spec:
                         maxLength: 253
                         nullable: true
                         type: string
-                    required:
-                    - size
                     type: object
                     x-kubernetes-validations:
                     - message: 'size is no amount of storage from 256Mi: write it like 10Gi'
@@ -3023,7 +3025,7 @@ spec:
                 - message: 'the restartPolicy of a container is not Always: write Always for one that starts before Asterisk and ends after it, or leave it out'
                   rule: '!has(self.containers) || self.containers.all(container, !has(container.restartPolicy) || container.restartPolicy == ''Always'')'
                 - message: 'volumes has the name asterisk-data, which storage gives to a volume of its own: choose another, such as office-data'
-                  rule: '!has(self.storage) || !has(self.volumes) || !self.volumes.exists(volume, volume.name == ''asterisk-data'')'
+                  rule: '!has(self.storage) || has(self.storage.ephemeral) && self.storage.ephemeral || !has(self.volumes) || !self.volumes.exists(volume, volume.name == ''asterisk-data'')'
                 - message: 'copiedFolders has voicemail, outgoing or tmp, which are never copied as files, or a path with ''..'': name folders beside them'
                   rule: '!has(self.copiedFolders) || !self.copiedFolders.exists(folder, folder.contains(''/..'') || folder.matches(''^/var/spool/asterisk/(voicemail|outgoing|tmp)(/|$)''))'
               backups:
@@ -3038,7 +3040,7 @@ spec:
                     pattern: ^[a-z0-9][a-z0-9.-]*$
                     type: string
                   encryptTo:
-                    description: 'Public keys of age (`age1...`). The identity of any of them decrypts an archive. Default: no encryption.'
+                    description: Public keys of age (`age1...`). The identity of any of them decrypts an archive. s3 needs this, or unencrypted.
                     items:
                       maxLength: 2048
                       pattern: ^age1[a-z0-9]+$
@@ -3046,15 +3048,21 @@ spec:
                     maxItems: 16
                     type: array
                   include:
-                    description: 'Further folders in each archive, such as monitor and recording, or all. Default: none.'
+                    description: 'Further folders in each archive, such as fax. Default: none.'
                     items:
                       maxLength: 255
                       minLength: 1
                       type: string
                     maxItems: 32
                     type: array
+                  recordings:
+                    description: |-
+                      Whether each archive has the recordings, faxes and other replicated folders of the spool. It always has the call records. Default: true, except
+                      in a destination that has this cluster's archives of 0.5.0.
+                    nullable: true
+                    type: boolean
                   retention:
-                    description: 'Which of this cluster''s archives are kept. The newest good one always is. Default: all.'
+                    description: 'Which of this cluster''s archives are kept. The newest good one always is. A schedule needs this, unless recordings is false. Default: all.'
                     nullable: true
                     properties:
                       count:
@@ -3153,14 +3161,22 @@ spec:
                         description: 'Starts empty if the destination answers and has no such archive, so that one manifest serves the first installation too. Default: false.'
                         type: boolean
                     type: object
+                  unencrypted:
+                    description: 'Archives may go to s3 without encryptTo, although they hold passwords. Default: false.'
+                    type: boolean
                 type: object
                 x-kubernetes-validations:
                 - message: 'backups need one destination: set either s3 or claimName'
                   rule: has(self.s3) != has(self.claimName)
                 - message: 's3 needs credentials: set secretName to a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY'
                   rule: '!has(self.s3) || has(self.secretName)'
+                - message: 'an archive holds passwords, and s3 would store it readable: set encryptTo to a public key of age-keygen, or set unencrypted to true'
+                  rule: '!has(self.s3) || has(self.encryptTo) && size(self.encryptTo) > 0 || has(self.unencrypted) && self.unencrypted'
+                - message: 'each archive holds all recordings anew: set retention, such as {days: 30}, or set recordings to false'
+                  rule: '!has(self.schedule) || has(self.recordings) && !self.recordings || has(self.retention) && (has(self.retention.days) || has(self.retention.count))'
               calls:
-                description: The handling of answered calls whose Asterisk has died.
+                description: 'The handling of answered calls whose Asterisk has died. Default: they are recovered.'
+                nullable: true
                 properties:
                   applications:
                     description: |-
@@ -3206,11 +3222,11 @@ spec:
                     pattern: ^([0-9]{1,6}(ms|s|m|h))+$
                     type: string
                   recover:
-                    default: false
+                    default: true
                     description: |-
                       Answered calls go on through the new active, after a tenth of a second: conversations, and callers in queues, conferences, parking
                       spaces and menus. With false they end, and the phones are told at once. In network.mode Pod, phones and pods must reach each other
-                      directly. Not every phone takes it: try yours first. A change replaces the pods one after the other. Default: false.
+                      directly. A change replaces the pods one after the other. Default: true.
                     type: boolean
                   ringAgain:
                     description: |-
@@ -3379,7 +3395,8 @@ spec:
                       requireToken:
                         description: |-
                           Closes port 8081 to all but probes and metrics, except over TLS and from the pod itself (kubectl port-forward). There reading needs a token
-                          too. A change replaces the pods. Default: false.
+                          too. A change replaces the pods. Default: true.
+                        nullable: true
                         type: boolean
                       tlsPort:
                         description: 'A port that serves the same over TLS. Default: none.'
@@ -3563,7 +3580,7 @@ spec:
                       strategy:
                         default: Immediate
                         description: |-
-                          Immediate: the role moves at once, and calls end. Drain: the role moves at once, and calls go on at the old active for up to timeout.
+                          Immediate: the role moves at once; as Move with calls.recover, and otherwise calls end. Drain: the role moves at once, and calls go on at the old active for up to timeout.
                           WhenIdle: the role moves when the last call has ended, or after timeout. Move: the role moves at once and takes the calls along, as far as
                           calls.recover can. Default: Immediate.
                         enum:
@@ -3738,7 +3755,7 @@ spec:
                   rule: self.warning < self.critical && self.critical < self.failure
               hibernate:
                 description: |-
-                  Stops all pods, and with them the telephone system; false starts them again. Without asterisk.storage that is refused, unless the annotation
+                  Stops all pods, and with them the telephone system; false starts them again. Without volumes that is refused, unless the annotation
                   pbxha.dev/accept-data-loss is `hibernate`. Default: false.
                 type: boolean
               hooks:
@@ -4572,6 +4589,11 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                  leftOut:
+                    description: The folders with data that this archive leaves out, as its settings ask.
+                    items:
+                      type: string
+                    type: array
                   problems:
                     description: What is wrong or awaited, the gravest first.
                     items:
@@ -5435,12 +5457,12 @@ spec:
           rule: self.spec.nodes % 2 != 0 || duration(self.spec.failover.deadtime) - duration(self.spec.failover.warntime) >= duration('350ms')
         - message: 'deadtime is below 80ms, which only the floating addresses of network.mode Host allow: raise deadtime'
           rule: self.spec.network.mode == 'Host' || duration(self.spec.failover.deadtime) >= duration('80ms')
-        - message: 'the strategy Move takes calls along by calls.recover: set that to true (it needs network.mode Host), or choose another strategy'
-          rule: (has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))
+        - message: 'the strategy Move takes calls along by calls.recover: set that to true, or choose another strategy'
+          rule: '!has(self.spec.calls) || self.spec.calls.recover || (self.spec.failover.switchover.strategy != ''Move'' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != ''Move''))'
         - message: 'with network.mode Host the sidecar must know Asterisk''s user: set asterisk.podSecurityContext.runAsUser'
           rule: self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)
         - message: 'rollout.strategy Move takes calls along by calls.recover: set that to true, or choose another strategy'
-          rule: '!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != ''Move'' || (has(self.spec.calls) && self.spec.calls.recover)'
+          rule: '!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != ''Move'' || !has(self.spec.calls) || self.spec.calls.recover'
         - message: 'calls.applications needs programs that connect through the sidecar: set doors.ari.enabled'
           rule: '!has(self.spec.calls) || !has(self.spec.calls.applications) || size(self.spec.calls.applications) == 0 || (has(self.spec.doors) && ((has(self.spec.doors.ari) && self.spec.doors.ari.enabled) || (has(self.spec.doors.webrtc) && self.spec.doors.webrtc.enabled && has(self.spec.doors.webrtc.paths))))'
     served: true

@@ -43,7 +43,7 @@ pub fn check(resource: &Resource) -> Vec<Finding> {
         Liveness::Unknown(why) => findings.push(Finding::warning("nodes", why)),
     }
     findings.extend(super::open_port(
-        resource.object["spec"]["doors"]["http"]["requireToken"] == true,
+        resource.object["spec"]["doors"]["http"]["requireToken"] != false,
     ));
     findings.extend(super::platforms::check(resource));
     findings.extend(missing_secrets(resource));

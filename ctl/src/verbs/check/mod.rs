@@ -80,7 +80,7 @@ fn refused_tokens(cluster: &Cluster) -> Vec<Finding> {
         .collect()
 }
 
-/// Advice, and no warning: clusters from before 0.3.0 have an open port, and scripts rely on the exit code.
+/// Advice, and no warning: `pbxctl init` and the operator close the port, so an open one is its owner's choice.
 fn open_port(is_token_required: bool) -> Option<Finding> {
     let message = "whoever reaches port 8081 can read the status, and a token can be sent there unencrypted; doors.http.requireToken closes it";
     (!is_token_required).then(|| Finding::ok("ports", message))

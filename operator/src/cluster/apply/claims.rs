@@ -1,6 +1,6 @@
 //! Decides what to do with a node's volume claim. Pure.
 //!
-//! The only change that Kubernetes allows on a claim is a size above its capacity. Any other difference is reported to the user, who knows what the
+//! Kubernetes allows two changes of a claim: a size above its capacity, and a StorageClass where it has none. Any other difference is reported to the user, who knows what the
 //! data is worth. The operator never deletes a claim.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -26,6 +26,20 @@ pub enum ClaimState {
     Growing(Problem),
     /// The user has to decide.
     Stuck(Problem),
+}
+
+/// The StorageClass for a claim that has waited for a default one.
+pub fn first_class<'a>(
+    desired: &'a PersistentVolumeClaim,
+    live: &PersistentVolumeClaim,
+) -> Option<&'a String> {
+    let is_open = volume(live).is_none() && live.spec.as_ref()?.storage_class_name.is_none();
+    desired
+        .spec
+        .as_ref()?
+        .storage_class_name
+        .as_ref()
+        .filter(|_| is_open)
 }
 
 /// The size that `live` is to ask for, if that is another. A growth that somebody else has asked for is not taken back.
@@ -74,7 +88,7 @@ pub fn state(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> C
     let (Some(wanted), Some(requested)) = (size(desired), size(live)) else {
         return ClaimState::AsAsked;
     };
-    if !has_volume && bytes(&wanted) > bytes(&requested) {
+    if !has_volume && !is_same_amount(&wanted.0, &requested.0) {
         let difference = format!("{}, and {} is asked for", requested.0, wanted.0);
         return ClaimState::Stuck(immutable_field_problem(live, &difference, has_volume));
     }

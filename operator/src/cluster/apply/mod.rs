@@ -210,7 +210,9 @@ async fn apply_in_order(
         .or(claims.problem);
     let refused_retry = (problem.is_some() || claims.growth.is_some()).then_some(REFUSED_RETRY);
     Ok(Applied {
-        problem: problem.or_else(|| hibernation::refusal(resource, cluster.is_hibernated)),
+        problem: problem.or_else(|| {
+            hibernation::refusal(resource, cluster.storage.is_some(), cluster.is_hibernated)
+        }),
         growth: claims.growth,
         user_hash: user_hash(cluster),
         retry_after: is_waiting.then_some(KEY_RETRY).or(refused_retry),

@@ -6,10 +6,10 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt as _;
 use pbx_crds::cluster::FailoverSpec;
-use pbx_crds::names;
 use pbx_crds::timing::Timings;
 use serde::Deserialize;
 
+use super::template::file_hash;
 use super::{ApplyError, Objects, to_json};
 use crate::cluster::build::Resources;
 use crate::cluster::build::config_map::FILE;
@@ -53,17 +53,6 @@ fn timings_in(file: &str) -> Vec<Timings> {
 
 /// Whether all pods have the desired file, and are ready.
 fn is_rolled_out(live: &StatefulSet, desired: &StatefulSet) -> bool {
-    let file_hash = |set: &StatefulSet| {
-        let annotations = set
-            .spec
-            .as_ref()?
-            .template
-            .metadata
-            .as_ref()?
-            .annotations
-            .as_ref()?;
-        annotations.get(names::CONFIG_HASH_ANNOTATION).cloned()
-    };
     let replicas = live.spec.as_ref().and_then(|spec| spec.replicas);
     file_hash(live) == file_hash(desired)
         && live.status.as_ref().is_some_and(|status| {

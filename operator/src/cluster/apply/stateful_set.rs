@@ -97,6 +97,13 @@ impl Objects<'_> {
         {
             return refused(error);
         }
+        if let Some(class) = claims::first_class(desired, &live) {
+            let patch = json!({"spec": {"storageClassName": class}});
+            match self.patch_claim(&live, &patch).await {
+                Ok(patched) => live = patched,
+                Err(error) => return refused(error),
+            }
+        }
         if let Some(size) = claims::new_request(desired, &live) {
             let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
             match self.patch_claim(&live, &patch).await {
@@ -220,7 +227,7 @@ mod tests {
 
     #[test]
     fn only_other_claims_need_another_stateful_set() {
-        let none = set("");
+        let none = set(", storage: {ephemeral: true}");
         let small = set(", storage: {size: 1Gi}");
         let mut stored = small.clone();
         let template = &mut stored.spec.as_mut().unwrap().volume_claim_templates;

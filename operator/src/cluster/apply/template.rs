@@ -1,12 +1,12 @@
 //! Which pod template the StatefulSet gets: the one just built, or the one that it has. Pure.
 //!
 //! A new template replaces the pods, so only a change of the spec or of an image brings one. That a release of the operator builds the same spec
-//! differently is no reason: the difference waits for the next rollout. A [`Record`] on the StatefulSet tells these causes apart.
+//! differently is no reason, unless the sidecars' file differs: the difference waits for the next rollout. A [`Record`] on the StatefulSet tells these causes apart.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt as _;
-use pbx_crds::PbxCluster;
+use pbx_crds::{PbxCluster, names};
 use sha2::{Digest as _, Sha256};
 
 use super::to_json;
@@ -50,7 +50,7 @@ pub fn choose(
         let last = last.unwrap_or_default();
         (record.is_kept, record.is_upgrade) = if !is_same("sidecar") {
             (false, true)
-        } else if !is_same("asterisk") {
+        } else if !is_same("asterisk") || file_hash(live) != file_hash(built) {
             (false, is_spec_same)
         } else if is_built_alike {
             (last.is_kept, last.is_upgrade)
@@ -80,6 +80,11 @@ fn was_applied_by_0_1_0(cluster: &PbxCluster, live: &StatefulSet) -> bool {
 
 fn template(set: &StatefulSet) -> Option<&PodTemplateSpec> {
     Some(&set.spec.as_ref()?.template)
+}
+
+pub(super) fn file_hash(set: &StatefulSet) -> Option<&String> {
+    let annotations = template(set)?.metadata.as_ref()?.annotations.as_ref()?;
+    annotations.get(names::CONFIG_HASH_ANNOTATION)
 }
 
 /// The image and pull policy of a container: the parts of a template that come from the operator's settings.

@@ -9,7 +9,8 @@ use crate::cluster::validate::ValidatedCluster;
 use crate::facts::template_record::is_upgrade;
 use crate::testing;
 
-const MINIMAL: &str = "asterisk: {config: {configMap: office-asterisk}}";
+/// With the defaults of that release.
+const MINIMAL: &str = "{asterisk: {config: {configMap: office-asterisk}, storage: {ephemeral: true}}, calls: {recover: false}, doors: {http: {requireToken: false}}}";
 
 fn released() -> StatefulSet {
     serde_yaml::from_str(include_str!("../../samples/0.1.0/stateful-set.yaml")).unwrap()
@@ -69,6 +70,14 @@ fn change_that_0_1_0_has_not_applied_is_not_lost() {
         let chosen = choose(&cluster, &today, Some(&released()));
         assert_eq!(template(&chosen), template(&today));
     }
+}
+
+#[test]
+fn a_new_default_in_the_sidecars_file_is_an_upgrade() {
+    let today = built(|cluster| cluster.doors.http.require_token = None);
+    let chosen = applied(1, &today, &released());
+    assert_eq!(template(&chosen), template(&today));
+    assert!(is_upgrade(&chosen));
 }
 
 #[test]

@@ -75,7 +75,7 @@ pub fn config(doors: &DoorsSpec) -> DoorsConfig {
         }),
         http: HttpDoor {
             tls_listen: doors.http.tls_port.map(any_address),
-            require_token: doors.http.require_token,
+            require_token: doors.http.require_token.unwrap_or(true),
         },
         haast: (haast.enabled || haast.port.is_some()).then(|| HaastDoor {
             socket: haast.enabled.then(|| "/run/pbx-ha/haast.sock".into()),

@@ -1,4 +1,4 @@
-//! `spec.asterisk.storage`: the claims, and the pods that use them. One claim for each node holds two folders of Asterisk's, so that a node has
+//! `spec.asterisk.storage`: the claims, and the pods that use them. One claim for each node holds three folders of Asterisk's, so that a node has
 //! all of its data or none.
 
 use std::collections::BTreeMap;
@@ -12,11 +12,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pbx_crds::names;
 use pbx_crds::storage::{StorageSpec, VOLUME};
 
-use super::pod::{LIB_VOLUME, SEED_DIR, SPOOL_VOLUME};
+use super::pod::{LIB_VOLUME, LOG_VOLUME, SEED_DIR, SPOOL_VOLUME};
 use super::{ValidatedCluster, with_users};
 
 /// For each volume that the claim replaces, its subfolder on the claim.
-const SUB_PATHS: [(&str, &str); 2] = [(LIB_VOLUME, "lib"), (SPOOL_VOLUME, "spool")];
+const SUB_PATHS: [(&str, &str); 3] = [
+    (LIB_VOLUME, "lib"),
+    (SPOOL_VOLUME, "spool"),
+    (LOG_VOLUME, "log"),
+];
 /// An environment variable of the guard; see its `seed/`.
 const PERSISTENT_VOLUME_VARIABLE: &str = "PBXHA_LASTING_VOLUME";
 /// A tool that tracks its objects by labels takes the claims for its own, and prunes them as not being in Git. These are not in the claims'
@@ -198,7 +202,7 @@ asterisk:
     #[test]
     fn sidecar_with_vips_replicates_voicemail_as_asterisks_user() {
         let floating = "network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}]}";
-        let without_volumes = "asterisk: {config: {configMap: a}}\n";
+        let without_volumes = "asterisk: {config: {configMap: a}, storage: {ephemeral: true}}\n";
         for (spec, sub_path) in [(SPEC, Some("spool")), (without_volumes, None)] {
             let set = pods(&format!("{spec}{floating}"));
             let pod = set.spec.unwrap().template.spec.unwrap();

@@ -38,6 +38,7 @@ use crate::settings::Settings;
 mod address_commands;
 mod backups;
 mod service;
+mod storage;
 mod volume_mounts;
 
 pub use backups::{BackupMounts, BackupsError};
@@ -186,6 +187,11 @@ pub enum ValidateError {
     Zones,
     #[error("spec.asterisk.{0} has the name \"{1}\", which network.commands needs: choose another")]
     NameOfCommands(&'static str, String),
+    #[error(
+        "spec.asterisk.volumes has the name {}, which each node's own volume has: choose another, such as office-data",
+        pbx_crds::storage::VOLUME
+    )]
+    NameOfStorage,
     #[error("spec.backups.{0}")]
     Backups(BackupsError),
     #[error("spec.network.vip: {0}")]
@@ -221,6 +227,7 @@ impl ValidateError {
             | Self::Backups(_)
             | Self::Vip(_)
             | Self::NodeValues(_)
+            | Self::NameOfStorage
             | Self::PreferredNode { .. } => "InvalidSpec",
         }
     }
@@ -248,6 +255,7 @@ pub fn validate(
     let (service, announced_address) =
         service::resolve(&spec.network).map_err(ValidateError::KeepService)?;
     let backups = backups::mounts(&name, spec).map_err(ValidateError::Backups)?;
+    let storage = storage::resolve(&spec.asterisk, dereferenced.runs_without_volumes)?;
     let asterisk = spec.asterisk.clone();
     let protection = Protection::of(cluster);
     Ok(ValidatedCluster {
@@ -297,7 +305,7 @@ pub fn validate(
         pod_security_context: asterisk.pod_security_context,
         network_policy: spec.network.policy.clone(),
         operator_namespace: settings.lease_namespace.clone(),
-        storage: asterisk.storage,
+        storage,
         env: asterisk.env,
         volumes: asterisk.volumes,
         volume_mounts: asterisk.volume_mounts,
@@ -309,7 +317,7 @@ pub fn validate(
         node_values: spec.node_values.clone(),
         commands_container,
         failover: spec.failover.clone(),
-        calls: spec.calls.clone(),
+        calls: spec.calls(),
         doors: spec.doors.clone(),
         backups,
     })
@@ -459,6 +467,7 @@ mod tests {
             cluster: &cluster,
             config: ConfigFound::Hash("c0ffee".into()),
             last_users: Vec::new(),
+            runs_without_volumes: false,
         };
         validate(&dereferenced, &testing::settings())
             .unwrap_err()

@@ -12,7 +12,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::copies::{CopyLevel, DATA_KEPT_ASIDE, DATA_SKIPPED, names_at};
 use pbx_crds::data_holders::{
-    CLAIM_DELETED, DATA_AWAY, DATA_LOST, DATA_NOT_COPIED, DataHolder, DataStatus, ONLY_COPY,
+    CLAIM_DELETED, DATA_AWAY, DATA_LOST, DATA_NOT_COPIED, DataHolder, DataStatus, NO_VOLUMES,
+    ONLY_COPY,
 };
 use pbx_crds::status::NodeState;
 
@@ -71,7 +72,7 @@ pub fn warnings(
         };
         format!(
             "since {at:.0} the cluster serves without the data that it had: no pod or volume with a current copy of AstDB, voicemail and recordings was left. \
-             Restore a backup{how}; spec.asterisk.storage lets data outlive the pods. To end this warning: {command}"
+             Restore a backup{how}. To end this warning: {command}"
         )
     });
     let lasting = only_copy(observed, status.active.as_deref(), now).filter(|one| one.is_lasting);
@@ -93,9 +94,25 @@ pub fn warnings(
         ),
         (ONLY_COPY, only),
         (DATA_NOT_COPIED, not_copied(observed)),
+        (NO_VOLUMES, no_volumes(observed)),
     ];
     all.into_iter()
         .filter_map(|(reason, message)| Some((reason, message?)))
+}
+
+/// Of a cluster that was made before volumes were the default.
+fn no_volumes(observed: &Observed) -> Option<String> {
+    let (mut pods, name, namespace) = (
+        observed.pods.values(),
+        &observed.name,
+        &observed.rollout.namespace,
+    );
+    let lacks_all = pods.len() > 0 && pods.all(|pod| pod.own_claim.is_none());
+    (observed.data.has_default_storage && lacks_all).then(|| format!(
+        "voicemail, AstDB and recordings are on no volume, and are lost when all pods end. This gives each node one, and keeps data and calls: \
+         kubectl patch pbx {name} --namespace {namespace} --type merge --patch '{{\"spec\":{{\"asterisk\":{{\"storage\":{{\"size\":\"10Gi\"}}}}}}}}'. \
+         To go without, set spec.asterisk.storage.ephemeral to true"
+    ))
 }
 
 /// The active is no holder, and no holder runs from which it could get the data.

@@ -185,6 +185,9 @@ mod tests {
     use crate::observe::rollout::tests::{outdated, replaced};
     use crate::testing::{self, now, pod_mut, report_mut, take_over};
 
+    const NO_RECOVERY: &str = "calls: {recover: false}";
+    const ON_HOSTS: &str = "calls: {recover: false}, network: {mode: Host}";
+
     fn strategies(spec: &str) -> Option<Strategies> {
         let spec = format!("{{asterisk: {{config: {{configMap: a}}}}, {spec}}}");
         Strategies::of(&testing::cluster(&spec).spec)
@@ -234,11 +237,11 @@ mod tests {
     fn stored_default_immediate_cuts_no_call_in_a_rollout() {
         let stored = "failover: {switchover: {strategy: Immediate}}";
         for (spec, expected) in [
-            (stored, Some(Drain)),
-            ("network: {mode: Host}", Some(WhenIdle)),
-            ("calls: {recover: true}", Some(Move)),
+            (stored, Some(Move)),
+            (NO_RECOVERY, Some(Drain)),
+            (ON_HOSTS, Some(WhenIdle)),
             (
-                "failover: {switchover: {strategy: WhenIdle}}",
+                "calls: {recover: false}, failover: {switchover: {strategy: WhenIdle}}",
                 Some(WhenIdle),
             ),
             (
@@ -305,7 +308,7 @@ mod tests {
 
     #[test]
     fn drained_pod_is_deleted_once_its_calls_have_ended() {
-        let mut observed = last_pod("");
+        let mut observed = last_pod(NO_RECOVERY);
         ask(&mut observed, 0, Drain, SwitchoverState::Draining);
         take_over(&mut observed);
         let old = &mut report_mut(&mut observed, "office-0").report;
@@ -342,7 +345,7 @@ mod tests {
 
     #[test]
     fn waiting_switchover_is_cancelled_by_a_pause_an_undone_change_or_another_strategy() {
-        let mut waiting = last_pod("network: {mode: Host}");
+        let mut waiting = last_pod(ON_HOSTS);
         ask(&mut waiting, 0, WhenIdle, SwitchoverState::Waiting);
         let cancel = |observed: &Observed| cancellation(observed, &after(observed, 600));
         assert!(matches!(after(&waiting, 600), Rollout::Rolling { .. }));
@@ -358,7 +361,7 @@ mod tests {
 
     #[test]
     fn waiting_switchover_is_cancelled_when_the_successor_falls_behind() {
-        let mut observed = last_pod("network: {mode: Host}");
+        let mut observed = last_pod(ON_HOSTS);
         ask(&mut observed, 0, WhenIdle, SwitchoverState::Waiting);
         testing::set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::Behind);
         assert!(cancellation(&observed, &after(&observed, 600)).is_some());
@@ -366,7 +369,7 @@ mod tests {
 
     #[test]
     fn drained_pod_stays_until_its_last_changes_are_merged() {
-        let mut observed = last_pod("");
+        let mut observed = last_pod(NO_RECOVERY);
         ask(&mut observed, 0, Drain, SwitchoverState::Done);
         take_over(&mut observed);
         let old = &mut report_mut(&mut observed, "office-0").report;

@@ -79,7 +79,7 @@ pub struct Calls {
     pub has_application: bool,
     /// A call cannot be recovered, or not for its ARI application.
     pub move_cuts_one: bool,
-    /// A call is not answered yet, records a message, or has a channel that is not recovered. Move would cut it, or lose what was said.
+    /// A call is not answered yet, is muted, recorded or billed in a database, or has a channel that is not recovered. Move would cut or change it.
     pub move_disturbs_one: bool,
     /// Asterisk refuses AMI, so what is known of its calls has grown old.
     pub are_outdated: bool,

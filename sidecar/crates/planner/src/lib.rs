@@ -24,6 +24,8 @@ pub struct Wish {
     pub among: Vec<usize>,
     /// Replaces the rule's strategies.
     pub strategy: Option<SwitchoverStrategy>,
+    /// The one that the operator would take for the new pods. If it passes over Move, they recover no calls.
+    pub expected: Option<SwitchoverStrategy>,
 }
 
 impl Wish {
@@ -33,6 +35,7 @@ impl Wish {
             trigger,
             among: Vec::new(),
             strategy: None,
+            expected: None,
         }
     }
 }
@@ -57,6 +60,11 @@ pub struct Plan {
 /// Applies the rule of the wish's trigger.
 pub fn plan(wish: &Wish, settings: &Settings, facts: &Facts) -> Plan {
     let mut rule = Rule::of(wish.trigger, settings);
+    let is_passed_over = rule.strategies[0] == Move && wish.expected.is_some_and(|it| it != Move);
+    let settings = &Settings {
+        recovers_calls: settings.recovers_calls && !is_passed_over,
+        ..settings.clone()
+    };
     if let Some(strategy) = wish.strategy {
         (rule.strategies, rule.on_calls) = (vec![strategy], OnCalls::FollowsStrategy);
     }

@@ -98,7 +98,9 @@ impl Rule {
         let usual = settings.switchover;
         let (cuts_calls, prefers_move) = (usual == Immediate, usual == Move);
         let (strategies, on_missing_data) = match trigger {
-            Trigger::Request => (vec![usual], GoesOn),
+            // An Asterisk that is stopped hangs up its calls, where one that dies has them recovered.
+            Trigger::Request | Trigger::PodEnd if cuts_calls => (vec![Move, Immediate], GoesOn),
+            Trigger::Request | Trigger::PodEnd => (vec![usual], GoesOn),
             Trigger::Drill => {
                 return Self::unasked(settings.drill, OnCalls::WaitsOrGivesUp, settings);
             }
@@ -115,9 +117,6 @@ impl Rule {
                 keeping_calls(prefers_move || settings.has_trunks, &[]),
                 GoesOn,
             ),
-            // An Asterisk that is stopped hangs up its calls, where one that dies has them recovered.
-            Trigger::PodEnd if cuts_calls => (vec![Move, Immediate], GoesOn),
-            Trigger::PodEnd => (vec![usual], GoesOn),
         };
         Self {
             strategies,

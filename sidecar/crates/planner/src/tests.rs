@@ -118,7 +118,7 @@ fn each_trigger_has_its_strategy() {
     };
     // With Drain possible; without; and with neither Drain nor Move.
     for (trigger, expected) in [
-        (Trigger::Request, [Immediate; 3]),
+        (Trigger::Request, [Move, Move, Immediate]),
         (Trigger::Drill, [Move, Move, WhenIdle]),
         (Trigger::Failback, [Move, Move, WhenIdle]),
         (Trigger::ChangedFiles, [Move, Move, WhenIdle]),
@@ -373,5 +373,17 @@ fn a_move_that_nobody_asked_for_holds_up_no_person_and_no_fault() {
             objection(trigger, &behind(OnCalls::FollowsStrategy)),
             Some(Objection::Busy)
         );
+    }
+}
+
+#[test]
+fn a_rollout_takes_no_call_along_to_pods_that_would_not_recover_it() {
+    for (expected, strategies) in [(Move, (Move, Move)), (Drain, (Drain, Drain))] {
+        let wish = Wish {
+            expected: Some(expected),
+            ..Wish::of(Trigger::Rollout)
+        };
+        let plan = plan(&wish, &settings(), &facts(&[standby(1, &[])]));
+        assert_eq!((plan.strategy, plan.at_timeout), strategies);
     }
 }

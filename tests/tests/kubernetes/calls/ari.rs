@@ -22,7 +22,7 @@ mod extended {
         create_namespace(cluster, NAMESPACE).unwrap();
         let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
         let example = include_str!("../../../../examples/office.yaml")
-            .replace("doors: {", "network: {service: {ports: [{name: sip, port: 5060}, {name: ari, port: 8088, protocol: TCP}]}}\n  calls: {recover: true, applications: [desk]}\n  doors: {ari: {enabled: true}, ")
+            .replace("\nspec:\n", "\nspec:\n  network: {service: {ports: [{name: sip, port: 5060}, {name: ari, port: 8088, protocol: TCP}]}}\n  calls: {applications: [desk]}\n  doors: {ari: {enabled: true}}\n")
             .replace("  extensions.conf:", &format!("  ari.conf: {:?}\n  extensions.conf:", ari::CONFIGURATION))
             .replace("Echo()", "Stasis(desk)");
         cluster

@@ -15,9 +15,43 @@ const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 mod extended {
+    use pbx_tests::watcher::View;
+
     use super::*;
 
     const NAMESPACE: &str = "pbx-calls";
+
+    #[test]
+    fn a_drain_ends_when_a_phone_has_sent_its_bye_to_the_service() {
+        let office = test_cluster();
+        let ((namespace, client), active) = (office.client().unwrap(), office.active().unwrap());
+        let call =
+            Call::begin_with_audio(&namespace, client, office.service().unwrap(), "100").unwrap();
+        let drain = [
+            "annotate",
+            "pbx",
+            NAME,
+            "--namespace=pbx",
+            "--overwrite",
+            "pbxha.dev/switchover=Drain",
+        ];
+        office.cluster.kubectl(&drain).unwrap();
+        let has_moved = |view: &View| view.status.active.as_ref().is_some_and(|it| *it != active);
+        office
+            .watcher
+            .wait_until("another active", WAIT_TIMEOUT, has_moved)
+            .unwrap();
+        // Until kube-proxy has ended the phone's flow to the former pod.
+        std::thread::sleep(Duration::from_secs(4));
+        assert!(!is_healthy(&office.watcher.view().status));
+        let refusal = call.hang_up().unwrap_err().to_string();
+        assert!(refusal.contains("481"), "{refusal}");
+        let has_standby = |view: &View| is_healthy(&view.status);
+        office
+            .watcher
+            .wait_until("a standby", SHORT_TIMEOUT * 3, has_standby)
+            .unwrap();
+    }
 
     #[test]
     fn calls_through_the_service_survive_failover() {
@@ -27,7 +61,7 @@ mod extended {
         let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
         let example = include_str!("../../../../examples/office.yaml").replace(
             "\nspec:\n",
-            "\nspec:\n  calls: {recover: true}\n  network: {service: {type: LoadBalancer}}\n",
+            "\nspec:\n  network: {service: {type: LoadBalancer}}\n",
         );
         cluster
             .apply_text(&["--namespace", NAMESPACE], &example)

@@ -38,7 +38,7 @@ mod extended {
         let volumes = Volumes::provide(office).unwrap();
         let mut spec = with_volumes();
         let s3 = json!({"endpoint": store.endpoint(), "bucket": BUCKET});
-        spec["backups"] = json!({"s3": s3, "secretName": "keys", "startFrom": {"optional": true}});
+        spec["backups"] = json!({"s3": s3, "secretName": "keys", "unencrypted": true, "retention": {"count": 9}, "startFrom": {"optional": true}});
 
         let desk = Desk::prepare(&office.cluster);
         create_secret(&desk);
@@ -93,7 +93,7 @@ mod extended {
         let volumes = Volumes::provide(office).unwrap();
         let mut spec = with_volumes();
         let s3 = json!({"endpoint": store.endpoint(), "bucket": BUCKET});
-        spec["backups"] = json!({"s3": s3, "secretName": "keys", "schedule": "0 0 1 1 *"});
+        spec["backups"] = json!({"s3": s3, "secretName": "keys", "unencrypted": true, "retention": {"count": 9}, "schedule": "0 0 1 1 *"});
         let desk = Desk::prepare(&office.cluster);
         create_secret(&desk);
         desk.apply(spec);

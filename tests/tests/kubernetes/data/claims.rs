@@ -115,7 +115,7 @@ mod extended {
             "label namespace {NAMESPACE} --overwrite pod-security.kubernetes.io/enforce=privileged"
         ));
         desk.apply(json!({
-            "doors": {"http": {"requireToken": true}},
+            "asterisk": {"storage": {"ephemeral": true}},
             "network": {"mode": "Host", "vip": [{"address": "198.18.0.201/24", "interface": "eth0"}]},
         }));
         let message = desk.leave_message();

@@ -3,6 +3,6 @@
 mod backups;
 mod call_records;
 mod claims;
-mod desk;
+pub mod desk;
 mod only_copy;
 mod volumes;

@@ -13,7 +13,7 @@ use pbx_tests::scenario::resize::resize;
 use pbx_tests::scenario::storage::console;
 use pbx_tests::test_cluster::{NAME, NAMESPACE, TestCluster};
 
-use crate::support::test_cluster;
+use crate::support::ephemeral_cluster;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -92,7 +92,7 @@ fn is_evictable(office: &TestCluster, pod: &str) -> bool {
 
 #[test]
 fn only_copy_is_neither_replaced_nor_evicted_and_its_loss_is_reported() {
-    let office = test_cluster();
+    let office = ephemeral_cluster();
     let active = blocked_rollout(office);
     let ready = [
         "wait",
@@ -129,7 +129,7 @@ mod extended {
 
     #[test]
     fn rollout_keeps_the_only_copy_after_a_failover_to_the_empty_pod() {
-        let office = test_cluster();
+        let office = ephemeral_cluster();
         let old = blocked_rollout(office);
         office
             .asterisk_of(&old)
@@ -146,7 +146,7 @@ mod extended {
 
     #[test]
     fn stuck_rollout_goes_on_at_the_owners_word() {
-        let office = test_cluster();
+        let office = ephemeral_cluster();
         let old = blocked_rollout(office);
         accept(office, "RolloutStuck");
         wait_pods_replaced(office, &BTreeSet::from([old.uid])).unwrap();
@@ -155,7 +155,7 @@ mod extended {
 
     #[test]
     fn scale_down_waits_for_a_copy() {
-        let office = test_cluster();
+        let office = ephemeral_cluster();
         resize(office, 3).unwrap();
         for words in [
             ["status", "--wait"],
@@ -186,7 +186,7 @@ mod extended {
 
     #[test]
     fn start_after_the_deletion_of_all_pods_is_reported() {
-        let office = test_cluster();
+        let office = ephemeral_cluster();
         delete_all(office).unwrap();
         accept_loss(office);
     }

@@ -1,4 +1,4 @@
-//! Asterisk's data outlives its pods where `spec.asterisk.storage` asks for volumes, which may be turned on and off while the cluster serves.
+//! Asterisk's data outlives its pods on volumes, which may be turned on and off while the cluster serves.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use pbx_tests::test_cluster::{
 use pbx_tests::watcher::{View, Watcher};
 use serde_json::json;
 
-use crate::support::test_cluster;
+use crate::support::{ephemeral_cluster, test_cluster};
 
 /// Asterisk writes its database once a second, and the other node has it two seconds later.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -81,13 +81,17 @@ fn hibernate(office: &TestCluster, is_on: bool, type_: &str, reason: &str) {
 
 #[test]
 fn volumes_enabled_while_serving_keep_data_when_all_pods_are_lost_or_hibernate() {
-    let office = test_cluster();
+    let office = ephemeral_cluster();
     let volumes = Volumes::provide(office).unwrap();
     let standby = office.standbys().unwrap().remove(0);
     leave_messages(office);
     hibernate(office, true, "Progressing", "HibernationRefused");
     hibernate(office, false, "Ready", "AllNodesReady");
-    let found = change(office, &json!({"size": "1Gi", "storageClassName": CLASS})).unwrap();
+    let found = change(
+        office,
+        &json!({"size": "1Gi", "storageClassName": CLASS, "ephemeral": null}),
+    )
+    .unwrap();
     println!("turned on: {found:?}");
     assert_eq!(found.to, standby, "the standby is replaced first");
     assert_eq!(
@@ -187,15 +191,14 @@ mod extended {
 
     #[test]
     fn unbound_claim_is_reported_and_the_active_keeps_serving() {
-        let office = test_cluster();
-        let _volumes = Volumes::provide(office).unwrap();
+        let office = ephemeral_cluster();
         let (active, standby) = (
             office.active().unwrap(),
             office.standbys().unwrap().remove(0),
         );
         set_storage(
             office,
-            &json!({"size": "1Gi", "storageClassName": "no-such-class"}),
+            &json!({"size": "1Gi", "storageClassName": "no-such-class", "ephemeral": null}),
         )
         .unwrap();
         let claim = format!("claim asterisk-data-{standby}");
@@ -210,7 +213,11 @@ mod extended {
         println!("{:?}", view.status.conditions);
         assert_eq!(view.status.active, Some(active.clone()));
         // Without storage the pod is created as before, and the active was never replaced.
-        set_storage(office, &json!(null)).unwrap();
+        set_storage(
+            office,
+            &json!({"ephemeral": true, "storageClassName": null}),
+        )
+        .unwrap();
         let healthy = office.watcher.wait_until(
             "a healthy cluster",
             REPORT_TIMEOUT * 2,

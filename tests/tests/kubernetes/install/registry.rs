@@ -53,9 +53,7 @@ mod extended {
         let install = pushed.lines().last().unwrap().trim();
         assert!(install.starts_with("helm install") && !install.contains("--set"));
         run(install);
-        run(&format!(
-            "sed 's/^spec:$/&\\n  calls: {{recover: true}}/' examples/office.yaml | kubectl --namespace {NAMESPACE} apply -f -"
-        ));
+        kubectl("apply -f examples/office.yaml");
         kubectl("wait pbx/office --for=condition=Ready --timeout=5m");
 
         let images = |namespace: &str| {

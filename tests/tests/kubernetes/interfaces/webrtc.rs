@@ -40,10 +40,7 @@ mod extended {
         kubectl(&["create", "secret", "tls", "webrtc-tls", &certificate, &key]);
         let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
         cluster
-            .apply_text(
-                &["--namespace", NAMESPACE],
-                &format!("{EXAMPLE}  calls: {{recover: true}}\n"),
-            )
+            .apply_text(&["--namespace", NAMESPACE], EXAMPLE)
             .unwrap();
         let wait_healthy = || {
             let is_ready = |view: &View| is_healthy(&view.status);

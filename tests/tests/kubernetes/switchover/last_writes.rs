@@ -27,8 +27,7 @@ mod extended {
         );
         let files =
             json!({"pjsip.conf": pjsip, "extensions.conf": format!("[default]\n{EXTENSIONS}")});
-        let mut spec =
-            json!({"asterisk": {"config": {"configMap": NAME}}, "calls": {"recover": true}});
+        let mut spec = json!({"asterisk": {"config": {"configMap": NAME}}});
         if has_vip {
             spec["network"] = json!({"mode": "Host", "vip": [{"address": format!("{VIP}/24"), "interface": "eth0"}]});
         }

@@ -1,16 +1,12 @@
 //! Rollouts that an upgrade of the operator causes: what holds them, and what becomes of a call. The sidecar's pull policy stands for a new image.
 
-use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use pbx_crds::rollout::UpgradeState;
-use pbx_crds::switchover::SwitchoverState;
 use pbx_tests::call::Call;
 use pbx_tests::cluster::Cluster;
 use pbx_tests::scenario::pods::{pod_uids, wait_pods_replaced};
-use pbx_tests::test_cluster::{
-    NAME, RELEASE, SIP_PORT, TestCluster, chart, helm, install_chart, remove,
-};
+use pbx_tests::test_cluster::{NAME, RELEASE, TestCluster, chart, helm, install_chart, remove};
 
 use crate::support::test_cluster;
 
@@ -54,41 +50,29 @@ fn wait_progressing(office: &TestCluster, reason: &str) -> String {
 #[test]
 fn upgrade_with_the_default_strategy_cuts_no_call() {
     let office = test_cluster();
-    roll_during_a_call(office, || Upgrade::begin(&office.cluster, 1));
-}
-
-fn roll_during_a_call<T>(office: &TestCluster, begin: impl FnOnce() -> T) {
-    let (pods, active) = (pod_uids(office), office.active_pod().unwrap());
-    let (namespace, client) = office.client().unwrap();
-    // The pod's address is the call's Contact, to which a phone sends its BYE.
-    let contact = SocketAddrV4::new(office.serving_address().unwrap(), SIP_PORT);
-    let call = Call::begin(&namespace, client, contact, "100").unwrap();
-    let _upgrade = begin();
-    let draining = office.watcher.wait_until("a drain", WAIT_TIMEOUT, |view| {
-        let state = view.status.switchover.as_ref().map(|one| one.state);
-        state == Some(SwitchoverState::Draining)
-            && view
-                .status
-                .active
-                .as_ref()
-                .is_some_and(|name| *name != active.name)
-    });
-    assert_eq!(
-        draining.unwrap().status.upgrade,
-        Some(UpgradeState::Rolling)
-    );
-    call.hang_up().unwrap();
+    let (pods, (namespace, client)) = (pod_uids(office), office.client().unwrap());
+    let mut call =
+        Call::begin_with_audio(&namespace, client, office.service().unwrap(), "100").unwrap();
+    let _upgrade = Upgrade::begin(&office.cluster, 1);
+    call.wait_reinvite(WAIT_TIMEOUT).unwrap();
     wait_pods_replaced(office, &pods).unwrap();
     assert_eq!(office.wait_healthy().unwrap().status.upgrade, None);
+    call.hang_up().unwrap();
 }
 
 mod extended {
     use pbx_tests::images::{Architecture, Release, build_release, images_for, images_of};
     use pbx_tests::programs;
-    use pbx_tests::scenario::storage::console;
-    use pbx_tests::test_cluster::NAMESPACE;
+    use std::net::SocketAddrV4;
+
+    use pbx_crds::data_holders::NO_VOLUMES;
+    use pbx_crds::switchover::SwitchoverState;
+    use pbx_tests::scenario::storage::{console, folder_of, write_file};
+    use pbx_tests::test_cluster::{NAMESPACE, SIP_PORT};
 
     use super::*;
+
+    const MESSAGE: &str = "voicemail/default/100/INBOX/msg0000.txt";
 
     #[test]
     fn upgrade_from_release_0_2_and_the_way_back_cut_no_call_and_keep_the_data() {
@@ -98,6 +82,59 @@ mod extended {
     #[test]
     fn upgrade_from_release_0_5_and_the_way_back_cut_no_call_and_keep_the_data() {
         upgrade_and_go_back(Release::V0_5, "0.5.0");
+    }
+
+    /// Where the old or the new pods recover no calls.
+    fn roll_during_a_call<T>(office: &TestCluster, begin: impl FnOnce() -> T) {
+        let (pods, active) = (pod_uids(office), office.active_pod().unwrap());
+        let (namespace, client) = office.client().unwrap();
+        // The pod's address is the call's Contact, to which a phone sends its BYE.
+        let contact = SocketAddrV4::new(office.serving_address().unwrap(), SIP_PORT);
+        let call = Call::begin(&namespace, client, contact, "100").unwrap();
+        let _upgrade = begin();
+        let draining = office.watcher.wait_until("a drain", WAIT_TIMEOUT, |view| {
+            let state = view.status.switchover.as_ref().map(|one| one.state);
+            state == Some(SwitchoverState::Draining)
+                && view
+                    .status
+                    .active
+                    .as_ref()
+                    .is_some_and(|name| *name != active.name)
+        });
+        assert_eq!(
+            draining.unwrap().status.upgrade,
+            Some(UpgradeState::Rolling)
+        );
+        call.hang_up().unwrap();
+        wait_pods_replaced(office, &pods).unwrap();
+        assert_eq!(office.wait_healthy().unwrap().status.upgrade, None);
+    }
+
+    /// The upgrade has given it none, and says how it gets them.
+    fn get_volumes_by_the_patch(office: &TestCluster) {
+        let claims = || {
+            office
+                .cluster
+                .kubectl(&["get", "pvc", "--namespace", NAMESPACE, "--output=name"])
+        };
+        assert_eq!(claims().unwrap(), "");
+        let status = office.wait_healthy().unwrap().status;
+        assert_eq!(status.problem.as_deref(), Some(NO_VOLUMES));
+        let warning = status.conditions.iter().find(|it| it.type_ == NO_VOLUMES);
+        let command = warning.unwrap().message.split_once("kubectl ").unwrap().1;
+        let command = command.split_once("'. ").unwrap().0.replace('\'', "");
+        let (pods, (namespace, client)) = (pod_uids(office), office.client().unwrap());
+        let mut call =
+            Call::begin_with_audio(&namespace, client, office.service().unwrap(), "100").unwrap();
+        office
+            .cluster
+            .kubectl(&command.split(' ').collect::<Vec<_>>())
+            .unwrap();
+        call.wait_reinvite(WAIT_TIMEOUT).unwrap();
+        wait_pods_replaced(office, &pods).unwrap();
+        assert_eq!(office.wait_healthy().unwrap().status.problem, None);
+        assert_eq!(claims().unwrap().lines().count(), 2);
+        call.hang_up().unwrap();
     }
 
     fn upgrade_and_go_back(release: Release, version: &str) {
@@ -131,7 +168,11 @@ mod extended {
         let office = &TestCluster::watch(Cluster::attach().unwrap()).unwrap();
         office.wait_healthy().unwrap();
         console(office, &office.active().unwrap(), "database put CF 100 200").unwrap();
+        let mailbox =
+            || folder_of(office, &office.active().unwrap(), "/var/spool/asterisk").unwrap();
+        write_file(&mailbox(), MESSAGE, "[message]\n").unwrap();
         let assert_runs = |version: &str| {
+            assert!(mailbox().join(MESSAGE).exists());
             let images = "--output=jsonpath={.items[*].spec.initContainers[0].image}";
             let images = cluster.kubectl(&["get", "pods", "--namespace", NAMESPACE, images]);
             assert_eq!(images.unwrap().matches(version).count(), 2);
@@ -141,6 +182,10 @@ mod extended {
         };
         roll_during_a_call(office, || install_chart(cluster).unwrap());
         assert_runs(env!("CARGO_PKG_VERSION"));
+        if version == "0.5.0" {
+            get_volumes_by_the_patch(office);
+            assert_runs(env!("CARGO_PKG_VERSION"));
+        }
         roll_during_a_call(office, install_old);
         assert_runs(version);
     }

@@ -15,7 +15,7 @@ use pbx_crds::switchover::SwitchoverStrategy;
 
 use super::ValidatedCluster;
 
-pub use self::volumes::{LIB_VOLUME, SEED_DIR, SPOOL_VOLUME};
+pub use self::volumes::{LIB_VOLUME, LOG_VOLUME, SEED_DIR, SPOOL_VOLUME};
 
 /// The pod's termination grace period; the guard gets the same value.
 const GRACE_SECONDS: i64 = 30;

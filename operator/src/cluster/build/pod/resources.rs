@@ -8,8 +8,10 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::{ValidatedCluster, volumes};
 use crate::cluster::quantity::amount;
 
-/// The CPU request sets the container's share under contention.
+/// Without a request a container has the kernel's lowest weight (2, against a task's 1024), so its calls would stall whenever the machine is busy.
 const ASTERISK_CPU: &str = "250m";
+/// An idle one uses 55 MiB. A machine that is short of memory first evicts the pods that use more than they request.
+const ASTERISK_MEMORY: &str = "64Mi";
 /// Beats and votes must not wait for an Asterisk that starts beside them.
 const SIDECAR_CPU: &str = "250m";
 /// Memory for the sidecar process: 10 MiB normally, with a measured peak of 216 MiB while it reads a 16 MiB configuration.
@@ -18,7 +20,7 @@ const SIDECAR_MIB: u32 = 256;
 type Amounts = BTreeMap<String, Quantity>;
 
 pub fn asterisk(cluster: &ValidatedCluster) -> ResourceRequirements {
-    with_cpu_request(cluster.resources.clone().unwrap_or_default())
+    with_requests(cluster.resources.clone().unwrap_or_default())
 }
 
 /// Files that the sidecar writes to in-memory volumes count against its memory limit. No CPU limit: throttling would pause the heartbeats.
@@ -83,20 +85,17 @@ fn with_overrides(
     }
 }
 
-/// Adds a CPU request unless the user set one, or a limit, which implies a request. Without a request a container has the kernel's lowest weight (2,
-/// against a task's 1024), so its calls would stall whenever the machine is busy.
-fn with_cpu_request(resources: ResourceRequirements) -> ResourceRequirements {
-    let has_cpu =
-        |list: &Option<Amounts>| list.as_ref().is_some_and(|list| list.contains_key("cpu"));
-    if has_cpu(&resources.requests) || has_cpu(&resources.limits) {
-        return resources;
+/// Adds Asterisk's request for each kind of which the user has set no request, and no limit, which implies one.
+fn with_requests(mut resources: ResourceRequirements) -> ResourceRequirements {
+    for (kind, amount) in [("cpu", ASTERISK_CPU), ("memory", ASTERISK_MEMORY)] {
+        if !resources.limits.iter().any(|it| it.contains_key(kind)) {
+            let requests = resources.requests.get_or_insert_default();
+            requests
+                .entry(kind.into())
+                .or_insert(Quantity(amount.into()));
+        }
     }
-    let mut requests = resources.requests.unwrap_or_default();
-    requests.insert("cpu".into(), Quantity(ASTERISK_CPU.into()));
-    ResourceRequirements {
-        requests: Some(requests),
-        ..resources
-    }
+    resources
 }
 
 #[cfg(test)]
@@ -107,18 +106,18 @@ mod tests {
         serde_yaml::from_str(resources).unwrap()
     }
 
-    fn cpu_request(resources: &str) -> Option<String> {
-        let requests = with_cpu_request(parse(resources)).requests?;
-        requests.get("cpu").map(|cpu| cpu.0.clone())
-    }
-
     #[test]
-    fn container_always_has_a_cpu_request() {
-        let ours = Some(ASTERISK_CPU.to_owned());
-        assert_eq!(cpu_request("{}"), ours);
-        assert_eq!(cpu_request("{requests: {memory: 1Gi}}"), ours);
-        assert_eq!(cpu_request("{requests: {cpu: 2}}").as_deref(), Some("2"));
-        assert_eq!(cpu_request("{limits: {cpu: 2}}"), None);
+    fn asterisk_always_requests_processor_time_and_memory() {
+        for (users, expected) in [
+            ("{}", "{requests: {cpu: 250m, memory: 64Mi}}"),
+            ("{requests: {cpu: 2}}", "{requests: {cpu: 2, memory: 64Mi}}"),
+            (
+                "{limits: {memory: 1Gi}}",
+                "{requests: {cpu: 250m}, limits: {memory: 1Gi}}",
+            ),
+        ] {
+            assert_eq!(with_requests(parse(users)), parse(expected));
+        }
     }
 
     #[test]

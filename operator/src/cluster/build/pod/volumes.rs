@@ -25,7 +25,8 @@ pub const LIB_VOLUME: &str = "asterisk-lib";
 pub const SPOOL_VOLUME: &str = "asterisk-spool";
 const SPOOL_DIR: &str = "/var/spool/asterisk";
 const LIB_DIR: &str = "/var/lib/asterisk";
-const LOG_VOLUME: &str = "asterisk-log";
+/// Becomes /var/log/asterisk, where Asterisk also keeps call records in SQLite.
+pub const LOG_VOLUME: &str = "asterisk-log";
 const LOG_DIR: &str = "/var/log/asterisk";
 const TOKEN_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const LAST_GOOD_VOLUME: &str = "last-good";
