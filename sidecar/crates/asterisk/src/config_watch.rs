@@ -20,10 +20,13 @@ use tokio::task::spawn_blocking;
 
 use super::config::Snapshot;
 use super::{BuiltConfig, Settings, config, configure, user_dirs};
+use crate::config::write_back::WriteBack;
 
 /// The polling interval.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// A save has ended when its file has rested so long.
+const SAVE_PAUSE: Duration = Duration::from_millis(400);
 /// Each failure is a line in the log.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
 /// As deep as the files of a snapshot.
@@ -88,40 +91,80 @@ async fn watch_since<E>(
     }
 }
 
-/// Polls the current `snapshot`, and sends an `event` with its problem, if any, whenever it or its files have changed.
+/// Follows the current `snapshot`, and sends an `event` with its problem, if any, whenever it or its files have changed. What Asterisk saves there is
+/// written into `managed_dir` while that is given.
 pub async fn watch_snapshot<E>(
     node: String,
     mut snapshot: watch::Receiver<Option<Arc<Snapshot>>>,
+    mut managed_dir: watch::Receiver<Option<PathBuf>>,
     sender: mpsc::Sender<E>,
     event: fn(Option<Problem>) -> E,
 ) {
-    let (mut known, mut gate, mut watched) = (Vec::new(), PollGate::default(), None);
+    let (mut known, mut gate, mut is_watched) = (Vec::new(), PollGate::default(), false);
+    let (mut followed, mut is_due) = (None::<WriteBack>, true);
     loop {
-        let current = snapshot.latest_and_update();
+        let (current, folder) = (
+            snapshot.latest_and_update(),
+            managed_dir.latest_and_update(),
+        );
         if let Some(current) = current {
-            let (log, copies) = (current.log_channel(), current.copies());
-            let may_differ = gate.take_change() || watched.as_ref() != Some(&copies);
+            let (node, is_forced) = (node.clone(), std::mem::take(&mut is_due));
+            let may_differ = gate.take_change() || is_forced || !is_watched;
             let looked = spawn_blocking(move || {
-                log.trim();
-                may_differ.then(|| watched_stamps(&copies))
+                current.log_channel().trim();
+                let mut write_back = followed.unwrap_or_else(|| WriteBack::new(current.clone()));
+                if write_back.snapshot.path != current.path {
+                    // Asterisk may have saved into the former one until a moment ago.
+                    if settled_stamps(&write_back.snapshot.copies()).is_some() {
+                        write_back.run(folder.as_deref());
+                    }
+                    write_back = WriteBack::new(current.clone());
+                }
+                let mut problem = None;
+                is_watched &= !may_differ;
+                if may_differ
+                    && let Some((found, is_each_watched)) = settled_stamps(&current.copies())
+                {
+                    is_watched = is_each_watched;
+                    if is_forced || found != known {
+                        let kept = write_back.run(folder.as_deref());
+                        problem =
+                            Some(current.overwritten(&node, found.iter().map(|it| &*it.0), &kept));
+                    }
+                    known = found;
+                }
+                (Some(write_back), known, is_watched, problem)
             });
-            let looked = looked.await.expect("looking at files does not panic");
-            let is_watched = looked.as_ref().is_none_or(|(_, is_watched)| *is_watched);
-            watched = is_watched.then(|| current.copies());
-            if let Some((found, _)) = looked.filter(|(found, _)| *found != known) {
-                known.clone_from(&found);
-                let node = node.clone();
-                let problem = spawn_blocking(move || {
-                    current.overwritten(&node, found.iter().map(|stamp| &*stamp.0))
-                });
-                let problem = problem.await.expect("comparing files does not panic");
+            let problem;
+            (followed, known, is_watched, problem) =
+                looked.await.expect("looking at files does not panic");
+            if let Some(problem) = problem {
                 let _ = sender.send(event(problem)).await;
             }
         }
+        let is_kept = managed_dir.latest().is_some();
         tokio::select! {
-            changed = snapshot.changed() => if changed.is_err() { return },
+            changed = snapshot.changed() => if changed.is_err() { return } else { is_due = true },
+            Ok(()) = managed_dir.changed() => is_due = true,
+            () = gate.wait(SETTLE_TIME, true), if is_kept && is_watched => is_watched = false,
             () = sleep_coalesced(POLL_INTERVAL) => {}
         }
+    }
+}
+
+/// The [`watched_stamps`] once no file is being written: Asterisk empties a file that it saves, and opens it again for each line. Blocks.
+fn settled_stamps(dirs: &[PathBuf]) -> Option<(Vec<FileStamp>, bool)> {
+    let began = std::time::Instant::now();
+    loop {
+        let (found, is_watched) = watched_stamps(dirs);
+        let is_fresh = |time: SystemTime| time.elapsed().is_ok_and(|age| age < SAVE_PAUSE);
+        if !found.iter().filter_map(|it| it.2).any(is_fresh) {
+            return Some((found, is_watched));
+        }
+        if began.elapsed() > POLL_INTERVAL {
+            return None;
+        }
+        std::thread::sleep(SAVE_PAUSE / 4);
     }
 }
 

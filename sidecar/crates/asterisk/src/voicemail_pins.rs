@@ -207,16 +207,10 @@ fn write_through(folder: &Path, mailbox: &Path, pin: &str) -> io::Result<()> {
     let Some((name, text)) = with_pin(folder, mailbox, pin) else {
         return Ok(());
     };
-    let (path, next) = (folder.join(name), folder.join(".pbx-ha-pin"));
-    let metadata = fs::symlink_metadata(&path)?;
-    if metadata.is_symlink() {
+    if fs::symlink_metadata(folder.join(&name))?.is_symlink() {
         return Ok(());
     }
-    let mut file = fs::create(&next)?;
-    file.set_permissions(metadata.permissions())?;
-    file.write_all(&text)?;
-    file.sync_all()?;
-    fs::rename(next, path)
+    crate::config::write_back::replace_file(folder, name.as_ref(), &text)
 }
 
 /// Neither follows a link nor waits for a pipe: the sidecar may have more rights than Asterisk, whose folder this is.

@@ -8,7 +8,7 @@ use pbx_asterisk::config_watch;
 use pbx_asterisk::local_files::LocalFiles;
 use pbx_asterisk::voicemail_pins::{self, PinInputs};
 use pbx_crds::report::Problem;
-use pbx_support::watch::Latest as _;
+use pbx_support::watch::{Latest as _, Publish as _};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
@@ -22,6 +22,8 @@ use crate::controller::context::Context;
 #[derive(Default)]
 pub(crate) struct AsteriskWrites {
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
+    /// `asterisk.managedDir`, while this node is active.
+    managed_dir: watch::Sender<Option<std::path::PathBuf>>,
     pin_inputs: watch::Sender<Option<PinInputs>>,
     overwritten: Option<Problem>,
     pin_problem: Option<Problem>,
@@ -44,6 +46,7 @@ impl AsteriskWrites {
         spawn_local(config_watch::watch_snapshot(
             context.config.node.clone(),
             self.snapshot.subscribe(),
+            self.managed_dir.subscribe(),
             context.task_events.clone(),
             |problem| TaskEvent::Configuration(ConfigurationEvent::Overwritten(problem)),
         ));
@@ -80,6 +83,10 @@ impl AsteriskWrites {
                 .snapshot
                 .send_replace(Some(Arc::new(snapshot.clone())));
         }
+        let managed_dir = context.config.file.asterisk.managed_dir.as_ref();
+        writes
+            .managed_dir
+            .publish(managed_dir.filter(|_| context.is_active()).cloned());
         let may_write = context.is_active() && configs.settled().is_some();
         let could_write = writes
             .pin_inputs

@@ -176,6 +176,7 @@ fn unpack_changing(
     change(snapshot::STANDBY, &mut role_files.standby)?;
     let (transports, _) = super::read_pjsip(&role_files.active).unwrap_or_default();
     let analysis = Analysis {
+        writable: Files::new(),
         transports,
         warnings: Vec::new(),
         invalid_files: Vec::new(),

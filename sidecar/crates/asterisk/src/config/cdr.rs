@@ -31,15 +31,24 @@ pub enum CdrWait {
 
 pub(super) fn wait(files: &Files) -> CdrWait {
     let cdr = load(files, CDR_CONF);
-    let has_options = |tree: Tree| tree.sections.iter().any(|it| !it.variables.is_empty());
-    let mut backends = SERVER_BACKENDS.into_iter().map(|file| load(files, file));
-    let has_server = cdr.section("radius").is_some() || backends.any(has_options);
+    let has_server = cdr.section("radius").is_some() || has_options(files, &SERVER_BACKENDS);
     let has_own_thread = is_batched(&cdr) && !option(&cdr, "scheduleronly").is_some_and(is_true);
     if has_server && !has_own_thread {
         CdrWait::ForServer
     } else {
         CdrWait::Local
     }
+}
+
+fn has_options(files: &Files, names: &[&str]) -> bool {
+    let mut trees = names.iter().map(|name| load(files, name));
+    trees.any(|tree| tree.sections.iter().any(|it| !it.variables.is_empty()))
+}
+
+/// Whether a database or a file of the owner's own layout gets the records.
+pub(super) fn has_backend_beside_csv(files: &Files) -> bool {
+    has_options(files, &SERVER_BACKENDS)
+        || has_options(files, &["cdr_custom.conf", "cdr_sqlite3_custom.conf"])
 }
 
 /// How long Asterisk may collect records before it writes them.

@@ -53,6 +53,7 @@ const ODBC_USERS: [(&str, &str, bool); 7] = [
 
 /// What a configuration keeps in databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Databases {
     /// Each connection that is in use.
     pub connections: Vec<Connection>,
@@ -62,6 +63,8 @@ pub struct Databases {
     pub batch_time: Duration,
     /// What the CDR engine waits for.
     pub cdr_wait: CdrWait,
+    /// A database or a file of the owner's own layout gets the call records.
+    pub has_cdr_beside_csv: bool,
     /// Each table of extconfig.conf. One may be locked while its connection answers.
     pub tables: Vec<Table>,
     /// Asterisk resolves the hosts of `identify` objects at every request.
@@ -131,6 +134,7 @@ impl Databases {
             found.shared = SharedTables::read(active, standby);
         }
         found.cdr_wait = cdr::wait(active);
+        found.has_cdr_beside_csv = cdr::has_backend_beside_csv(active);
         let is_hidden = |store| found.shared.has_aors() && realtime_family(store).is_some();
         let stores = Stores::read(active);
         found.standby_has_stored_aors = stores

@@ -21,7 +21,7 @@
 //! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
-//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot),
+//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `write_back.rs`, `saved_change.rs` and `overwritten.rs` (writes into a snapshot),
 //! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk),
 //! `named_files.rs` (programs, sounds and certificates that they call for), `unexpanded_env.rs` (`ENV()` that stays text), `error.rs`.
 //! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced).
@@ -77,6 +77,7 @@ mod replacements;
 mod restart;
 mod run_user;
 mod sample_filter;
+mod saved_change;
 mod secret;
 mod shared_tables;
 mod snapshot;
@@ -92,6 +93,7 @@ mod trunks_static;
 mod unexpanded_env;
 mod verified;
 mod voicemail;
+pub mod write_back;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -198,6 +200,19 @@ pub struct BuildInputs {
 }
 
 impl BuildInputs {
+    /// Those of the built files whose change could be written back.
+    fn writable(&self, built: &sources::Files) -> sources::Files {
+        let version = self.managed.as_ref().and(self.user_dirs.first());
+        let is_managed = |name: &String| {
+            let has_it = |folder: &PathBuf| folder.join(name).is_file();
+            version.is_some_and(has_it) && !self.user_dirs.iter().skip(1).any(has_it)
+        };
+        let managed = built.iter().filter(|(name, _)| is_managed(name));
+        managed
+            .map(|(name, bytes)| (name.clone(), bytes.clone()))
+            .collect()
+    }
+
     fn sources(&self) -> Result<sources::Sources, ConfigError> {
         let (Some(replacements), [managed, others @ ..]) = (&self.managed, &self.user_dirs[..])
         else {
@@ -358,6 +373,7 @@ fn build_from(
         source,
     })?;
     let analysis = snapshot::Analysis {
+        writable: inputs.writable(&role_files.active),
         transports,
         warnings,
         invalid_files,

@@ -1,4 +1,4 @@
-//! Finds the files of a snapshot that were written after it was built: by `dialplan save`, AMI's `UpdateConfig`, a script or an editor. Only this
+//! Finds the files of a snapshot that were written after it was built, and whose change `write_back.rs` has not kept: on a standby, or by root. Only this
 //! node has such a change, and the next snapshot lacks it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,11 +46,13 @@ impl Snapshot {
         [ACTIVE, STANDBY].map(|copy| self.path.join(copy))
     }
 
-    /// The problem of files that were changed, removed or added. `found` are the paths of all that is in the snapshot now.
+    /// The problem of files that were changed, removed or added. `found` are the paths of all that is in the snapshot now, and `kept` the
+    /// names of those whose change is kept.
     pub fn overwritten<'a>(
         &self,
         node: &str,
         found: impl Iterator<Item = &'a Path>,
+        kept: &BTreeSet<String>,
     ) -> Option<Problem> {
         let built = &self.checksums.0;
         let is_changed = |(path, built): &(&PathBuf, &u64)| {
@@ -68,7 +70,8 @@ impl Snapshot {
                 .display()
                 .to_string()
         };
-        let names: BTreeSet<_> = changed.map(name).chain(added.map(name)).collect();
+        let names = changed.map(name).chain(added.map(name));
+        let names: BTreeSet<_> = names.filter(|it| !kept.contains(it)).collect();
         let shown: Vec<_> = names
             .iter()
             .take(MAX_FILES_SHOWN)
@@ -82,7 +85,7 @@ impl Snapshot {
             reason: CONFIG_OVERWRITTEN.into(),
             message: format!(
                 "{}{more} changed in {} on {node}, as by 'dialplan save' or UpdateConfig; no other node has that change, and it will be lost: \
-                 put it into your own files (the ConfigMap, or userDirs on every server)",
+                 put it into your own files",
                 shown.join(", "),
                 self.config_dir.display(),
             ),

@@ -5,8 +5,8 @@
 //! (`is_restricted_file` in main/manager.c). Nothing else beside the snapshots may have such a name. Release 0.1.0 named the folder `<hash>`.
 //! Files with placeholders give a folder whose hash is this node's own (`template.rs`).
 //!
-//! A snapshot is written under a temporary name and then renamed, so it is never seen incomplete. Asterisk modifies some files in place (`dialplan
-//! save`, `UpdateConfig`). So snapshots share no files, and an existing snapshot is compared with its inputs before reuse, unless it is in
+//! A snapshot is written under a temporary name and then renamed, so it is never seen incomplete. With `asterisk.managedDir` Asterisk may modify files in place
+//! (`write_back.rs`). So snapshots share no files, and an existing snapshot is compared with its inputs before reuse, unless it is in
 //! use. Within a snapshot, identical files are hard links: switching copies changes nothing for the modules that read them, and keeps Asterisk's
 //! modifications.
 //!
@@ -112,11 +112,14 @@ pub struct Snapshot {
     pub message_storage: MessageStorage,
     /// The files as they were built.
     pub checksums: Arc<Checksums>,
+    /// The active's files that Asterisk may save, as they were built.
+    pub writable: Arc<std::collections::BTreeMap<String, Vec<u8>>>,
 }
 
 /// Results of analysing the files, which are not stored on disk.
 #[derive(Debug)]
 pub(super) struct Analysis {
+    pub(super) writable: Files,
     pub(super) transports: Vec<Transport>,
     pub(super) warnings: Vec<String>,
     pub(super) invalid_files: Vec<InvalidFile>,
@@ -260,7 +263,12 @@ pub(super) fn write(
         if is_in_use || matches_disk(&role_files, &path) {
             return Ok(());
         }
-        write_new(&role_files, template, out_dir, &folder)
+        write_new(
+            (&role_files, &analysis.writable),
+            template,
+            out_dir,
+            &folder,
+        )
     });
     written.map_err(|source| ConfigError::Write {
         path: path.clone(),
@@ -286,6 +294,7 @@ pub(super) fn write(
         configured_pins: ConfiguredPins::read(&role_files.active).map(Arc::new),
         message_storage: MessageStorage::read(&role_files.active),
         checksums: Arc::new(Checksums::of(&role_files.active, &role_files.standby)),
+        writable: Arc::new(analysis.writable),
         contacts: ContactPlan {
             ari_endpoint: analysis.ari_endpoint,
             unqualified_aors: Arc::new(role_files.unqualified_aors),
@@ -355,14 +364,14 @@ fn matches_disk(role_files: &RoleFiles, path: &Path) -> bool {
 }
 
 fn write_new(
-    role_files: &RoleFiles,
+    (role_files, writable): (&RoleFiles, &Files),
     template: Option<&Template>,
     out_dir: &Path,
     folder: &str,
 ) -> io::Result<()> {
     let building = out_dir.join(format!(".{folder}{PARTIAL}"));
     let in_use = linked_folder(out_dir, CURRENT).map(|name| out_dir.join(name));
-    let written = write_copies(role_files, &building, in_use.as_deref()).and_then(|()| {
+    let written = write_copies(role_files, writable, &building, in_use.as_deref()).and_then(|()| {
         template.map_or(Ok(()), |template| template.write(&building))?;
         remove(&out_dir.join(folder))?;
         fs::rename(&building, out_dir.join(folder))
@@ -374,18 +383,23 @@ fn write_new(
     written
 }
 
-fn write_copies(role_files: &RoleFiles, building: &Path, in_use: Option<&Path>) -> io::Result<()> {
+fn write_copies(
+    role_files: &RoleFiles,
+    writable: &Files,
+    building: &Path,
+    in_use: Option<&Path>,
+) -> io::Result<()> {
     make_dir(building)?;
     let (active, standby) = (building.join(ACTIVE), building.join(STANDBY));
     let before = |copy: &str| in_use.map(|in_use| in_use.join(copy));
     write_files(
-        &role_files.active,
+        (&role_files.active, writable),
         &active,
         before(ACTIVE).as_deref(),
         |_, _| None,
     )?;
     write_files(
-        &role_files.standby,
+        (&role_files.standby, &Files::new()),
         &standby,
         before(STANDBY).as_deref(),
         |name, bytes| {
@@ -405,7 +419,7 @@ fn remove(dir: &Path) -> io::Result<()> {
 /// Writes the files, or hard-links those for which `identical` returns an identical file. A file unchanged from `before` keeps its mtime: Asterisk detects
 /// changes by size and mtime, and may hang if it needlessly restarts its TLS transports.
 fn write_files(
-    files: &Files,
+    (files, writable): (&Files, &Files),
     dir: &Path,
     before: Option<&Path>,
     identical: impl Fn(&str, &[u8]) -> Option<PathBuf>,
@@ -422,7 +436,11 @@ fn write_files(
                 .create_new(true)
                 .mode(0o600)
                 .open_confined(&path)?;
-            file.set_permissions(Permissions::from_mode(mode_of(name, bytes)))?;
+            file.set_permissions(Permissions::from_mode(mode_of(
+                name,
+                bytes,
+                writable.contains_key(name),
+            )))?;
             io::Write::write_all(&mut file, bytes)?;
             let same = before.map(|before| before.join(name));
             if let Some(time) = same.and_then(|same| mtime_if_equal(&same, bytes)) {
@@ -441,11 +459,12 @@ fn mtime_if_equal(path: &Path, bytes: &[u8]) -> Option<SystemTime> {
     metadata.modified().ok().filter(|_| is_same)
 }
 
-/// Asterisk may write its files (`UpdateConfig`) also as another user than the sidecar, except what it reads or runs before it gives up root:
+/// A save whose change would be lost fails. Asterisk may write the other files also as another user than the sidecar, except what it reads or runs before it gives up root:
 /// asterisk.conf, and scripts, which lie among the files for the dialplan and for `#exec`.
-fn mode_of(name: &str, bytes: &[u8]) -> u32 {
+fn mode_of(name: &str, bytes: &[u8], is_writable: bool) -> u32 {
     match name {
         _ if bytes.starts_with(b"#!") => 0o750,
+        _ if !is_writable => 0o440,
         "asterisk.conf" => 0o640,
         _ => 0o660,
     }

@@ -64,6 +64,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
     let files = sources::read_dir(&path.join(snapshot::ACTIVE)).ok()?;
     let standby = sources::read_dir(&path.join(snapshot::STANDBY)).unwrap_or_default();
     Some(Snapshot {
+        writable: Arc::default(),
         hash: record.hash,
         path,
         config_dir: snapshot::config_dir_of(out_dir),

@@ -265,8 +265,9 @@ fn files_written_into_a_snapshot_are_named_and_not_packed() {
     activate(&snapshot, true).unwrap();
     let [active, _] = snapshot.copies();
     let found = [".lock", "new.conf", "rtp.conf"].map(|name| active.join(name));
-    let problem =
-        |snapshot: &Snapshot| snapshot.overwritten("pbx-a", found.iter().map(PathBuf::as_path));
+    let problem = |snapshot: &Snapshot| {
+        snapshot.overwritten("pbx-a", found.iter().map(PathBuf::as_path), &[].into())
+    };
     assert_eq!(problem(&snapshot), None);
     for path in &found {
         fs::write(path, "[general]\n").unwrap();

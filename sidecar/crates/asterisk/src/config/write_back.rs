@@ -1,0 +1,86 @@
+//! With `asterisk.managedDir`: writes what the active's Asterisk saves into its built files, by `dialplan save` or AMI's `UpdateConfig`, into that
+//! folder too. From there it takes the way of any edit.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::sync::Arc;
+
+use pbx_support::fs;
+
+use super::saved_change::carry_over;
+use super::snapshot::{ACTIVE, Snapshot};
+use super::sources::Files;
+
+/// Follows the files of one snapshot.
+#[derive(Debug)]
+pub struct WriteBack {
+    /// The snapshot.
+    pub snapshot: Arc<Snapshot>,
+    /// What was last carried over of each file.
+    carried: Files,
+}
+
+impl WriteBack {
+    /// For a snapshot of which nothing was carried over yet.
+    pub fn new(snapshot: Arc<Snapshot>) -> Self {
+        Self {
+            snapshot,
+            carried: Files::new(),
+        }
+    }
+
+    /// Carries each new change over into `managed_dir`, if that is given. Returns the names of the changed files that lose nothing.
+    pub fn run(&mut self, managed_dir: Option<&Path>) -> BTreeSet<String> {
+        let (snapshot, mut kept) = (&self.snapshot, BTreeSet::new());
+        for (name, built) in snapshot.writable.iter() {
+            let Ok(saved) = fs::read(snapshot.path.join(ACTIVE).join(name)) else {
+                continue;
+            };
+            let before = self.carried.get(name).unwrap_or(built);
+            if saved != *before {
+                // Asterisk leaves an empty file if it dies in the middle of a save.
+                let Some(folder) = managed_dir.filter(|_| !saved.is_empty()) else {
+                    continue;
+                };
+                let written = fs::read(folder.join(name)).and_then(|users| {
+                    let text = carry_over(before, &saved, &users, &snapshot.config_dir);
+                    if text == users {
+                        Ok(())
+                    } else {
+                        replace_file(folder, Path::new(name), &text)
+                    }
+                });
+                if let Err(error) = written {
+                    tracing::warn!(name, %error, "a change that Asterisk has saved is not kept");
+                    continue;
+                }
+                tracing::info!(
+                    name,
+                    "audit: a change that Asterisk has saved is written into its folder"
+                );
+                self.carried.insert(name.clone(), saved);
+            }
+            kept.extend(self.carried.contains_key(name).then(|| name.clone()));
+        }
+        kept
+    }
+}
+
+/// Replaces a file of the managed folder at once, with its mode. A link is refused, since its target is not replicated.
+pub fn replace_file(folder: &Path, name: &Path, text: &[u8]) -> io::Result<()> {
+    let (path, next) = (folder.join(name), folder.join(".pbx-ha-saved"));
+    let metadata = fs::symlink_metadata(&path)?;
+    if metadata.is_symlink() {
+        return Err(io::Error::other("it is a link"));
+    }
+    let mut file = fs::create(&next)?;
+    file.set_permissions(metadata.permissions())?;
+    file.write_all(text)?;
+    file.sync_all()?;
+    if rustix::process::geteuid().is_root() {
+        use std::os::unix::fs::MetadataExt as _;
+        fs::lchown(&next, Some(metadata.uid()), Some(metadata.gid()))?;
+    }
+    fs::rename(next, path)
+}
