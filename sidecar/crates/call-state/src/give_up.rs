@@ -76,6 +76,8 @@ pub enum Unconnected {
     NotReplayable,
     /// It was replayed once, and may be the cause of the crash.
     ReplayedBefore,
+    /// Its dialplan has had an outside effect, which a replay would repeat.
+    OutsideEffect,
     /// No node has seen the caller for so long that it may have given up.
     Unconfirmed,
     /// The new PBX has refused the replay, or has not responded.
@@ -94,6 +96,7 @@ impl Unconnected {
         match self {
             Self::NotReplayable => "NotReplayable",
             Self::ReplayedBefore => "ReplayedBefore",
+            Self::OutsideEffect => "OutsideEffect",
             Self::Unconfirmed => "Unconfirmed",
             Self::ReplayFailed => "ReplayFailed",
             Self::NoDirectCaller => "NoDirectCaller",

@@ -71,6 +71,7 @@ pub struct Batch {
 
 /// A channel's call and state, as reported by the PBX.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct ChannelUpdate {
     /// The name of the call, which all channels of a conversation share.
     pub linkedid: Box<str>,
@@ -88,6 +89,8 @@ pub struct ChannelUpdate {
     pub is_in_queue: bool,
     /// It still rings, for the channel with this unique ID. `linkedid` is Asterisk's then.
     pub dialled_by: Option<Box<str>>,
+    /// A step with an outside effect may have begun since its first.
+    pub has_had_effect: bool,
 }
 
 impl ChannelUpdate {
@@ -610,8 +613,8 @@ impl LegStore {
     }
 
     /// Forgets the calls that the previous active drains. Calls that it had itself recovered are kept: their phones send to the VIP, which has
-    /// moved.
-    pub fn forget_draining_calls(&mut self) {
+    /// moved. Returns the address at which the PBX has each of the others.
+    pub fn forget_draining_calls(&mut self) -> BTreeMap<String, std::net::SocketAddr> {
         let is_draining = |entry: &&Entry| {
             let leg = &entry.leg;
             !entry.is_local
@@ -621,10 +624,13 @@ impl LegStore {
                 && !leg.is_recovering
         };
         let draining = self.entries.values().filter(is_draining);
-        let names: Vec<String> = draining.map(|entry| entry.leg.name()).collect();
-        for name in names {
-            self.end(&name);
+        let draining: BTreeMap<_, _> = draining
+            .map(|it| (it.leg.name(), it.leg.local_address))
+            .collect();
+        for name in draining.keys() {
+            self.end(name);
         }
+        draining
     }
 
     /// Claims a lost leg for recovery by this node's PBX.

@@ -80,6 +80,9 @@ pub struct RingingChannel {
     /// The ARI application in which a caller is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stasis_application: Option<Box<str>>,
+    /// A replay would repeat an outside effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_had_effect: bool,
 }
 
 impl RingingChannel {
@@ -170,6 +173,7 @@ impl Ringing {
             endpoint,
             linkedid: snapshot.map_or(&update.linkedid, |it| &it.linkedid).clone(),
             dialled_by: update.dialled_by.clone(),
+            has_had_effect: update.has_had_effect,
             application: application.filter(|_| is_queued || connects).cloned(),
             snapshot: snapshot
                 .filter(|_| connects || update.dialled_by.is_some())

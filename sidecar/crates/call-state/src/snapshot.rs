@@ -91,9 +91,20 @@ pub struct ChannelSnapshot {
     pub queue_call: Option<QueueCall>,
     /// The caller waits while its partner consults, by the feature `atxfer`, in the call of this name.
     pub held_by: Option<Box<str>>,
-    /// What ARI has muted, as far as the door has seen it.
+    /// What ARI, AMI or an AGI script has muted, as far as the sidecar has seen it.
     #[serde(skip_serializing_if = "Mute::is_none")]
     pub mute: Mute,
+}
+
+impl ChannelSnapshot {
+    /// Whether a program has muted it, or its dialplan has written `MUTEAUDIO`.
+    pub fn may_be_muted(&self) -> bool {
+        !self.mute.is_none()
+            || self
+                .variables
+                .iter()
+                .any(|(name, _)| name.starts_with("MUTEAUDIO("))
+    }
 }
 
 /// Whether a channel's dialplan has turned its call record off, with a value that `ast_true` takes.

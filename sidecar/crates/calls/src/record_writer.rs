@@ -39,7 +39,8 @@ const STEPS: [(&str, &str); 4] = [
     ),
     ("Set", "CDR(userfield)=${PBXHA_RECORD}"),
     ("Set", "CHANNEL(userfield)=${PBXHA_RECORD}"),
-    ("Answer", ""),
+    // Asterisk reads the 0 as a delay. The collector of call records reads the rest, as `lastdata`.
+    ("Answer", "0 billsec=${PBXHA_BILLSEC}"),
 ];
 
 #[derive(Debug)]
@@ -221,6 +222,7 @@ async fn write_cdr(ami: &Ami, cdr: &Cdr) -> Result<(), AmiError> {
             "Variable",
             &format!("PBXHA_RECORD=linkedid={linkedid} answer={answered_at} billsec={seconds}"),
         ),
+        ("Variable", &format!("PBXHA_BILLSEC={seconds}")),
         // A Local channel has two halves, and this one would have a record too.
         ("Variable", "CDR_PROP(disable)=1"),
         ("Variable", &format!("PBXHA_FIELD={field}")),

@@ -19,6 +19,8 @@ pub struct CallSurvey {
     summary: CallSummary,
     /// Behind a Service nothing resets a phone's connection, so its call can end at a takeover.
     loses_connections: bool,
+    /// A back end gets the records whose `billsec` nobody corrects after a takeover.
+    splits_records: bool,
 }
 
 impl CallSurvey {
@@ -30,6 +32,17 @@ impl CallSurvey {
         let (booted, summary) = (asterisk.booted().cloned(), context.call_summary());
         let loses_connections =
             context.config.settings.traffic_needs_api && context.config.vip_plan.is_none();
+        // A GUI's service corrects its table.
+        let splits_records = !context
+            .config
+            .file
+            .services
+            .iter()
+            .any(|it| it.name == "gui")
+            && asterisk
+                .config
+                .current()
+                .is_some_and(|it| it.snapshot.databases.has_cdr_beside_csv);
         async move {
             let fragile = drain::fragile_calls(&booted?.ami).await.ok()?;
             let summary = tokio::time::timeout(SUMMARY_TIMEOUT, summary).await.ok()?;
@@ -37,6 +50,7 @@ impl CallSurvey {
                 fragile,
                 summary,
                 loses_connections,
+                splits_records,
             })
         }
     }
@@ -81,6 +95,12 @@ impl CallSurvey {
             (
                 summary.legs_with_connection * u32::from(self.loses_connections),
                 "over TCP, TLS or a websocket",
+            ),
+            (summary.muted, "with a muted party"),
+            (summary.recorded, "being recorded"),
+            (
+                fragile.of_all * u32::from(self.splits_records),
+                "whose call record would be split",
             ),
             (fragile.in_voicemail, "in voicemail, or recording a message"),
             (fragile.unanswered, "not yet answered"),

@@ -141,6 +141,17 @@ impl Controller {
         !context.config.file.services.is_empty() && context.best_standby().is_some_and(lacks)
     }
 
+    /// The same for all data. Such a successor would answer with old call forwards, and without the newest messages and registrations.
+    pub(crate) fn successor_lacks_data(&self) -> bool {
+        let lacks = |seat: Seat| {
+            self.standby(seat.0.into())
+                .missing
+                .iter()
+                .any(|it| !it.is_of_service)
+        };
+        self.successor_lacks_service_data() || self.context.best_standby().is_some_and(lacks)
+    }
+
     fn planner_settings(&self) -> Settings {
         let (file, live) = (&self.context.config.file, self.settings.live());
         let built_config = self.asterisk.config.current();

@@ -26,18 +26,13 @@ impl Controller {
     /// Starts a requested or scheduled switchover. A refusal also appears in the status.
     pub(crate) fn begin_switchover(
         &mut self,
-        trigger: Trigger,
+        mut wish: Wish,
         to: Option<&str>,
-        strategy: Option<SwitchoverStrategy>,
         who: &str,
     ) -> Result<(), SwitchoverError> {
         let seat = to.map(|name| self.context.seat_of(name)).transpose();
         let among = seat.iter().flatten().map(|seat| usize::from(seat.0));
-        let wish = Wish {
-            trigger,
-            among: among.collect(),
-            strategy,
-        };
+        wish.among = among.collect();
         let (request, objection) = self.plan_request(wish, who);
         let refusal = seat.err().or(objection.map(Into::into));
         self.begin_or_refuse(request, refusal)

@@ -6,8 +6,9 @@ mod extended {
 
     use pbx_crds::calls::{CallOutcomes, CallsSpec};
     use pbx_tests::bare_hosts::PBX;
-    use pbx_tests::call::refused_status;
+    use pbx_tests::call::{Call, refused_status};
     use pbx_tests::cluster::wait_until;
+    use pbx_tests::ctl::pbxctl;
     use pbx_tests::maintenance::wait_for_other;
 
     use super::super::fixture::{Office, TIMEOUT, press};
@@ -55,6 +56,19 @@ exten => 60,1,Set(CONFBRIDGE(bridge,record_file)=board.sln)
  same => n,Set(CONFBRIDGE(bridge,record_conference)=yes)
  same => n,Set(CDR(recordingfile)=board.sln)
  same => n,ConfBridge(board,,speaker)
+exten => 70,1,Ringing()
+ same => n,Set(DB(begun/70)=yes)
+ same => n,Wait(60)
+exten => 71,1,Set(RESULT=${SET(DB(begun/71)=yes)}${SHELL(sleep 20)})
+exten => 72,1,Dial(Local/73@default)
+exten => 73,1,Set(DB(begun/73)=yes)
+ same => n,Wait(60)
+exten => 74,1,MixMonitor(early.sln)
+ same => n,Wait(2)
+ same => n,Answer()
+ same => n,Wait(60)
+exten => 81,1,Answer()
+ same => n,Echo()
 exten => _10X,1,Dial(PJSIP/${EXTEN},5)
 [pay]
 exten => s,1,Set(RESULT=${SET(DB(begun/${EXTEN})=yes)}${SHELL(sleep 20)})
@@ -110,6 +124,88 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
             "{channels}"
         );
         office.wait_printed("database show seen", &["/seen/OutsideEffect-"]);
+    }
+
+    #[test]
+    fn a_ringing_call_is_refused_if_its_replay_would_repeat_an_effect() {
+        let office = Office::start("ringEff", CallsSpec::default(), &FILES);
+        let (active, caller) = (office.active(), office.hosts.host(office.hosts.count() + 2));
+        std::thread::scope(|scope| {
+            let refused = ["70", "71", "72"].map(|it| {
+                scope.spawn(move || refused_status(&caller.path(), caller.address, PBX, it))
+            });
+            let harmless = scope.spawn(|| office.call("74"));
+            office.wait_printed("database show begun", &["/70 ", "/71 ", "/73 "]);
+            std::thread::sleep(Duration::from_millis(700));
+            office.hosts.kill_asterisk(active).unwrap();
+            assert_eq!(refused.map(|it| it.join().unwrap().unwrap()), [503; 3]);
+            harmless.join().unwrap().hang_up().unwrap();
+        });
+        wait_outcomes(&office, |it| {
+            (it.unanswered_recovered, it.unanswered_lost) == (1, 3)
+                && it.unanswered_reasons == ["OutsideEffect"]
+        });
+    }
+
+    #[test]
+    fn a_mute_by_ami_outlasts_moves_and_the_records_add_up() {
+        let office = Office::start("amiMute", CallsSpec::default(), &FILES);
+        let (mut call, began) = (office.call("81"), std::time::Instant::now());
+        let mute = |state| {
+            let channel = office.channel("PJSIP/anonymous-");
+            let headers = [
+                ("Channel", &*channel),
+                ("Direction", "in"),
+                ("State", state),
+            ];
+            assert!(office.ami("MuteAudio", &headers).contains("Success"));
+        };
+        let is_heard = |call: &Call| {
+            std::thread::sleep(Duration::from_secs(1));
+            call.take_audio_gap();
+            std::thread::sleep(Duration::from_secs(2));
+            call.take_audio_gap().unwrap() < Duration::from_millis(1500)
+        };
+        assert!(is_heard(&call));
+        mute("on");
+        assert!(!is_heard(&call));
+        office.fail_over(&mut [&mut call], 1);
+        assert!(!is_heard(&call));
+        let switch_over = |call: &mut Call| {
+            let active = office.wait_replicated();
+            std::thread::scope(|scope| {
+                scope.spawn(|| call.wait_reinvite(TIMEOUT).unwrap());
+                pbxctl(&office.hosts, active, &["switchover", "--yes"])
+                    .unwrap()
+                    .assert(0, &[]);
+            });
+        };
+        switch_over(&mut call);
+        assert!(!is_heard(&call));
+        mute("off");
+        switch_over(&mut call);
+        assert!(is_heard(&call));
+        call.hang_up().unwrap();
+
+        let (lasted, mut records) = (began.elapsed().as_secs(), String::new());
+        wait_until("four records", TIMEOUT, || {
+            records = pbxctl(&office.hosts, office.active(), &["records"])?.output;
+            Ok(records.lines().count() == 4)
+        })
+        .unwrap();
+        let billsec = |line: &str| {
+            line.split_once(",\"ANSWERED")?
+                .0
+                .rsplit(',')
+                .next()?
+                .parse::<u64>()
+                .ok()
+        };
+        let billed: u64 = records.lines().filter_map(billsec).sum();
+        assert!(
+            billed.abs_diff(lasted) <= 4,
+            "{billed} of {lasted} s:\n{records}"
+        );
     }
 
     fn names_and_a_recordings_id_still_work(office: &Office) {

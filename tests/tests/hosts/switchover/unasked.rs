@@ -15,7 +15,9 @@ mod extended {
 
     const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
     const DIALPLAN: &str = "exten => 500,1,Answer()\n same => n,AGI(/bin/sleep,600)\n\
-                            exten => 501,1,Answer()\n same => n,Record(/tmp/message.wav,0,0,q)\n";
+                            exten => 501,1,Answer()\n same => n,Record(/tmp/message.wav,0,0,q)\n\
+                            exten => 502,1,Answer()\n same => n,MixMonitor(/tmp/call.wav)\n same => n,Echo()\n\
+                            exten => 503,1,Answer()\n same => n,Set(MUTEAUDIO(in)=on)\n same => n,Echo()\n";
 
     fn settings(name: &str) -> BareSettings {
         let mut settings = vip_settings(name);
@@ -63,6 +65,19 @@ mod extended {
             let text = format!("[options]\nmaxcalls = {limit}\n");
             hosts.write_file(index, "asterisk.conf", &text).unwrap();
         }
+    }
+
+    #[test]
+    fn edit_waits_for_recorded_and_muted_calls() {
+        let hosts = BareHosts::start_with(settings("unaskRec")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let calls = ["502", "503"].map(|it| call(&hosts, it));
+        edit(&hosts, 500);
+        wait_message(&hosts, active, ": 1 with a muted party; 1 being recorded");
+        for call in calls {
+            call.hang_up().unwrap();
+        }
+        wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
     }
 
     #[test]

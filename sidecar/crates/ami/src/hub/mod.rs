@@ -12,6 +12,7 @@ mod dedicated;
 mod dialplan_events;
 mod dispatch;
 mod failed_login;
+pub mod mute;
 mod originate;
 mod originated;
 mod output;

@@ -79,6 +79,8 @@ pub(super) enum HubAction {
     Events,
     /// A keepalive ping.
     Ping,
+    /// Notes a client's mute.
+    Mute,
 }
 
 /// The message that an action is waiting for.
@@ -363,7 +365,7 @@ impl Upstream {
             }
             HubAction::Permissions => return self.on_permissions(message),
             HubAction::Events if !is_success => self.has_dialplan_events = None,
-            HubAction::Channels | HubAction::Events | HubAction::Ping => {}
+            HubAction::Channels | HubAction::Events | HubAction::Ping | HubAction::Mute => {}
         }
         Ok(())
     }
@@ -493,6 +495,15 @@ impl Upstream {
 
     /// Writes an action under an identifier of the hub's own.
     pub(super) fn send(&mut self, frame: &Frame<'_>, requester: Requester, stage: Stage) {
+        self.write(frame, requester, stage);
+        if let Some(note) = super::mute::note(frame)
+            && let Ok(note) = Frame::parse(&note)
+        {
+            self.write(&note, Requester::Hub(HubAction::Mute), Stage::Response);
+        }
+    }
+
+    fn write(&mut self, frame: &Frame<'_>, requester: Requester, stage: Stage) {
         let number = self.next_number;
         self.next_number += 1;
         let is_open = matches!(requester, Requester::Client(_)) && is_bare_ping(frame);

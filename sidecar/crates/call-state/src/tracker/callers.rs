@@ -240,6 +240,9 @@ impl Tracker {
             let kept = match ringing.invite().zip(self.recovery.relay_of(leg)) {
                 None => Err(Unconnected::NotReplayable),
                 Some(_) if ringing.was_replayed => Err(Unconnected::ReplayedBefore),
+                Some(_) if leg.ringing_channel().is_some_and(|it| it.has_had_effect) => {
+                    Err(Unconnected::OutsideEffect)
+                }
                 Some(_) if !is_confirmed => Err(Unconnected::Unconfirmed),
                 Some(kept) => Ok(kept),
             };

@@ -231,7 +231,7 @@ impl Tracker {
             self.takeover.promoted_at = now;
             self.gap.on_promoted(now, self.recovery.is_fenced());
             if self.source.take_is_draining() {
-                self.store.forget_draining_calls();
+                self.gap.draining = self.store.forget_draining_calls();
             }
             self.report_no_calls(now);
             self.on_pbx_lost(now, true);

@@ -3,7 +3,7 @@
 //! A 481 would make the phone hang up. The new PBX gives that answer to a request in an old dialog, so the fence holds back all its 481s while such
 //! dialogs exist. Their captured requests are handled here, and the 481s for all other dialogs are sent again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use pbx_core::BootTime;
@@ -28,12 +28,15 @@ pub(super) struct Gap {
     held_481_at: Option<BootTime>,
     /// The ports whose REFERs it turns to the relay.
     turned_ports: BTreeSet<u16>,
+    /// The legs that stay with a draining PBX, and its address for each.
+    pub(super) draining: BTreeMap<String, SocketAddr>,
 }
 
 impl Gap {
     /// A fence begins to hold back 481s by itself when it opens.
     pub(super) fn on_promoted(&mut self, now: BootTime, is_fenced: bool) {
         self.learning_until = Some(now.after(RECOVERY_TIMEOUT));
+        self.draining.clear();
         self.held_481_at = is_fenced.then_some(now);
     }
 
@@ -139,6 +142,7 @@ impl Tracker {
         if captured.is_outgoing {
             let is_481 = captured.message.start == StartLine::Response(481);
             if is_481 {
+                self.end_draining_leg(captured);
                 self.on_pbx_481(now, captured);
             }
             return is_481;
@@ -154,6 +158,37 @@ impl Tracker {
         {
             self.recovery.hang_up_channel(&leg);
         }
+    }
+
+    /// A phone with an outbound proxy sends each request to the active, whose 481 ends the call for that phone. The draining PBX would keep it for
+    /// ever, so it gets a BYE in the phone's place.
+    fn end_draining_leg(&mut self, refusal: &CapturedMessage) -> Option<()> {
+        let (call_id, to) = (refusal.message.get("call-id")?, refusal.message.get("to")?);
+        let (cseq, _) = refusal
+            .message
+            .cseq()
+            .filter(|it| ["BYE", "INVITE", "UPDATE"].contains(&it.1))?;
+        let pbx = *self.gap.draining.get(&name(call_id, tag(to)?))?;
+        let relay = self.recovery.relay_near(refusal.local, pbx)?;
+        let mut bye = refusal.message.with_only(&["from", "to", "call-id"]);
+        bye.set_request("BYE", &format!("sip:{pbx}"));
+        bye.set("cseq", format!("{} BYE", cseq.saturating_add(1)));
+        bye.set(
+            "via",
+            format!(
+                "SIP/2.0/UDP {relay};rport;branch=z9hG4bK{}-{cseq}",
+                tag(to)?
+            ),
+        );
+        bye.set("max-forwards", "70");
+        self.steps.push_back(Step::Send(Box::new(OutgoingMessage {
+            from: relay,
+            to: pbx,
+            is_udp: true,
+            tls: None,
+            message: bye,
+        })));
+        Some(())
     }
 
     /// Sends a 481 that the fence may have held back, unless its dialog goes on or may still become known.

@@ -1,12 +1,13 @@
 //! What the tracker tells of the calls that it knows: their numbers, and which of them a successor could take over. Changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pbx_core::{BootTime, MAX_NODES};
 
 use super::{StasisCalls, Tracker};
 use crate::leg_store::{Relayed, RelayedCall};
+use crate::snapshot::ChannelSnapshot;
 
 /// How many current calls the next active could not take over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +44,10 @@ pub struct CallSummary {
     pub in_stasis: StasisCalls,
     /// The legs over TCP, TLS or a websocket.
     pub legs_with_connection: u32,
+    /// The calls with a muted party.
+    pub muted: u32,
+    /// Those that are recorded.
+    pub recorded: u32,
     /// As [`Tracker::lags`].
     pub lags: [Duration; MAX_NODES],
 }
@@ -64,12 +69,23 @@ impl Tracker {
     pub fn summary(&self, now: BootTime) -> CallSummary {
         CallSummary {
             lags: self.lags(now),
+            muted: self.calls_with(ChannelSnapshot::may_be_muted),
+            recorded: self.calls_with(|it| !it.recordings.is_empty()),
             by_kind: self.calls_by_kind(),
             relayed: self.store.relayed_calls(),
             connected_seats: self.store.connected_seats(),
             in_stasis: self.stasis_calls(),
             legs_with_connection: self.store.legs_of_calls_with_connection() as u32,
         }
+    }
+
+    fn calls_with(&self, is_meant: impl Fn(&ChannelSnapshot) -> bool) -> u32 {
+        let legs = self
+            .store
+            .iter()
+            .filter(|it| it.snapshot.as_deref().is_some_and(&is_meant));
+        let calls: BTreeSet<_> = legs.map(|it| &it.linkedid).collect();
+        calls.len() as u32
     }
 
     fn calls_by_kind(&self) -> Vec<CallsOfKind> {

@@ -68,7 +68,15 @@ impl Channels {
             .zip(updates)
             .filter_map(|((_, phone), update)| {
                 let linkedid = linkedid.clone();
-                Some((phone.call_id.clone()?, ChannelUpdate { linkedid, ..update }))
+                let has_had_effect = phone.has_had_effect || phone.has_outside_effect();
+                Some((
+                    phone.call_id.clone()?,
+                    ChannelUpdate {
+                        linkedid,
+                        has_had_effect,
+                        ..update
+                    },
+                ))
             });
         // The proxy's two legs are in the call, and end when it is taken over.
         let spirals = members.iter().filter(|it| is_spiral(it, members));

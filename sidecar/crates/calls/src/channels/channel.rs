@@ -83,6 +83,8 @@ pub struct Channel {
     /// Its last step returns at once, so another event follows.
     pub is_running: bool,
     pub progress: Progress,
+    /// A step of its call has had an outside effect before the answer.
+    pub has_had_effect: bool,
     /// The step after its present one may have an effect in its arguments.
     may_precede_effect: bool,
     /// Its application has set its result, or is one that sets none.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_ari_state::mute::Mute;
+use pbx_ari_state::mute::{Mute, MuteChange};
 use pbx_asterisk::ami_client::{Message, Subscription};
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::cdr::Cdr;
@@ -11,6 +11,8 @@ use pbx_call_state::snapshot::{MAX_SNAPSHOT_BYTES, is_cdr_disabled};
 
 use super::channel::{Answer, Channel, History};
 use super::headers::{self, PARKING, is_intact};
+use super::progress::Progress;
+use super::steps;
 use super::variables::{argument_of, bare};
 use super::{Channels, Effect, Write, bridge_kind, calls};
 use crate::dialplan::{LAST_CONTEXT, LEFT_STASIS, OWN_CONTEXT, RECOVERED, SEED, TRANSFER_CONTEXT};
@@ -65,6 +67,25 @@ fn outbound_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr
     Some(Cdr::of_outbound_call(call, linkedid, since, now.as_secs()))
 }
 
+/// `state` as `ast_true` reads it.
+fn mute_change(direction: &str, state: &str) -> MuteChange {
+    MuteChange::Direction {
+        direction: direction.into(),
+        is_muted: ["yes", "true", "y", "t", "1", "on"].contains(&&*state.to_ascii_lowercase()),
+    }
+}
+
+/// Of `SET VARIABLE MUTEAUDIO(in) on` and `EXEC Set MUTEAUDIO(in)=on`, which raise no other event.
+fn mute_by_agi(command: &str) -> Option<MuteChange> {
+    let (verb, function) = command.split_once("MUTEAUDIO(")?;
+    let (direction, state) = function.split_once(')')?;
+    let state = state.trim_matches(|it: char| !it.is_ascii_alphanumeric());
+    let words = verb.replace('"', " ").to_ascii_uppercase();
+    let words: Vec<_> = words.split_whitespace().collect();
+    matches!(words[..], ["SET", "VARIABLE"] | ["EXEC", "SET"])
+        .then(|| mute_change(direction, state))
+}
+
 impl Channels {
     /// `now` is the Unix time.
     pub fn on_event(&mut self, now: Duration, event: &Message) {
@@ -90,6 +111,12 @@ impl Channels {
                 let unique_id = event.get("Uniqueid").unwrap_or_default();
                 self.by_name
                     .insert(name.into(), Channel::new(self.count, unique_id));
+                // A replay of its INVITE would go back to the first step.
+                if calls::endpoint(name).is_some() && event.get("ChannelStateDesc") == Some("Ring")
+                {
+                    self.channel(name).progress = Progress::Left { is_stalled: false };
+                    self.watch(name);
+                }
             }
             "Hangup" => {
                 let channel = self.by_name.get(name).into_iter();
@@ -118,6 +145,12 @@ impl Channels {
         let Some(channel) = self.by_name.get_mut(name) else {
             return;
         };
+        if kind == "AGIExecStart"
+            && let Some(change) = event.get("Command").and_then(mute_by_agi)
+        {
+            channel.state.mute.apply(&change);
+            return self.mark_changed(name);
+        }
         match kind {
             "ConfbridgeLeave" => return channel.member = None,
             "HangupRequest" => return channel.has_hung_up = true,
@@ -308,6 +341,8 @@ impl Channels {
         let (Some(step), Some(channel)) = (step, self.by_name.get_mut(name)) else {
             return;
         };
+        let bars_replay = event.get("ChannelStateDesc") != Some("Up")
+            && steps::bars_replay(&self.dialplan.effects, &self.settings.applications, &step);
         let may_masquerade = channel.is_recovered && channel.expected_masquerade.is_some();
         if !channel.on_newexten(now, step) {
             return;
@@ -328,6 +363,19 @@ impl Channels {
         for (function, value) in channel.take_property_writes() {
             let is_kept = self.may_keep(name, &function, &value);
             (self.channel(name).variables).put(&function, is_kept.then_some(&value));
+        }
+        if bars_replay {
+            self.bar_replay(name, event.get("Linkedid"));
+        }
+    }
+
+    /// A step of a Local channel or of a pre-dial handler would run again too, so it counts for the caller's channel.
+    fn bar_replay(&mut self, name: &str, linkedid: Option<&str>) {
+        for (its_name, channel) in &mut self.by_name {
+            let is_meant = **its_name == *name || linkedid == Some(&channel.unique_id);
+            if is_meant && !std::mem::replace(&mut channel.has_had_effect, true) {
+                self.changed.insert(its_name.clone());
+            }
         }
     }
 
@@ -350,6 +398,10 @@ impl Channels {
             SEED => channel.history = History::Restoring,
             OWN_CONTEXT => channel.state.own_context = value.into(),
             LEFT_STASIS => channel.state.mute = Mute::default(),
+            pbx_ami::hub::mute::VARIABLE => {
+                let (direction, state) = value.split_once('=').unwrap_or_default();
+                channel.state.mute.apply(&mute_change(direction, state));
+            }
             RECOVERED => self.on_restored(name, event.get("Uniqueid").unwrap_or_default(), value),
             TRANSFER_CONTEXT if channel.own_transfer_contexts > 0 => {
                 channel.own_transfer_contexts -= 1;

@@ -504,6 +504,7 @@ impl Channels {
             let has_state = |(_, it): &Named| {
                 it.bridge.is_some()
                     || it.state.step.is_some()
+                    || it.progress == Progress::Effect
                     || it.is_reported
                     || it.member.is_some()
                     || it.is_restored()

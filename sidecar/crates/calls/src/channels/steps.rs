@@ -127,6 +127,21 @@ pub fn may_have_effect(effects: &Effects, step: &DialplanStep) -> bool {
     !is_harmless || effect_of_arguments(effects, step) != Effect::None
 }
 
+/// Whether the caller's INVITE must not be replayed after this step. The records and recordings of an unanswered call end with its Asterisk, and the
+/// ARI `applications` are written for a failover.
+pub fn bars_replay(effects: &Effects, applications: &[String], step: &DialplanStep) -> bool {
+    let step = unwrapped(step.clone());
+    let is_harmless = ["ForkCDR", "MixMonitor", "ResetCDR"]
+        .iter()
+        .any(|it| step.runs(it))
+        || step.runs("Stasis") && applications.contains(&argument(&step.data, 0));
+    if is_harmless {
+        effect_of_arguments(effects, &step) != Effect::None
+    } else {
+        may_have_effect(effects, &step)
+    }
+}
+
 /// Whether a step that can follow this one at once may have an effect in its arguments.
 pub fn may_precede_effect(effects: &Effects, step: &DialplanStep) -> bool {
     let may_have =
