@@ -1,4 +1,4 @@
-//! The role stays for the first death of Asterisk within five minutes, with `failover.restartInPlace` or while the successor lacks a service's data.
+//! The role stays for the first death of Asterisk within five minutes, with `failover.restartInPlace` or while the successor lacks data.
 //! The core is told by the flag that also pauses failovers, so every other reason to move clears it first.
 
 use std::time::Duration;

@@ -38,7 +38,7 @@ impl Controller {
             .asterisk
             .restart_in_place
             .may_be_restarting(now(), is_failing)
-            && self.successor_lacks_service_data();
+            && self.successor_lacks_data();
         let situation = PolicyInput {
             is_active: self.context.is_active(),
             is_booted: self.asterisk.supervisor.phase() == Phase::Booted
@@ -167,7 +167,7 @@ impl Controller {
         let restart = &self.asterisk.restart_in_place;
         let keeps_role = restart.keeps_role(now());
         // A boot that is slow but usual is no reason to lose data. The watchdog ends one that is overdue.
-        if (keeps_role || restart.is_booting()) && self.successor_lacks_service_data() {
+        if (keeps_role || restart.is_booting()) && self.successor_lacks_data() {
             return Some(SUCCESSOR_LACKS_DATA);
         }
         let preferred = self.context.config.settings.preferred_seat;

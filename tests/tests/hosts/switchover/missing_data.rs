@@ -67,6 +67,36 @@ mod extended {
     use super::*;
 
     #[test]
+    fn a_crash_keeps_the_role_beside_a_standby_with_old_data_and_a_second_one_does_not() {
+        let hosts = BareHosts::start_with(settings("oldcrash")).unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let _blocked = troubles::begin("block-streams", &hosts, active).unwrap();
+        hosts.console(active, "database put CF 100 200").unwrap();
+        wait_until("the dry run to warn", TIMEOUT, || {
+            let dry_run = pbxctl(&hosts, active, &["switchover", "--dry-run"])?;
+            Ok(dry_run.output.contains("may be outdated"))
+        })
+        .unwrap();
+        let before = hosts.asterisk(active).unwrap().pid;
+        hosts.kill_asterisk(active).unwrap();
+        wait_until("the same node to serve again", TIMEOUT, || {
+            assert!(hosts.actives().iter().all(|it| *it == active));
+            let is_new = hosts.asterisk(active).is_ok_and(|it| it.pid != before);
+            Ok(is_new && hosts.report(active)?.ready)
+        })
+        .unwrap();
+        assert!(
+            hosts
+                .console(active, "database get CF 100")
+                .unwrap()
+                .contains("200")
+        );
+        sleep(Duration::from_secs(2));
+        hosts.kill_asterisk(active).unwrap();
+        wait_for_other(&hosts, active, TIMEOUT).unwrap();
+    }
+
+    #[test]
     fn a_move_during_the_first_scan_leaves_no_file_behind() {
         let hosts = BareHosts::prepare_with(settings("firstcp")).unwrap();
         let names: Vec<_> = (0..20_000)
