@@ -35,9 +35,12 @@ const LOCAL_SOUNDS: &str = "/usr/local/share/asterisk/sounds";
 pub struct Arguments {
     /// The archive to write, a folder for it, or - for standard output [default: CLUSTER-TIME.tar.gz]
     file: Option<PathBuf>,
-    /// Also these folders, such as monitor,recording, or all
+    /// Also these folders, such as fax
     #[arg(long, value_name = "FOLDERS")]
     include: Option<String>,
+    /// Leave out recordings, faxes and the other replicated folders of the spool, but for the call records
+    #[arg(long, conflicts_with_all = ["list", "now"])]
+    no_recordings: bool,
     /// Take the data from this node [default: the active]
     #[arg(long)]
     node: Option<String>,
@@ -109,7 +112,13 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
 
     let node = choose_node()?;
     warn_of_omissions(&cluster, &node);
-    let query = with_query("/v1/backup", &[("include", arguments.include.as_deref())]);
+    let all = (!arguments.no_recordings).then_some("all");
+    let include = arguments.include.as_deref().into_iter().chain(all);
+    let include = include.collect::<Vec<_>>().join(",");
+    let query = with_query(
+        "/v1/backup",
+        &[("include", Some(&*include).filter(|it| !it.is_empty()))],
+    );
     let dumps = Dumps::make(&cluster);
     let unsaved = dumps.failures.iter();
     let unsaved: Vec<_> = unsaved

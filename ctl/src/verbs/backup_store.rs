@@ -57,6 +57,9 @@ struct Stored {
     incomplete: bool,
     #[serde(default)]
     damaged: bool,
+    /// The folders with data that its settings have left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    left_out: Vec<String>,
     /// Only of one that was just made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     lacks: Vec<String>,
@@ -81,6 +84,7 @@ pub fn list(sidecar: &Sidecar, options: &Options) -> Result<Outcome> {
                 (false, false) => "good",
             }
             .into(),
+            plain(&it.left_out.join(", ")),
         ]
     };
     let rows: Vec<_> = listing.archives.iter().map(row).collect();
@@ -88,7 +92,10 @@ pub fn list(sidecar: &Sidecar, options: &Options) -> Result<Outcome> {
         if rows.is_empty() {
             return "The destination has no archives.".into();
         }
-        terminal::table(&["NAME", "COMPLETED", "SIZE", "MADE BY", "STATE"], &rows)
+        terminal::table(
+            &["NAME", "COMPLETED", "SIZE", "MADE BY", "STATE", "WITHOUT"],
+            &rows,
+        )
     })?;
     Ok(Outcome::Done)
 }
@@ -101,7 +108,7 @@ pub fn make(cluster: &Cluster, options: &Options) -> Result<Outcome> {
     spinner.finish_and_clear();
     options.print(&made, || {
         let stored = format!("Stored {} ({}).", made.name, HumanBytes(made.bytes));
-        let lacks = made.lacks.iter();
+        let lacks = made.lacks.iter().chain(&made.left_out);
         let lacks = lacks.map(|it| format!("Not in it: {}", in_verbs(it)));
         let lines: Vec<_> = [stored]
             .into_iter()
@@ -215,6 +222,7 @@ mod tests {
     /// One archive for each letter, which is its identity; `o` is this cluster's. The names are the positions.
     fn warning(identities: &str, chosen: usize) -> Option<String> {
         let stored = |(position, identity): (usize, char)| Stored {
+            left_out: Vec::new(),
             name: position.to_string(),
             cluster: "office".into(),
             identity: identity.into(),

@@ -18,6 +18,7 @@ pub mod history;
 pub mod init;
 mod logs;
 mod pause;
+mod records;
 mod report;
 mod restore;
 mod restore_database;
@@ -82,6 +83,8 @@ pub enum Verb {
     Backup(backup::Arguments),
     /// Add the data of a backup to the cluster
     Restore(restore::Arguments),
+    /// Print the call records of all nodes, oldest first
+    Records(records::Arguments),
     /// List or restore what was deleted on the active
     Trash(trash::Arguments),
     /// List where the nodes keep data that conflicted with the active's, or did not count
@@ -129,6 +132,7 @@ impl Verb {
             Self::Backup(arguments) => backup::run(&arguments, options),
             Self::Restore(arguments) => restore::run(&arguments, options),
             Self::SetAside => set_aside::run(options),
+            Self::Records(arguments) => records::run(&arguments, options),
             Self::Trash(arguments) => trash::run(&arguments, options),
             #[cfg(target_os = "linux")]
             Self::Init(arguments) => init::run(&arguments, options),

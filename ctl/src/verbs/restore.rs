@@ -272,6 +272,17 @@ pub fn describe(report: &Value) -> String {
     if let Some(damage) = report["damage"].as_str() {
         let _ = writeln!(text, "The archive is damaged: {}.", plain(damage));
     }
+    for folder in report["archive"]["leftOut"]
+        .as_array()
+        .into_iter()
+        .flatten()
+    {
+        let _ = writeln!(
+            text,
+            "The archive was made without {}.",
+            plain(folder.as_str().unwrap_or_default())
+        );
+    }
     if let Some(count) = report["deletedKeys"].as_u64() {
         let _ = writeln!(
             text,

@@ -1,9 +1,10 @@
 //! Backups by schedule, and a new cluster's start from one: tasks of the network thread.
 //!
-//! Reading order: this file (settings and state), [`schedule`] and [`status`] (the active's loop), [`standby`], [`start`] (a new node), [`transfer`] (the threads that wait for
+//! Reading order: this file (settings and state), [`schedule`] and [`status`] (the active's loop), [`standby`], [`section`] (from server to server), [`start`] (a new node), [`transfer`] (the threads that wait for
 //! the store). What is due and what may go is decided in `pbx-backup-store`; the archive's content is `pbx-replication`'s.
 
 mod schedule;
+pub mod section;
 mod standby;
 mod start;
 mod status;
@@ -110,9 +111,11 @@ impl BackupState {
 #[derive(Debug, Error)]
 pub enum Failure {
     #[error(
-        "no destination is set on the node that was asked, usually the active: add the section backups to the PbxCluster or on each server, as backup.md of the manual shows"
+        "no destination is set: add the section backups to the PbxCluster or to a server's file, as backup.md of the manual shows"
     )]
     NotSet,
+    #[error("in the section backups, {0}")]
+    Undecided(&'static str),
     #[error("this node is not active: ask the one that is")]
     NotActive,
     #[error("other requests wait for the store: ask again when they are done")]

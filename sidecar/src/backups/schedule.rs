@@ -350,6 +350,7 @@ impl<'a> Scheduler<'a> {
             name: name.to_string(),
             token: lineage.tokens[1].clone(),
             retries,
+            left_out: manifest.folders_left_out(),
             ..Entry::default()
         };
         let ((gaps_tx, all_gaps), is_restored) = (oneshot::channel(), lineage.is_restored);
@@ -397,6 +398,13 @@ impl<'a> Scheduler<'a> {
     }
 
     async fn begin(&self, own: &Series) -> Result<Archive, Failure> {
+        if let Some(decision) = self
+            .spec
+            .open_decision()
+            .filter(|_| own.has_safe_defaults())
+        {
+            return Err(Failure::Undecided(decision));
+        }
         let room = self.threads.call(self.spec, |it| Ok(it.room())).await?;
         let interval = self.schedule().and_then(|it| it.interval(Timestamp::now()));
         let by_time = interval.map(|it| Limit {
@@ -424,7 +432,10 @@ impl<'a> Scheduler<'a> {
             services: with_command.map(|it| it.name.clone()).collect(),
             limits: limits.into_iter().flatten().collect(),
         };
-        let include = self.spec.include.clone();
+        let mut include = self.spec.include.clone();
+        if self.spec.recordings.unwrap_or(own.has_safe_defaults()) {
+            include.push(pbx_replication::backup::folders::ALL.into());
+        }
         Ok(self
             .inputs
             .data

@@ -37,7 +37,7 @@ pub(super) async fn watch(inputs: &Inputs, threads: &Threads, spec: &BackupsSpec
         // The nodes get a new section one after the other.
         let is_lasting = std::mem::replace(&mut before, name.clone()) == name;
         let of_active = name.filter(|_| is_lasting).map(|name| {
-            format!("{name} is active, and makes no backups: add the section backups to its file too, or upgrade it")
+            format!("{name} is active, and makes no backups: upgrade it, or open TCP to this server's heartbeat port, by which it gets the section backups")
         });
         let own = failure.as_ref();
         let own = own.map(|why| format!("{node} could make no backup if it became active: {why}"));

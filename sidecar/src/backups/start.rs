@@ -293,10 +293,13 @@ fn older_archives(all: &Listing, taken: &Archive) -> String {
 fn remainder(report: &RestoreReport, name: &str) -> String {
     let mut left = report.left.iter();
     let first = left.find(|it| it.part != Some(Part::Configuration));
-    first.map_or_else(String::new, |it| {
+    let left_out = Some(report.archive.left_out.join(", ")).filter(|it| !it.is_empty());
+    let left_out = left_out.map(|it| format!(". The archive was made without {it}"));
+    let unrestored = first.map(|it| {
         format!(
             ". Not restored: {}: {}; `restore --stored {name}` lists all",
             it.what, it.why
         )
-    })
+    });
+    left_out.into_iter().chain(unrestored).collect()
 }

@@ -59,6 +59,10 @@ impl Known {
         BackupsStatus {
             last_good_at: last_good.map(|it| Time(it.stored.completed_at)),
             last_archive: last_good.map(Archive::name),
+            left_out: last_good
+                .and_then(|it| it.entry.clone())
+                .unwrap_or_default()
+                .left_out,
             problems: problems.into_iter().flatten().collect(),
         }
     }
@@ -69,7 +73,7 @@ impl Known {
         let remedy = match self.failure {
             Some(_) => "see BackupFailed",
             None => {
-                "one is under way, or waits for another backup or restore; if that takes too long, lengthen backups.schedule or shorten backups.include"
+                "one is under way, or waits for another backup or restore; if that takes too long, lengthen backups.schedule or set backups.recordings to false"
             }
         };
         let since = since.unwrap_or_default();
@@ -113,7 +117,7 @@ impl Known {
                     "a catalog is gone, and data may be: the newest archive is smaller than"
                 }
                 Loss::CatalogLost => {
-                    "the catalog is gone (a file whose name begins with a dot), so earlier archives are kept: `backup --list` has them, and the largest is"
+                    "the catalog is gone (a file whose name ends in catalog-1.json), so earlier archives are kept: `backup --list` has them, and the largest is"
                 }
             };
             format!("{what} {}", archive.name())

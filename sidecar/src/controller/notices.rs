@@ -306,7 +306,7 @@ impl Controller {
         if self.asterisk.graceful_stop.on_event(event) {
             self.asterisk.config.end_trial(RunEnd::Killed);
             self.clear_boot();
-            if self.successor_lacks_service_data() {
+            if self.successor_lacks_data() {
                 self.serving.on_role_kept();
             }
             self.asterisk.boot(&self.context);

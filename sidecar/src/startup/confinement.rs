@@ -8,6 +8,7 @@ use pbx_crds::names::ASTDB_MOUNT;
 use pbx_peer::heartbeat::key_files::next_of;
 use pbx_support::fs::{self, Confinement, LinkTargets};
 
+use crate::backups::section;
 use crate::config::ValidatedConfig;
 
 const DATA_FOLDERS: [&str; 4] = [
@@ -79,6 +80,8 @@ pub fn build(config: &ValidatedConfig, path: &Path) -> Confinement {
         confinement.allow(folder, LinkTargets::Any);
     }
     confinement.hide(Path::new(SECRET_MOUNTS));
+    confinement.allow(Path::new(section::FOLDER), LinkTargets::Any);
+    confinement.hide(&section::path());
     for secret in file.backups.iter().flat_map(BackupsSpec::secret_files) {
         confinement.hide(secret);
     }

@@ -127,9 +127,15 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         metrics: metrics.replication.clone(),
     };
     let stored_data = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
+    let of_section = (
+        streams.dialer.clone(),
+        streams.routes.subscribe(Service::BackupSection),
+    );
+    let backup_settings =
+        backups::section::start(config, inputs.backups.0, view.clone(), of_section);
     let stored_backups = backups::start(backups::Inputs {
         config: config.clone(),
-        settings: inputs.backups.0,
+        settings: backup_settings,
         state: inputs.backups.1,
         role: inputs.role.clone(),
         view: view.clone(),
@@ -247,6 +253,7 @@ fn replication_settings(config: &ValidatedConfig) -> pbx_replication::Settings {
         seat: config.settings.seat.0.into(),
         peer_seats: config.possible_peer_seats().collect(),
         is_vote_only: config.file.vote_only,
+        is_in_pod: config.resource_namespace().is_some(),
         asterisk: config.file.asterisk.clone(),
     }
 }

@@ -49,9 +49,15 @@ pub fn screen(overview: &Overview, is_wide: bool, now: Timestamp) -> String {
         let _ = match &backups.last_good_at {
             Some(time) => writeln!(
                 text,
-                "Last backup: {} ({} ago).",
+                "Last backup: {} ({} ago){}{}.",
                 local_time(time.0),
-                age(time.0, now)
+                age(time.0, now),
+                if backups.left_out.is_empty() {
+                    ""
+                } else {
+                    ", without "
+                },
+                plain(&backups.left_out.join(", "))
             ),
             None => writeln!(text, "Last backup: none is known."),
         };

@@ -34,6 +34,9 @@ pub struct Catalog {
     pub kept: Vec<Kept>,
     /// The names of damaged archives, and schedules of six fields, that the owner has acknowledged.
     pub acknowledged: Vec<String>,
+    /// The identity's first archive here was made when recordings were in by default, and encryption had to be decided on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_safe_defaults: bool,
 }
 
 /// One archive.
@@ -53,6 +56,9 @@ pub struct Entry {
     pub is_incomplete: bool,
     /// What it holds.
     pub contents: Contents,
+    /// The folders with data that its settings have left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
 }
 
 /// The amount of data in an archive.
@@ -124,11 +130,11 @@ impl Contents {
 
 /// The name of the file with that `number`, which counts up. The 1 is its format.
 pub(crate) fn file_name(cluster: &str, identity: &str, number: u64) -> String {
-    format!(".{cluster}-{identity}.{number}.catalog-1.json")
+    format!("{cluster}-{identity}.{number}.catalog-1.json")
 }
 
-/// The number of `file`, if it is a catalog of that cluster and identity.
+/// The number of `file`, if it is a catalog of that cluster and identity. Up to 0.5.0 its name began with a dot, which `cp *` leaves behind.
 pub(crate) fn number_of(cluster: &str, identity: &str, file: &str) -> Option<u64> {
     let number = file.rsplit('.').nth(2)?.parse().ok()?;
-    (file == file_name(cluster, identity, number)).then_some(number)
+    (file.trim_start_matches('.') == file_name(cluster, identity, number)).then_some(number)
 }

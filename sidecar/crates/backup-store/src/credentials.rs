@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use pbx_crds::backups::{
-    ACCESS_KEY_ENTRY, BackupsSpec, CA_ENTRY, IDENTITY_ENTRY, S3Spec, SECRET_KEY_ENTRY,
+    ACCESS_KEY_ENTRY, BackupsSpec, CA_ENTRY, IDENTITY_ENTRY, S3Files, S3Spec, SECRET_KEY_ENTRY,
     SECRET_MOUNTS, SESSION_TOKEN_ENTRY,
 };
 use rusty_s3::Credentials;
@@ -27,11 +27,27 @@ pub fn read(spec: &BackupsSpec, s3: &S3Spec) -> Result<Access, StoreError> {
             authorities: optional(&folder.join(CA_ENTRY))?,
         });
     }
+    let (files, place) = (
+        files_of(s3)?,
+        s3.credentials_file.clone().unwrap_or_default(),
+    );
+    Ok(Access {
+        credentials: credentials(&place.display().to_string(), |name| {
+            Ok(value_in(&files.credentials, name))
+        })?,
+        authorities: files.authorities,
+    })
+}
+
+/// What the files of a server's section hold.
+pub fn files_of(s3: &S3Spec) -> Result<S3Files, StoreError> {
+    if let Some(copied) = &s3.copied_files {
+        return Ok(copied.clone());
+    }
     let file = s3.credentials_file.as_deref();
     let file = file.ok_or_else(|| StoreError::Settings("backups.s3 has no credentials".into()))?;
-    let (text, place) = (required(file)?, file.display().to_string());
-    Ok(Access {
-        credentials: credentials(&place, |name| Ok(value_in(&text, name)))?,
+    Ok(S3Files {
+        credentials: required(file)?,
         authorities: s3.ca_file.as_deref().map(required).transpose()?,
     })
 }

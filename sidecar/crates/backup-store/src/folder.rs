@@ -229,13 +229,16 @@ mod tests {
                 .unwrap();
         }
         let path = |number| {
-            let file = format!(".office-0123456789abcdef.{number}.catalog-1.json");
+            let file = format!("office-0123456789abcdef.{number}.catalog-1.json");
             folder.path().join(file)
         };
         assert_eq!([1, 2, 3].map(|it| path(it).exists()), [false, true, true]);
         let read = || store.list().unwrap().0.remove(0).catalog.acknowledged;
         assert_eq!(read(), ["third"]);
         std::fs::write(path(3), "").unwrap();
+        assert_eq!(read(), ["second"]);
+        let of_0_5_0 = ".office-0123456789abcdef.2.catalog-1.json";
+        std::fs::rename(path(2), folder.path().join(of_0_5_0)).unwrap();
         assert_eq!(read(), ["second"]);
     }
 

@@ -33,6 +33,7 @@ use pbx_crds::backups::{BackupsSpec, CLAIM_MOUNTS};
 use thiserror::Error;
 
 use self::catalog::Catalog;
+pub use self::credentials::files_of;
 use self::folder::Folder;
 use self::listing::Listing;
 use self::name::ArchiveName;
@@ -101,10 +102,14 @@ impl StoreError {
 }
 
 /// The numbers of a cluster's catalogs, the oldest first.
-fn catalog_numbers(objects: &[Object], cluster: &str, identity: &str) -> Vec<u64> {
-    let names = objects.iter().map(|it| &it.name);
-    let numbers = names.filter_map(|name| catalog::number_of(cluster, identity, name));
-    let mut numbers: Vec<_> = numbers.collect();
+fn catalog_numbers(objects: &[Object], cluster: &str, identity: &str) -> Vec<(u64, String)> {
+    let numbered = |it: &Object| {
+        Some((
+            catalog::number_of(cluster, identity, &it.name)?,
+            it.name.clone(),
+        ))
+    };
+    let mut numbers: Vec<_> = objects.iter().filter_map(numbered).collect();
     numbers.sort_unstable();
     numbers
 }
@@ -255,8 +260,7 @@ impl Store {
         identity: &str,
     ) -> Result<Catalog, StoreError> {
         let numbers = catalog_numbers(objects, cluster, identity);
-        for number in numbers.into_iter().rev().take(CATALOGS) {
-            let file = catalog::file_name(cluster, identity, number);
+        for (_, file) in numbers.into_iter().rev().take(CATALOGS) {
             let why = match self.backend.read_text(&file) {
                 Ok(text) => match serde_json::from_str(&text) {
                     Ok(catalog) => return Ok(catalog),
@@ -282,12 +286,11 @@ impl Store {
         catalog: &Catalog,
     ) -> Result<(), StoreError> {
         let text = serde_json::to_vec_pretty(catalog).expect("a catalog is JSON");
-        let file = |number| catalog::file_name(cluster, identity, number);
         let mut numbers = catalog_numbers(&self.backend.list()?, cluster, identity);
-        let number = numbers.last().map_or(1, |last| last.saturating_add(1));
-        self.write_small(&file(number), &text)?;
+        let number = numbers.last().map_or(1, |(last, _)| last.saturating_add(1));
+        self.write_small(&catalog::file_name(cluster, identity, number), &text)?;
         numbers.truncate(numbers.len().saturating_sub(CATALOGS - 1));
-        self.remove_old(numbers.into_iter().map(file));
+        self.remove_old(numbers.into_iter().map(|(_, file)| file));
         Ok(())
     }
 

@@ -163,7 +163,13 @@ impl Listing {
 
     fn of_series<'a>(&'a self, series: &'a Series) -> Choice<'a> {
         let kept = self.kept_by(series).into_iter();
-        let kept = kept.filter(|(_, cause)| matches!(cause, Loss::Shrunk | Loss::BeganEmpty));
+        // Without a catalog nothing tells that the loss was only one of recordings.
+        let is_uncounted = series.catalog.since.is_none();
+        let kept = kept.filter(|(_, cause)| match cause {
+            Loss::Shrunk | Loss::BeganEmpty => true,
+            Loss::FewerFiles => is_uncounted,
+            Loss::CatalogLost => false,
+        });
         let fullest = kept.max_by_key(|(archive, _)| {
             let contents = archive.entry.as_ref().map(|it| it.contents);
             let items = contents.map_or(usize::MAX, |it| it.messages + it.greetings + it.keys);
@@ -183,7 +189,10 @@ impl Listing {
         time: Timestamp,
         is_restored: bool,
     ) -> Catalog {
-        let mut catalog = own.catalog.clone();
+        let mut catalog = Catalog {
+            has_safe_defaults: own.has_safe_defaults(),
+            ..own.catalog.clone()
+        };
         let mut earlier: Vec<&Archive> = if let Some(newest) = own.newest() {
             own.last_good().into_iter().chain([newest]).collect()
         } else {

@@ -353,11 +353,10 @@ fn a_wipe_after_incomplete_archives_keeps_the_newest_of_them_too() {
 #[test]
 fn the_last_full_archive_outlasts_its_catalog() {
     let (mut store, names) = Memory::with(&["01T02:00", "02T02:00"]);
-    let newest = store.back_up(ORIGINAL, "03T02:00", Contents::default());
+    store.back_up(ORIGINAL, "03T02:00", Contents::default());
     store.catalogs.clear();
     assert_eq!(store.expired(None, Some(1)), names[..1]);
-    // Recordings may have been tidied up long ago.
-    assert_eq!(store.start(), Some(newest));
+    assert_eq!(store.start().as_ref(), Some(&names[1]));
     let mut own = store.own(ORIGINAL);
     own.keep_all_if_catalog_is_lost(&["listed".into(), "begun".into()]);
     assert_eq!(own.catalog.kept.len(), 3);

@@ -116,6 +116,11 @@ impl Series {
         }
     }
 
+    /// False if 0.5.0 has begun it. Its section `backups` then goes on as it was meant.
+    pub fn has_safe_defaults(&self) -> bool {
+        self.archives.is_empty() || self.catalog.has_safe_defaults
+    }
+
     /// Those that are not known to be damaged, the oldest first.
     pub fn readable(&self) -> impl DoubleEndedIterator<Item = &Archive> {
         let archives = self.archives.iter();

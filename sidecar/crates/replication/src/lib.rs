@@ -71,6 +71,8 @@ pub struct Settings {
     pub peer_seats: Vec<usize>,
     /// This node runs no Asterisk.
     pub is_vote_only: bool,
+    /// This node is no server.
+    pub is_in_pod: bool,
     /// The section `asterisk` of the sidecar's file.
     pub asterisk: AsteriskConfig,
 }

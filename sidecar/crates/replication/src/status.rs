@@ -233,6 +233,8 @@ pub struct ReplicationStatus {
     pub is_active_indexing: bool,
     /// Why this node's new call records are not collected.
     pub call_records_error: Option<String>,
+    /// The call records take more room than their disk has left.
+    pub are_call_records_large: bool,
     /// Of call files that were set aside, or cannot be looked after.
     pub(crate) call_file_problems: Vec<DataProblemStatus>,
     /// There are call files that no planned move has looked at yet, or one waits for them and that makes progress.
@@ -265,6 +267,7 @@ impl Default for ReplicationStatus {
             first_beat_deadline: None,
             is_active_indexing: false,
             call_records_error: None,
+            are_call_records_large: false,
             call_file_problems: Vec::new(),
             may_call_files_delay_move: false,
             managed_version: None,

@@ -128,7 +128,14 @@ impl Controller {
         strategy: Option<SwitchoverStrategy>,
         who: &str,
     ) -> Result<ActionStart, Refusal> {
-        let started = self.begin_switchover(Trigger::Request, to, strategy, who);
+        let started = self.begin_switchover(
+            Wish {
+                strategy,
+                ..Wish::of(Trigger::Request)
+            },
+            to,
+            who,
+        );
         started.map_err(to_refusal)?;
         Ok(ActionStart::Pending(WaitFor::Switchover))
     }
@@ -241,13 +248,17 @@ impl Controller {
             _ if !is_active => {}
             ManualRequest::Switchover { to, strategy } => {
                 let has = |wanted| value.split_whitespace().any(|word| word == wanted);
-                let strategy = strategy.filter(|_| !has(SPARE_CALLS));
                 let trigger = if has(WAIT_FOR_DATA) {
                     Trigger::Rollout
                 } else {
                     Trigger::Request
                 };
-                let _ = self.begin_switchover(trigger, to.as_deref(), strategy, value);
+                let wish = Wish {
+                    strategy: strategy.filter(|_| !has(SPARE_CALLS)),
+                    expected: strategy.filter(|_| has(SPARE_CALLS)),
+                    ..Wish::of(trigger)
+                };
+                let _ = self.begin_switchover(wish, to.as_deref(), value);
             }
             ManualRequest::Drill => {
                 let _ = self.begin_drill(value);
@@ -305,6 +316,7 @@ impl Controller {
             },
             among: among.collect(),
             strategy: question.strategy,
+            expected: None,
         });
         let objection = match named {
             Err(error) => Some(error.to_string()),

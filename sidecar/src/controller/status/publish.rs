@@ -9,7 +9,7 @@ use pbx_call_state::tracker::REPORTED_LAG;
 use pbx_core::{BootTime, Condition, Input, LeaseView, Role, Seat};
 use pbx_crds::calls::CALLS_BEHIND;
 use pbx_crds::cluster::StandbyMode;
-use pbx_crds::copies::{CALL_RECORDS_FAILED, PATH_REFUSED};
+use pbx_crds::copies::{CALL_RECORDS_FAILED, CALL_RECORDS_LARGE, PATH_REFUSED};
 use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::managed_dir::{ManagedDirReport, VersionState};
 use pbx_crds::report::{Problem, Report};
@@ -137,7 +137,15 @@ impl Controller {
                 "in the last hour Asterisk did not take some call records of a failover: \
                  add them to your records from the sidecar's log (\"a call record was not written\")".into()
             }
-            None => return None,
+            None => {
+                return replication.are_call_records_large.then(|| Problem {
+                    reason: CALL_RECORDS_LARGE.into(),
+                    message: format!(
+                        "the call records on {} take more room than their disk has left: enlarge it, or set asterisk.callRecordRetentionDays",
+                        self.context.config.node
+                    ),
+                });
+            }
         };
         Some(Problem {
             reason: CALL_RECORDS_FAILED.into(),

@@ -112,6 +112,7 @@ fn describe(
     Archive {
         stored: archive,
         condition,
+        entry,
         ..
     }: &Archive,
     is_own: bool,
@@ -128,12 +129,13 @@ fn describe(
         "encrypted": name.is_encrypted,
         "incomplete": name.is_incomplete || *condition == Condition::Incomplete,
         "damaged": *condition == Condition::Damaged,
+        "leftOut": entry.as_ref().map_or(&[][..], |it| &it.left_out),
     })
 }
 
 fn refusal(shared: &HttpState, failure: &Failure) -> ErrorResponse {
     let (status, reason) = match failure {
-        Failure::NotSet => (StatusCode::CONFLICT, "NoDestination"),
+        Failure::NotSet | Failure::Undecided(_) => (StatusCode::CONFLICT, "NoDestination"),
         Failure::NotActive => (StatusCode::CONFLICT, "NotActive"),
         Failure::Busy | Failure::Restoring => (StatusCode::CONFLICT, "Busy"),
         Failure::NoArchive => (StatusCode::NOT_FOUND, "NoSuchArchive"),

@@ -23,6 +23,28 @@ END
 systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
 
     #[test]
+    fn the_section_of_a_lost_server_outlasts_a_power_cut_and_is_closed_to_asterisk() {
+        let office = Office::boot("bkCopy");
+        office.servers[0].run(PLAIN).unwrap();
+        office.form_cluster();
+        let [first, second, _] = &office.servers;
+        for server in [first, second] {
+            server
+                .run("install -d -m 770 -g pbx-ha /srv/backups")
+                .unwrap();
+        }
+        first.run("echo 'backups: {folder: /srv/backups}' >> /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
+        office.wait(1, "grep /srv/backups /var/lib/pbx-ha/backups-1.json; sync");
+        second
+            .run("! runuser -u asterisk -- ls /var/lib/pbx-ha")
+            .unwrap();
+        first.power_off().unwrap();
+        second.power_off().unwrap();
+        second.power_on().unwrap();
+        office.wait(1, "pbxctl backup --now; ls /srv/backups/*.tar.gz");
+    }
+
+    #[test]
     fn a_service_is_saved_and_one_that_fails_leaves_the_rest_saved() {
         let office = Office::boot("bkSvc");
         office.servers[0].run(PLAIN).unwrap();
@@ -47,7 +69,7 @@ systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
         }
         first.run("tar -tf b.tar.gz | grep configuration/").unwrap();
         office.wait_status("BackupIncomplete");
-        let count = || first.run("ls /srv/backups | wc -l").unwrap();
+        let count = || first.run("ls /srv/backups/*.tar.gz | wc -l").unwrap();
         assert_eq!(count(), "2\n", "the last complete one stays");
 
         first.run("rm /run/broken; pbxctl backup --now").unwrap();

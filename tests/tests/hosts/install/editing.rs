@@ -225,6 +225,55 @@ mod extended {
     }
 
     #[test]
+    fn what_asterisk_saves_is_kept_on_all_servers_without_the_sidecars_additions() {
+        let files = r"sed -i '1i[general]\nstatic=yes\nwriteprotect=no' extensions.conf
+            printf '[general]\nenabled=yes\n[crm]\nsecret=s\nwrite=all\n' > manager.conf";
+        let office = start("editSave", files);
+        let [first, second, _] = &office.servers;
+        let before = first.run("cat /etc/asterisk/transports.conf").unwrap();
+        first.run("asterisk -rx 'dialplan add extension 777,1,Echo into default'; asterisk -rx 'dialplan save' | grep successfully").unwrap();
+        for phone in ["201", "202", "203"] {
+            let update = format!(
+                r"exec 3<> /dev/tcp/198.18.169.1/5038; printf 'Action: Login\r\nUsername: crm\r\nSecret: s\r\nEvents: off\r\n\r\nAction: UpdateConfig\r\nSrcFilename: pjsip.conf\r\nDstFilename: pjsip.conf\r\nAction-000000: NewCat\r\nCat-000000: {phone}\r\nAction-000001: Append\r\nCat-000001: {phone}\r\nVar-000001: type\r\nValue-000001: endpoint\r\n\r\n' >&3; timeout 9 head -n 5 <&3 | tail -n 1 | grep Success; sleep 4"
+            );
+            first.run(&update).unwrap();
+        }
+        office.wait(
+            1,
+            &format!(
+                "{}; test $(asterisk -rx 'pjsip show endpoints' | grep -c 'Endpoint:  20') = 3",
+                has(777)
+            ),
+        );
+        office.wait(0, "pbxctl status");
+        let saved = second
+            .run("cat /etc/asterisk/pjsip.conf /etc/asterisk/extensions.conf")
+            .unwrap();
+        assert!(
+            !saved.contains("pbx-ha") && !saved.contains("pbxha"),
+            "{saved}"
+        );
+        assert_eq!(
+            second.run("cat /etc/asterisk/transports.conf").unwrap(),
+            before
+        );
+    }
+
+    #[test]
+    fn records_from_before_init_and_of_each_server_are_in_one_ordinary_file() {
+        let past = r#"runuser -u asterisk -- sh -c 'mkdir -p /var/log/asterisk/cdr-csv; echo "before init" > /var/log/asterisk/cdr-csv/Master.csv'"#;
+        let office = start("records", past);
+        office.call("100").unwrap().hang_up().unwrap();
+        office.wait(0, "pbxctl switchover --yes");
+        office.wait_healthy(1);
+        office.call("100").unwrap().hang_up().unwrap();
+        let file = "/var/log/asterisk/all-servers/cdr-csv/Master.csv";
+        for at in [0, 1] {
+            office.wait(at, &format!("test $(grep -c Echo {file}) = 2; head -n 1 {file} | grep 'before init'; pbxctl records | cmp - {file}"));
+        }
+    }
+
+    #[test]
     fn pin_is_written_through_and_users_of_manager_conf_keep_their_rules() {
         let manager = r"printf '[general]\nenabled=yes\n[crm]\nsecret=s\nread=all,nonsense\ndeny=0.0.0.0/0.0.0.0\npermit=198.18.169.0/255.255.255.0\ndeny=198.18.169.3\n' > manager.conf";
         let office = start("editAmi", manager);

@@ -68,11 +68,13 @@ pub enum Service {
     Http,
     /// The listener's newest version of `asterisk.managedDir`.
     ManagedDir,
+    /// The listener's section `backups`.
+    BackupSection,
 }
 
 impl Service {
     /// All services.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Report,
         Self::Action,
         Self::Heartbeat,
@@ -88,9 +90,10 @@ impl Service {
         Self::Restore,
         Self::Http,
         Self::ManagedDir,
+        Self::BackupSection,
     ];
     /// No service has a higher byte.
-    pub(super) const HIGHEST: u8 = 15;
+    pub(super) const HIGHEST: u8 = 16;
 
     /// The byte that a stream begins with.
     pub fn byte(self) -> u8 {
@@ -110,6 +113,7 @@ impl Service {
             Self::Restore => 13,
             Self::Http => 14,
             Self::ManagedDir => 15,
+            Self::BackupSection => 16,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use pbx_crds::copied_folders::{CALL_FILES, SOUNDS};
+use pbx_crds::copied_folders::{CALL_FILES, CALL_RECORDS, SOUNDS};
 use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_support::fs;
 
@@ -16,7 +16,7 @@ use crate::folders::uncopied;
 const LIB_DIR: &str = "/var/lib/asterisk";
 const LARGE_DIRS: [&str; 2] = ["/var/spool", "/var/log"];
 /// In `?include=`: every replicated folder.
-const ALL: &str = "all";
+pub const ALL: &str = "all";
 /// Limit on the names in `?include=`.
 const MAX_NAMES: usize = 64;
 /// Folders of the spool that are in every archive anyway, whose files Asterisk consumes at once, or whose calls would be placed again.
@@ -103,11 +103,12 @@ impl Folders {
         outermost(folders)
     }
 
-    /// The small folders, and those asked for; the error is a name that stands for none.
+    /// The small folders, the call records, and those asked for; the error is a name that stands for none.
     pub fn select(&self, include: &[String]) -> Result<Vec<Folder>, String> {
         let saved = self.saved();
         let replicated = || saved.iter().cloned();
-        let small = replicated().filter(|folder| folder.name.starts_with(LIB_DIR));
+        let small = replicated()
+            .filter(|folder| folder.name.starts_with(LIB_DIR) || folder.has_call_records());
         let mut selected: Vec<Folder> = small.collect();
         for name in include {
             let before = selected.len();
@@ -184,6 +185,10 @@ impl Folder {
             Ok(entries) => entries.flatten().any(|it| !is_reserved(&it.file_name())),
             Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
         }
+    }
+
+    pub fn has_call_records(&self) -> bool {
+        self.name == Path::new(CALL_RECORDS)
     }
 
     /// Whether it grows with the calls, as recordings and call records do.

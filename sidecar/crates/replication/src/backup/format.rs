@@ -134,6 +134,13 @@ pub enum ManifestError {
 }
 
 impl Manifest {
+    /// The folders with data that its settings have left out.
+    pub fn folders_left_out(&self) -> Vec<String> {
+        let chosen = self.left_out.iter().filter(|it| !self.gaps.contains(it));
+        let folders = chosen.filter(|it| it.what.starts_with('/'));
+        folders.map(|it| it.what.clone()).collect()
+    }
+
     /// Parses a manifest and checks its format version.
     pub fn read(json: &[u8]) -> Result<Self, ManifestError> {
         let probe: VersionProbe = serde_json::from_slice(json)?;

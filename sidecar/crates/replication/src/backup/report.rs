@@ -50,6 +50,9 @@ pub struct Origin {
     /// The node that wrote the archive.
     pub node: String,
     pub created_at: Timestamp,
+    /// The folders with data that its settings have left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
 }
 
 /// Restore counts for one kind of item.

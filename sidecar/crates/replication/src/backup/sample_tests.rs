@@ -62,6 +62,7 @@ fn restore_report() {
         left: 3,
     };
     let archive = Origin {
+        left_out: Vec::new(),
         cluster: "office".into(),
         node: "office-0".into(),
         created_at: "2026-01-02T03:04:05Z".parse().unwrap(),

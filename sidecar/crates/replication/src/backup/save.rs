@@ -144,7 +144,7 @@ impl BackupPlan {
         }
     }
 
-    /// Takes the large folders out if `file_bytes` exceeds a limit. Returns whether it has.
+    /// Takes the large folders, but for the call records, out if `file_bytes` exceeds a limit. Returns whether it has.
     fn fit(&mut self, file_bytes: u64, limits: &[Limit]) -> bool {
         let Some(limit) = limits.iter().find(|it| file_bytes > it.file_bytes) else {
             return false;
@@ -155,7 +155,9 @@ impl BackupPlan {
             limit.why
         );
         let before = self.unsaved.len();
-        let large = self.folders.extract_if(.., |it| it.is_large());
+        let large = self
+            .folders
+            .extract_if(.., |it| it.is_large() && !it.has_call_records());
         self.unsaved.extend(large.map(|folder| LeftOut {
             what: folder.name.display().to_string(),
             why: why.clone(),

@@ -351,6 +351,7 @@ impl StagedArchive {
             }
             EntryKind::Manifest => {
                 let manifest = Manifest::read(&read_all(file, content)?)?;
+                let left_out = manifest.folders_left_out();
                 (self.counts, self.gaps) = (Some(manifest.counts), manifest.gaps);
                 if let Ok(Targets { voicemail, .. }) = &mut self.targets {
                     // An archive of the trash counts nothing, and has a message once for each time that it was deleted.
@@ -360,6 +361,7 @@ impl StagedArchive {
                     cluster: manifest.cluster,
                     node: manifest.node,
                     created_at: manifest.created_at,
+                    left_out,
                 };
             }
             EntryKind::Keys => self.keys.extend(read_lines(file, content)?),

@@ -1,4 +1,4 @@
-//! Copies new records from Asterisk's files into this node's segments, each once, and removes expired segments.
+//! Copies new records from Asterisk's files into this node's segments, each once.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
@@ -13,14 +13,13 @@ use serde::{Deserialize, Serialize};
 
 use super::log_files::{self, FOLDERS, LogFile, QUEUE_LOG};
 use super::position::{HEAD_BYTES, Position, TAIL_BYTES};
-use super::reader::list_numbered;
 use super::segment::{self, hour_of};
 use crate::disk::{self, DiskError, create_dirs, inherit_owner, io_error_at};
 
 /// The most that is copied at once.
 const ENTRY_BYTES: u64 = 256 << 10;
 /// A standby writes a segment anew each time that it grows.
-const SEGMENT_BYTES: u64 = 4 << 20;
+pub(super) const SEGMENT_BYTES: u64 = 4 << 20;
 /// Left free on the spool's disk, as for voicemail.
 const RESERVED_BYTES: u64 = 100 << 20;
 /// Files of one kind whose positions are kept.
@@ -38,6 +37,9 @@ struct Checkpoint {
     segment: Option<PathBuf>,
     /// `queue_log_name`; none until Asterisk had a configuration.
     queue_log: Option<String>,
+    /// The files that were there at the first start are collected too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_from_start: bool,
 }
 
 /// Device and inode.
@@ -54,47 +56,57 @@ struct Followed {
     listed_at: Timestamp,
 }
 
+/// Which records a node collects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    Nothing,
+    /// Those that are written after its first start. Earlier ones may be copies of the first server's, as on a clone of its disk.
+    New,
+    /// Also those of the plain Asterisk that the cluster was made from.
+    All,
+}
+
 #[derive(Debug)]
 pub struct Collector {
     log_dir: PathBuf,
     folder: PathBuf,
     node: String,
-    retention_days: u32,
+    scope: Scope,
     is_loaded: bool,
     checkpoint: Checkpoint,
     /// The hour and length of the open segment.
     open: Option<(i64, u64)>,
     followed: BTreeMap<FileId, Followed>,
-    /// The hour in which expired segments were last removed.
-    expired_in: Option<i64>,
     /// The positions as they were last saved beside Asterisk's files, and whether that failed.
     beside_logs: (Vec<Position>, bool),
 }
 
 impl Collector {
-    pub fn new(log_dir: PathBuf, folder: PathBuf, node: &str, retention_days: u32) -> Self {
+    pub fn new(log_dir: PathBuf, folder: PathBuf, node: &str, scope: Scope) -> Self {
         Self {
             log_dir,
             folder,
             node: node.replace('/', "-"),
-            retention_days,
+            scope,
             is_loaded: false,
             checkpoint: Checkpoint::default(),
             open: None,
             followed: BTreeMap::new(),
-            expired_in: None,
             beside_logs: (Vec::new(), false),
         }
     }
 
     /// Copies a bounded amount of new records; returns whether more are waiting. An error with one file does not stop the others.
     pub fn collect(&mut self, queue_log: Option<&str>, now: Timestamp) -> Result<bool, DiskError> {
-        if self.retention_days == 0 {
+        if self.scope == Scope::Nothing {
             if let Some(name) = queue_log {
                 log_files::set_queue_log_name(name);
             }
             // Records of this time are not to be copied later either.
             let _ = fs::remove_file(self.checkpoint_path());
+            if !self.path_beside_logs().exists() {
+                let _ = self.checkpoint.write(&self.path_beside_logs());
+            }
             return Ok(false);
         }
         if !self.is_loaded {
@@ -104,7 +116,9 @@ impl Collector {
             && self.checkpoint.queue_log.as_deref() != Some(name)
         {
             log_files::set_queue_log_name(name);
-            if self.checkpoint.queue_log.replace(name.into()).is_none() {
+            if self.checkpoint.queue_log.replace(name.into()).is_none()
+                && !self.checkpoint.is_from_start
+            {
                 self.skip_existing(|kind| kind == QUEUE_LOG, now);
             }
             self.save(None)?;
@@ -132,7 +146,7 @@ impl Collector {
     /// Whether inotify reports each new record. Of the folders only the names are watched, since Asterisk's other logs are there too.
     pub fn watch(&self) -> bool {
         let Some(queue_log) = &self.checkpoint.queue_log else {
-            return self.retention_days == 0;
+            return self.scope == Scope::Nothing;
         };
         let queue_log = self.log_dir.join(queue_log.trim_start_matches('/'));
         let folders = FOLDERS.map(|folder| self.log_dir.join(folder));
@@ -147,22 +161,6 @@ impl Collector {
         if self.open.take().is_some() {
             // After an error the checkpoint still names the segment, which is as good.
             let _ = self.save(None);
-        }
-    }
-
-    /// Removes the days that are older than the retention, once an hour.
-    pub fn remove_expired(&mut self, now: Timestamp) {
-        if self.expired_in.replace(hour_of(now)) == Some(hour_of(now)) {
-            return;
-        }
-        let days = list_numbered(&self.folder, segment::parse_day).unwrap_or_default();
-        let hours = i64::from(self.retention_days) * 24;
-        for (first_hour, path) in days {
-            if (hours == 0 || first_hour + 24 + hours <= hour_of(now))
-                && let Err(error) = fs::remove_dir_all(&path)
-            {
-                tracing::warn!(%error, folder = %path.display(), "cannot remove expired call records");
-            }
         }
     }
 
@@ -228,9 +226,11 @@ impl Collector {
                 .map_err(|error| io::Error::other(format!("it is damaged, so remove it: {error}")));
             self.checkpoint = parsed.map_err(io_error_at(&path))?;
             self.catch_up()?;
+        } else if self.scope == Scope::All && !self.path_beside_logs().exists() {
+            self.checkpoint.is_from_start = true;
         } else {
             // Its IDs are those of the lost checkpoint.
-            let _ = fs::remove_file(self.path_beside_logs());
+            let _ = self.checkpoint.write(&self.path_beside_logs());
             self.skip_existing(|_| true, now);
         }
         if let Some(name) = &self.checkpoint.queue_log {
@@ -349,7 +349,10 @@ impl Collector {
         position.time = written_at(file, now);
         let lines = unread[..complete].split_inclusive(|byte| *byte == b'\n');
         let records = lines.filter(|line| file.kind != QUEUE_LOG || !is_process_event(line));
-        let records: Vec<u8> = records.flatten().copied().collect();
+        let records = records
+            .map(super::takeover::with_times)
+            .collect::<Vec<_>>()
+            .concat();
         if !records.is_empty() {
             // A power cut must not leave Asterisk's file shorter than its position.
             handle.sync_data().map_err(&at_file)?;
@@ -542,7 +545,7 @@ pub(super) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, DiskError>
     }
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
+pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
     fs::open(path.parent().unwrap_or(path))?.sync_all()
 }
 

@@ -15,6 +15,8 @@ pub const LOG_DIR: &str = "/var/log/asterisk";
 pub const QUEUE_LOG: &str = "queue_log";
 /// Asterisk writes no records where these folders are missing.
 pub const FOLDERS: [&str; 3] = ["cdr-csv", "cdr-custom", "cel-custom"];
+/// Below [`LOG_DIR`] on servers: the records of all of them, in a file for each kind.
+pub const MERGED_FOLDER: &str = "all-servers";
 /// The other files of `cdr_csv` repeat its records, by account code.
 const MASTER_CSV: &str = "cdr-csv/Master.csv";
 const COMPRESSED: [&str; 6] = ["gz", "bz2", "xz", "zst", "zip", "Z"];
@@ -43,6 +45,7 @@ pub fn is_followed(path: &Path) -> bool {
     let text = relative.to_string_lossy();
     relative.iter().count() == 1 && !path.is_dir()
         || FOLDERS.iter().any(|folder| relative.starts_with(folder))
+        || relative.starts_with(MERGED_FOLDER)
         || configured
             .as_deref()
             .is_some_and(|name| text.starts_with(name))

@@ -7,41 +7,50 @@
 //! Each node appends only to segments of its own, so no two nodes ever change the same file.
 //!
 //! Reading order: `log_files` (which of Asterisk's files hold records), `position` (how far one was read, through any rotation), `segment` (the
-//! stored format), `collector`, `reader`, and this file's loop. Not here: the HTTP route, and pausing a standby's `queue_log` (`pbx_asterisk::queue_log`).
+//! stored format), `collector` (with `takeover`), `reader`, `upkeep` (joining and expiry), `merged` (a server's ordinary files), and this file's loop. Not here: the HTTP route, and pausing a standby's `queue_log` (`pbx_asterisk::queue_log`).
 
 mod collector;
 mod log_files;
+mod merged;
 mod position;
 mod reader;
 mod segment;
+mod takeover;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
 use futures::Stream;
 use jiff::Timestamp;
 use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::queue_log::QueueLog;
-use pbx_crds::copied_folders::{CALL_RECORD_RETENTION_DAYS, CALL_RECORDS};
+use pbx_crds::copied_folders::CALL_RECORDS;
 use pbx_crds::error_chain::chain;
-use pbx_support::poll_gate::PollGate;
+use pbx_support::poll_gate::{PollGate, watch_contents, watch_names};
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
 use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
 
-use self::collector::Collector;
+use self::collector::{Collector, Scope};
 pub(crate) use self::log_files::is_followed;
 use self::log_files::{LOG_DIR, is_kind};
-use self::reader::Reader;
+use self::merged::Merged;
+use self::reader::{Reader, list_numbered};
 use crate::Settings;
 use crate::status::ReplicationStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often old segments are joined.
+const JOIN_HOURS: i64 = 6;
+/// The pause after an update of a server's ordinary files, as a multiple of its time.
+const MERGE_PAUSE_FACTOR: u32 = 50;
+const MAX_MERGE_PAUSE: Duration = Duration::from_secs(30);
 
 /// Why a node serves no records.
 #[derive(Debug, thiserror::Error)]
@@ -53,8 +62,7 @@ pub enum CallRecordsError {
     UnknownFile(String),
     /// This node has none.
     #[error(
-        "this node keeps no call records: it only votes, asterisk.callRecordRetentionDays is 0, or the sidecar cannot see /var/spool/asterisk \
-         (with network.mode Host set asterisk.storage)"
+        "this node keeps no call records: it only votes, asterisk.callRecordRetentionDays is 0, or the sidecar cannot see /var/spool/asterisk"
     )]
     NotCollected,
 }
@@ -74,6 +82,9 @@ struct Worker {
     queue_log: QueueLog,
     status: watch::Sender<ReplicationStatus>,
     has_failed: bool,
+    retention_days: Option<u32>,
+    /// The hour of the last upkeep, and whether this node was active then.
+    kept_up: Option<(i64, bool)>,
 }
 
 impl Worker {
@@ -95,6 +106,25 @@ impl Worker {
         result.unwrap_or(false)
     }
 
+    /// Once an hour. Only the active's deletions reach the other nodes.
+    fn keep_up(&mut self, is_active: bool, now: Timestamp) {
+        let hour = segment::hour_of(now);
+        if self.kept_up.replace((hour, is_active)) == Some((hour, is_active)) {
+            return;
+        }
+        let expired = self.retention_days.filter(|_| is_active);
+        let expired = expired.map(|days| upkeep::remove_expired(&self.folder, days, now));
+        let joined =
+            (is_active && hour % JOIN_HOURS == 0).then(|| upkeep::join_old(&self.folder, now));
+        for error in expired.into_iter().chain(joined).filter_map(Result::err) {
+            tracing::warn!(error = %chain(&error), "old call records stay as they are");
+        }
+        let is_large = upkeep::is_large(&self.folder);
+        self.status.send_if_modified(|it| {
+            std::mem::replace(&mut it.are_call_records_large, is_large) != is_large
+        });
+    }
+
     /// Whether nothing is to be done until inotify reports a change.
     fn watch(&self) -> bool {
         !self.has_failed && self.collector.watch()
@@ -111,14 +141,24 @@ impl CallRecords {
         let asterisk = &settings.asterisk;
         let local = |path: &str| asterisk.file_system().join(path.trim_start_matches('/'));
         let (folder, days) = (local(CALL_RECORDS), asterisk.call_record_retention_days);
-        let days = days.unwrap_or(CALL_RECORD_RETENTION_DAYS);
+        let scope = match (days, settings.seat) {
+            (Some(0), _) => Scope::Nothing,
+            // `pbxctl init` runs on the first server.
+            (_, 0) => Scope::All,
+            _ => Scope::New,
+        };
         let has_spool = !settings.is_vote_only && folder.parent().is_some_and(Path::is_dir);
+        if has_spool && !settings.is_in_pod {
+            tokio::spawn(merge(Merged::new(local(LOG_DIR)), folder.clone()));
+        }
         let worker = Worker {
-            collector: Collector::new(local(LOG_DIR), folder.clone(), &settings.node, days),
+            collector: Collector::new(local(LOG_DIR), folder.clone(), &settings.node, scope),
             folder,
             queue_log: QueueLog::new(&asterisk.config_dir),
             status,
             has_failed: false,
+            retention_days: days,
+            kept_up: None,
         };
         let disk = has_spool.then(|| DiskThread::start("call-records", worker));
         let disk = disk.transpose().unwrap_or_else(|error| {
@@ -127,7 +167,7 @@ impl CallRecords {
         });
         let records = Self {
             disk,
-            is_enabled: days > 0,
+            is_enabled: scope != Scope::Nothing,
         };
         if has_spool {
             tokio::spawn(records.clone().run(role));
@@ -144,11 +184,8 @@ impl CallRecords {
                 tokio::time::sleep(REPLICATION_DELAY).await;
                 self.flush().await;
             }
-            // Only the active's deletions reach the other nodes.
             let poll = move |worker: &mut Worker| {
-                if is_active {
-                    worker.collector.remove_expired(Timestamp::now());
-                }
+                worker.keep_up(is_active, Timestamp::now());
                 (worker.collect(), worker.watch())
             };
             if let (false, is_watched) = disk.run(poll).await {
@@ -190,5 +227,33 @@ impl CallRecords {
                 disk.run(next).await
             }
         }))
+    }
+}
+
+/// Keeps a server's ordinary files up to date, on a thread of its own: the first pass reads all records, and must not hold up a move's flush.
+async fn merge(merged: Merged, folder: PathBuf) {
+    let Ok(disk) = DiskThread::start("merged-records", (merged, folder)) else {
+        return tracing::error!(
+            "cannot start a thread: the call records of all servers are not kept as files"
+        );
+    };
+    let update = |(merged, folder): &mut (Merged, PathBuf)| {
+        let days = list_numbered(folder, segment::parse_day).unwrap_or_default();
+        let is_watched = watch_names(folder) && days.last().is_none_or(|it| watch_contents(&it.1));
+        (merged.update(folder).map_err(|it| chain(&it)), is_watched)
+    };
+    let (mut gate, mut before) = (PollGate::default(), Ok(()));
+    loop {
+        let began = Instant::now();
+        let (result, is_watched) = disk.run(update).await;
+        if let (Err(error), Ok(())) = (&result, &before) {
+            tracing::error!(
+                error,
+                "the files with the call records of all servers are not up to date"
+            );
+        }
+        let pause = (began.elapsed() * MERGE_PAUSE_FACTOR).clamp(POLL_INTERVAL, MAX_MERGE_PAUSE);
+        gate.wait(pause, is_watched && result.is_ok()).await;
+        before = result;
     }
 }

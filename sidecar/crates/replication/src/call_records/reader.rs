@@ -1,4 +1,4 @@
-//! Merges the segments of all nodes into one sequence of records, an hour at a time.
+//! Merges the segments of all nodes into one sequence of records, a day at a time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
@@ -11,18 +11,62 @@ use pbx_support::fs;
 
 use super::collector::{read_if_present, read_range};
 use super::position::Position;
-use super::segment::{self, hour_of};
+use super::segment::{self, Identity, hour_of};
 use crate::disk::{self, DiskError, io_error_at};
 
 /// A chunk ends after this many bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Records of one time in a segment.
+/// Records of one kind and time in a segment.
 #[derive(Debug)]
-struct Located {
-    time: Timestamp,
-    segment: PathBuf,
+pub struct Located {
+    pub position: Position,
+    pub segment: PathBuf,
     records: Range<usize>,
+}
+
+impl Located {
+    pub fn read(&self) -> Result<Vec<u8>, DiskError> {
+        let (start, end) = (self.records.start as u64, self.records.end as u64);
+        disk::open(&self.segment)
+            .and_then(|handle| read_range(&handle, start, end))
+            .map_err(io_error_at(&self.segment))
+    }
+}
+
+/// The entries of one day's segments, each once.
+#[derive(Debug, Default)]
+pub struct Day {
+    seen: BTreeSet<Identity>,
+    entries: Vec<Located>,
+}
+
+impl Day {
+    /// Adds the entries that are new, also if the segment is damaged.
+    pub fn add(&mut self, path: &Path) -> Result<(), DiskError> {
+        let parsed = segment::parse(&read_if_present(path)?.unwrap_or_default());
+        for entry in parsed.entries {
+            if self.seen.insert(entry.identity()) {
+                self.entries.push(Located {
+                    position: entry.position,
+                    segment: path.to_owned(),
+                    records: entry.records,
+                });
+            }
+        }
+        if parsed.is_damaged {
+            let damage = io::Error::other("it is damaged: ask another node");
+            return Err(io_error_at(path)(damage));
+        }
+        Ok(())
+    }
+
+    /// The oldest first. A file's entries of one time are in the order of that file, whichever segments have them.
+    pub fn into_entries(mut self) -> Vec<Located> {
+        self.entries
+            .sort_by_key(|Located { position, .. }| (position.time, position.id, position.offset));
+        self.entries
+    }
 }
 
 /// One request for records.
@@ -30,9 +74,10 @@ struct Located {
 pub struct Reader {
     kind: String,
     period: Range<Timestamp>,
-    /// What is still to be read: the days, the present day's segments by their hours, and the present hour's records.
+    /// What is still to be read: the days, the present day's segments, and then its records.
     days: Option<VecDeque<(i64, PathBuf)>>,
     segments: VecDeque<(i64, PathBuf)>,
+    day: Day,
     located: VecDeque<Located>,
     /// Reported after all that can be read.
     error: Option<DiskError>,
@@ -45,6 +90,7 @@ impl Reader {
             period,
             days: None,
             segments: VecDeque::new(),
+            day: Day::default(),
             located: VecDeque::new(),
             error: None,
         }
@@ -54,72 +100,34 @@ impl Reader {
     pub fn next_chunk(&mut self, folder: &Path) -> Option<Result<Vec<u8>, DiskError>> {
         let mut chunk = Vec::new();
         if self.days.is_none() {
-            let days = list_numbered(folder, segment::parse_day);
-            let mut days = self.or_report(days);
-            days.retain(|(first_hour, _)| self.overlaps(*first_hour, 24));
+            let mut days = self.or_report(list_numbered(folder, segment::parse_day));
+            let (start, end) = (hour_of(self.period.start), hour_of(self.period.end));
+            days.retain(|(first_hour, _)| start < first_hour + 24 && *first_hour <= end);
             self.days = Some(days.into());
         } else if !self.located.is_empty() {
             while chunk.len() < CHUNK_BYTES
                 && let Some(located) = self.located.pop_front()
             {
-                let (start, end) = (located.records.start as u64, located.records.end as u64);
-                let records = disk::open(&located.segment)
-                    .and_then(|handle| read_range(&handle, start, end))
-                    .map_err(io_error_at(&located.segment));
-                chunk.extend(self.or_report(records));
+                chunk.extend(self.or_report(located.read()));
             }
-        } else if !self.segments.is_empty() {
-            self.locate_next_hour();
-        } else if let Some((first_hour, day)) = self.days.as_mut()?.pop_front() {
-            let hour_of_name = |name: &str| Some(first_hour + segment::parse_hour(name)?);
-            let mut segments = self.or_report(list_numbered(&day, hour_of_name));
-            segments.retain(|(hour, _)| self.overlaps(*hour, 1));
-            self.segments = segments.into();
+        } else if let Some((_, segment)) = self.segments.pop_front() {
+            let added = self.day.add(&segment);
+            self.or_report(added);
+            if self.segments.is_empty() {
+                let mut entries = std::mem::take(&mut self.day).into_entries();
+                entries.retain(|it| {
+                    it.position.kind == self.kind && self.period.contains(&it.position.time)
+                });
+                self.located = entries.into();
+            }
+        } else if let Some((_, day)) = self.days.as_mut()?.pop_front() {
+            self.segments = self
+                .or_report(list_numbered(&day, segment::parse_hour))
+                .into();
         } else {
             return self.error.take().map(Err);
         }
         Some(Ok(chunk))
-    }
-
-    fn overlaps(&self, first_hour: i64, hours: i64) -> bool {
-        hour_of(self.period.start) < first_hour + hours && first_hour <= hour_of(self.period.end)
-    }
-
-    fn locate_next_hour(&mut self) {
-        let hour = self.segments.front().map(|(hour, _)| *hour);
-        let count = self.segments.partition_point(|one| Some(one.0) == hour);
-        let segments: Vec<_> = self.segments.drain(..count).collect();
-        // A snapshot of a whole machine may have records that were collected a moment later, and are collected again.
-        let mut seen = BTreeSet::new();
-        for (_, path) in segments {
-            let bytes = self.or_report(read_if_present(&path));
-            let parsed = segment::parse(&bytes.unwrap_or_default());
-            if parsed.is_damaged {
-                let damage = io::Error::other("it is damaged: ask another node");
-                self.or_report::<()>(Err(io_error_at(&path)(damage)));
-            }
-            for entry in parsed.entries {
-                let Position {
-                    kind,
-                    time,
-                    offset,
-                    tail,
-                    ..
-                } = entry.position;
-                if kind == self.kind
-                    && self.period.contains(&time)
-                    && seen.insert((time, offset, tail, entry.records.len()))
-                {
-                    self.located.push_back(Located {
-                        time,
-                        segment: path.clone(),
-                        records: entry.records,
-                    });
-                }
-            }
-        }
-        let located = self.located.make_contiguous();
-        located.sort_by_key(|located| located.time);
     }
 
     fn or_report<T: Default>(&mut self, result: Result<T, DiskError>) -> T {
@@ -129,6 +137,13 @@ impl Reader {
             T::default()
         })
     }
+}
+
+/// The segments of a day, each with its length.
+pub(super) fn list_segments(day: &Path) -> Result<Vec<(PathBuf, u64)>, DiskError> {
+    let segments = list_numbered(day, segment::parse_hour)?.into_iter();
+    let with_length = |(_, path)| fs::metadata(&path).ok().map(|it| (path, it.len()));
+    Ok(segments.filter_map(with_length).collect())
 }
 
 /// The entries of a folder for whose name `number_of` has a number, sorted by it and by name.

@@ -1,7 +1,7 @@
 //! Format 1 of the stored call records. Pure.
 //!
-//! A segment is `DAY/HOUR-NANOSECONDS-NODE.v1`: the hour (UTC) in which its records were written, when it was begun, and by which node. It is a
-//! sequence of entries, each a line of JSON and then records, byte for byte as Asterisk wrote them. The line holds the position after those
+//! A segment is `DAY/HOUR-NANOSECONDS-NODE.v1`: the hour (UTC) in which its records were written, when it was begun, and by which node. A joined one
+//! has records of the whole day, and [`JOINED`] in the place of the hour and the node. A segment is a sequence of entries, each a line of JSON and then records, byte for byte as Asterisk wrote them. The line holds the position after those
 //! records, so one write stores the records and the fact that they were copied.
 
 use std::ops::Range;
@@ -17,6 +17,7 @@ use super::position::{Position, checksum};
 const EXTENSION: &str = ".v1";
 const HEADER_START: &[u8] = b"{\"recordBytes\":";
 const HOUR_SECONDS: i64 = 3600;
+const JOINED: (&str, &str) = ("00", "+joined");
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -34,6 +35,22 @@ pub struct Entry {
     /// Where the records are in the segment.
     pub records: Range<usize>,
 }
+
+impl Entry {
+    /// Equal for the copies of an entry. A snapshot of a whole machine may have records that were collected a moment later, and are collected again.
+    pub fn identity(&self) -> Identity {
+        let Position {
+            kind,
+            time,
+            offset,
+            tail,
+            ..
+        } = &self.position;
+        (*time, kind.clone(), *offset, *tail, self.records.len())
+    }
+}
+
+pub type Identity = (Timestamp, String, u64, u32, usize);
 
 /// The content of a segment.
 #[derive(Debug, Default)]
@@ -92,6 +109,23 @@ pub fn hour_of(time: Timestamp) -> i64 {
 pub fn path(time: Timestamp, now: Timestamp, node: &str) -> PathBuf {
     let (hour, begun) = (time.strftime("%Y-%m-%d/%H"), now.as_nanosecond());
     format!("{hour}-{begun}-{node}{EXTENSION}").into()
+}
+
+/// The name of a segment that is joined at `time`.
+pub fn joined_name(time: Timestamp) -> String {
+    format!(
+        "{}-{}-{}{EXTENSION}",
+        JOINED.0,
+        time.as_nanosecond(),
+        JOINED.1
+    )
+}
+
+/// When a segment was joined; none for other files.
+pub fn joined_at(path: &std::path::Path) -> Option<Timestamp> {
+    let name = path.file_name()?.to_str()?.strip_suffix(EXTENSION)?;
+    let time = name.strip_suffix(JOINED.1)?.split('-').nth(1)?;
+    Timestamp::from_nanosecond(time.parse().ok()?).ok()
 }
 
 /// The first hour of the day that a folder is named after.

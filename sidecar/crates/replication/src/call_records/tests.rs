@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use jiff::{SignedDuration, Timestamp};
 use tempfile::TempDir;
 
-use super::collector::Collector;
+use super::collector::{Collector, Scope};
 use super::is_followed;
+use super::merged::Merged;
 use super::reader::{Reader, list_numbered};
-use super::segment;
+use super::{segment, upkeep};
 use crate::folders::tests::shell;
 
 const CDR: &str = "cdr-csv/Master.csv";
@@ -111,7 +112,7 @@ impl Node {
 }
 
 fn collector(root: &Path, log: &str, node: &str) -> Collector {
-    Collector::new(root.join(log), root.join("records"), node, 2)
+    Collector::new(root.join(log), root.join("records"), node, Scope::New)
 }
 
 fn read(folder: &Path, kind: &str, period: Range<Timestamp>) -> (Vec<u8>, bool) {
@@ -311,13 +312,97 @@ fn expired_records_are_removed_and_do_not_return() {
     node.write(1);
     node.poll();
     node.now += HOUR * 48;
-    node.collector.remove_expired(node.now);
+    upkeep::remove_expired(&node.folder(), 2, node.now).unwrap();
     node.assert_each_once();
     node.now += HOUR * 24;
-    node.collector.remove_expired(node.now);
+    upkeep::remove_expired(&node.folder(), 2, node.now).unwrap();
     node.written.clear();
     node.restart();
     node.assert_each_once();
+}
+
+#[test]
+fn the_first_server_collects_its_past_once() {
+    let mut node = Node::start();
+    node.root = tempfile::tempdir().unwrap();
+    fs::create_dir_all(node.log("cdr-csv")).unwrap();
+    node.write(20_000);
+    node.rename(".1");
+    node.write(2);
+    node.append("queue_log", b"1|1.1|desk|NONE|ENTERQUEUE|\n");
+    let first = |node: &Node| Collector::new(node.log(""), node.folder(), "a", Scope::All);
+    node.collector = first(&node);
+    node.assert_each_once();
+    assert!(
+        read(&node.folder(), "queue_log", ALL)
+            .0
+            .ends_with(b"ENTERQUEUE|\n")
+    );
+    for _ in 0..2 {
+        node.write(1);
+        node.poll();
+        fs::remove_file(node.folder().join("pbx-ha-positions-a.v1")).unwrap();
+        node.collector = first(&node);
+        node.assert_each_once();
+    }
+}
+
+#[test]
+fn old_segments_are_joined_and_their_parts_go_a_day_later() {
+    let mut node = Node::start();
+    for _ in 0..5 {
+        node.write(2);
+        node.poll();
+        node.now += HOUR;
+    }
+    let late = node.segments().remove(2);
+    let (bytes, afternoon) = (fs::read(&late).unwrap(), node.now - HOUR * 2..node.now);
+    let of_afternoon = read(&node.folder(), CDR, afternoon.clone());
+    fs::remove_file(&late).unwrap();
+    let join = |node: &mut Node, hours: i32| {
+        node.now += HOUR * hours;
+        upkeep::join_old(&node.folder(), node.now).unwrap();
+        node.segments().len()
+    };
+    assert_eq!(
+        [24 * 31, 24 * 2, 6].map(|hours| join(&mut node, hours)),
+        [4, 5, 5]
+    );
+    fs::write(late, bytes).unwrap();
+    node.assert_each_once();
+    assert_eq!([24, 24].map(|hours| join(&mut node, hours)), [7, 2]);
+    node.assert_each_once();
+    assert_eq!(read(&node.folder(), CDR, afternoon), of_afternoon);
+}
+
+#[test]
+fn a_servers_ordinary_file_follows_new_late_and_expired_records() {
+    let mut node = Node::start();
+    let (mut merged, file) = (Merged::new(node.log("")), node.log("all-servers").join(CDR));
+    let mut assert_whole = |node: &Node| {
+        merged.update(&node.folder()).unwrap();
+        assert_eq!(fs::read(&file).unwrap(), read(&node.folder(), CDR, ALL).0);
+    };
+    for _ in 0..4 {
+        node.now += HOUR * 24;
+        node.write(3);
+        node.poll();
+        assert_whole(&node);
+    }
+    let late = node.segments().remove(1);
+    let bytes = fs::read(&late).unwrap();
+    fs::remove_file(&late).unwrap();
+    assert_whole(&node);
+    fs::write(late, bytes).unwrap();
+    assert_whole(&node);
+    fs::remove_file(&file).unwrap();
+    assert_whole(&node);
+    assert_eq!(fs::read_to_string(&file).unwrap(), node.written);
+    for days in [1, 0] {
+        upkeep::remove_expired(&node.folder(), days, node.now).unwrap();
+        assert_whole(&node);
+    }
+    assert_eq!(fs::read(&file).unwrap(), b"");
 }
 
 #[test]

@@ -14,6 +14,7 @@ const SYSTEM_FOLDERS: [&str; 4] = ["/etc", "/sys", "/run/credentials", "/run/sec
 const REFUSAL_SHOWN_FOR: Duration = Duration::from_mins(5);
 
 static OF_PROCESS: OnceLock<Confinement> = OnceLock::new();
+static LATE_FOLDER: Mutex<Option<PathBuf>> = Mutex::new(None);
 thread_local! {
     static OF_THREAD: Cell<Option<&'static Confinement>> = const { Cell::new(None) };
 }
@@ -62,6 +63,11 @@ impl Confinement {
         self.disk_owner = Some(uid);
     }
 
+    /// Sets the one folder of the administrator's that is not known at the start: the destination of backups, if a peer names it.
+    pub fn allow_late(folder: Option<PathBuf>) {
+        *LATE_FOLDER.lock().unwrap_or_else(PoisonError::into_inner) = folder;
+    }
+
     /// Confines all threads.
     pub fn apply(self) {
         OF_PROCESS.set(self).expect("a process is confined once");
@@ -78,8 +84,9 @@ impl Confinement {
 
     /// Checks an absolute path by its text. A folder above an allowed one passes, since it may have to be made or flushed.
     pub(super) fn check(&self, path: &Path) -> io::Result<()> {
-        let mut folders = self.folders.iter();
-        if folders.any(|(folder, _)| path.starts_with(folder) || folder.starts_with(path)) {
+        let overlaps = |folder: &PathBuf| path.starts_with(folder) || folder.starts_with(path);
+        let late = || LATE_FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.folders.iter().any(|(folder, _)| overlaps(folder)) || late().iter().any(overlaps) {
             return Ok(());
         }
         Err(self.refuse(format!(

@@ -44,10 +44,16 @@ fn in_store(hosts: &BareHosts, store: &ObjectStore, mut backups: Value) -> Value
     let text = format!("AWS_ACCESS_KEY_ID={ACCESS_KEY}\nAWS_SECRET_ACCESS_KEY={SECRET_KEY}\n");
     fs::write(&file, text).unwrap();
     backups["s3"] = json!({"endpoint": store.endpoint(), "bucket": BUCKET, "prefix": PREFIX, "credentialsFile": file});
+    backups["unencrypted"] = backups["encryptTo"].is_null().into();
     backups
 }
 
+/// A section without a retention leaves the recordings out.
 fn boot(hosts: &BareHosts, backups: &Value) {
+    let mut backups = backups.clone();
+    if backups["retention"].is_null() {
+        backups["recordings"] = false.into();
+    }
     for index in 0..hosts.count() {
         let path = hosts.folder(index).join("sidecar.yaml");
         let text = fs::read_to_string(&path).unwrap();
@@ -499,27 +505,62 @@ mod extended {
     }
 
     #[test]
-    fn active_without_the_section_is_reported_by_the_standby_that_has_it() {
+    fn one_servers_section_counts_on_all_once_its_owner_has_decided_what_the_archives_hold() {
         let hosts = prepare("bkHalf", StandbyMode::Hot);
+        let store = start_store(&hosts);
         (0..2).for_each(|index| hosts.boot(index).unwrap());
         wait_until("an active", WAIT_TIMEOUT, || {
             Ok(!hosts.actives().is_empty())
         })
         .unwrap();
-        let (path, folder) = (
-            hosts.folder(2).join("sidecar.yaml"),
-            tempfile::tempdir().unwrap(),
-        );
-        let backups = json!({"schedule": "0 2 * * *", "folder": folder.path()});
-        let text = fs::read_to_string(&path).unwrap();
-        fs::write(path, format!("{text}backups: {backups}\n")).unwrap();
+        let active = hosts.actives()[0];
+        let recordings = hosts.voicemail(active).with_file_name("monitor");
+        fs::create_dir_all(&recordings).unwrap();
+        fs::write(recordings.join("call.wav"), "sound").unwrap();
+        let path = hosts.folder(2).join("sidecar.yaml");
+        let plain = fs::read_to_string(&path).unwrap();
+        let mut backups = in_store(&hosts, &store, json!({"schedule": YEARLY}));
+        backups["unencrypted"] = false.into();
+        fs::write(&path, format!("{plain}backups: {backups}\n")).unwrap();
         hosts.boot(2).unwrap();
-        let message = wait_reason(&hosts, 2, BACKUP_FAILED);
-        assert!(message.contains("makes no backups"), "{message}");
-        pbxctl(&hosts, 2, &["switchover", "pbx-2"])
+        let mut change = |field: &str, value: Value| {
+            backups[field] = value;
+            fs::write(&path, format!("{plain}backups: {backups}\n")).unwrap();
+            hosts.crash(2).unwrap();
+            hosts.boot(2).unwrap();
+        };
+        let wait_refusal = |words: &str| {
+            wait_status(&hosts, active, words, |it| {
+                it.problems.iter().any(|it| it.message.contains(words))
+            })
+        };
+        wait_refusal("set encryptTo");
+        change("unencrypted", true.into());
+        wait_refusal("set retention");
+        change("recordings", false.into());
+        wait_backup(&hosts, active, "");
+        let without = "/var/spool/asterisk/monitor";
+        for words in [
+            &["status"][..],
+            &["backup", "--list"],
+            &["restore", "--stored", "latest"],
+        ] {
+            pbxctl(&hosts, active, words).unwrap().assert(0, &[without]);
+        }
+
+        change("retention", json!({"days": 30}));
+        change("recordings", Value::Null);
+        wait_until("an archive with the recordings", BACKUP_TIMEOUT, || {
+            let made = pbxctl(&hosts, active, &["backup", "--now"])?;
+            Ok(made.code == 0 && !made.output.contains(without))
+        })
+        .unwrap();
+        // The others have a copy of the section and its credentials.
+        hosts.crash(2).unwrap();
+        fs::remove_file(hosts.folder(0).join("credentials")).unwrap();
+        pbxctl(&hosts, active, &["backup", "--now"])
             .unwrap()
             .assert(0, &[]);
-        wait_backup(&hosts, 2, "");
     }
 
     #[test]
