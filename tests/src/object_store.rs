@@ -113,7 +113,7 @@ impl ObjectStore {
         self.request("DELETE", "/probe", "").map(drop)
     }
 
-    /// The names of the whole objects in a folder of the bucket, sorted. `prefix` may be empty.
+    /// The names of the whole objects in a folder of the bucket, sorted, without catalogs. `prefix` may be empty.
     pub fn objects(&self, prefix: &str) -> Result<Vec<String>> {
         let mut curl = self.curl();
         curl.args(["-H", "Accept: application/json"]);
@@ -124,7 +124,7 @@ impl ObjectStore {
         let files = entries.filter(|entry| entry["FileSize"].as_u64() > Some(0));
         let mut names: Vec<String> = files
             .filter_map(|entry| Some(entry["FullPath"].as_str()?.rsplit('/').next()?.to_owned()))
-            .filter(|name| !name.starts_with('.'))
+            .filter(|name| !name.starts_with('.') && !name.ends_with(".catalog-1.json"))
             .collect();
         names.sort();
         Ok(names)

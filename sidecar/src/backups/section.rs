@@ -24,16 +24,14 @@ use tokio::time::{sleep, timeout};
 use super::BackupSettings;
 use crate::config::ValidatedConfig;
 
-/// The package makes it, closed to Asterisk's user. Without it the copy is only in memory.
-pub const FOLDER: &str = "/var/lib/pbx-ha";
 const MAX_BYTES: usize = 1 << 20;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// For changed credentials. A changed section comes with a restart, which is noticed at once.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The 1 is the format's number.
-pub fn path() -> PathBuf {
-    Path::new(FOLDER).join("backups-1.json")
+/// In the folder that the unit names, which is closed to Asterisk's user. Without one the copy is only in memory. The 1 is the format's number.
+pub fn path() -> Option<PathBuf> {
+    Some(Path::new(&std::env::var_os("PBXHA_STATE_DIR")?).join("backups-1.json"))
 }
 
 /// What a server knows of the section, in its file at [`path`] and in its answer to a peer.
@@ -98,8 +96,8 @@ pub fn start(
         return settings;
     }
     let (cluster, now) = (config.file.cluster.clone(), Timestamp::now());
-    let stored = fs::read(path())
-        .ok()
+    let stored = path()
+        .and_then(|it| fs::read(it).ok())
         .and_then(|it| serde_json::from_slice(&it).ok());
     let stored: Known = stored
         .filter(|it: &Known| it.cluster == cluster)
@@ -205,15 +203,16 @@ async fn ask(dialer: &Dialer, seat: usize) -> Option<Known> {
 }
 
 async fn save(known: Known) {
+    let Some(path) = path() else { return };
     let write = move || -> io::Result<()> {
-        let staged = path().with_extension("new");
+        let staged = path.with_extension("new");
         let mut file = fs::create(&staged)?;
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         file.write_all(&serde_json::to_vec(&known)?)?;
-        file.sync_all().and_then(|()| fs::rename(staged, path()))
+        file.sync_all().and_then(|()| fs::rename(staged, path))
     };
     if let Ok(Err(error)) = spawn_blocking(write).await {
-        tracing::warn!(%error, "the section backups is not kept on disk: run `install -d -m 770 -g pbx-ha {FOLDER}`");
+        tracing::warn!(%error, "the section backups is not kept on disk: run `install -d -m 770 -g pbx-ha /var/lib/pbx-ha`");
     }
 }
 

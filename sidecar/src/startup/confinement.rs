@@ -80,8 +80,10 @@ pub fn build(config: &ValidatedConfig, path: &Path) -> Confinement {
         confinement.allow(folder, LinkTargets::Any);
     }
     confinement.hide(Path::new(SECRET_MOUNTS));
-    confinement.allow(Path::new(section::FOLDER), LinkTargets::Any);
-    confinement.hide(&section::path());
+    if let Some(file) = section::path() {
+        confinement.allow(file.parent().unwrap_or(&file), LinkTargets::Any);
+        confinement.hide(&file);
+    }
     for secret in file.backups.iter().flat_map(BackupsSpec::secret_files) {
         confinement.hide(secret);
     }

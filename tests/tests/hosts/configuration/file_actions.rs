@@ -1,17 +1,18 @@
-//! AMI's actions on the files of the configuration reach no other file, and save nothing that would be lost.
+//! AMI's actions on the files of the configuration work, and reach no other file.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use pbx_testkit::ami_client::{AmiEndpoint, Client};
 use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::{settings, wait_files, write_dialplan};
 use pbx_tests::netns::run_in;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
-fn get_config_works_before_and_after_a_reload_and_update_config_fails() {
+fn get_config_and_update_config_work_before_and_after_a_reload() {
     let hosts = BareHosts::start_with(settings("getconf")).unwrap();
     let active = hosts.wait_healthy(TIMEOUT).unwrap();
     let endpoint = AmiEndpoint {
@@ -35,18 +36,33 @@ fn get_config_works_before_and_after_a_reload_and_update_config_fails() {
     let before = hosts.report(active).unwrap();
     write_dialplan(&hosts, "changed").unwrap();
     wait_files(&hosts, active, &before).unwrap();
-    // The change would be lost: these hosts have no `asterisk.managedDir`.
-    let update = [
-        ("SrcFilename", "extensions.conf"),
-        ("DstFilename", "extensions.conf"),
-        ("Action-000000", "NewCat"),
-        ("Cat-000000", "sales"),
-    ];
-    let answer = request("UpdateConfig", &update);
-    assert!(answer.contains("Save of config failed"), "{answer}");
+    // Saving manager.conf also rewrites the sidecar's secret, with which the hub logs in.
+    for (file, section) in [("extensions.conf", "sales"), ("manager.conf", "wallboard")] {
+        let update = [
+            ("SrcFilename", file),
+            ("DstFilename", file),
+            ("Action-000000", "NewCat"),
+            ("Cat-000000", section),
+        ];
+        let answer = request("UpdateConfig", &update);
+        assert!(answer.contains("Response: Success"), "{file}: {answer}");
+    }
     let answer = request("GetConfig", &dialplan);
     assert!(
-        answer.contains("300,1,") && !answer.contains("sales"),
+        answer.contains("300,1,") && answer.contains("sales"),
         "{answer}"
     );
+    wait_until("the change to be reported", TIMEOUT, || {
+        let problem = hosts.report(active)?.problem;
+        Ok(problem.is_some_and(|problem| {
+            problem.reason == "ConfigOverwritten" && problem.message.contains("extensions.conf")
+        }))
+    })
+    .unwrap();
+
+    let before = hosts.report(active).unwrap();
+    write_dialplan(&hosts, "changed again").unwrap();
+    wait_files(&hosts, active, &before).unwrap();
+    assert!(!request("GetConfig", &dialplan).contains("sales"));
+    assert_eq!(hosts.actives(), [active]);
 }

@@ -1,4 +1,4 @@
-//! Without `asterisk.managedDir` Asterisk cannot save into the built configuration. What root writes there shows in the status.
+//! An Asterisk that runs as root can save into the built configuration. That shows in the status.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ mod extended {
     use super::*;
 
     #[test]
-    fn dialplan_save_fails_and_roots_change_is_a_problem_until_the_users_files_change() {
+    fn dialplan_save_is_a_problem_until_the_users_files_change() {
         let hosts = BareHosts::start_with(BareSettings {
             files: vec![("extensions.conf".into(), DIALPLAN.into())],
             ..BareSettings::plain("saved", 3)
@@ -23,10 +23,12 @@ mod extended {
         let hosts = hosts.unwrap();
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         assert_eq!(hosts.report(active).unwrap().problem, None);
-        let refusal = hosts.console(active, "dialplan save").unwrap();
-        assert!(refusal.contains("Failed to create file"), "{refusal}");
-        let built = hosts.folder(active).join("config/current/extensions.conf");
-        std::fs::write(built, "[default]\n").unwrap();
+        for command in [
+            "dialplan add extension 777,1,Hangup() into default",
+            "dialplan save",
+        ] {
+            hosts.console(active, command).unwrap();
+        }
         let has_problem = || Ok(hosts.report(active)?.problem.is_some());
         wait_until("a problem", WAIT_TIMEOUT, has_problem).unwrap();
         let problem = hosts.report(active).unwrap().problem.unwrap();

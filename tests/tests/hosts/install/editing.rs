@@ -232,16 +232,17 @@ mod extended {
         let [first, second, _] = &office.servers;
         let before = first.run("cat /etc/asterisk/transports.conf").unwrap();
         first.run("asterisk -rx 'dialplan add extension 777,1,Echo into default'; asterisk -rx 'dialplan save' | grep successfully").unwrap();
-        for phone in ["201", "202", "203"] {
+        // At once after a save, during the trial of its change, and after that.
+        for (phone, pause) in [("201", 0), ("202", 4), ("203", 4), ("204", 0)] {
             let update = format!(
-                r"exec 3<> /dev/tcp/198.18.169.1/5038; printf 'Action: Login\r\nUsername: crm\r\nSecret: s\r\nEvents: off\r\n\r\nAction: UpdateConfig\r\nSrcFilename: pjsip.conf\r\nDstFilename: pjsip.conf\r\nAction-000000: NewCat\r\nCat-000000: {phone}\r\nAction-000001: Append\r\nCat-000001: {phone}\r\nVar-000001: type\r\nValue-000001: endpoint\r\n\r\n' >&3; timeout 9 head -n 5 <&3 | tail -n 1 | grep Success; sleep 4"
+                r"exec 3<> /dev/tcp/198.18.169.1/5038; printf 'Action: Login\r\nUsername: crm\r\nSecret: s\r\nEvents: off\r\n\r\nAction: UpdateConfig\r\nSrcFilename: pjsip.conf\r\nDstFilename: pjsip.conf\r\nAction-000000: NewCat\r\nCat-000000: {phone}\r\nAction-000001: Append\r\nCat-000001: {phone}\r\nVar-000001: type\r\nValue-000001: endpoint\r\n\r\n' >&3; timeout 9 head -n 5 <&3 | tail -n 1 | grep Success; sleep {pause}"
             );
             first.run(&update).unwrap();
         }
         office.wait(
             1,
             &format!(
-                "{}; test $(asterisk -rx 'pjsip show endpoints' | grep -c 'Endpoint:  20') = 3",
+                "{}; test $(asterisk -rx 'pjsip show endpoints' | grep -c 'Endpoint:  20') = 4",
                 has(777)
             ),
         );
@@ -268,8 +269,27 @@ mod extended {
         office.wait_healthy(1);
         office.call("100").unwrap().hang_up().unwrap();
         let file = "/var/log/asterisk/all-servers/cdr-csv/Master.csv";
+        let own = [0, 1].map(|at| {
+            office.servers[at]
+                .run("sleep 1; cat /var/log/asterisk/cdr-csv/Master.csv")
+                .unwrap()
+        });
+        assert!(
+            own[0].starts_with("before init\n") && own[1].contains("ANSWERED"),
+            "{own:?}"
+        );
         for at in [0, 1] {
-            office.wait(at, &format!("test $(grep -c Echo {file}) = 2; head -n 1 {file} | grep 'before init'; pbxctl records | cmp - {file}"));
+            office.wait(
+                at,
+                &format!(
+                    "test $(wc -l < {file}) = {}; pbxctl records | cmp - {file}",
+                    own.concat().lines().count()
+                ),
+            );
+            assert_eq!(
+                office.servers[at].run(&format!("cat {file}")).unwrap(),
+                own.concat()
+            );
         }
     }
 

@@ -39,7 +39,7 @@ impl<'a> Desk<'a> {
         spec["asterisk"]["config"] = json!({"configMap": "files"});
         spec["failover"] = json!({"keepalive": "250ms", "warntime": "1s", "deadtime": "3s"});
         let dialplan = format!(
-            "[default]\nexten => 200,1,Answer()\n same => n,VoiceMail(200@desk,s)\n\
+            "[general]\nstatic=yes\nwriteprotect=no\n[default]\nexten => 200,1,Answer()\n same => n,VoiceMail(200@desk,s)\n\
              exten => tone,1,Answer()\n same => n,PlayTones(440)\n same => n,Wait(3)\n\
              exten => 300,1,Answer()\n same => n,ExecIf($[${{VM_INFO(200@desk,count)}} = 1]?Playback({MESSAGE}))\n same => n,Wait(60)\n"
         );

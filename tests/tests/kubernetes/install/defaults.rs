@@ -33,6 +33,8 @@ mod extended {
         desk.shell(&active, "test -s /var/log/asterisk/master.db")
             .unwrap();
         desk.plugin(&["records"]).assert(0, &["VoiceMail"]);
+        let refusal = desk.shell(&active, "asterisk -rx 'dialplan save'").unwrap();
+        assert!(refusal.contains("Failed to create file"), "{refusal}");
         let memory = desk.kubectl(
             "get pods -o jsonpath={.items[*].spec.containers[0].resources.requests.memory}",
         );

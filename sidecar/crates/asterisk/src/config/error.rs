@@ -58,7 +58,17 @@ pub enum ConfigError {
         /// The most files allowed.
         limit: usize,
     },
-    /// A file, or all files together, are larger than allowed.
+    /// A file is larger than allowed.
+    #[error(
+        "{name} is larger than {limit_bytes} bytes: split it by #include, or keep it elsewhere if Asterisk does not read it as configuration"
+    )]
+    FileTooLarge {
+        /// The file's name.
+        name: String,
+        /// The limit.
+        limit_bytes: usize,
+    },
+    /// All files together are larger than allowed.
     #[error(
         "{name} makes the configuration larger than {limit_bytes} bytes: keep sounds and other data outside of it"
     )]
@@ -241,7 +251,7 @@ impl ConfigError {
             Self::KeepsChanging { .. } => "ConfigKeepsChanging",
             Self::NoFiles { .. } => "NoConfigFiles",
             Self::TooManyFiles { .. } => "TooManyConfigFiles",
-            Self::TooLarge { .. } => "ConfigTooLarge",
+            Self::FileTooLarge { .. } | Self::TooLarge { .. } => "ConfigTooLarge",
             Self::NotText { .. } | Self::NotUtf8 { .. } | Self::LineEnds { .. } => "ConfigNotText",
             Self::UnresolvableInclude { .. } | Self::UnresolvableExec { .. } => "UnseenInclude",
             Self::MissingInclude { .. } => "MissingInclude",

@@ -21,7 +21,7 @@
 //! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
-//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `write_back.rs`, `saved_change.rs` and `overwritten.rs` (writes into a snapshot),
+//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `write_back.rs`, `saved_change.rs`, `own_file.rs` and `overwritten.rs` (writes into a snapshot),
 //! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk),
 //! `named_files.rs` (programs, sounds and certificates that they call for), `unexpanded_env.rs` (`ENV()` that stays text), `error.rs`.
 //! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced).
@@ -65,6 +65,7 @@ mod media_address;
 mod named_files;
 mod overrides;
 mod overwritten;
+mod own_file;
 mod parser;
 mod path_rewrite;
 mod placeholders;
@@ -358,6 +359,10 @@ fn build_from(
     call_files::hold_back(&mut role_files.standby);
     warnings.extend(ari::hold_back(&mut role_files, inputs.trunks));
     warnings.extend(chan_sip::hold_back(&mut role_files, inputs.trunks));
+    if inputs.managed.is_some() {
+        own_file::move_additions(&mut role_files.active);
+        own_file::move_additions(&mut role_files.standby);
+    }
     for remark in &warnings {
         tracing::warn!(remark, "a part of the configuration has no effect");
     }

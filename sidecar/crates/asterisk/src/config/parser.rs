@@ -17,6 +17,9 @@ const LINE_LIMIT_BYTES: usize = 8191;
 /// Asterisk's own limit of nested comments.
 const NESTED_COMMENTS_LIMIT: i32 = 128;
 
+/// Stands before what the sidecar adds to a file.
+pub(super) const ADDITIONS: &str = "\n; Added by pbx-ha:\n";
+
 /// An interned name or value. Large configurations repeat a few strings many times, and inheritance copies them into every section.
 pub(super) type Text = Arc<str>;
 
@@ -184,7 +187,7 @@ pub(super) fn append(text: &mut Vec<u8>, lines: &[Line], addition: &str) {
         lines.last().map_or(0, |line| line.depth_after),
         0,
     ));
-    text.extend(b"\n; Added by pbx-ha:\n");
+    text.extend(ADDITIONS.as_bytes());
     text.extend(raw_text::encode(addition).iter());
 }
 

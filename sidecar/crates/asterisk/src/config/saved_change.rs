@@ -30,6 +30,10 @@ impl Item {
     fn is_header(&self) -> bool {
         self.name.is_empty()
     }
+
+    fn statement(&self) -> (&str, &str) {
+        (&self.name, &self.value)
+    }
 }
 
 struct File {
@@ -155,16 +159,14 @@ pub(super) fn carry_over(before: &[u8], saved: &[u8], users: &[u8], config_dir: 
         vec![false; users.items.len()],
         vec![false; users.items.len()],
     );
-    // Asterisk moves the statements of `[name](+)` into that section. Those that the user's file lacks are the sidecar's.
-    let (mut moved, mut origins) = (
-        HashMap::<&Item, usize>::new(),
-        vec![None; saved.items.len()],
-    );
+    // Asterisk moves the statements of `[name](+)` into that section, or behind any other if that one is in another file. Those that the user's
+    // file lacks are the sidecar's.
+    let (mut moved, mut origins) = (HashMap::<_, usize>::new(), vec![None; saved.items.len()]);
     for (at, item) in before.items.iter().enumerate() {
         match (in_saved[at], in_users[at]) {
             (Some(place), in_users) => origins[place] = Some(in_users),
             (None, Some(place)) => is_removed[place] = true,
-            (None, None) => *moved.entry(item).or_default() += 1,
+            (None, None) => *moved.entry(item.statement()).or_default() += 1,
         }
         if let Some(place) = in_users[at] {
             is_known[place] = true;
@@ -173,7 +175,7 @@ pub(super) fn carry_over(before: &[u8], saved: &[u8], users: &[u8], config_dir: 
     // By the number of the user's statements that they follow.
     let (mut added, mut after) = (vec![Vec::new(); users.items.len() + 1], 0);
     for (at, item) in saved.items.iter().enumerate() {
-        match (origins[at], moved.get_mut(item)) {
+        match (origins[at], moved.get_mut(&item.statement())) {
             (Some(place), _) => after = place.map_or(after, |it| it + 1),
             (None, Some(count)) if *count > 0 => *count -= 1,
             (None, _) => added[after].push(at),
@@ -332,6 +334,14 @@ mod tests {
             carried(before, saved, "[desk]\nx=1\n"),
             "[desk]\nx=1\n\n[general]\ny = 2\n"
         );
+    }
+
+    #[test]
+    fn an_addition_to_a_section_of_another_file_stays_out() {
+        let users = "#include transports.conf\n[desk]\nx=1\n";
+        let before = format!("{users}[udp](+)\nbind = 192.0.2.50\n");
+        let saved = "#include \"transports.conf\"\nbind = 192.0.2.50\n[desk]\nx = 1\ny = 2\n";
+        assert_eq!(carried(&before, saved, users), format!("{users}y = 2\n"));
     }
 
     #[test]

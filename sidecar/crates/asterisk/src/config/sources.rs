@@ -181,7 +181,7 @@ fn read_limited(path: &Path, name: &str) -> Result<Vec<u8>, ConfigError> {
             source,
         })?;
     if bytes.len() > FILE_LIMIT_BYTES {
-        return Err(ConfigError::TooLarge {
+        return Err(ConfigError::FileTooLarge {
             name: name.to_owned(),
             limit_bytes: FILE_LIMIT_BYTES,
         });

@@ -22,7 +22,7 @@ const DEPTH_LIMIT: usize = 10;
 const STATEMENTS_LIMIT: usize = 1_000_000;
 
 /// A section, with what it inherited.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Section {
     /// Between its brackets.
     pub(super) name: String,

@@ -33,8 +33,9 @@ impl WriteBack {
     /// Carries each new change over into `managed_dir`, if that is given. Returns the names of the changed files that lose nothing.
     pub fn run(&mut self, managed_dir: Option<&Path>) -> BTreeSet<String> {
         let (snapshot, mut kept) = (&self.snapshot, BTreeSet::new());
+        let active = snapshot.path.join(ACTIVE);
         for (name, built) in snapshot.writable.iter() {
-            let Ok(saved) = fs::read(snapshot.path.join(ACTIVE).join(name)) else {
+            let Ok(saved) = fs::read(active.join(name)) else {
                 continue;
             };
             let before = self.carried.get(name).unwrap_or(built);
@@ -46,20 +47,25 @@ impl WriteBack {
                 let written = fs::read(folder.join(name)).and_then(|users| {
                     let text = carry_over(before, &saved, &users, &snapshot.config_dir);
                     if text == users {
-                        Ok(())
-                    } else {
-                        replace_file(folder, Path::new(name), &text)
+                        // No new build will replace this file, in which Asterisk may have misplaced the sidecar's additions.
+                        return replace_file(&active, Path::new(name), before).map(|()| false);
                     }
+                    replace_file(folder, Path::new(name), &text).map(|()| true)
                 });
-                if let Err(error) = written {
-                    tracing::warn!(name, %error, "a change that Asterisk has saved is not kept");
-                    continue;
+                match written {
+                    Ok(true) => {
+                        tracing::info!(
+                            name,
+                            "audit: a change that Asterisk has saved is written into its folder"
+                        );
+                        self.carried.insert(name.clone(), saved);
+                    }
+                    Ok(false) => {}
+                    Err(error) => {
+                        tracing::warn!(name, %error, "a change that Asterisk has saved is not kept");
+                        continue;
+                    }
                 }
-                tracing::info!(
-                    name,
-                    "audit: a change that Asterisk has saved is written into its folder"
-                );
-                self.carried.insert(name.clone(), saved);
             }
             kept.extend(self.carried.contains_key(name).then(|| name.clone()));
         }
@@ -67,7 +73,7 @@ impl WriteBack {
     }
 }
 
-/// Replaces a file of the managed folder at once, with its mode. A link is refused, since its target is not replicated.
+/// Replaces a file at once, with its mode. A link is refused, since its target is not replicated.
 pub fn replace_file(folder: &Path, name: &Path, text: &[u8]) -> io::Result<()> {
     let (path, next) = (folder.join(name), folder.join(".pbx-ha-saved"));
     let metadata = fs::symlink_metadata(&path)?;

@@ -234,7 +234,9 @@ mod extended {
     fn archives_in(folder: &std::path::Path) -> Vec<String> {
         let names = fs::read_dir(folder).unwrap();
         let names = names.map(|it| it.unwrap().file_name().into_string().unwrap());
-        let mut names: Vec<_> = names.filter(|it| !it.starts_with('.')).collect();
+        let mut names: Vec<_> = names
+            .filter(|it| !it.starts_with('.') && !it.ends_with(".catalog-1.json"))
+            .collect();
         names.sort();
         names
     }
