@@ -277,7 +277,8 @@ mod extended {
         let office = start("guiRestore");
         let [first, second, _] = &office.servers;
         first.add_extension(101).unwrap();
-        first.run("pbxctl backup b.tar.gz").unwrap();
+        // The web root would replace the fwconsole that is watched below.
+        first.run("pbxctl backup --no-recordings b.tar.gz").unwrap();
         office.call("101").unwrap().hang_up().unwrap();
         wait_sql(&office, 0, RECORDS, "1");
         first

@@ -15,6 +15,7 @@ use super::parser::{self, Line, Statement};
 
 /// After this a comparison takes the rest as replaced, which gives the same statements.
 const COMPARISON_LIMIT: Duration = Duration::from_secs(2);
+const OWN_SECTIONS: [&str; 2] = ["pbxha-", "pbx-ha-"];
 const USERS_FOLDER: &str = "/etc/asterisk";
 
 /// A statement, without its layout.
@@ -141,9 +142,27 @@ fn with_users_paths(text: &[u8], config_dir: &Path) -> Vec<u8> {
     result
 }
 
+/// `dialplan save` also writes the contexts that the sidecar has added by AMI.
+fn without_own_sections(text: &[u8]) -> Vec<u8> {
+    let mut is_own = false;
+    let mut lines = parser::parse(text);
+    lines.retain(|line| {
+        if let Statement::Header(header) = &line.statement {
+            is_own = OWN_SECTIONS.iter().any(|it| header.name.starts_with(it));
+        }
+        !is_own
+    });
+    lines
+        .into_iter()
+        .flat_map(|it| &text[it.bytes])
+        .copied()
+        .collect()
+}
+
 /// `users` with the change from `before` to `saved`, which are a built file in `config_dir`.
 pub(super) fn carry_over(before: &[u8], saved: &[u8], users: &[u8], config_dir: &Path) -> Vec<u8> {
-    let [before, saved] = [before, saved].map(|it| with_users_paths(it, config_dir));
+    let [before, saved] =
+        [before, saved].map(|it| without_own_sections(&with_users_paths(it, config_dir)));
     if before == users {
         return saved;
     }
@@ -342,6 +361,13 @@ mod tests {
         let before = format!("{users}[udp](+)\nbind = 192.0.2.50\n");
         let saved = "#include \"transports.conf\"\nbind = 192.0.2.50\n[desk]\nx = 1\ny = 2\n";
         assert_eq!(carried(&before, saved, users), format!("{users}y = 2\n"));
+    }
+
+    #[test]
+    fn the_contexts_of_the_recovery_stay_out() {
+        let users = "[default]\nexten => 100,1,Echo()\n";
+        let saved = format!("[pbxha-calls]\nexten => s,1,Wait(1)\n{users}");
+        assert_eq!(carried(users, &saved, users), users);
     }
 
     #[test]

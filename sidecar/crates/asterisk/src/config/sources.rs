@@ -306,7 +306,10 @@ mod tests {
         );
         let error = read(dir.path(), &[]).unwrap_err();
         assert_eq!(error.reason(), "ConfigTooLarge");
-        assert!(error.to_string().starts_with("big.conf makes"), "{error}");
+        assert!(
+            error.to_string().starts_with("big.conf is larger"),
+            "{error}"
+        );
         let many = tempfile::tempdir().unwrap();
         for index in 0..=FILES_LIMIT {
             write(&many.path().join(format!("{index}.conf")), "");
