@@ -227,7 +227,7 @@ mod extended {
     #[test]
     fn what_asterisk_saves_is_kept_on_all_servers_without_the_sidecars_additions() {
         let files = r"sed -i '1i[general]\nstatic=yes\nwriteprotect=no' extensions.conf
-            printf '[general]\nenabled=yes\n[crm]\nsecret=s\nwrite=all\n' > manager.conf";
+            printf '[general]\nenabled=yes\nbindaddr=127.0.0.1\n[crm]\nsecret=s\nwrite=all\n' > manager.conf";
         let office = start("editSave", files);
         let [first, second, _] = &office.servers;
         let before = first.run("cat /etc/asterisk/transports.conf").unwrap();
@@ -235,7 +235,7 @@ mod extended {
         // At once after a save, during the trial of its change, and after that.
         for (phone, pause) in [("201", 0), ("202", 4), ("203", 4), ("204", 0)] {
             let update = format!(
-                r"exec 3<> /dev/tcp/198.18.169.1/5038; printf 'Action: Login\r\nUsername: crm\r\nSecret: s\r\nEvents: off\r\n\r\nAction: UpdateConfig\r\nSrcFilename: pjsip.conf\r\nDstFilename: pjsip.conf\r\nAction-000000: NewCat\r\nCat-000000: {phone}\r\nAction-000001: Append\r\nCat-000001: {phone}\r\nVar-000001: type\r\nValue-000001: endpoint\r\n\r\n' >&3; timeout 9 head -n 5 <&3 | tail -n 1 | grep Success; sleep {pause}"
+                r"exec 3<> /dev/tcp/127.0.0.1/5038; printf 'Action: Login\r\nUsername: crm\r\nSecret: s\r\nEvents: off\r\n\r\nAction: UpdateConfig\r\nSrcFilename: pjsip.conf\r\nDstFilename: pjsip.conf\r\nAction-000000: NewCat\r\nCat-000000: {phone}\r\nAction-000001: Append\r\nCat-000001: {phone}\r\nVar-000001: type\r\nValue-000001: endpoint\r\n\r\n' >&3; timeout 9 head -n 5 <&3 | tail -n 1 | grep Success; sleep {pause}"
             );
             first.run(&update).unwrap();
         }

@@ -33,7 +33,7 @@ mod extended {
             NAME,
             "--namespace=pbx",
             "--overwrite",
-            "pbxha.dev/switchover=Drain",
+            "pbxha.dev/switchover=any Drain",
         ];
         office.cluster.kubectl(&drain).unwrap();
         let has_moved = |view: &View| view.status.active.as_ref().is_some_and(|it| *it != active);

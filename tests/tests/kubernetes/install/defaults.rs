@@ -82,10 +82,12 @@ mod extended {
         office.cluster.kubectl(&["uncordon", &machine]).unwrap();
         office.wait_healthy().unwrap();
         assert_spared();
-        let switchover =
-            pbx_tests::ctl::kubectl_pbx(&office.cluster, NAMESPACE, &["switchover", "--yes"]);
-        switchover.unwrap().assert(0, &["Move"]);
-        call.wait_reinvite(TIMEOUT).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| call.wait_reinvite(TIMEOUT).unwrap());
+            let switchover =
+                pbx_tests::ctl::kubectl_pbx(&office.cluster, NAMESPACE, &["switchover", "--yes"]);
+            switchover.unwrap().assert(0, &["1 went on"]);
+        });
         assert_spared();
         call.hang_up().unwrap();
     }
