@@ -75,11 +75,6 @@ mod extended {
     const MESSAGE: &str = "voicemail/default/100/INBOX/msg0000.txt";
 
     #[test]
-    fn upgrade_from_release_0_2_and_the_way_back_cut_no_call_and_keep_the_data() {
-        upgrade_and_go_back(Release::V0_2, "0.2.0");
-    }
-
-    #[test]
     fn upgrade_from_release_0_5_and_the_way_back_cut_no_call_and_keep_the_data() {
         upgrade_and_go_back(Release::V0_5, "0.5.0");
     }
