@@ -23,6 +23,8 @@ pub const SOUNDS: &str = "/var/lib/asterisk/sounds";
 
 /// Where the sidecars collect the CDR, CEL and `queue_log` lines of all nodes.
 pub const CALL_RECORDS: &str = "/var/spool/asterisk/call-records";
+/// The empty file by which `pbxctl init` asks for the records that Asterisk has written before.
+pub const EARLIER_RECORDS_WANTED: &str = "/var/log/asterisk/.pbx-ha-first-server";
 
 /// Where the sidecars keep call files until they are due. It is replicated too, but has no trash and is in no backup: a call file that came back
 /// would be placed again.

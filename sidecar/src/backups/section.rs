@@ -12,6 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use pbx_api::View;
 use pbx_backup_store::files_of;
 use pbx_crds::backups::{BackupsSpec, S3Files};
+use pbx_crds::report::VOTER;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, Service};
 use pbx_support::fs::{self, Confinement};
@@ -85,14 +86,16 @@ impl Known {
     }
 }
 
-/// Starts the tasks on a server with an Asterisk, and returns the settings that count there.
+/// Starts the tasks on a server, and returns the settings that count there.
 pub fn start(
     config: &Arc<ValidatedConfig>,
     settings: watch::Receiver<Option<BackupSettings>>,
     view: watch::Receiver<Arc<View>>,
     (dialer, incoming): (Dialer, mpsc::Receiver<Incoming>),
 ) -> watch::Receiver<Option<BackupSettings>> {
-    if config.resource_namespace().is_some() || config.file.vote_only {
+    if config.resource_namespace().is_some()
+        || config.file.vote_only && config.file.backups.is_none()
+    {
         return settings;
     }
     let (cluster, now) = (config.file.cluster.clone(), Timestamp::now());
@@ -158,7 +161,13 @@ async fn follow(
         let up = nodes.filter(|(_, it)| it.is_up && it.name != config.node);
         let reports = up.filter_map(|(seat, it)| Some((seat, it.report.as_ref()?)));
         reports
-            .map(|(seat, it)| (seat, it.started_at.clone(), it.backups.is_some()))
+            .map(|(seat, it)| {
+                (
+                    seat,
+                    it.started_at.clone(),
+                    it.backups.is_some() || it.detail == VOTER,
+                )
+            })
             .collect()
     };
     loop {
@@ -169,7 +178,7 @@ async fn follow(
             spec,
             ..BackupSettings::default()
         }));
-        let is_wanted = before.spec.is_some() || up.iter().any(|(.., has_section)| *has_section);
+        let is_wanted = before.spec.is_some() || up.iter().any(|(.., may_have_one)| *may_have_one);
         let mut answers = Vec::new();
         for (seat, ..) in up.iter().filter(|_| is_wanted) {
             answers.extend(

@@ -244,6 +244,8 @@ fn set_up(
         join_files.push(join_file::write(contents, node, outside, asterisk)?);
     }
     install::commit(&contents.manifest, own, asterisk)?;
+    // It may be there from an earlier attempt. Without its folder there are no records.
+    let _ = std::fs::File::create_new(pbx_crds::copied_folders::EARLIER_RECORDS_WANTED);
     units::start_sidecar(plan, own)?;
     units::start(units::ASTERISK)?;
     wait_for_asterisk(own, options)

@@ -15,7 +15,7 @@ use pbx_support::fs;
 use pbx_support::poll_gate::{PollGate, watch_contents};
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use rustix::fs::FileType;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
 use super::config::Snapshot;
@@ -92,16 +92,18 @@ async fn watch_since<E>(
 }
 
 /// Follows the current `snapshot`, and sends an `event` with its problem, if any, whenever it or its files have changed. What Asterisk saves there is
-/// written into `managed_dir` while that is given.
+/// written into `managed_dir` while that is given. Each of `flushes` is dropped once the saves so far are there.
 pub async fn watch_snapshot<E>(
     node: String,
     mut snapshot: watch::Receiver<Option<Arc<Snapshot>>>,
     mut managed_dir: watch::Receiver<Option<PathBuf>>,
+    mut flushes: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     sender: mpsc::Sender<E>,
     event: fn(Option<Problem>) -> E,
 ) {
     let (mut known, mut gate, mut is_watched) = (Vec::new(), PollGate::default(), false);
     let (mut followed, mut is_due) = (None::<WriteBack>, true);
+    let mut flush = None;
     loop {
         let (current, folder) = (
             snapshot.latest_and_update(),
@@ -142,10 +144,12 @@ pub async fn watch_snapshot<E>(
                 let _ = sender.send(event(problem)).await;
             }
         }
+        drop(flush.take());
         let is_kept = managed_dir.latest().is_some();
         tokio::select! {
             changed = snapshot.changed() => if changed.is_err() { return } else { is_due = true },
             Ok(()) = managed_dir.changed() => is_due = true,
+            Some(done) = flushes.recv() => (flush, is_due) = (Some(done), true),
             () = gate.wait(SETTLE_TIME, true), if is_kept && is_watched => is_watched = false,
             () = sleep_coalesced(POLL_INTERVAL) => {}
         }

@@ -363,6 +363,7 @@ fn the_last_full_archive_outlasts_its_catalog() {
     let acknowledged = store.own(ORIGINAL).catalog_without_kept();
     store.catalogs.insert(ORIGINAL.into(), acknowledged);
     assert_eq!(store.expired(None, Some(1)), names);
+    assert!(store.own(ORIGINAL).has_safe_defaults());
 }
 
 #[test]

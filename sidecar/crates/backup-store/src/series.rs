@@ -116,9 +116,9 @@ impl Series {
         }
     }
 
-    /// False if 0.5.0 has begun it. Its section `backups` then goes on as it was meant.
+    /// False if its catalog shows that 0.5.0 has begun it. Its section `backups` then goes on as it was meant.
     pub fn has_safe_defaults(&self) -> bool {
-        self.archives.is_empty() || self.catalog.has_safe_defaults
+        self.catalog.since.is_none() || self.catalog.has_safe_defaults
     }
 
     /// Those that are not known to be damaged, the oldest first.
@@ -204,6 +204,7 @@ impl Series {
         Catalog {
             since: self.period().map(|(since, _)| since),
             kept: Vec::new(),
+            has_safe_defaults: self.has_safe_defaults(),
             ..self.catalog.clone()
         }
     }

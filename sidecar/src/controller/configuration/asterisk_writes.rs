@@ -1,6 +1,7 @@
 //! Connects the two tasks that follow what Asterisk writes itself: voicemail PINs ([`voicemail_pins`]), and files of its configuration
 //! ([`config_watch::watch_snapshot`]). [`LocalFiles`] takes the same inputs.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use pbx_asterisk::config::Snapshot;
@@ -9,7 +10,7 @@ use pbx_asterisk::local_files::LocalFiles;
 use pbx_asterisk::voicemail_pins::{self, PinInputs};
 use pbx_crds::report::Problem;
 use pbx_support::watch::{Latest as _, Publish as _};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_local;
 
 use super::ConfigurationEvent;
@@ -24,6 +25,7 @@ pub(crate) struct AsteriskWrites {
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     /// `asterisk.managedDir`, while this node is active.
     managed_dir: watch::Sender<Option<std::path::PathBuf>>,
+    flushes: OnceCell<mpsc::UnboundedSender<oneshot::Sender<()>>>,
     pin_inputs: watch::Sender<Option<PinInputs>>,
     overwritten: Option<Problem>,
     pin_problem: Option<Problem>,
@@ -42,11 +44,26 @@ impl AsteriskWrites {
         self.pin_problem = problem;
     }
 
+    /// Resolves once what Asterisk has saved so far is in the managed folder.
+    pub(crate) fn flush(&self) -> impl Future<Output = ()> + use<> {
+        let is_kept = self.managed_dir.latest().is_some();
+        let flushes = self.flushes.get().filter(|_| is_kept).cloned();
+        async move {
+            let (done, answer) = oneshot::channel();
+            if flushes.is_some_and(|it| it.send(done).is_ok()) {
+                let _ = answer.await;
+            }
+        }
+    }
+
     pub(crate) fn watch(&self, context: &Context) {
+        let (requests, flushes) = mpsc::unbounded_channel();
+        let _ = self.flushes.set(requests);
         spawn_local(config_watch::watch_snapshot(
             context.config.node.clone(),
             self.snapshot.subscribe(),
             self.managed_dir.subscribe(),
+            flushes,
             context.task_events.clone(),
             |problem| TaskEvent::Configuration(ConfigurationEvent::Overwritten(problem)),
         ));

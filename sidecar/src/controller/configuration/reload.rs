@@ -118,6 +118,7 @@ impl Controller {
         let (is_active, is_cold) = (self.context.is_active(), self.asterisk.supervisor.is_cold());
         // A cold standby's Asterisk is being stopped after a trial.
         let is_wanted = is_active || !is_cold || self.asterisk.config.is_on_trial();
+        let config = &self.asterisk.config;
         ChangeInputs {
             is_active,
             is_booted: phase == Phase::Booted
@@ -137,7 +138,12 @@ impl Controller {
                 || self.shutdown.is_started()
                 || self.asterisk.graceful_stop.refuses_calls()
                 || self.asterisk.config.is_reloading()
-                || self.asterisk.load_checks.is_asking_peers(),
+                || self.asterisk.load_checks.is_asking_peers()
+                || is_active
+                    && !config.has_nothing_to_apply()
+                    && config
+                        .current()
+                        .is_some_and(|it| it.snapshot.has_recent_save()),
             lacks_baseline: (is_cold || phase == Phase::Booted)
                 && !self
                     .asterisk

@@ -82,6 +82,7 @@ pub(crate) fn sync(
 ) -> impl Future<Output = bool> + use<> {
     let requests = context.channels.data.sync_requests.clone();
     let to = to.map(|seat| usize::from(seat.0));
+    let saved = asterisk.writes.flush();
     let asterisk = asterisk.serving(context);
     let mut replication = context.channels.data.replication.subscribe();
     async move {
@@ -90,6 +91,7 @@ pub(crate) fn sync(
             requests.send(SyncRequest { to, done }).await.is_ok() && answer.await.is_ok()
         };
         let synced = async {
+            saved.await;
             if let Some((built_config, _)) = &asterisk {
                 let mut cdrs = std::pin::pin!(flush::write_cdr_batch(built_config));
                 if tokio::time::timeout(CDR_WAIT, &mut cdrs).await.is_err() {

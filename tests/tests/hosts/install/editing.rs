@@ -246,6 +246,15 @@ mod extended {
                 has(777)
             ),
         );
+        // A row of saves while an edit is on trial, and a move at once after the last.
+        let row = r#"echo ';' >> /etc/asterisk/voicemail.conf; sleep 4
+            for n in $(seq 730 739); do sleep 1.5; asterisk -rx "dialplan add extension $n,1,Echo into default"; asterisk -rx 'dialplan save'; done
+            pbxctl switchover --yes"#;
+        first.run(row).unwrap();
+        office.wait(
+            1,
+            "test $(asterisk -rx 'dialplan show default' | grep -c \"'73.' =>\") = 10",
+        );
         office.wait(0, "pbxctl status");
         let saved = second
             .run("cat /etc/asterisk/pjsip.conf /etc/asterisk/extensions.conf")

@@ -142,6 +142,11 @@ fn with_users_paths(text: &[u8], config_dir: &Path) -> Vec<u8> {
     result
 }
 
+/// All other saves begin with the header of `gen_header` in main/config.c.
+fn is_dialplan_save(saved: &[u8]) -> bool {
+    saved.starts_with(b"[general]\nstatic=")
+}
+
 /// `dialplan save` also writes the contexts that the sidecar has added by AMI.
 fn without_own_sections(text: &[u8]) -> Vec<u8> {
     let mut is_own = false;
@@ -163,7 +168,8 @@ fn without_own_sections(text: &[u8]) -> Vec<u8> {
 pub(super) fn carry_over(before: &[u8], saved: &[u8], users: &[u8], config_dir: &Path) -> Vec<u8> {
     let [before, saved] =
         [before, saved].map(|it| without_own_sections(&with_users_paths(it, config_dir)));
-    if before == users {
+    // `dialplan save` numbers all priorities anew, so a `same => n` cannot be placed. It replaces the whole file, as with a plain Asterisk.
+    if before == users || is_dialplan_save(&saved) {
         return saved;
     }
     let [before, saved, users] = [before, saved, users.to_vec()].map(File::parse);
@@ -368,6 +374,15 @@ mod tests {
         let users = "[default]\nexten => 100,1,Echo()\n";
         let saved = format!("[pbxha-calls]\nexten => s,1,Wait(1)\n{users}");
         assert_eq!(carried(users, &saved, users), users);
+    }
+
+    #[test]
+    fn a_saved_dialplan_takes_no_step_of_an_edit_to_another_extension() {
+        let before =
+            "[office]\nexten => 100,1,Answer()\n same => n,Echo()\nexten => 45,1,Wait(1)\n";
+        let edited = before.replace("Echo()\n", "Echo()\n same => n,Playback(closed)\n");
+        let saved = "[general]\nstatic=yes\n[office]\nexten => 45,1,Wait(1)\nexten => 100,1,Answer()\nexten => 100,2,Echo()\n";
+        assert_eq!(carried(before, saved, &edited), saved);
     }
 
     #[test]

@@ -5,12 +5,16 @@ use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pbx_support::fs;
 
 use super::saved_change::carry_over;
 use super::snapshot::{ACTIVE, Snapshot};
 use super::sources::Files;
+
+/// For the write-back, the managed folder's next version and its build, which take about 5 s.
+const SAVE_TO_BUILD: Duration = Duration::from_secs(12);
 
 /// Follows the files of one snapshot.
 #[derive(Debug)]
@@ -70,6 +74,19 @@ impl WriteBack {
             kept.extend(self.carried.contains_key(name).then(|| name.clone()));
         }
         kept
+    }
+}
+
+impl Snapshot {
+    /// Whether Asterisk has saved into it so lately that no build may have that change yet. Other files would take it back.
+    pub fn has_recent_save(&self) -> bool {
+        let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
+        let (built, active) = (modified(&self.path), self.path.join(ACTIVE));
+        let mut times = self
+            .writable
+            .keys()
+            .filter_map(|it| modified(&active.join(it)));
+        times.any(|time| Some(time) > built && time.elapsed().is_ok_and(|age| age < SAVE_TO_BUILD))
     }
 }
 

@@ -30,7 +30,7 @@ use futures::Stream;
 use jiff::Timestamp;
 use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::queue_log::QueueLog;
-use pbx_crds::copied_folders::CALL_RECORDS;
+use pbx_crds::copied_folders::{CALL_RECORDS, EARLIER_RECORDS_WANTED};
 use pbx_crds::error_chain::chain;
 use pbx_support::poll_gate::{PollGate, watch_contents, watch_names};
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
@@ -141,10 +141,9 @@ impl CallRecords {
         let asterisk = &settings.asterisk;
         let local = |path: &str| asterisk.file_system().join(path.trim_start_matches('/'));
         let (folder, days) = (local(CALL_RECORDS), asterisk.call_record_retention_days);
-        let scope = match (days, settings.seat) {
-            (Some(0), _) => Scope::Nothing,
-            // `pbxctl init` runs on the first server.
-            (_, 0) => Scope::All,
+        let scope = match days {
+            Some(0) => Scope::Nothing,
+            _ if local(EARLIER_RECORDS_WANTED).exists() => Scope::All,
             _ => Scope::New,
         };
         let has_spool = !settings.is_vote_only && folder.parent().is_some_and(Path::is_dir);
