@@ -131,11 +131,19 @@ mod extended {
     fn rollout_keeps_the_only_copy_after_a_failover_to_the_empty_pod() {
         let office = ephemeral_cluster();
         let old = blocked_rollout(office);
-        office
-            .asterisk_of(&old)
-            .unwrap()
-            .signal(rustix::process::Signal::KILL)
-            .unwrap();
+        // The first crash leaves the role with the data.
+        let first = office.asterisk_of(&old).unwrap();
+        first.signal(rustix::process::Signal::KILL).unwrap();
+        wait_until("a restart in place", TIMEOUT, || {
+            let is_new = office.asterisk_of(&old).is_ok_and(|it| it != first);
+            Ok(is_new
+                && console(office, &old.name, "database get CF 100")
+                    .is_ok_and(|it| it.contains("200")))
+        })
+        .unwrap();
+        assert_eq!(office.active().unwrap(), old.name);
+        let second = office.asterisk_of(&old).unwrap();
+        second.signal(rustix::process::Signal::KILL).unwrap();
         wait_message(
             office,
             "RolloutStuck",

@@ -142,7 +142,8 @@ impl Tracker {
         if captured.is_outgoing {
             let is_481 = captured.message.start == StartLine::Response(481);
             if is_481 {
-                self.end_draining_leg(captured);
+                let bye = self.bye_for_draining_leg(captured);
+                self.steps.extend(bye.map(|it| Step::Send(Box::new(it))));
                 self.on_pbx_481(now, captured);
             }
             return is_481;
@@ -162,7 +163,7 @@ impl Tracker {
 
     /// A phone with an outbound proxy sends each request to the active, whose 481 ends the call for that phone. The draining PBX would keep it for
     /// ever, so it gets a BYE in the phone's place.
-    fn end_draining_leg(&mut self, refusal: &CapturedMessage) -> Option<()> {
+    fn bye_for_draining_leg(&self, refusal: &CapturedMessage) -> Option<OutgoingMessage> {
         let (call_id, to) = (refusal.message.get("call-id")?, refusal.message.get("to")?);
         let (cseq, _) = refusal
             .message
@@ -181,14 +182,13 @@ impl Tracker {
             ),
         );
         bye.set("max-forwards", "70");
-        self.steps.push_back(Step::Send(Box::new(OutgoingMessage {
+        Some(OutgoingMessage {
             from: relay,
             to: pbx,
             is_udp: true,
             tls: None,
             message: bye,
-        })));
-        Some(())
+        })
     }
 
     /// Sends a 481 that the fence may have held back, unless its dialog goes on or may still become known.
