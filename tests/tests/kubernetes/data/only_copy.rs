@@ -141,6 +141,9 @@ mod extended {
                     .is_ok_and(|it| it.contains("200")))
         })
         .unwrap();
+        // A death during the boot would count as the first.
+        console(office, &old.name, "core waitfullybooted").unwrap();
+        std::thread::sleep(Duration::from_secs(2));
         assert_eq!(office.active().unwrap(), old.name);
         let second = office.asterisk_of(&old).unwrap();
         second.signal(rustix::process::Signal::KILL).unwrap();
