@@ -170,7 +170,7 @@ impl Phone {
         self.sound.take_audio_gap()
     }
 
-    /// The number of INVITE requests received.
+    /// The number of INVITE requests received, without their retransmissions.
     pub fn calls(&self) -> u32 {
         self.noted.calls.load(Ordering::Relaxed)
     }
@@ -248,8 +248,10 @@ fn answer_all(socket: &UdpSocket, own: SocketAddr, noted: &Recorded, sound: &Rtp
                 String::new()
             }
             Some("INVITE") => {
-                noted.calls.fetch_add(1, Ordering::Relaxed);
-                lock(&noted.invite).clone_from(&message);
+                let before = std::mem::replace(&mut *lock(&noted.invite), message.clone());
+                noted
+                    .calls
+                    .fetch_add(u32::from(before != message), Ordering::Relaxed);
                 sound.follow(&message);
                 session(own, sound.port())
             }
