@@ -261,7 +261,9 @@ impl Controller {
 
     pub(crate) fn publish(&mut self) {
         let view = self.context.channels.view.latest_and_update();
-        if !view.has_started {
+        // The core can send a notice and its view in the middle of a tick. The report then waits for the next one, which follows at once: otherwise
+        // it would name a new active without its entry in the history.
+        if !view.has_started || !self.context.channels.from_core.is_empty() {
             return;
         }
         self.update_role_metrics(&view);
