@@ -150,6 +150,11 @@ impl Cluster {
         self.on_each_node(|node| self.sidecar(node)?.status())
     }
 
+    /// The node of `--node`, or else the active.
+    pub fn named_or_active(&self, node: Option<&str>) -> Result<String> {
+        node.map_or_else(|| Ok(self.active()?.report.node), |it| Ok(it.to_owned()))
+    }
+
     /// The status of the node that serves. The sidecars are asked, since the resource's status is only as new as the operator's last write.
     pub fn active(&self) -> Result<Status> {
         let mut statuses = self.statuses();

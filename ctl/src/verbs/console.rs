@@ -39,10 +39,7 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, arguments.node.as_deref())?;
-    let node = match &arguments.node {
-        Some(node) => node.clone(),
-        None => cluster.active()?.report.node,
-    };
+    let node = cluster.named_or_active(arguments.node.as_deref())?;
     let program: &[&str] = match &cluster {
         Cluster::Kubernetes(_) => &IN_POD,
         Cluster::Servers(server) => {

@@ -31,10 +31,7 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, arguments.node.as_deref())?;
-    let node = match &arguments.node {
-        Some(node) => node.clone(),
-        None => cluster.active()?.report.node,
-    };
+    let node = cluster.named_or_active(arguments.node.as_deref())?;
     let file: String = form_urlencoded::byte_serialize(arguments.file.as_bytes()).collect();
     let period = [
         ("since", arguments.since.as_deref()),

@@ -417,6 +417,8 @@ impl BuiltConfig {
         let (old, new) = (before.snapshot.clone(), self.snapshot.clone());
         let changed = tokio::task::spawn_blocking(move || ChangedFiles::between(&old, &new));
         let changed = match changed.await.expect("comparing snapshots does not panic") {
+            // Asterisk runs that already, and a reload would drop what was added at the console since.
+            Ok(changed) if changed.is_saved_dialplan => return ReloadOutcome::Read,
             Ok(changed) => changed,
             Err(error) => return ReloadOutcome::Refused(chain(&error)),
         };

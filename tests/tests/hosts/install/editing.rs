@@ -232,6 +232,15 @@ mod extended {
         let [first, second, _] = &office.servers;
         let before = first.run("cat /etc/asterisk/transports.conf").unwrap();
         first.run("asterisk -rx 'dialplan add extension 777,1,Echo into default'; asterisk -rx 'dialplan save' | grep successfully").unwrap();
+        // The saved file becomes the active's own without a reload, which would drop the unsaved extension.
+        let linked = first.run("readlink /run/pbx-ha/config/current").unwrap();
+        first
+            .run("asterisk -rx 'dialplan add extension 778,1,Echo into default'")
+            .unwrap();
+        let is_other = format!("test $(readlink /run/pbx-ha/config/current) != {linked}");
+        office.wait(0, &is_other);
+        first.run(&format!("sleep 3; {}", has(778))).unwrap();
+        first.run("asterisk -rx 'dialplan add extension 779,1,Echo into default'; asterisk -rx 'dialplan save'").unwrap();
         // At once after a save, during the trial of its change, and after that.
         for (phone, pause) in [("201", 0), ("202", 4), ("203", 4), ("204", 0)] {
             let update = format!(
@@ -243,7 +252,7 @@ mod extended {
             1,
             &format!(
                 "{}; test $(asterisk -rx 'pjsip show endpoints' | grep -c 'Endpoint:  20') = 4",
-                has(777)
+                [777, 778, 779].map(has).join("; ")
             ),
         );
         // A row of saves while an edit is on trial, and a move at once after the last.

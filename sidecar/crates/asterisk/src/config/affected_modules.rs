@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 
 use super::configured_modules::{MODULES_BY_FILE, matches_pattern};
 use super::error::ConfigError;
+use super::saved_change;
 use super::snapshot::{ACTIVE, Snapshot};
 use super::sources::{self, Files};
 use super::tree::{OnUnresolved, Tree};
 
+const DIALPLAN: &str = "extensions.conf";
 /// Modules that are not named after a file that they need, beyond those in [`MODULES_BY_FILE`]. Some need it through a module that they depend on.
 const OTHER_READERS: [(&str, &[&str]); 13] = [
     ("agents.conf", &["app_agent_pool"]),
@@ -56,6 +58,8 @@ pub struct ChangedFiles {
     /// The files that are new or changed, themselves or in what they include.
     names: BTreeSet<String>,
     has_func_odbc_declined: bool,
+    /// Nothing has changed but the dialplan, to the one that Asterisk has itself saved.
+    pub is_saved_dialplan: bool,
 }
 
 impl ChangedFiles {
@@ -65,7 +69,15 @@ impl ChangedFiles {
             return Ok(Self::default());
         }
         let read = |snapshot: &Snapshot| sources::read_dir(&snapshot.path.join(ACTIVE));
-        Ok(Self::of(&read(old)?, &read(new)?))
+        let (before, after) = (read(old)?, read(new)?);
+        let mut changed = Self::of(&before, &after);
+        changed.is_saved_dialplan = changed.names.iter().eq([DIALPLAN])
+            && before.len() == after.len()
+            && before.get(DIALPLAN).is_some_and(|saved| {
+                old.writable.get(DIALPLAN).is_some_and(|it| it != saved)
+                    && saved_change::is_same_dialplan(saved, &after[DIALPLAN])
+            });
+        Ok(changed)
     }
 
     /// These files, as if they had changed.
@@ -74,6 +86,7 @@ impl ChangedFiles {
             names,
             // That cannot be told from the files.
             has_func_odbc_declined: true,
+            is_saved_dialplan: false,
         }
     }
 
@@ -92,6 +105,7 @@ impl ChangedFiles {
         Self {
             names: changed.cloned().collect(),
             has_func_odbc_declined: func_odbc_declines(old),
+            is_saved_dialplan: false,
         }
     }
 

@@ -147,6 +147,12 @@ fn is_dialplan_save(saved: &[u8]) -> bool {
     saved.starts_with(b"[general]\nstatic=")
 }
 
+/// Whether `saved` is of `dialplan save`, and `built` has its statements.
+pub(super) fn is_same_dialplan(saved: &[u8], built: &[u8]) -> bool {
+    let items = |text| File::parse(without_own_sections(text)).items;
+    is_dialplan_save(saved) && items(saved) == items(built)
+}
+
 /// `dialplan save` also writes the contexts that the sidecar has added by AMI.
 fn without_own_sections(text: &[u8]) -> Vec<u8> {
     let mut is_own = false;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use pbx_support::fs;
@@ -92,6 +92,9 @@ impl Snapshot {
 
 /// Replaces a file at once, with its mode. A link is refused, since its target is not replicated.
 pub fn replace_file(folder: &Path, name: &Path, text: &[u8]) -> io::Result<()> {
+    // Saves and PINs are written by two threads, under one temporary name, so that a crash leaves at most one file.
+    static WRITER: Mutex<()> = Mutex::new(());
+    let _turn = WRITER.lock();
     let (path, next) = (folder.join(name), folder.join(".pbx-ha-saved"));
     let metadata = fs::symlink_metadata(&path)?;
     if metadata.is_symlink() {

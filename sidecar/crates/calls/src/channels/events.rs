@@ -67,11 +67,10 @@ fn outbound_cdr(now: Duration, channel: &Channel, event: &Message) -> Option<Cdr
     Some(Cdr::of_outbound_call(call, linkedid, since, now.as_secs()))
 }
 
-/// `state` as `ast_true` reads it.
 fn mute_change(direction: &str, state: &str) -> MuteChange {
     MuteChange::Direction {
         direction: direction.into(),
-        is_muted: ["yes", "true", "y", "t", "1", "on"].contains(&&*state.to_ascii_lowercase()),
+        is_muted: pbx_ari_state::request::is_true(state),
     }
 }
 
