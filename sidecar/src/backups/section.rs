@@ -93,9 +93,7 @@ pub fn start(
     view: watch::Receiver<Arc<View>>,
     (dialer, incoming): (Dialer, mpsc::Receiver<Incoming>),
 ) -> watch::Receiver<Option<BackupSettings>> {
-    if config.resource_namespace().is_some()
-        || config.file.vote_only && config.file.backups.is_none()
-    {
+    if config.resource_namespace().is_some() {
         return settings;
     }
     let (cluster, now) = (config.file.cluster.clone(), Timestamp::now());
@@ -125,7 +123,8 @@ pub fn start(
     }
     let (known, offered) = watch::channel(known);
     tokio::spawn(serve(incoming, offered));
-    if own.is_some() {
+    // A voter keeps no copy of another server's section, with its credentials.
+    if own.is_some() || config.file.vote_only {
         return settings;
     }
     let (adopted, settings) = watch::channel(settings.latest());

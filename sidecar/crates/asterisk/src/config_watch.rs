@@ -122,6 +122,9 @@ pub async fn watch_snapshot<E>(
                     }
                     write_back = WriteBack::new(current.clone());
                 }
+                if let Some(folder) = &folder {
+                    write_back.undo_reverted(folder);
+                }
                 let mut problem = None;
                 is_watched &= !may_differ;
                 if may_differ

@@ -413,21 +413,23 @@ impl BuiltConfig {
     }
 
     /// Reloads all modules, likewise, and loads those that had declined and whose files differ from `before`.
-    pub async fn reload_all(&self, before: &Self) -> ReloadOutcome {
+    ///
+    /// `None`: Asterisk has itself saved all that has changed. A reload would only drop what was added at the console since.
+    pub async fn reload_all(&self, before: &Self) -> Option<ReloadOutcome> {
         let (old, new) = (before.snapshot.clone(), self.snapshot.clone());
         let changed = tokio::task::spawn_blocking(move || ChangedFiles::between(&old, &new));
         let changed = match changed.await.expect("comparing snapshots does not panic") {
-            // Asterisk runs that already, and a reload would drop what was added at the console since.
-            Ok(changed) if changed.is_saved_dialplan => return ReloadOutcome::Read,
+            Ok(changed) if changed.is_saved_dialplan => return None,
             Ok(changed) => changed,
-            Err(error) => return ReloadOutcome::Refused(chain(&error)),
+            Err(error) => return Some(ReloadOutcome::Refused(chain(&error))),
         };
+        self.snapshot.log_channel().mark_load();
         let reload = self.run_reload(async |ami| {
             ami.reload_all().await?;
             ami.load_stopped_modules(|module| changed.concern(module))
                 .await
         });
-        ReloadOutcome::of(reload.await)
+        Some(ReloadOutcome::of(reload.await))
     }
 }
 

@@ -220,14 +220,18 @@ impl LoadChecks {
         booted: &BootedAsterisk,
         before: &BuiltConfig,
         config: &BuiltConfig,
-    ) -> impl Future<Output = Vec<String>> + use<> {
+    ) -> impl AsyncFnOnce(bool) -> Vec<String> + use<> {
         let earlier = self.of(before).map(|load| load.report.clone());
         let earlier = earlier.unwrap_or_default();
         let (old, new) = (before.snapshot.clone(), config.snapshot.clone());
         let user_dirs = pbx_asterisk::user_dirs(&context.config.file.asterisk);
         let (ami, task_events) = (booted.ami.clone(), context.task_events.clone());
-        async move {
-            let mut report = trial::load_report(&ami, new.clone(), user_dirs).await;
+        async move |has_reloaded| {
+            let mut report = if has_reloaded {
+                trial::load_report(&ami, new.clone(), user_dirs).await
+            } else {
+                earlier.without_errors()
+            };
             report.keep_unchanged(&earlier, &old, &new);
             let new_errors = report.new_errors(&earlier);
             // The status shows only the first few, and a GUI's own files may have many that never change.

@@ -85,15 +85,18 @@ impl Controller {
             .effective(true)
             .unwrap_or(&built_config)
             .clone();
-        built_config.snapshot.log_channel().mark_load();
         let check =
             self.asterisk
                 .load_checks
                 .check_reload(&self.context, &booted, &before, &built_config);
         self.context.spawn(async move {
             let outcome = match built_config.reload_all(&before).await {
-                ReloadOutcome::Read => {
-                    let new_errors = check.await;
+                None => {
+                    check(false).await;
+                    ReloadOutcome::Read
+                }
+                Some(ReloadOutcome::Read) => {
+                    let new_errors = check(true).await;
                     let refused = built_config.refused_trunks(&booted, &before).await;
                     // A standby has judged all other errors.
                     let refused = refused.and_then(|fault| {
@@ -101,7 +104,7 @@ impl Controller {
                     });
                     refused.map_or(ReloadOutcome::Read, ReloadOutcome::Refused)
                 }
-                outcome => outcome,
+                Some(outcome) => outcome,
             };
             TaskEvent::Configuration(ConfigurationEvent::Reloaded(outcome))
         });

@@ -45,6 +45,23 @@ systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
     }
 
     #[test]
+    fn the_section_of_the_voter_counts_until_it_is_removed_there() {
+        let office = Office::boot("bkVoter");
+        office.servers[0].run(PLAIN).unwrap();
+        office.form_cluster();
+        let [first, _, voter] = &office.servers;
+        first
+            .run("install -d -m 770 -g pbx-ha /srv/backups")
+            .unwrap();
+        voter.run("echo 'backups: {folder: /srv/backups}' >> /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
+        office.wait(0, "pbxctl backup --now; ls /srv/backups/*.tar.gz");
+        voter
+            .run("sed -i /^backups:/d /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar")
+            .unwrap();
+        office.wait(0, "! grep /srv/backups /var/lib/pbx-ha/backups-1.json");
+    }
+
+    #[test]
     fn a_service_is_saved_and_one_that_fails_leaves_the_rest_saved() {
         let office = Office::boot("bkSvc");
         office.servers[0].run(PLAIN).unwrap();

@@ -231,6 +231,14 @@ mod extended {
         let office = start("editSave", files);
         let [first, second, _] = &office.servers;
         let before = first.run("cat /etc/asterisk/transports.conf").unwrap();
+        // A save is undone by putting the file back.
+        let undo = "cp /etc/asterisk/extensions.conf .; asterisk -rx 'dialplan add extension 776,1,Echo into default'; asterisk -rx 'dialplan save'
+            timeout 9 sh -c 'until grep 776 /etc/asterisk/extensions.conf; do sleep 0.1; done'; cp extensions.conf /etc/asterisk";
+        first.run(undo).unwrap();
+        office.wait(
+            0,
+            &format!("asterisk -rx 'dialplan reload'; ! {}", has(776)),
+        );
         first.run("asterisk -rx 'dialplan add extension 777,1,Echo into default'; asterisk -rx 'dialplan save' | grep successfully").unwrap();
         // The saved file becomes the active's own without a reload, which would drop the unsaved extension.
         let linked = first.run("readlink /run/pbx-ha/config/current").unwrap();
@@ -239,7 +247,9 @@ mod extended {
             .unwrap();
         let is_other = format!("test $(readlink /run/pbx-ha/config/current) != {linked}");
         office.wait(0, &is_other);
-        first.run(&format!("sleep 3; {}", has(778))).unwrap();
+        first
+            .run(&format!("sleep 3; {}; pbxctl status --wait", has(778)))
+            .unwrap();
         first.run("asterisk -rx 'dialplan add extension 779,1,Echo into default'; asterisk -rx 'dialplan save'").unwrap();
         // At once after a save, during the trial of its change, and after that.
         for (phone, pause) in [("201", 0), ("202", 4), ("203", 4), ("204", 0)] {

@@ -63,6 +63,15 @@ impl LoadReport {
         }
     }
 
+    /// For files that are taken over without a reload, at which Asterisk logs nothing.
+    #[must_use]
+    pub fn without_errors(&self) -> Self {
+        Self {
+            errors: self.errors.as_ref().map(|_| Vec::new()),
+            ..self.clone()
+        }
+    }
+
     /// After a reload from `old` to `new`, adds the errors that `earlier` has in unchanged files: most modules do not read those again.
     pub fn keep_unchanged(&mut self, earlier: &Self, old: &Snapshot, new: &Snapshot) {
         let Some(errors) = &mut self.errors else {

@@ -23,6 +23,8 @@ pub struct WriteBack {
     pub snapshot: Arc<Snapshot>,
     /// What was last carried over of each file.
     carried: Files,
+    /// The user's own file before the first of those changes.
+    originals: Files,
 }
 
 impl WriteBack {
@@ -31,7 +33,22 @@ impl WriteBack {
         Self {
             snapshot,
             carried: Files::new(),
+            originals: Files::new(),
         }
+    }
+
+    /// Takes back each save whose file the user has put back since. The files then have this snapshot's hash again, so no new build replaces it.
+    pub fn undo_reverted(&mut self, managed_dir: &Path) {
+        let active = self.snapshot.path.join(ACTIVE);
+        self.originals.retain(|name, original| {
+            let is_undone = fs::read(managed_dir.join(name)).is_ok_and(|it| it == *original)
+                && fs::read(active.join(name)).ok().as_ref() == self.carried.get(name)
+                && replace_file(&active, Path::new(name), &self.snapshot.writable[name]).is_ok();
+            if is_undone {
+                self.carried.remove(name);
+            }
+            !is_undone
+        });
     }
 
     /// Carries each new change over into `managed_dir`, if that is given. Returns the names of the changed files that lose nothing.
@@ -54,7 +71,9 @@ impl WriteBack {
                         // No new build will replace this file, in which Asterisk may have misplaced the sidecar's additions.
                         return replace_file(&active, Path::new(name), before).map(|()| false);
                     }
-                    replace_file(folder, Path::new(name), &text).map(|()| true)
+                    replace_file(folder, Path::new(name), &text)?;
+                    self.originals.entry(name.clone()).or_insert(users);
+                    Ok(true)
                 });
                 match written {
                     Ok(true) => {
