@@ -72,9 +72,11 @@ impl Comparison {
     pub(super) fn run(&mut self, flow: &Flow, has_kill: bool) -> Result<Verdict> {
         let began = Timestamp::now();
         self.times.steps.clear();
+        let mut calls = CallSteps::of(flow);
         for office in [&mut self.control, &mut self.killed] {
             office.begin(Period::BeforeKill)?;
             Records::clear_logs(&office.roots())?;
+            office.tell_replayed(&calls)?;
         }
         let steps: Vec<_> = flow.steps().copied().zip(call_numbers(flow)).collect();
         let (before, mut after) = steps.split_at(flow.before.len());
@@ -111,7 +113,6 @@ impl Comparison {
             }
         }
 
-        let mut calls = CallSteps::of(flow);
         for call in calls.iter_mut().filter(|_| !has_kill) {
             (call.at_kill, call.ends_at_kill) = Default::default();
         }

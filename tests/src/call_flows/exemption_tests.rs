@@ -118,12 +118,7 @@ fn breaks_recording(flow: &Flow, channel_type: &str, control: usize, killed: usi
 fn a_request_may_run_once_more_only_for_ringing_again() {
     let (once, twice) = ("request-102", "request-102 request-102");
     let unanswered = flow(&[RINGS], &[]);
-    assert!(!breaks_effects(&unanswered, once, twice));
-    assert!(breaks_effects(
-        &unanswered,
-        once,
-        &format!("{once} {twice}")
-    ));
+    assert!(breaks_effects(&unanswered, once, twice));
     assert!(breaks_effects(&unanswered, "payment", "payment payment"));
     assert!(breaks_effects(&flow(&TALKS, &[]), once, twice));
 
@@ -131,6 +126,8 @@ fn a_request_may_run_once_more_only_for_ringing_again() {
     let of_locals = "request-102@Local request-102@Local";
     assert!(!breaks_effects(&answered, once, of_locals));
     assert!(breaks_effects(&answered, once, twice));
+    let thrice = format!("{of_locals} request-102@Local");
+    assert!(breaks_effects(&answered, once, &thrice));
     assert!(breaks_effects(
         &flow(&TALKS_BY_LOCALS, &[]),
         once,

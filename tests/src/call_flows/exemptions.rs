@@ -8,13 +8,12 @@ use super::model::{Model, PhoneState};
 use super::records::Cdr;
 use super::step::{PHONES, Phone, Route, Step, Target, Transport};
 
-/// A caller who is not answered starts its dialplan again. The Dial or Queue of an answered one rings again, through new Local channels. Returns how
+/// The Dial or Queue of an answered caller rings again, through new Local channels. Returns how
 /// many further runs of that request are allowed.
 pub(super) fn requests_of_ringing_again(call: &Call, name: &str) -> usize {
     let at_kill = call.steps.at_kill;
     let mut runs = call.killed.effects.iter().filter(|it| it.name == name);
-    let rings_again = at_kill.unanswered > 0
-        || (at_kill.ringing_phones > 0 && runs.any(|it| it.is_of_local_channel));
+    let rings_again = at_kill.ringing_phones > 0 && runs.any(|it| it.is_of_local_channel);
     usize::from(name.starts_with("request-") && rings_again)
 }
 

@@ -8,6 +8,7 @@ use std::{fs, mem};
 use anyhow::{Context, Result, bail};
 use pbx_crds::calls::CallsSpec;
 
+use super::call_steps::CallSteps;
 use super::model::PhoneState;
 use super::reception::Reception;
 use super::step::{PHONES, Phone, Step, Transport};
@@ -175,6 +176,18 @@ impl Office {
             Step::HangUp(phone) => (phone, "hangup".into()),
         };
         self.phones[index(phone)].ask(&command).map(drop)
+    }
+
+    /// Tells the dialplan for each call of a flow whether a caller is unanswered at the kill.
+    pub(super) fn tell_replayed(&self, calls: &[CallSteps]) -> Result<()> {
+        for root in self.roots() {
+            for (number, call) in calls.iter().enumerate() {
+                let is_replayed = u8::from(call.at_kill.unanswered > 0).to_string();
+                fs::write(root.join(format!("tmp/replayed-{number}")), is_replayed)
+                    .context("write a file for the dialplan")?;
+            }
+        }
+        Ok(())
     }
 
     /// Writes the files from which the dialplan learns a new call's number, and whether a booking returns.

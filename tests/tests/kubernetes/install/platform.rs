@@ -222,6 +222,7 @@ mod extended {
                 "zones": "Preferred",
             },
             "network": {"policy": {}},
+            "doors": {"http": {"requireToken": false}},
             "failover": {"keepalive": "250ms", "warntime": "1s", "deadtime": "3s"},
         });
         release.deploy(spec.clone(), "2m").unwrap();

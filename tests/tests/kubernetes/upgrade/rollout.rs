@@ -108,9 +108,9 @@ mod extended {
     /// The upgrade has given it none, and says how it gets them.
     fn get_volumes_by_the_patch(office: &TestCluster) {
         let claims = || {
-            office
-                .cluster
-                .kubectl(&["get", "pvc", "--namespace", NAMESPACE, "--output=name"])
+            let own = "--selector=pbxha.dev/cluster=office";
+            let get = ["get", "pvc", "--namespace", NAMESPACE, own, "--output=name"];
+            office.cluster.kubectl(&get)
         };
         assert_eq!(claims().unwrap(), "");
         let status = office.wait_healthy().unwrap().status;
