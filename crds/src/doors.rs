@@ -57,7 +57,7 @@ pub struct DoorsSpec {
     #[serde(default, skip_serializing_if = "AriDoorSpec::is_default")]
     pub ari: AriDoorSpec,
     /// The address to which the doors ari and webrtc apply permit, deny and acl of ari.conf and http.conf. Client: the one that the connection comes
-    /// from, which a Service may have replaced. Loopback: 127.0.0.1 for every client, as up to release 0.4.0. A change replaces the pods.
+    /// from, which a Service may have replaced. Loopback: 127.0.0.1 for every client. A change replaces the pods.
     /// Default: Client.
     #[serde(default, skip_serializing_if = "AddressRules::is_default")]
     pub address_rules: AddressRules,

@@ -120,7 +120,7 @@ impl Ledger {
         *self != before
     }
 
-    /// The ledger as release 0.1.0 knows it, which drops the fields `exit`, `call_outcomes`, `forced` and `suspensions`. Peers compare digests of this form.
+    /// The ledger without the fields `exit`, `call_outcomes`, `forced` and `suspensions`. Peers compare digests of this form.
     #[must_use]
     pub fn without_exits(&self) -> Self {
         let mut ledger = self.clone();

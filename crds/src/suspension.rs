@@ -9,9 +9,6 @@ use crate::Cause;
 /// Problem reason: the node has lost its majority, and keeps its Asterisk suspended.
 pub const ASTERISK_SUSPENDED: &str = "Suspended";
 
-/// Problem reason, a warning: the node's guard is of a release that kills Asterisk whenever the majority is lost.
-pub const CANNOT_SUSPEND: &str = "GuardCannotSuspend";
-
 /// One suspension of an active's Asterisk that has ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

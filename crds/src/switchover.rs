@@ -117,8 +117,6 @@ pub struct HookSpec {
 
 /// Redundancy counts as lost after this long without a standby. A node that was just replaced is back within a few seconds.
 pub const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The name of [`REDUNDANCY_TIMEOUT`] in 0.1.0.
-pub const REDUNDANCY_PATIENCE: Duration = REDUNDANCY_TIMEOUT;
 
 /// The events that call hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]

@@ -128,30 +128,22 @@ pub struct Move<'a> {
 }
 
 impl Move<'_> {
-    /// None from a release that has no dry run.
-    pub fn forecast(&self, cluster: &Cluster, active: &str) -> Result<Option<Forecast>> {
+    pub fn forecast(&self, cluster: &Cluster, active: &str) -> Result<Forecast> {
         let strategy = self.strategy.map(SwitchoverStrategy::as_str);
         let query = [
             ("to", self.to),
             ("strategy", strategy),
             ("drill", self.is_drill.then_some("true")),
         ];
-        match cluster
+        cluster
             .sidecar(active)?
             .json(&with_query("/v1/switchover", &query))
-        {
-            Err(error) if Refusal::reason_of(&error) == Some(Refusal::UNKNOWN_ROUTE) => Ok(None),
-            forecast => forecast.map(Some),
-        }
     }
 
     /// Prints what the move would do.
     pub fn dry_run(&self, options: &Options, cluster: &Cluster) -> Result<Outcome> {
         let active = cluster.active()?.report.node;
         let forecast = self.forecast(cluster, &active)?;
-        let forecast = forecast.with_context(|| {
-            format!("the release that {active} runs has no dry run: upgrade it")
-        })?;
         options.print(&forecast, || plain(&describe(&forecast)))?;
         let risks = risks(cluster, &forecast).into_iter();
         for risk in risks
@@ -169,26 +161,10 @@ impl Move<'_> {
 
     /// Fails if the move would be refused, and asks if it would cut calls.
     pub fn confirm(&self, options: &Options, cluster: &Cluster, active: &str) -> Result<()> {
-        Self::confirm_forecast(
-            options,
-            cluster,
-            active,
-            self.forecast(cluster, active)?.as_ref(),
-        )
+        Self::confirm_forecast(options, cluster, &self.forecast(cluster, active)?)
     }
 
-    fn confirm_forecast(
-        options: &Options,
-        cluster: &Cluster,
-        active: &str,
-        forecast: Option<&Forecast>,
-    ) -> Result<()> {
-        let Some(forecast) = forecast else {
-            return terminal::confirm(
-                options,
-                &format!("{active} runs a release that cannot say whether this cuts calls"),
-            );
-        };
+    fn confirm_forecast(options: &Options, cluster: &Cluster, forecast: &Forecast) -> Result<()> {
         if let Some(objection) = &forecast.objection {
             bail!("{objection}");
         }
@@ -239,8 +215,8 @@ impl Move<'_> {
         let mut forecast = None;
         let (asked, epoch) = match (cluster.active(), self.to) {
             (Ok(active), _) => {
-                forecast = self.forecast(cluster, &active.report.node)?;
-                Self::confirm_forecast(options, cluster, &active.report.node, forecast.as_ref())?;
+                let forecast = forecast.insert(self.forecast(cluster, &active.report.node)?);
+                Self::confirm_forecast(options, cluster, forecast)?;
                 (active.report.node, active.report.epoch)
             }
             // While no node is active, the named one takes the role.
@@ -461,9 +437,7 @@ fn drain_remark(cluster: &Cluster, forecast: &Forecast) -> Option<String> {
 fn is_recovering(cluster: &Cluster, active: &str) -> bool {
     Move::default()
         .forecast(cluster, active)
-        .ok()
-        .flatten()
-        .is_some_and(|forecast| !forecast.calls.is_empty())
+        .is_ok_and(|forecast| !forecast.calls.is_empty())
 }
 
 /// In sentences, a line each.

@@ -26,7 +26,7 @@ const SIDECARS_CGROUP: &str = "cgroup:/system.slice/pbx-ha-sidecar.service";
 #[derive(Debug, Error)]
 #[error(
     "the program at {0} does not prove that it is this server's sidecar, so the token was not sent. See who listens, by ss -ltnp. \
-     Restart a sidecar from before 0.4.0; a changed token is in effect after 10 s"
+     A changed token is in effect after 10 s"
 )]
 pub struct Unproven(SocketAddr);
 
@@ -94,7 +94,7 @@ impl Connector for ProvenConnector {
     }
 }
 
-/// For a sidecar from before 0.4.0, or one that has not read a changed token yet. Only an accepted and open connection has an owner, so ask after
+/// For a sidecar that has not read a changed token yet. Only an accepted and open connection has an owner, so ask after
 /// the other end has answered.
 fn is_served_by_root_or_unit([client, server]: [SocketAddr; 2]) -> bool {
     let mut ss = Command::new("ss");

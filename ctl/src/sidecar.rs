@@ -92,13 +92,12 @@ pub struct LinkTime {
 #[derive(Debug, Default, Deserialize, Error)]
 #[error("{message}")]
 pub struct Refusal {
-    /// Stable; [`Refusal::UNKNOWN_ROUTE`] from a release that lacks the route.
+    /// Stable.
     pub reason: String,
     pub message: String,
 }
 
 impl Refusal {
-    pub const UNKNOWN_ROUTE: &str = "UnknownRoute";
     pub const UNAUTHORIZED: &str = "Unauthorized";
 
     /// The reason, if `error` is a sidecar's refusal.
@@ -212,7 +211,7 @@ impl Sidecar {
         let mut refusal =
             serde_json::from_slice(&bytes).unwrap_or_else(|_| match status.as_u16() {
                 404 | 405 if bytes.is_empty() => Refusal {
-                    reason: Refusal::UNKNOWN_ROUTE.into(),
+                    reason: status.as_str().into(),
                     message: format!(
                         "the release that {} runs has no {path}: upgrade it",
                         self.node

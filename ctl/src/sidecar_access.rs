@@ -54,10 +54,6 @@ impl SidecarUser {
         Self { uid, gid, groups }
     }
 
-    pub fn has_further_group(&self, group: u32) -> bool {
-        self.groups.contains(&Gid::from_raw(group))
-    }
-
     /// Those of `secrets` that exist and are meant for it, and its home: without that, curl takes the settings of Asterisk's user.
     pub fn unreadable(&self, secrets: &BTreeMap<PathBuf, Kind>) -> io::Result<Vec<PathBuf>> {
         let own = secrets.iter().filter(|(_, kind)| kind.is_for_sidecar());

@@ -148,7 +148,6 @@ pub fn pod(name: &str) -> PodFacts {
         user_hash: None,
         own_claim: None,
         problem: None,
-        reports_over_tls: true,
     }
 }
 

@@ -10,6 +10,7 @@
 
 mod gui;
 mod mariadb;
+mod migrate;
 mod system;
 
 use std::ffi::OsString;

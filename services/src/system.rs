@@ -209,7 +209,7 @@ pub fn exists(path: impl AsRef<Path>) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// Held until the file is dropped. The scripts of 0.3.0 lock the same files.
+/// Held until the file is dropped.
 pub fn lock(path: &str) -> Result<File> {
     let file = File::create(path).with_context(|| format!("cannot write {path}"))?;
     let began = Instant::now();

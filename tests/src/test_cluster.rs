@@ -144,7 +144,7 @@ pub fn helm_in(
 
 /// The chart's folder.
 pub fn chart() -> Result<String> {
-    let chart = crate::images::sources()?.join("charts/pbx-ha");
+    let chart = repository().join("charts/pbx-ha");
     let text = chart.to_str();
     text.map(str::to_owned)
         .ok_or_else(|| anyhow!("the path of the repository is not UTF-8"))

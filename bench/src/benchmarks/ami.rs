@@ -8,7 +8,6 @@ use pbx_tests::ami::fanout::{self, Load};
 use pbx_tests::ami::{AmiEndpoint, AmiHubFixture, DIRECT, HUB, abuse, crash, ping};
 use pbx_tests::measure::{Figure, Goal, median};
 
-use super::Subject;
 use super::measured::chosen;
 use super::output::Output;
 
@@ -31,8 +30,6 @@ const NAMES: [&str; 7] = [
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
-    #[command(flatten)]
-    subject: Subject,
     /// This figure only, such as ami.ping; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -49,7 +46,6 @@ pub(crate) struct Arguments {
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    arguments.subject.select();
     let names = chosen(&NAMES, &arguments.only, |name| name)?;
     let mut stand = AmiHubFixture::start("amibench")?;
     let mut figures = Vec::new();

@@ -12,7 +12,6 @@ use pbx_tests::maintenance::{Hang, drain_with_vip, hang, reload, settings, vip_s
 use pbx_tests::office::call_load::CallLoadOutcome;
 use pbx_tests::test_cluster;
 
-use super::Subject;
 use super::asterisk_rows::ROWS;
 use super::measured::{Measured, Values, chosen, earlier, merge_with_earlier};
 use super::output::Output;
@@ -27,8 +26,6 @@ const MAX_FAILURES: usize = 3;
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
-    #[command(flatten)]
-    subject: Subject,
     /// Run this group only: hung, drain, reload, or on the cluster `pod_drain`, `pod_reload`, upgrade; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -103,7 +100,6 @@ const GROUPS: [Group; 6] = [
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    arguments.subject.select();
     let groups = chosen(&GROUPS, &arguments.only, |group| group.name)?;
     let earlier = earlier(&arguments.with)?;
     let end = Instant::now() + Duration::from_secs(arguments.limit * 60);

@@ -7,7 +7,6 @@ use anyhow::Result;
 use clap::Args;
 use pbx_tests::test_cluster::{TestCluster, ready};
 
-use super::Subject;
 use super::figures::FIGURES;
 use super::groups::{GROUPS, Group};
 use super::measured::{Measured, chosen, earlier, merge_with_earlier};
@@ -21,8 +20,6 @@ const MAX_FAILURES: usize = 3;
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
-    #[command(flatten)]
-    subject: Subject,
     /// Run this group only, such as kill or steady; may be repeated, and an unknown name lists the valid ones
     #[arg(long)]
     only: Vec<String>,
@@ -39,7 +36,6 @@ pub(crate) struct Arguments {
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    arguments.subject.select();
     let groups = groups(&arguments.only)?;
     let earlier = earlier(&arguments.with)?;
     let office = ready()?;

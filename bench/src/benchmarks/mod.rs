@@ -1,7 +1,7 @@
 //! `cargo xtask bench`: measured figures, as a table and as JSON.
 
 use anyhow::{Context, Result};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use pbx_tests::cluster::Cluster;
 
 mod ami;
@@ -50,22 +50,6 @@ pub(crate) enum Command {
     Failover(failover::Arguments),
     /// One operator with a thousand clusters, on a real API server with simulated pods (needs root; 10 minutes)
     Fleet(fleet::Arguments),
-}
-
-/// The programs that a benchmark measures.
-#[derive(Args)]
-struct Subject {
-    /// Measure the first release instead of the working tree, for a comparison on the same machine
-    #[arg(long, conflicts_with = "docs")]
-    first_release: bool,
-}
-
-impl Subject {
-    fn select(&self) {
-        if self.first_release {
-            pbx_tests::images::use_first_release();
-        }
-    }
 }
 
 /// Runs one command.

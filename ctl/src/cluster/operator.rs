@@ -144,18 +144,9 @@ pub fn deployment(resource: &Resource) -> Result<Value> {
         .json(&["get", "deployment", &name])
 }
 
-/// The namespace and name of its Lease and Deployment. One of 0.2.0 names itself only in a role binding, and one of 0.1.0 is found by its label.
+/// The namespace and name of its Lease and Deployment. One that has not written the status yet is found by its label.
 fn find(resource: &Resource) -> Result<(String, String)> {
-    let of_binding = || {
-        let name = names::heartbeat_binding(&resource.name);
-        let binding: Value = resource.kubectl.json(&["get", "rolebinding", &name]).ok()?;
-        Some(
-            binding["metadata"]["annotations"][names::OPERATOR_ANNOTATION]
-                .as_str()?
-                .to_owned(),
-        )
-    };
-    let leader = resource.status.operator.clone().or_else(of_binding);
+    let leader = &resource.status.operator;
     // The name becomes an argument of kubectl.
     if let Some((namespace, name)) = leader.as_ref().and_then(|leader| leader.split_once('/'))
         && !name.starts_with('-')

@@ -57,8 +57,7 @@ pub fn unfence(Arguments { node }: &Arguments, options: &Options) -> Result<Outc
     let cluster = Cluster::one(options, Some(node))?;
     let sidecar = cluster.authorized(node)?;
     let report = sidecar.status()?.report;
-    // 0.1.0, which has no dry run, does not report a fence.
-    if !report.fenced && !matches!(Move::default().forecast(&cluster, node), Ok(None)) {
+    if !report.fenced {
         return Done::print(
             options,
             format!("{node} is not fenced: nothing was changed."),
@@ -67,10 +66,8 @@ pub fn unfence(Arguments { node }: &Arguments, options: &Options) -> Result<Outc
     action::run(&sidecar, "unfence", &json!({}))?;
     let message = if report.detail == VOTER {
         format!("{node} is not fenced any more. It only votes.")
-    } else if report.fenced {
-        format!("{node} is back in service, and stands by once its Asterisk has started.")
     } else {
-        format!("{node} is not fenced now. Its release does not tell whether it was.")
+        format!("{node} is back in service, and stands by once its Asterisk has started.")
     };
     Done::print(options, message)
 }

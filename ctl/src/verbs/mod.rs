@@ -6,8 +6,6 @@ mod backup;
 mod backup_services;
 mod backup_store;
 mod check;
-#[cfg(target_os = "linux")]
-mod close_secrets;
 mod completion;
 mod console;
 mod drill;
@@ -98,10 +96,6 @@ pub enum Verb {
     /// On the active server: write the file with which a new server joins in the place of a lost one
     #[cfg(target_os = "linux")]
     JoinFile(init::replacement::Arguments),
-    /// For the package's upgrade: close the secrets that init and join have opened before 0.5.0
-    #[cfg(target_os = "linux")]
-    #[command(hide = true)]
-    CloseSecrets,
     /// Print the completions of pbxctl for a shell
     Completion(completion::Arguments),
 }
@@ -140,8 +134,6 @@ impl Verb {
             Self::Join(arguments) => init::join::run(&arguments, options),
             #[cfg(target_os = "linux")]
             Self::JoinFile(arguments) => init::replacement::run(&arguments, options),
-            #[cfg(target_os = "linux")]
-            Self::CloseSecrets => close_secrets::run(options),
             Self::Completion(arguments) => Ok(completion::run(&arguments, command)),
         }
     }

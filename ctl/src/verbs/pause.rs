@@ -73,7 +73,5 @@ fn wait_until_applied(sidecar: &Sidecar, is_paused: bool) -> Result<()> {
         }
         sleep(Duration::from_millis(100));
     }
-    Err(anyhow!(
-        "it does not reach the API server, or runs release 0.1.0, which does not say"
-    ))
+    Err(anyhow!("it does not reach the API server"))
 }

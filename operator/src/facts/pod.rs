@@ -35,8 +35,6 @@ pub struct PodFacts {
     pub own_claim: Option<String>,
     /// The problem that keeps the pod from starting.
     pub problem: Option<Problem>,
-    /// False if its template is of an earlier release.
-    pub reports_over_tls: bool,
 }
 
 impl PodFacts {
@@ -73,9 +71,6 @@ impl PodFacts {
                 .cloned(),
             own_claim: own_claim.map(|(_, claim)| claim.to_owned()),
             problem: problem_of(pod, &conditions),
-            reports_over_tls: pod
-                .annotations()
-                .contains_key(names::REPORTS_OVER_TLS_ANNOTATION),
         })
     }
 

@@ -41,7 +41,7 @@ impl RolloutFacts {
     }
 }
 
-/// How the role is moved. The active of a release before 0.5.0 cannot choose by its calls, and needs a strategy in each request.
+/// How the role is moved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Strategies {
     pub preferred: SwitchoverStrategy,

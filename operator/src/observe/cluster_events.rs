@@ -16,7 +16,7 @@ use super::readiness::node_problem;
 use crate::events::ClusterEvent;
 use crate::facts::Observed;
 
-/// How long an Event waits to learn how Asterisk ended. That usually follows within a second, but never from a sidecar of 0.1.0 or a dead machine.
+/// How long an Event waits to learn how Asterisk ended. That usually follows within a second, but never from a dead machine.
 const EXIT_TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
 
 /// Changes of the active that are in `new` but not in `old`, oldest first.

@@ -386,10 +386,10 @@ impl Observer {
             let Ok(ip) = address.parse() else { continue };
             if !is_followed {
                 let pinned = watch::Sender::default();
-                let keys = pod.reports_over_tls.then(|| Keys {
+                let keys = Keys {
                     own: self.context.key.clone(),
                     pinned: pinned.subscribe(),
-                });
+                };
                 let following =
                     report_stream::follow(ip, pod.uid.clone(), keys, self.sender.clone());
                 let stream_task = ReportStreamTask {

@@ -21,7 +21,7 @@ use crate::api::jittered;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Up to the head of the answer.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Sidecars send a keepalive every three seconds, older releases every five. A late keepalive only causes a reconnect. A firewall that drops our
+/// Sidecars send a keepalive every three seconds. A late keepalive only causes a reconnect. A firewall that drops our
 /// packets lets one more keepalive through, so a blocked port is detected within 13 s.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(6500);
 const MAX_LINE_BYTES: usize = 256 * 1024;
@@ -36,11 +36,6 @@ pub struct Keys {
     pub own: Key,
     pub pinned: watch::Receiver<String>,
 }
-
-/// Plain, or TLS.
-trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Connection for S {}
 
 /// A message from a report stream to the observer.
 #[derive(Debug)]
@@ -65,9 +60,7 @@ pub enum StreamError {
         "what answers there does not have the key that the pod's sidecar has published in the cluster's detour Lease"
     )]
     OtherKey,
-    #[error(
-        "what answers there fails the TLS handshake: see whether the sidecar's image is older than 0.3.0, or a proxy is in between"
-    )]
+    #[error("what answers there fails the TLS handshake: see whether a proxy is in between")]
     Handshake(#[source] std::io::Error),
     #[error(
         "the sidecar does not accept this operator's key: it must be able to read the operator's Lease"
@@ -105,11 +98,11 @@ impl StreamError {
     }
 }
 
-/// Forwards the reports of the sidecar at `address` to `events`, tagged with `uid`, until the receiver is dropped. Without `keys` the stream is plain.
+/// Forwards the reports of the sidecar at `address` to `events`, tagged with `uid`, until the receiver is dropped.
 pub async fn follow(
     address: IpAddr,
     uid: String,
-    mut keys: Option<Keys>,
+    mut keys: Keys,
     events: mpsc::Sender<(String, StreamEvent)>,
 ) {
     let mut backoff = FIRST_BACKOFF;
@@ -117,7 +110,7 @@ pub async fn follow(
     loop {
         let mut has_reported = false;
         let target = SocketAddr::new(address, names::HTTP_PORT);
-        let opened = timeout(OPEN_TIMEOUT, Box::pin(open(target, keys.as_mut()))).await;
+        let opened = timeout(OPEN_TIMEOUT, Box::pin(open(target, &mut keys))).await;
         let ended = match opened {
             Ok(Ok(body)) => forward(body, &uid, &events, &mut has_reported).await,
             Ok(Err(error)) => Err(error),
@@ -136,10 +129,9 @@ pub async fn follow(
             if events.send((uid.clone(), error.to_event())).await.is_err() {
                 return;
             }
-            let new_key = async { keys.as_mut()?.pinned.changed().await.ok() };
             tokio::select! {
                 () = sleep(jittered(backoff)) => {}
-                Some(()) = new_key => {}
+                Ok(()) = keys.pinned.changed() => {}
             }
             backoff = (backoff * 2).min(MAX_BACKOFF);
             continue;
@@ -161,7 +153,7 @@ pub async fn follow(
 
 /// One connection, until it breaks.
 async fn forward(
-    mut body: Body<Box<dyn Connection>>,
+    mut body: Body<impl AsyncRead + AsyncWrite + Unpin>,
     uid: &str,
     events: &mpsc::Sender<(String, StreamEvent)>,
     has_reported: &mut bool,
@@ -194,31 +186,26 @@ fn parse_line(line: &[u8]) -> Result<StreamEvent, StreamError> {
 /// Without a fingerprint the handshake is tried all the same: its failure makes the sidecar publish its key again.
 async fn open(
     target: SocketAddr,
-    keys: Option<&mut Keys>,
-) -> Result<Body<Box<dyn Connection>>, StreamError> {
+    keys: &mut Keys,
+) -> Result<Body<impl AsyncRead + AsyncWrite + Unpin + use<>>, StreamError> {
     let connection = timeout(CONNECT_TIMEOUT, TcpStream::connect(target))
         .await
         .map_err(|elapsed| StreamError::Connect(elapsed.into()))?
         .map_err(StreamError::Connect)?;
     // The request follows the handshake's last packet at once.
     connection.set_nodelay(true).map_err(StreamError::Connect)?;
-    let has_keys = keys.is_some();
-    let connection: Box<dyn Connection> = match keys {
-        None => Box::new(connection),
-        Some(keys) => {
-            let pinned = keys.pinned.borrow_and_update().clone();
-            match keys.own.connect(connection, &pinned).await {
-                Ok(connection) => Box::new(connection),
-                Err(error) if is_other_key(&error) => return Err(StreamError::OtherKey),
-                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                    return Err(StreamError::Handshake(error));
-                }
-                Err(error) => return Err(StreamError::Connect(error)),
-            }
+    let pinned = keys.pinned.borrow_and_update().clone();
+    let connection = match keys.own.connect(connection, &pinned).await {
+        // The session's buffers stay out of the task's own memory.
+        Ok(connection) => Box::new(connection),
+        Err(error) if is_other_key(&error) => return Err(StreamError::OtherKey),
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+            return Err(StreamError::Handshake(error));
         }
+        Err(error) => return Err(StreamError::Connect(error)),
     };
     match http_stream::get(connection, target, names::REPORT_STREAM_PATH).await {
-        Err(HttpError::Status(403)) if has_keys => Err(StreamError::KeyRefused),
+        Err(HttpError::Status(403)) => Err(StreamError::KeyRefused),
         body => body.map_err(StreamError::Http),
     }
 }

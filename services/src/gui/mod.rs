@@ -23,7 +23,7 @@ mod join;
 mod packages;
 mod protections;
 mod second_asterisk;
-mod settings;
+pub mod settings;
 mod user;
 
 use std::fs;
@@ -43,8 +43,8 @@ const USAGE: &str =
 const REPLICATED: &str = "/var/lib/asterisk/gui-jobs";
 /// Root's: the mark of a server that is set up, and whatever was replaced.
 const STATE: &str = "/var/lib/pbx-ha-gui";
-/// Empty if 0.3.0 has set the server up, which left `FastAGI` on; otherwise [`FORMAT`].
-const SET_UP: &str = "/var/lib/pbx-ha-gui/set-up";
+/// Holds [`FORMAT`].
+pub const SET_UP: &str = "/var/lib/pbx-ha-gui/set-up";
 const FORMAT: &[u8] = b"2\n";
 const RUN: &str = "/run/pbx-ha-gui";
 /// The stamp of the last dialplan that was found without `FastAGI`.
@@ -92,14 +92,14 @@ fn is_set_up() -> bool {
     system::exists(SET_UP)
 }
 
-fn mark_set_up() -> Result<()> {
+pub fn mark_set_up() -> Result<()> {
     system::put(SET_UP, PRIVATE, FORMAT)
 }
 
 fn check() -> Result<()> {
     let crontab = Crontab::lock()?;
     let is_leader = crontab::is_leader();
-    let mut warnings = Vec::new();
+    let mut warnings = vec![crate::migrate::gui(is_leader).map(|()| None)];
     if is_leader {
         warnings.extend([
             crontab.lead().map(|()| None),
@@ -113,8 +113,6 @@ fn check() -> Result<()> {
     }
     warnings.push(second_asterisk::end(is_leader));
     warnings.push(protections::warning(is_leader));
-    // A server of 0.3.0 lacks it.
-    warnings.push(fwconsole::install().map(|()| None));
     let mut fields = vec![(
         "role",
         if is_leader { "leader" } else { "follower" }.to_owned(),
@@ -135,16 +133,12 @@ fn check() -> Result<()> {
     Ok(())
 }
 
-/// On a leader. What 0.3.0 has left is mended; what the owner switches on later is only told.
+/// On a leader. What the owner switches on later is only told.
 fn fastagi_warning() -> Result<Option<String>> {
     let stamp = crontab::stamp(&[DIALPLAN]);
     if Gui::find() != Some(FREEPBX) || fs::read_to_string(DIALPLAN_SEEN).is_ok_and(|it| it == stamp)
     {
         return Ok(None);
-    }
-    if fs::read(SET_UP)?.is_empty() {
-        Settings::open(FREEPBX)?.switch_fastagi_off()?;
-        return mark_set_up().map(|()| None);
     }
     if user::read(DIALPLAN)?
         .as_deref()

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use anyhow::{Context, Result, ensure};
 
 use super::client::{Session, Target};
-use super::connection::{Connection, MAX_PACKET_BYTES, SOCKET, SYSTEM_DATABASES};
+use super::connection::{Connection, SOCKET, SYSTEM_DATABASES};
 use super::dump::{self, Content};
 use super::files::{self, DUMPS, Mark, Marks};
 use super::history::Data;
@@ -82,9 +82,7 @@ pub fn restore() -> Result<()> {
         );
         dump::write(scratch, content, &changes, Some(DUMPS)).context("nothing was restored")?;
         require_leader(&mut own)?;
-        own.run(&format!(
-            "SET GLOBAL max_allowed_packet = {MAX_PACKET_BYTES}"
-        ))?;
+        crate::migrate::allow_large_rows(&mut own)?;
         import::import(Purpose::Restore, &changes)
             .context("the database is restored in part: restore it again")?;
         // A crashed table of call records must not keep the rest from being restored, and is not dropped unasked.

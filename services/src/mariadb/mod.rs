@@ -92,12 +92,7 @@ fn check() -> Result<()> {
     dump_threads::end_unanswered(&mut own)?;
     let mut status = own.status()?;
     status.is_source_silent = is_source_silent(&mut own, &status)?;
-    // The settings of 0.3.0 lack it, and are written only by `init` and `join`.
-    let needed: Vec<(String, u64)> =
-        own.rows("SHOW GLOBAL VARIABLES LIKE 'slave_connections_needed_for_purge'")?;
-    if needed.iter().any(|(_, count)| *count > 0) {
-        own.run("SET GLOBAL slave_connections_needed_for_purge = 0")?;
-    }
+    crate::migrate::allow_purge(&mut own)?;
     let goal = std::fs::read_to_string(GOAL)
         .ok()
         .and_then(|it| it.trim().parse().ok());

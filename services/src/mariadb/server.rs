@@ -10,9 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use super::accounts::{self, ACCOUNT, ACCOUNT_TABLES, COPIED_ACCOUNTS};
 use super::client::{Session, Target};
-use super::connection::{
-    Connection, IS_WRITABLE, MAX_PACKET_BYTES, SOCKET, SYSTEM_DATABASES, quoted,
-};
+use super::connection::{Connection, IS_WRITABLE, SOCKET, SYSTEM_DATABASES, quoted};
 use super::dump::{self, Content, RESERVE_MB};
 use super::files::{self, CNF, DUMPS, FETCHED, GOAL, Mark, Marks, SETTINGS, WORK};
 use super::gtid::Gtids;
@@ -197,9 +195,8 @@ impl Server {
             "STOP SLAVE",
             "RESET SLAVE ALL",
             "SET foreign_key_checks = 0, lock_wait_timeout = 60",
-            // The settings of 0.3.0 lack it.
-            &format!("SET GLOBAL max_allowed_packet = {MAX_PACKET_BYTES}"),
         ])?;
+        crate::migrate::allow_large_rows(&mut self.connection)?;
         let databases: Vec<String> =
             self.connection.rows(&format!("SELECT schema_name FROM information_schema.schemata WHERE schema_name NOT IN ({SYSTEM_DATABASES})"))?;
         let drops = databases

@@ -21,7 +21,7 @@ use super::{call_with_timeout, watch_object};
 
 /// The most datagrams that wait for a write.
 pub const QUEUE: usize = 32;
-/// After a failed watch. An operator of an older release grants no access to the Lease.
+/// After a failed watch.
 const RETRY: Duration = Duration::from_secs(2);
 
 /// One node's end of the detour.

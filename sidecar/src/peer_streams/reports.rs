@@ -41,8 +41,6 @@ pub struct PeerState {
     /// It has not read all its data since its start.
     pub is_indexing: bool,
     pub has_other_release: bool,
-    /// It runs 0.1.0, which never tells the position of its data.
-    pub is_legacy: bool,
     pub sounds: SoundCounts,
 }
 
@@ -146,7 +144,6 @@ async fn receive_stream(
                     lacking: lacking.cloned().collect(),
                     is_indexing: report.release.is_some() && report.data.is_none(),
                     has_other_release: report.release.as_deref() != Some(RELEASE),
-                    is_legacy: report.timings.is_none(),
                     sounds: report.sounds.clone(),
                 };
                 states.send_if_modified(|states| {

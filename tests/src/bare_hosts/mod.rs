@@ -22,7 +22,7 @@ use crate::asterisk_chroot;
 use crate::certificate;
 use crate::cluster::{Process, wait_until};
 use crate::http;
-use crate::images::{build_release, uses_first_release};
+use crate::images::build_release;
 use crate::netns::{Cable, HOST_LINK, Host, Lan, processes_in};
 use crate::progress::{output_of, tail};
 use crate::troubles::slow_path::SlowPath;
@@ -132,11 +132,7 @@ impl BareSettings {
             clocks_ahead: Vec::new(),
             upgraded: Vec::new(),
             rootfs: None,
-            release: if uses_first_release() {
-                Release::First
-            } else {
-                Release::Present
-            },
+            release: Release::Present,
         }
     }
 }

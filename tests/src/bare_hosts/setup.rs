@@ -16,7 +16,7 @@ use pbx_crds::sidecar_doors::{
     WebrtcDoor,
 };
 
-use super::{BareHosts, Release, VIP, VIP6, locked, name_of, write};
+use super::{BareHosts, VIP, VIP6, locked, name_of, write};
 use crate::certificate::{self, SelfSigned};
 use crate::netns::HOST_LINK;
 use crate::progress::output_of;
@@ -261,9 +261,7 @@ impl BareHosts {
                 config_dir: home.join("config"),
                 trunks: self.settings.trunks,
                 standby: self.settings.standby,
-                // The first release does not know this field.
-                voicemail_dir: (self.settings.release != Release::First)
-                    .then(|| self.voicemail(index)),
+                voicemail_dir: Some(self.voicemail(index)),
                 copied_folders: Vec::new(),
                 copy_megabits_per_second: self.settings.copy_megabits_per_second,
                 trash_retention: None,

@@ -28,8 +28,7 @@ pub use contents::{
 };
 pub use project::{
     Profile, ProjectImages, build_dynamic_programs, build_programs, build_programs_for,
-    build_project_images, demo_images, images_for, images_of, sources, target_folder,
-    use_first_release, use_release_profile, uses_first_release,
+    build_project_images, demo_images, images_for, images_of, target_folder, use_release_profile,
 };
 pub use release::{Release, build_release};
 

@@ -8,8 +8,7 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow};
 
-use super::release::build_in;
-use super::{Architecture, Contents, Image, ImageFile, ImageSpec, Release, build_image, nft};
+use super::{Architecture, Contents, Image, ImageFile, ImageSpec, build_image, nft};
 use crate::asterisk_chroot;
 use crate::progress::{Step, output_of};
 use crate::tools::cargo;
@@ -28,7 +27,6 @@ const PASSWD: &[u8] =
 const LICENCES: &str = "usr/share/doc/pbx-ha/copyright";
 
 static USES_RELEASE_PROFILE: AtomicBool = AtomicBool::new(false);
-static USES_FIRST_RELEASE: AtomicBool = AtomicBool::new(false);
 
 /// How the programs are compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,24 +79,6 @@ pub fn use_release_profile() {
     USES_RELEASE_PROFILE.store(true, Ordering::Relaxed);
 }
 
-/// Makes every fixture of this process run the programs and the chart of [`Release::First`].
-pub fn use_first_release() {
-    USES_FIRST_RELEASE.store(true, Ordering::Relaxed);
-}
-
-/// Whether [`use_first_release`] was called.
-pub fn uses_first_release() -> bool {
-    USES_FIRST_RELEASE.load(Ordering::Relaxed)
-}
-
-/// The sources that the programs are compiled from.
-pub fn sources() -> Result<PathBuf> {
-    if uses_first_release() {
-        return Release::First.sources();
-    }
-    Ok(pbx_testkit::repository())
-}
-
 /// Compiles operator, sidecar and guard and makes their images and that of Asterisk, the archives
 /// below `target/images`. Quick when nothing changed.
 pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
@@ -116,9 +96,6 @@ pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
 /// Compiles operator, sidecar and guard, and returns the folder that holds them: static programs, which run on the machine as well.
 /// Programs that the environment names replace those of [`Profile::Local`].
 pub fn build_programs(profile: Profile) -> Result<PathBuf> {
-    if uses_first_release() {
-        return build_in(Release::First, profile);
-    }
     match std::env::var_os(crate::programs::VARIABLE) {
         Some(folder) if profile == Profile::Local => Ok(folder.into()),
         _ => build_programs_for(Architecture::Amd64, profile),

@@ -1,4 +1,4 @@
-//! The programs of earlier releases, compiled from this repository's history, once on each machine.
+//! The programs of the last release, compiled from this repository's history, once on each machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,13 +6,22 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::project::{CTL_PACKAGE, PACKAGES, SERVICE_PACKAGE, static_build, target_folder};
+use super::project::{CTL_PACKAGE, SERVICE_PACKAGE, static_build, target_folder};
 use super::{Architecture, Profile};
 use crate::progress::{Step, output_of};
 use crate::test_cluster::repository;
 use crate::tools::{cached, log_path};
 
 const TARGET: &str = Architecture::Amd64.target();
+
+const PROGRAMS: [&str; 6] = [
+    "pbx-ami",
+    "pbx-guard",
+    "pbx-operator",
+    "pbx-service",
+    "pbx-sidecar",
+    "pbxctl",
+];
 
 /// A version of pbx-ha.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,16 +30,6 @@ pub enum Release {
     Present,
     /// Version 0.5.0.
     V0_5,
-    /// Version 0.4.0.
-    V0_4,
-    /// Version 0.3.0.
-    V0_3,
-    /// Version 0.2.0.
-    V0_2,
-    /// Version 0.1.0.
-    V0_1,
-    /// The earliest build that users installed, for the benchmarks.
-    First,
 }
 
 impl Release {
@@ -38,35 +37,6 @@ impl Release {
         match self {
             Self::Present => None,
             Self::V0_5 => Some("78ee25d3"),
-            Self::V0_4 => Some("313c3846"),
-            Self::V0_3 => Some("48516c36"),
-            Self::V0_2 => Some("02ed2841"),
-            Self::V0_1 => Some("2d0b66a"),
-            Self::First => Some("8d6c154"),
-        }
-    }
-
-    /// The programs of this release that tests or benchmarks run.
-    fn programs(self) -> &'static [&'static str] {
-        match self {
-            Self::V0_5 | Self::V0_4 => &[
-                "pbx-ami",
-                "pbx-guard",
-                "pbx-operator",
-                "pbx-service",
-                "pbx-sidecar",
-                "pbxctl",
-            ],
-            Self::V0_3 => &[
-                "pbx-ami",
-                "pbx-guard",
-                "pbx-operator",
-                "pbx-sidecar",
-                "pbxctl",
-            ],
-            Self::V0_2 => &["pbx-operator", "pbx-sidecar", "pbx-guard"],
-            Self::V0_1 => &["pbx-sidecar", "pbx-guard"],
-            Self::Present | Self::First => &PACKAGES,
         }
     }
 
@@ -93,19 +63,15 @@ pub fn build_release(release: Release) -> Result<PathBuf> {
     match release {
         Release::Present => crate::programs::folder(),
         // It only stands beside the programs that are measured.
-        earlier => build_in(earlier, Profile::Local),
+        Release::V0_5 => build_in(release, Profile::Local),
     }
 }
 
-pub(super) fn build_in(release: Release, profile: Profile) -> Result<PathBuf> {
+fn build_in(release: Release, profile: Profile) -> Result<PathBuf> {
     let commit = release
         .commit()
         .context("only an earlier release is built here")?;
-    let name = format!(
-        "programs-{commit}-{}-{}",
-        release.programs().len(),
-        profile.name()
-    );
+    let name = format!("programs-{commit}-{}-{}", PROGRAMS.len(), profile.name());
     cached(&name, |scratch| {
         let step = Step::begin(
             format!("The release {commit}: compiling"),
@@ -119,18 +85,13 @@ pub(super) fn build_in(release: Release, profile: Profile) -> Result<PathBuf> {
             .env("CARGO_INCREMENTAL", "0")
             .args(["--locked", "--config"])
             .arg(repository().join(".cargo/config.toml"));
-        if release.programs().contains(&"pbxctl") {
-            cargo.args(["--package", CTL_PACKAGE]);
-        }
-        if release.programs().contains(&"pbx-service") {
-            cargo.args(["--package", SERVICE_PACKAGE]);
-        }
-        for program in release.programs() {
+        cargo.args(["--package", CTL_PACKAGE, "--package", SERVICE_PACKAGE]);
+        for program in PROGRAMS {
             cargo.args(["--bin", program]);
         }
         step.run(&mut cargo, &log_path(&name)?)?;
         fs::create_dir(&programs).context("make a folder for the programs")?;
-        for program in release.programs() {
+        for program in PROGRAMS {
             let built = target.join(TARGET).join(profile.name()).join(program);
             fs::rename(&built, programs.join(program))
                 .with_context(|| format!("move {}", built.display()))?;

@@ -46,14 +46,6 @@ const HEARTBEAT_CLIENTS: &str = "binary(=heartbeat_clients)";
 const TUTORIAL: &str = "binary(=kubernetes) & test(/^manual::tutorial::/)";
 /// Tests of programs that no package source has: the module, and the variable that names the installed program.
 const INSTALLED: [(&str, &str); 1] = [("fluentd", "FLUENTD")];
-/// The earlier releases, and the tests that run their programs.
-const RELEASES: [(Release, &str); 5] = [
-    (Release::V0_1, "test(release_0_1)"),
-    (Release::V0_2, "test(release_0_2)"),
-    (Release::V0_3, "test(release_0_3)"),
-    (Release::V0_4, "test(release_0_4)"),
-    (Release::V0_5, "test(release_0_5)"),
-];
 
 /// What to test.
 #[derive(Args, Default)]
@@ -322,14 +314,9 @@ impl Run<'_> {
         }
         // Not by its path: Cargo may have replaced the file since this process began.
         fs::copy("/proc/self/exe", folder.join(programs::XTASK)).context("copy xtask")?;
-        for (release, tests) in RELEASES {
-            if self
-                .nextest
-                .count(&self.end_to_end_tests("mixed versions", tests))?
-                > 0
-            {
-                build_release(release)?;
-            }
+        let mixed = self.end_to_end_tests("mixed versions", "test(release_0_5)");
+        if self.nextest.count(&mixed)? > 0 {
+            build_release(Release::V0_5)?;
         }
         let metallb = self.end_to_end_tests("MetalLB", "test(/::metallb::/)");
         if self.nextest.count(&metallb)? > 0 {

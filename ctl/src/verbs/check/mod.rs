@@ -23,7 +23,6 @@ use self::nodes::Probe;
 use super::history::{self, Statuses};
 use super::status::judge;
 use super::status::overview::State;
-use super::why::flights;
 use crate::cluster::Cluster;
 use crate::options::Options;
 use crate::sidecar::Refusal;
@@ -215,10 +214,10 @@ pub fn of_cluster(cluster: &Cluster, statuses: &Statuses) -> Vec<Finding> {
     findings
 }
 
-/// Asks a node that answers for its release, and lets it open a stream to each peer that answers.
+/// Lets a node that answers open a stream to each peer that answers.
 fn probe(cluster: &Cluster, statuses: &Statuses, node: &str) -> Option<Probe> {
     let alive = || history::reached(statuses).map(|status| &status.report.node);
-    alive().find(|name| *name == node)?;
+    let own = history::reached(statuses).find(|status| status.report.node == node)?;
     let sidecar = cluster.sidecar(node).ok()?;
     // A sidecar forwards only for a client on its own machine.
     let peers: Vec<String> = match cluster {
@@ -232,7 +231,7 @@ fn probe(cluster: &Cluster, statuses: &Statuses, node: &str) -> Option<Probe> {
     };
     Some(Probe {
         node: node.to_owned(),
-        release: flights::release_of(&sidecar),
+        release: own.report.release.clone(),
         streams: peers
             .into_iter()
             .filter(|peer| peer != node)

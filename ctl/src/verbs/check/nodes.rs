@@ -14,13 +14,13 @@ use pbx_crds::timing::{self, Timings};
 
 use super::{Finding, Verdict};
 use crate::cluster::kubectl::is_forbidden;
-use crate::sidecar::{LinkTime, Refusal};
+use crate::sidecar::LinkTime;
 use crate::verbs::history::{Statuses, reached};
 
 /// What was tried on a node that answers.
 pub struct Probe {
     pub node: String,
-    pub release: Result<String>,
+    pub release: Option<String>,
     /// For each peer, whether a stream to it carried a request.
     pub streams: Vec<(String, Result<()>)>,
 }
@@ -175,9 +175,6 @@ fn streams(probe: &Probe) -> impl Iterator<Item = Finding> {
     let node = &probe.node;
     probe.streams.iter().map(move |(peer, answer)| match answer {
         Ok(()) => Finding::ok("ports", format!("a stream from {node} to {peer} works")),
-        Err(error) if matches!(Refusal::reason_of(error), Some(Refusal::UNKNOWN_ROUTE | "NotForwarded")) => {
-            Finding::warning("ports", format!("a stream from {node} to {peer} cannot be tried: one of them runs release 0.1.0")).fix("upgrade it")
-        }
         Err(error) => Finding::failed("ports", format!("a stream from {node} to {peer} fails, so no data is replicated that way: {error:#}"))
             .fix(format!("open TCP {HEARTBEAT_PORT} from {node} to {peer}, if that runs")),
     })
@@ -186,22 +183,14 @@ fn streams(probe: &Probe) -> impl Iterator<Item = Finding> {
 fn releases(probes: &[Probe]) -> Vec<Finding> {
     let known = probes
         .iter()
-        .filter_map(|probe| Some((&*probe.node, probe.release.as_deref().ok()?)));
+        .filter_map(|probe| Some((&*probe.node, probe.release.as_deref()?)));
     let own = [("this program", env!("CARGO_PKG_VERSION"))];
-    let unknown = probes.iter().filter_map(|probe| {
-        let error = probe.release.as_ref().err()?;
-        Some(Finding::warning(
-            "versions",
-            format!("the release of {} is not known: {error:#}", probe.node),
-        ))
-    });
     same_version(
         "pbx-ha",
         known.chain(own),
         "finish the upgrade, and use this program in the nodes' release",
     )
     .into_iter()
-    .chain(unknown)
     .collect()
 }
 

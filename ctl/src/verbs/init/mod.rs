@@ -39,7 +39,7 @@ use pbx_crds::status::AsteriskState;
 use pbx_crds::timing;
 use ring::rand::SystemRandom;
 
-pub use self::install::{ASTERISK_FILES, DEFAULTS, NEW_FILE, NOTE};
+pub use self::install::NOTE;
 use self::join_file::{Contents, Manifest};
 use self::network::{Interface, Vip};
 use self::outside_files::Copied;

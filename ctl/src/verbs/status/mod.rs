@@ -123,11 +123,8 @@ fn gather(clusters: &[Cluster]) -> Vec<Overview> {
         } else {
             Vec::new()
         };
-        let forecast = active_of(&statuses).and_then(|active| {
-            Move::default()
-                .forecast(cluster, &active.report.node)
-                .ok()?
-        });
+        let forecast = active_of(&statuses)
+            .and_then(|active| Move::default().forecast(cluster, &active.report.node).ok());
         let calls = forecast.map(|forecast| forecast.calls.iter().map(|group| group.count).sum());
         Overview {
             calls,

@@ -181,8 +181,6 @@ fn for_exit(evidence: &Evidence) -> String {
             evidence.program
         ),
         (_, Some(_)) => format!("Asterisk's log on {old} says why it gave up."),
-        (None, None) => format!(
-            "How Asterisk ended is not recorded, as when its guard was killed with it or {old} ran release 0.1.0: read its log."
-        ),
+        (None, None) => "How Asterisk ended is not recorded, as when its guard was killed with it: read its log.".into(),
     }
 }

@@ -3,24 +3,15 @@
 use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result, bail, ensure};
-use pbx_recorder::file::{self, FlightError, SavedFlight};
+use pbx_recorder::file::{self, SavedFlight};
 use pbx_recorder::replay::{RoleChange, replay};
 
-use crate::sidecar::{Refusal, Sidecar};
+use crate::sidecar::Sidecar;
 
 /// The last minutes.
 pub const CURRENT: &str = "/debug/flight";
 /// The copies that were saved at changes of the role.
 pub const SAVED: &str = "/debug/flights";
-
-/// The release of a sidecar. Its recordings are the only place in which 0.1.0 says it.
-pub fn release_of(sidecar: &Sidecar) -> Result<String> {
-    match file::parse(&sidecar.bytes(CURRENT)?, pbx_recorder::layout()) {
-        Ok(flight) => Ok(flight.header.program),
-        Err(FlightError::OtherBuild { program }) => Ok(program),
-        Err(error) => Err(error.into()),
-    }
-}
 
 /// The node's promotion, or its last demotion, under one of `epochs`.
 pub fn find(
@@ -28,16 +19,9 @@ pub fn find(
     is_promotion: bool,
     epochs: &RangeInclusive<u64>,
 ) -> Result<RoleChange> {
-    let (mut saved, mut why_not) = match sidecar.json::<Vec<SavedFlight>>(SAVED) {
-        Err(error) if Refusal::reason_of(&error) == Some(Refusal::UNKNOWN_ROUTE) => (
-            Vec::new(),
-            "its release serves only the last minutes".to_owned(),
-        ),
-        saved => (
-            saved?,
-            "it keeps up to ten recordings, and none across a reboot or a new pod".to_owned(),
-        ),
-    };
+    let mut saved = sidecar.json::<Vec<SavedFlight>>(SAVED)?;
+    let mut why_not =
+        "it keeps up to ten recordings, and none across a reboot or a new pod".to_owned();
     // A change that follows another within half a second gets no file of its own, and is in the next one.
     let occasion = if is_promotion { "promoted" } else { "demoted" };
     saved.retain(|flight| flight.epoch >= *epochs.start());

@@ -13,19 +13,6 @@ use super::to_json;
 use crate::cluster::dereference::short_hex;
 use crate::facts::template_record::{ANNOTATION, Record, record_of};
 
-/// Reasons of Progressing by which a reconcile may have ended before the StatefulSet.
-const NOT_APPLIED: [&str; 9] = [
-    "ConfigMapEntryMissing",
-    "ConfigMapMissing",
-    "ConfigMapUnreadable",
-    "InvalidSpec",
-    "NameTaken",
-    "NoRandom",
-    "ObjectNotWritten",
-    "ObjectUnreadable",
-    "VolumeRefused",
-];
-
 /// The StatefulSet to apply: `built`, with the template that it is to have.
 pub fn choose(
     cluster: &PbxCluster,
@@ -41,13 +28,9 @@ pub fn choose(
     };
     if let Some(live) = live {
         let is_same = |name| image(live, name) == image(built, name);
-        let last = record_of(live);
-        let is_built_alike = last.as_ref().is_some_and(|last| last.built == record.built);
-        let is_spec_same = match &last {
-            Some(last) => (&last.uid, last.generation) == (&record.uid, record.generation),
-            None => was_applied_by_0_1_0(cluster, live),
-        };
-        let last = last.unwrap_or_default();
+        let last = record_of(live).unwrap_or_default();
+        let is_built_alike = last.built == record.built;
+        let is_spec_same = (&last.uid, last.generation) == (&record.uid, record.generation);
         (record.is_kept, record.is_upgrade) = if !is_same("sidecar") {
             (false, true)
         } else if !is_same("asterisk") || file_hash(live) != file_hash(built) {
@@ -64,18 +47,6 @@ pub fn choose(
     let text = to_json(&record).to_string();
     chosen.annotations_mut().insert(ANNOTATION.into(), text);
     chosen
-}
-
-/// 0.1.0 wrote no record, but its status says which generation it has reconciled.
-fn was_applied_by_0_1_0(cluster: &PbxCluster, live: &StatefulSet) -> bool {
-    let mut owners = live.owner_references().iter();
-    let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
-    owners.any(|owner| Some(&owner.uid) == cluster.metadata.uid.as_ref())
-        && conditions.any(|condition| {
-            condition.type_ == "Progressing"
-                && condition.observed_generation == cluster.metadata.generation
-                && !NOT_APPLIED.contains(&condition.reason.as_str())
-        })
 }
 
 fn template(set: &StatefulSet) -> Option<&PodTemplateSpec> {

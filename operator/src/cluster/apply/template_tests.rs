@@ -1,7 +1,4 @@
-//! Which template is applied, beginning with the objects that the operator of 0.1.0 built for a minimal cluster.
-
-use k8s_openapi::api::core::v1::ConfigMap;
-use serde_json::json;
+//! Which template is applied.
 
 use super::*;
 use crate::cluster::build::build;
@@ -9,22 +6,20 @@ use crate::cluster::validate::ValidatedCluster;
 use crate::facts::template_record::is_upgrade;
 use crate::testing;
 
-/// With the defaults of that release.
+/// With the defaults of 0.5.0.
 const MINIMAL: &str = "{asterisk: {config: {configMap: office-asterisk}, storage: {ephemeral: true}}, calls: {recover: false}, doors: {http: {requireToken: false}}}";
 
+/// As an earlier release has applied it, which builds the same spec differently.
 fn released() -> StatefulSet {
-    serde_yaml::from_str(include_str!("../../samples/0.1.0/stateful-set.yaml")).unwrap()
+    let mut set = built(|_| {});
+    let pod = set.spec.as_mut().unwrap().template.spec.as_mut().unwrap();
+    pod.host_users = Some(true);
+    choose(&cluster(1), &set, None)
 }
 
-/// The cluster at `generation`, whose status is about the first.
-fn cluster(generation: i64, progressing: &str) -> PbxCluster {
+fn cluster(generation: i64) -> PbxCluster {
     let mut cluster = testing::cluster(MINIMAL);
     cluster.metadata.generation = Some(generation);
-    let condition = json!({
-        "type": "Progressing", "status": "False", "reason": progressing, "message": "", "observedGeneration": 1,
-        "lastTransitionTime": "2026-01-01T00:00:00Z"
-    });
-    cluster.status = serde_json::from_value(json!({"conditions": [condition]})).unwrap();
     cluster
 }
 
@@ -35,11 +30,11 @@ fn built(change: impl FnOnce(&mut ValidatedCluster)) -> StatefulSet {
 }
 
 fn applied(generation: i64, built: &StatefulSet, live: &StatefulSet) -> StatefulSet {
-    choose(&cluster(generation, "Complete"), built, Some(live))
+    choose(&cluster(generation), built, Some(live))
 }
 
 #[test]
-fn pods_of_0_1_0_stay_until_the_spec_changes_them() {
+fn pods_of_an_earlier_release_stay_until_the_spec_changes_them() {
     let today = built(|_| {});
     assert_ne!(template(&today), template(&released()));
     let first = applied(1, &today, &released());
@@ -54,39 +49,12 @@ fn pods_of_0_1_0_stay_until_the_spec_changes_them() {
     assert!(!is_upgrade(&rolled));
 }
 
-/// A sidecar of 0.1.0 reads the file again when it restarts, and refuses unknown fields.
-#[test]
-fn file_for_kept_pods_is_that_of_0_1_0() {
-    let released: ConfigMap =
-        serde_yaml::from_str(include_str!("../../samples/0.1.0/sidecar-config-map.yaml")).unwrap();
-    let today = build(&testing::validated(MINIMAL)).sidecar_config;
-    assert_eq!(today.data, released.data);
-}
-
-#[test]
-fn change_that_0_1_0_has_not_applied_is_not_lost() {
-    let today = built(|_| {});
-    for cluster in [cluster(2, "Complete"), cluster(1, "ConfigMapMissing")] {
-        let chosen = choose(&cluster, &today, Some(&released()));
-        assert_eq!(template(&chosen), template(&today));
-    }
-}
-
 #[test]
 fn a_new_default_in_the_sidecars_file_is_an_upgrade() {
     let today = built(|cluster| cluster.doors.http.require_token = None);
     let chosen = applied(1, &today, &released());
     assert_eq!(template(&chosen), template(&today));
     assert!(is_upgrade(&chosen));
-}
-
-#[test]
-fn later_release_that_builds_differently_keeps_the_template() {
-    let live = choose(&cluster(1, "Complete"), &built(|_| {}), None);
-    let mut later = built(|_| {});
-    let pod = later.spec.as_mut().unwrap().template.spec.as_mut().unwrap();
-    pod.host_users = Some(false);
-    assert_eq!(template(&applied(1, &later, &live)), template(&live));
 }
 
 #[test]

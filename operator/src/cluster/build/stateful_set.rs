@@ -19,10 +19,7 @@ pub fn build(cluster: &ValidatedCluster, config_hash: &str) -> StatefulSet {
     let annotations = annotations
         .into_iter()
         .chain(pod::address_commands::annotation(cluster))
-        .chain(
-            has_tls(&cluster.sidecar_image)
-                .then(|| (names::REPORTS_OVER_TLS_ANNOTATION.into(), "true".into())),
-        );
+        .chain([(names::REPORTS_OVER_TLS_ANNOTATION.into(), "true".into())]);
     let replicas = if cluster.is_hibernated {
         0
     } else {
@@ -62,29 +59,7 @@ pub fn build(cluster: &ValidatedCluster, config_hash: &str) -> StatefulSet {
     }
 }
 
-/// False if the image's tag is that of a release before 0.3.0, as when the chart's values hold the sidecars back.
-fn has_tls(sidecar_image: &str) -> bool {
-    let name = sidecar_image.rsplit('/').next().unwrap_or_default();
-    let tag = name.split(':').nth(1).unwrap_or_default();
-    !tag.starts_with("0.1.") && !tag.starts_with("0.2.")
-}
-
 /// The pods of `cluster`.
 pub fn selector(cluster: &ValidatedCluster) -> BTreeMap<String, String> {
     [(names::CLUSTER_LABEL.to_owned(), cluster.name.clone())].into()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn only_the_tag_of_an_earlier_release_means_plain_reports() {
-        for (image, has_tls) in [
-            ("registry.example:5000/sidecar:0.2.0@sha256:00", false),
-            ("sidecar:0.1.0", false),
-            ("10.0.2.1:5000/sidecar:0.3.0", true),
-            ("sidecar@sha256:00", true),
-        ] {
-            assert_eq!(super::has_tls(image), has_tls, "{image}");
-        }
-    }
 }

@@ -175,8 +175,3 @@ fn was_handed_on_unseen(observed: &Observed, active: &Report) -> bool {
 fn stored_node<'a>(observed: &'a Observed, name: &str) -> Option<&'a NodeStatus> {
     observed.status.nodes.iter().find(|node| node.name == name)
 }
-
-/// Replication came with 0.1.0, as did the report's `peers`.
-pub fn replicates(report: &Report) -> bool {
-    report.peers.is_some()
-}

@@ -156,12 +156,7 @@ fn not_copied(observed: &Observed) -> Option<String> {
             ));
         }
     }
-    observed.all_connected().find_map(|(name, report)| {
-        if !holders::replicates(report) {
-            return Some(format!(
-                "the rollout carries no data over: {name} runs a release without replication"
-            ));
-        }
+    observed.all_connected().find_map(|(_, report)| {
         let kinds = names_at(&report.copies, CopyLevel::NotCopied)?;
         let first = report.copies.iter().find(|copy| copy.level == CopyLevel::NotCopied)?;
         let why = first.message.as_deref().unwrap_or_default();

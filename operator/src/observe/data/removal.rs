@@ -6,7 +6,7 @@ use pbx_crds::report::Report;
 use pbx_crds::switchover::SwitchoverState;
 use pbx_crds::{PbxCluster, PbxClusterStatus, names};
 
-use super::holders::{Holders, LEVEL_DELAY, replicates};
+use super::holders::{Holders, LEVEL_DELAY};
 use crate::facts::{Observed, PodFacts, hibernation};
 use crate::observe::active::active_of;
 
@@ -156,11 +156,10 @@ pub fn of_former_active(
         .connected(active)
         .and_then(|report| report.data.as_ref());
     let is_merged = match successor {
-        // Release 0.1.0, which reports no timings, has no versions to merge by.
-        Some(data) if own.timings.is_some() => {
+        Some(data) => {
             data.merged.contains(&pod.name) && last_scan_ends_at(own).is_none_or(|at| now >= at)
         }
-        _ => !own.copies.iter().any(CopyStatus::is_lacking),
+        None => !own.copies.iter().any(CopyStatus::is_lacking),
     };
     if is_merged || observed.data.outlives(pod) {
         return None;
@@ -178,7 +177,7 @@ pub fn last_scan_ends_at(report: &Report) -> Option<Timestamp> {
     (switchover.state == SwitchoverState::Done).then(|| switchover.since.0 + LAST_SCAN_TIME)
 }
 
-/// `None` if the owner gives the pod's data up, or if its release can never send it.
+/// `None` if the owner gives the pod's data up.
 fn objection(
     observed: &Observed,
     pod: &PodFacts,
@@ -186,8 +185,7 @@ fn objection(
     is_lasting: bool,
 ) -> Option<Objection> {
     let is_accepted = observed.data.accepted.as_ref() == Some(&pod.uid);
-    let can_send = observed.connected(&pod.name).is_none_or(replicates);
-    (can_send && !is_accepted).then(|| Objection {
+    (!is_accepted).then(|| Objection {
         message: format!(
             "pod {} has the only copy of some data ({cause}). To go on anyway, and lose that data: {}",
             pod.name,

@@ -79,7 +79,7 @@ pub fn step(observed: &Observed, active: &PodFacts, now: Timestamp) -> Option<Ro
     let request = |strategy: SwitchoverStrategy, attempt: u32| {
         let strategy = strategy.as_str();
         let mut request = format!("any {strategy} {MARK} {} {attempt} {now:.0}", active.uid);
-        if trigger(observed, active) == Trigger::Rollout && report.release.is_some() {
+        if trigger(observed, active) == Trigger::Rollout {
             if strategies.spares_calls {
                 request = format!("{request} {SPARE_CALLS}");
             }

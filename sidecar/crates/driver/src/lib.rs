@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pbx_core::{BootTime, FoundAtStart, GuardEvent};
 use pbx_guard::deadline::SuspendPolicy;
-use pbx_guard::protocol::{Command, Event, ExitKind, NO_RUN, RefusedSignal, RunId, StartRefusal};
+use pbx_guard::protocol::{Command, Event, ExitKind, RefusedSignal, RunId, StartRefusal};
 
 /// A run shorter than this counts towards a crash loop.
 const QUICK_EXIT_THRESHOLD: Duration = Duration::from_secs(10);
@@ -70,8 +70,6 @@ pub enum SuspensionSupport {
     Full,
     /// It has just sent SIGSTOP, since it may not trace Asterisk.
     BySignal,
-    /// Not at all: it is of a release before 0.4.0.
-    None,
 }
 
 /// The state that the guard has confirmed.
@@ -350,12 +348,6 @@ impl Driver {
                 self.on_state(run, deadline_ns, orders);
             }
             Event::CanSuspend => self.on_suspension_supported(orders),
-            Event::ArmRefused {
-                run: NO_RUN,
-                deadline_ns: 0,
-            } => {
-                orders.push(Order::Note(GuardNote::Suspension(SuspensionSupport::None)));
-            }
             Event::Suspended {
                 run,
                 deadline_ns,

@@ -5,7 +5,7 @@
 //! deleted. [`backup`] writes and restores archives; it reaches the replicas through a `task_queue`.
 //! [`call_records`] turns Asterisk's logs of calls into replicated files, and `call_files` lets only the active place those.
 //! On servers, [`managed_dir`] replicates Asterisk's own files as a whole, and `service_copies` shows the services that follow the role as copies.
-//! `legacy` speaks with nodes of release 0.1.0.
+//! `migrate` knows what earlier releases have left.
 //! Not here: calls (`pbx-calls`), building Asterisk's configuration.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -17,10 +17,10 @@ pub mod call_records;
 mod disk;
 mod engine;
 mod folders;
-mod legacy;
 mod link;
 pub mod managed_dir;
 pub mod metrics;
+mod migrate;
 mod registrations;
 mod rules;
 mod service_copies;
@@ -157,7 +157,6 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
     let mut syncs = vec![registration_syncs];
     let managed_dir = ManagedDir::start(&settings, &view, &status, (dialer, routes), &mut syncs);
     syncs.extend(service_copies::start(&services, view.clone(), &status));
-    let sent_bytes = metrics.files_sent_bytes.clone();
     let starter = versioned::Starter {
         settings: &settings,
         is_hot,
@@ -171,7 +170,6 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
         syncs,
     };
     let (engines, syncs) = starter.start(dialer, routes);
-    legacy::start(&engines, &settings, sent_bytes, dialer, routes);
     let records = call_records.clone();
     let call_files = call_files::Inputs {
         view,

@@ -1,6 +1,6 @@
 //! Replication streams from the active to its peers. Each batch is one JSON message.
 //!
-//! The receiver greets with an empty message. A peer of an older release hangs up instead, and is retried periodically. The content and order of batches are
+//! The receiver greets with an empty message. The content and order of batches are
 //! up to the callers.
 
 use std::sync::Arc;

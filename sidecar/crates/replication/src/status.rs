@@ -22,7 +22,7 @@ const MAX_MESSAGES: usize = 5;
 const MAX_MESSAGE_LENGTH: usize = 1000;
 /// A shorter silence of the active's stream is a failover or a restart, in which little is missed.
 const MAX_STREAM_GAP: Duration = Duration::from_secs(10);
-/// An active opens its streams within this time, unless its release has none or a firewall blocks them.
+/// An active opens its streams within this time, unless a firewall blocks them.
 const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Asterisk takes the largest allowed list in less than this.
 const APPLY_TIMEOUT: Duration = Duration::from_mins(2);

@@ -18,6 +18,7 @@ use crate::engine::streams::{Purpose, Streams, route};
 use crate::engine::{self, Node, Store};
 use crate::folders::{FolderInputs, FolderStore, Layout};
 use crate::metrics::ReplicationMetrics;
+use crate::migrate;
 use crate::status::{DataKind, ProgressReporter, ReplicationStatus};
 use crate::trash::Trash;
 use crate::voicemail::mwi;
@@ -30,7 +31,6 @@ const INDEX_DIR: &str = "pbx-ha-index";
 /// Where other tasks run their jobs.
 pub struct Engines {
     pub astdb: TaskQueue<Node<AstDbStore>>,
-    pub voicemail: TaskQueue<Node<FolderStore>>,
     pub files: TaskQueue<Node<FolderStore>>,
 }
 
@@ -83,16 +83,16 @@ impl Starter<'_> {
             ..self.folder_inputs(Layout::voicemail(config), messages)
         };
         let files = self.folder_inputs(Layout::files(config), files);
-        let [for_voicemail, for_files] = [(); 2].map(|()| Some(was_downgraded(&astdb)));
+        let [for_voicemail, for_files] = [(); 2].map(|()| Some(migrate::was_downgraded(&astdb)));
+        self.spawn(
+            DataKind::Voicemail,
+            sees_spool,
+            mailboxes,
+            for_voicemail,
+            || FolderStore::new(voicemail),
+        );
         let engines = Engines {
             astdb,
-            voicemail: self.spawn(
-                DataKind::Voicemail,
-                sees_spool,
-                mailboxes,
-                for_voicemail,
-                || FolderStore::new(voicemail),
-            ),
             files: self.spawn(DataKind::Files, sees_spool, folders, for_files, || {
                 FolderStore::new(files)
             }),
@@ -158,12 +158,4 @@ impl Starter<'_> {
         engine::spawn(inputs, store);
         queue
     }
-}
-
-/// Release 0.1.0 leaves no trace in the folders, but its epoch in AstDB. A job runs after the first attempt to read that.
-fn was_downgraded(astdb: &TaskQueue<Node<AstDbStore>>) -> oneshot::Receiver<bool> {
-    let (astdb, (answer, receiver)) = (astdb.clone(), oneshot::channel());
-    let job = |node: &mut Node<AstDbStore>| answer.send(node.store.was_downgraded());
-    tokio::spawn(async move { astdb.run(job).await });
-    receiver
 }

@@ -6,9 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use pbx_core::{Cause, Epoch, SuspensionEnd};
 use pbx_crds::report::Problem;
-use pbx_crds::suspension::{
-    ASTERISK_SUSPENDED, CANNOT_SUSPEND, SuspensionOutcome, SuspensionRecord,
-};
+use pbx_crds::suspension::{ASTERISK_SUSPENDED, SuspensionOutcome, SuspensionRecord};
 use pbx_driver::SuspensionSupport;
 use pbx_support::metrics::count_reason;
 
@@ -52,27 +50,12 @@ impl SuspensionState {
             ),
         })
     }
-
-    fn warning(&self, context: &Context) -> Option<Problem> {
-        let node = &context.config.node;
-        (self.support == SuspensionSupport::None).then(|| Problem {
-            reason: CANNOT_SUSPEND.into(),
-            message: format!(
-                "the guard on {node} is older than 0.4.0, so a lost majority ends its calls: while {node} is a standby, run \
-                 systemctl restart pbx-ha-asterisk there"
-            ),
-        })
-    }
 }
 
 impl Controller {
-    /// The present suspension, and a warning.
-    pub(crate) fn suspension_problems(&self) -> [Option<Problem>; 2] {
-        let (state, context) = (&self.suspension, &self.context);
-        [
-            state.problem(context, self.traffic.vips.problem()),
-            state.warning(context),
-        ]
+    pub(crate) fn suspension_problem(&self) -> Option<Problem> {
+        self.suspension
+            .problem(&self.context, self.traffic.vips.problem())
     }
 
     /// Another node may take the traffic now, so this one stops claiming it.

@@ -218,7 +218,7 @@ impl Controller {
                 });
             }
         }
-        if replication.position().unheard[seat] && peer.as_ref().is_none_or(|it| !it.is_legacy) {
+        if replication.position().unheard[seat] {
             missing.retain(|it| it.is_of_service);
             missing.push(Missing {
                 name: UNREACHED.into(),

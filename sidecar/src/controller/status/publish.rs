@@ -269,7 +269,7 @@ impl Controller {
         self.update_role_metrics(&view);
         let (switchover, of_changes) = (self.switchover_status(), self.change_problem());
         let [database, database_warning] = self.database_problems();
-        let [suspended, old_guard] = self.suspension_problems();
+        let suspended = self.suspension_problem();
         let (server, [service, pending, of_host]) = self.server_inputs();
         let warnings = self.warnings(&view);
         let (can_win_election, silent_peers) = self.diagnose_quorum(&view);
@@ -348,7 +348,6 @@ impl Controller {
                 .or(warnings.slow_link.as_ref())
                 .or(timings.as_ref())
                 .or(of_host.as_ref())
-                .or(old_guard.as_ref())
                 .or(self.asterisk.writes.problem())
                 .or(warnings.of_service.as_ref())
                 .or(warnings.ignored.as_ref())

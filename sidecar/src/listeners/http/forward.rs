@@ -113,10 +113,7 @@ pub async fn to_seat(
         .await
         .map(IntoResponse::into_response)
         .map_err(|error| {
-            let message = format!(
-                "{name} closed the stream, as release 0.1.0 does: {}",
-                chain(&error)
-            );
+            let message = format!("{name} closed the stream: {}", chain(&error));
             refused(StatusCode::BAD_GATEWAY, "NotForwarded", message)
         })
 }

@@ -217,16 +217,8 @@ mod extended {
     use super::*;
 
     #[test]
-    fn ringing_call_moves_from_release_0_3_and_to_it() {
-        move_ringing_call(Release::V0_3, ["ringOld", "ringNew"]);
-    }
-
-    #[test]
     fn ringing_call_moves_from_release_0_5_and_to_it() {
-        move_ringing_call(Release::V0_5, ["ringOld5", "ringNew5"]);
-    }
-
-    fn move_ringing_call(release: Release, names: [&str; 2]) {
+        let (release, names) = (Release::V0_5, ["ringOld5", "ringNew5"]);
         for (name, upgraded) in names.into_iter().zip([vec![1, 2], vec![0]]) {
             let hosts = BareHosts::start_with(BareSettings {
                 release,

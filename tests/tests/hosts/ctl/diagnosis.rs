@@ -327,7 +327,7 @@ fn files_are_checked_without_a_cluster() {
 
 mod extended {
     use pbx_crds::ShortDuration;
-    use pbx_tests::bare_hosts::{BareSettings, Release};
+    use pbx_tests::bare_hosts::BareSettings;
     use pbx_tests::troubles::freeze::freeze;
 
     use super::*;
@@ -497,30 +497,5 @@ mod extended {
         Journal::of(&hosts, old)
             .pbxctl(&hosts, old, &["why"])
             .assert(0, &["(failing: database"]);
-    }
-
-    #[test]
-    fn release_0_1_is_explained_as_far_as_it_tells() {
-        let settings = BareSettings {
-            release: Release::V0_1,
-            ..settings("whyold")
-        };
-        let (hosts, old) = assert_explained(
-            settings,
-            |hosts, old| hosts.kill_asterisk(old).unwrap(),
-            &["was killed with it", "release 0.1.0"],
-        );
-        pbxctl(&hosts, old, &["check"])
-            .unwrap()
-            .assert(0, &["pbx-ha differs: 0.1.0", "cannot be tried"]);
-        pbxctl(&hosts, old, &["report"])
-            .unwrap()
-            .assert(0, &["the saved recordings of pbx-0 are missing"]);
-        restart_sidecar(&hosts, old);
-        assert_why(
-            &hosts,
-            old,
-            &["Asterisk ended", "serves only the last minutes"],
-        );
     }
 }

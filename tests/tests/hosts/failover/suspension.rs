@@ -293,37 +293,6 @@ mod extended {
         assert!(!asterisk.is_suspended());
     }
 
-    #[test]
-    fn voters_of_release_0_3_attest_nothing_and_the_cluster_serves_again() {
-        let hosts = BareHosts::start_with(BareSettings {
-            release: Release::V0_3,
-            upgraded: vec![0],
-            ..settings("suspOld")
-        })
-        .unwrap();
-        let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        if first != 0 {
-            hosts
-                .request_switchover(first, &hosts.report(0).unwrap().node)
-                .unwrap();
-        }
-        wait_until("the upgraded host to serve", WAIT_TIMEOUT, || {
-            Ok(hosts.actives() == [0])
-        })
-        .unwrap();
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let asterisk = hosts.asterisk(0).unwrap();
-        cut_all(&hosts, &asterisk);
-        sleep(Duration::from_secs(2));
-        heal_all(&hosts, 0);
-        assert_ne!(
-            wait_suspension(&hosts, 0, 1).outcome,
-            SuspensionOutcome::Resumed
-        );
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        assert!(!asterisk.is_suspended());
-    }
-
     /// The leash has some tens of milliseconds to stop Asterisk, before the kernel kills it.
     mod timing {
         use super::*;

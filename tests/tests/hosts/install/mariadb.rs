@@ -1,4 +1,4 @@
-//! Fresh copies, backups and restores of MariaDB, and the scripts of 0.3.0 beside today's program (docs/reference/mariadb.md).
+//! Fresh copies, backups and restores of MariaDB (docs/reference/mariadb.md).
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -133,9 +133,8 @@ mod extended {
     use std::time::Duration;
 
     use pbx_crds::copies::CopyLevel;
-    use pbx_tests::bare_hosts::Release;
     use pbx_tests::cluster::wait_until;
-    use pbx_tests::systemd_server::{START_PACKAGES, Server, TIMEOUT};
+    use pbx_tests::systemd_server::{Server, TIMEOUT};
 
     use super::super::gui::{LEADS, start, wait_follows, wait_sql};
     use super::super::office::Office;
@@ -582,49 +581,5 @@ chmod +x mariadb"#
         first.add_extension(101).unwrap();
         wait_sql(&office, 1, "select count(*) from asterisk.users", "2");
         wait_follows(&office, 1);
-    }
-
-    #[test]
-    fn the_scripts_of_release_0_3_work_beside_the_program_and_are_upgraded() {
-        let office = Office::boot("sqlMixed");
-        let [first, second, _] = &office.servers;
-        for name in ["gui", "mariadb"] {
-            first
-                .receive(
-                    &Release::V0_3
-                        .sources()
-                        .unwrap()
-                        .join("packaging/services")
-                        .join(name),
-                )
-                .unwrap();
-        }
-        first.run("rm /usr/lib/pbx-ha/{gui,mariadb}; install gui mariadb /usr/lib/pbx-ha; rm gui mariadb").unwrap();
-        first
-            .install_gui()
-            .and_then(|()| second.run(START_PACKAGES))
-            .unwrap();
-        office.form_cluster();
-        for (active, standby) in [(0, 1), (1, 0)] {
-            office.wait(active, LEADS);
-            wait_follows(&office, standby);
-            write_on_standby(&office.servers[standby], &standby.to_string());
-            wait_sql(&office, active, &records(&standby.to_string()), "1");
-            office.wait(
-                standby,
-                "/usr/lib/pbx-ha/mariadb check | grep level=Current",
-            );
-            office.servers[standby]
-                .run(&format!("rm $({SET_ASIDE})"))
-                .unwrap();
-            office.wait(2, "pbxctl status --wait");
-            office.servers[active]
-                .run("pbxctl switchover --yes")
-                .unwrap();
-        }
-        first.run("grep -q agi://127.0.0.1/ /etc/asterisk/extensions_additional.conf; dpkg --install pbx-ha_*.deb").unwrap();
-        office.wait(0, "test -L /usr/lib/pbx-ha/gui; asterisk -rx 'dialplan show 600@from-internal' | grep 'AGI(dialparties'");
-        office.call("600").unwrap().hang_up().unwrap();
-        office.wait(2, "pbxctl status");
     }
 }

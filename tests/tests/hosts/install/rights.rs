@@ -16,8 +16,8 @@ pub const PREPARED: [&str; 4] = [
     "home/.aws/credentials",
     "office.txt",
 ];
-/// What `init` and `join` of 0.3.0 and 0.4.0 have left.
-pub const OPEN_SECRETS: &str = "chown -R root:asterisk /etc/pbx-ha; chmod -R g+rX,o= /etc/pbx-ha; find /etc/pbx-ha -type d -exec chmod g+s {} +; chgrp pbx-ha /etc/pbx-ha/{key,token}";
+/// Gives all secrets but key and token to Asterisk's group.
+pub const OPEN_SECRETS: &str = "chown -R root:asterisk /etc/pbx-ha; chmod -R g+rX,o= /etc/pbx-ha; chgrp pbx-ha /etc/pbx-ha/{key,token}";
 /// An asterisk.conf by which even a remote console makes a folder, if it is root.
 pub const NAME_A_FOLDER: &str =
     r"printf '[directories]\nastrundir => /run/made-by-root\n' > asterisk.conf";
@@ -52,7 +52,7 @@ mod extended {
     use std::fs;
     use std::path::Path;
 
-    use pbx_tests::images::{Release, build_release};
+    use pbx_tests::images::build_release;
     use pbx_tests::networks::Daemon;
 
     use super::super::office::{INIT, Office, PLAIN};
@@ -135,26 +135,6 @@ mod extended {
         // Without ss only the proof counts.
         let act = "mv /usr/bin/ss .; pbxctl apply; pbxctl backup b.tar.gz; pbxctl restore --yes b.tar.gz; pbxctl switchover --yes";
         office.servers[0].run(act).unwrap();
-        office.wait_healthy(1);
-    }
-
-    #[test]
-    fn sidecar_of_release_0_3_is_known_by_its_unit() {
-        let office = start("ownUnit");
-        let [server, standby, _] = &office.servers;
-        let programs = build_release(Release::V0_3).unwrap();
-        // An active waits for a standby that builds the same configuration, which one of another release does not.
-        for one in [standby, server] {
-            one.receive(&programs.join("pbx-sidecar")).unwrap();
-            one.run("mv pbx-sidecar /usr/bin; systemctl reload pbx-ha-sidecar")
-                .unwrap();
-        }
-        office.wait(
-            0,
-            "/proc/$(pgrep -x pbx-sidecar)/exe --version | grep -F 0.3.0; pbxctl status",
-        );
-        assert_relay_gets_no_token(&office);
-        server.run("pbxctl switchover --yes").unwrap();
         office.wait_healthy(1);
     }
 
@@ -395,79 +375,6 @@ END").unwrap();
                 tar -cz pbx-ha-gui.list | /usr/lib/pbx-ha/gui join --check",
             );
             assert!(said.contains("/var/www, which is not asterisk's"), "{said}");
-        }
-
-        #[test]
-        fn upgrade_closes_no_secret_that_a_working_server_may_need() {
-            let office = start("ownUpgrade");
-            let standby = &office.servers[1];
-            let upgrade = |script: &str| {
-                let said = standby.run(&format!(
-                    "{script}; cd /root; dpkg --install pbx-ha_*.deb 2>&1"
-                ));
-                // A reload starts a new sidecar with the groups of the running guard.
-                let works = "systemctl reload pbx-ha-sidecar; pbxctl status --wait";
-                standby.run(works).unwrap();
-                let open = format!(
-                    "{AS_ASTERISK} find -L /etc/pbx-ha ! -readable -prune -o -type f -size +0 ! -name sidecar.yaml -printf '%P\\n' | sort | xargs"
-                );
-                (said.unwrap(), standby.run(&open).unwrap())
-            };
-            let drop_in = "/etc/systemd/system/pbx-ha-sidecar.service.d/secrets.conf";
-            let (said, open) = upgrade(&format!(
-                r"{PREPARE_SECRETS}; cd /etc/pbx-ha
-            mkdir own; mv key own/heartbeat; ln -s own/heartbeat key
-            mv token /srv/token; chgrp asterisk /srv/token; ln -s /srv/token token
-            echo '[{{name: desk, secret: 0123456789abcdef}}]' > own/users
-            openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=a -keyout own/tls -out /srv/tls.crt 2> /dev/null
-            sed -i '/^  ami:/d; /^doors:/a \  ami: {{socket: /run/pbx-ha/ami.sock, usersFile: /etc/pbx-ha/own/users}}\n  tls: {{certificate: /srv/tls.crt, key: /etc/pbx-ha/own/tls}}' sidecar.yaml
-            chown -R root:asterisk .; chmod -R g+rX,o= .; chmod g+s . own
-            mv {drop_in} /root; systemctl daemon-reload; systemctl restart pbx-ha-sidecar"
-            ));
-            let needed = "backups.env home/.aws/credentials key office.txt own/heartbeat own/tls own/users token\n";
-            assert_eq!(open, needed, "as before 0.3.0");
-            assert!(
-                said.contains("key, which stays open: the sidecar's unit lacks the group pbx-ha"),
-                "{said}"
-            );
-
-            let (said, open) = upgrade(&format!("mv secrets.conf {drop_in}"));
-            assert_eq!(open, needed, "the running sidecar lacks the group");
-            assert!(said.contains("the running sidecar lacks"), "{said}");
-
-            let (said, open) = upgrade("systemctl restart pbx-ha-sidecar");
-            assert_eq!(open, "own/tls token\n");
-            let setgid = standby.run("find /etc/pbx-ha -group asterisk -perm -2000");
-            assert_eq!(
-                setgid.unwrap(),
-                "/etc/pbx-ha/own\n",
-                "for a renewed TLS key"
-            );
-            let checked = standby.run("pbxctl check").unwrap();
-            for name in ["own/tls", "token"] {
-                let warning = format!("Asterisk's user can read /etc/pbx-ha/{name}");
-                assert!(
-                    said.contains(&warning) && checked.contains(&warning),
-                    "{said}{checked}"
-                );
-            }
-            assert!(
-                said.contains("key, which is closed now. To be safe, run pbxctl rotate-key"),
-                "{said}"
-            );
-
-            let said = standby.run("/var/lib/dpkg/info/pbx-ha.postinst configure 0.4.0 2>&1");
-            assert!(
-                said.unwrap()
-                    .contains("could read key and token for a moment")
-            );
-            let checked = standby
-                .run("chgrp asterisk /etc/pbx-ha/home; chmod g+w /etc/pbx-ha/home; pbxctl check")
-                .unwrap();
-            assert!(
-                checked.contains("Asterisk's user can write /etc/pbx-ha/home"),
-                "{checked}"
-            );
         }
     }
 }

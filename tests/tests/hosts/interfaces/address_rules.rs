@@ -221,7 +221,7 @@ mod extended {
     use pbx_crds::calls::CallsSpec;
     use pbx_tests::ari::{Program, answer_with_tone, subject};
     use pbx_tests::asterisk_chroot::rootfs_of_release_16;
-    use pbx_tests::bare_hosts::{Release, VIP6};
+    use pbx_tests::bare_hosts::VIP6;
     use pbx_tests::call::Call;
     use pbx_tests::progress::output_of;
 
@@ -418,28 +418,5 @@ mod extended {
         let status = |client| fetch(client, &door(), "-u desk:sample /ari/channels").0;
         assert_eq!(clients(&hosts).map(status), ["200", "200", "403"]);
         assert_registration_is_replicated(&hosts, active);
-    }
-
-    /// With these restrictions an upgraded node's configuration has another hash.
-    #[test]
-    fn nodes_of_release_0_4_are_upgraded_one_by_one() {
-        let hosts = BareHosts::start_with(BareSettings {
-            release: Release::V0_4,
-            ..equal_settings("aclmixed", ONLY_BUILDING)
-        })
-        .unwrap();
-        let first = hosts.wait_healthy(TIMEOUT).unwrap();
-        let office = clients(&hosts)[0];
-        assert_eq!(fetch(office, &door(), REQUESTS[0]).0, "403");
-        for index in [1, 2, 0].map(|it| (first + it) % 3) {
-            hosts.upgrade(index).unwrap();
-            hosts.wait_healthy(TIMEOUT).unwrap();
-        }
-        wait_until("the office's request", TIMEOUT * 2, || {
-            Ok(answer(office, &door(), REQUESTS[0]) == "200")
-        })
-        .unwrap();
-        let active = hosts.wait_healthy(TIMEOUT).unwrap();
-        Control::start(&hosts, ONLY_BUILDING).compare(&hosts, active);
     }
 }

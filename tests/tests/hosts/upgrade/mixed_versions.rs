@@ -1,4 +1,4 @@
-//! An earlier release and the working tree in one cluster, as during a rolling upgrade and its rollback.
+//! Release 0.5.0 and the working tree in one cluster, as during a rolling upgrade and its rollback.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,92 +41,35 @@ exten => _70X,1,Answer()
 mod extended {
     use super::*;
 
-    mod release_0_1 {
-        use super::*;
-
-        #[test]
-        fn data_and_a_call_move_from_it_and_back() {
-            move_data_and_a_call("mixed1", Release::V0_1);
-        }
-
-        #[test]
-        fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
-            upgrade_twice("rolling1", Release::V0_1);
-        }
-
-        #[test]
-        fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
-            upgrade_and_roll_back("rollcol1", Release::V0_1, StandbyMode::Cold);
-        }
-    }
-
-    mod release_0_2 {
-        use super::*;
-
-        #[test]
-        fn data_and_a_call_move_from_it_and_back() {
-            move_data_and_a_call("mixed2", Release::V0_2);
-        }
-
-        #[test]
-        fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
-            upgrade_twice("rolling2", Release::V0_2);
-        }
-
-        #[test]
-        fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
-            upgrade_and_roll_back("rollcol2", Release::V0_2, StandbyMode::Cold);
-        }
-    }
-
-    mod release_0_3 {
-        use super::*;
-
-        #[test]
-        fn data_and_a_call_move_from_it_and_back() {
-            move_data_and_a_call("mixed3", Release::V0_3);
-        }
-
-        #[test]
-        fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
-            upgrade_twice("rolling3", Release::V0_3);
-        }
-
-        #[test]
-        fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
-            upgrade_and_roll_back("rollcol3", Release::V0_3, StandbyMode::Cold);
-        }
-    }
-
     mod release_0_5 {
         use super::*;
 
         #[test]
         fn data_and_a_call_move_from_it_and_back() {
-            move_data_and_a_call("mixed5", Release::V0_5);
+            move_data_and_a_call("mixed5");
         }
 
         #[test]
         fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
-            upgrade_twice("rolling5", Release::V0_5);
+            upgrade_twice("rolling5");
         }
 
         #[test]
         fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
-            upgrade_and_roll_back("rollcol5", Release::V0_5, StandbyMode::Cold);
+            upgrade_and_roll_back("rollcol5", StandbyMode::Cold);
         }
 
         #[test]
         fn call_files_and_stored_backups_move_from_it_and_back() {
-            move_call_files_and_backups("stored5", Release::V0_5);
+            move_call_files_and_backups("stored5");
         }
     }
 }
 
-fn move_data_and_a_call(name: &str, release: Release) {
+fn move_data_and_a_call(name: &str) {
     let phones = phone_section("100", "") + &phone_section("101", "");
     let hosts = BareHosts::start_with(BareSettings {
-        release,
+        release: Release::V0_5,
         upgraded: vec![NEW],
         calls: CallsSpec {
             recover: true,
@@ -183,10 +126,10 @@ fn move_data_and_a_call(name: &str, release: Release) {
 }
 
 /// Each active places the call that the other release has replicated, and takes that release's archive for its own cluster's.
-fn move_call_files_and_backups(name: &str, release: Release) {
+fn move_call_files_and_backups(name: &str) {
     let store = tempfile::tempdir().unwrap();
     let hosts = BareHosts::start_with(BareSettings {
-        release,
+        release: Release::V0_5,
         upgraded: vec![NEW],
         calls: CallsSpec {
             recover: true,
@@ -233,9 +176,8 @@ fn move_call_files_and_backups(name: &str, release: Release) {
     }
 }
 
-fn upgrade_twice(name: &str, release: Release) {
-    let (hosts, mut data, inodes) = upgrade_and_roll_back(name, release, StandbyMode::Hot);
-    data.wait_compared(&hosts, OLD);
+fn upgrade_twice(name: &str) {
+    let (hosts, mut data, inodes) = upgrade_and_roll_back(name, StandbyMode::Hot);
     // The index of the downgraded node still has what is deleted now.
     for _ in 0..2 {
         data.change(&hosts, OLD);
@@ -255,15 +197,11 @@ fn upgrade_twice(name: &str, release: Release) {
     assert_eq!(Data::inodes(&hosts), inodes, "a content was sent again");
 }
 
-/// Ends with the active on `release` again. Also returns [`Data::inodes`] from before the upgrade.
-fn upgrade_and_roll_back(
-    name: &str,
-    release: Release,
-    standby: StandbyMode,
-) -> (BareHosts, Data, Vec<(u64, i64)>) {
+/// Ends with the active on 0.5.0 again. Also returns [`Data::inodes`] from before the upgrade.
+fn upgrade_and_roll_back(name: &str, standby: StandbyMode) -> (BareHosts, Data, Vec<(u64, i64)>) {
     let hosts = BareHosts::start_with(BareSettings {
         standby,
-        release,
+        release: Release::V0_5,
         upgraded: vec![2],
         calls: CallsSpec {
             recover: true,
@@ -291,7 +229,6 @@ fn upgrade_and_roll_back(
     data.wait_everywhere(&hosts, "changes of an old active");
     switch_over(&hosts, NEW);
     data.wait_everywhere(&hosts, "the move to a new active");
-    data.wait_compared(&hosts, NEW);
     data.change(&hosts, NEW);
     data.wait_everywhere(&hosts, "changes of a new active");
     hosts.upgrade(OLD).unwrap();
@@ -363,26 +300,6 @@ impl Data {
             console(format!("database put CF {key} {round}"));
             self.keys.insert(format!("/CF/{key}"), round.to_string());
         }
-    }
-
-    /// Adds a key, a recording and a greeting, and waits for them: the new active has then compared its data with the standbys'.
-    ///
-    /// After a move between the releases, nothing records that what is overwritten or deleted before then was the standbys' value, and they keep it
-    /// (`docs/reference/upgrade_notes.md`). An active of 0.1.0 first reads its folders a second after its promotion, and standbys stay `Current` meanwhile.
-    fn wait_compared(&mut self, hosts: &BareHosts, active: usize) {
-        let (name, spool) = (
-            format!("from{active}"),
-            hosts.voicemail(active).with_file_name(""),
-        );
-        for folder in ["monitor", "voicemail/default/100"] {
-            let path = PathBuf::from(format!("{folder}/{name}.wav"));
-            fs::write(spool.join(&path), &name).unwrap();
-            self.files.insert(path, name.clone());
-        }
-        let command = format!("database put CF {name} 1");
-        hosts.console(active, &command).unwrap();
-        self.keys.insert(format!("/CF/{name}"), "1".into());
-        self.wait_everywhere(hosts, "the first additions of a new active");
     }
 
     fn of(hosts: &BareHosts, index: usize) -> Self {

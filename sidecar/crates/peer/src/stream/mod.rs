@@ -54,12 +54,6 @@ pub enum Service {
     Configuration,
     /// The dialler's answered calls, and every change to them.
     Calls,
-    /// The users' entries in the dialler's AstDB, and every change to them.
-    AstDb,
-    /// The dialler's voicemail boxes, and every change to them.
-    Voicemail,
-    /// The dialler's recordings and other files, and every change to them.
-    Files,
     /// Versions and contents of AstDB, voicemail and files.
     Data,
     /// Items of the dialler's trash, which the active restores.
@@ -74,7 +68,7 @@ pub enum Service {
 
 impl Service {
     /// All services.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 13] = [
         Self::Report,
         Self::Action,
         Self::Heartbeat,
@@ -82,10 +76,7 @@ impl Service {
         Self::SysAdm,
         Self::Phones,
         Self::Configuration,
-        Self::AstDb,
         Self::Calls,
-        Self::Voicemail,
-        Self::Files,
         Self::Data,
         Self::Restore,
         Self::Http,
@@ -95,7 +86,7 @@ impl Service {
     /// No service has a higher byte.
     pub(super) const HIGHEST: u8 = 16;
 
-    /// The byte that a stream begins with.
+    /// The byte that a stream begins with. 8, 10 and 11 are retired, and get no new meaning.
     pub fn byte(self) -> u8 {
         match self {
             Self::Report => 1,
@@ -105,10 +96,7 @@ impl Service {
             Self::SysAdm => 5,
             Self::Phones => 6,
             Self::Configuration => 7,
-            Self::AstDb => 8,
             Self::Calls => 9,
-            Self::Voicemail => 10,
-            Self::Files => 11,
             Self::Data => 12,
             Self::Restore => 13,
             Self::Http => 14,

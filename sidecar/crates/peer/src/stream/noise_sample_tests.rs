@@ -19,10 +19,7 @@ fn service_numbers() {
         Service::SysAdm,
         Service::Phones,
         Service::Configuration,
-        Service::AstDb,
         Service::Calls,
-        Service::Voicemail,
-        Service::Files,
     ];
     assert_encodes(sample, &services, |service| vec![service.byte()]);
     for (line, service) in hex_lines(sample).iter().zip(services) {

@@ -2,14 +2,11 @@
 
 use crate::rules::{Header, Key, Origin};
 
-/// Among the markers of the index.
-const OLD_EPOCH_KEY: &[u8] = b"epoch";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
     None,
-    /// Release 0.1.0 writes its epoch here.
-    Epoch(u64),
+    /// Release 0.1.0 has written its epoch here.
+    Epoch,
     Position {
         index: u64,
         /// Grows with each write of the marker.
@@ -38,25 +35,17 @@ impl Marker {
         match numbers[..] {
             [] => Self::None,
             [_, Ok(index), Ok(number)] => Self::Position { index, number },
-            [Ok(epoch), ..] => Self::Epoch(epoch),
-            _ => Self::Epoch(0),
+            _ => Self::Epoch,
         }
     }
 
-    /// The value of the next marker, and its number. Release 0.1.0 reads the first word as its epoch, and with 0 it deletes nothing.
+    /// The value of the next marker, and its number. Its first word is always 0.
     pub fn next(header: &Header) -> (String, u64) {
         let number = header
             .markers
             .get(&Key::default())
             .map_or(1, |number| number + 1);
         (format!("0 {} {number}", header.id), number)
-    }
-
-    pub fn old_epoch(self) -> u64 {
-        match self {
-            Self::Epoch(epoch) => epoch,
-            _ => 0,
-        }
     }
 
     pub fn lineage(self, header: &Header) -> Lineage {
@@ -70,23 +59,9 @@ impl Marker {
             }
             (Self::None, None) => Lineage::New,
             (_, None) => Lineage::Unversioned,
-            (Self::Epoch(_), Some(_)) => Lineage::Downgraded,
+            (Self::Epoch, Some(_)) => Lineage::Downgraded,
             (_, Some(_)) => Lineage::Replaced,
         }
-    }
-}
-
-impl Header {
-    /// The epoch in which the keys last matched those of an active of 0.1.0; 0 if that is not known. It outlives the marker of that release.
-    pub fn old_epoch(&self) -> u64 {
-        self.markers.get(OLD_EPOCH_KEY).copied().unwrap_or_default()
-    }
-
-    pub fn set_old_epoch(&mut self, epoch: u64) {
-        match epoch {
-            0 => self.markers.remove(OLD_EPOCH_KEY),
-            _ => self.markers.insert(OLD_EPOCH_KEY.into(), epoch),
-        };
     }
 }
 

@@ -22,9 +22,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::archive::RestoreOutcome;
 pub use self::database_file::FileStamp;
-pub use self::families::is_replicated;
 pub use self::queries::{value_command, value_in};
-pub use self::store::{AstDbStore, DatabasePaths, UNREADABLE_MESSAGE};
+pub use self::store::{AstDbStore, DatabasePaths};
 use crate::engine::Node;
 use crate::rules::{Key, Value};
 

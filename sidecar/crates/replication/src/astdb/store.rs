@@ -40,7 +40,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const WRITE_BATCH_SIZE: usize = 256;
 /// Asterisk takes this many keys in milliseconds, so a booting node does not wait for them.
 const FEW_KEYS: usize = 64;
-pub const UNREADABLE_MESSAGE: &str = "the active's Asterisk cannot read its database: see its log, move the role away, and delete its astdb.sqlite3 if that is corrupt";
+const UNREADABLE_MESSAGE: &str = "the active's Asterisk cannot read its database: see its log, move the role away, and delete its astdb.sqlite3 if that is corrupt";
 const UNWRITABLE_MESSAGE: &str = "Asterisk cannot read or write its database: free its disk, or delete its astdb.sqlite3 if its log calls that corrupt";
 
 /// Where the sidecar sees the database, and a folder for its copy.
@@ -272,11 +272,8 @@ impl AstDbStore {
             lineage => lineage,
         };
         self.was_downgraded |= lineage == Lineage::Downgraded;
-        if lineage != Lineage::Same {
-            replica.index.header.set_old_epoch(marker.old_epoch());
-        }
         match lineage {
-            Lineage::Downgraded => replica.forget_versions(true),
+            Lineage::Downgraded => replica.forget_versions(),
             Lineage::Replaced | Lineage::RolledBack => {
                 let what = "astdb.sqlite3 was deleted, replaced or rolled back: it gets its keys back from this node's index and from the other nodes";
                 self.reset.set(now(), what.into());

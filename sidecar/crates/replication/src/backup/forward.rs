@@ -45,7 +45,7 @@ pub(super) enum Answer {
 #[derive(Debug, Error)]
 pub enum ForwardError {
     /// The stream failed, or the active does not know the service.
-    #[error("the active did not answer: ask again. One of release 0.1.0 must be upgraded first")]
+    #[error("the active did not answer: ask again")]
     Stream(#[from] PeerStreamError),
     /// This node could not write the archive.
     #[error("the trash cannot be read")]

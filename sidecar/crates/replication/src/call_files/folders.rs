@@ -39,8 +39,6 @@ const OUTGOING: &str = "outgoing";
 const DRAFTS: &str = "tmp";
 const HELD: &str = "outgoing/.pbx-ha/held";
 const PAIRED: &str = "pbx-ha-call-files-2";
-/// Where format 1 has that.
-const PAIRED_1: &str = "outgoing/.pbx-ha/own";
 const NODE: &str = "outgoing/.pbx-ha/node";
 const COPIES: &str = "call-files";
 /// A file that is being written. Replication passes over this name.
@@ -120,7 +118,7 @@ impl Folders {
         let mut listing = Listing::new();
         self.is_overfull = false;
         // On a full disk the files that wait must still be looked after.
-        let _ = self.migrate();
+        let _ = crate::migrate::paired_call_files(&self.spool, PAIRED);
         for (name, found) in self.files(PAIRED)? {
             listing.entry(name).or_default().0.paired = Some(Stamp::of(&found).modified());
         }
@@ -180,20 +178,6 @@ impl Folders {
             listing.retain(|name, (file, _)| is_listed(name, file));
         }
         Ok(listing)
-    }
-
-    /// Takes over what a sidecar of format 1 has paired.
-    fn migrate(&mut self) -> Result<(), DiskError> {
-        let former = self.spool.join(PAIRED_1);
-        if !former.is_dir() {
-            return Ok(());
-        }
-        self.create(PAIRED)?;
-        for (name, _) in self.files(PAIRED_1)? {
-            move_file(&former.join(&name), &self.spool.join(PAIRED).join(name))
-                .map_err(io_error_at(&former))?;
-        }
-        fs::remove_dir(&former).map_err(io_error_at(&former))
     }
 
     fn files(&mut self, folder: &str) -> Result<Vec<(OsString, Metadata)>, DiskError> {

@@ -7,7 +7,6 @@
 //! So the index never claims what a power cut can take away, and a peer hears of a change only once it is durable here.
 
 mod index_file;
-pub mod old_peers;
 mod report;
 mod store;
 pub mod streams;
@@ -22,12 +21,11 @@ use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
 use pbx_support::task_queue::Job;
-use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
+use pbx_support::watch::LatestAndUpdate as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use self::index_file::{IndexFile, new_index};
-use self::old_peers::OldPeers;
 pub use self::report::Notice;
 use self::report::{Lag, MISSING_DELAY, Scans};
 pub use self::store::{Scan, Store};
@@ -74,7 +72,6 @@ pub struct Node<S: Store> {
     pub store: S,
     /// This node has had all of an active's items since its start.
     pub was_level: bool,
-    pub old_peers: OldPeers,
     file: Option<IndexFile>,
     commit_error: Option<String>,
     commit_at: BootTime,
@@ -93,7 +90,7 @@ pub fn spawn<S: Store>(mut inputs: Inputs<S>, store: impl FnOnce() -> S + Send +
         if let Some(was_downgraded) = was_downgraded
             && was_downgraded.await == Ok(true)
         {
-            engine.node.replica.forget_versions(true);
+            engine.node.replica.forget_versions();
         }
         engine.run().await;
     });
@@ -146,7 +143,6 @@ impl<S: Store> Engine<S> {
                 replica: Replica::new(index, &inputs.seats, inputs.holds_data, random()),
                 store,
                 was_level: false,
-                old_peers: OldPeers::default(),
                 file,
                 commit_error: None,
                 commit_at: now(),
@@ -272,8 +268,6 @@ impl<S: Store> Engine<S> {
         }
         self.send();
         self.answer_syncs(scan);
-        let epoch = self.role.latest().epoch;
-        self.node.update_old_peers(epoch, now(), written_at);
         self.report(written_at)
     }
 
@@ -334,16 +328,12 @@ impl<S: Store> Engine<S> {
     }
 
     fn answer_syncs(&mut self, scan: Scan) {
-        let (node, replica) = (&self.node, &self.node.replica);
+        let replica = &self.node.replica;
         let is_done = |(request, position): &mut (SyncRequest, Option<Position>)| {
             if scan != Scan::Running {
                 position.get_or_insert_with(|| replica.index.header.position.clone());
             }
-            let is_stored = |position| {
-                node.old_peers.progress.is_some()
-                    || is_stored_at(replica, request.to, position).is_some()
-                        && node.is_sent_to_old_standbys(request.to)
-            };
+            let is_stored = |position| is_stored_at(replica, request.to, position).is_some();
             request.done.is_closed()
                 || !replica.holds_data()
                 || position.as_ref().is_some_and(is_stored)
@@ -373,7 +363,6 @@ impl<S: Store> Engine<S> {
             .lag
             .since()
             .into_iter()
-            .chain(node.old_peers.behind_since)
             .chain(scans().map(|scan| scan.started_at))
             .min()
             .map(|since| now().since(since).max(Duration::from_micros(1)));

@@ -131,15 +131,6 @@ impl<S: Store> Node<S> {
         if let Some(reason) = reason.or_else(|| self.store.why_not_replicated()) {
             return Progress::NotReplicated(reason.into());
         }
-        if let Some(progress) = &self.old_peers.progress {
-            return match self.failure() {
-                Some(why) => Progress::Failed(why),
-                None if *progress == Progress::Complete && !self.is_durable() => {
-                    Progress::Receiving
-                }
-                None => progress.clone(),
-            };
-        }
         let Some((_, active)) = self.replica.active() else {
             return Progress::Disconnected;
         };

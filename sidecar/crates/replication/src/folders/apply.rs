@@ -67,20 +67,6 @@ impl From<ScanError> for ApplyError {
 }
 
 impl FolderStore {
-    /// Where to stage the files of the item with this number in its batch, which has `batch_bytes` already.
-    pub fn stage(
-        &self,
-        root: usize,
-        item: &FileItem,
-        batch_bytes: u64,
-        number: usize,
-    ) -> Result<Vec<PathBuf>, DiskError> {
-        self.make_room(root, batch_bytes + item.bytes())?;
-        let folder = self.layout.roots[root].path.join(STAGING_DIR);
-        let path = |part| folder.join(format!("part-{number}-{part}"));
-        Ok((0..item.stamps().len()).map(path).collect())
-    }
-
     /// Prepares a root for staging so many bytes. The trash makes room if need be.
     pub(super) fn make_room(&self, root: usize, bytes: u64) -> Result<(), DiskError> {
         let root = &self.layout.roots[root].path;

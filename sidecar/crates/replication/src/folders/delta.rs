@@ -1,19 +1,16 @@
-//! Transfers a file in chunks, each compressed if worthwhile and sent as a delta against the peer's version. A SHA-256 verifies the whole file. Pure except
-//! for [`OutgoingFile`] and [`IncomingFile`].
+//! Transfers a file in chunks, each compressed if worthwhile and sent as a delta against the peer's version. Pure except for [`OutgoingFile`].
 //!
 //! A chunk is compared with the same byte range of the peer's file, so that neither side ever holds more than that: a recording may be of any length.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use fast_rsync::{Signature, SignatureOptions, apply_limited, diff};
 use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
-use pbx_support::fs::{self, OpenConfined as _};
-use sha2::{Digest as _, Sha256};
 
 use super::appended::RecentVersions;
 use super::item::Stamp;
@@ -128,10 +125,7 @@ pub fn read_range(file: &File, range: &Range<u64>) -> io::Result<Vec<u8>> {
 pub struct OutgoingFile {
     handle: File,
     stamp: Stamp,
-    remaining: u64,
     recent: RecentVersions,
-    hasher: Sha256,
-    is_worth_compressing: bool,
 }
 
 impl OutgoingFile {
@@ -141,10 +135,7 @@ impl OutgoingFile {
         let file = Self {
             handle,
             stamp,
-            remaining: stamp.bytes,
             recent,
-            hasher: Sha256::new(),
-            is_worth_compressing: true,
         };
         file.check_unchanged()?;
         Ok(file)
@@ -162,94 +153,16 @@ impl OutgoingFile {
         let bytes = read_range(&self.handle, range)?;
         self.check_unchanged().map(|()| bytes)
     }
-
-    /// Whether there is another chunk.
-    pub fn has_more(&self) -> bool {
-        self.remaining > 0
-    }
-
-    /// Encodes the next chunk against the peer's signature `basis`.
-    pub fn next_chunk(&mut self, basis: &[u8]) -> io::Result<Vec<u8>> {
-        let length = self.remaining.min(CHUNK_BYTES as u64) as usize;
-        let mut chunk = vec![0; length];
-        self.handle.read_exact(&mut chunk)?;
-        self.remaining -= length as u64;
-        self.hasher.update(&chunk);
-        Ok(encode(&chunk, basis, &mut self.is_worth_compressing))
-    }
-
-    /// The file's digest, unless the file changed while it was sent.
-    pub fn finish(self) -> io::Result<Vec<u8>> {
-        self.check_unchanged()?;
-        Ok(self.hasher.finalize().to_vec())
-    }
 }
 
-/// A file that is received.
-#[derive(Debug)]
-pub struct IncomingFile {
-    handle: File,
-    /// The local version, which deltas are applied to.
-    basis: Option<File>,
-    basis_chunk: Vec<u8>,
-    hasher: Sha256,
-}
-
-impl IncomingFile {
-    pub fn create(path: &Path, basis: Option<&Path>) -> io::Result<Self> {
-        let _ = fs::remove_file(path);
-        Ok(Self {
-            // It gets its own mode in its place.
-            handle: File::options()
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open_confined(path)?,
-            basis: basis.and_then(|basis| open(basis).ok()),
-            basis_chunk: Vec::new(),
-            hasher: Sha256::new(),
-        })
-    }
-
-    /// The signature of the local version of the next chunk; empty if there is none.
-    pub fn signature(&mut self) -> Vec<u8> {
-        self.basis_chunk.clear();
-        let read = |basis: &mut File| {
-            basis
-                .take(CHUNK_BYTES as u64)
-                .read_to_end(&mut self.basis_chunk)
-        };
-        // Without a signature the entire chunk is sent.
-        if self
-            .basis
-            .as_mut()
-            .map(read)
-            .is_some_and(|read| read.is_err())
-        {
-            self.basis_chunk.clear();
-        }
-        signature(&self.basis_chunk)
-    }
-
-    /// Writes the next chunk.
-    pub fn write(&mut self, message: &[u8]) -> io::Result<()> {
-        let chunk = decode(message, &self.basis_chunk).ok_or(ErrorKind::InvalidData)?;
-        self.hasher.update(&chunk);
-        self.handle.write_all(&chunk)
-    }
-
-    /// Verifies the file, and gives it the time of `stamp`.
-    pub fn finish(self, digest: &[u8], stamp: Stamp) -> io::Result<()> {
-        if self.hasher.finalize()[..] != *digest {
-            return Err(ErrorKind::InvalidData.into());
-        }
-        self.handle.set_modified(stamp.modified())
-    }
-}
+#[cfg(test)]
+#[path = "delta_sample_tests.rs"]
+mod sample_tests;
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use sha2::{Digest as _, Sha256};
 
     use super::*;
 

@@ -5,21 +5,18 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use pbx_peer::stream::{PeerStream, PeerStreamError};
+use pbx_peer::stream::PeerStreamError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use super::parts::session;
 use super::queue::{Priority, Queue};
 use super::transfer::{self, Fetch, Outcome, RateLimiter, Server};
-use crate::engine::streams::{PurposeDialer, Streams, read};
+use crate::engine::streams::{PurposeDialer, Streams};
 use crate::rules::Key;
 
 /// The pause after a peer could not be asked.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
-/// What a peer of 0.2.0 is asked for at once.
-const BATCH_ITEMS: usize = 256;
-const BATCH_BYTES: u64 = 1 << 20;
 
 /// The task of a peer, which ends when this is dropped.
 struct SourceHandle {
@@ -33,14 +30,18 @@ pub struct Fetcher {
     new_sources: mpsc::UnboundedSender<(Source, oneshot::Receiver<()>)>,
     result_tx: mpsc::UnboundedSender<Fetch>,
     pub results: mpsc::UnboundedReceiver<Fetch>,
-    pub limiter: RateLimiter,
+    limiter: RateLimiter,
 }
 
 impl Fetcher {
     /// Starts the thread, which ends with the fetcher.
-    pub fn start(Streams { dialer, incoming }: Streams, server: Server) -> Self {
+    pub fn start(
+        Streams { dialer, incoming }: Streams,
+        server: Server,
+        limiter: RateLimiter,
+    ) -> Self {
         let (new_sources, mut source_rx) = mpsc::unbounded_channel::<(Source, _)>();
-        let ((result_tx, results), limiter) = (mpsc::unbounded_channel(), server.limiter);
+        let (result_tx, results) = mpsc::unbounded_channel();
         let started = pbx_asterisk::disk_thread::spawn_runtime("contents", move || async move {
             transfer::serve(server, incoming);
             while let Some((source, stop)) = source_rx.recv().await {
@@ -156,51 +157,7 @@ impl Source {
     async fn fetch(&mut self, dialer: &PurposeDialer) -> Result<(), PeerStreamError> {
         let mut stream = dialer.open(self.seat).await?;
         let asked_at = Instant::now();
-        if transfer::switch_to_parts(&mut stream).await? {
-            return session::run(self, stream, asked_at.elapsed()).await;
-        }
-        loop {
-            self.take_new();
-            if self.fetches.is_empty() {
-                self.receive().await;
-            }
-            self.fetch_whole_items(&mut stream).await?;
-        }
-    }
-
-    /// Fetches one batch from a peer of 0.2.0.
-    async fn fetch_whole_items(&mut self, stream: &mut PeerStream) -> Result<(), PeerStreamError> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
-        while keys.len() < BATCH_ITEMS
-            && bytes < BATCH_BYTES
-            && let Some((priority, key)) = self.queue.first()
-        {
-            let (_, fetch) = &self.fetches[&key];
-            // It cannot compare, but sends a delta against the same basis.
-            if fetch.is_comparison() {
-                self.finish(&key, Outcome::Different);
-                continue;
-            }
-            bytes += fetch.item.bytes();
-            self.queue.charge(priority, fetch.item.bytes());
-            self.queue.remove(priority, &key);
-            keys.push(key);
-        }
-        transfer::request(
-            stream,
-            keys.iter()
-                .map(|key| (&self.fetches[key].1).into())
-                .collect(),
-        )
-        .await?;
-        for key in keys {
-            let outcome = if read(stream).await? == [1] {
-                transfer::receive_item(stream, &self.fetches[&key].1).await?
-            } else {
-                Outcome::Unavailable
-            };
-            self.finish(&key, outcome);
-        }
-        Ok(())
+        transfer::greet(&mut stream).await?;
+        session::run(self, stream, asked_at.elapsed()).await
     }
 }

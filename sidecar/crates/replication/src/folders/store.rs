@@ -45,7 +45,7 @@ use crate::voicemail::mwi::MwiRefresh;
 const MAX_SKIPPED: usize = 100;
 /// How often the folders of what was set aside are looked at while they have something.
 const KEPT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// This bit of a token asks the peer for a new one. Release 0.2.0 sets it at random, and ignores it.
+/// This bit of a token asks the peer for a new one.
 const ASKS_FOR_TOKEN: u64 = 1;
 const SHARED_REASON: &str = "the active has the same folder";
 
@@ -139,7 +139,6 @@ impl FolderStore {
         let server = Server {
             layout: Arc::clone(&layout),
             recent: RecentVersions::default(),
-            limiter: RateLimiter::new(inputs.megabits_per_second),
             sent_bytes: inputs.sent_bytes,
         };
         Self {
@@ -149,7 +148,11 @@ impl FolderStore {
             inotify: inotify.ok(),
             schedule: Schedule::default(),
             recent: server.recent.clone(),
-            fetcher: Fetcher::start(inputs.contents, server),
+            fetcher: Fetcher::start(
+                inputs.contents,
+                server,
+                RateLimiter::new(inputs.megabits_per_second),
+            ),
             pending: Pending::default(),
             staging: Staging::default(),
             fetches_as_active: 0,
@@ -178,11 +181,6 @@ impl FolderStore {
         &self.layout
     }
 
-    /// The rate limit for a new stream.
-    pub fn limiter(&self) -> RateLimiter {
-        self.fetcher.limiter
-    }
-
     /// Whether a peer has the same folder as this root, so that nothing of it is copied.
     pub fn is_shared(&self, root: usize) -> bool {
         self.roots[root].is_shared
@@ -194,11 +192,6 @@ impl FolderStore {
             let folder = self.layout.roots[root].name.display();
             tracing::info!(%folder, seat, "folder is shared with a peer: not replicating");
         }
-    }
-
-    /// The peer in `seat` replicates a folder that this node does not.
-    pub fn on_unknown_folder(&mut self, seat: usize, name: &Path) {
-        self.unknown_folders.insert(seat, name.to_owned());
     }
 
     /// `None` while no Asterisk runs.

@@ -1,14 +1,6 @@
 //! Contents between the nodes. A node that lacks some asks a peer, which serves whatever it has on its disk with the length and time that were asked for.
 //!
-//! A stream begins with whole items, which is all that 0.2.0 knows. The first request switches it to [parts](super::parts) if the peer can.
-//!
-//! ```text
-//!  fetcher ── Requests ───────────► peer
-//!          ◄─ has it the item? ────         for each request; then for each of its files:
-//!         (── signature ──────────►         … before each chunk, if the fetcher has another content there)
-//!          ◄─ chunks ──────────────         an empty one: the file has changed, and the item ends here
-//!          ◄─ SHA-256 ─────────────
-//! ```
+//! A stream begins with a greeting, and goes on with [parts](super::parts).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -19,47 +11,24 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 use pbx_peer::stream::{Incoming, PeerStream, PeerStreamError, serve_each_peer};
-use pbx_support::clock::now;
 use pbx_support::fs;
 use prometheus_client::metrics::counter::Counter;
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
 
 use super::appended::RecentVersions;
-use super::delta::{CHUNK_BYTES, IncomingFile, OutgoingFile};
+use super::delta::OutgoingFile;
 use super::item::FileItem;
 use super::layout::{Folder, Layout, Leaf};
 use super::mailbox::Listing;
-use crate::disk::{DiskError, io_error_at, modified_ns};
-use crate::engine::streams::{encode, read, receive, write};
+use crate::disk::{DiskError, modified_ns};
+use crate::engine::streams::{encode, read, write};
 use crate::rules::Key;
 
 /// 4 MB a second: calls use the same network.
 const DEFAULT_MEGABITS_PER_SECOND: u32 = 32;
 /// A stream that was idle may send the bytes of this time without a pause.
 const BURST: Duration = Duration::from_secs(2);
-/// No item has this key, so a peer of 0.2.0 answers that it lacks it.
-const PARTS_KEY: &[u8] = b"parts-1";
-const PARTS_ACCEPTED: [u8; 1] = [2];
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Request {
-    pub key: Key,
-    pub item: FileItem,
-    /// The fetcher sends signatures.
-    pub has_basis: bool,
-}
-
-impl From<&Fetch> for Request {
-    fn from(fetch: &Fetch) -> Self {
-        Self {
-            key: fetch.key.clone(),
-            item: fetch.item.clone(),
-            has_basis: !fetch.basis.is_empty(),
-        }
-    }
-}
+const WELCOME: [u8; 1] = [2];
 
 /// An item to fetch.
 #[derive(Debug)]
@@ -95,64 +64,23 @@ pub enum Outcome {
     Different,
 }
 
-pub async fn request(
-    stream: &mut PeerStream,
-    requests: Vec<Request>,
-) -> Result<(), PeerStreamError> {
-    write(stream, &encode(&requests)).await
+/// The fetcher's first message, in the shape that release 0.5.0 sends and expects.
+fn greeting() -> Vec<u8> {
+    let key = Key::from(&b"parts-1"[..]);
+    encode(&vec![(key, FileItem::Link(Box::default()), false)])
 }
 
-/// Returns whether the peer has switched.
-pub async fn switch_to_parts(stream: &mut PeerStream) -> Result<bool, PeerStreamError> {
-    let switch = Request {
-        key: PARTS_KEY.into(),
-        item: FileItem::Link(Box::default()),
-        has_basis: false,
-    };
-    request(stream, vec![switch]).await?;
-    Ok(read(stream).await? == PARTS_ACCEPTED)
+pub async fn greet(stream: &mut PeerStream) -> Result<(), PeerStreamError> {
+    write(stream, &greeting()).await?;
+    expect(stream, &WELCOME).await
 }
 
-/// After an error of the disk the rest is read and dropped, since the peer sends it regardless.
-pub async fn receive_item(
-    stream: &mut PeerStream,
-    fetch: &Fetch,
-) -> Result<Outcome, PeerStreamError> {
-    let mut outcome = Outcome::Staged;
-    for (number, (stamp, path)) in fetch
-        .item
-        .stamps()
-        .into_iter()
-        .zip(&fetch.staged)
-        .enumerate()
-    {
-        let mut file = IncomingFile::create(path, fetch.basis.get(number).map(PathBuf::as_path));
-        for _ in 0..stamp.bytes.div_ceil(CHUNK_BYTES as u64) {
-            if !fetch.basis.is_empty() {
-                write(
-                    stream,
-                    &file
-                        .as_mut()
-                        .map(IncomingFile::signature)
-                        .unwrap_or_default(),
-                )
-                .await?;
-            }
-            let chunk = read(stream).await?;
-            if chunk.is_empty() {
-                return Ok(Outcome::Changed);
-            }
-            file = file.and_then(|mut file| file.write(&chunk).map(|()| file));
-        }
-        let digest = read(stream).await?;
-        if digest.is_empty() {
-            return Ok(Outcome::Changed);
-        }
-        if let Err(error) = file.and_then(|file| file.finish(&digest, stamp)) {
-            outcome = Outcome::Failed(io_error_at(path)(error));
-        }
+async fn expect(stream: &mut PeerStream, message: &[u8]) -> Result<(), PeerStreamError> {
+    if read(stream).await? == message {
+        Ok(())
+    } else {
+        Err(io::Error::from(io::ErrorKind::InvalidData).into())
     }
-    Ok(outcome)
 }
 
 /// What this node serves its peers from.
@@ -160,8 +88,6 @@ pub async fn receive_item(
 pub struct Server {
     pub layout: Arc<Layout>,
     pub recent: RecentVersions,
-    /// For whole items. Parts are limited by their fetcher.
-    pub limiter: RateLimiter,
     pub sent_bytes: Counter,
 }
 
@@ -194,50 +120,9 @@ pub fn serve(server: Server, incoming: mpsc::Receiver<Incoming>) {
 }
 
 async fn serve_stream(server: &Server, stream: &mut PeerStream) -> Result<(), PeerStreamError> {
-    let (mut limiter, sent_bytes) = (server.limiter, &server.sent_bytes);
-    while let Some(requests) = receive::<Vec<Request>>(stream).await? {
-        let mut locator = server.locator();
-        for request in requests {
-            if *request.key == *PARTS_KEY {
-                write(stream, &PARTS_ACCEPTED).await?;
-                return super::parts::serve(server, stream).await;
-            }
-            let files = locator.open(&request.key, &request.item);
-            write(stream, &[u8::from(files.is_some())]).await?;
-            for file in files.into_iter().flatten() {
-                if !send_file(stream, file, request.has_basis, &mut limiter, sent_bytes).await? {
-                    break;
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether the file was sent to its end.
-pub async fn send_file(
-    stream: &mut PeerStream,
-    mut file: OutgoingFile,
-    has_basis: bool,
-    limiter: &mut RateLimiter,
-    sent_bytes: &Counter,
-) -> Result<bool, PeerStreamError> {
-    while file.has_more() {
-        let signature = if has_basis {
-            read(stream).await?
-        } else {
-            Vec::new()
-        };
-        let chunk = file.next_chunk(&signature).unwrap_or_default();
-        sent_bytes.inc_by(chunk.len() as u64);
-        limiter.write(stream, &chunk).await?;
-        if chunk.is_empty() {
-            return Ok(false);
-        }
-    }
-    let digest = file.finish().unwrap_or_default();
-    write(stream, &digest).await?;
-    Ok(!digest.is_empty())
+    expect(stream, &greeting()).await?;
+    write(stream, &WELCOME).await?;
+    super::parts::serve(server, stream).await
 }
 
 /// Finds the files of items. A mailbox is listed once, or again if Asterisk has renumbered it.
@@ -329,23 +214,6 @@ impl RateLimiter {
             megabits_per_second: megabits_per_second.unwrap_or(DEFAULT_MEGABITS_PER_SECOND),
             drained_at: BootTime::default(),
         }
-    }
-
-    /// Sends a chunk, then sleeps to keep to the rate limit.
-    pub async fn write(
-        &mut self,
-        stream: &mut PeerStream,
-        chunk: &[u8],
-    ) -> Result<(), PeerStreamError> {
-        write(stream, chunk).await?;
-        let pause = self.pause_after(now(), chunk.len() as u64);
-        if pause.is_zero() {
-            // Compression keeps the thread busy, and its other tasks must not wait for a whole file.
-            tokio::task::yield_now().await;
-        } else {
-            sleep(pause).await;
-        }
-        Ok(())
     }
 
     fn nanoseconds(self, bytes: u64) -> u64 {

@@ -98,8 +98,6 @@ pub struct Index<V> {
     tombstones: VecDeque<(Key, Change)>,
     /// Entries without a version may have been added.
     has_new_unversioned: bool,
-    /// How often the disk has changed an item without a version, other than by a new file.
-    unversioned_changes: u64,
     pub(super) limits: Limits,
 }
 
@@ -120,7 +118,6 @@ impl<V: Value> Index<V> {
             log_start: 0,
             tombstones: VecDeque::new(),
             has_new_unversioned: false,
-            unversioned_changes: 0,
             limits: LIMITS,
         }
     }
@@ -153,10 +150,6 @@ impl<V: Value> Index<V> {
 
     pub fn counts(&self) -> Counts {
         self.counts
-    }
-
-    pub fn unversioned_changes(&self) -> u64 {
-        self.unversioned_changes
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -252,8 +245,6 @@ impl<V: Value> Index<V> {
                 self.set_stored(key, found, keeps);
             }
             _ => {
-                let stays = entry.is_none() && found.as_ref().is_some_and(V::stays_on_standby);
-                self.unversioned_changes += u64::from(!stays);
                 let entry = found.map(|found| unversioned(found, origin == Origin::Rollback));
                 self.set(key, entry);
             }
@@ -340,14 +331,13 @@ impl<V: Value> Index<V> {
         self.set(key, Some(Entry::new(item, stored, to_keep)));
     }
 
-    /// Takes a value, or a deletion, from an active that has no versions. With `keeps`, the present value is set aside.
-    pub fn replace_unversioned(&mut self, key: &Key, value: Option<V>, keeps: bool) {
-        let is_deleted = value.is_none();
-        if let Some(value) = value.or_else(|| Some(self.get(key)?.item.value.as_deleted())) {
+    /// Deletes an item without a version for that. With `keeps`, its value is set aside.
+    pub(super) fn delete_unversioned(&mut self, key: &Key, keeps: bool) {
+        if let Some(value) = self.get(key).map(|entry| entry.item.value.as_deleted()) {
             let item = Item {
                 version: Version::default(),
                 value,
-                is_deleted,
+                is_deleted: true,
             };
             self.replace(key, item, keeps);
         }
@@ -358,7 +348,7 @@ impl<V: Value> Index<V> {
     pub(super) fn merge_absence(&mut self, key: &Key, peer_position: &Position) {
         let item = self.get(key).map(|entry| &entry.item);
         if item.is_some_and(|item| !item.is_deleted && peer_position.covers(&item.version)) {
-            self.replace_unversioned(key, None, false);
+            self.delete_unversioned(key, false);
         }
     }
 
@@ -382,34 +372,24 @@ impl<V: Value> Index<V> {
                 (true, stays) if stays || is_base => self.write(&key, Some(value.clone())),
                 // Nobody will supply a content that the active does not list.
                 (false, true) if !entry.is_pending() => {}
-                _ => self.replace_unversioned(&key, None, true),
+                _ => self.delete_unversioned(&key, true),
             }
         }
         self.has_new_unversioned = false;
     }
 
-    /// The data is changed by a release without versions. With `trusts_disk` it was changed in secret, so pending items go too.
-    pub(super) fn forget_versions(&mut self, trusts_disk: bool) {
+    /// The data was changed by a release without versions. Pending items go too.
+    pub(super) fn forget_versions(&mut self) {
         self.header.position = Position::default();
         self.header.pruned = Position::default();
         self.moves.newest = Position::default();
         self.header.is_writing = false;
-        self.unversioned_changes += u64::from(trusts_disk);
         // Numbers begin at 1 again, and peers know those of the present timeline.
         self.timeline = self.timeline.wrapping_add(1);
         let keys: Vec<Key> = self.entries.keys().cloned().collect();
         for key in keys {
-            let entry = &self.entries[&key];
-            let stored = entry.stored().cloned();
-            let entry = if trusts_disk {
-                stored.map(|stored| unversioned(stored, false))
-            } else {
-                let item = Item {
-                    version: Version::default(),
-                    ..entry.item.clone()
-                };
-                Some(Entry::new(item, stored, entry.to_keep().to_vec()))
-            };
+            let stored = self.entries[&key].stored().cloned();
+            let entry = stored.map(|stored| unversioned(stored, false));
             self.set(&key, entry);
         }
     }

@@ -69,10 +69,6 @@ impl Peer {
 #[derive(Debug)]
 pub struct Replica<V> {
     pub index: Index<V>,
-    /// An active without versions has sent all its items, and is connected.
-    pub is_level_without_versions: bool,
-    /// The last active had no versions. A change of this node's would get one, and the rest would then not count as the base.
-    follows_unversioned: bool,
     peers: BTreeMap<usize, Peer>,
     /// Seats from this one on are not filled.
     node_count: usize,
@@ -96,8 +92,6 @@ impl<V: Value> Replica<V> {
     pub fn new(index: Index<V>, seats: &[usize], holds_data: bool, instance: u64) -> Self {
         Self {
             index,
-            is_level_without_versions: false,
-            follows_unversioned: false,
             peers: seats.iter().map(|seat| (*seat, Peer::default())).collect(),
             node_count: usize::MAX,
             holds_data,
@@ -127,7 +121,6 @@ impl<V: Value> Replica<V> {
             }
         }
         self.active_epoch = active_epoch;
-        self.follows_unversioned &= active_epoch.is_none();
         self.is_writing = is_writing || active_epoch.is_some();
         self.update();
     }
@@ -152,7 +145,6 @@ impl<V: Value> Replica<V> {
     /// What explains the differences that a scan finds now.
     pub fn origin(&self) -> Origin {
         match (self.index.header.is_writing, self.is_writing) {
-            _ if self.follows_unversioned => Origin::Damage,
             (true, _) => Origin::Service,
             // What was removed before the promotion is no deletion.
             (false, true) => Origin::Unwatched,
@@ -174,12 +166,11 @@ impl<V: Value> Replica<V> {
         self.update();
     }
 
-    /// The data is changed by a release without versions. With `trusts_disk` that has happened already, and pending items go too.
-    pub fn forget_versions(&mut self, trusts_disk: bool) {
-        self.index.forget_versions(trusts_disk);
+    /// The data was changed by a release without versions. Pending items go too.
+    pub fn forget_versions(&mut self) {
+        self.index.forget_versions();
         self.index.header.markers.remove(SERVED_UNSCANNED);
         self.is_base = true;
-        self.follows_unversioned = !trusts_disk;
         self.heard = Position::default();
         for peer in self.peers.values_mut() {
             (peer.subscription, peer.cursor, peer.listed) = (None, None, None);
@@ -222,11 +213,7 @@ impl<V: Value> Replica<V> {
         if peer.summary.as_ref().map(fetched) != Some(fetched(&summary)) {
             self.index.backlog.retry(Obstacle::Unavailable);
         }
-        self.follows_unversioned &= summary.active_epoch.is_none();
-        // The peers are about to forget their versions too.
-        if !self.follows_unversioned {
-            self.heard.merge(&summary.position);
-        }
+        self.heard.merge(&summary.position);
         if let Some(mut batch) = batch {
             batch.items.retain(|(key, item)| {
                 item.is_deleted || !self.is_deleted_by_listing(seat, key, &item.version)
@@ -388,7 +375,7 @@ impl<V: Value> Replica<V> {
     pub(super) fn awaits_batches(&self) -> bool {
         let sources = self.sources();
         sources.iter().any(|seat| !self.peers[seat].is_caught_up)
-            || sources.is_empty() && !self.index.is_active() && !self.follows_unversioned
+            || sources.is_empty() && !self.index.is_active()
     }
 
     /// Whether this active's index has the changes of that seat, or else of all nodes. A summary that claims the role is the last one of a machine that may be dead.
@@ -443,13 +430,12 @@ impl<V: Value> Replica<V> {
     /// Whether this standby's index has all that the active's has.
     pub fn is_level_with_active(&self) -> bool {
         let own = &self.index.header.position;
-        self.is_level_without_versions
-            || self.active().is_some_and(|(seat, active)| {
-                let differs = *own == active.position && self.index.digest() != active.digest;
-                // An active that does not hear this node sends it no items.
-                let is_served = self.peers[&seat].is_caught_up && active.subscription.is_some();
-                is_served && own.includes(&active.position) && !differs
-            })
+        self.active().is_some_and(|(seat, active)| {
+            let differs = *own == active.position && self.index.digest() != active.digest;
+            // An active that does not hear this node sends it no items.
+            let is_served = self.peers[&seat].is_caught_up && active.subscription.is_some();
+            is_served && own.includes(&active.position) && !differs
+        })
     }
 
     /// Whether a peer has flushed all changes up to `position`; `None` if it is not connected or holds no data.

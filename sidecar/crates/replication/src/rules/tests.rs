@@ -304,7 +304,7 @@ fn a_full_listing_goes_on_while_old_tombstones_are_dropped() {
 /// The same position with other items, as after two actives have decided a conflict differently.
 fn nodes_that_differ() -> [Node; 2] {
     let [a, mut b, _] = nodes_with_item(Kind::Files);
-    b.replica.index.replace_unversioned(&key(0), None, false);
+    b.replica.index.delete_unversioned(&key(0), false);
     b.apply();
     [a, b]
 }
@@ -439,22 +439,10 @@ fn nothing_is_set_aside_beside_an_active_that_cannot_read_its_data() {
 #[test]
 fn a_change_after_forgetting_the_versions_is_new_to_the_peers() {
     let [mut a, mut b, _] = nodes_with_item(Kind::Files);
-    a.replica.forget_versions(true);
+    a.replica.forget_versions();
     a.find(1, Some(2));
     exchange(&mut a, &mut b);
     assert_eq!(b.wanted(1), Some(2));
-}
-
-#[test]
-fn a_standby_does_not_wait_for_a_file_that_the_active_does_not_list() {
-    let [mut a, mut b, mut c] = nodes(Kind::Files);
-    a.find(0, Some(1));
-    exchange_indexes(&mut a, &mut b);
-    disconnect(&mut a, &mut b);
-    b.replica.forget_versions(false);
-    c.promote();
-    exchange_indexes(&mut b, &mut c);
-    assert_eq!(b.replica.index.counts().pending, 0);
 }
 
 #[test]

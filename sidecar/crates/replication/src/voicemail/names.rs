@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use crate::disk::{RawPath, is_reserved};
+use crate::disk::RawPath;
 use crate::folders::layout::MAILBOX_DEPTH;
 
 /// The prefix of a message's file names.
@@ -74,13 +74,6 @@ pub fn message_groups<T>(files: &[T], path: fn(&T) -> &RawPath) -> impl Iterator
     })
 }
 
-/// Whether a path below the folder of voicemail is that of a file that Asterisk keeps in a mailbox: `default/100/INBOX/msg0000.txt`.
-pub fn is_mailbox_file(path: &Path) -> bool {
-    RawPath::from(path.to_owned()).has_depth(&[3, 4])
-        && !path.iter().next().is_some_and(is_reserved)
-        && !path.iter().any(is_temporary)
-}
-
 /// A lock of Asterisk's: `.lock`, and `.lock-…` while it is taken.
 pub fn is_lock(name: &OsStr) -> bool {
     name.as_bytes().starts_with(b".lock")
@@ -125,25 +118,6 @@ mod tests {
             "secret.conf",
         ] {
             assert!(!is_temporary(OsStr::new(name)), "{name}");
-        }
-    }
-
-    #[test]
-    fn mailbox_files_are_recognized() {
-        for path in ["default/100/INBOX/msg0000.txt", "default/100/unavail.wav"] {
-            assert!(is_mailbox_file(Path::new(path)), "{path}");
-        }
-        for path in [
-            "default/100",
-            "default/100/a/b/c",
-            "default/../100/a",
-            "/default/100/a",
-            "pbx-ha-kept/100/a",
-            "default/100/tmp/a",
-            "default/100/INBOX/.lock",
-            "",
-        ] {
-            assert!(!is_mailbox_file(Path::new(path)), "{path}");
         }
     }
 

@@ -35,12 +35,10 @@ pub enum Fault {
     Unmount,
     /// A release without versions has run on the node.
     Downgrade,
-    /// A standby meets an active without versions.
-    ForgetVersions,
     GiveUp,
 }
 
-pub const FAULTS: [Fault; 19] = [
+pub const FAULTS: [Fault; 18] = [
     Fault::Move,
     Fault::Kill,
     Fault::PowerCut,
@@ -58,7 +56,6 @@ pub const FAULTS: [Fault; 19] = [
     Fault::Mount,
     Fault::Unmount,
     Fault::Downgrade,
-    Fault::ForgetVersions,
     Fault::GiveUp,
 ];
 
@@ -107,9 +104,8 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             Fault::Downgrade => {
                 self.cut_power(seat);
                 self.start(seat);
-                self.forget_versions(seat, true);
+                self.forget_versions(seat);
             }
-            Fault::ForgetVersions => self.forget_versions(seat, false),
         }
     }
 
@@ -269,7 +265,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         }
     }
 
-    fn forget_versions(&mut self, seat: usize, trusts_disk: bool) {
+    fn forget_versions(&mut self, seat: usize) {
         let node = &mut self.nodes[seat];
         let is_waiting = |phase| phase == Phase::Receive;
         if node
@@ -278,13 +274,12 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             .is_some_and(|sidecar| is_waiting(sidecar.phase))
             && !node.index().is_active()
         {
-            node.sidecar().replica.forget_versions(trusts_disk);
+            node.sidecar().replica.forget_versions();
             node.disk.forget(Exemption::NoVersions);
             node.has_forgotten = true;
             node.sidecar().unread.clear();
             // What a drain writes around that time is data without versions.
             let sidecar = node.sidecar();
-            sidecar.has_met_old_active = !trusts_disk;
             (sidecar.instance, sidecar.is_watching) = (self.random.u64(..), false);
             self.ledger.note(|| format!("{seat} forgets its versions"));
         }

@@ -94,7 +94,6 @@ pub enum Exemption {
     NoVersions,
     IndexRestored,
     FoundUnwatched,
-    DrainBesideOldActive,
     GivenUp,
     OnlyOnStandby,
     ContentUnavailable,
@@ -114,7 +113,7 @@ impl Exemption {
             Self::MessageDeleted | Self::NoVersions | Self::OnlyOnStandby => 250,
             Self::MessageRestored | Self::GivenUp => 120,
             Self::WrittenOnRollback => 60,
-            Self::MoveAfterPruning | Self::IndexRestored | Self::DrainBesideOldActive => 35,
+            Self::MoveAfterPruning | Self::IndexRestored => 35,
             Self::LoserOfPrunedDeletion
             | Self::ConflictLost
             | Self::AncestorForgotten

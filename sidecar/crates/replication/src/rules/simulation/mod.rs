@@ -1,7 +1,7 @@
 //! Seeded histories of the real [`Replica`](super::Replica) on 2, 3 and 5 nodes, compared with a ledger of what really happened.
 //!
 //! `PBX_HISTORIES=100000` runs that many fresh histories, and `PBX_SEED=7` tells one. The engine, the stores, the disks and the streams are models; release
-//! 0.1.0's protocol, the trash, failing commits and snapshots that are copied back file by file are left out.
+//! The trash, failing commits and snapshots that are copied back file by file are left out.
 //! `faults.rs` lists what goes wrong. Then all nodes start and connect, and the active gives up on contents that none has.
 //!
 //! # Promises
@@ -37,7 +37,6 @@
 //! | `NoVersions` | Old data gets a new version | A node without versions served, and its data is the base; or a disk without a marker has an item that the index does not know |
 //! | `IndexRestored` | The same | An index from a time of service was put back, and takes what it does not know for new writes |
 //! | `FoundUnwatched` | A stray file gets a version | It appeared between the last scan and a promotion or start, as a write would |
-//! | `DrainBesideOldActive` | A draining node's write gets no version | It follows an active of 0.1.0, which takes nothing from other nodes |
 //! | `GivenUp` | The active's older content takes the place of a write | No node has that write any more |
 //! | `OnlyOnStandby` | Nodes differ | A file without a version stays on a standby |
 //! | `ContentUnavailable` | A peer counts as durable without a content | The node that relies on it did not have that content when it was asked |

@@ -44,7 +44,6 @@ pub struct Sidecar<const IS_INLINE: bool> {
     pub saw_writing: bool,
     /// It has also scanned since.
     pub is_watching: bool,
-    pub has_met_old_active: bool,
     /// Items that others have changed since the last scan.
     pub unscanned: Set,
     /// Items that the present scan has yet to read.
@@ -104,7 +103,6 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             may_mark: false,
             saw_writing: false,
             is_watching: false,
-            has_met_old_active: false,
             unscanned: Set::default(),
             unread: Vec::new(),
             max_origin: Origin::Service,
@@ -240,10 +238,7 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             && ledger.writes[write].watched_by == Some(instance)
         {
             let what = || format!("w{write} gets no version on {seat}");
-            let sidecar = self.sidecar();
-            let is_excused = sidecar.has_met_old_active && !sidecar.replica.index.is_active();
-            let exemption = is_excused.then_some(Exemption::DrainBesideOldActive);
-            ledger.excuse(exemption, Promise::WritesTakeEffect, what);
+            ledger.excuse(None, Promise::WritesTakeEffect, what);
         }
     }
 
