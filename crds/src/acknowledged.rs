@@ -2,18 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use crate::reason::Acknowledgement;
 use crate::report::Problem;
 
 /// Its lines are `REASON: MESSAGE`, as `pbxctl status` prints them.
 pub const FILE: &str = "pbx-ha-acknowledged";
-/// The warnings that can stand for good on a cluster that works.
-pub const REASONS: [&str; 5] = [
-    crate::report::ASTERISK_INCOMPLETE,
-    "ConfigIgnored",
-    crate::copies::DATA_SKIPPED,
-    crate::report::LINK_TOO_SLOW,
-    crate::role_services::SERVICE_WARNING,
-];
 
 /// The content of [`FILE`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,7 +54,7 @@ impl Acknowledged {
     /// A message that names anything more is a new warning.
     pub fn covers(&self, problem: &Problem) -> bool {
         !self.0.is_empty()
-            && REASONS.contains(&&*problem.reason)
+            && problem.reason.row().acknowledgement == Acknowledgement::InFile
             && self.0.contains(&essence(&line_of(problem)))
     }
 }
@@ -74,7 +67,7 @@ mod tests {
     fn a_warning_stays_acknowledged_on_another_node_and_line_but_not_with_another_cause() {
         let file = "\u{feff}  AsteriskIncomplete: Asterisk on a: extensions.conf:7: there is no sound x\r\n# since May\r\nNoActive: no node is active";
         let covers = |reason: &str, message: &str| {
-            let (reason, message) = (reason.into(), message.into());
+            let (reason, message) = (crate::Reason::named(reason), message.into());
             Acknowledged::parse(file).covers(&Problem { reason, message })
         };
         assert!(covers(

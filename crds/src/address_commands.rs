@@ -16,11 +16,6 @@ pub const CONTAINER: &str = "commands";
 /// How long a command may run, unless `timeout` is set.
 pub const DEFAULT_TIMEOUT: ShortDuration = ShortDuration::from_millis(30_000);
 
-/// Problem reason: the address is known not to lead to the active.
-pub const ADDRESS_ELSEWHERE: &str = "AddressElsewhere";
-/// Problem reason, a warning: `check` or `take` fails, so this node does not know where the address is, and may be unable to take it.
-pub const COMMAND_FAILED: &str = "CommandFailed";
-
 /// Commands that keep an address at the active. No shell reads them. $(PBXHA_NAME) in them is replaced by the node's value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]

@@ -7,35 +7,8 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Problem reason, a warning: the last attempt at a backup, or at removing old ones, has failed.
-pub const BACKUP_FAILED: &str = "BackupFailed";
-/// Problem reason, a warning: the store lacks a backup that the schedule asked for some time ago.
-pub const BACKUP_OVERDUE: &str = "BackupOverdue";
-/// Problem reason, a warning: the last backup lacks a service's data, or files that could not be read.
-pub const BACKUP_INCOMPLETE: &str = "BackupIncomplete";
-/// Problem reason, a warning: a stored archive has another size than was sent, or could not be restored whole.
-pub const BACKUP_DAMAGED: &str = "BackupDamaged";
-/// Problem reason, a warning: the archives have lost most of their data, and the last full one is kept.
-pub const BACKUP_SHRUNK: &str = "BackupShrunk";
-/// Problem reason, a warning: another cluster of this name writes to the same destination.
-pub const BACKUP_NAMESAKE: &str = "BackupNamesake";
-/// Problem reason, a warning: the schedule has six fields, so its first is the second.
-pub const BACKUP_SCHEDULE: &str = "BackupSchedule";
-/// Problem reason, a warning: the cluster serves, and still restores the recordings of the archive that it has started from.
-pub const RESTORING_RECORDINGS: &str = "RestoringRecordings";
-/// The warnings that end by `POST /v1/backups/acknowledge/REASON`.
-pub const ACKNOWLEDGED_IN_STORE: [&str; 4] = [
-    BACKUP_DAMAGED,
-    BACKUP_SHRUNK,
-    BACKUP_SCHEDULE,
-    RESTORING_RECORDINGS,
-];
-/// Problem reason: a new node does not serve, because it cannot get the archive of `startFrom`.
-pub const AWAITING_BACKUP: &str = "AwaitingBackup";
-/// Reason, no fault: a new node does not serve yet, because it restores the archive of `startFrom`.
-pub const RESTORING_BACKUP: &str = "RestoringBackup";
-/// Problem reason, a warning for an hour: the cluster has started from a backup, and the original must be stopped.
-pub const STARTED_FROM_BACKUP: &str = "StartedFromBackup";
+use crate::Reason;
+use crate::reason::Mark;
 
 /// In the sidecar's container, the Secret `secretName` is mounted at the folder of its name in this one.
 pub const SECRET_MOUNTS: &str = "/etc/pbx-ha/backups";
@@ -254,7 +227,7 @@ pub struct BackupsStatus {
 #[serde(rename_all = "camelCase")]
 pub struct BackupProblem {
     /// Such as BackupFailed, BackupShrunk or AwaitingBackup.
-    pub reason: String,
+    pub reason: Reason,
     /// The fault and the remedy.
     pub message: String,
 }
@@ -262,7 +235,8 @@ pub struct BackupProblem {
 impl BackupsStatus {
     /// Whether the node that reports this keeps from serving because of `startFrom`.
     pub fn is_starting(&self) -> bool {
-        let mut reasons = self.problems.iter().map(|it| &*it.reason);
-        reasons.any(|reason| [AWAITING_BACKUP, RESTORING_BACKUP].contains(&reason))
+        self.problems
+            .iter()
+            .any(|it| it.reason.has(Mark::AwaitsArchive))
     }
 }

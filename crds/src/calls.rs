@@ -9,9 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration::ShortDuration;
 
-/// Problem reason, a warning: a standby knows the active's calls as they were seconds ago.
-pub const CALLS_BEHIND: &str = "CallsBehind";
-
 /// The values that `reconnectTimeout` may have.
 pub const RECONNECT_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_mins(5);

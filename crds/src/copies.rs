@@ -3,41 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Reason;
 use crate::problem::Problem;
-
-/// The reason of a problem, and of Redundant being False: a standby's copy is too old.
-pub const COPY_BEHIND: &str = "CopyBehind";
-
-/// The reason of a problem: the sidecar cannot read Asterisk's files of call records, or store their records.
-pub const CALL_RECORDS_FAILED: &str = "CallRecordsFailed";
-/// Problem reason, a warning: the call records take more room than their disk has left.
-pub const CALL_RECORDS_LARGE: &str = "CallRecordsLarge";
-/// Reason of the problem of a node whose sidecar did not follow a link or another path out of Asterisk's folders.
-pub const PATH_REFUSED: &str = "PathRefused";
-
-/// Problem reason, a warning: something is not copied, since it is too large, unreadable or past a limit.
-pub const DATA_SKIPPED: &str = "DataSkipped";
-
-/// Problem reason, a warning: a conflicting or unversioned item was set aside.
-pub const DATA_KEPT_ASIDE: &str = "DataKeptAside";
-
-/// Problem reason, a warning: no reachable node has some items.
-pub const DATA_MISSING: &str = "DataMissing";
-
-/// Problem reason, a warning: this node serves, and knows of newer data on an absent node.
-pub const DATA_MAY_BE_OLD: &str = "DataMayBeOld";
-
-/// Problem reason, a warning: a folder or the database was found empty, replaced or rolled back.
-pub const DATA_RESET: &str = "DataReset";
-
-/// The reasons of a [`DataProblemStatus`], the gravest first.
-pub const DATA_REASONS: [&str; 5] = [
-    DATA_MISSING,
-    DATA_MAY_BE_OLD,
-    DATA_RESET,
-    DATA_SKIPPED,
-    DATA_KEPT_ASIDE,
-];
 
 /// A problem of one kind of a node's data. It makes no node unready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -46,7 +13,7 @@ pub struct DataProblemStatus {
     /// The kind of data: registrations, astdb, voicemail or files.
     pub name: String,
     /// DataMissing, DataMayBeOld, DataReset, DataSkipped or DataKeptAside.
-    pub reason: String,
+    pub reason: Reason,
     /// Names the path and the remedy.
     pub message: String,
 }

@@ -4,28 +4,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Condition and reason: a node serves without the data that the cluster had.
-pub const DATA_LOST: &str = "DataLost";
-/// Condition and reason: data would end with one pod, and replication does not mend that.
-pub const ONLY_COPY: &str = "OnlyCopy";
-/// Condition and reason: pods are to be replaced, and some of their data is never copied.
-pub const DATA_NOT_COPIED: &str = "DataNotCopied";
-/// Condition and reason: a node serves without the data, and no node that has it runs.
-pub const DATA_AWAY: &str = "DataAway";
-/// Condition and reason: a node's claim is deleted, so its volume ends with its pod, or is gone.
-pub const CLAIM_DELETED: &str = "ClaimDeleted";
-/// Condition and reason: the pods have no volumes, and the owner has not chosen that.
-pub const NO_VOLUMES: &str = "NoVolumes";
-/// These conditions are warnings, and are listed only while they are True.
-pub const DATA_WARNINGS: [&str; 6] = [
-    DATA_LOST,
-    DATA_AWAY,
-    CLAIM_DELETED,
-    ONLY_COPY,
-    DATA_NOT_COPIED,
-    NO_VOLUMES,
-];
-
 /// Where the cluster's data is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

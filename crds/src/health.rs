@@ -6,18 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration::ShortDuration;
 
-/// The reason of a problem: Asterisk cannot write to its spool or to AstDB's folder.
-pub const CANNOT_WRITE: &str = "CannotWrite";
-
-/// The reason of a problem: Asterisk does not reach a database that calls need.
-pub const DATABASE_UNREACHABLE: &str = "DatabaseUnreachable";
-
-/// The reason of a warning: Asterisk does not reach another database, or has modules that have not read theirs yet.
-pub const DATABASE_DEGRADED: &str = "DatabaseDegraded";
-
-/// The reason of a problem: the active's Asterisk hangs or completes no call, and has not been replaced.
-pub const ASTERISK_STALLED: &str = "AsteriskStalled";
-
 /// When a node counts as sick. Each sensor that fails adds its points to the score of its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Problem reason, a warning: the active's folder has changes that Asterisk does not run yet.
-pub const CONFIG_PENDING: &str = "ConfigPending";
 /// Where a server keeps the last versions of the folder.
 pub const VERSIONS: &str = "/var/lib/asterisk/pbx-ha-versions";
 /// The link beside them to the last version with which the node was ready.

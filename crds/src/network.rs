@@ -9,9 +9,6 @@ pub use crate::network_routing::{HealthCheckSpec, RouteSpec};
 use crate::service::Protocol;
 use crate::sidecar_network::{FenceConfig, FencedPorts, NetworkConfig, VipConfig};
 
-/// Problem reason: a new cluster waits, since another machine or cluster has one of its floating addresses.
-pub const ADDRESS_IN_USE: &str = "AddressInUse";
-
 /// How the traffic reaches the active node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum NetworkMode {

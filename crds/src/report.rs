@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 
+use crate::Reason;
 use crate::backups::BackupsStatus;
 use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::data_holders::DataReport;
 use crate::health::{HealthLevel, HealthStatus};
 use crate::ledger::Ledger;
 use crate::managed_dir::ManagedDirReport;
-pub use crate::problem::{ASTERISK_INCOMPLETE, Problem};
+pub use crate::problem::Problem;
+use crate::reason::Text;
 use crate::status::{AsteriskState, AsteriskStatus, LinkState, LinkStatus};
 use crate::switchover::SwitchoverStatus;
 use crate::timing::Timings;
@@ -107,9 +109,12 @@ pub struct Report {
     /// While it knows no active: when it last did. Left out if its sidecar has known none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active_lost_at: Option<Time>,
-    /// The node's problem, for an Event and a condition: a stable reason and a sentence.
+    /// The first of `problems`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
+    /// All of the node's problems, the gravest first. A sidecar of 0.5.0 does not tell: read them by [`Self::all_problems`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
     /// The warnings that the owner has acknowledged. They are in no other field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acknowledged: Vec<Problem>,
@@ -118,31 +123,37 @@ pub struct Report {
 }
 
 impl Report {
+    /// All of the node's problems. A sidecar of 0.5.0 has the first in `problem`, and some others in fields of their own.
+    pub fn all_problems(&self) -> Vec<Problem> {
+        if !self.problems.is_empty() {
+            return self.problems.clone();
+        }
+        let of_data = self.data_problems.iter();
+        let others = of_data
+            .map(|it| it.to_problem(&self.node))
+            .chain(self.asterisk.problem(&self.node))
+            .filter(|it| self.problem.as_ref() != Some(it));
+        self.problem.iter().cloned().chain(others).collect()
+    }
+
+    /// The gravest problem whose reason passes the test.
+    pub fn find_problem(&self, test: impl Fn(&Reason) -> bool) -> Option<&Problem> {
+        let mut all = self.problem.iter().chain(&self.problems);
+        all.find(|it| test(&it.reason))
+    }
+
+    /// Its problem with this reason.
+    pub fn problem_of(&self, reason: &Reason) -> Option<&Problem> {
+        self.find_problem(|it| it == reason)
+    }
+
     /// For a reader without a token: without the texts that may name recordings, mailboxes or AstDB keys, or quote Asterisk's files and log.
     #[must_use]
     pub fn without_names(&self) -> Self {
         const HIDDEN: &str = "the details need a token: see pbxctl status, or kubectl pbx status";
-        let is_private = |reason: &str| {
-            [
-                "Asterisk",
-                "CallRecords",
-                "Cannot",
-                "Config",
-                "Copy",
-                "Data",
-                "Path",
-                "Pin",
-                "Service",
-            ]
-            .iter()
-            .any(|start| reason.starts_with(start))
-        };
         let mut report = self.clone();
-        let problem = report
-            .problem
-            .iter_mut()
-            .filter(|it| is_private(&it.reason));
-        problem
+        (report.problem.iter_mut().chain(&mut report.problems))
+            .filter(|it| it.reason.row().text == Text::Private)
             .map(|it| &mut it.message)
             .chain(report.data_problems.iter_mut().map(|it| &mut it.message))
             .chain(report.copies.iter_mut().flat_map(|it| &mut it.message))
@@ -196,7 +207,7 @@ impl BlockedPort {
         let ports = blocked.map(|it| &*it.port).filter(|port| !is_mutual(port));
         let ports = ports.collect::<Vec<_>>().join(", ");
         (!ports.is_empty()).then(|| Problem {
-            reason: PORTS_BLOCKED.into(),
+            reason: Reason::PortsBlocked,
             message: format!(
                 "a firewall blocks {ports} of {standby} for {active}, so phones may not reach {standby} after a move: open these ports as on {active}"
             ),
@@ -261,75 +272,6 @@ pub const VOTER: &str = "Voter";
 
 /// The `detail` of a node whose Asterisk is suspended.
 pub const SUSPENDED: &str = "Suspended";
-
-/// Problem reason: the node serves without a quorum (`onQuorumLoss: Continue`). Another node may be doing the same.
-pub const WITHOUT_QUORUM: &str = "WithoutQuorum";
-/// A person has told the node to serve without a majority.
-pub const FORCED: &str = "Forced";
-/// A server hears too few of the others for any to serve.
-pub const NO_MAJORITY: &str = "NoMajority";
-
-/// Problem reason, a warning: a link is too slow for the timing rules.
-pub const LINK_TOO_SLOW: &str = "LinkTooSlow";
-/// Problem reason: a security policy would keep the guard from ending Asterisk, so the node never serves.
-pub const CANNOT_KILL: &str = "GuardCannotKill";
-
-/// Problem reason, a warning: not all nodes have the same timings.
-pub const TIMINGS_DIFFER: &str = "TimingsDiffer";
-
-/// Problem reason, a warning: part of the user's files has no effect.
-pub const CONFIG_IGNORED: &str = "ConfigIgnored";
-
-/// Problem reason, a warning: the running configuration is too large for its Secret.
-pub const CONFIG_NOT_KEPT: &str = "ConfigNotKept";
-
-/// Problem reason, a warning: a file was changed in the built configuration, where the change will be lost.
-pub const CONFIG_OVERWRITTEN: &str = "ConfigOverwritten";
-
-/// Problem reason, a warning: a changed voicemail PIN may not be in effect.
-pub const PIN_NOT_APPLIED: &str = "PinNotApplied";
-
-/// Problem reason, a warning: a firewall blocks ports of a standby that are open on the active.
-pub const PORTS_BLOCKED: &str = "PortsBlocked";
-
-/// Problem reason, a warning: Asterisk runs a program or library that an upgrade has replaced.
-pub const RESTART_DUE: &str = "RestartDue";
-
-/// Problem reason: no traffic is routed to the active.
-pub const TRAFFIC_FAILED: &str = "TrafficFailed";
-
-/// Problem reason, a warning: the new active waits for its traffic (`network.waitForTraffic`).
-pub const TRAFFIC_PENDING: &str = "TrafficPending";
-
-/// Problem reason: no address floats, and Asterisk uses a port that `network.fence.ports` lacks.
-pub const PORTS_NOT_FENCED: &str = "PortsNotFenced";
-
-/// Problem reason, a warning: the kernel would keep the IPv6 route of a dead sidecar for long (`network.route`).
-pub const ROUTE_EXPIRES_LATE: &str = "RouteExpiresLate";
-
-/// Problem reason: the new active has waited in vain for its traffic, and calls were lost.
-pub const TRAFFIC_MISSING: &str = "TrafficMissing";
-
-/// Problem reason: Asterisk lacks something that its configuration names.
-pub const SIP_MISSING: &str = "SipMissing";
-
-/// Problem reason: Asterisk runs but does not answer SIP.
-pub const SIP_SILENT: &str = "SipSilent";
-
-/// Problem reason: the guard, which starts Asterisk, is missing.
-pub const GUARD_MISSING: &str = "GuardMissing";
-
-/// Problem reason: Asterisk fails on whichever node is active.
-pub const FAULT_FOLLOWS: &str = "FaultFollowsRole";
-
-/// Problem reason: two live nodes do not receive each other's heartbeats.
-pub const HEARTBEATS_BLOCKED: &str = "HeartbeatsBlocked";
-
-/// Problem reason: the node hears no peer, whether or not the peers are alive.
-pub const HEARS_NOBODY: &str = "HearsNobody";
-
-/// Problem reason: a live sidecar does not answer the operator.
-pub const SIDECAR_UNREACHABLE: &str = "SidecarUnreachable";
 
 #[cfg(test)]
 mod tests {

@@ -2,10 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Problem reason: a service does not lead on the active, or does not follow on a standby.
-pub const SERVICE_FAILED: &str = "ServiceFailed";
-/// Problem reason: a service works, and warns of something.
-pub const SERVICE_WARNING: &str = "ServiceWarning";
 /// The folder of a backup that has the output of each service's `backup`.
 pub const BACKUP_FOLDER: &str = "services";
 

@@ -54,7 +54,7 @@ fn acknowledged_warning_covers_its_message_on_any_node() {
     let sample = include_str!("samples/0.4.0/pbx-ha-acknowledged");
     let (_, text) = sample.trim().split_once("gui on b: ").unwrap();
     let covers = |message| {
-        let reason = crate::role_services::SERVICE_WARNING.into();
+        let reason = crate::Reason::ServiceWarning;
         Acknowledged::parse(sample).covers(&Problem { reason, message })
     };
     assert!(covers(format!("gui on a: {text}")));

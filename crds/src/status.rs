@@ -6,12 +6,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Cause;
+use crate::Reason;
 use crate::asterisk_exit::AsteriskExit;
 use crate::backups::BackupsStatus;
 use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::data_holders::DataStatus;
 use crate::health::{HealthLevel, HealthStatus};
-use crate::problem::{ASTERISK_INCOMPLETE, Problem};
+use crate::problem::Problem;
 use crate::rollout::UpgradeState;
 use crate::switchover::SwitchoverStatus;
 
@@ -189,8 +190,6 @@ pub struct AsteriskStatus {
 
 /// The reason of all conditions, and the detail of all nodes, while `spec.hibernate` has stopped the pods.
 pub const HIBERNATED: &str = "Hibernated";
-/// The reason while `spec.hibernate` is not carried out, since it would lose data.
-pub const HIBERNATION_REFUSED: &str = "HibernationRefused";
 
 /// How a sentence of [`AsteriskStatus::missing`] says that calls are not tracked.
 pub const CALLS_NOT_TRACKED: &str =
@@ -205,7 +204,7 @@ impl AsteriskStatus {
     /// All that Asterisk on `node` lacks, as a warning for an Event.
     pub fn problem(&self, node: &str) -> Option<Problem> {
         (!self.missing.is_empty()).then(|| Problem {
-            reason: ASTERISK_INCOMPLETE.into(),
+            reason: Reason::AsteriskIncomplete,
             message: format!("Asterisk on {node}: {}", self.missing.join("; ")),
         })
     }

@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::Cause;
 
-/// Problem reason: the node has lost its majority, and keeps its Asterisk suspended.
-pub const ASTERISK_SUSPENDED: &str = "Suspended";
-
 /// One suspension of an active's Asterisk that has ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -10,9 +10,6 @@ use serde::{Deserialize, Serialize};
 use crate::duration::ShortDuration;
 use crate::health::HealthSpec;
 
-/// Problem reason, a warning: a move that nobody has asked for waits until its successor has the data.
-pub const SWITCHOVER_WAITING: &str = "SwitchoverWaiting";
-
 /// The reaction to a failure of the active node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum FailoverMode {

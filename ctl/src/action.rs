@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use pbx_api::forecast::{Fate, Forecast};
 use pbx_api::{Action, Job, JobState};
+use pbx_crds::Reason;
 use pbx_crds::copies::{CopyLevel, CopyStatus};
-use pbx_crds::health::{ASTERISK_STALLED, HealthLevel};
+use pbx_crds::health::HealthLevel;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -268,8 +269,8 @@ fn poor_health(cluster: &Cluster, forecast: &Forecast) -> Option<String> {
 /// The warning of an active whose trouble may follow the role.
 fn stalled_active(cluster: &Cluster, forecast: &Forecast) -> Option<String> {
     let from = &forecast.from;
-    let problem = cluster.sidecar(from).ok()?.status().ok()?.report.problem?;
-    (problem.reason == ASTERISK_STALLED).then(|| {
+    let report = cluster.sidecar(from).ok()?.status().ok()?.report;
+    report.problem_of(&Reason::AsteriskStalled).map(|_| {
         format!("Asterisk on {from} does not answer in time. If it only has too many requests, they will delay its successor too, and calls may be silent for long or end")
     })
 }

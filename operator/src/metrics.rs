@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use pbx_crds::PbxClusterStatus;
-use pbx_crds::data_holders::{CLAIM_DELETED, DATA_AWAY, ONLY_COPY};
+use pbx_crds::Reason;
+use pbx_crds::reason::Mark;
 use pbx_crds::status::FailoverRecord;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;
@@ -184,7 +185,7 @@ impl Metrics {
             .get_or_create(&cluster_labels(key))
             .set(i64::from(is_lost));
         let mut types = status.conditions.iter().map(|one| one.type_.as_str());
-        let is_at_risk = types.any(|type_| [CLAIM_DELETED, DATA_AWAY, ONLY_COPY].contains(&type_));
+        let is_at_risk = types.any(|type_| Reason::named(type_).has(Mark::DataAtRisk));
         self.data_at_risk
             .get_or_create(&cluster_labels(key))
             .set(i64::from(is_at_risk));

@@ -207,6 +207,7 @@ pub fn report(name: &str) -> NodeReport {
         fenced: false,
         active_lost_at: None,
         problem: None,
+        problems: Vec::new(),
         ledger,
     };
     NodeReport {

@@ -12,7 +12,8 @@ use futures::future::join_all;
 use pbx_api::View;
 use pbx_asterisk::config::{Snapshot, summarize};
 use pbx_asterisk::process;
-use pbx_crds::report::{BlockedPort, Problem, RESTART_DUE, VOTER};
+use pbx_crds::Reason;
+use pbx_crds::report::{BlockedPort, Problem, VOTER};
 use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::FencedPorts;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
@@ -149,7 +150,7 @@ impl HostChecks {
     fn restart_problem(&self) -> Option<Problem> {
         let replaced = process::replaced_files();
         (!replaced.is_empty()).then(|| Problem {
-            reason: RESTART_DUE.into(),
+            reason: Reason::RestartDue,
             message: format!(
                 "Asterisk on {} runs files that an upgrade has replaced ({}): on one server after the other, and the active last, run \
                  pbxctl status --wait && systemctl restart pbx-ha-sidecar",

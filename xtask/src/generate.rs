@@ -7,8 +7,8 @@ use kube::CustomResourceExt;
 use pbx_crds::PbxCluster;
 use pbx_tests::test_cluster::repository;
 
-use crate::reference;
 use crate::samples::spec_schema;
+use crate::{reasons, reference};
 
 /// Writes the generated files; with `check`, only says whether they are fresh.
 pub fn run(check: bool) -> anyhow::Result<()> {
@@ -18,6 +18,10 @@ pub fn run(check: bool) -> anyhow::Result<()> {
             crd_template()?,
         ),
         ("docs/reference/fields.md", reference::page(&spec_schema()?)),
+        (
+            reasons::PAGE,
+            reasons::page(&fs::read_to_string(repository().join(reasons::PAGE))?)?,
+        ),
     ];
     for (name, fresh) in files {
         let path = repository().join(name);

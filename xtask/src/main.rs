@@ -16,6 +16,7 @@ mod demo;
 mod dist;
 mod generate;
 mod manual;
+mod reasons;
 mod reference;
 mod release_checks;
 mod samples;

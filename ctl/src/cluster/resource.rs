@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use pbx_crds::data_holders::CLAIM_DELETED;
+use pbx_crds::Reason;
+use pbx_crds::reason::{Mark, Subject};
 use pbx_crds::report::Problem;
 use pbx_crds::status::{HIBERNATED, NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
@@ -150,10 +151,9 @@ impl Resource {
             name, namespace, ..
         } = self;
         let mut conditions = self.status.conditions.iter();
-        let deleted = conditions.find(|it| it.type_ == CLAIM_DELETED);
-        let warning = deleted.map_or_else(String::new, |it| {
-            format!(" {CLAIM_DELETED}: {}.", it.message)
-        });
+        let deleted = conditions.find(|it| it.type_ == Reason::ClaimDeleted);
+        let warning =
+            deleted.map_or_else(String::new, |it| format!(" ClaimDeleted: {}.", it.message));
         ensure!(
             !self
                 .status
@@ -235,7 +235,7 @@ impl Resource {
             "no new pod starts"
         };
         Problem {
-            reason: "SecretMissing".into(),
+            reason: Reason::SecretMissing,
             message: format!(
                 "the Secret {}/{secret} does not exist, so {loss}: {remedy}",
                 self.namespace
@@ -278,4 +278,10 @@ impl Resource {
 fn status_of(object: &Value) -> Result<PbxClusterStatus> {
     let status = serde_json::from_value::<Option<PbxClusterStatus>>(object["status"].clone());
     Ok(status.context("cannot read the PbxCluster's status: use the release of this program that the operator has")?.unwrap_or_default())
+}
+
+/// Whether a condition of this type is one of the operator's warnings of where the data is.
+pub fn is_about_data(type_: &str) -> bool {
+    let reason = Reason::named(type_);
+    reason.has(Mark::OwnCondition) && reason.is_about(Subject::Kubernetes)
 }

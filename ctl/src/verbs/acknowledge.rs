@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use pbx_crds::acknowledged::{Acknowledged, FILE, REASONS, line_of};
-use pbx_crds::backups::ACKNOWLEDGED_IN_STORE;
-use pbx_crds::report::Problem;
+use pbx_crds::Reason;
+use pbx_crds::acknowledged::{Acknowledged, FILE, line_of};
+use pbx_crds::reason::Acknowledgement;
 use serde_json::{Value, json};
 
 use super::apply::holder_of_files;
@@ -25,25 +25,25 @@ use crate::{Outcome, asterisk_user};
 #[derive(Args)]
 pub struct Arguments {
     /// As `status` shows it
-    #[arg(value_parser = PossibleValuesParser::new(REASONS.into_iter().chain(ACKNOWLEDGED_IN_STORE)))]
+    #[arg(value_parser = PossibleValuesParser::new(Reason::all_with(|row| row.acknowledgement != Acknowledgement::Never).map(Reason::as_str)))]
     reason: String,
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
-    let (cluster, reason) = (Cluster::one(options, None)?, &arguments.reason);
-    if ACKNOWLEDGED_IN_STORE.contains(&&**reason) {
+    let (cluster, reason) = (
+        Cluster::one(options, None)?,
+        &Reason::named(&arguments.reason),
+    );
+    if reason.row().acknowledgement == Acknowledgement::InStore {
         return Done::print(options, backup_store::acknowledge(&cluster, reason)?);
     }
     let (statuses, mut lines) = (cluster.statuses(), String::new());
     for report in reached(&statuses).map(|it| &it.report) {
-        let of_data = report
-            .data_problems
-            .iter()
-            .map(|it| it.to_problem(&report.node));
-        let all = of_data
-            .chain(report.problem.clone())
-            .chain(report.asterisk.problem(&report.node));
-        for problem in all.filter(|it: &Problem| it.reason == *reason) {
+        for problem in report
+            .all_problems()
+            .into_iter()
+            .filter(|it| it.reason == *reason)
+        {
             if !Acknowledged::parse(&lines).covers(&problem) {
                 lines = lines + &line_of(&problem) + "\n";
             }

@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
+use pbx_crds::Reason;
 use pbx_crds::ShortDuration;
 use pbx_crds::managed_dir::{Applied, ApplyRequest, ManagedDirReport, VersionName, VersionState};
+use pbx_crds::reason::{Mark, Subject};
 use pbx_crds::report::{Problem, Report, ReportedRole};
 use serde_json::{Value, json};
 
@@ -275,7 +277,7 @@ fn skip_trial(
         let report = cluster.active()?.report;
         let (node, running) = (&report.node, report.config_hash.as_deref());
         match next_step(
-            report.problem.as_ref(),
+            report.find_problem(|it| it.is_about(Subject::Files)),
             running,
             first.config_hash.as_deref(),
             accepted.as_deref(),
@@ -327,21 +329,19 @@ enum Step<'a> {
     Failed(&'a str),
 }
 
-/// From the active's problem and the hash that it runs. It ran `first` when the command began.
+/// From the active's problem with its files, and the hash that it runs. It ran `first` when the command began.
 fn next_step<'a>(
     problem: Option<&'a Problem>,
     running: Option<&'a str>,
     first: Option<&str>,
     accepted: Option<&str>,
 ) -> Step<'a> {
-    let message = |reasons: &[&str]| {
-        let problem = problem.filter(|it| reasons.contains(&&*it.reason))?;
-        Some(&*problem.message)
-    };
-    let waiting = message(&["ConfigWaiting"]);
+    let message =
+        |test: fn(&Reason) -> bool| Some(&*problem.filter(|it| test(&it.reason))?.message);
+    let waiting = message(|it| *it == Reason::ConfigWaiting);
     // A sidecar that can do without a trial has the text to accept in its message.
     let offered = waiting.and_then(|it| Some(it.split_once(" no-trial`")?.0.rsplit_once('`')?.1));
-    let failure = waiting.or(message(&["ConfigRejected", "ConfigInvalid"]));
+    let failure = waiting.or(message(|it| it.has(Mark::FilesRefused)));
     match (offered, running, failure) {
         (_, Some(hash), _) if accepted == running => Step::Done(hash),
         (Some(hash), ..) if accepted.is_none() => Step::Accept(hash),
@@ -399,7 +399,7 @@ mod tests {
             (Some(("ConfigRejected", "line 3")), "old", None, Step::Wait),
         ] {
             let problem = problem.map(|(reason, message)| Problem {
-                reason: reason.into(),
+                reason: pbx_crds::Reason::named(reason),
                 message: message.into(),
             });
             assert_eq!(

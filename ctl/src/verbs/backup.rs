@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use flate2::read::GzDecoder;
 use indicatif::HumanBytes;
+use pbx_crds::reason::Mark;
 use pbx_crds::report::VOTER;
 use serde_json::{Value, json};
 use ureq::http::Method;
@@ -21,13 +22,6 @@ use crate::options::Options;
 use crate::sidecar::{in_verbs, with_query};
 use crate::terminal::{self, counted, plain};
 
-/// The problems of a node whose Asterisk runs with earlier files.
-const NOT_IN_EFFECT: [&str; 4] = [
-    "ConfigInvalid",
-    "ConfigPending",
-    "ConfigRejected",
-    "ConfigWaiting",
-];
 /// Where Debian's Asterisk finds `custom/NAME`.
 const LOCAL_SOUNDS: &str = "/usr/local/share/asterisk/sounds";
 
@@ -176,15 +170,14 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
 
 /// What the archive's own list of omissions cannot know.
 fn warn_of_omissions(cluster: &Cluster, node: &str) {
-    let problem = cluster
+    let status = cluster
         .sidecar(node)
         .and_then(|sidecar| sidecar.status())
-        .ok()
-        .and_then(|status| status.report.problem);
-    if let Some(reason) = problem
-        .map(|problem| problem.reason)
-        .filter(|reason| NOT_IN_EFFECT.contains(&&**reason))
-    {
+        .ok();
+    let unused = status
+        .as_ref()
+        .and_then(|it| it.report.find_problem(|it| it.has(Mark::FilesNotInUse)));
+    if let Some(reason) = unused.map(|problem| &problem.reason) {
         terminal::warn(&format!(
             "the archive gets Asterisk's files as they were last saved, which are not those in use ({reason}); docs/reload.md says how to get those"
         ));

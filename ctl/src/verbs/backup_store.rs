@@ -8,6 +8,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use ureq::http::Method;
 
+use pbx_crds::Reason;
+
 use crate::Outcome;
 use crate::cluster::Cluster;
 use crate::options::Options;
@@ -125,10 +127,10 @@ pub fn make(cluster: &Cluster, options: &Options) -> Result<Outcome> {
 }
 
 /// Ends the warning `reason`, and says what follows from that.
-pub fn acknowledge(cluster: &Cluster, reason: &str) -> Result<String> {
+pub fn acknowledge(cluster: &Cluster, reason: &Reason) -> Result<String> {
     let active = cluster.active()?.report;
     let mut problems = active.backups.iter().flat_map(|it| &it.problems);
-    let problem = problems.find(|it| it.reason == reason);
+    let problem = problems.find(|it| it.reason == *reason);
     let problem = problem.with_context(|| format!("{} does not report {reason}", active.node))?;
     let route = format!("{ROUTE}/acknowledge/{reason}");
     let sidecar = cluster.authorized(&active.node)?;

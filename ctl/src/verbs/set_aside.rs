@@ -1,8 +1,9 @@
 //! `set-aside`: where each node keeps data that did not count, as the nodes report it: keys, messages, files, call files, edits and dumps of a database.
 
 use anyhow::Result;
-use pbx_crds::copies::DATA_KEPT_ASIDE;
 use serde::Serialize;
+
+use pbx_crds::Reason;
 
 use super::history::unreachable;
 use crate::cluster::Cluster;
@@ -28,7 +29,7 @@ pub fn run(options: &Options) -> Result<Outcome> {
     let mut places = Vec::new();
     for (node, status) in &statuses {
         let problems = status.iter().flat_map(|it| &it.report.data_problems);
-        let kept = problems.filter(|it| it.reason == DATA_KEPT_ASIDE);
+        let kept = problems.filter(|it| it.reason == Reason::DataKeptAside);
         places.extend(kept.map(|it| Place {
             node,
             data: &it.name,

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use kube::ResourceExt as _;
 use pbx_crds::PbxCluster;
+use pbx_crds::Reason;
 use tokio::sync::OnceCell;
 
 use crate::cache::lock;
@@ -46,10 +47,10 @@ pub enum Missing {
 
 impl Missing {
     /// A stable reason.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Self::ConfigMap(_) => "ConfigMapMissing",
-            Self::Entry { .. } => "ConfigMapEntryMissing",
+            Self::ConfigMap(_) => Reason::ConfigMapMissing,
+            Self::Entry { .. } => Reason::ConfigMapEntryMissing,
         }
     }
 }

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::Api;
 use kube::{Client, ResourceExt};
 use pbx_crds::PbxCluster;
+use pbx_crds::Reason;
 use pbx_crds::files::FileItem;
 use sha2::{Digest, Sha256};
 
@@ -41,10 +42,10 @@ pub enum DereferenceError {
 
 impl DereferenceError {
     /// A stable reason.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Self::GetConfigMap { .. } => "ConfigMapUnreadable",
-            Self::GetStatefulSet { .. } => "ObjectUnreadable",
+            Self::GetConfigMap { .. } => Reason::ConfigMapUnreadable,
+            Self::GetStatefulSet { .. } => Reason::ObjectUnreadable,
         }
     }
 }

@@ -23,8 +23,8 @@ use std::time::Duration;
 use kube::runtime::controller::Action;
 use kube::{Resource, ResourceExt};
 use pbx_crds::PbxCluster;
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
-use pbx_crds::network::ADDRESS_IN_USE;
 
 use self::context::Context;
 use crate::api::jittered;
@@ -49,12 +49,12 @@ pub enum ReconcileError {
 
 impl ReconcileError {
     /// A stable reason for conditions and metrics.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
             Self::Ownership(error) => error.reason(),
             Self::Dereference(error) => error.reason(),
             Self::Validate(error) => error.reason(),
-            Self::AddressInUse(_) => ADDRESS_IN_USE,
+            Self::AddressInUse(_) => Reason::AddressInUse,
             Self::Apply(error) => error.reason(),
         }
     }
@@ -128,11 +128,11 @@ pub fn on_error(cluster: Arc<PbxCluster>, error: &ReconcileError, context: Arc<C
     if let ReconcileError::Ownership(ownership::OwnershipError::OtherOperator { .. }) = error {
         return Action::requeue(jittered(OWNERSHIP_RETRY));
     }
-    context.metrics.reconcile_failed(error.reason());
+    context.metrics.reconcile_failed(error.reason().row().name);
     tracing::warn!(
         cluster = %cluster.name_any(),
         namespace = cluster.namespace().as_deref(),
-        reason = error.reason(),
+        reason = %error.reason(),
         error = %chain(error),
         "reconcile failed"
     );

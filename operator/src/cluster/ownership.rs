@@ -9,6 +9,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kube::ResourceExt;
 use kube::api::Api;
+use pbx_crds::Reason;
 use pbx_crds::{PbxCluster, names};
 
 use super::context::Context;
@@ -60,10 +61,10 @@ pub enum OwnershipError {
 
 impl OwnershipError {
     /// A stable reason.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Self::GetBinding { .. } | Self::GetLease { .. } => "ObjectUnreadable",
-            Self::OtherOperator { .. } => "LedByAnotherOperator",
+            Self::GetBinding { .. } | Self::GetLease { .. } => Reason::ObjectUnreadable,
+            Self::OtherOperator { .. } => Reason::LedByAnotherOperator,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use kube::ResourceExt;
 use pbx_crds::PbxCluster;
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
 
@@ -53,7 +54,7 @@ fn problem_of(error: &ReconcileError) -> Problem {
             let is_invalid = causes.any(|cause| !["", "metadata.uid"].contains(&&*cause.field));
             if status.code == 422 && is_invalid {
                 (
-                    "InvalidSpec",
+                    Reason::InvalidSpec,
                     format!(
                         "change the value in the PbxCluster's spec that this quotes. {refusal}"
                     ),
@@ -65,7 +66,7 @@ fn problem_of(error: &ReconcileError) -> Problem {
         _ => (error.reason(), chain(error)),
     };
     Problem {
-        reason: reason.into(),
+        reason,
         message: message.chars().take(1000).collect(),
     }
 }

@@ -2,6 +2,7 @@
 
 use kube::ResourceExt as _;
 use pbx_crds::PbxCluster;
+use pbx_crds::Reason;
 use pbx_crds::names::DATA_LOSS_ANNOTATION;
 use pbx_crds::report::Problem;
 
@@ -28,7 +29,7 @@ pub fn refusal(cluster: &PbxCluster, has_storage: bool, is_hibernated: bool) -> 
         "which are on no volume: set spec.asterisk.storage to {size: 10Gi}, and the pods stop once they have theirs"
     };
     (cluster.spec.hibernate && !is_hibernated).then(|| Problem {
-        reason: pbx_crds::status::HIBERNATION_REFUSED.into(),
+        reason: Reason::HibernationRefused,
         message: format!(
             "spec.hibernate would lose AstDB, voicemail and recordings, {cause}. To lose that data: \
              kubectl annotate pbx {name} --namespace {namespace} --overwrite {DATA_LOSS_ANNOTATION}={ACCEPTED}"

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 use kube::ResourceExt;
+use pbx_crds::Reason;
 use pbx_crds::names;
 use pbx_crds::report::Problem;
 use pbx_crds::storage::VOLUME;
@@ -107,29 +108,29 @@ fn container_problem(pod: &Pod, status: &ContainerStatus) -> Option<Problem> {
     let (pod, container, image) = (qualified(pod), &status.name, &status.image);
     let (reason, message) = match waiting.reason.as_deref()? {
         "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull" => (
-            "ImageUnavailable",
+            Reason::ImageUnavailable,
             format!(
                 "pod {pod} cannot get image {image} of container {container}: correct the image, or set imagePullSecrets ({detail})"
             ),
         ),
         "CrashLoopBackOff" if container == "asterisk" => (
-            "AsteriskCrashLoop",
+            Reason::AsteriskCrashLoop,
             format!(
                 "container asterisk of pod {pod} ends again and again: see `kubectl logs {pod} -c asterisk`"
             ),
         ),
         "CrashLoopBackOff" => (
-            "ContainerCrashLoop",
+            Reason::ContainerCrashLoop,
             format!("container {container} of pod {pod} ends again and again: see its log"),
         ),
         "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => (
-            "ContainerNotCreated",
+            Reason::ContainerNotCreated,
             format!("container {container} of pod {pod} cannot be made: {detail}"),
         ),
         _ => return None,
     };
     Some(Problem {
-        reason: reason.into(),
+        reason,
         message: truncated(&message),
     })
 }
@@ -148,7 +149,7 @@ fn unschedulable(pod: &Pod, conditions: &[PodCondition]) -> Option<Problem> {
         qualified(pod)
     );
     Some(Problem {
-        reason: "Unschedulable".into(),
+        reason: Reason::Unschedulable,
         message: truncated(&message),
     })
 }
@@ -190,7 +191,7 @@ fn volume_problem(pod: &Pod, detail: &str) -> Option<Problem> {
     };
     let message = format!("pod {pod} waits for the volume of claim {names}: {remedy} ({detail})");
     Some(Problem {
-        reason: "VolumePending".into(),
+        reason: Reason::VolumePending,
         message: truncated(&message),
     })
 }

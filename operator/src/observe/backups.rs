@@ -1,28 +1,16 @@
 //! `status.backups`, and the conditions that follow from it. Pure.
 
 use pbx_crds::PbxClusterStatus;
-use pbx_crds::backups::{
-    AWAITING_BACKUP, BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_NAMESAKE,
-    BACKUP_OVERDUE, BACKUP_SCHEDULE, BACKUP_SHRUNK, BackupProblem, BackupsStatus, RESTORING_BACKUP,
-    RESTORING_RECORDINGS, STARTED_FROM_BACKUP,
-};
+use pbx_crds::Reason;
+use pbx_crds::backups::{BackupProblem, BackupsStatus};
+use pbx_crds::reason::Mark;
 
 use crate::facts::Observed;
 
-/// Each is a condition of its own while it is True, and leaves Ready as it is.
-pub const WARNINGS: [&str; 9] = [
-    BACKUP_OVERDUE,
-    BACKUP_FAILED,
-    BACKUP_DAMAGED,
-    BACKUP_SHRUNK,
-    BACKUP_INCOMPLETE,
-    BACKUP_NAMESAKE,
-    RESTORING_RECORDINGS,
-    STARTED_FROM_BACKUP,
-    BACKUP_SCHEDULE,
-];
 /// Any node tells of these. Only an active can tell that the others have ended.
-const OF_A_START: [&str; 3] = [AWAITING_BACKUP, RESTORING_BACKUP, STARTED_FROM_BACKUP];
+fn is_of_a_start(reason: &Reason) -> bool {
+    reason.has(Mark::AwaitsArchive) || *reason == Reason::StartedFromBackup
+}
 
 /// The next `status.backups`. What the active does not know yet, as after a failover, is kept.
 pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsStatus> {
@@ -32,7 +20,10 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
     let mut status = observed.status.backups.clone().unwrap_or_default();
     let serving = active.and_then(|name| observed.connected(name));
     if let Some(told) = serving.and_then(|report| report.backups.as_ref()) {
-        let has_damage = told.problems.iter().any(|it| it.reason == BACKUP_DAMAGED);
+        let has_damage = told
+            .problems
+            .iter()
+            .any(|it| it.reason == Reason::BackupDamaged);
         if told.last_good_at.is_some() || has_damage {
             status.last_good_at.clone_from(&told.last_good_at);
             status.last_archive.clone_from(&told.last_archive);
@@ -42,16 +33,14 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
         && observed.old_pods().any(|pod| pod.name == report.node)
     {
         status.problems = vec![BackupProblem {
-            reason: BACKUP_FAILED.into(),
+            reason: Reason::BackupFailed,
             message: format!(
                 "{} makes no backups before its pod is replaced: see the condition Progressing",
                 report.node
             ),
         }];
     } else {
-        status
-            .problems
-            .retain(|one| !OF_A_START.contains(&&*one.reason));
+        status.problems.retain(|one| !is_of_a_start(&one.reason));
     }
     let reported = observed
         .all_connected()
@@ -71,17 +60,17 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
 
 /// Why a new cluster does not serve yet, if `startFrom` is the cause.
 pub fn start(status: &PbxClusterStatus) -> Option<&BackupProblem> {
-    let find = |reason| problems(status).find(|one| one.reason == reason);
+    let find = |reason: Reason| problems(status).find(|one| one.reason == reason);
     // The others say `RestoringBackup` while the first cannot get the archive.
-    let found = find(AWAITING_BACKUP).or_else(|| find(RESTORING_BACKUP));
+    let found = find(Reason::AwaitingBackup).or_else(|| find(Reason::RestoringBackup));
     found.filter(|_| status.active.is_none())
 }
 
 /// The reason and message of each condition about the backups that is True.
-pub fn warnings(status: &PbxClusterStatus) -> impl Iterator<Item = (&'static str, String)> {
-    WARNINGS.into_iter().filter_map(|reason| {
-        let problem = problems(status).find(|one| one.reason == reason)?;
-        Some((reason, problem.message.clone()))
+pub fn warnings(status: &PbxClusterStatus) -> impl Iterator<Item = (Reason, String)> {
+    Reason::all_with(|row| row.marks.contains(&Mark::OwnCondition)).filter_map(|reason| {
+        let problem = problems(status).find(|one| one.reason == *reason)?;
+        Some((reason.clone(), problem.message.clone()))
     })
 }
 
@@ -107,7 +96,7 @@ mod tests {
 
     fn tell(observed: &mut Observed, node: &str, last: Option<i64>, reasons: &[&str]) {
         let problem = |reason: &&str| BackupProblem {
-            reason: (*reason).into(),
+            reason: Reason::named(reason),
             message: format!("{reason} on {node}"),
         };
         report_mut(observed, node).report.backups = Some(BackupsStatus {
@@ -137,7 +126,12 @@ mod tests {
 
     #[test]
     fn each_warning_is_announced_once_leaves_ready_and_ends_with_its_cause() {
-        for reason in WARNINGS {
+        for reason in Reason::all_with(|row| {
+            row.subject == pbx_crds::reason::Subject::Backups
+                && row.marks.contains(&Mark::OwnCondition)
+        })
+        .map(Reason::as_str)
+        {
             let mut observed = observed();
             tell(&mut observed, "office-0", Some(600), &[reason]);
             assert_eq!(turn(&mut observed), (Some(reason), 1));
@@ -151,7 +145,7 @@ mod tests {
     #[test]
     fn last_backup_outlasts_a_failover_and_goes_with_the_field() {
         let mut observed = observed();
-        tell(&mut observed, "office-0", Some(600), &[BACKUP_FAILED]);
+        tell(&mut observed, "office-0", Some(600), &["BackupFailed"]);
         turn(&mut observed);
         let before = observed.status.backups.clone();
         silence_active(&mut observed);
@@ -176,15 +170,15 @@ mod tests {
         assert_eq!(turn(&mut observed), (None, 0));
         pod_mut(&mut observed, "office-0").revision = Some("r0".into());
         turn(&mut observed);
-        assert!(condition(&observed, BACKUP_FAILED).is_some());
+        assert!(condition(&observed, "BackupFailed").is_some());
     }
 
     #[test]
     fn start_from_a_backup_says_why_nobody_serves_and_never_stalls() {
-        for reason in [AWAITING_BACKUP, RESTORING_BACKUP] {
+        for reason in ["AwaitingBackup", "RestoringBackup"] {
             let mut observed = observed();
             observed.status = PbxClusterStatus::default();
-            for (node, reason) in [("office-0", reason), ("office-1", RESTORING_BACKUP)] {
+            for (node, reason) in [("office-0", reason), ("office-1", "RestoringBackup")] {
                 tell(&mut observed, node, None, &[reason]);
                 let report = &mut report_mut(&mut observed, node).report;
                 (report.role, report.active, report.ready) = (ReportedRole::Standby, None, false);

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::EventType;
+use pbx_crds::Reason;
 use pbx_crds::asterisk_exit::AsteriskExit;
-use pbx_crds::data_holders::{DATA_LOST, DATA_WARNINGS};
+use pbx_crds::reason::Mark;
 use pbx_crds::report::Problem;
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::switchover::REDUNDANCY_TIMEOUT;
 use pbx_crds::{Cause, PbxClusterStatus};
 
-use super::readiness::node_problem;
+use super::readiness::node_problems;
 use crate::events::ClusterEvent;
 use crate::facts::Observed;
 
@@ -92,11 +93,10 @@ pub fn new_suspensions(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Cl
 
 /// The conditions about the data and its backups that `new` has and `old` had not. The message of a second loss has another time.
 pub fn new_data_warnings(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<ClusterEvent> {
-    let is_warning =
-        |type_: &str| DATA_WARNINGS.contains(&type_) || super::backups::WARNINGS.contains(&type_);
+    let is_warning = |type_: &str| Reason::named(type_).has(Mark::OwnCondition);
     let is_known = |one: &Condition| {
         let mut same = old.conditions.iter().filter(|old| old.type_ == one.type_);
-        same.any(|old| one.type_ != DATA_LOST || old.message == one.message)
+        same.any(|old| one.type_ != Reason::DataLost || old.message == one.message)
     };
     new.conditions
         .iter()
@@ -331,7 +331,7 @@ fn problems(observed: &Observed) -> Vec<(ProblemKey, String)> {
     let mut add = |subject: &str, data: Option<&String>, Problem { reason, message }| {
         let key = ProblemKey {
             subject: subject.to_owned(),
-            reason,
+            reason: String::from(reason),
             data: data.cloned(),
         };
         problems.push((key, message));
@@ -340,14 +340,10 @@ fn problems(observed: &Observed) -> Vec<(ProblemKey, String)> {
         add("", None, problem.clone());
     }
     for pod in observed.pods.values() {
-        if let Some(problem) = node_problem(observed, &pod.name) {
+        for problem in node_problems(observed, &pod.name) {
             add(&pod.uid, None, problem);
         }
         let report = observed.connected(&pod.name);
-        // The report's `problem` has this only while the node has no other.
-        if let Some(problem) = report.and_then(|report| report.asterisk.problem(&pod.name)) {
-            add(&pod.uid, None, problem);
-        }
         for problem in report.iter().flat_map(|report| &report.data_problems) {
             add(&pod.uid, Some(&problem.name), problem.to_problem(&pod.name));
         }

@@ -26,7 +26,7 @@ fn problem_is_reported_once_until_its_pod_is_ready() {
     let mut announced = ReportedProblems::default();
     let mut observed = observed();
     let problem = Problem {
-        reason: "ImageUnavailable".into(),
+        reason: pbx_crds::Reason::ImageUnavailable,
         message: "correct the image".into(),
     };
     let pod = pod_mut(&mut observed, "office-1");
@@ -51,20 +51,20 @@ fn problem_is_reported_once_until_its_pod_is_ready() {
 
 #[test]
 fn each_problem_of_data_is_announced_and_listed_and_changes_no_condition() {
-    use pbx_crds::copies::{DATA_KEPT_ASIDE, DATA_SKIPPED, DataProblemStatus};
+    use pbx_crds::copies::DataProblemStatus;
 
     let mut observed = observed();
     let now = Timestamp::now();
     let status = |observed: &Observed| super::super::status::status_of(observed, now).0;
     let before = status(&observed);
     let problems = [
-        ("files", DATA_SKIPPED),
-        ("astdb", DATA_SKIPPED),
-        ("astdb", DATA_KEPT_ASIDE),
+        ("files", "DataSkipped"),
+        ("astdb", "DataSkipped"),
+        ("astdb", "DataKeptAside"),
     ];
     let problems = problems.map(|(name, reason)| DataProblemStatus {
         name: name.into(),
-        reason: reason.into(),
+        reason: pbx_crds::Reason::named(reason),
         message: "see there".into(),
     });
     let report = &mut report_mut(&mut observed, "office-0").report;
@@ -73,7 +73,7 @@ fn each_problem_of_data_is_announced_and_listed_and_changes_no_condition() {
     let mut announced = ReportedProblems::default();
     let events = announced.due_events(&observed);
     let reasons: Vec<_> = events.iter().map(|event| event.reason.as_str()).collect();
-    assert_eq!(reasons, [DATA_SKIPPED, DATA_SKIPPED, DATA_KEPT_ASIDE]);
+    assert_eq!(reasons, ["DataSkipped", "DataSkipped", "DataKeptAside"]);
     assert_eq!(events[1].message, "astdb on office-0: see there");
     assert!(announced.due_events(&observed).is_empty());
     let after = status(&observed);
@@ -305,7 +305,7 @@ fn what_asterisk_lacks_is_announced_once_beside_another_problem() {
     report.problem = report.asterisk.problem("office-1");
     assert_eq!(ReportedProblems::default().due_events(&observed).len(), 1);
     report_mut(&mut observed, "office-1").report.problem = Some(Problem {
-        reason: "ConfigIgnored".into(),
+        reason: pbx_crds::Reason::ConfigIgnored,
         message: String::new(),
     });
     let due = ReportedProblems::default().due_events(&observed);

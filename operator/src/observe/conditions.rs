@@ -3,24 +3,15 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
-use pbx_crds::calls::CALLS_BEHIND;
-use pbx_crds::copies::{
-    CALL_RECORDS_FAILED, CALL_RECORDS_LARGE, COPY_BEHIND, PATH_REFUSED, why_behind,
-};
-use pbx_crds::data_holders::CLAIM_DELETED;
-use pbx_crds::health::{ASTERISK_STALLED, CANNOT_WRITE, DATABASE_DEGRADED, DATABASE_UNREACHABLE};
-use pbx_crds::report::{
-    ASTERISK_INCOMPLETE, CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS,
-    HEARS_NOBODY, HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, ROUTE_EXPIRES_LATE,
-    SIDECAR_UNREACHABLE, SIP_MISSING, TIMINGS_DIFFER, TRAFFIC_FAILED, TRAFFIC_MISSING,
-    TRAFFIC_PENDING,
-};
-use pbx_crds::status::{HIBERNATED, NodeState, NodeStatus};
+use pbx_crds::Reason;
+use pbx_crds::copies::why_behind;
+use pbx_crds::reason::{Mark, Severity, Subject};
+use pbx_crds::report::Problem;
+use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
 
 use super::key_rotation::{self, Rotation};
-use super::readiness::{failing_commands, node_problem, ready_standbys};
+use super::readiness::{failing_commands, find_problem, node_problem, ready_standbys};
 use super::rollout::Rollout;
 use super::{backups, data, network_paths, placement, seats};
 use crate::facts::Observed;
@@ -38,9 +29,11 @@ pub fn conditions_of(
     if observed.data.is_hibernated {
         let verdicts = hibernated(observed, status).into_iter();
         let warnings = data::warnings(observed, status, now);
-        let deleted = warnings.filter(|(reason, _)| *reason == CLAIM_DELETED);
+        let deleted = warnings.filter(|(reason, _)| *reason == Reason::ClaimDeleted);
         return verdicts
-            .chain(deleted.map(|(reason, message)| verdict(reason, true, reason, message)))
+            .chain(
+                deleted.map(|(reason, message)| verdict(reason.row().name, true, &reason, message)),
+            )
             .map(|verdict| condition(observed, status, verdict, now))
             .collect();
     }
@@ -55,7 +48,7 @@ pub fn conditions_of(
         .into_iter()
         .chain(summary)
         .chain(key_rotated(observed))
-        .chain(warnings.map(|(reason, message)| verdict(reason, true, reason, message)))
+        .chain(warnings.map(|(reason, message)| verdict(reason.row().name, true, &reason, message)))
         .map(|verdict| condition(observed, status, verdict, now))
         .collect()
 }
@@ -65,12 +58,12 @@ fn hibernated(observed: &Observed, status: &PbxClusterStatus) -> [Verdict; 4] {
     let is_stopped = observed.pods.is_empty();
     let (reason, message) = if is_stopped {
         (
-            HIBERNATED,
+            Reason::Hibernated,
             "no pod runs, and no phone is answered: set spec.hibernate to false to start them",
         )
     } else {
         (
-            "Hibernating",
+            Reason::Hibernating,
             "spec.hibernate is set, and the pods are ending",
         )
     };
@@ -80,22 +73,22 @@ fn hibernated(observed: &Observed, status: &PbxClusterStatus) -> [Verdict; 4] {
         ("Progressing", !is_stopped),
         ("Ready", is_stopped),
     ]
-    .map(|(type_, is_true)| verdict(type_, is_true, reason, message.into()))
+    .map(|(type_, is_true)| verdict(type_, is_true, &reason, message.into()))
 }
 
 struct Verdict {
     type_: &'static str,
     /// `None`: not known.
     is_true: Option<bool>,
-    reason: String,
+    reason: Reason,
     message: String,
 }
 
-fn verdict(type_: &'static str, is_true: bool, reason: &str, message: String) -> Verdict {
+fn verdict(type_: &'static str, is_true: bool, reason: &Reason, message: String) -> Verdict {
     Verdict {
         type_,
         is_true: Some(is_true),
-        reason: reason.into(),
+        reason: reason.clone(),
         message,
     }
 }
@@ -120,7 +113,7 @@ fn condition(
         last_transition_time: old.map_or(Time(now), |old| old.last_transition_time.clone()),
         message: verdict.message,
         observed_generation: status.observed_generation,
-        reason: verdict.reason,
+        reason: verdict.reason.into(),
         status: status_text.into(),
         type_: verdict.type_.into(),
     }
@@ -138,11 +131,11 @@ fn available(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
     }
     if status.failover_history.is_empty() {
         let message = "no node has become active yet: the pods are starting".into();
-        return verdict("Available", false, "Starting", message);
+        return verdict("Available", false, &Reason::Starting, message);
     }
     let details: Vec<String> = status.nodes.iter().map(describe_node).collect();
     let message = format!("no node is active: {}", details.join(", "));
-    verdict("Available", false, "NoActive", message)
+    verdict("Available", false, &Reason::NoActive, message)
 }
 
 /// The verdict when a node is active: whether phones reach it, and the evidence.
@@ -163,39 +156,29 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
         };
     }
     if !observed.has_traffic(Some(active)) {
-        let traffic_problem =
-            node_problem(observed, active).filter(|problem| problem.reason == TRAFFIC_FAILED);
+        let traffic_problem = find_problem(observed, active, |it| *it == Reason::TrafficFailed);
         let problem = traffic_problem.unwrap_or_else(|| no_traffic(observed, active));
         return verdict("Available", false, &problem.reason, problem.message);
     }
-    // Not `node_problem`, in which a fault of the container `commands` would hide it.
-    let reported = observed
-        .connected(active)
-        .and_then(|report| report.problem.as_ref());
-    if let Some(problem) = reported.filter(|problem| problem.reason == ADDRESS_ELSEWHERE) {
-        return verdict("Available", false, &problem.reason, problem.message.clone());
+    let find = |test: fn(&Reason) -> bool| {
+        find_problem(observed, active, test).filter(|_| !observed.is_unreachable(active))
+    };
+    let detail = observed.connected(active).map(|report| &*report.detail);
+    let answers_no_sip = matches!(
+        detail,
+        Some("NoSip" | "Restarting" | "ShuttingDown" | "Stalled")
+    );
+    let outage = find(Reason::is_fault).filter(|_| answers_no_sip);
+    if let Some(problem) = outage.or_else(|| find(|it| it.row().severity == Severity::Outage)) {
+        return verdict("Available", false, &problem.reason, problem.message);
     }
-    let own_problem =
-        serious_problem(observed, active).filter(|_| !observed.is_unreachable(active));
-    if let Some(problem) = own_problem {
-        let detail = observed.connected(active).map(|report| &*report.detail);
-        // The node is active but does not answer SIP.
-        if matches!(
-            detail,
-            Some("NoSip" | "Restarting" | "ShuttingDown" | "Stalled")
-        ) || [TRAFFIC_MISSING, DATABASE_UNREACHABLE, ASTERISK_STALLED]
-            .contains(&&*problem.reason)
-        {
-            return verdict("Available", false, &problem.reason, problem.message);
-        }
-        if [SIP_MISSING, FAULT_FOLLOWS, TRAFFIC_PENDING, CANNOT_WRITE].contains(&&*problem.reason) {
-            let message = format!("{active} serves; {}", problem.message);
-            return verdict("Available", true, &problem.reason, message);
-        }
+    if let Some(problem) = find(|it| it.row().severity == Severity::Degraded) {
+        let message = format!("{active} serves; {}", problem.message);
+        return verdict("Available", true, &problem.reason, message);
     }
     let message = format!("{active} serves");
     match node_problem(observed, active).filter(|_| observed.is_unreachable(active)) {
-        None => verdict("Available", true, "NodeServes", message),
+        None => verdict("Available", true, &Reason::NodeServes, message),
         Some(problem) if is_confirmed_by_peer => {
             let message = format!("{message}, as the others tell; {}", problem.message);
             verdict("Available", true, &problem.reason, message)
@@ -212,7 +195,7 @@ fn no_traffic(observed: &Observed, active: &str) -> Problem {
     let destination = observed.traffic_target();
     let destination = destination.map_or("to nobody".to_owned(), |other| format!("to {other}"));
     Problem {
-        reason: TRAFFIC_FAILED.into(),
+        reason: Reason::TrafficFailed,
         message: format!(
             "{active} is active, and the traffic goes {destination}: it has not written the EndpointSlice {slice}; open the way from {active} to the API server"
         ),
@@ -228,7 +211,7 @@ fn redundant(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
     let ready = ready_standbys(observed, status.active.as_deref(), status.epoch);
     if status.active.is_some() && ready > 0 {
         if let Some(message) = placement::single_point_of_failure(observed) {
-            return verdict("Redundant", false, "OneMachine", message);
+            return verdict("Redundant", false, &Reason::OneMachine, message);
         }
         let successors = standbys
             .iter()
@@ -237,32 +220,40 @@ fn redundant(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
         let failing = failing.filter_map(failing_commands);
         let failing: Vec<&str> = failing.map(|problem| &*problem.message).collect();
         if failing.len() >= ready {
-            return verdict("Redundant", false, COMMAND_FAILED, failing.join("; "));
+            return verdict(
+                "Redundant",
+                false,
+                &Reason::CommandFailed,
+                failing.join("; "),
+            );
         }
         let outdated: Vec<String> = successors
             .filter(|report| report.ready)
             .filter_map(|report| why_behind(&report.node, &report.copies))
             .collect();
         if outdated.len() >= ready {
-            return verdict("Redundant", false, COPY_BEHIND, outdated.join("; "));
+            return verdict("Redundant", false, &Reason::CopyBehind, outdated.join("; "));
         }
         let message = format!("{ready} of {} standbys could take over", standbys.len());
         if let Some(remark) = timing_problem(observed).or_else(|| blocked_path(observed)) {
             let message = format!("{message}; {}", remark.message);
             return verdict("Redundant", true, &remark.reason, message);
         }
-        return verdict("Redundant", true, "StandbyReady", message);
+        return verdict("Redundant", true, &Reason::StandbyReady, message);
     }
     let alive = standbys.iter().any(|node| node.state != NodeState::Dead);
     let problems = standbys
         .iter()
         .map(|node| path_or_node_problem(observed, node));
     let problems: Vec<Option<Problem>> = problems.collect();
-    let path_problem = problems.iter().flatten().find(|one| is_path_problem(one));
+    let path_problem = problems
+        .iter()
+        .flatten()
+        .find(|one| one.reason.has(Mark::BlockedPath));
     let reason = match path_problem {
         Some(problem) => &problem.reason,
-        None if alive => "StandbyNotReady",
-        None => "StandbyMissing",
+        None if alive => &Reason::StandbyNotReady,
+        None => &Reason::StandbyMissing,
     };
     let messages = standbys.iter().zip(&problems);
     let messages = messages.map(|(node, problem)| match problem {
@@ -289,16 +280,6 @@ fn blocked_path(observed: &Observed) -> Option<Problem> {
     network_paths::all_blocked_heartbeats(observed).or(unreachable)
 }
 
-fn is_path_problem(problem: &Problem) -> bool {
-    [
-        HEARTBEATS_BLOCKED,
-        HEARS_NOBODY,
-        SIDECAR_UNREACHABLE,
-        network_paths::REPORT_UNREADABLE,
-    ]
-    .contains(&problem.reason.as_str())
-}
-
 fn progressing(observed: &Observed, status: &PbxClusterStatus, rollout: &Rollout) -> Verdict {
     if let Some(problem) = &observed.objects.problem {
         let message = problem.message.clone();
@@ -314,7 +295,7 @@ fn progressing(observed: &Observed, status: &PbxClusterStatus, rollout: &Rollout
     }
     let scale_down = observed.data.scale_down_wait.clone();
     if let Some(message) = scale_down.or_else(|| seats::count::waiting_message(observed)) {
-        return verdict("Progressing", true, "Resizing", message);
+        return verdict("Progressing", true, &Reason::Resizing, message);
     }
     match rollout {
         Rollout::Complete => {
@@ -325,24 +306,29 @@ fn progressing(observed: &Observed, status: &PbxClusterStatus, rollout: &Rollout
                 return verdict("Progressing", true, &growth.reason, growth.message.clone());
             }
             let message = "all pods have the present configuration".into();
-            verdict("Progressing", false, "Complete", message)
+            verdict("Progressing", false, &Reason::Complete, message)
         }
         Rollout::Creating { message } => {
             // The last step of a rollout or a resize is the wait for a new pod.
             let before = observed.status.conditions.iter();
             let mut reasons = before.filter(|one| one.type_ == "Progressing");
-            let ongoing = reasons.find(|one| ["Rolling", "Resizing"].contains(&&*one.reason));
-            let reason = ongoing.map_or("Creating", |one| &one.reason);
-            verdict("Progressing", true, reason, message.clone())
+            let ongoing = reasons.next().map(|one| Reason::named(&one.reason));
+            let ongoing = ongoing.filter(|it| matches!(it, Reason::Rolling | Reason::Resizing));
+            verdict(
+                "Progressing",
+                true,
+                &ongoing.unwrap_or(Reason::Creating),
+                message.clone(),
+            )
         }
         Rollout::Rolling { message }
         | Rollout::Replace { message, .. }
         | Rollout::Switchover { message, .. } => {
-            verdict("Progressing", true, "Rolling", message.clone())
+            verdict("Progressing", true, &Reason::Rolling, message.clone())
         }
         Rollout::Held { reason, message } => verdict("Progressing", false, reason, message.clone()),
         Rollout::Stuck { message } => {
-            verdict("Progressing", false, "RolloutStuck", message.clone())
+            verdict("Progressing", false, &Reason::RolloutStuck, message.clone())
         }
     }
 }
@@ -352,7 +338,7 @@ fn key_rotated(observed: &Observed) -> Option<Verdict> {
     let is_done = rotation == Rotation::Done;
     let message = rotation.message(&observed.name);
     let (type_, reason) = (key_rotation::CONDITION, rotation.reason());
-    Some(verdict(type_, is_done, reason, message))
+    Some(verdict(type_, is_done, &reason, message))
 }
 
 fn any_problem(observed: &Observed) -> Option<Problem> {
@@ -374,47 +360,22 @@ fn standby_problem(observed: &Observed, name: &str) -> Option<Problem> {
 }
 
 fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
-    let harmless_reasons = [
-        LINK_TOO_SLOW,
-        TIMINGS_DIFFER,
-        CONFIG_IGNORED,
-        CONFIG_NOT_KEPT,
-        CONFIG_OVERWRITTEN,
-        PIN_NOT_APPLIED,
-        ASTERISK_INCOMPLETE,
-        COPY_BEHIND,
-        CALLS_BEHIND,
-        CALL_RECORDS_FAILED,
-        CALL_RECORDS_LARGE,
-        DATABASE_DEGRADED,
-        PATH_REFUSED,
-        ROUTE_EXPIRES_LATE,
-        COMMAND_FAILED,
-    ];
-    node_problem(observed, name)
-        .filter(|problem| !harmless_reasons.contains(&problem.reason.as_str()))
+    find_problem(observed, name, Reason::is_fault)
 }
 
 /// The pods are up to date, but the user's new files are not fully applied. The cause is preferred to the bare fact that the active waits.
 fn config_problem(observed: &Observed) -> Option<Problem> {
     observed
         .node_names()
-        .filter_map(|name| node_problem(observed, &name))
-        .filter(|problem| problem.reason.starts_with("Config"))
-        .min_by_key(|problem| match problem.reason.as_str() {
-            CONFIG_NOT_KEPT => 3,
-            CONFIG_IGNORED | CONFIG_OVERWRITTEN => 2,
-            "ConfigWaiting" => 1,
-            _ => 0,
-        })
+        .filter_map(|name| find_problem(observed, &name, |it| it.is_about(Subject::Files)))
+        .min_by_key(|problem| problem.reason.clone())
 }
 
 /// In an otherwise redundant cluster: a link that is too slow for the timings, which may cause false alarms, or timings that differ.
 fn timing_problem(observed: &Observed) -> Option<Problem> {
     observed
         .node_names()
-        .filter_map(|name| node_problem(observed, &name))
-        .find(|problem| [LINK_TOO_SLOW, TIMINGS_DIFFER].contains(&problem.reason.as_str()))
+        .find_map(|name| find_problem(observed, &name, |it| it.has(Mark::Timings)))
 }
 
 fn describe_node(node: &NodeStatus) -> String {

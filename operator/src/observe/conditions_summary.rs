@@ -5,38 +5,16 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::PbxClusterStatus;
-use pbx_crds::data_holders::{CLAIM_DELETED, DATA_AWAY, DATA_LOST, NO_VOLUMES};
+use pbx_crds::Reason;
+use pbx_crds::reason::{Mark, Severity, Subject};
 
 use super::{Verdict, describe_node, verdict};
 use crate::facts::Observed;
-use crate::observe::backups;
 use crate::observe::readiness::{node_problem, ready_standbys};
 use crate::observe::seats::predecessor::seat_taken_problem;
 
 /// How long a pod may take to become ready, for a new machine and its images. A Deployment's default `progressDeadlineSeconds`.
 pub const PROGRESS_DEADLINE: SignedDuration = SignedDuration::from_mins(10);
-/// Reasons of Progressing that last until a person acts. Faults in Asterisk's files are not among them: their repair changes no generation, so a
-/// tool would read the old Stalled and give up on the repair.
-const STALLING_REASONS: [&str; 5] = [
-    "InvalidSpec",
-    "ServiceFixed",
-    "ServiceRefused",
-    "VolumeFixed",
-    "VolumeNotGrown",
-];
-/// Reasons of Progressing by which the active does not use the user's files.
-const FILES_NOT_IN_USE: [&str; 3] = ["ConfigInvalid", "ConfigRejected", "ConfigWaiting"];
-/// Reasons of Progressing by which a rollout waits for a person.
-const HELD_REASONS: [&str; 2] = ["RolloutPaused", "ApprovalNeeded"];
-const READY: &str = "AllNodesReady";
-/// The reasons by which nothing needs attention.
-const GOOD_REASONS: [&str; 5] = [
-    READY,
-    "NodeServes",
-    "StandbyReady",
-    "Complete",
-    "OldKeyRefused",
-];
 
 /// Ready; while that is False, also either Reconciling or Stalled.
 pub(super) fn verdicts(
@@ -47,7 +25,7 @@ pub(super) fn verdicts(
 ) -> Vec<Verdict> {
     let Some((reason, message)) = why_not_ready(observed, status, basic) else {
         let message = "a node serves, and all others could take over".into();
-        return vec![verdict("Ready", true, READY, message)];
+        return vec![verdict("Ready", true, &Reason::AllNodesReady, message)];
     };
     let [_, _, progressing] = basic;
     let abnormal = if is_stalled(observed, progressing, now) {
@@ -64,14 +42,14 @@ fn why_not_ready(
     observed: &Observed,
     status: &PbxClusterStatus,
     [available, redundant, progressing]: &[Verdict; 3],
-) -> Option<(String, String)> {
+) -> Option<(Reason, String)> {
     let of = |verdict: &Verdict| Some((verdict.reason.clone(), verdict.message.clone()));
     if available.is_true != Some(true) {
         return of(available);
     }
     let is_blocked = observed.objects.problem.is_some()
         || observed.refused.is_some()
-        || FILES_NOT_IN_USE.contains(&progressing.reason.as_str());
+        || progressing.reason.has(Mark::FilesNotInUse);
     if is_blocked {
         return of(progressing);
     }
@@ -82,9 +60,11 @@ fn why_not_ready(
         return Some((problem.reason, problem.message));
     }
     // While only an upgrade of pbx-ha is held, the pods are as the spec asks.
-    let is_spec_held =
-        HELD_REASONS.contains(&progressing.reason.as_str()) && !observed.template.is_upgrade;
-    if is_spec_held || progressing.is_true == Some(true) || progressing.reason == "RolloutStuck" {
+    let is_spec_held = progressing.reason.has(Mark::HoldsRollout) && !observed.template.is_upgrade;
+    if is_spec_held
+        || progressing.is_true == Some(true)
+        || progressing.reason == Reason::RolloutStuck
+    {
         return of(progressing);
     }
     // Not Redundant itself: that is True with one standby of several, and False for good on a Kubernetes of one machine.
@@ -96,13 +76,13 @@ fn why_not_ready(
         return of(redundant);
     }
     let nodes: Vec<String> = status.nodes.iter().map(describe_node).collect();
-    Some(("StandbyNotReady".into(), nodes.join(", ")))
+    Some((Reason::StandbyNotReady, nodes.join(", ")))
 }
 
 fn is_stalled(observed: &Observed, progressing: &Verdict, now: Timestamp) -> bool {
     let mut never_ready = observed.pods.values().filter(|pod| pod.was_never_ready);
-    STALLING_REASONS.contains(&progressing.reason.as_str())
-        || (progressing.reason == "RolloutStuck"
+    progressing.reason.has(Mark::Stalls)
+        || (progressing.reason == Reason::RolloutStuck
             && never_ready.any(|pod| now >= pod.created_at + PROGRESS_DEADLINE))
 }
 
@@ -110,7 +90,9 @@ fn is_stalled(observed: &Observed, progressing: &Verdict, now: Timestamp) -> boo
 pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String> {
     let conditions = status.conditions.iter();
     let ready_first = conditions.clone().filter(|one| one.type_ == "Ready");
-    let of_conditions = ready_first.chain(conditions).map(|one| one.reason.clone());
+    let of_conditions = ready_first
+        .chain(conditions)
+        .map(|one| Reason::named(&one.reason));
     let of_nodes = observed
         .node_names()
         .filter_map(|name| Some(node_problem(observed, &name)?.reason));
@@ -120,21 +102,22 @@ pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String>
         .iter()
         .filter(|one| one.type_ == "Available");
     let is_outage = !observed.data.is_hibernated && available.any(|one| one.status != "True");
-    let rank = |reason: &String| match reason.as_str() {
+    let rank = |reason: &Reason| match reason {
         // The usual remedy of the fault beside them may destroy the data.
-        DATA_AWAY | CLAIM_DELETED if !is_outage => 0,
+        Reason::DataAway | Reason::ClaimDeleted if !is_outage => 0,
         // A past loss must not hide a present fault for a day.
-        DATA_LOST => 2,
-        other if backups::WARNINGS.contains(&other) => 3,
+        Reason::DataLost => 2,
+        other if other.is_about(Subject::Backups) && other.has(Mark::OwnCondition) => 3,
         // It can stand for months.
-        NO_VOLUMES => 4,
+        Reason::NoVolumes => 4,
         _ => 1,
     };
     of_conditions
-        .filter(|reason| !GOOD_REASONS.contains(&reason.as_str()))
+        .filter(|reason| reason.row().severity != Severity::Good)
         .chain(of_nodes)
         .chain(of_data.map(|problem| problem.reason.clone()))
         .min_by_key(rank)
+        .map(String::from)
 }
 
 #[cfg(test)]

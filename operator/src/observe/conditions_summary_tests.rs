@@ -25,7 +25,7 @@ fn judged(observed: &Observed) -> String {
 
 fn a_problem(reason: &str) -> Problem {
     Problem {
-        reason: reason.into(),
+        reason: pbx_crds::Reason::named(reason),
         message: "what to do".into(),
     }
 }

@@ -81,7 +81,7 @@ fn a_standbys_own_problem_is_the_reason_before_there_is_proof() {
     let report = &mut report_mut(&mut observed, "office-1").report;
     report.ready = false;
     report.problem = Some(Problem {
-        reason: "HeartbeatsBlocked".into(),
+        reason: pbx_crds::Reason::HeartbeatsBlocked,
         message: "office-1 does not hear office-0".into(),
     });
     let (status, _) = status_of(&observed, now());
@@ -148,13 +148,13 @@ fn unreachable_active_is_available_while_a_peer_confirms_it() {
 #[test]
 fn failing_commands_cost_redundancy_and_an_address_elsewhere_availability() {
     for (node, reason, expected) in [
-        ("office-0", ADDRESS_ELSEWHERE, ["False", "True"]),
-        ("office-0", COMMAND_FAILED, ["True", "True"]),
-        ("office-1", COMMAND_FAILED, ["True", "False"]),
+        ("office-0", "AddressElsewhere", ["False", "True"]),
+        ("office-0", "CommandFailed", ["True", "True"]),
+        ("office-1", "CommandFailed", ["True", "False"]),
     ] {
         let mut observed = observed();
         report_mut(&mut observed, node).report.problem = Some(Problem {
-            reason: reason.into(),
+            reason: pbx_crds::Reason::named(reason),
             message: "refused".into(),
         });
         let (status, _) = status_of(&observed, now());
@@ -190,7 +190,7 @@ fn an_active_that_answers_nobody_is_not_available() {
     let report = &mut report_mut(&mut observed, "office-0").report;
     report.detail = "NoSip".into();
     report.problem = Some(Problem {
-        reason: "SipSilent".into(),
+        reason: pbx_crds::Reason::SipSilent,
         message: "Asterisk on office-0 answers no SIP".into(),
     });
     let (status, _) = status_of(&observed, now());
@@ -202,13 +202,13 @@ fn an_active_that_answers_nobody_is_not_available() {
     let report = &mut report_mut(&mut observed, "office-0").report;
     report.detail = "Serving".into();
     report.problem = Some(Problem {
-        reason: SIP_MISSING.into(),
+        reason: pbx_crds::Reason::SipMissing,
         message: "Asterisk on office-0 does not answer at the transports tls".into(),
     });
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition_state(&status, "Available"),
-        status_and_reason("True", SIP_MISSING)
+        status_and_reason("True", "SipMissing")
     );
     assert!(message(&status, "Available").contains("office-0 serves; Asterisk"));
 }
@@ -249,7 +249,7 @@ fn standby_with_an_outdated_replica_is_not_redundant() {
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition_state(&status, "Redundant"),
-        ("False".into(), COPY_BEHIND.into())
+        ("False".into(), "CopyBehind".into())
     );
     assert_eq!(
         message(&status, "Redundant"),

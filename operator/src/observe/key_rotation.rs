@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use pbx_crds::Reason;
 use pbx_crds::names;
 
 use crate::facts::Observed;
@@ -42,10 +43,10 @@ pub fn rotation(observed: &Observed) -> Option<Rotation> {
 
 impl Rotation {
     /// The condition's stable reason.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Self::Done => "OldKeyRefused",
-            Self::WaitsFor(_) => "WaitsForNodes",
+            Self::Done => Reason::OldKeyRefused,
+            Self::WaitsFor(_) => Reason::WaitsForNodes,
         }
     }
 

@@ -7,16 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
+use pbx_crds::Reason;
 use pbx_crds::names::{HEARTBEAT_PORT, HTTP_PORT};
-use pbx_crds::report::{HEARTBEATS_BLOCKED, Problem, SIDECAR_UNREACHABLE};
+use pbx_crds::report::Problem;
 
 use crate::facts::{NetworkPath, Observed};
 
 /// Messages and attempts in flight when the suspicion arose prove nothing; a connection attempt takes up to two seconds.
 const EVIDENCE_DELAY: SignedDuration = SignedDuration::from_secs(2);
-
-/// Problem reason: a live sidecar answers the operator, but not with a report that it can parse.
-pub const REPORT_UNREADABLE: &str = "ReportUnreadable";
 
 /// Suspected paths, and the evidence about them.
 #[derive(Clone, Debug, Default)]
@@ -160,7 +158,7 @@ pub fn problem_of(observed: &Observed, name: &str) -> Option<Problem> {
             && node == name
         {
             return Some(Problem {
-                reason: REPORT_UNREADABLE.into(),
+                reason: Reason::ReportUnreadable,
                 message: format!(
                     "{name} answers on TCP {HTTP_PORT}, but operator {} cannot read its report ({error}): upgrade the operator to the sidecar's release, or check that no proxy or other program answers on that port",
                     env!("CARGO_PKG_VERSION")
@@ -170,7 +168,7 @@ pub fn problem_of(observed: &Observed, name: &str) -> Option<Problem> {
     }
     if observed.is_unreachable(name) {
         return Some(Problem {
-            reason: SIDECAR_UNREACHABLE.into(),
+            reason: Reason::SidecarUnreachable,
             message: format!(
                 "the operator cannot reach TCP {HTTP_PORT} of {name}: open it between the operator's pod and {name}"
             ),
@@ -203,7 +201,7 @@ fn heartbeats(observed: &Observed, is_included: impl Fn(&str, &str) -> bool) -> 
         })
         .collect();
     (!cuts.is_empty()).then(|| Problem {
-        reason: HEARTBEATS_BLOCKED.into(),
+        reason: Reason::HeartbeatsBlocked,
         message: format!(
             "{}: open UDP {HEARTBEAT_PORT} between the pods",
             cuts.join(", ")

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use kube::Client;
 use kube::api::{Api, ListParams};
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
 use tokio::time::{Instant, timeout};
@@ -115,7 +116,7 @@ fn refusal(events: &[Event], pod: &str, since: Timestamp) -> Option<Problem> {
     let why = text.split_once(" error: ").map_or(text, |(_, why)| why);
     let why: String = why.chars().take(600).collect();
     Some(Problem {
-        reason: "PodRefused".into(),
+        reason: Reason::PodRefused,
         message: format!(
             "Kubernetes refuses pod {pod}: {why}. Change what refuses it, or what the pods ask for in spec.asterisk: resources, sidecarResources, seedResources, priorityClassName"
         ),

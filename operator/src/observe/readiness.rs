@@ -1,24 +1,41 @@
 //! Which nodes could take over, and what is wrong with one that could not. Pure.
 
-use pbx_crds::address_commands::COMMAND_FAILED;
-use pbx_crds::copies::DATA_REASONS;
+use pbx_crds::Reason;
+use pbx_crds::reason::Subject;
 use pbx_crds::report::{Problem, Report, ReportedRole};
 
 use super::network_paths;
 use crate::facts::Observed;
 
-/// The problem of node `name`, from its pod, its sidecar's report, or a blocked network path. Problems of its data are listed apart: they explain
+/// The problems of node `name`: of its pod, of its sidecar's report, and of a blocked network path. Problems of its data are listed apart: they explain
 /// no unready node.
-pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
+pub fn node_problems(observed: &Observed, name: &str) -> Vec<Problem> {
     let (pod, _) = observed.node(name);
     let of_pod = pod.and_then(|pod| pod.problem.clone());
-    let reported = observed
-        .connected(name)
-        .and_then(|report| report.problem.clone())
-        .filter(|problem| !DATA_REASONS.contains(&problem.reason.as_str()));
-    of_pod
-        .or(reported)
-        .or_else(|| network_paths::problem_of(observed, name))
+    let reported = observed.connected(name).map(Report::all_problems);
+    let mut problems = Vec::from_iter(of_pod);
+    problems
+        .extend((reported.into_iter().flatten()).filter(|it| !it.reason.is_about(Subject::Data)));
+    // A pod that cannot start is not reached either.
+    if problems.is_empty() {
+        problems.extend(network_paths::problem_of(observed, name));
+    }
+    problems
+}
+
+/// The first of [`node_problems`] whose reason passes the test.
+pub fn find_problem(
+    observed: &Observed,
+    name: &str,
+    test: impl Fn(&Reason) -> bool,
+) -> Option<Problem> {
+    let mut problems = node_problems(observed, name).into_iter();
+    problems.find(|it| test(&it.reason))
+}
+
+/// The first of [`node_problems`].
+pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
+    find_problem(observed, name, |_| true)
 }
 
 /// How many standbys could take over now. The former active's last report, from the previous epoch, does not count: it was ready
@@ -50,9 +67,9 @@ fn is_ready_to_peers(observed: &Observed, name: &str) -> bool {
 
 /// The problem of a standby that could take the role, but probably not the address.
 pub(super) fn failing_commands(report: &Report) -> Option<&Problem> {
-    let problem = report.problem.as_ref();
-    problem
-        .filter(|problem| report.role == ReportedRole::Standby && problem.reason == COMMAND_FAILED)
+    report
+        .problem_of(&Reason::CommandFailed)
+        .filter(|_| report.role == ReportedRole::Standby)
 }
 
 pub(super) fn is_successor(report: &Report) -> bool {

@@ -29,7 +29,7 @@ fn assert_ends(reason: &str, cause: impl FnOnce(&mut Observed)) {
 
 fn problem(reason: &str) -> Problem {
     Problem {
-        reason: reason.into(),
+        reason: pbx_crds::Reason::named(reason),
         message: "the cause".into(),
     }
 }

@@ -101,7 +101,7 @@ mod tests {
     fn problem_that_the_stored_status_shows_is_announced_again_only_when_it_returns() {
         let mut observed = observed();
         observed.objects.problem = Some(pbx_crds::report::Problem {
-            reason: "ConfigMapMissing".into(),
+            reason: pbx_crds::Reason::ConfigMapMissing,
             message: "ConfigMap default/a does not exist".into(),
         });
         observed.status = status_of(&observed, testing::now()).0;

@@ -1,6 +1,6 @@
 //! The status by situation.
 
-use pbx_crds::report::{CONFIG_IGNORED, LINK_TOO_SLOW, Problem, ReportedRole};
+use pbx_crds::report::{Problem, ReportedRole};
 use pbx_crds::status::NodeState;
 
 use super::*;
@@ -70,7 +70,7 @@ fn pods_that_kubernetes_refuses_are_not_starting() {
     observed.status = PbxClusterStatus::default();
     observed.pods.clear();
     observed.refused = Some(Problem {
-        reason: "PodRefused".into(),
+        reason: pbx_crds::Reason::PodRefused,
         message: "exceeded quota".into(),
     });
     let (status, _) = status_of(&observed, now());
@@ -91,7 +91,7 @@ fn pods_that_kubernetes_refuses_are_not_starting() {
 fn slow_link_is_reported_without_losing_redundancy() {
     let mut observed = observed();
     let slow = Problem {
-        reason: LINK_TOO_SLOW.into(),
+        reason: pbx_crds::Reason::LinkTooSlow,
         message: "link office-0 of office-1 is slow".into(),
     };
     report_mut(&mut observed, "office-1").report.problem = Some(slow.clone());
@@ -121,14 +121,14 @@ fn slow_link_is_reported_without_losing_redundancy() {
 fn ignored_config_is_reported_but_is_no_reason_for_an_unready_standby() {
     let mut observed = observed();
     report_mut(&mut observed, "office-1").report.problem = Some(Problem {
-        reason: CONFIG_IGNORED.into(),
+        reason: pbx_crds::Reason::ConfigIgnored,
         message: "astmoddir of asterisk.conf is not taken over".into(),
     });
     let (status, _) = status_of(&observed, now());
     assert_eq!(condition(&status, "Redundant").0, "True");
     assert_eq!(
         condition(&status, "Progressing"),
-        status_and_reason("False", CONFIG_IGNORED)
+        status_and_reason("False", "ConfigIgnored")
     );
     report_mut(&mut observed, "office-1").report.ready = false;
     let (status, _) = status_of(&observed, now());
@@ -385,7 +385,7 @@ fn a_replaced_pod_starts_though_the_old_one_was_heard() {
 #[test]
 fn the_obstacle_to_starting_is_the_reason() {
     let problem = |reason: &str| Problem {
-        reason: reason.into(),
+        reason: pbx_crds::Reason::named(reason),
         message: "create it".into(),
     };
     let mut observed = observed();

@@ -19,8 +19,8 @@ use pbx_backup_store::listing::Listing;
 use pbx_backup_store::name::IDENTITY_LENGTH;
 use pbx_backup_store::series::Archive;
 use pbx_backup_store::{Store, StoreError};
+use pbx_crds::Reason;
 use pbx_crds::backups::{BackupProblem, BackupsSpec, BackupsStatus, CLAIM_MOUNTS, SECRET_MOUNTS};
-use pbx_crds::copies::DATA_MAY_BE_OLD;
 use pbx_crds::report::Report;
 use pbx_replication::backup::{BackupError, Backups, RestoreError};
 use pbx_support::role::RoleState;
@@ -142,7 +142,7 @@ type Reply<T> = oneshot::Sender<Result<T, Failure>>;
 enum Request {
     Make(Reply<Made>),
     /// With the problem's reason.
-    Acknowledge(&'static str, Reply<()>),
+    Acknowledge(Reason, Reply<()>),
 }
 
 /// A backup that has reached the store.
@@ -227,7 +227,7 @@ impl StoredBackups {
     }
 
     /// Ends the warning with this reason.
-    pub async fn acknowledge(&self, reason: &'static str) -> Result<(), Failure> {
+    pub async fn acknowledge(&self, reason: Reason) -> Result<(), Failure> {
         self.ask(|reply| Request::Acknowledge(reason, reply)).await
     }
 
@@ -253,7 +253,7 @@ impl StoredBackups {
 /// What an active knows to be missing from its data, and so from its archives.
 pub fn why_data_may_be_old(report: &Report) -> Option<String> {
     let mut of_data = report.data_problems.iter();
-    let doubt = of_data.find(|it| it.reason == DATA_MAY_BE_OLD)?;
+    let doubt = of_data.find(|it| it.reason == Reason::DataMayBeOld)?;
     Some(format!("{}: {}", doubt.name, doubt.message))
 }
 
@@ -261,11 +261,8 @@ fn spec_of(settings: Option<&BackupSettings>) -> Option<&BackupsSpec> {
     settings?.spec.as_ref()
 }
 
-fn problem(reason: &str, message: String) -> BackupProblem {
-    BackupProblem {
-        reason: reason.into(),
-        message,
-    }
+fn problem(reason: Reason, message: String) -> BackupProblem {
+    BackupProblem { reason, message }
 }
 
 impl Inputs {

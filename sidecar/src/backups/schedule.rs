@@ -14,10 +14,8 @@ use pbx_backup_store::listing::Listing;
 use pbx_backup_store::name::ArchiveName;
 use pbx_backup_store::schedule::{self, Schedule};
 use pbx_backup_store::series::{self, Series};
-use pbx_crds::backups::{
-    BACKUP_DAMAGED, BACKUP_SCHEDULE, BACKUP_SHRUNK, BackupsSpec, BackupsStatus,
-    RESTORING_RECORDINGS,
-};
+use pbx_crds::Reason;
+use pbx_crds::backups::{BackupsSpec, BackupsStatus};
 use pbx_crds::copies::CopyStatus;
 use pbx_crds::error_chain::chain;
 use pbx_replication::backup::{
@@ -505,22 +503,22 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
-    async fn acknowledge(&self, reason: &str) -> Result<(), Failure> {
-        tracing::info!(reason, "audit: a warning about backups is acknowledged");
-        if reason == RESTORING_RECORDINGS {
+    async fn acknowledge(&self, reason: Reason) -> Result<(), Failure> {
+        tracing::info!(%reason, "audit: a warning about backups is acknowledged");
+        if reason == Reason::RestoringRecordings {
             return self.end_restoring(None).await;
         }
         let Listed { own, lineage, .. } = self.list().await?;
-        if reason == BACKUP_DAMAGED && lineage.unrestored.is_some() {
+        if reason == Reason::BackupDamaged && lineage.unrestored.is_some() {
             self.end_restoring(None).await?;
         }
         let mut catalog = own.catalog.clone();
         match reason {
-            BACKUP_SHRUNK => catalog = own.catalog_without_kept(),
-            BACKUP_DAMAGED => catalog
+            Reason::BackupShrunk => catalog = own.catalog_without_kept(),
+            Reason::BackupDamaged => catalog
                 .acknowledged
                 .extend(own.damaged().map(series::Archive::name)),
-            BACKUP_SCHEDULE => catalog.acknowledged.extend(self.spec.schedule.clone()),
+            Reason::BackupSchedule => catalog.acknowledged.extend(self.spec.schedule.clone()),
             _ => {}
         }
         let write = move |store: &Store| store.write_catalog(&own.cluster, &own.identity, &catalog);

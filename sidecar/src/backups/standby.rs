@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use pbx_crds::backups::{BACKUP_FAILED, BackupsSpec, BackupsStatus};
+use pbx_crds::Reason;
+use pbx_crds::backups::{BackupsSpec, BackupsStatus};
 use pbx_crds::error_chain::chain;
 use pbx_support::watch::Latest as _;
 use tokio::time::{Instant, sleep};
@@ -42,7 +43,11 @@ pub(super) async fn watch(inputs: &Inputs, threads: &Threads, spec: &BackupsSpec
         let own = failure.as_ref();
         let own = own.map(|why| format!("{node} could make no backup if it became active: {why}"));
         inputs.publish(Some(BackupsStatus {
-            problems: Vec::from_iter(of_active.or(own).map(|it| problem(BACKUP_FAILED, it))),
+            problems: Vec::from_iter(
+                of_active
+                    .or(own)
+                    .map(|it| problem(Reason::BackupFailed, it)),
+            ),
             ..BackupsStatus::default()
         }));
     }

@@ -11,10 +11,8 @@ use pbx_api::{NodeView, View};
 use pbx_backup_store::Store;
 use pbx_backup_store::listing::{Choice, Listing};
 use pbx_backup_store::series::{Archive, Condition, Series};
-use pbx_crds::backups::{
-    AWAITING_BACKUP, BackupsSpec, BackupsStatus, RESTORING_BACKUP, STARTED_FROM_BACKUP,
-    StartFromSpec,
-};
+use pbx_crds::Reason;
+use pbx_crds::backups::{BackupsSpec, BackupsStatus, StartFromSpec};
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::VOTER;
 use pbx_replication::backup::{Part, RestoreReport};
@@ -84,7 +82,7 @@ pub async fn run(inputs: Arc<Inputs>) {
     if has_warning {
         inputs.data.end_start().await;
     }
-    release(warning.map(|it| problem(STARTED_FROM_BACKUP, it)));
+    release(warning.map(|it| problem(Reason::StartedFromBackup, it)));
     if !has_warning {
         return inputs.data.end_start().await;
     }
@@ -149,7 +147,7 @@ async fn is_new(inputs: &Inputs) -> bool {
     inputs.data.was_start_interrupted().await || !(has_versions || inputs.data.has_own_data().await)
 }
 
-fn report(inputs: &Inputs, reason: &str, message: &str) {
+fn report(inputs: &Inputs, reason: Reason, message: &str) {
     let message = format!("{} {message}", inputs.config.node);
     inputs.update(|state| state.start = Some(problem(reason, message)));
 }
@@ -165,7 +163,7 @@ async fn restore(
         sleep(POLL_INTERVAL).await;
     }
     let waits = format!("is new, and serves when a backup is restored: {STOP_THE_ORIGINAL}");
-    report(inputs, RESTORING_BACKUP, &waits);
+    report(inputs, Reason::RestoringBackup, &waits);
     let mut unclear_since = Instant::now();
     loop {
         let turn = turn(&inputs.view.latest());
@@ -187,7 +185,7 @@ async fn restore(
         let message = format!(
             "does not serve before it has restored a backup: {why}. To take another, name it in backups.startFrom.archive; to start empty, remove backups.startFrom"
         );
-        report(inputs, AWAITING_BACKUP, &message);
+        report(inputs, Reason::AwaitingBackup, &message);
         sleep(pause).await;
         pause = (pause * 2).min(RETRY.1);
     }
@@ -248,7 +246,7 @@ async fn attempt(
         sleep(RETRY.0).await;
         report(
             inputs,
-            RESTORING_BACKUP,
+            Reason::RestoringBackup,
             &format!("restores {name}: {STOP_THE_ORIGINAL}"),
         );
         std::future::pending().await

@@ -6,10 +6,8 @@ use pbx_backup_store::catalog::Loss;
 use pbx_backup_store::listing::{Choice, Listing};
 use pbx_backup_store::schedule::Schedule;
 use pbx_backup_store::series::{Archive, Condition, Series};
-use pbx_crds::backups::{
-    BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_NAMESAKE, BACKUP_OVERDUE,
-    BACKUP_SCHEDULE, BACKUP_SHRUNK, BackupProblem, BackupsStatus, RESTORING_RECORDINGS,
-};
+use pbx_crds::Reason;
+use pbx_crds::backups::{BackupProblem, BackupsStatus};
 
 use super::problem;
 
@@ -47,7 +45,7 @@ impl Known {
         let failure = self.failure.as_ref();
         let problems = [
             is_overdue.then(|| self.overdue()),
-            failure.map(|why| problem(BACKUP_FAILED, format!("{node} {why}"))),
+            failure.map(|why| problem(Reason::BackupFailed, format!("{node} {why}"))),
             self.damaged(),
             self.shrunk(),
             self.incomplete(),
@@ -79,7 +77,7 @@ impl Known {
         let since = since.unwrap_or_default();
         let message =
             format!("no backup is known{since}, though the schedule asks for one: {remedy}");
-        problem(BACKUP_OVERDUE, message)
+        problem(Reason::BackupOverdue, message)
     }
 
     fn damaged(&self) -> Option<BackupProblem> {
@@ -95,8 +93,8 @@ impl Known {
         let of_start = self.unrestored.as_ref();
         let what = listed.or(of_start.map(|it| format!("{it}. Then")))?;
         Some(problem(
-            BACKUP_DAMAGED,
-            format!("{what} run `acknowledge {BACKUP_DAMAGED}`"),
+            Reason::BackupDamaged,
+            format!("{what} run `acknowledge BackupDamaged`"),
         ))
     }
 
@@ -130,9 +128,9 @@ impl Known {
             _ => String::new(),
         };
         let message = format!(
-            "{kept}. No retention removes what is named here{start}. If you need that data, run `restore --stored` with each name. Then run `acknowledge {BACKUP_SHRUNK}`"
+            "{kept}. No retention removes what is named here{start}. If you need that data, run `restore --stored` with each name. Then run `acknowledge BackupShrunk`"
         );
-        Some(problem(BACKUP_SHRUNK, message))
+        Some(problem(Reason::BackupShrunk, message))
     }
 
     fn incomplete(&self) -> Option<BackupProblem> {
@@ -142,7 +140,7 @@ impl Known {
             let gap =
                 gap.unwrap_or("data: its manifest.json and left-out.jsonl say which, and why");
             let message = format!("the last backup lacks {gap}; mend that, and run `backup --now`");
-            problem(BACKUP_INCOMPLETE, message)
+            problem(Reason::BackupIncomplete, message)
         })
     }
 
@@ -153,7 +151,7 @@ impl Known {
             "another cluster named {} has stored archives here, with the identity {other}, so startFrom could not choose: give one of the two another destination or s3.prefix, and move its archives there",
             own.cluster
         );
-        Some(problem(BACKUP_NAMESAKE, message))
+        Some(problem(Reason::BackupNamesake, message))
     }
 
     fn schedule(&self) -> Option<BackupProblem> {
@@ -161,17 +159,17 @@ impl Known {
         (!self.own()?.catalog.acknowledged.contains(text)).then(|| {
             let times: Vec<_> = times.iter().map(ToString::to_string).collect();
             let message = format!(
-                "backups.schedule \"{text}\" has more than cron's five fields, so its first is the second. It comes at {} and so on: write five fields, or run `acknowledge {BACKUP_SCHEDULE}`",
+                "backups.schedule \"{text}\" has more than cron's five fields, so its first is the second. It comes at {} and so on: write five fields, or run `acknowledge BackupSchedule`",
                 times.join(", ")
             );
-            problem(BACKUP_SCHEDULE, message)
+            problem(Reason::BackupSchedule, message)
         })
     }
 }
 
 fn restoring(name: &str) -> BackupProblem {
     let message = format!(
-        "the recordings of {name} are being restored and replicated, and no backup is made until then: keep backups.startFrom, and wait. To do without them, run `acknowledge {RESTORING_RECORDINGS}`"
+        "the recordings of {name} are being restored and replicated, and no backup is made until then: keep backups.startFrom, and wait. To do without them, run `acknowledge RestoringRecordings`"
     );
-    problem(RESTORING_RECORDINGS, message)
+    problem(Reason::RestoringRecordings, message)
 }

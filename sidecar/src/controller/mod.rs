@@ -238,6 +238,7 @@ impl Controller {
         let mut call_outcomes = self.context.channels.calls.outcomes.clone();
         let mut calls_behind = self.context.channels.calls.behind.clone();
         let mut host = self.context.channels.host.subscribe();
+        let mut problems = pbx_support::problems::subscribe();
         let mut backups = self.context.channels.data.backups.subscribe();
         loop {
             let wait = self.next_wait();
@@ -265,6 +266,7 @@ impl Controller {
                 Ok(()) = call_outcomes.changed() => self.on_call_outcomes(call_outcomes.latest_and_update()),
                 Ok(()) = calls_behind.changed() => {}
                 _ = host.changed() => {}
+                _ = problems.changed() => {}
                 _ = backups.changed() => {}
                 _ = peer_states.changed() => self.settings.adopt_pause(&self.context),
                 _ = terminate.recv() => self.on_sigterm(),

@@ -3,7 +3,7 @@
 
 use kube::ResourceExt;
 use pbx_crds::PbxCluster;
-use pbx_crds::data_holders::DATA_AWAY;
+use pbx_crds::Reason;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::names::SWITCHOVER_ANNOTATION;
 use pbx_crds::switchover::LiveSettings;
@@ -38,7 +38,7 @@ fn backup_settings(resource: &PbxCluster) -> BackupSettings {
     let status = resource.status.as_ref();
     let data = status.and_then(|it| it.data.as_ref());
     let mut conditions = status.iter().flat_map(|it| &it.conditions);
-    let is_away = conditions.any(|it| it.type_ == DATA_AWAY);
+    let is_away = conditions.any(|it| it.type_ == Reason::DataAway);
     BackupSettings {
         spec: resource.spec.backups.clone(),
         uid: resource.uid().unwrap_or_default(),

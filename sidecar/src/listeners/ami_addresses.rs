@@ -6,7 +6,8 @@ use std::sync::Arc;
 use nix::sys::socket::SockaddrStorage;
 use pbx_ami::shell::{ChangingListeners, Endpoint};
 use pbx_asterisk::config::{Manager, ManagerUser, hub_addresses};
-use pbx_crds::report::{CONFIG_IGNORED, Problem};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_crds::sidecar_doors::AmiDoor;
 use pbx_support::watch::{LatestAndUpdate as _, Publish as _};
@@ -49,7 +50,7 @@ impl AmiAddresses {
         self.host.report_ami(&AmiFindings {
             port: of_manager.map(|it| it.port()),
             problem: (!messages.is_empty()).then(|| Problem {
-                reason: CONFIG_IGNORED.into(),
+                reason: Reason::ConfigIgnored,
                 message: format!("on {}: {}", self.config.node, messages.join("; ")),
             }),
         });

@@ -1,21 +1,11 @@
 //! The gauges of backups by schedule. On a standby all are 0, unless it cannot use the destination.
 
-use pbx_crds::backups::{
-    BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_NAMESAKE, BACKUP_OVERDUE,
-    BACKUP_SHRUNK, BackupsStatus,
-};
+use pbx_crds::Reason;
+use pbx_crds::backups::BackupsStatus;
+use pbx_crds::reason::Mark;
 use pbx_support::metrics::register;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-
-/// The reasons for which a restore might not bring what the owner expects.
-const FAULTS: [&str; 5] = [
-    BACKUP_FAILED,
-    BACKUP_INCOMPLETE,
-    BACKUP_DAMAGED,
-    BACKUP_SHRUNK,
-    BACKUP_NAMESAKE,
-];
 
 #[derive(Clone)]
 pub struct BackupMetrics {
@@ -42,12 +32,14 @@ impl BackupMetrics {
     }
 
     pub fn set(&self, status: Option<&BackupsStatus>) {
-        let has =
-            |reason| status.is_some_and(|it| it.problems.iter().any(|it| it.reason == reason));
+        let has = |reason: &Reason| {
+            status.is_some_and(|it| it.problems.iter().any(|it| it.reason == *reason))
+        };
         let last = status.and_then(|it| it.last_good_at.as_ref());
         self.last_success
             .set(last.map_or(0, |time| time.0.as_second()));
-        self.failed.set(FAULTS.into_iter().any(has).into());
-        self.overdue.set(has(BACKUP_OVERDUE).into());
+        let mut faults = Reason::all_with(|row| row.marks.contains(&Mark::UnsureRestore));
+        self.failed.set(faults.any(has).into());
+        self.overdue.set(has(&Reason::BackupOverdue).into());
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pbx_asterisk::local_files::sounds::SoundCounts;
 use pbx_core::{MAX_NODES, Seat};
-use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
+use pbx_crds::Reason;
 use pbx_crds::copies::CopyStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Report, VOTER};
@@ -134,13 +134,13 @@ async fn receive_stream(
                     let timings = ToCore::PeerTimings(Seat(seat as u8), from, report.timings);
                     let _ = to_core.send(timings).await;
                 }
-                let reason = report.problem.as_ref().map(|problem| &*problem.reason);
+                let has = |reason| report.problem_of(&reason).is_some();
                 let lacking = report.copies.iter().filter(|copy| copy.is_lacking());
                 let state = PeerState {
                     is_voter: report.detail == VOTER,
                     is_paused: report.paused,
-                    has_failing_commands: reason == Some(COMMAND_FAILED),
-                    lacks_address: reason == Some(ADDRESS_ELSEWHERE),
+                    has_failing_commands: has(Reason::CommandFailed),
+                    lacks_address: has(Reason::AddressElsewhere),
                     lacking: lacking.cloned().collect(),
                     is_indexing: report.release.is_some() && report.data.is_none(),
                     has_other_release: report.release.as_deref() != Some(RELEASE),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use croner::Cron;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use thiserror::Error;
 
@@ -61,7 +62,7 @@ impl Drills {
             Err(error) => {
                 tracing::error!(%error, "drills are off");
                 self.problem = Some(Problem {
-                    reason: "ScheduleInvalid".into(),
+                    reason: Reason::ScheduleInvalid,
                     message: error.to_string(),
                 });
             }

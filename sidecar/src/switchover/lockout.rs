@@ -4,6 +4,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use pbx_support::fs;
 use thiserror::Error;
@@ -66,7 +67,7 @@ impl Lockout {
 
 fn problem() -> Problem {
     Problem {
-        reason: "Fenced".into(),
+        reason: Reason::Fenced,
         message: "a person keeps this node out: the action unfence ends that".into(),
     }
 }

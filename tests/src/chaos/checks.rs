@@ -340,7 +340,7 @@ fn false_blame(history: &History) -> Vec<Objection> {
     let unfounded = problems.filter(|(_, problem)| {
         let mut blames = BLAME
             .iter()
-            .filter(|(reasons, _)| reasons.contains(&&*problem.reason));
+            .filter(|(reasons, _)| reasons.contains(&problem.reason.as_str()));
         known.insert(&problem.reason)
             && blames.any(|(_, causes)| !causes.iter().any(|cause| history.has(*cause)))
     });

@@ -9,7 +9,6 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use pbx_crds::backups::BACKUP_SCHEDULE;
 
 use super::Run;
 use super::alerts::{Monitor, NOBODY_SERVES};
@@ -115,10 +114,10 @@ impl Experiment {
             // The office's schedule has seconds on purpose. The warning comes once the store has been listed.
             if run.settings.makes_backups && !is_acknowledged {
                 ensure!(
-                    status.has(BACKUP_SCHEDULE),
+                    status.has("BackupSchedule"),
                     "no warning of the schedule yet"
                 );
-                let words = format!("--yes acknowledge {BACKUP_SCHEDULE}");
+                let words = "--yes acknowledge BackupSchedule".to_owned();
                 is_acknowledged = cluster.site.ctl(0, &words)?.code == 0;
             }
             whole(&*cluster.site, status)

@@ -46,7 +46,7 @@ impl Status {
         // A change that needs a restart, or a rollout, may wait for a moment without calls, which this office never has.
         let is_waiting =
             |reason| matches!(reason, "ConfigPending" | "Rolling") && self.switchover.is_some();
-        let mut reasons = self.problems.iter().map(|problem| &*problem.reason);
+        let mut reasons = self.problems.iter().map(|problem| problem.reason.as_str());
         matches!(&*self.state, "Healthy" | "Degraded")
             && reasons.all(|reason| NOTICES.contains(&reason) || is_waiting(reason))
     }

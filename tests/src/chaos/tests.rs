@@ -56,7 +56,7 @@ fn history(troubles: &[&str]) -> History {
 
 pub(super) fn status(at: Ms, reasons: &[&str]) -> Status {
     let problems = reasons.iter().map(|reason| Problem {
-        reason: (*reason).into(),
+        reason: pbx_crds::Reason::named(reason),
         message: String::new(),
     });
     Status {

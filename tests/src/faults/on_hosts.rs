@@ -114,7 +114,7 @@ fn moves_and_causes(looks: &[StatusSample], begun_at: Moment) -> (usize, Vec<Str
             }
         }
         if let Some(problem) = &report.problem {
-            note(&mut reasons, &problem.reason);
+            note(&mut reasons, problem.reason.as_str());
         }
     }
     (moves.len(), reasons)

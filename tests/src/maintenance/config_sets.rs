@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use pbx_crds::report::{ASTERISK_INCOMPLETE, Report};
+use pbx_crds::report::Report;
 
 use crate::asterisk_chroot;
 use crate::bare_hosts::BareHosts;
@@ -81,7 +81,7 @@ pub fn boot_with(hosts: &BareHosts, index: usize, files: &Files, outcome: &str) 
     let reason = match verdict {
         "runs" | "runs without its database" => None,
         "runs but" => Some("ConfigIgnored"),
-        "runs incomplete" => Some(ASTERISK_INCOMPLETE),
+        "runs incomplete" => Some("AsteriskIncomplete"),
         // The host uses a peer's files until its own are fixed.
         "refused" => Some("ConfigRejected"),
         _ => bail!("no outcome: {outcome}"),
@@ -105,7 +105,7 @@ pub fn boot_with(hosts: &BareHosts, index: usize, files: &Files, outcome: &str) 
 
 fn problem_reason(report: &Report) -> Option<&str> {
     let reason = report.problem.as_ref()?.reason.as_str();
-    (reason.starts_with("Config") || reason == ASTERISK_INCOMPLETE).then_some(reason)
+    (reason.starts_with("Config") || reason == "AsteriskIncomplete").then_some(reason)
 }
 
 fn collect(folder: &Path, prefix: &str, files: &mut Files) -> Result<()> {

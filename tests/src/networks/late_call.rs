@@ -3,7 +3,6 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
 
 use super::cloud::Trouble;
 use super::elastic_ip::{ElasticIp, Move};
@@ -78,11 +77,11 @@ impl ElasticIp {
         cloud.set_trouble(Some(trouble));
         let meanwhile = |sites: &Sites, old: usize| {
             let successor = wait_for_other(&sites.hosts, old, WAIT_TIMEOUT)?;
-            message = wait_problem(sites, successor, ADDRESS_ELSEWHERE)?;
+            message = wait_problem(sites, successor, "AddressElsewhere")?;
             let status = pbxctl(&sites.hosts, successor, &["status"])?;
             ensure!(status.code == NOT_SERVING, "{status:?}");
             if trouble == Trouble::Refused {
-                wait_problem(sites, old, COMMAND_FAILED)?;
+                wait_problem(sites, old, "CommandFailed")?;
             }
             ensure!(
                 sites.hosts.actives() == [successor],
@@ -118,7 +117,7 @@ fn wait_problem(sites: &Sites, node: usize, reason: &str) -> Result<String> {
 fn wait_no_problem(sites: &Sites, node: usize) -> Result<()> {
     wait_until("the problem's end", WAIT_TIMEOUT, || {
         let problem = sites.hosts.report(node)?.problem;
-        let reasons = [ADDRESS_ELSEWHERE, COMMAND_FAILED];
-        Ok(problem.is_none_or(|problem| !reasons.contains(&&*problem.reason)))
+        let reasons = ["AddressElsewhere", "CommandFailed"];
+        Ok(problem.is_none_or(|problem| !reasons.contains(&problem.reason.as_str())))
     })
 }

@@ -4,15 +4,15 @@ use std::process::Stdio;
 use std::thread;
 
 use anyhow::Result;
-use pbx_crds::data_holders::DATA_WARNINGS;
+use pbx_crds::Reason;
 use pbx_crds::names::{self, HTTP_PORT};
-use pbx_crds::report::SIDECAR_UNREACHABLE;
 use serde_json::Value;
 
 use super::Finding;
 use crate::cluster::Cluster;
 use crate::cluster::kubectl::{is_forbidden, is_not_found, last_message};
 use crate::cluster::operator::{self, Liveness};
+use crate::cluster::resource::is_about_data;
 use crate::cluster::resource::{KIND, Resource};
 
 /// As the chart's `kubeVersion`.
@@ -124,9 +124,7 @@ fn of_status(resource: &Resource) -> Vec<Finding> {
     let mut findings: Vec<Finding> = status
         .conditions
         .iter()
-        .filter(|it| {
-            (it.type_ == "Ready" && it.status != "True") || DATA_WARNINGS.contains(&&*it.type_)
-        })
+        .filter(|it| (it.type_ == "Ready" && it.status != "True") || is_about_data(&it.type_))
         .map(|it| {
             Finding::warning(
                 "nodes",
@@ -134,10 +132,12 @@ fn of_status(resource: &Resource) -> Vec<Finding> {
             )
         })
         .collect();
-    let blocked = status
-        .conditions
-        .iter()
-        .find(|condition| [SIDECAR_UNREACHABLE, "ReportUnreadable"].contains(&&*condition.reason));
+    let blocked = status.conditions.iter().find(|condition| {
+        matches!(
+            Reason::named(&condition.reason),
+            Reason::SidecarUnreachable | Reason::ReportUnreadable
+        )
+    });
     let reporting = status
         .nodes
         .iter()

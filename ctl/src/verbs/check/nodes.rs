@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use pbx_core::Timing;
+use pbx_crds::Reason;
 use pbx_crds::cluster::FailoverSpec;
 use pbx_crds::copies::why_behind;
 use pbx_crds::names::HEARTBEAT_PORT;
-use pbx_crds::report::{HEARTBEATS_BLOCKED, Report, ReportedRole, VOTER};
+use pbx_crds::reason::Mark;
+use pbx_crds::report::{Report, ReportedRole, VOTER};
 use pbx_crds::status::LinkState;
 use pbx_crds::timing::{self, Timings};
 
@@ -120,11 +122,11 @@ fn roles(statuses: &Statuses) -> Vec<Finding> {
 
 fn problems(report: &Report) -> Vec<Finding> {
     let node = &report.node;
-    let problem = report.problem.iter().map(|problem| {
-        let (result, area) = match &*problem.reason {
-            HEARTBEATS_BLOCKED => (Verdict::Failed, "ports"),
+    let problem = report.all_problems().into_iter().map(|problem| {
+        let (result, area) = match &problem.reason {
+            Reason::HeartbeatsBlocked => (Verdict::Failed, "ports"),
             // As `check -f` judges such files.
-            "ConfigInvalid" | "ConfigRejected" => (Verdict::Failed, "files"),
+            reason if reason.has(Mark::FilesRefused) => (Verdict::Failed, "files"),
             _ => (Verdict::Warning, "nodes"),
         };
         Finding::new(

@@ -33,7 +33,8 @@ use pbx_asterisk::config::{self, BuildInputs, Replacements, Snapshot, Takeover, 
 use pbx_crds::names::HEARTBEAT_PORT;
 use pbx_crds::node_values::ADDRESS;
 use pbx_crds::node_values::Values;
-use pbx_crds::report::{CANNOT_KILL, Problem, SIP_SILENT};
+use pbx_crds::reason::Mark;
+use pbx_crds::report::Problem;
 use pbx_crds::sidecar_config::{FencedPorts, SidecarConfig};
 use pbx_crds::status::AsteriskState;
 use pbx_crds::timing;
@@ -51,14 +52,6 @@ use crate::options::Options;
 use crate::{Outcome, firewall, terminal};
 
 const BOOT_TIMEOUT: Duration = Duration::from_mins(2);
-/// How the reasons begin that no further server ends.
-const FATAL_REASONS: [&str; 5] = [
-    "AsteriskCrashLoop",
-    "ConfigInvalid",
-    "Fence",
-    CANNOT_KILL,
-    SIP_SILENT,
-];
 const WITHOUT_VOTER: &str = "without a voter, crashes of Asterisk and planned moves work as ever, and the active goes on when the standby is lost (onQuorumLoss: Continue). \
                              If the active's machine is lost, nobody serves until a person has made sure that it is off, and runs pbxctl force on the other";
 const WITHOUT_REAL_TIME: &str = "asterisk.service starts Asterisk with -p, for real-time priority. Under pbx-ha it has normal priority: a busy real-time Asterisk \
@@ -261,16 +254,15 @@ fn wait_for_asterisk(own: &Node, options: &Options) -> Result<()> {
             .sidecar(&own.name)
             .and_then(|it| it.status())
             .map(|it| it.report);
-        let problem = report.as_ref().ok().and_then(|it| it.problem.as_ref());
-        let fatal = problem.filter(|it| {
-            FATAL_REASONS
-                .iter()
-                .any(|start| it.reason.starts_with(start))
-        });
+        let fatal = report
+            .as_ref()
+            .ok()
+            .and_then(|it| it.find_problem(|it| it.has(Mark::EndsSetup)));
         let has_booted = report
             .as_ref()
             .is_ok_and(|it| it.asterisk.state == AsteriskState::Running);
-        outcome = match (fatal, problem) {
+        let first = report.as_ref().ok().and_then(|it| it.problem.as_ref());
+        outcome = match (fatal, fatal.or(first)) {
             (None, _) if has_booted => Ok(()),
             (_, Some(Problem { reason, message })) => {
                 Err(anyhow!("this server cannot serve: {reason}: {message}"))

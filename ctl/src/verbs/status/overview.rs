@@ -3,27 +3,24 @@
 use anyhow::Result;
 use jiff::Timestamp;
 use pbx_crds::PbxClusterStatus;
-use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
+use pbx_crds::Reason;
 use pbx_crds::backups::BackupsStatus;
-use pbx_crds::copies::{COPY_BEHIND, CopyLevel, CopyStatus, names_at, why_behind};
-use pbx_crds::data_holders::DATA_WARNINGS;
+use pbx_crds::copies::{CopyLevel, CopyStatus, names_at, why_behind};
 use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::ledger::Ledger;
+use pbx_crds::reason::{Mark, Subject};
 use pbx_crds::report::{Problem, Report, ReportedRole, VOTER};
-use pbx_crds::status::{
-    AsteriskStatus, FailoverRecord, HIBERNATED, HIBERNATION_REFUSED, LinkState, LinkStatus,
-    NodeState,
-};
+use pbx_crds::status::{AsteriskStatus, FailoverRecord, LinkState, LinkStatus, NodeState};
 use pbx_crds::switchover::SwitchoverStatus;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::cluster::kubectl::is_forbidden;
 use crate::cluster::operator::Liveness;
+use crate::cluster::resource::is_about_data;
 use crate::sidecar::{LinkTime, Status};
 
 const SHOWN_MOVES: usize = 3;
-const MISSING_RIGHT: &str = "MissingRight";
 
 /// All that was read.
 pub struct Facts<'a> {
@@ -261,7 +258,7 @@ impl Facts<'_> {
 
     fn acknowledged_note(&self) -> Option<String> {
         let all = self.reports().flat_map(|it| &it.acknowledged);
-        let reasons: std::collections::BTreeSet<_> = all.map(|it| &*it.reason).collect();
+        let reasons: std::collections::BTreeSet<_> = all.map(|it| it.reason.as_str()).collect();
         (!reasons.is_empty()).then(|| {
             let (reasons, file) = (
                 Vec::from_iter(reasons).join(", "),
@@ -273,9 +270,11 @@ impl Facts<'_> {
 
     fn operator_problem(&self) -> Option<Problem> {
         let (reason, why) = match self.operator.as_ref()? {
-            Liveness::Away(why) => ("OperatorAway", why),
-            Liveness::Unknown(why) => ("OperatorUnknown", why),
-            Liveness::Forbidden(why) if self.operator_note().is_none() => (MISSING_RIGHT, why),
+            Liveness::Away(why) => (Reason::OperatorAway, why),
+            Liveness::Unknown(why) => (Reason::OperatorUnknown, why),
+            Liveness::Forbidden(why) if self.operator_note().is_none() => {
+                (Reason::MissingRight, why)
+            }
             Liveness::Forbidden(_) | Liveness::Running => return None,
         };
         Some(problem(reason, why.clone()))
@@ -283,8 +282,10 @@ impl Facts<'_> {
 
     /// The operator knows whether the Service leads to the active; its word counts while it is about the node that says it serves.
     fn is_unavailable(&self) -> bool {
-        let mut problems = self.reports().filter_map(|report| report.problem.as_ref());
-        if problems.any(is_without_traffic) {
+        if self
+            .reports()
+            .any(|it| it.find_problem(|it| it.has(Mark::NoTraffic)).is_some())
+        {
             return true;
         }
         self.resource_unless_old().is_some_and(|(_, status)| {
@@ -397,29 +398,38 @@ impl Facts<'_> {
 
     fn problems(&self, nodes: &[Node]) -> Vec<Problem> {
         let program = self.program;
-        let mut problems = Vec::from_iter(self.operator_problem());
-        problems.extend(self.resource_problems());
-        if problems.iter().any(|it| it.reason == HIBERNATED) {
-            return problems;
-        }
+        let backups = self.backups().unwrap_or_default();
+        let mut reported = Vec::new();
         let conditions = self
             .resource
             .iter()
             .flat_map(|(_, status)| &status.conditions);
-        let of_data = conditions.filter(|one| DATA_WARNINGS.contains(&&*one.type_));
-        problems.extend(of_data.map(|one| problem(&one.reason, one.message.clone())));
+        reported.extend(
+            conditions
+                .filter(|it| is_about_data(&it.type_))
+                .map(|it| problem(Reason::named(&it.reason), it.message.clone())),
+        );
         for report in self.reports() {
-            problems.extend(report.problem.clone().filter(|_| !report.fenced));
-            problems.extend(
-                report
-                    .data_problems
-                    .iter()
-                    .map(|problem| problem.to_problem(&report.node)),
-            );
+            // A fenced node runs no Asterisk, which explains all else.
+            let all = report.all_problems().into_iter();
+            reported.extend(all.filter(|it| !report.fenced || it.reason.is_about(Subject::Data)));
         }
-        let backups = self.backups().unwrap_or_default();
         let of_backups = backups.problems.iter();
-        problems.extend(of_backups.map(|it| problem(&it.reason, it.message.clone())));
+        reported.extend(of_backups.map(|it| problem(it.reason.clone(), it.message.clone())));
+        let mut problems = Vec::from_iter(self.operator_problem());
+        let mut of_resource = self.resource_problems();
+        if of_resource.iter().any(|it| it.reason == Reason::Hibernated) {
+            return [problems, of_resource].concat();
+        }
+        // The operator repeats what the nodes report.
+        let has_node_fault = self
+            .reports()
+            .any(|it| !it.fenced && it.find_problem(Reason::is_fault).is_some());
+        of_resource.retain(|it| {
+            let is_summary = has_node_fault && it.reason.has(Mark::SumsUpNodes);
+            !is_summary && reported.iter().all(|own| own.reason != it.reason)
+        });
+        problems.extend(of_resource.into_iter().chain(reported));
         let is_paused = self
             .resource
             .is_some_and(|(object, _)| object["spec"]["paused"] == true);
@@ -435,21 +445,22 @@ impl Facts<'_> {
                 format!(" on {}", paused.join(", "))
             };
             problems.push(problem(
-                "Paused",
+                Reason::Paused,
                 format!("failovers are paused{place}: `{program} resume` ends that"),
             ));
         }
         if !backups.is_starting()
+            && problems.iter().all(|it| it.reason != Reason::NoActive)
             && nodes.iter().any(|node| node.state.is_some())
             && nodes
                 .iter()
                 .all(|node| node.state != Some(NodeState::Active))
         {
-            problems.push(problem("NoActive", format!("no node is active: more than half of the votes must be up; if the cluster is paused or in mode Manual, `{program} switchover NODE` names one")));
+            problems.push(problem(Reason::NoActive, format!("no node is active: more than half of the votes must be up; if the cluster is paused or in mode Manual, `{program} switchover NODE` names one")));
         }
         if self.reports().any(|report| report.key_rotation.is_some()) {
             problems.push(problem(
-                "KeyRotation",
+                Reason::KeyRotation,
                 format!(
                     "there are two heartbeat keys: `{program} rotate-key` finishes the rotation"
                 ),
@@ -462,10 +473,7 @@ impl Facts<'_> {
         );
         let mut unique: Vec<Problem> = Vec::new();
         for problem in problems {
-            if !unique.iter().any(|known| {
-                known.message.contains(&problem.message)
-                    || known.reason == "NoActive" && problem.reason == "NoActive"
-            }) {
+            if !unique.contains(&problem) {
                 unique.push(problem);
             }
         }
@@ -478,7 +486,7 @@ impl Facts<'_> {
             return Vec::new();
         };
         let mut problems = Vec::new();
-        if let Some(reason) = &status.problem {
+        if let Some(reason) = &status.problem.as_deref().map(Reason::named) {
             let conditions = status
                 .conditions
                 .iter()
@@ -490,15 +498,12 @@ impl Facts<'_> {
             });
             let of_backups = status.backups.iter().flat_map(|it| &it.problems);
             let of_backups = of_backups.filter(|it| it.reason == *reason);
-            let of_nodes = self.reports().filter_map(|it| it.problem.as_ref());
-            let of_nodes = of_nodes.filter(|it| it.reason == *reason);
             let mut messages = conditions
                 .map(|condition| condition.message.clone())
                 .chain(of_backups.map(|it| it.message.clone()))
-                .chain(of_nodes.map(|it| it.message.clone()))
                 .chain(of_data.map(|problem| problem.message));
             problems.push(problem(
-                reason,
+                reason.clone(),
                 messages
                     .next()
                     .unwrap_or_else(|| "see the Events of the PbxCluster".into()),
@@ -506,12 +511,17 @@ impl Facts<'_> {
         }
         // A deleted claim takes the place of these in `status.problem`.
         let mut conditions = status.conditions.iter();
-        let hibernation =
-            conditions.find(|it| [HIBERNATED, HIBERNATION_REFUSED].contains(&&*it.reason));
+        let hibernation = conditions.find(|it| {
+            matches!(
+                Reason::named(&it.reason),
+                Reason::Hibernated | Reason::HibernationRefused
+            )
+        });
         let hibernation = hibernation.filter(|it| status.problem.as_ref() != Some(&it.reason));
-        problems.extend(hibernation.map(|it| problem(&it.reason, it.message.clone())));
+        problems
+            .extend(hibernation.map(|it| problem(Reason::named(&it.reason), it.message.clone())));
         if status.observed_generation != object["metadata"]["generation"].as_i64() {
-            problems.push(problem("NotObserved", "the operator has not seen the last change of the PbxCluster: if this lasts, see whether it runs".into()));
+            problems.push(problem(Reason::NotObserved, "the operator has not seen the last change of the PbxCluster: if this lasts, see whether it runs".into()));
         }
         problems
     }
@@ -521,7 +531,7 @@ impl Facts<'_> {
         let is_dead = |node: &Node| node.state == Some(NodeState::Dead);
         if is_dead(node) {
             return vec![problem(
-                "NodeDead",
+                Reason::NodeDead,
                 format!(
                     "{name} does not answer ({detail}): start its machine, or see `{program} logs {name}`"
                 ),
@@ -533,23 +543,23 @@ impl Facts<'_> {
         {
             problems.push(if is_forbidden(error) {
                 problem(
-                    MISSING_RIGHT,
+                    Reason::MissingRight,
                     format!("you lack the right to ask {name}: {error:#}"),
                 )
             } else {
                 problem(
-                    "NotAsked",
+                    Reason::NotAsked,
                     format!("{name} cannot be asked from here: {error:#}"),
                 )
             });
         }
         if detail == "Fenced" {
             problems.push(problem(
-                "Fenced",
+                Reason::Fenced,
                 format!("{name} is out of service: `{program} unfence {name}` lets it back"),
             ));
         } else if detail == "Draining" {
-            problems.push(problem("Draining", format!("{name} stands by once its last call has ended; `{program} fence {name}` cuts them")));
+            problems.push(problem(Reason::Draining, format!("{name} stands by once its last call has ended; `{program} fence {name}` cuts them")));
         } else if !node.ready && node.state.is_some() {
             // "Ready" tells only of its Asterisk.
             let detail = match detail.as_str() {
@@ -557,7 +567,7 @@ impl Facts<'_> {
                 other => format!(" ({other})"),
             };
             problems.push(problem(
-                "NotReady",
+                Reason::NotReady,
                 format!("{name} is not ready{detail}: if this lasts, see `{program} logs {name}`"),
             ));
         }
@@ -567,7 +577,7 @@ impl Facts<'_> {
             .filter(|health| health.level != HealthLevel::Good && node.ready)
         {
             problems.push(problem(
-                "Unhealthy",
+                Reason::Unhealthy,
                 match (health.level.as_str(), health.sensors.join(", ").as_str()) {
                     (level, "") => format!("the health of {name} stays {level} until its sensors have been good for health.recovery"),
                     (level, sensors) => format!("the health of {name} is {level}, by the sensors {sensors}"),
@@ -579,8 +589,9 @@ impl Facts<'_> {
                 .as_ref()
                 .and_then(|asterisk| asterisk.problem(name)),
         );
-        problems
-            .extend(why_behind(name, &node.copies).map(|message| problem(COPY_BEHIND, message)));
+        problems.extend(
+            why_behind(name, &node.copies).map(|message| problem(Reason::CopyBehind, message)),
+        );
         for link in node
             .links
             .iter()
@@ -590,7 +601,7 @@ impl Facts<'_> {
                 .iter()
                 .any(|peer| peer.name == link.peer() && is_dead(peer))
             {
-                problems.push(problem("LinkDown", format!("{name} does not hear {}: check that network, and its UDP port of the heartbeats", link.name)));
+                problems.push(problem(Reason::LinkDown, format!("{name} does not hear {}: check that network, and its UDP port of the heartbeats", link.name)));
             }
         }
         problems
@@ -615,16 +626,8 @@ fn differing_configuration(nodes: &[Node]) -> Option<String> {
     ))
 }
 
-fn problem(reason: &str, message: String) -> Problem {
-    Problem {
-        reason: reason.into(),
-        message,
-    }
-}
-
-/// Whether the active that has this problem is known to get no traffic.
-pub fn is_without_traffic(problem: &Problem) -> bool {
-    [ADDRESS_ELSEWHERE, pbx_crds::report::TRAFFIC_MISSING].contains(&&*problem.reason)
+fn problem(reason: Reason, message: String) -> Problem {
+    Problem { reason, message }
 }
 
 #[cfg(test)]

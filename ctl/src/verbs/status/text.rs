@@ -4,9 +4,10 @@ use std::fmt::Write as _;
 
 use console::style;
 use jiff::Timestamp;
+use pbx_crds::Reason;
 use pbx_crds::copies::{CopyLevel, names_at};
 use pbx_crds::report::VOTER;
-use pbx_crds::status::{FailoverRecord, HIBERNATED, LinkState, NodeState};
+use pbx_crds::status::{FailoverRecord, LinkState, NodeState};
 
 use super::overview::{Node, Overview, State};
 use crate::terminal::{age, counted, local_time, plain, table};
@@ -92,7 +93,7 @@ pub fn screen(overview: &Overview, is_wide: bool, now: Timestamp) -> String {
         let _ = writeln!(
             text,
             "  {}: {}",
-            style(plain(&problem.reason)).yellow(),
+            style(plain(problem.reason.as_str())).yellow(),
             plain(&problem.message)
         );
     }
@@ -110,7 +111,7 @@ pub fn list(overviews: &[Overview], now: Timestamp) -> String {
         let problem = overview
             .problems
             .first()
-            .map(|problem| plain(&problem.reason));
+            .map(|problem| plain(problem.reason.as_str()));
         let cells = [
             overview.namespace.clone(),
             Some(overview.cluster.clone()),
@@ -140,7 +141,11 @@ pub fn list(overviews: &[Overview], now: Timestamp) -> String {
 
 fn state(overview: &Overview) -> String {
     let styled = match overview.state {
-        _ if overview.problems.iter().any(|it| it.reason == HIBERNATED) => {
+        _ if overview
+            .problems
+            .iter()
+            .any(|it| it.reason == Reason::Hibernated) =>
+        {
             style("hibernated").yellow()
         }
         State::Healthy => style("healthy").green(),

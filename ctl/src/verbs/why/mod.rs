@@ -14,9 +14,10 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::Cause;
-use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
+use pbx_crds::Reason;
 use pbx_crds::ledger::Ledger;
-use pbx_crds::report::{Report, TRAFFIC_PENDING};
+use pbx_crds::reason::Mark;
+use pbx_crds::report::Report;
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::status::untracked_calls;
 use pbx_crds::switchover::FailoverMode;
@@ -27,7 +28,6 @@ use self::evidence::{Evidence, Outage};
 use self::story::Story;
 use super::history::{self, Statuses};
 use super::logs::source::{Part, Source, Window};
-use super::status::overview::is_without_traffic;
 use crate::cluster::{Cluster, active_of};
 use crate::options::{Options, Program};
 use crate::sidecar::Status;
@@ -342,9 +342,10 @@ fn no_move(cluster: &Cluster, ledger: &Ledger) -> String {
 
 /// A voter's file has no `network`, so the nodes' problems count too.
 fn waits_for_traffic(cluster: &Cluster, statuses: &Statuses) -> bool {
-    let mut problems =
-        history::reached(statuses).filter_map(|status| status.report.problem.as_ref());
-    if problems.any(|problem| problem.reason == TRAFFIC_PENDING || is_without_traffic(problem)) {
+    let mut problems = history::reached(statuses).flat_map(|status| status.report.all_problems());
+    if problems.any(|problem| {
+        problem.reason == Reason::TrafficPending || problem.reason.has(Mark::NoTraffic)
+    }) {
         return true;
     }
     let network = match cluster {
@@ -395,10 +396,10 @@ fn present(statuses: &Statuses) -> String {
         let problem = status
             .as_ref()
             .ok()
-            .and_then(|it| it.report.problem.as_ref());
+            .and_then(|it| it.report.problem_of(&Reason::AddressElsewhere));
         match status.as_ref().map(|status| &*status.report.detail) {
-            Ok("Serving") if problem.is_some_and(|it| it.reason == ADDRESS_ELSEWHERE) => {
-                format!("{node} is active but does not have the address ({ADDRESS_ELSEWHERE})")
+            Ok("Serving") if problem.is_some() => {
+                format!("{node} is active but does not have the address (AddressElsewhere)")
             }
             Ok("Serving") => format!("{node} is active"),
             Ok("Ready" | "Cold") => format!("{node} stands by"),

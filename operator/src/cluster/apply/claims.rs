@@ -6,6 +6,7 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
+use pbx_crds::Reason;
 use pbx_crds::names::OPERATOR_MANAGER;
 use pbx_crds::report::Problem;
 
@@ -71,7 +72,7 @@ pub fn is_lower(request: &Quantity, live: &PersistentVolumeClaim) -> bool {
 /// Asking for the larger size again, as [`refusal`] advises, would only bring back the growth that has failed.
 pub fn refused_lowering(live: &PersistentVolumeClaim) -> Problem {
     Problem {
-        reason: "VolumeNotGrown".into(),
+        reason: Reason::VolumeNotGrown,
         message: format!(
             "Kubernetes refuses to lower the request of claim {}, which it allows from 1.32 on. The volume works at its present size. Let it grow, or {NEW_CLAIM}",
             live.metadata.name.as_deref().unwrap_or_default()
@@ -140,12 +141,12 @@ fn growth(live: &PersistentVolumeClaim, capacity: &Quantity, requested: &Quantit
         && tried.is_some_and(|tried| is_same_amount(&tried.0, &requested.0));
     if is_infeasible {
         return ClaimState::Stuck(Problem {
-            reason: "VolumeNotGrown".into(),
+            reason: Reason::VolumeNotGrown,
             message: format!("{facts}. Lower spec.asterisk.storage.size, or {NEW_CLAIM}"),
         });
     }
     ClaimState::Growing(Problem {
-        reason: "VolumeGrowing".into(),
+        reason: Reason::VolumeGrowing,
         message: format!(
             "{facts}. If that lasts, see `kubectl describe pvc {name} --namespace {namespace}`, or set spec.asterisk.storage.size back"
         ),
@@ -199,7 +200,7 @@ fn immutable_field_problem(
         )
     };
     Problem {
-        reason: "VolumeFixed".into(),
+        reason: Reason::VolumeFixed,
         message: format!(
             "claim {namespace}/{name} has {difference}, which Kubernetes does not change: {remedy}"
         ),
@@ -233,23 +234,22 @@ pub fn refusal(error: &ApplyError, live: Option<&PersistentVolumeClaim>) -> Opti
     let kept = live.and_then(size);
     let (reason, message) = match kept {
         Some(size) => (
-            "VolumeNotGrown",
+            Reason::VolumeNotGrown,
             format!(
                 "claim {name} keeps its request of {0}: {detail}; set spec.asterisk.storage.size to {0}, or {NEW_CLAIM}",
                 size.0
             ),
         ),
         None => (
-            "VolumeRefused",
+            Reason::VolumeRefused,
             format!(
                 "Kubernetes refuses the claim {name}: {detail}; change what refuses it, or spec.asterisk.storage. Pods that run are left as they are"
             ),
         ),
     };
-    REFUSED.contains(&status.code).then(|| Problem {
-        reason: reason.into(),
-        message,
-    })
+    REFUSED
+        .contains(&status.code)
+        .then_some(Problem { reason, message })
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use pbx_crds::{PbxCluster, names};
 use serde::Serialize;
@@ -130,12 +131,14 @@ impl ApplyError {
     }
 
     /// A stable reason.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Self::Get { .. } => "ObjectUnreadable",
-            Self::Write { .. } | Self::Status { .. } | Self::NotGone { .. } => "ObjectNotWritten",
-            Self::NotOurs { .. } => "NameTaken",
-            Self::Random => "NoRandom",
+            Self::Get { .. } => Reason::ObjectUnreadable,
+            Self::Write { .. } | Self::Status { .. } | Self::NotGone { .. } => {
+                Reason::ObjectNotWritten
+            }
+            Self::NotOurs { .. } => Reason::NameTaken,
+            Self::Random => Reason::NoRandom,
         }
     }
 }
@@ -235,7 +238,7 @@ fn missing_config_map(cluster: &ValidatedCluster) -> Option<Problem> {
         return None;
     };
     Some(Problem {
-        reason: missing.reason().into(),
+        reason: missing.reason(),
         message: missing.to_string(),
     })
 }

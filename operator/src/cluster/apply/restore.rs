@@ -13,6 +13,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use pbx_crds::PbxCluster;
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
 use pbx_crds::names::{self, VIP_OWNER_ANNOTATION};
 use pbx_crds::network::NetworkMode;
@@ -275,7 +276,7 @@ impl Objects<'_> {
             &self.cluster.uid,
         );
         Problem {
-            reason: "RestoreUnconfirmed".into(),
+            reason: Reason::RestoreUnconfirmed,
             message: format!(
                 "this cluster was restored or copied, and the original may still hold its floating addresses. Once that is certainly stopped: kubectl annotate pbx {name} --namespace {namespace} --overwrite {VIP_OWNER_ANNOTATION}={uid}"
             ),
@@ -294,7 +295,7 @@ fn waiting(problem: Problem) -> Applied {
 
 fn old_pods_problem(pods: &[String]) -> Problem {
     Problem {
-        reason: "OldPodsRemain".into(),
+        reason: Reason::OldPodsRemain,
         message: format!(
             "waiting for the end of {}, of an earlier cluster of this name; if the machine of such a pod is certainly off, delete its Node object",
             pods.join(", ")

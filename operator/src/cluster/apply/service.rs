@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use kube::ResourceExt;
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 
 use super::ApplyError;
@@ -20,7 +21,7 @@ pub fn keep_immutable_fields(desired: &mut Service, live: &Service) -> Option<Pr
     let class = keep_load_balancer_class(requested, live);
     let (field, kept, wanted) = address.or(class)?;
     Some(Problem {
-        reason: "ServiceFixed".into(),
+        reason: Reason::ServiceFixed,
         message: format!(
             "Service {namespace}/{name} has {field} {kept}, which Kubernetes changes for no Service that exists: to get {wanted}, delete the Service (`kubectl delete service {name} --namespace {namespace}`), and it is made anew at once; phones are cut off until they use its new address. To keep it, set network.service.{field} to {kept}"
         ),
@@ -61,7 +62,7 @@ pub fn refusal(error: &ApplyError) -> Option<Problem> {
         return None;
     };
     (status.code == INVALID).then(|| Problem {
-        reason: "ServiceRefused".into(),
+        reason: Reason::ServiceRefused,
         message: format!(
             "Kubernetes refuses the Service {name}: {}; change spec.network.service",
             status.message
@@ -90,7 +91,7 @@ pub fn pending_address(
     }
     let (name, namespace) = (desired.name_any(), desired.namespace().unwrap_or_default());
     Some(Problem {
-        reason: "LoadBalancerPending".into(),
+        reason: Reason::LoadBalancerPending,
         message: format!(
             "no load balancer has given the Service {name} the address {address} yet, so phones cannot reach it. If that lasts, add the address to an IPAddressPool of MetalLB; `kubectl describe service {name} --namespace {namespace}` says why"
         ),

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
+use pbx_crds::Reason;
 use pbx_crds::address_commands::CommandsContainerSpec;
 use pbx_crds::calls::CallsSpec;
 use pbx_crds::cluster::{
@@ -211,7 +212,7 @@ pub enum ValidateError {
 
 impl ValidateError {
     /// A stable reason: one for all, since the message says what to change.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
             Self::NotStored(_)
             | Self::Name(_)
@@ -228,7 +229,7 @@ impl ValidateError {
             | Self::Vip(_)
             | Self::NodeValues(_)
             | Self::NameOfStorage
-            | Self::PreferredNode { .. } => "InvalidSpec",
+            | Self::PreferredNode { .. } => Reason::InvalidSpec,
         }
     }
 }

@@ -10,11 +10,9 @@ pub mod removal;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pbx_crds::PbxClusterStatus;
-use pbx_crds::copies::{CopyLevel, DATA_KEPT_ASIDE, DATA_SKIPPED, names_at};
-use pbx_crds::data_holders::{
-    CLAIM_DELETED, DATA_AWAY, DATA_LOST, DATA_NOT_COPIED, DataHolder, DataStatus, NO_VOLUMES,
-    ONLY_COPY,
-};
+use pbx_crds::Reason;
+use pbx_crds::copies::{CopyLevel, names_at};
+use pbx_crds::data_holders::{DataHolder, DataStatus};
 use pbx_crds::status::NodeState;
 
 use self::claims::claim_of;
@@ -61,7 +59,7 @@ pub fn warnings(
     observed: &Observed,
     status: &PbxClusterStatus,
     now: Timestamp,
-) -> impl Iterator<Item = (&'static str, String)> {
+) -> impl Iterator<Item = (Reason, String)> {
     let data = status.data.clone().unwrap_or_default();
     let lost = data.lost_at.map(|Time(at)| {
         let command = accept_command(observed, &format!("{at:.0}"));
@@ -86,15 +84,15 @@ pub fn warnings(
     });
     let active = status.active.as_deref();
     let all = [
-        (DATA_LOST, lost),
-        (DATA_AWAY, away(observed, active, &data.holders)),
+        (Reason::DataLost, lost),
+        (Reason::DataAway, away(observed, active, &data.holders)),
         (
-            CLAIM_DELETED,
+            Reason::ClaimDeleted,
             claims::warning(observed, active, &data.holders, now),
         ),
-        (ONLY_COPY, only),
-        (DATA_NOT_COPIED, not_copied(observed)),
-        (NO_VOLUMES, no_volumes(observed)),
+        (Reason::OnlyCopy, only),
+        (Reason::DataNotCopied, not_copied(observed)),
+        (Reason::NoVolumes, no_volumes(observed)),
     ];
     all.into_iter()
         .filter_map(|(reason, message)| Some((reason, message?)))
@@ -148,7 +146,7 @@ fn not_copied(observed: &Observed) -> Option<String> {
     for report in ending().filter_map(|pod| observed.connected(&pod.name)) {
         let mut problems = report.data_problems.iter();
         if let Some(own) =
-            problems.find(|one| [DATA_SKIPPED, DATA_KEPT_ASIDE].contains(&&*one.reason))
+            problems.find(|one| matches!(one.reason, Reason::DataSkipped | Reason::DataKeptAside))
         {
             let (kind, node, reason) = (&own.name, &report.node, &own.reason);
             return Some(format!(

@@ -1,7 +1,8 @@
 //! Whether a pod may go: the one decision for rollouts, scale-downs and evictions. Pure.
 
 use jiff::{SignedDuration, Timestamp};
-use pbx_crds::copies::{CopyStatus, DATA_SKIPPED, why_behind};
+use pbx_crds::Reason;
+use pbx_crds::copies::{CopyStatus, why_behind};
 use pbx_crds::report::Report;
 use pbx_crds::switchover::SwitchoverState;
 use pbx_crds::{PbxCluster, PbxClusterStatus, names};
@@ -110,7 +111,7 @@ pub(super) fn of_removal(
     let lacking = active.filter(|name| !holders.has(name) && !is_active);
     let skipped = lacking.and_then(|name| {
         let mut problems = observed.connected(name)?.data_problems.iter();
-        let problem = problems.find(|one| one.reason == DATA_SKIPPED)?;
+        let problem = problems.find(|one| one.reason == Reason::DataSkipped)?;
         Some(format!("the active {name} lacks it: {}", problem.message))
     });
     let is_lasting = behind.is_some() || skipped.is_some() || active.is_none();

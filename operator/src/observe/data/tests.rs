@@ -88,7 +88,7 @@ fn stuck_rollout_names_the_cause_and_a_command_that_counts_for_one_pod() {
         panic!("the rollout is stuck");
     };
     assert!(message.contains("the disk is full"), "{message}");
-    assert_eq!(events, [ONLY_COPY]);
+    assert_eq!(events, ["OnlyCopy"]);
     observed.data.accepted = message.rsplit('=').next().map(Into::into);
     assert!(replaces(&mut observed, 1));
     assert!(!protection(&observed).blocks_evictions);
@@ -112,7 +112,7 @@ fn data_that_is_never_copied_only_warns() {
     let problem = serde_yaml::from_str("{name: files, reason: DataSkipped, message: too large}");
     report_mut(&mut skipped, "office-0").report.data_problems = vec![problem.unwrap()];
     for mut observed in [unseen, old_release, skipped] {
-        assert_eq!(turn(&mut observed, 0).1, [DATA_NOT_COPIED]);
+        assert_eq!(turn(&mut observed, 0).1, ["DataNotCopied"]);
         assert!(replaces(&mut observed, 0));
     }
 }
@@ -139,12 +139,12 @@ fn standby_whose_data_the_active_cannot_store_is_named_as_the_only_copy() {
     let report = &mut report_mut(&mut observed, "office-1").report;
     report.data_problems.push(DataProblemStatus {
         name: "voicemail".into(),
-        reason: DATA_SKIPPED.into(),
+        reason: pbx_crds::Reason::DataSkipped,
         message: "the disk is full".into(),
     });
     turn(&mut observed, 1);
     let mut conditions = observed.status.conditions.iter();
-    let only = conditions.find(|one| one.type_ == ONLY_COPY).unwrap();
+    let only = conditions.find(|one| one.type_ == "OnlyCopy").unwrap();
     let words = "pod office-0 has the only copy of some data (the active office-1 lacks it: the disk is full)";
     assert!(only.message.contains(words), "{only:?}");
 }
@@ -206,9 +206,9 @@ fn scale_down_waits_until_a_node_that_stays_has_the_data() {
 fn loss_of_all_pods_is_announced_once_and_shown_for_a_day_or_until_accepted() {
     let mut observed = observed();
     replace_all(&mut observed, Cause::Startup);
-    assert_eq!(turn(&mut observed, 0).1, [DATA_LOST]);
+    assert_eq!(turn(&mut observed, 0).1, ["DataLost"]);
     assert!(turn(&mut observed, 86_399).1.is_empty());
-    assert_eq!(observed.status.problem.as_deref(), Some(DATA_LOST));
+    assert_eq!(observed.status.problem.as_deref(), Some("DataLost"));
     let mut accepted = observed.clone();
     accepted.data.accepted = Some(now().to_string());
     for (mut observed, seconds) in [(observed, 86_400), (accepted, 60)] {
@@ -232,7 +232,7 @@ fn loss_of_the_only_copy_is_announced_though_a_standby_takes_over() {
     turn(&mut observed, 0);
     move_role(&mut observed, "office-0", "office-1");
     observed.pods.remove("office-0");
-    assert_eq!(turn(&mut observed, 1).1, [DATA_LOST]);
+    assert_eq!(turn(&mut observed, 1).1, ["DataLost"]);
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn new_pods_lose_nothing_with_their_volumes_unless_those_are_empty() {
     for node in emptied.reports.values_mut() {
         node.report.data = Some(DataReport::default());
     }
-    assert_eq!(turn(&mut emptied, 0).1, [DATA_LOST]);
+    assert_eq!(turn(&mut emptied, 0).1, ["DataLost"]);
 }
 
 #[test]

@@ -83,7 +83,11 @@ fn volumes_are_known_by_their_ids_and_not_before_their_pods_have_told_them() {
         set_id(&mut observed, "office-0", ids[0]);
         assert!(turn(&mut observed, 61).1.is_empty());
         set_id(&mut observed, "office-1", ids[1]);
-        assert_eq!(turn(&mut observed, 62).1 == [DATA_LOST], is_lost, "{ids:?}");
+        assert_eq!(
+            turn(&mut observed, 62).1 == ["DataLost"],
+            is_lost,
+            "{ids:?}"
+        );
         assert_eq!(observed.status.problem.is_some(), is_lost, "{ids:?}");
     }
 }
@@ -92,20 +96,20 @@ fn volumes_are_known_by_their_ids_and_not_before_their_pods_have_told_them() {
 fn volume_that_is_emptied_under_its_pod_is_no_copy() {
     let mut observed = with_claims(blocked());
     set_id(&mut observed, "office-0", Some("new"));
-    assert_eq!(turn(&mut observed, 1).1, [DATA_LOST]);
+    assert_eq!(turn(&mut observed, 1).1, ["DataLost"]);
 }
 
 #[test]
 fn empty_node_that_serves_names_the_claim_to_keep_until_that_returns() {
-    for (id, problem) in [("office-0", None), ("new", Some(DATA_LOST))] {
+    for (id, problem) in [("office-0", None), ("new", Some("DataLost"))] {
         let mut observed = with_claims(observed());
         replace_all(&mut observed, Cause::Startup);
         set_id(&mut observed, "office-1", Some("empty"));
         report_mut(&mut observed, "office-0").is_connected = false;
-        assert_eq!(turn(&mut observed, 60).1, [DATA_AWAY]);
+        assert_eq!(turn(&mut observed, 60).1, ["DataAway"]);
         turn(&mut observed, 86_400);
-        assert_eq!(observed.status.problem.as_deref(), Some(DATA_AWAY));
-        assert!(message(&observed, DATA_AWAY).contains("is on claim asterisk-data-office-0,"));
+        assert_eq!(observed.status.problem.as_deref(), Some("DataAway"));
+        assert!(message(&observed, "DataAway").contains("is on claim asterisk-data-office-0,"));
 
         report_mut(&mut observed, "office-0").is_connected = true;
         set_id(&mut observed, "office-0", Some(id));
@@ -125,8 +129,8 @@ fn pod_on_a_deleted_claim_has_no_volume_for_rollouts_evictions_and_hibernation()
         assert!(!hibernates(&observed), "before the status tells");
         assert!(!replaces(&mut observed, 1));
         assert!(protection(&observed).blocks_evictions && !hibernates(&observed));
-        assert_eq!(observed.status.problem.as_deref(), Some(CLAIM_DELETED));
-        assert!(message(&observed, CLAIM_DELETED).contains("delete no pod"));
+        assert_eq!(observed.status.problem.as_deref(), Some("ClaimDeleted"));
+        assert!(message(&observed, "ClaimDeleted").contains("delete no pod"));
     }
 }
 
@@ -140,7 +144,7 @@ fn deleted_claims_are_replaced_standby_first_and_then_nothing_is_left_to_report(
         );
         set_claim(observed, node, Some(claim(1, false)));
         turn(observed, 60);
-        let waiting = message(observed, CLAIM_DELETED).to_owned();
+        let waiting = message(observed, "ClaimDeleted").to_owned();
         observed.pods.insert(node.into(), old);
         observed.reports.insert(uid(node), report.unwrap());
         pod_mut(observed, node).scheduled_at = Some(ago(0));
@@ -151,13 +155,13 @@ fn deleted_claims_are_replaced_standby_first_and_then_nothing_is_left_to_report(
     for node in NODES {
         set_claim(&mut observed, node, Some(claim(3600, true)));
     }
-    assert_eq!(turn(&mut observed, 0).1, [CLAIM_DELETED]);
-    assert!(message(&observed, CLAIM_DELETED).contains("kubectl delete pod office-1 "));
+    assert_eq!(turn(&mut observed, 0).1, ["ClaimDeleted"]);
+    assert!(message(&observed, "ClaimDeleted").contains("kubectl delete pod office-1 "));
     assert!(replace(&mut observed, "office-1").contains("delete no pod"));
-    assert!(message(&observed, CLAIM_DELETED).contains("kubectl pbx switchover"));
+    assert!(message(&observed, "ClaimDeleted").contains("kubectl pbx switchover"));
     move_role(&mut observed, "office-0", "office-1");
     turn(&mut observed, 60);
-    assert!(message(&observed, CLAIM_DELETED).contains("kubectl delete pod office-0 "));
+    assert!(message(&observed, "ClaimDeleted").contains("kubectl delete pod office-0 "));
     assert_eq!(replace(&mut observed, "office-0"), "");
     assert_eq!(observed.status.problem, None);
     assert!(hibernates(&observed));
@@ -165,7 +169,7 @@ fn deleted_claims_are_replaced_standby_first_and_then_nothing_is_left_to_report(
 
 #[test]
 fn claims_deleted_during_a_hibernation_are_reported_wake_nothing_and_may_be_restored() {
-    for (id, problem) in [(None, None), (Some("new"), Some(DATA_LOST))] {
+    for (id, problem) in [(None, None), (Some("new"), Some("DataLost"))] {
         let mut observed = with_claims(observed());
         observed.data.is_hibernated = true;
         for node in NODES {
@@ -174,15 +178,15 @@ fn claims_deleted_during_a_hibernation_are_reported_wake_nothing_and_may_be_rest
         set_claim(&mut observed, "office-0", Some(claim(3600, true)));
         turn(&mut observed, 0);
         assert!(hibernates(&observed));
-        assert!(message(&observed, CLAIM_DELETED).contains("Keep claim asterisk-data-office-1"));
+        assert!(message(&observed, "ClaimDeleted").contains("Keep claim asterisk-data-office-1"));
         observed.pods.clear();
         for node in NODES {
             set_claim(&mut observed, node, Some(claim(1, false)));
         }
         turn(&mut observed, 1);
         assert!(hibernates(&observed));
-        assert_eq!(observed.status.problem.as_deref(), Some(CLAIM_DELETED));
-        assert!(message(&observed, CLAIM_DELETED).contains("restore a snapshot"));
+        assert_eq!(observed.status.problem.as_deref(), Some("ClaimDeleted"));
+        assert!(message(&observed, "ClaimDeleted").contains("restore a snapshot"));
 
         observed.data.is_hibernated = false;
         for node in NODES {

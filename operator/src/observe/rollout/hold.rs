@@ -1,5 +1,6 @@
 //! What holds a rollout: `paused`, a missing approval, and in an upgrade of pbx-ha the other clusters. Pure.
 
+use pbx_crds::Reason;
 use pbx_crds::names::APPROVAL_ANNOTATION;
 use pbx_crds::rollout::UpgradeState;
 
@@ -15,13 +16,13 @@ pub fn by_owner(observed: &Observed) -> Option<Rollout> {
     if facts.is_paused {
         let message =
             "pods are to be replaced, and the cluster is paused: set spec.paused to false";
-        return Some(held("RolloutPaused", message.into()));
+        return Some(held(Reason::RolloutPaused, message.into()));
     }
     let is_approved = !facts.needs_approval || facts.approved.as_deref() == Some(revision);
     (!is_approved).then(|| {
         let command = observed.annotate_command(APPROVAL_ANNOTATION, revision);
         let message = format!("pods are to be replaced, which waits for approval: {command}");
-        held("ApprovalNeeded", message)
+        held(Reason::ApprovalNeeded, message)
     })
 }
 
@@ -33,11 +34,11 @@ pub fn by_queue(observed: &Observed) -> Option<Rollout> {
     Some(match &observed.rollout.turn {
         Turn::Granted => super::step::rolling("the upgrade of pbx-ha begins".into()),
         Turn::Queued => held(
-            "UpgradeQueued",
+            Reason::UpgradeQueued,
             "pods are to be replaced for an upgrade of pbx-ha, which takes a few clusters at a time (chart value maxConcurrentUpgrades)".into(),
         ),
         Turn::Stopped { namespace, name } => held(
-            "UpgradeStopped",
+            Reason::UpgradeStopped,
             format!(
                 "the upgrade of pbx-ha is stuck at {namespace}/{name}, whose condition Progressing says why: mend that, roll the chart back, or leave that cluster out by its spec.rollout.approval: Manual"
             ),
@@ -80,7 +81,7 @@ pub fn upgrade_state(observed: &Observed, rollout: &Rollout) -> Option<UpgradeSt
     }
 }
 
-fn held(reason: &'static str, message: String) -> Rollout {
+fn held(reason: Reason, message: String) -> Rollout {
     Rollout::Held { reason, message }
 }
 
@@ -94,7 +95,7 @@ mod tests {
 
     fn reason(observed: &Observed) -> Option<&'static str> {
         match step(observed) {
-            Rollout::Held { reason, .. } => Some(reason),
+            Rollout::Held { reason, .. } => Some(reason.row().name),
             _ => None,
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kube::{Client, ResourceExt as _};
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
 use pbx_crds::names::SWITCHOVER_ANNOTATION;
 use pbx_crds::report::Problem;
@@ -100,7 +101,7 @@ impl RolloutReconciler {
                     && status.code == 403
                 {
                     self.forbidden = Some(Problem {
-                        reason: "ObjectNotWritten".into(),
+                        reason: Reason::ObjectNotWritten,
                         message: format!(
                             "the rollout may not ask for a switchover: upgrade the operator's chart too ({})",
                             status.message

@@ -1,5 +1,7 @@
 //! The next step of a rollout.
 
+use pbx_crds::Reason;
+
 /// How far the pods have come.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rollout {
@@ -33,7 +35,7 @@ pub enum Rollout {
     /// Pods are to be replaced, but not now.
     Held {
         /// Stable.
-        reason: &'static str,
+        reason: Reason,
         /// Says how to go on.
         message: String,
     },

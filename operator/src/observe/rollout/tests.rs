@@ -44,7 +44,7 @@ fn the_active_goes_last() {
 fn the_active_stays_while_the_commands_of_a_new_standby_fail() {
     let mut observed = outdated();
     report_mut(&mut observed, "office-1").report.problem = Some(Problem {
-        reason: pbx_crds::address_commands::COMMAND_FAILED.into(),
+        reason: pbx_crds::Reason::CommandFailed,
         message: "check failed".into(),
     });
     assert_eq!(replaced(&step(&observed)), Some("office-1"));
@@ -166,7 +166,7 @@ fn a_new_pod_that_was_ready_once_and_keeps_failing_stops_the_roll() {
     (failing.revision, failing.is_ready) = (Some("r2".into()), false);
     assert!(matches!(step(&observed), Rollout::Rolling { .. }));
     pod_mut(&mut observed, "office-1").problem = Some(Problem {
-        reason: "ContainerCrashLoop".into(),
+        reason: pbx_crds::Reason::ContainerCrashLoop,
         message: String::new(),
     });
     assert!(matches!(step(&observed), Rollout::Stuck { .. }));

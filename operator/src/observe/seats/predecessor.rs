@@ -1,5 +1,6 @@
 //! Reports a new pod whose seat is held by a predecessor whose end is not proven. Only an administrator knows whether that machine is off. Pure.
 
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 
 use crate::facts::Observed;
@@ -19,7 +20,7 @@ pub fn seat_taken_problem(observed: &Observed, name: &str) -> Option<Problem> {
     let machine = witness.node_names.get(seat).filter(|name| !name.is_empty());
     let machine = machine.map_or("NODE", String::as_str);
     Some(Problem {
-        reason: "SeatTaken".into(),
+        reason: Reason::SeatTaken,
         message: format!(
             "{name} waits for the seat of the pod before it, which may still run on {machine}. If this lasts and that machine runs, \
              see that its kubelet does, or kubectl drain {machine} --ignore-daemonsets --delete-emptydir-data --timeout=60s, reboot it even if that fails, and uncordon it. Only if it is certainly off, kubectl taint node {machine} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"

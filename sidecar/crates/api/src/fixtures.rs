@@ -88,6 +88,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         fenced: false,
         active_lost_at: None,
         problem: None,
+        problems: Vec::new(),
         health: HealthStatus::default(),
         switchover: None,
         ledger: Ledger::default(),

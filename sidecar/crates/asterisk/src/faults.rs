@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_core::BootTime;
-use pbx_crds::report::{FAULT_FOLLOWS, Problem};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 use serde::{Deserialize, Serialize};
 
 /// Two equal faults within this time count as having the same cause.
@@ -66,7 +67,7 @@ impl Faults {
             Fault::Sick => "fell ill",
         };
         Some(Problem {
-            reason: FAULT_FOLLOWS.into(),
+            reason: Reason::FaultFollowsRole,
             message: format!(
                 "Asterisk {how} on {} within a minute: moving does not mend that, so the role stays and Asterisk is started again in \
                  place; its log names the cause: correct the configuration, the module or the call that does it",

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use pbx_crds::report::{Problem, SIP_MISSING, SIP_SILENT};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 
 use super::ami_client::Ami;
 use super::config::Transport;
@@ -138,31 +139,28 @@ impl ReadinessCheck {
         let (reason, message) = match self.level() {
             SipReadiness::Complete => return None,
             SipReadiness::NoSip => (
-                SIP_SILENT,
+                Reason::SipSilent,
                 format!(
                     "Asterisk on {node} answers no SIP: it could not make the transports {} of pjsip.conf; its log says why",
                     join_names(&self.missing_transports)
                 ),
             ),
             SipReadiness::Partial if self.missing_transports.is_empty() => (
-                SIP_MISSING,
+                Reason::SipMissing,
                 format!(
                     "Asterisk on {node} lacks modules that it had before: {}; its log says why",
                     join_names(&self.missing_modules)
                 ),
             ),
             SipReadiness::Partial => (
-                SIP_MISSING,
+                Reason::SipMissing,
                 format!(
                     "Asterisk on {node} does not answer at the transports {} of pjsip.conf: correct or remove them; its log says why",
                     join_names(&self.missing_transports)
                 ),
             ),
         };
-        Some(Problem {
-            reason: reason.into(),
-            message,
-        })
+        Some(Problem { reason, message })
     }
 }
 

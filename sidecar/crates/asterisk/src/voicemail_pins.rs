@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
-use pbx_crds::report::{PIN_NOT_APPLIED, Problem};
+use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
 use pbx_support::clock::input_watch::watch_input;
 use pbx_support::folder_watch::FolderWatch;
@@ -78,7 +79,7 @@ pub async fn run<E>(
         if failure != reported && matches!(asterisk.has_changed(), Ok(false)) {
             reported.clone_from(&failure);
             let problem = failure.clone().map(|message| Problem {
-                reason: PIN_NOT_APPLIED.into(),
+                reason: Reason::PinNotApplied,
                 message,
             });
             let _ = sender.send(event(problem)).await;

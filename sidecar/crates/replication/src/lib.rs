@@ -132,7 +132,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
     } = inputs;
     let trash = Trash::start(&settings, metrics.trash.clone());
     let restores = routes.subscribe(Service::Restore);
-    let call_records = CallRecords::start(&settings, role.clone(), status.clone());
+    let call_records = CallRecords::start(&settings, role.clone());
     let (registrations, registration_jobs) = TaskQueue::new();
     let is_hot = settings.asterisk.standby == StandbyMode::Hot && !settings.is_vote_only;
     let (registration_syncs, registration_sync_rx) = mpsc::channel(sync::QUEUE_CAPACITY);

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use pbx_api::View;
 use pbx_core::BootTime;
+use pbx_crds::Reason;
 use pbx_crds::copies::CopyLevel;
 use pbx_crds::report::Problem;
-use pbx_crds::role_services::{RoleService, SERVICE_FAILED, SERVICE_WARNING};
+use pbx_crds::role_services::RoleService;
 use pbx_runner::protocol::{ORDER_INTERVAL, Order, SOCKET, State, States, write_line};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
@@ -225,7 +226,7 @@ impl Service {
         }
         let (name, node) = (&self.name, &view.own().name);
         failure.map(|why| Problem {
-            reason: SERVICE_FAILED.into(),
+            reason: Reason::ServiceFailed,
             message: if view.active == Some(view.own) {
                 format!("{name} does not lead on {node}: {why}; mend that, or move the role with pbxctl switchover")
             } else {
@@ -256,7 +257,7 @@ impl Service {
     fn warnings(&self, view: &View, state: &State) -> Vec<Problem> {
         let of_check = state.check.iter().flat_map(|it| &it.warnings);
         let problem = |text| Problem {
-            reason: SERVICE_WARNING.into(),
+            reason: Reason::ServiceWarning,
             message: format!("{} on {}: {text}", self.name, view.own().name),
         };
         state.warning.iter().chain(of_check).map(problem).collect()

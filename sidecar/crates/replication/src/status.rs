@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_core::{BootTime, MAX_NODES, Role};
-use pbx_crds::copies::{self, CopyLevel, CopyStatus, DataProblemStatus};
+use pbx_crds::Reason;
+use pbx_crds::copies::{CopyLevel, CopyStatus, DataProblemStatus};
 use pbx_crds::data_holders::DataReport;
 use pbx_crds::managed_dir::VersionName;
+use pbx_crds::reason::Subject;
 use pbx_crds::report::Problem;
 use pbx_support::clock::now;
 use tokio::sync::watch;
@@ -117,13 +119,13 @@ pub(crate) enum DataProblem {
 }
 
 impl DataProblem {
-    fn reason(self) -> &'static str {
+    fn reason(self) -> Reason {
         match self {
-            Self::Skipped => copies::DATA_SKIPPED,
-            Self::KeptAside => copies::DATA_KEPT_ASIDE,
-            Self::Missing => copies::DATA_MISSING,
-            Self::MayBeOld => copies::DATA_MAY_BE_OLD,
-            Self::Reset => copies::DATA_RESET,
+            Self::Skipped => Reason::DataSkipped,
+            Self::KeptAside => Reason::DataKeptAside,
+            Self::Missing => Reason::DataMissing,
+            Self::MayBeOld => Reason::DataMayBeOld,
+            Self::Reset => Reason::DataReset,
         }
     }
 }
@@ -198,9 +200,9 @@ impl Replica {
     }
 
     /// All messages of one reason as one, if there are any.
-    fn message_of(&self, reason: &str) -> Option<String> {
+    fn message_of(&self, reason: &Reason) -> Option<String> {
         let all = self.findings.problems.iter();
-        let mut found = all.filter(|(problem, _)| problem.reason() == reason);
+        let mut found = all.filter(|(problem, _)| problem.reason() == *reason);
         let shown = found.by_ref().take(MAX_MESSAGES);
         let mut shown: Vec<String> = shown
             .map(|(_, message)| message.chars().take(MAX_MESSAGE_LENGTH).collect())
@@ -208,7 +210,7 @@ impl Replica {
         if let more @ 1.. = found.count() {
             shown.push(format!("and {more} more"));
         }
-        if shown.is_empty() && reason == copies::DATA_MAY_BE_OLD && !self.unmerged.is_empty() {
+        if shown.is_empty() && *reason == Reason::DataMayBeOld && !self.unmerged.is_empty() {
             return Some(UNMERGED_MESSAGE.into());
         }
         (!shown.is_empty()).then(|| shown.join("; "))
@@ -231,10 +233,6 @@ pub struct ReplicationStatus {
     first_beat_deadline: Option<BootTime>,
     /// The active is still comparing its disk with its indexes, and sends nothing until it has.
     pub is_active_indexing: bool,
-    /// Why this node's new call records are not collected.
-    pub call_records_error: Option<String>,
-    /// The call records take more room than their disk has left.
-    pub are_call_records_large: bool,
     /// Of call files that were set aside, or cannot be looked after.
     pub(crate) call_file_problems: Vec<DataProblemStatus>,
     /// There are call files that no planned move has looked at yet, or one waits for them and that makes progress.
@@ -266,8 +264,6 @@ impl Default for ReplicationStatus {
             is_quarantined: false,
             first_beat_deadline: None,
             is_active_indexing: false,
-            call_records_error: None,
-            are_call_records_large: false,
             call_file_problems: Vec::new(),
             may_call_files_delay_move: false,
             managed_version: None,
@@ -440,19 +436,22 @@ impl ReplicationStatus {
 
     /// One problem for each reason and kind of data that has any, the gravest first.
     pub fn problems(&self) -> Vec<DataProblemStatus> {
-        let of_reason = |reason: &'static str| {
+        let of_reason = |reason: &'static Reason| {
             let of_replicas = self.replicas.iter().filter_map(move |replica| {
                 replica.message_of(reason).map(|message| DataProblemStatus {
                     name: replica.name.clone(),
-                    reason: reason.into(),
+                    reason: reason.clone(),
                     message,
                 })
             });
             let of_call_files = self.call_file_problems.iter();
-            of_replicas.chain(of_call_files.filter(move |it| it.reason == reason).cloned())
+            of_replicas.chain(
+                of_call_files
+                    .filter(move |it| it.reason == *reason)
+                    .cloned(),
+            )
         };
-        copies::DATA_REASONS
-            .into_iter()
+        Reason::all_with(|row| row.subject == Subject::Data)
             .flat_map(of_reason)
             .collect()
     }
@@ -825,7 +824,7 @@ mod tests {
         let mut successor = standby();
         successor.on_findings(at(0), DataKind::Files, unheard);
         successor.on_role(at(60), Role::Active, true);
-        assert_eq!(successor.problems()[0].reason, copies::DATA_MAY_BE_OLD);
+        assert_eq!(successor.problems()[0].reason, "DataMayBeOld");
         let mut demoted = successor.clone();
         successor.on_findings(at(70), DataKind::Files, Findings::default());
         assert_eq!(successor.problems(), []);

@@ -14,6 +14,7 @@ pub mod metrics;
 pub mod panic;
 pub mod poll_gate;
 pub mod priority;
+pub mod problems;
 pub mod role;
 pub mod suspension;
 pub mod task_queue;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pbx_core::BootTime;
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 
 use super::conflict::Claim;
@@ -89,7 +90,7 @@ impl Claimants {
             )
         };
         Some(Problem {
-            reason: "AddressConflict".into(),
+            reason: Reason::AddressConflict,
             message,
         })
     }

@@ -3,6 +3,7 @@
 //! One task maintains the addresses and sends events to the controller, which owns all state. Without a fence only a node that
 //! already serves has them.
 
+use pbx_crds::Reason;
 use pbx_support::watch::Latest as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -277,7 +278,7 @@ impl AddressReconciler {
         let removed = address::remove_stale(&self.handle, &self.plan.addresses).await;
         let settings = sysctl::check(&self.plan, Path::new("/proc/sys/net"));
         if let Some(wrong) = settings.into_iter().next() {
-            return Err(problem("KernelSetting", wrong));
+            return Err(problem(Reason::KernelSetting, wrong));
         }
         ensured.and(removed.map_err(|error| address_problem(&error)))
     }
@@ -303,7 +304,7 @@ impl AddressReconciler {
         let link = self.read_link(interface).await?;
         if !link.is_up {
             return Err(problem(
-                "LinkDown",
+                Reason::LinkDown,
                 format!(
                     "{interface} is down or has no carrier: {} cannot be served",
                     address.ip
@@ -317,7 +318,7 @@ impl AddressReconciler {
         }
         if !link.is_on_link(address.ip, &self.plan.addresses) {
             return Err(problem(
-                "AddressNotOnLink",
+                Reason::AddressNotOnLink,
                 format!(
                     "{}/{} is in no network that this host has an own address of on {interface}: correct network.vip, give {interface} its address, or set routed to true if routers bring the address here",
                     address.ip, address.prefix
@@ -372,7 +373,7 @@ impl AddressReconciler {
         }
         if let Some(why) = link.unusable(address.ip) {
             let message = format!("{} on {interface} is {why}", address.ip);
-            return Err(problem("AddressNotAdded", message));
+            return Err(problem(Reason::AddressNotAdded, message));
         }
         tracing::info!(ip = %address.ip, interface, "added a floating address behind the fence");
         // If the queue is full, the events already in it suffice.
@@ -384,7 +385,7 @@ impl AddressReconciler {
         let open = |address: &Vip| Announcer::open(address, &links[&address.interface]);
         let announcers: Result<Vec<_>, _> = self.plan.announced().map(open).collect();
         let announcers =
-            announcers.map_err(|error| problem("CannotAnnounce", error.to_string()))?;
+            announcers.map_err(|error| problem(Reason::CannotAnnounce, error.to_string()))?;
         self.announcers.replace(announcers);
         for watch in self.watches.drain(..) {
             watch.abort();
@@ -452,13 +453,13 @@ fn log(event: &VipEvent) {
         VipEvent::Ready => tracing::info!("fence and floating addresses are ready"),
         VipEvent::NotReady(problem) => {
             tracing::error!(
-                reason = problem.reason,
+                reason = %problem.reason,
                 message = problem.message,
                 "this host cannot serve"
             );
         }
         VipEvent::Unfenced(Problem { reason, message }) => {
-            tracing::error!(reason, why = message, "the active has no fence");
+            tracing::error!(%reason, why = message, "the active has no fence");
         }
         _ => {}
     }
@@ -466,20 +467,17 @@ fn log(event: &VipEvent) {
 
 fn address_problem(error: &AddressError) -> Problem {
     let reason = match error {
-        AddressError::NoLink { .. } => "LinkMissing",
+        AddressError::NoLink { .. } => Reason::LinkMissing,
         AddressError::Read { .. }
         | AddressError::OwnLink { .. }
         | AddressError::Add { .. }
-        | AddressError::Remove { .. } => "AddressNotAdded",
+        | AddressError::Remove { .. } => Reason::AddressNotAdded,
     };
     problem(reason, error.to_string())
 }
 
-fn problem(reason: &str, message: String) -> Problem {
-    Problem {
-        reason: reason.into(),
-        message,
-    }
+fn problem(reason: Reason, message: String) -> Problem {
+    Problem { reason, message }
 }
 
 /// Uses a separate socket, so that an overflow of notifications loses no answer to a request.
@@ -528,7 +526,10 @@ fn is_renewal(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {
 fn check_capabilities() -> Result<(), Problem> {
     let own = capabilities(None).ok();
     match own.and_then(|own| missing_capability_in(own.effective)) {
-        Some(missing) => Err(problem("NotAllowed", format!("{missing}, and restart it"))),
+        Some(missing) => Err(problem(
+            Reason::NotAllowed,
+            format!("{missing}, and restart it"),
+        )),
         None => Ok(()),
     }
 }

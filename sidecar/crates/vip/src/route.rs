@@ -10,7 +10,8 @@ use std::{fs, io, thread};
 
 use nix::net::if_::if_nametoindex;
 use pbx_core::Epoch;
-use pbx_crds::report::{Problem, ROUTE_EXPIRES_LATE};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 use rtnetlink::packet_route::route::{RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
 use rustix::io::Errno;
@@ -161,7 +162,7 @@ impl RouteTable {
         for address in &self.addresses {
             let added = self.add(address, metric).await;
             result = result.and(added.map_err(|error| Problem {
-                reason: "RouteNotAdded".into(),
+                reason: Reason::RouteNotAdded,
                 message: format!(
                     "cannot add the route to {}, so routers do not learn it: {error}",
                     address.ip
@@ -226,7 +227,7 @@ impl RouteTable {
         let address = self.addresses.iter().find(|address| address.ip.is_ipv6())?;
         let seconds: u32 = fs::read_to_string(GC_INTERVAL).ok()?.trim().parse().ok()?;
         (seconds > MAX_GC_INTERVAL_SECONDS).then(|| Problem {
-            reason: ROUTE_EXPIRES_LATE.into(),
+            reason: Reason::RouteExpiresLate,
             message: format!(
                 "if this sidecar is killed, its route to {} stays up to {seconds} s longer than it should: sysctl -w net.ipv6.route.gc_interval=1",
                 address.ip

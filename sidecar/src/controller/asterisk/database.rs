@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
 use pbx_core::BootTime;
-use pbx_crds::health::{DATABASE_DEGRADED, DATABASE_UNREACHABLE};
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use pbx_health::DatabaseWarning;
 use tokio::sync::Notify;
@@ -179,7 +179,7 @@ impl DatabaseState {
             None => return None,
         };
         Some(Problem {
-            reason: DATABASE_DEGRADED.into(),
+            reason: Reason::DatabaseDegraded,
             message,
         })
     }
@@ -189,7 +189,7 @@ impl DatabaseState {
 pub(crate) fn unreachable_problem(node: &str, why: &str, obstacle: Option<&str>) -> Problem {
     let obstacle = obstacle.map_or_else(String::new, |it| format!("; the role stays: {it}"));
     Problem {
-        reason: DATABASE_UNREACHABLE.into(),
+        reason: Reason::DatabaseUnreachable,
         message: format!(
             "Asterisk on {node} gets nothing from a database that calls use ({why}): mend the database, the way to it, or its login{obstacle}"
         ),

@@ -9,8 +9,9 @@ use pbx_asterisk::local_files::{Findings, sounds};
 use pbx_asterisk::requirements;
 use pbx_asterisk::sip_readiness::Inventory;
 use pbx_core::{Epoch, Seat};
+use pbx_crds::Reason;
 use pbx_crds::asterisk_exit::AsteriskExit;
-use pbx_crds::report::{CANNOT_KILL, Problem};
+use pbx_crds::report::Problem;
 use pbx_crds::status::AsteriskStatus;
 use pbx_driver::GuardNote;
 use pbx_guard::protocol::{ExitKind, RefusedSignal};
@@ -56,7 +57,7 @@ impl AsteriskDiagnosis {
              restart pbx-ha-asterisk there"
         };
         Some(Problem {
-            reason: CANNOT_KILL.into(),
+            reason: Reason::GuardCannotKill,
             message: format!(
                 "{node} starts no Asterisk, which it could not stop for a failover: a security policy refuses {signal} there; {remedy}"
             ),

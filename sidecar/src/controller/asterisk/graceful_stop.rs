@@ -6,6 +6,7 @@ use std::time::Duration;
 use pbx_asterisk::drain::{self, ShutdownEvent};
 use pbx_asterisk::supervisor::{Phase, Supervisor};
 use pbx_core::BootTime;
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use tokio::task::{AbortHandle, spawn_local};
 
@@ -61,7 +62,7 @@ impl GracefulStop {
         let obstacle = self.refusal.as_ref()?.obstacle.as_ref();
         let obstacle = obstacle.map_or_else(String::new, |why| format!("; the role stays: {why}"));
         Some(Problem {
-            reason: "AsteriskShuttingDown".into(),
+            reason: Reason::AsteriskShuttingDown,
             message: format!(
                 "Asterisk on {node} was told to stop or restart gracefully, and refuses new calls until its last call ends: \
                  `core abort shutdown` at its console undoes that{obstacle}"

@@ -9,6 +9,7 @@ use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
 use pbx_asterisk::config::{drain_blocker, only_fenced_ports};
 use pbx_asterisk::supervisor::{Phase, Supervisor, SupervisorAction};
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
+use pbx_crds::Reason;
 use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::report::Problem;
@@ -141,7 +142,7 @@ impl AsteriskLifecycle {
     pub(crate) fn on_exited(&mut self, node: &str, quick_exits: u32, exit: Option<&AsteriskExit>) {
         let exit = exit.filter(|_| quick_exits >= CRASH_LOOP_EXITS);
         self.crash_loop = exit.map(|exit| Problem {
-            reason: "AsteriskCrashLoop".into(),
+            reason: Reason::AsteriskCrashLoop,
             message: format!("Asterisk on {node} ended {quick_exits} times within seconds of its start (see its log), last with: {exit}"),
         });
     }

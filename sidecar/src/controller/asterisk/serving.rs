@@ -10,8 +10,9 @@ use pbx_asterisk::sip_readiness::{Inventory, ReadinessCheck, SipReadiness};
 use pbx_asterisk::supervisor::Phase;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig, read_inventory, trial};
 use pbx_core::{BootTime, Cause};
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
-use pbx_crds::report::{GUARD_MISSING, Problem};
+use pbx_crds::report::Problem;
 use tokio::task::spawn_blocking;
 
 use super::graceful_stop::GracefulStop;
@@ -222,7 +223,7 @@ impl ServingState {
         let readiness =
             inventory.check(&snapshot.transports, self.last_complete_inventory(configs));
         if let Some(problem) = readiness.problem(&context.config.node) {
-            tracing::error!(reason = problem.reason, "{}", problem.message);
+            tracing::error!(reason = %problem.reason, "{}", problem.message);
         } else {
             self.last_complete = Some((snapshot.hash.clone(), inventory));
         }
@@ -363,7 +364,7 @@ impl ServingState {
     ) -> Option<Problem> {
         if self.is_guard_missing() {
             return Some(Problem {
-                reason: GUARD_MISSING.into(),
+                reason: Reason::GuardMissing,
                 message: format!(
                     "the guard of Asterisk on {} does not run or does not answer, so Asterisk cannot serve there: start it, or see its log",
                     context.config.node

@@ -5,8 +5,9 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use pbx_core::{Cause, Epoch, SuspensionEnd};
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
-use pbx_crds::suspension::{ASTERISK_SUSPENDED, SuspensionOutcome, SuspensionRecord};
+use pbx_crds::suspension::{SuspensionOutcome, SuspensionRecord};
 use pbx_driver::SuspensionSupport;
 use pbx_support::metrics::count_reason;
 
@@ -41,7 +42,7 @@ impl SuspensionState {
         let or_api = or_api.map_or("", |_| ", or the API server,");
         let network = || of_network.map_or_else(String::new, |it| format!("; {}", it.message));
         self.current.map(|_| Problem {
-            reason: ASTERISK_SUSPENDED.into(),
+            reason: Reason::Suspended,
             message: format!(
                 "{node} has no majority of the votes, and keeps its Asterisk suspended for up to {:?}: its calls go on if the other \
                  nodes{or_api} can be reached again in that time{}{by_signal}",

@@ -8,6 +8,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use pbx_asterisk::config::{ConfigError, decompress, record_verified};
 use pbx_asterisk::{BuiltConfig, unpack_received};
+use pbx_crds::Reason;
 use pbx_crds::last_good;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::sleep;
@@ -15,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::ConfigurationEvent;
-use super::state::{ConfigState, WAITING};
+use super::state::ConfigState;
 use crate::config::ValidatedConfig;
 use crate::controller::TaskEvent;
 use crate::controller::context::Context;
@@ -96,14 +97,15 @@ impl LastGood {
                     (None, Some(problem)) => &problem.message,
                     (None, None) => "the files are refused",
                 };
-                let is_joining = configs.problem().is_some_and(|it| it.reason == WAITING);
+                let is_joining = configs
+                    .problem()
+                    .is_some_and(|it| it.reason == Reason::ConfigWaiting);
                 let problem = Problem {
                     reason: if is_joining {
-                        WAITING
+                        Reason::ConfigWaiting
                     } else {
-                        "ConfigRejected"
-                    }
-                    .into(),
+                        Reason::ConfigRejected
+                    },
                     message: format!(
                         "{why}; until that is mended, {} runs with the last good configuration, {hash} {}",
                         context.config.node, fallback.from

@@ -8,9 +8,10 @@ use jiff::Timestamp;
 use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::config::{Snapshot, compress, pack};
 use pbx_core::BootTime;
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
 use pbx_crds::last_good::LIMIT_BYTES;
-use pbx_crds::report::{CONFIG_NOT_KEPT, Problem};
+use pbx_crds::report::Problem;
 use tokio::task::spawn_blocking;
 
 use super::ConfigurationEvent;
@@ -140,7 +141,7 @@ impl LastGoodWriter {
         let is_concerned = context.is_active() && self.is_settled(hash);
         let bytes = self.oversize_bytes.filter(|_| is_concerned)?;
         Some(Problem {
-            reason: CONFIG_NOT_KEPT.into(),
+            reason: Reason::ConfigNotKept,
             message: format!(
                 "configuration {hash} serves, and is too large to be kept for a loss of all pods: packed it has {bytes} bytes, and a Secret holds {MAX_BYTES}; take out of the ConfigMaps and Secrets what Asterisk does not need"
             ),

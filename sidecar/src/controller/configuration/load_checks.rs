@@ -11,7 +11,8 @@ use pbx_asterisk::config_change::ANNOUNCE_INTERVAL;
 use pbx_asterisk::supervisor::Supervisor;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial, unresolved_hosts};
 use pbx_core::BootTime;
-use pbx_crds::report::{CONFIG_IGNORED, Problem};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 use tokio::task::AbortHandle;
 
 use super::state::ConfigState;
@@ -274,7 +275,7 @@ impl LoadChecks {
             .chain(unresolved);
         let message = messages.reduce(|first, second| format!("{first}; {second}"));
         Some(Problem {
-            reason: CONFIG_IGNORED.into(),
+            reason: Reason::ConfigIgnored,
             message: message.or_else(|| context.config.unknown_fields.clone())?,
         })
     }

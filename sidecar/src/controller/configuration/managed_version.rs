@@ -1,6 +1,7 @@
 //! Has each new version of `asterisk.managedDir` built at once, has a build that a disk has failed repeated, and tells what Asterisk has made of it.
 
-use pbx_crds::managed_dir::{CONFIG_PENDING, ManagedDirReport, VersionName, VersionState};
+use pbx_crds::Reason;
+use pbx_crds::managed_dir::{ManagedDirReport, VersionName, VersionState};
 use pbx_crds::report::Problem;
 use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
@@ -113,7 +114,7 @@ impl ManagedVersion {
                 VersionState::InEffect | VersionState::Refused => return None,
             };
             Some(Problem {
-                reason: CONFIG_PENDING.into(),
+                reason: Reason::ConfigPending,
                 message: format!(
                     "version {} of Asterisk's files is not in effect yet: {why}",
                     report.version.as_ref()?.number

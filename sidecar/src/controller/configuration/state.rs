@@ -12,9 +12,9 @@ use pbx_asterisk::config_change::{
     ReloadVerdict, RunEnd,
 };
 use pbx_core::{BootTime, Seat};
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 
-pub(crate) const WAITING: &str = "ConfigWaiting";
 /// How long a new active puts off a reload while it recovers calls. A reload removes the dialplan that they are recovered with.
 const RECOVERY_HOLD: Duration = Duration::from_secs(5);
 
@@ -186,7 +186,7 @@ impl<C: ConfigVersion> ConfigState<C> {
     pub(crate) fn refusal(&self) -> Option<&str> {
         let problem = self
             .problem()
-            .filter(|it| it.reason != WAITING || self.awaits_files)
+            .filter(|it| it.reason != Reason::ConfigWaiting || self.awaits_files)
             .filter(|_| self.queued.as_ref().is_none_or(Result::is_err));
         problem.map(|problem| &*problem.message)
     }
@@ -289,9 +289,9 @@ impl<C: ConfigVersion> ConfigState<C> {
         self.awaits_files = matches!(error, ConfigError::NoFiles { .. })
             && (self.awaits_files || self.current.is_none());
         let reason = if self.awaits_files {
-            WAITING
+            Reason::ConfigWaiting
         } else {
-            "ConfigInvalid"
+            Reason::ConfigInvalid
         };
         self.problem = Some(problem(reason, error.to_string()));
         self.queued = self.previous.as_ref().and(self.problem.clone()).map(Err);
@@ -369,7 +369,7 @@ impl<C: ConfigVersion> ConfigState<C> {
                     "another reload of Asterisk is still running: the new configuration waits for it"
                 );
                 self.problem = Some(problem(
-                    WAITING,
+                    Reason::ConfigWaiting,
                     format!(
                         "the new configuration waits: another reload of Asterisk on {} has not ended; if it never does, ask for a switchover",
                         self.node
@@ -560,7 +560,8 @@ impl<C: ConfigVersion> ConfigState<C> {
     fn report_if_overdue(&mut self, now: BootTime, is_active: bool) {
         // During a reload, and before the first files, this reason has another cause.
         if self.previous.is_none() && !self.awaits_files {
-            self.problem.take_if(|it| it.reason == WAITING);
+            self.problem
+                .take_if(|it| it.reason == Reason::ConfigWaiting);
         }
         let alone = self.change.awaits_absent_standby(now).filter(|_| is_active);
         if let Some(hash) = self.change.overdue(now).or(alone)
@@ -580,7 +581,7 @@ impl<C: ConfigVersion> ConfigState<C> {
                 )
             };
             self.problem = Some(problem(
-                WAITING,
+                Reason::ConfigWaiting,
                 format!("configuration {hash} waits: {why}"),
             ));
         }
@@ -589,16 +590,13 @@ impl<C: ConfigVersion> ConfigState<C> {
 
 fn rejected(hash: &str, why: &str) -> Problem {
     problem(
-        "ConfigRejected",
+        Reason::ConfigRejected,
         format!("configuration {hash} is not applied: {why}"),
     )
 }
 
-fn problem(reason: &str, message: String) -> Problem {
-    Problem {
-        reason: reason.to_owned(),
-        message,
-    }
+fn problem(reason: Reason, message: String) -> Problem {
+    Problem { reason, message }
 }
 
 #[cfg(test)]
@@ -967,7 +965,7 @@ mod tests {
         configs.on_tick(at(62), ACTIVE, None);
         assert_eq!(reason(&configs), None);
         configs.on_tick(at(63), ACTIVE, None);
-        assert_eq!(reason(&configs), Some(WAITING));
+        assert_eq!(reason(&configs), Some("ConfigWaiting"));
         configs.on_built(at(121), FakeConfig("old"));
         configs.on_tick(at(300), ACTIVE, None);
         assert_eq!(reason(&configs), None);

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use pbx_asterisk::flush;
 use pbx_core::{BootTime, Seat};
-use pbx_crds::copies::{COPY_BEHIND, CopyStatus, DATA_REASONS, DataProblemStatus, why_behind};
+use pbx_crds::Reason;
+use pbx_crds::copies::{CopyStatus, DataProblemStatus, why_behind};
 use pbx_crds::data_holders::DataReport;
 use pbx_crds::error_chain::chain;
+use pbx_crds::reason::Subject;
 use pbx_crds::report::Problem;
 use pbx_replication::{MAX_CALL_FILES_DELAY, SyncRequest};
-use pbx_support::metrics::Reason;
+use pbx_support::metrics;
 use pbx_support::role::RoleState;
 use tokio::sync::oneshot;
 
@@ -153,7 +155,7 @@ pub(crate) fn copies(context: &Context) -> (Vec<CopyStatus>, Option<Problem>) {
     let mut copies = context.replication().status(now());
     copies.retain(|_| !context.config.file.vote_only);
     let behind = why_behind(&context.config.node, &copies).map(|message| Problem {
-        reason: COPY_BEHIND.into(),
+        reason: Reason::CopyBehind,
         message,
     });
     (copies, behind)
@@ -163,12 +165,14 @@ pub(crate) fn copies(context: &Context) -> (Vec<CopyStatus>, Option<Problem>) {
 pub(crate) fn data_problems(context: &Context) -> Vec<DataProblemStatus> {
     let mut problems = context.replication().problems();
     problems.retain(|_| !context.config.file.vote_only);
-    for reason in DATA_REASONS {
-        let kinds = problems.iter().filter(|problem| problem.reason == reason);
+    for reason in Reason::all_with(|row| row.subject == Subject::Data) {
+        let kinds = problems.iter().filter(|problem| problem.reason == *reason);
         let gauge = context
             .metrics
             .data_problems
-            .get_or_create(&Reason { reason });
+            .get_or_create(&metrics::Reason {
+                reason: reason.row().name,
+            });
         gauge.set(kinds.fold(0, |count, _| count + 1));
     }
     problems

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pbx_core::{BootTime, Seat};
-use pbx_crds::health::ASTERISK_STALLED;
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use pbx_health::{Answer, Scope, Standby, StandbyCheck, StandbyVerdict, probe_dependencies};
 use tokio::task::{AbortHandle, spawn_local};
@@ -87,7 +87,7 @@ impl StandbyProbes {
             )
         };
         Some(Problem {
-            reason: ASTERISK_STALLED.into(),
+            reason: Reason::AsteriskStalled,
             message: format!("Asterisk on {} {state}", context.config.node),
         })
     }

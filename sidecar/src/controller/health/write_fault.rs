@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use pbx_core::{BootTime, Cause};
-use pbx_crds::health::{ASTERISK_STALLED, CANNOT_WRITE};
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use pbx_crds::switchover::SwitchoverState;
 use pbx_health::{WriteDecision, WritePolicy};
@@ -103,7 +103,7 @@ impl WriteFaultState {
             ),
         };
         Some(Problem {
-            reason: ASTERISK_STALLED.into(),
+            reason: Reason::AsteriskStalled,
             message: format!(
                 "new calls {state} on {}: {cause}; {next}",
                 context.config.node
@@ -117,7 +117,7 @@ impl WriteFaultState {
         let obstacle = self.obstacle.as_ref();
         let obstacle = obstacle.map_or_else(String::new, |why| format!("; the role stays: {why}"));
         Some(Problem {
-            reason: CANNOT_WRITE.into(),
+            reason: Reason::CannotWrite,
             message: format!(
                 "Asterisk on {} cannot write ({}): free or repair the disk, or give Asterisk's user the right to write there{obstacle}",
                 context.config.node, fault.text

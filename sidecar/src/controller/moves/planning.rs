@@ -2,9 +2,10 @@
 
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{Cause, Seat};
+use pbx_crds::Reason;
 use pbx_crds::health::HealthLevel;
 use pbx_crds::report::Problem;
-use pbx_crds::switchover::{SWITCHOVER_WAITING, SwitchoverStrategy};
+use pbx_crds::switchover::SwitchoverStrategy;
 use pbx_planner::facts::{Calls, Facts, Missing, Standby};
 use pbx_planner::objection::Objection;
 use pbx_planner::rule::{Settings, Trigger};
@@ -124,7 +125,7 @@ impl Controller {
             };
             let (who, strategy) = (&request.requested_by, request.strategy.as_str());
             Some(Problem {
-                reason: SWITCHOVER_WAITING.into(),
+                reason: Reason::SwitchoverWaiting,
                 message: format!(
                     "a switchover ({who}) waits, since {objection}. To go on anyway: {program} switchover {node} --strategy {strategy}"
                 ),

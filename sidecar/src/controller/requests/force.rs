@@ -2,7 +2,8 @@
 
 use pbx_api::{Action, Refusal};
 use pbx_core::{FORCE_LAPSE, ForceEnd, Role};
-use pbx_crds::report::{FORCED, NO_MAJORITY, Problem};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 
 use super::job_completion::JobOutcome;
 use crate::config::ValidatedConfig;
@@ -60,7 +61,7 @@ pub(crate) fn forced_problem(
 ) -> Option<Problem> {
     let also = of_address.map(|it| format!(". Also {}: {}", it.reason, it.message));
     view.is_forced.then(|| Problem {
-        reason: FORCED.into(),
+        reason: Reason::Forced,
         message: format!(
             "{} was told to serve without a majority. Start the other servers only where they reach this one: their votes end this state{}",
             config.node,
@@ -73,7 +74,7 @@ pub(crate) fn forced_problem(
 pub(crate) fn no_majority_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Problem> {
     let is_waiting = matches!(view.role, Role::Standby | Role::Bidding) && view.active.is_none();
     (is_waiting && config.file.kubernetes.is_none()).then(|| Problem {
-        reason: NO_MAJORITY.into(),
+        reason: Reason::NoMajority,
         message: format!(
             "{} hears no majority of the servers: start the others",
             config.node

@@ -3,6 +3,7 @@
 //! [`hooks`] tell the user's programs of events, among them a loss of [`redundancy`].
 
 pub(super) mod hooks;
+mod problems;
 pub(super) mod publish;
 pub(super) mod quorum_diagnosis;
 pub(super) mod redundancy;

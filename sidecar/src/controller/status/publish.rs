@@ -5,11 +5,8 @@ use std::sync::Arc;
 use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
-use pbx_call_state::tracker::REPORTED_LAG;
 use pbx_core::{BootTime, Condition, Input, LeaseView, Role, Seat};
-use pbx_crds::calls::CALLS_BEHIND;
 use pbx_crds::cluster::StandbyMode;
-use pbx_crds::copies::{CALL_RECORDS_FAILED, CALL_RECORDS_LARGE, PATH_REFUSED};
 use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::managed_dir::{ManagedDirReport, VersionState};
 use pbx_crds::report::{Problem, Report};
@@ -20,14 +17,9 @@ use pbx_support::watch::{Latest as _, LatestAndUpdate as _, Publish as _};
 use super::hooks::HookPayload;
 use super::quorum_diagnosis::QuorumDiagnosis;
 use super::redundancy::Redundancy;
-use super::report::{
-    ReportInputs, ServerInputs, build_report, key_mismatch_problem, no_quorum_problem,
-    timings_problem,
-};
+use super::report::{ReportInputs, ServerInputs, build_report};
 use crate::config::ValidatedConfig;
-use crate::controller::asterisk::database;
 use crate::controller::configuration::managed_version::ManagedVersion;
-use crate::controller::configuration::state::WAITING;
 use crate::controller::requests::force;
 use crate::controller::{Controller, data, now};
 use crate::daemon::CoreView;
@@ -129,91 +121,6 @@ impl Controller {
             .set(self.settings.live().paused.into());
     }
 
-    fn call_records_problem(&self) -> Option<Problem> {
-        let replication = self.context.replication();
-        let message = match &replication.call_records_error {
-            Some(error) => format!("new call records stay on this node: {error}"),
-            None if self.context.metrics.calls.has_dropped_records() => {
-                "in the last hour Asterisk did not take some call records of a failover: \
-                 add them to your records from the sidecar's log (\"a call record was not written\")".into()
-            }
-            None => {
-                return replication.are_call_records_large.then(|| Problem {
-                    reason: CALL_RECORDS_LARGE.into(),
-                    message: format!(
-                        "the call records on {} take more room than their disk has left: enlarge it, or set asterisk.callRecordRetentionDays",
-                        self.context.config.node
-                    ),
-                });
-            }
-        };
-        Some(Problem {
-            reason: CALL_RECORDS_FAILED.into(),
-            message,
-        })
-    }
-
-    fn calls_behind_problem(&self) -> Option<Problem> {
-        let (context, seconds) = (&self.context, REPORTED_LAG.as_secs());
-        let (behind, node) = (context.channels.calls.behind.latest(), &context.config.node);
-        let mut seats = 0..context.config.names.len();
-        let standby = seats.find(|seat| {
-            behind.is_peer_behind[*seat] && context.has_ready_peer(|ready, _| ready == *seat)
-        });
-        let message = match standby {
-            Some(seat) => format!(
-                "{} knows the calls of {node} as they were more than {seconds} s ago, so a failover would end the newer ones: \
-                 give it more processor time, and let TCP pass to its heartbeat port",
-                context.config.names[seat]
-            ),
-            None if behind.are_events_late => format!(
-                "Asterisk on {node} reports its calls more than {seconds} s late, so after a failover the newer ones would end or \
-                 go on without their variables and recordings: give it more processor time, or fewer AMI clients"
-            ),
-            None => return None,
-        };
-        Some(Problem {
-            reason: CALLS_BEHIND.into(),
-            message,
-        })
-    }
-
-    /// When to look again at the problems that end by time alone.
-    pub(super) fn problem_expiry_check(&self) -> Option<BootTime> {
-        let has_any = self.context.metrics.calls.has_dropped_records()
-            || pbx_support::fs::recent_refusal().is_some();
-        has_any.then(|| now().after(std::time::Duration::from_secs(10)))
-    }
-
-    /// Of changed files, or of a move that waits. The cause of a wait is preferred to the bare fact.
-    fn change_problem(&self) -> Option<Problem> {
-        let of_files = self.asterisk.config.problem().cloned();
-        let refusal = of_files.clone().filter(|it| it.reason != WAITING);
-        refusal.or_else(|| self.waiting_move_problem()).or(of_files)
-    }
-
-    /// Of an Asterisk that hangs, or sets up no call.
-    fn stalled_problem(&self) -> Option<Problem> {
-        let (context, health) = (&self.context, &self.health);
-        let of_hang = self.probes.problem(context, health);
-        of_hang.or_else(|| self.write_fault.call_problem(context, health))
-    }
-
-    /// Of a database that calls need, and of another.
-    fn database_problems(&self) -> [Option<Problem>; 2] {
-        let (node, obstacle) = (&self.context.config.node, self.write_fault.obstacle());
-        let warning = self.health.assessment().database_warning.as_ref();
-        // A standby's own MariaDB is read-only, and no call of its own would end the warning.
-        let warning = warning.filter(|it| {
-            self.context.is_active() || matches!(it, pbx_health::DatabaseWarning::Unreachable(_))
-        });
-        [
-            self.database_fault()
-                .map(|why| database::unreachable_problem(node, &why, obstacle)),
-            self.asterisk.database.warning(node, warning),
-        ]
-    }
-
     /// It still takes over if no better one can: calls may need none of what it lacks.
     fn standby_lacks_database(&self) -> bool {
         !self.context.is_active()
@@ -267,33 +174,19 @@ impl Controller {
             return;
         }
         self.update_role_metrics(&view);
-        let (switchover, of_changes) = (self.switchover_status(), self.change_problem());
-        let [database, database_warning] = self.database_problems();
-        let suspended = self.suspension_problem();
-        let (server, [service, pending, of_host]) = self.server_inputs();
+        let switchover = self.switchover_status();
+        let (server, of_server) = self.server_inputs();
         let warnings = self.warnings(&view);
         let (can_win_election, silent_peers) = self.diagnose_quorum(&view);
-        let stalled = self.stalled_problem();
         let (context, config) = (&self.context, &self.context.config);
-        let configs = &self.asterisk.config;
-        let with_remedy = |it: Option<_>| Some(force::with_remedy(config, &view, it?));
-        let (suspended, silent_peers) = (with_remedy(suspended), with_remedy(silent_peers));
-        let (timings, no_quorum) = (timings_problem(config, &view), no_quorum_problem(&view));
-        let effective = configs.effective(context.is_active());
-        let key_mismatch = key_mismatch_problem(config, &view);
-        let traffic = self.traffic.wait.problem(&config.node);
-        let serving = self.serving.problem(context, &self.asterisk.graceful_stop);
-        let serving = serving.filter(|_| !config.file.vote_only);
-        let [elsewhere, check_failed] = self.traffic.address.problems(context);
-        let of_address = self.traffic.vips.problem().or(elsewhere.as_ref());
-        let forced = force::forced_problem(config, &view, of_address);
-        let unfenced = self.asterisk.unfenced_problem(context);
-        let not_saved = self.last_good_writer.problem(context, configs);
+        let effective = self.asterisk.config.effective(context.is_active());
         let (replication, behind) = data::copies(context);
-        let behind = behind.or_else(|| self.calls_behind_problem());
-        let of_files = self.call_records_problem().or_else(refused_path_problem);
-        let cannot_write = self.write_fault.problem(context, &self.health);
-        let cannot_kill = self.diagnosis.kill_problem(context);
+        let silent_peers = silent_peers.map(|it| force::with_remedy(config, &view, it));
+        let found = of_server
+            .into_iter()
+            .chain([silent_peers, behind])
+            .flatten();
+        let problems = self.problems(&view, found.chain(warnings.problems));
         let inputs = ReportInputs {
             view,
             replication: &replication,
@@ -317,44 +210,7 @@ impl Controller {
             sounds: self.diagnosis.local_files.sounds.as_ref(),
             acknowledged: &warnings.acknowledged,
             config_hash: effective.map(|built_config| built_config.snapshot.hash.as_str()),
-            problem: suspended
-                .as_ref()
-                .or(cannot_kill.as_ref())
-                .or(self.asterisk.crash_loop())
-                .or(configs.fatal_problem())
-                .or(self.traffic.endpoints.problem())
-                .or(self.asterisk.lockout.problem())
-                .or_else(|| self.traffic.vips.fence_problem())
-                .or(database.as_ref())
-                .or(serving.as_ref())
-                .or(stalled.as_ref())
-                .or(forced.as_ref())
-                .or(of_address)
-                .or(no_quorum.as_ref())
-                .or(traffic.as_ref())
-                .or(cannot_write.as_ref().filter(|_| view.is_writing))
-                .or(key_mismatch.as_ref())
-                .or(silent_peers.as_ref())
-                .or(service.as_ref())
-                .or(of_changes.as_ref())
-                .or(pending.as_ref())
-                .or(check_failed.as_ref())
-                .or(unfenced.as_ref())
-                .or(self.settings.drills.problem())
-                .or(behind.as_ref())
-                .or(cannot_write.as_ref())
-                .or(database_warning.as_ref())
-                .or(of_files.as_ref())
-                .or(warnings.slow_link.as_ref())
-                .or(timings.as_ref())
-                .or(of_host.as_ref())
-                .or(self.asterisk.writes.problem())
-                .or(warnings.of_service.as_ref())
-                .or(warnings.ignored.as_ref())
-                .or(not_saved.as_ref())
-                .or(warnings.of_data.as_ref())
-                .or(warnings.incomplete.as_ref())
-                .or_else(|| self.traffic.vips.warning()),
+            problems: &problems,
             health: &self.health.assessment().status,
             switchover: switchover.as_ref(),
             is_cold: config.file.asterisk.standby == StandbyMode::Cold,
@@ -436,13 +292,6 @@ impl Controller {
     }
 }
 
-fn refused_path_problem() -> Option<Problem> {
-    pbx_support::fs::recent_refusal().map(|message| Problem {
-        reason: PATH_REFUSED.into(),
-        message,
-    })
-}
-
 /// The report of a node of which nothing is known yet.
 pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
     let inputs = ReportInputs {
@@ -478,7 +327,7 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
         asterisk: &AsteriskStatus::default(),
         sounds: None,
         config_hash: None,
-        problem: None,
+        problems: &[],
         health: &HealthStatus::default(),
         switchover: None,
         is_cold: false,

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use pbx_core::{BootTime, Holder, LeaseView, Role, Seat};
-use pbx_crds::report::{HEARS_NOBODY, HEARTBEATS_BLOCKED, Problem};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 
 use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
@@ -94,7 +95,7 @@ impl QuorumDiagnosis {
         if let Some(witness) = self.witness.filter(|witness| witness.is_renewed) {
             let other = config.name_of(witness.holder);
             return Some(Problem {
-                reason: HEARTBEATS_BLOCKED.into(),
+                reason: Reason::HeartbeatsBlocked,
                 message: format!(
                     "{node} does not hear {other}: open UDP {port} between the {node_kind}"
                 ),
@@ -104,7 +105,7 @@ impl QuorumDiagnosis {
         let has_seen_peer = peer_seats(config, view).any(|seat| view.is_peer_known[seat]);
         let has_live_peer = peer_seats(config, view).any(|seat| view.is_peer_up[seat]);
         (has_seen_peer && !has_live_peer && self.witness.is_none()).then(|| Problem {
-            reason: HEARS_NOBODY.into(),
+            reason: Reason::HearsNobody,
             message: format!(
                 "{node} hears no other node and cannot win the vote alone: start the others, or open UDP {port} between the {node_kind}"
             ),

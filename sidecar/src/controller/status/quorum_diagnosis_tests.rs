@@ -90,7 +90,7 @@ fn standby_of_two_wins_with_witness_unless_silent_peer_holds_it() {
     diagnosis.on_lease(BootTime(0), own, &lease(Some(0), 6));
     diagnosis.on_lease(BootTime(0), own, &lease(Some(0), 6));
     let problem = diagnosis.problem(&config, &alone, true).unwrap();
-    assert_eq!(problem.reason, HEARTBEATS_BLOCKED);
+    assert_eq!(problem.reason, "HeartbeatsBlocked");
     assert_eq!(
         problem.message,
         "office-1 does not hear office-0: open UDP 6940 between the hosts"
@@ -116,7 +116,7 @@ fn isolated_node_of_three_cannot_win() {
     let alone = view(&[]);
     assert!(!diagnosis.can_win_election(&config, &alone, true));
     let problem = diagnosis.problem(&config, &alone, true).unwrap();
-    assert_eq!(problem.reason, HEARS_NOBODY);
+    assert_eq!(problem.reason, "HearsNobody");
     let starting = CoreView {
         is_peer_known: [false; pbx_core::MAX_NODES],
         ..alone

@@ -7,6 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{MAX_NODES, Role, Seat};
+use pbx_crds::Reason;
 use pbx_crds::backups::BackupsStatus;
 use pbx_crds::copies::{CopyLevel, CopyStatus, DataProblemStatus};
 use pbx_crds::data_holders::DataReport;
@@ -14,8 +15,7 @@ use pbx_crds::health::HealthStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::managed_dir::ManagedDirReport;
 use pbx_crds::report::{
-    BlockedPort, KeyRotation, LINK_TOO_SLOW, PeerReport, Problem, Report, ReportedRole, SUSPENDED,
-    TIMINGS_DIFFER, VOTER, WITHOUT_QUORUM,
+    BlockedPort, KeyRotation, PeerReport, Problem, Report, ReportedRole, SUSPENDED, VOTER,
 };
 use pbx_crds::status::{AsteriskState, AsteriskStatus, LinkState, LinkStatus};
 use pbx_crds::switchover::SwitchoverStatus;
@@ -68,7 +68,8 @@ pub struct ReportInputs<'a> {
     pub is_cold: bool,
     /// The votes within its reach are a quorum.
     pub can_win_election: bool,
-    pub problem: Option<&'a Problem>,
+    /// The gravest first.
+    pub problems: &'a [Problem],
     pub acknowledged: &'a [Problem],
     /// History and counts.
     pub ledger: &'a Ledger,
@@ -155,7 +156,8 @@ pub fn build_report(
                 let just_now = it.active.as_ref().map(|_| Time(Timestamp::now()));
                 just_now.or(it.active_lost_at.clone())
             }),
-        problem: inputs.problem.cloned(),
+        problem: inputs.problems.first().cloned(),
+        problems: inputs.problems.to_vec(),
         acknowledged: inputs.acknowledged.to_vec(),
         ledger: inputs.ledger.clone(),
     }
@@ -239,7 +241,7 @@ fn asterisk_state(phase: Phase) -> AsteriskState {
 /// The problem of an active that serves without a quorum: its peers or the API server are unreachable.
 pub fn no_quorum_problem(view: &CoreView) -> Option<Problem> {
     view.is_without_quorum.then(|| Problem {
-        reason: WITHOUT_QUORUM.into(),
+        reason: Reason::WithoutQuorum,
         message: "serving without a quorum, since failover.onQuorumLoss is Continue: another node may serve too; \
                   start the other nodes, or mend the network between them or to the API server"
             .into(),
@@ -250,7 +252,7 @@ pub fn no_quorum_problem(view: &CoreView) -> Option<Problem> {
 pub fn key_mismatch_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Problem> {
     let seat = view.keys.differs.iter().position(|differs| *differs)?;
     Some(Problem {
-        reason: "HeartbeatKeyDiffers".into(),
+        reason: Reason::HeartbeatKeyDiffers,
         message: format!(
             "{} and {} have different heartbeat keys and do not understand each other: give both the same {}; a key that was changed \
              on Kubernetes reaches running pods within two minutes",
@@ -302,7 +304,7 @@ pub fn slow_link_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Pr
     })?;
     let timing = &config.settings.timing;
     Some(Problem {
-        reason: LINK_TOO_SLOW.into(),
+        reason: Reason::LinkTooSlow,
         message: format!(
             "link {} of {}: round-trip time plus four times its jitter is above the {:?} that warntime {:?}, deadtime {:?} and \
              keepalive {:?} bear: mend the path, or raise warntime and deadtime (figures: pbxha_link_round_trip_seconds)",
@@ -320,7 +322,7 @@ pub fn slow_link_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Pr
 pub fn timings_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Problem> {
     let seat = view.lacks_timings.iter().position(|lacks| *lacks)?;
     Some(Problem {
-        reason: TIMINGS_DIFFER.into(),
+        reason: Reason::TimingsDiffer,
         message: format!(
             "{} has not reported the keepalive, warntime and deadtime of {}: until all nodes run with the same, a lost node is replaced \
              after the longest deadtime",

@@ -10,12 +10,7 @@ use crate::controller::{Controller, data};
 use crate::daemon::CoreView;
 
 pub(crate) struct Warnings {
-    pub slow_link: Option<Problem>,
-    pub of_service: Option<Problem>,
-    pub ignored: Option<Problem>,
-    /// The first of `data_problems`.
-    pub of_data: Option<Problem>,
-    pub incomplete: Option<Problem>,
+    pub problems: Vec<Problem>,
     pub data_problems: Vec<DataProblemStatus>,
     /// With what it lacks.
     pub asterisk: AsteriskStatus,
@@ -43,12 +38,13 @@ impl Controller {
         }
         let of_ami = context.channels.host.latest().ami.problem;
         let of_files = self.asterisk.load_checks.ignored_problem(context, configs);
+        let others = [slow_link_problem(&context.config, view), of_ami, of_files];
+        let mut problems: Vec<_> = others.into_iter().flatten().filter(is_new).collect();
+        problems.extend(of_services);
+        problems.extend(data_problems.iter().map(|it| it.to_problem(node)));
+        problems.extend(asterisk.problem(node));
         Warnings {
-            slow_link: slow_link_problem(&context.config, view).filter(&mut is_new),
-            of_service: of_services.into_iter().next(),
-            ignored: of_ami.filter(&mut is_new).or(of_files.filter(&mut is_new)),
-            of_data: data_problems.first().map(|it| it.to_problem(node)),
-            incomplete: asterisk.problem(node),
+            problems,
             data_problems,
             asterisk,
             acknowledged,

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use pbx_core::BootTime;
-use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 
 use crate::address_commands::{Answer, Verb};
@@ -160,7 +160,7 @@ impl AddressReconciler {
     pub fn address_problem(&self, node: &str) -> Option<Problem> {
         let why = self.elsewhere.as_ref()?;
         Some(Problem {
-            reason: ADDRESS_ELSEWHERE.into(),
+            reason: Reason::AddressElsewhere,
             message: format!(
                 "{node} is active, but does not have the address, and keeps trying to take it (network.commands): {why}"
             ),
@@ -174,7 +174,7 @@ impl AddressReconciler {
             .is_some_and(|(first, last)| last.since(first) >= DISPUTE_TIME)
         {
             return Some(Problem {
-                reason: COMMAND_FAILED.into(),
+                reason: Reason::CommandFailed,
                 message: format!(
                     "{node} or the active would never take the address (network.commands): both find the address at themselves: correct check or expect"
                 ),
@@ -187,7 +187,7 @@ impl AddressReconciler {
             "may be unable to take the address at a failover"
         };
         (*count > 1 || !self.has_checked).then(|| Problem {
-            reason: COMMAND_FAILED.into(),
+            reason: Reason::CommandFailed,
             message: format!("{node} {effect} (network.commands): check failed: {why}"),
         })
     }

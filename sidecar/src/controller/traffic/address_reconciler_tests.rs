@@ -149,7 +149,7 @@ fn restarted_sidecar_whose_commands_fail_does_not_claim_that_the_address_has_gon
     node.failing = vec![Verb::Check, Verb::Take];
     node.reconciler.on_serving(node.now(), true);
     node.run(60);
-    assert!(node.problem().unwrap().starts_with(COMMAND_FAILED));
+    assert!(node.problem().unwrap().starts_with("CommandFailed"));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn standby_never_takes_and_reports_its_second_failed_check() {
     node.run(1);
     assert_eq!(node.problem(), None);
     assert_eq!(node.run(130), [vec![0, 2, 6, 14, 30, 62, 122], vec![]]);
-    assert!(node.problem().unwrap().starts_with(COMMAND_FAILED));
+    assert!(node.problem().unwrap().starts_with("CommandFailed"));
     node.failing.clear();
     node.run(60);
     assert_eq!(node.problem(), None);

@@ -312,7 +312,7 @@ mod tests {
         for end in ends {
             let mut reconciler = serving();
             reconciler.on_problem(Problem {
-                reason: "TrafficFailed".into(),
+                reason: pbx_crds::Reason::TrafficFailed,
                 message: "not now".into(),
             });
             reconciler.on_watch_event(view(3, 4, THERE));

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use pbx_asterisk::supervisor::{self, Supervisor};
 use pbx_core::{BootTime, Command, Epoch};
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
-use pbx_crds::report::{Problem, TRAFFIC_FAILED};
+use pbx_crds::report::Problem;
 use pbx_recorder::entry::Mark;
 use tokio::task::AbortHandle;
 
@@ -174,7 +175,7 @@ impl Endpoints {
             "cannot point the EndpointSlice at this node"
         );
         endpoints.reconciler.on_problem(Problem {
-            reason: TRAFFIC_FAILED.into(),
+            reason: Reason::TrafficFailed,
             message: format!("{error}: check the sidecar's Role and the API server"),
         });
         true

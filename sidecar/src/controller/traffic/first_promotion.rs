@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pbx_core::BootTime;
-use pbx_crds::network::ADDRESS_IN_USE;
+use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use pbx_vip::claimants::format_mac;
 use pbx_vip::conflict::Claim;
@@ -74,7 +74,7 @@ impl AddressCheck {
                     format_mac(mac)
                 );
                 let problem = Problem {
-                    reason: ADDRESS_IN_USE.into(),
+                    reason: Reason::AddressInUse,
                     message,
                 };
                 self.finding = Finding::InUse {

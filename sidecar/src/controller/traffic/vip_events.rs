@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pbx_asterisk::supervisor::{Phase, Supervisor};
 use pbx_core::{BootTime, Command, Epoch};
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::sleep;
@@ -207,13 +208,13 @@ impl Vips {
                 return Some(VipStep::AllowStart);
             }
             VipEvent::NotReady(problem)
-                if problem.reason == "AddressNotOnLink" && context.is_active() =>
+                if problem.reason == Reason::AddressNotOnLink && context.is_active() =>
             {
                 (vip.is_ready, vip.problem) = (false, Some(problem));
                 let grace_period = link_down::grace_period(timing).max(READDRESSING_TIME);
                 vip.hand_over_at.get_or_insert(now().after(grace_period));
             }
-            VipEvent::NotReady(problem) if problem.reason == "LinkDown" => {
+            VipEvent::NotReady(problem) if problem.reason == Reason::LinkDown => {
                 (vip.is_ready, vip.problem) = (false, Some(problem));
                 vip.hand_over_at.get_or_insert(now());
                 if vip.link_down.is_none() {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use pbx_calls::Traffic;
 use pbx_core::{BootTime, Epoch};
-use pbx_crds::report::{Problem, TRAFFIC_MISSING, TRAFFIC_PENDING};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 
 use super::address_calls::AddressCalls;
 use crate::controller::context::Context;
@@ -127,7 +128,7 @@ impl TrafficWait {
         let seconds = self.timeout?.as_secs();
         let (reason, message) = match self.state {
             State::First(_) | State::Again(_) => (
-                TRAFFIC_PENDING,
+                Reason::TrafficPending,
                 format!(
                     "{node} is active, and the address is on its way to it: calls and trunks follow with the first packet from a phone or trunk, or after {seconds} s"
                 ),
@@ -135,7 +136,7 @@ impl TrafficWait {
             State::Overdue {
                 has_lost_calls: true,
             } => (
-                TRAFFIC_MISSING,
+                Reason::TrafficMissing,
                 format!(
                     "{node} is active, but no packet of a phone or trunk has reached it, and the calls were lost after {seconds} s: \
                      check the balancer, route or cloud address that should lead to it, and its firewall"
@@ -143,10 +144,7 @@ impl TrafficWait {
             ),
             _ => return None,
         };
-        Some(Problem {
-            reason: reason.into(),
-            message,
-        })
+        Some(Problem { reason, message })
     }
 
     /// This node serves. A restarted sidecar `resumes` the wait of its predecessor.
@@ -251,7 +249,7 @@ mod tests {
                 has_lost_calls: false,
             };
             wait.on_calls(false);
-            assert_eq!(wait.problem("a").unwrap().reason, TRAFFIC_MISSING);
+            assert_eq!(wait.problem("a").unwrap().reason, "TrafficMissing");
             end(&mut wait);
             assert_eq!(wait.problem("a"), None);
         }
@@ -277,7 +275,7 @@ mod tests {
         };
         assert_eq!(wait.problem("a"), None);
         wait.on_calls(false);
-        assert_eq!(wait.problem("a").unwrap().reason, TRAFFIC_MISSING);
+        assert_eq!(wait.problem("a").unwrap().reason, "TrafficMissing");
         wait.on_demoted();
         assert_eq!(wait.problem("a"), None);
     }

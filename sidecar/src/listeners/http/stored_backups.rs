@@ -5,8 +5,9 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use pbx_backup_store::listing::Choice;
 use pbx_backup_store::series::{Archive, Condition};
-use pbx_crds::backups::ACKNOWLEDGED_IN_STORE;
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
+use pbx_crds::reason::Acknowledgement;
 use pbx_support::metrics::count_reason;
 use serde_json::{Value, json};
 
@@ -96,12 +97,14 @@ pub async fn acknowledge(
 ) -> Response {
     let done = async {
         authorize_encrypted(&shared, &headers, from, over_tls)?;
-        let known = ACKNOWLEDGED_IN_STORE.into_iter().find(|it| *it == reason);
+        let all = || Reason::all_with(|row| row.acknowledgement == Acknowledgement::InStore);
+        let known = all().find(|it| reason == **it);
         let reason = known.ok_or_else(|| {
-            let message = format!("name one of {}", ACKNOWLEDGED_IN_STORE.join(", "));
+            let names: Vec<_> = all().map(Reason::as_str).collect();
+            let message = format!("name one of {}", names.join(", "));
             refused(StatusCode::NOT_FOUND, "NoSuchReason", message)
         })?;
-        let done = shared.stored_backups.acknowledge(reason).await;
+        let done = shared.stored_backups.acknowledge(reason.clone()).await;
         done.map_err(|it| refusal(&shared, &it))?;
         Ok(pretty_json(&json!({"acknowledged": reason})))
     };

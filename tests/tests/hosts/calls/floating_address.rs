@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use pbx_crds::report::CONFIG_IGNORED;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, VIP6, phone_section};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
@@ -48,7 +47,7 @@ fn switch_over(hosts: &BareHosts, active: usize) -> usize {
 fn wait_warning(hosts: &BareHosts, words: &str) {
     wait_until(words, WAIT_TIMEOUT, || {
         let problem = hosts.report(0).ok().and_then(|report| report.problem);
-        Ok(problem.is_some_and(|one| one.reason == CONFIG_IGNORED && one.message.contains(words)))
+        Ok(problem.is_some_and(|one| one.reason == "ConfigIgnored" && one.message.contains(words)))
     })
     .unwrap();
 }

@@ -1,6 +1,6 @@
 //! What the standbys know of young calls while Asterisk's events are late, or their stream stands still.
 
-use pbx_crds::calls::{CALLS_BEHIND, CallsSpec};
+use pbx_crds::calls::CallsSpec;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::troubles::deadlock::BlockedThreads;
 
@@ -33,10 +33,10 @@ fn hold_events(office: &Office, active: usize) -> BlockedThreads {
 
 /// Waits for a `CallsBehind` whose message has `part`, or for none.
 fn wait_behind(office: &Office, active: usize, part: Option<&str>) {
-    let waited = wait_until(CALLS_BEHIND, TIMEOUT, || {
+    let waited = wait_until("CallsBehind", TIMEOUT, || {
         let problem = office.hosts.report(active)?.problem;
         Ok(
-            match (problem.filter(|it| it.reason == CALLS_BEHIND), part) {
+            match (problem.filter(|it| it.reason == "CallsBehind"), part) {
                 (Some(problem), Some(part)) => problem.message.contains(part),
                 (problem, part) => problem.is_none() && part.is_none(),
             },

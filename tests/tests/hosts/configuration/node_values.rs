@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use pbx_crds::report::{PORTS_NOT_FENCED, Report};
+use pbx_crds::report::Report;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, phone_section};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
@@ -90,7 +90,7 @@ fn each_host_runs_the_same_configuration_with_its_own_values() {
     assert_problem(
         &hosts,
         active,
-        PORTS_NOT_FENCED,
+        "PortsNotFenced",
         "port: 10000, endPort: 20001}",
     );
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use pbx_asterisk::requirements::{Interface, Provider, REQUIREMENTS};
-use pbx_crds::report::ASTERISK_INCOMPLETE;
 use pbx_tests::bare_hosts::{BareHosts, ONE_VOICEMAIL, PBX};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
@@ -30,7 +29,7 @@ fn a_module_that_is_left_out_is_named_with_its_feature_if_that_is_in_use() {
         panic!("{:?}", report.asterisk);
     };
     assert!(missing.starts_with("without func_channel.so, calls are not tracked"));
-    assert_eq!(report.problem.unwrap().reason, ASTERISK_INCOMPLETE);
+    assert_eq!(report.problem.unwrap().reason, "AsteriskIncomplete");
 
     let ask = |command| hosts.console(active, command).unwrap();
     let [running, actions, commands, functions, applications] = [

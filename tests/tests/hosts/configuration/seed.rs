@@ -5,7 +5,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use pbx_crds::report::ASTERISK_INCOMPLETE;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::progress::output_of;
@@ -71,7 +70,7 @@ fn files_of_the_image_that_the_pods_user_may_not_read_are_a_problem() {
     wait_until("the files to be named", SHORT_TIMEOUT, || {
         let problem = hosts.report(0).ok().and_then(|report| report.problem);
         Ok(problem
-            .is_some_and(|it| it.reason == ASTERISK_INCOMPLETE && it.message.contains(&named)))
+            .is_some_and(|it| it.reason == "AsteriskIncomplete" && it.message.contains(&named)))
     })
     .unwrap();
 }

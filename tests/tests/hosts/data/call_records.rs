@@ -4,7 +4,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pbx_crds::copies::CALL_RECORDS_FAILED;
 use pbx_crds::names::HTTP_PORT;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, TOKEN};
 use pbx_tests::cluster::wait_until;
@@ -131,7 +130,7 @@ fn every_node_serves_each_record_once_after_a_move_a_rotation_and_a_crash() {
     fs::write(&folder, "a file in the way of a folder").unwrap();
     wait_until("the problem", WAIT_TIMEOUT, || {
         Ok(hosts.report(third)?.problem.is_some_and(|problem| {
-            problem.reason == CALL_RECORDS_FAILED && problem.message.contains("cdr-custom")
+            problem.reason == "CallRecordsFailed" && problem.message.contains("cdr-custom")
         }))
     })
     .unwrap();

@@ -5,7 +5,6 @@ use std::net::SocketAddrV4;
 use std::thread::sleep;
 use std::time::Duration;
 
-use pbx_crds::copies::DATA_RESET;
 use pbx_crds::status::AsteriskState;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
@@ -116,9 +115,11 @@ mod extended {
         hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let report = hosts.report(standby).unwrap();
         let problems = report.data_problems.iter();
-        let problems: Vec<_> = problems.map(|one| (&*one.name, &*one.reason)).collect();
-        assert_eq!(problems, [("astdb", DATA_RESET)]);
-        assert_eq!(report.problem.unwrap().reason, DATA_RESET);
+        let problems: Vec<_> = problems
+            .map(|one| (&*one.name, one.reason.as_str()))
+            .collect();
+        assert_eq!(problems, [("astdb", "DataReset")]);
+        assert_eq!(report.problem.unwrap().reason, "DataReset");
         let metrics = hosts.metrics(standby).unwrap();
         assert!(metrics.contains("pbxha_data_problems{reason=\"DataReset\"} 1"));
     }

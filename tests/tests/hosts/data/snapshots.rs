@@ -4,7 +4,6 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use pbx_crds::copies::DATA_RESET;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::cluster::wait_until;
 
@@ -52,7 +51,7 @@ fn snapshot_of_spool_astdb_and_index_under_the_active_is_repaired_and_reported()
     );
     wait_until("the active to report it", WAIT_TIMEOUT, || {
         let mut problems = hosts.report(active)?.data_problems;
-        problems.retain(|one| one.reason == DATA_RESET);
+        problems.retain(|one| one.reason == "DataReset");
         let is_named = |name| problems.iter().any(|one| one.message.contains(name));
         Ok(["astdb.sqlite3", "monitor", "files.redb"]
             .into_iter()

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use pbx_crds::cluster::StandbyMode;
-use pbx_crds::copies::{COPY_BEHIND, CopyLevel, names_at};
+use pbx_crds::copies::{CopyLevel, names_at};
 use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::{settings, wait_for_other};
@@ -29,7 +29,7 @@ mod extended {
             Ok(hosts
                 .report(standby)?
                 .problem
-                .is_some_and(|problem| problem.reason == COPY_BEHIND))
+                .is_some_and(|problem| problem.reason == "CopyBehind"))
         })
         .unwrap();
         let report = hosts.report(standby).unwrap();

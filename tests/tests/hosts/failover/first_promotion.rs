@@ -5,7 +5,6 @@ mod extended {
     use std::net::IpAddr;
     use std::time::Duration;
 
-    use pbx_crds::network::ADDRESS_IN_USE;
     use pbx_tests::bare_hosts::{BareHosts, BareSettings, VIP, VIP6};
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
@@ -35,7 +34,7 @@ mod extended {
         let says_so = |index| {
             let problem = hosts.report(index).ok().and_then(|it| it.problem);
             problem.is_some_and(|it| {
-                it.reason == ADDRESS_IN_USE && it.message.contains(&ip.to_string())
+                it.reason == "AddressInUse" && it.message.contains(&ip.to_string())
             })
         };
         wait_until("all nodes to wait", TIMEOUT, || Ok((0..3).all(says_so))).unwrap();

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use pbx_crds::cluster::{FailoverSpec, OnQuorumLoss};
-use pbx_crds::report::{GUARD_MISSING, LINK_TOO_SLOW, WITHOUT_QUORUM};
 use pbx_crds::status::LinkState;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, check_file, replay};
 use pbx_tests::cluster::wait_until;
@@ -75,8 +74,8 @@ fn two_hosts_and_a_voter_survive_loss_of_the_active() {
     assert_ne!(active, VOTER);
     wait_until("the third to say what it lacks", WAIT_TIMEOUT, || {
         let voter = hosts.report(VOTER)?;
-        let problem = voter.problem.map(|problem| problem.reason);
-        Ok(!voter.ready && problem.as_deref() == Some(GUARD_MISSING))
+        let problem = voter.problem.map(|problem| problem.reason.to_string());
+        Ok(!voter.ready && problem.as_deref() == Some("GuardMissing"))
     })
     .unwrap();
     let file = hosts.folder(VOTER).join("sidecar.yaml");
@@ -188,7 +187,7 @@ fn slow_one_link(hosts: &BareHosts, active: usize) {
     wait_until("the warning", Duration::from_secs(20), || {
         let problem = hosts.report(active)?.problem;
         Ok(problem.is_some_and(|problem| {
-            problem.reason == LINK_TOO_SLOW && problem.message.contains("/wan")
+            problem.reason == "LinkTooSlow" && problem.message.contains("/wan")
         }))
     })
     .unwrap();
@@ -226,7 +225,7 @@ fn on_quorum_loss_continue_serves_in_partition_and_converges_after_it() {
     let second = hosts.actives().into_iter().find(|index| *index != first);
     wait_until("the one alone to say so", SHORT_TIMEOUT, || {
         let problem = hosts.report(first)?.problem;
-        Ok(problem.is_some_and(|problem| problem.reason == WITHOUT_QUORUM))
+        Ok(problem.is_some_and(|problem| problem.reason == "WithoutQuorum"))
     })
     .unwrap();
     assert_eq!(

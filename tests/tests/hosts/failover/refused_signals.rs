@@ -5,7 +5,6 @@ mod extended {
 
     use nix::libc;
     use pbx_crds::cluster::StandbyMode;
-    use pbx_crds::report::CANNOT_KILL;
     use pbx_tests::bare_hosts::{BareHosts, BareSettings};
     use pbx_tests::cluster::wait_until;
     use rustix::process::Signal;
@@ -54,7 +53,8 @@ mod extended {
     fn wait_refusal(hosts: &BareHosts, index: usize, signal: &str) {
         wait_until("the refusal in the report", SHORT_TIMEOUT, || {
             let problem = hosts.report(index).ok().and_then(|it| it.problem);
-            Ok(problem.is_some_and(|it| it.reason == CANNOT_KILL && it.message.contains(signal)))
+            Ok(problem
+                .is_some_and(|it| it.reason == "GuardCannotKill" && it.message.contains(signal)))
         })
         .unwrap();
         assert!(!hosts.report(index).unwrap().ready);
@@ -99,7 +99,7 @@ mod extended {
         })
         .unwrap();
         let problem = hosts.report(1).unwrap().problem;
-        assert!(problem.is_none_or(|it| it.reason != CANNOT_KILL));
+        assert!(problem.is_none_or(|it| it.reason != "GuardCannotKill"));
 
         // A pod's policy is mended by replacing the pod, which must not take its whole grace period.
         hosts.shut_down(0).unwrap();

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use pbx_crds::cluster::FailoverSpec;
-use pbx_crds::suspension::{ASTERISK_SUSPENDED, SuspensionOutcome, SuspensionRecord};
+use pbx_crds::suspension::{SuspensionOutcome, SuspensionRecord};
 use pbx_crds::{Cause, ShortDuration};
 use pbx_tests::ami::client::Client;
 use pbx_tests::ami::{AmiEndpoint, HUB};
@@ -106,7 +106,7 @@ fn calls_go_on_after_the_switch_was_away_and_after_all_sidecars_stood_still() {
     assert!(asterisk.is_suspended());
     let status = pbxctl(&hosts, active, &["status"]).unwrap();
     assert_ne!(status.code, 0);
-    status.assert(status.code, &[ASTERISK_SUSPENDED, "no majority"]);
+    status.assert(status.code, &["Suspended", "no majority"]);
     heal_all(&hosts, active);
     let record = wait_suspension(&hosts, active, 1);
     assert_eq!(

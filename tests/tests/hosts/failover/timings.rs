@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use pbx_crds::ShortDuration;
 use pbx_crds::cluster::FailoverSpec;
-use pbx_crds::report::TIMINGS_DIFFER;
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::cluster::wait_until;
@@ -43,7 +42,7 @@ fn change_timings(hosts: &BareHosts, index: usize, failover: FailoverSpec) {
 fn reporting_a_difference(hosts: &BareHosts) -> usize {
     let problems = (0..hosts.count()).filter_map(|index| hosts.report(index).ok()?.problem);
     problems
-        .filter(|problem| problem.reason == TIMINGS_DIFFER)
+        .filter(|problem| problem.reason == "TimingsDiffer")
         .count()
 }
 

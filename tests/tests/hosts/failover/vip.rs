@@ -258,7 +258,7 @@ mod extended {
         .unwrap();
         wait_until("the node to say why it cannot serve", WAIT_TIMEOUT, || {
             let report = hosts.report(standby)?;
-            let reason = report.problem.map(|problem| problem.reason);
+            let reason = report.problem.map(|problem| problem.reason.to_string());
             Ok(!report.ready && reason.as_deref() == Some("AddressNotOnLink"))
         })
         .unwrap();

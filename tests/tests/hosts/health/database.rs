@@ -4,7 +4,6 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use pbx_crds::Cause;
-use pbx_crds::health::{ASTERISK_STALLED, DATABASE_DEGRADED, DATABASE_UNREACHABLE};
 use pbx_tests::bare_hosts::{PBX, VIP};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
@@ -113,7 +112,7 @@ mod extended {
             } else {
                 database.silence("")
             };
-            pbx.wait_problem(active, DATABASE_UNREACHABLE, "odbc office")
+            pbx.wait_problem(active, "DatabaseUnreachable", "odbc office")
                 .unwrap();
             sleep(2 * STALL);
             heal.unwrap()().unwrap();
@@ -149,7 +148,7 @@ mod extended {
         let (mut call, active) = talk(&pbx, "101");
         let successor = std::thread::scope(|scope| {
             scope.spawn(|| pbx.keep_requests_waiting(100, 2 * STALL).unwrap());
-            pbx.wait_problem(active, ASTERISK_STALLED, "works off a backlog")
+            pbx.wait_problem(active, "AsteriskStalled", "works off a backlog")
                 .unwrap();
             let plan = Site::ctl(&pbx.hosts, active, "switchover --dry-run").unwrap();
             assert!(
@@ -195,7 +194,7 @@ mod extended {
         pbx.keep_requests_waiting(100, Duration::from_millis(200))
             .unwrap();
         pbx.database.sql(SLOWER).unwrap();
-        pbx.wait_problem(active, ASTERISK_STALLED, "works off a backlog")
+        pbx.wait_problem(active, "AsteriskStalled", "works off a backlog")
             .unwrap();
         sleep(3 * STALL);
         pbx.database.sql(&SLOWER.replace("0.7", "0")).unwrap();
@@ -231,11 +230,11 @@ mod extended {
         let pbx = RealtimePbx::start("dbFrozen", Engine::PostgreSql, Tables::OfExample).unwrap();
         let (mut call, active) = talk(&pbx, "101");
         let mut unlock = pbx.database.lock("ps_endpoints").unwrap();
-        pbx.wait_problem(active, DATABASE_UNREACHABLE, "does no better")
+        pbx.wait_problem(active, "DatabaseUnreachable", "does no better")
             .unwrap();
         let _stopped = freeze::stop(&[pbx.hosts.asterisk(active).unwrap()]).unwrap();
         unlock().unwrap();
-        pbx.wait_problem(active, ASTERISK_STALLED, "does not answer AMI")
+        pbx.wait_problem(active, "AsteriskStalled", "does not answer AMI")
             .unwrap();
         call.wait_reinvite(WAIT_TIMEOUT).unwrap();
         let successor = pbx.hosts.wait_recovered(active, 1).unwrap();
@@ -250,7 +249,7 @@ mod extended {
         let (call, active) = talk(&pbx, "101");
         let asterisk = pbx.hosts.asterisk(active).unwrap().pid;
         let mut unlock = pbx.database.lock("endpoint_rows").unwrap();
-        pbx.wait_problem(active, DATABASE_UNREACHABLE, "does no better")
+        pbx.wait_problem(active, "DatabaseUnreachable", "does no better")
             .unwrap();
         std::thread::scope(|scope| {
             scope.spawn(|| pbx.keep_requests_waiting(100, 6 * STALL).unwrap());
@@ -280,7 +279,7 @@ mod extended {
         let pbx = RealtimePbx::start("dbWait", Engine::PostgreSql, Tables::All).unwrap();
         let (mut call, active) = talk(&pbx, "200");
         let mut start = pbx.database.stop().unwrap();
-        pbx.wait_problem(active, DATABASE_UNREACHABLE, "").unwrap();
+        pbx.wait_problem(active, "DatabaseUnreachable", "").unwrap();
         pbx.hosts.crash(active).unwrap();
         wait_for_other(&pbx.hosts, active, AT_ONCE).unwrap();
         sleep(STALL);
@@ -330,7 +329,7 @@ mod extended {
             .database
             .silence(&format!("tcp sport {{ {} }}", ports.trim()))
             .unwrap();
-        pbx.wait_problem(active, DATABASE_UNREACHABLE, "the role stays")
+        pbx.wait_problem(active, "DatabaseUnreachable", "the role stays")
             .unwrap();
         call.wait_reinvite(4 * WAIT_TIMEOUT).unwrap();
         pbx.hosts.wait_recovered(active, 1).unwrap();
@@ -370,7 +369,7 @@ mod extended {
         pbx.database
             .sql("insert into identifies values ('trunk', '100', 'provider.example.com')")
             .unwrap();
-        pbx.wait_problem(active, ASTERISK_STALLED, "DNS").unwrap();
+        pbx.wait_problem(active, "AsteriskStalled", "DNS").unwrap();
         sleep(2 * STALL);
         use_server("");
         // A thread that has already asked the server waits for glibc's timeout of 5 s, while other threads answer probes. Its next attempt is refused.
@@ -402,7 +401,7 @@ mod extended {
         let (call, active) = talk(&pbx, "101");
         let mut heal = pbx.database.silence("").unwrap();
         call.hang_up().unwrap();
-        pbx.wait_problem(active, DATABASE_DEGRADED, "odbc office")
+        pbx.wait_problem(active, "DatabaseDegraded", "odbc office")
             .unwrap();
         for _ in 0..9 {
             pbx.dial("101").unwrap().hang_up().unwrap();
@@ -522,7 +521,7 @@ mod extended {
         .unwrap();
         let successor = promote_with_slow_contacts(&pbx);
         pbx.wait_answered("101", WAIT_TIMEOUT).unwrap();
-        pbx.wait_problem(successor, DATABASE_DEGRADED, "still reading")
+        pbx.wait_problem(successor, "DatabaseDegraded", "still reading")
             .unwrap();
         // An endpoint of pjsip.conf, beside those of the table.
         wait_until("the door's phone to register", WAIT_TIMEOUT, || {
@@ -567,7 +566,7 @@ mod extended {
         let pbx = RealtimePbx::start("dbTable", Engine::PostgreSql, Tables::All).unwrap();
         let (mut call, active) = talk(&pbx, "200");
         pbx.database.sql("drop table ps_auths").unwrap();
-        pbx.wait_problem(active, DATABASE_DEGRADED, "ps_auths")
+        pbx.wait_problem(active, "DatabaseDegraded", "ps_auths")
             .unwrap();
         pbx.hosts.crash(active).unwrap();
         call.wait_reinvite(STALL).unwrap();
@@ -620,7 +619,7 @@ mod extended {
         let mut start = pbx.database.stop().unwrap();
         (0..3).for_each(|node| pbx.hosts.boot(node).unwrap());
         for node in 0..3 {
-            pbx.wait_problem(node, DATABASE_UNREACHABLE, "").unwrap();
+            pbx.wait_problem(node, "DatabaseUnreachable", "").unwrap();
         }
         start().unwrap();
         wait_until("no problem on any node", WAIT_TIMEOUT, || {
@@ -674,7 +673,7 @@ mod extended {
         pbx.dial("101").unwrap().hang_up().unwrap();
         pbx.wait_problem(
             active,
-            DATABASE_DEGRADED,
+            "DatabaseDegraded",
             "call records of cdr_adaptive_odbc",
         )
         .unwrap();
@@ -807,7 +806,7 @@ mod extended {
         let asterisks = pbx.asterisks().unwrap();
 
         let mut unlock = pbx.database.lock("ps_endpoints").unwrap();
-        pbx.wait_problem(active, DATABASE_UNREACHABLE, "odbc office")
+        pbx.wait_problem(active, "DatabaseUnreachable", "odbc office")
             .unwrap();
         // Real requests take the active's threads, and leave a standby's idle.
         assert!(pbx.dial("500").is_err());
@@ -817,7 +816,7 @@ mod extended {
 
         let mut start = pbx.database.stop().unwrap();
         let problem = pbx
-            .wait_problem(active, DATABASE_UNREACHABLE, "does no better")
+            .wait_problem(active, "DatabaseUnreachable", "does no better")
             .unwrap();
         assert!(
             problem.message.contains("Connection refused"),

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use pbx_crds::Cause;
-use pbx_crds::health::ASTERISK_STALLED;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
@@ -55,7 +54,7 @@ fn dial_in_vain(hosts: &BareHosts, index: usize, extension: &str) {
 fn wait_stalled(hosts: &BareHosts, index: usize, part: &str) {
     let waited = wait_until(part, TIMEOUT, || {
         let problem = hosts.report(index)?.problem;
-        Ok(problem.is_some_and(|it| it.reason == ASTERISK_STALLED && it.message.contains(part)))
+        Ok(problem.is_some_and(|it| it.reason == "AsteriskStalled" && it.message.contains(part)))
     });
     waited.unwrap_or_else(|_| panic!("{part}: {:?}", hosts.report(index).unwrap().problem));
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use pbx_crds::Cause;
-use pbx_crds::report::{FAULT_FOLLOWS, GUARD_MISSING, Report, SIP_SILENT};
+use pbx_crds::report::Report;
 use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::{
@@ -24,7 +24,10 @@ const WORKING_TRANSPORT: &str = "[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0
 const MODULES: &str = include_str!("../../../../docker/asterisk-modules.conf");
 
 fn reason(report: &Report) -> Option<&str> {
-    report.problem.as_ref().map(|problem| &*problem.reason)
+    report
+        .problem
+        .as_ref()
+        .map(|problem| problem.reason.as_str())
 }
 
 /// Starts all hosts with `broken` as `file`, which disables SIP, then writes `good` on the host at offset `after_active` from the active.
@@ -44,7 +47,7 @@ fn assert_repaired_host_serves(
         };
         serving = Some(active);
         let report = hosts.report(active)?;
-        Ok(!report.ready && reason(&report) == Some(SIP_SILENT))
+        Ok(!report.ready && reason(&report) == Some("SipSilent"))
     })
     .unwrap();
     let repaired = (serving.unwrap() + after_active) % hosts.count();
@@ -84,7 +87,10 @@ fn crash_on_every_active_stops_failovers_and_restarts_in_place() {
     })
     .unwrap();
     assert_eq!(hosts.actives(), [active]);
-    assert_eq!(reason(&hosts.report(active).unwrap()), Some(FAULT_FOLLOWS));
+    assert_eq!(
+        reason(&hosts.report(active).unwrap()),
+        Some("FaultFollowsRole")
+    );
     assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
 }
 
@@ -151,7 +157,7 @@ mod extended {
         })
         .unwrap();
         wait_until("the guard to be missed", REPORT_TIMEOUT, || {
-            Ok(reason(&hosts.report(dead)?) == Some(GUARD_MISSING))
+            Ok(reason(&hosts.report(dead)?) == Some("GuardMissing"))
         })
         .unwrap();
         hosts.crash(active).unwrap();

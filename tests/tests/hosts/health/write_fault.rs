@@ -6,8 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use pbx_crds::Cause;
-use pbx_crds::copies::COPY_BEHIND;
-use pbx_crds::health::{CANNOT_WRITE, HealthLevel};
+use pbx_crds::health::HealthLevel;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
 use pbx_tests::call::Call;
@@ -50,7 +49,7 @@ fn wait_problem(hosts: &BareHosts, index: usize, text: &str) {
     wait_until(text, WAIT_TIMEOUT, || {
         let problem = hosts.report(index)?.problem;
         Ok(problem.is_some_and(|problem| {
-            problem.reason == CANNOT_WRITE && problem.message.contains(text)
+            problem.reason == "CannotWrite" && problem.message.contains(text)
         }))
     })
     .unwrap();
@@ -182,9 +181,9 @@ mod extended {
         fs::create_dir(day(active)).unwrap();
         fs::write(day(active).join("call.wav"), "audio").unwrap();
         for standby in standbys {
-            wait_until(COPY_BEHIND, WAIT_TIMEOUT, || {
+            wait_until("CopyBehind", WAIT_TIMEOUT, || {
                 let problem = hosts.report(standby)?.problem;
-                Ok(problem.is_some_and(|problem| problem.reason == COPY_BEHIND))
+                Ok(problem.is_some_and(|problem| problem.reason == "CopyBehind"))
             })
             .unwrap();
         }

@@ -52,7 +52,6 @@ mod extended {
     use std::fs;
     use std::path::Path;
 
-    use pbx_tests::images::build_release;
     use pbx_tests::networks::Daemon;
 
     use super::super::office::{INIT, Office, PLAIN};

@@ -85,7 +85,7 @@ fn check_fenced_host_is_not_elected(hosts: &BareHosts, fenced: usize) {
     assert_eq!(status, 202, "{begun}");
     let is_out = || {
         let report = hosts.report(fenced)?;
-        let reason = report.problem.map(|problem| problem.reason);
+        let reason = report.problem.map(|problem| problem.reason.to_string());
         Ok(!report.ready && reason.as_deref() == Some("Fenced"))
     };
     wait_until("the fenced host to be out", WAIT_TIMEOUT, is_out).unwrap();

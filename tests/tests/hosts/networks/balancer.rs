@@ -3,7 +3,6 @@
 use std::thread;
 use std::time::Duration;
 
-use pbx_crds::report::TRAFFIC_PENDING;
 use pbx_tests::bare_hosts::phone_section;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::wait_for_other;
@@ -32,7 +31,7 @@ fn with_trunk_and_blf(name: &str) -> SitesSettings {
 
 fn is_pending(sites: &Sites, node: usize) -> anyhow::Result<bool> {
     let problem = sites.hosts.report(node)?.problem;
-    Ok(problem.is_some_and(|problem| problem.reason == TRAFFIC_PENDING))
+    Ok(problem.is_some_and(|problem| problem.reason == "TrafficPending"))
 }
 
 /// Alone, since the role stays only if Asterisk has booted again within 10 s.
@@ -71,7 +70,7 @@ mod timing {
         balancer.pause().unwrap();
         let second = sites.call_through_with(phones, Fault::Kill, |sites, old| {
             let successor = wait_for_other(&sites.hosts, old, SHORT_TIMEOUT)?;
-            wait_until(TRAFFIC_PENDING, SHORT_TIMEOUT, || {
+            wait_until("TrafficPending", SHORT_TIMEOUT, || {
                 is_pending(sites, successor)
             })?;
             thread::sleep(DELAY);

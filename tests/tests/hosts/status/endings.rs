@@ -41,7 +41,7 @@ mod extended {
         let waited = wait_until(what, TIMEOUT, || {
             let reports = (0..hosts.count()).map(|index| hosts.report(index).ok());
             let reason = |report: Option<pbx_crds::report::Report>| match report {
-                Some(report) => report.problem.map(|it| it.reason),
+                Some(report) => report.problem.map(|it| it.reason.into()),
                 None => Some("no answer".into()),
             };
             last = reports.map(reason).collect();

@@ -115,7 +115,7 @@ mod extended {
         let report = hosts.report(active).unwrap();
         let problem = report.problem.unwrap();
         assert_eq!(
-            (report.ready, &*problem.reason),
+            (report.ready, problem.reason.as_str()),
             (false, "AsteriskShuttingDown")
         );
         wait_until("the reason why the role stays", SHORT_TIMEOUT, || {

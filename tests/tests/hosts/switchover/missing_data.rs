@@ -5,7 +5,6 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use pbx_crds::switchover::SWITCHOVER_WAITING;
 use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::{Ran, pbxctl, pbxctl_command};
@@ -45,7 +44,7 @@ fn a_restart_for_changed_files_waits_for_a_successor_with_the_data() {
     }
     let waiting = |host| {
         let problem = hosts.report(host).unwrap().problem;
-        problem.filter(|it| it.reason == SWITCHOVER_WAITING)
+        problem.filter(|it| it.reason == "SwitchoverWaiting")
     };
     wait_until("the move to wait", TIMEOUT, || {
         assert_eq!(hosts.actives(), [active]);

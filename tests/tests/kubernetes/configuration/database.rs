@@ -3,7 +3,6 @@
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
-use pbx_crds::health::DATABASE_UNREACHABLE;
 use pbx_tests::call::{Call, Caller};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::database::{Database, EXAMPLE, Engine, PASSWORD, SERVER_NAME};
@@ -82,9 +81,9 @@ mod extended {
 
         let mut start = database.stop().unwrap();
         let available = "get pbxcluster realtime --output=jsonpath={.status.conditions[?(@.type=='Available')]}";
-        wait_until(DATABASE_UNREACHABLE, WAIT_TIMEOUT, || {
+        wait_until("DatabaseUnreachable", WAIT_TIMEOUT, || {
             let condition = kubectl(available);
-            Ok(condition.contains(DATABASE_UNREACHABLE) && condition.contains("\"False\""))
+            Ok(condition.contains("DatabaseUnreachable") && condition.contains("\"False\""))
         })
         .unwrap();
         for words in [

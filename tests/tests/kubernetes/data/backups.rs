@@ -3,11 +3,7 @@
 mod extended {
     use std::net::SocketAddrV4;
 
-    use pbx_crds::backups::{
-        ACCESS_KEY_ENTRY, AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, SECRET_KEY_ENTRY,
-        STARTED_FROM_BACKUP,
-    };
-    use pbx_crds::data_holders::DATA_LOST;
+    use pbx_crds::backups::{ACCESS_KEY_ENTRY, SECRET_KEY_ENTRY};
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
     use pbx_tests::object_store::{ACCESS_KEY, BUCKET, ObjectStore, SECRET_KEY};
@@ -47,7 +43,7 @@ mod extended {
         // The first backup is made at once.
         store.stop().unwrap();
         desk.change(&json!({"backups": {"schedule": "* * * * *"}}));
-        desk.wait_reason(BACKUP_FAILED, "");
+        desk.wait_reason("BackupFailed", "");
         store.start_again().unwrap();
         let saved = desk.watcher.wait_until("a backup", TIMEOUT, |view| {
             let mut backups = view.status.backups.iter();
@@ -61,9 +57,9 @@ mod extended {
         let desk = Desk::prepare(&office.cluster);
         create_secret(&desk);
         desk.apply(spec);
-        desk.wait_reason(AWAITING_BACKUP, "");
+        desk.wait_reason("AwaitingBackup", "");
         store.start_again().unwrap();
-        desk.wait_reason(STARTED_FROM_BACKUP, "");
+        desk.wait_reason("StartedFromBackup", "");
         let view = desk
             .watcher
             .wait_until("a healthy cluster", TIMEOUT, is_healthy_and_current);
@@ -106,8 +102,8 @@ mod extended {
         desk.kubectl("delete pvc --all --wait=false");
         desk.kubectl("delete pods --all --grace-period=1");
         volumes.replace_released(2).unwrap();
-        desk.wait_reason(DATA_LOST, "restore --stored latest");
-        desk.wait_reason(BACKUP_INCOMPLETE, "DataLost");
+        desk.wait_reason("DataLost", "restore --stored latest");
+        desk.wait_reason("BackupIncomplete", "DataLost");
         for _ in 0..5 {
             let restored = desk.plugin(&["restore", "--stored", "latest"]);
             restored.assert(0, &["voicemail messages"]);

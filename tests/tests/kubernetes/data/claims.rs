@@ -1,7 +1,6 @@
 //! The status knows where the data is: on claims that are deleted, emptied, away or too small, and on pods in mode Host that have none.
 
 mod extended {
-    use pbx_crds::data_holders::{CLAIM_DELETED, DATA_AWAY, DATA_LOST};
     use pbx_tests::cluster::wait_until;
     use pbx_tests::scenario::storage::{CLASS, Volumes};
     use serde_json::json;
@@ -46,13 +45,13 @@ mod extended {
         desk.change(&json!({"hibernate": true}));
         desk.wait_reason("HibernationRefused", "deleted");
         desk.plugin(&["status"])
-            .assert(3, &[CLAIM_DELETED, "HibernationRefused"]);
+            .assert(3, &["ClaimDeleted", "HibernationRefused"]);
         follow(
             &desk,
-            &desk.wait_reason(CLAIM_DELETED, "kubectl delete pod"),
+            &desk.wait_reason("ClaimDeleted", "kubectl delete pod"),
         );
         volumes.replace_released(1).unwrap();
-        desk.wait_reason(CLAIM_DELETED, "kubectl pbx switchover");
+        desk.wait_reason("ClaimDeleted", "kubectl pbx switchover");
         // The claim that the StatefulSet has made again is marked too.
         let marks = desk.kubectl("get pvc -o jsonpath={..annotations}");
         assert_eq!(marks.matches("Prune=false").count(), 2, "{marks}");
@@ -60,7 +59,7 @@ mod extended {
         desk.plugin(&["switchover", "--yes"]).assert(0, &[]);
         follow(
             &desk,
-            &desk.wait_reason(CLAIM_DELETED, "kubectl delete pod"),
+            &desk.wait_reason("ClaimDeleted", "kubectl delete pod"),
         );
         volumes.replace_released(1).unwrap();
 
@@ -82,7 +81,7 @@ mod extended {
         desk.kubectl("delete pvc --all --wait=false");
         desk.kubectl("delete pods --all --grace-period=1");
         volumes.replace_released(2).unwrap();
-        follow(&desk, &desk.wait_reason(DATA_LOST, "kubectl annotate"));
+        follow(&desk, &desk.wait_reason("DataLost", "kubectl annotate"));
 
         desk.leave_message();
         let machine = office
@@ -93,18 +92,18 @@ mod extended {
         desk.change(&json!({"hibernate": true}));
         desk.wait_reason("Hibernated", "");
         desk.kubectl("delete pvc asterisk-data-desk-0 --wait=false");
-        desk.wait_reason(CLAIM_DELETED, "Keep claim asterisk-data-desk-1");
+        desk.wait_reason("ClaimDeleted", "Keep claim asterisk-data-desk-1");
         volumes.replace_released(1).unwrap();
         desk.kubectl(&format!("cordon {machine}"));
         desk.change(&json!({"hibernate": false}));
-        desk.wait_reason(DATA_AWAY, "is on claim asterisk-data-desk-1,");
-        desk.plugin(&["status"]).assert(3, &[DATA_AWAY]);
+        desk.wait_reason("DataAway", "is on claim asterisk-data-desk-1,");
+        desk.plugin(&["status"]).assert(3, &["DataAway"]);
         assert_eq!(desk.watcher.view().status.data.unwrap().lost_at, None);
 
         // The same claim returns, with nothing on it.
         volumes.empty(&machine.to_string()).unwrap();
         desk.kubectl(&format!("uncordon {machine}"));
-        follow(&desk, &desk.wait_reason(DATA_LOST, "kubectl annotate"));
+        follow(&desk, &desk.wait_reason("DataLost", "kubectl annotate"));
         desk.wait_clean();
     }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pbx_crds::data_holders::DATA_LOST;
 use pbx_tests::cluster::pods::RunningPod;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::kubectl_pbx;
@@ -59,16 +58,16 @@ fn accept(office: &TestCluster, reason: &str) {
 }
 
 fn accept_loss(office: &TestCluster) {
-    let message = wait_message(office, DATA_LOST, "without the data");
-    event(office, DATA_LOST, &message).unwrap();
+    let message = wait_message(office, "DataLost", "without the data");
+    event(office, "DataLost", &message).unwrap();
     let status = kubectl_pbx(&office.cluster, NAMESPACE, &["status"]).unwrap();
     assert!(status.output.contains(&message), "{status:?}");
-    accept(office, DATA_LOST);
+    accept(office, "DataLost");
     let ended = office.watcher.wait_until("no warning", TIMEOUT, |view| {
         view.status
             .conditions
             .iter()
-            .all(|one| one.reason != DATA_LOST)
+            .all(|one| one.reason != "DataLost")
     });
     ended.unwrap();
 }

@@ -6,7 +6,7 @@ mod extended {
     use std::time::Duration;
 
     use pbx_crds::PbxClusterStatus;
-    use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, CONTAINER};
+    use pbx_crds::address_commands::CONTAINER;
     use pbx_tests::asterisk_chroot::IMAGE;
     use pbx_tests::cluster::wait_until;
     use pbx_tests::test_cluster::{self, is_healthy_and_current};
@@ -63,7 +63,7 @@ spec:
         cluster.apply_text(&["-n", NAMESPACE], &manifest).unwrap();
 
         let without_secret = watcher.wait_until("the problems", WAIT_TIMEOUT, |view| {
-            reason(&view.status, "Available") == format!("False {ADDRESS_ELSEWHERE}")
+            reason(&view.status, "Available") == "False AddressElsewhere"
                 && reason(&view.status, "Redundant") == "False CommandFailed"
                 && view.status.nodes.iter().any(|it| it.detail == "Serving")
         });

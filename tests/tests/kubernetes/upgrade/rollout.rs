@@ -65,7 +65,6 @@ mod extended {
     use pbx_tests::programs;
     use std::net::SocketAddrV4;
 
-    use pbx_crds::data_holders::NO_VOLUMES;
     use pbx_crds::switchover::SwitchoverState;
     use pbx_tests::scenario::storage::{console, folder_of, write_file};
     use pbx_tests::test_cluster::{NAMESPACE, SIP_PORT};
@@ -114,8 +113,8 @@ mod extended {
         };
         assert_eq!(claims().unwrap(), "");
         let status = office.wait_healthy().unwrap().status;
-        assert_eq!(status.problem.as_deref(), Some(NO_VOLUMES));
-        let warning = status.conditions.iter().find(|it| it.type_ == NO_VOLUMES);
+        assert_eq!(status.problem.as_deref(), Some("NoVolumes"));
+        let warning = status.conditions.iter().find(|it| it.type_ == "NoVolumes");
         let command = warning.unwrap().message.split_once("kubectl ").unwrap().1;
         let command = command.split_once("'. ").unwrap().0.replace('\'', "");
         let (pods, (namespace, client)) = (pod_uids(office), office.client().unwrap());

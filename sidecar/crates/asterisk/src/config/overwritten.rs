@@ -6,7 +6,8 @@ use std::ffi::OsStr;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 
-use pbx_crds::report::{CONFIG_OVERWRITTEN, Problem};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 use pbx_support::fs;
 
 use super::snapshot::{ACTIVE, STANDBY, Snapshot};
@@ -82,7 +83,7 @@ impl Snapshot {
             more => format!(" and {more} more"),
         };
         (!names.is_empty()).then(|| Problem {
-            reason: CONFIG_OVERWRITTEN.into(),
+            reason: Reason::ConfigOverwritten,
             message: format!(
                 "{}{more} changed in {} on {node}, as by 'dialplan save' or UpdateConfig; no other node has that change, and it will be lost: \
                  put it into your own files",

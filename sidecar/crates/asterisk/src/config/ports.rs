@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use pbx_crds::report::{PORTS_NOT_FENCED, Problem};
+use pbx_crds::Reason;
+use pbx_crds::report::Problem;
 use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::{FencedPorts, SidecarConfig};
 
@@ -136,7 +137,7 @@ impl Snapshot {
             )
         }));
         (!missing.is_empty()).then(|| Problem {
-            reason: PORTS_NOT_FENCED.into(),
+            reason: Reason::PortsNotFenced,
             message: format!(
                 "Asterisk uses ports that are not fenced, so a standby may answer there: add to network.fence.ports {}",
                 summarize(&missing)

@@ -26,8 +26,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use memchr::memmem::Finder;
+use pbx_crds::Reason;
 use pbx_crds::acknowledged::{self, Acknowledged};
-use pbx_crds::report::{CONFIG_IGNORED, Problem};
+use pbx_crds::report::Problem;
 use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::FencedPorts;
 use pbx_support::fs::{self, OpenConfined as _, symlink};
@@ -142,8 +143,8 @@ impl Snapshot {
     /// Its warnings and `more` as a problem for the status; `None` if there are none.
     pub fn problem_with(&self, more: &[String]) -> Option<Problem> {
         let message = summarize(&[&self.warnings[..], more].concat());
-        (!message.is_empty()).then(|| Problem {
-            reason: CONFIG_IGNORED.into(),
+        (!message.is_empty()).then_some(Problem {
+            reason: Reason::ConfigIgnored,
             message,
         })
     }

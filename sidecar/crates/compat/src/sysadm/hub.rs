@@ -7,6 +7,7 @@ use std::time::Duration;
 use pbx_api::ApiContext;
 use pbx_api::job::{Action, Job};
 use pbx_api::view::View;
+use pbx_crds::Reason;
 use pbx_crds::copies::{CopyLevel, CopyStatus};
 use pbx_support::watch::LatestAndUpdate as _;
 use tokio::sync::broadcast;
@@ -174,8 +175,7 @@ impl Snapshots {
         let mut news = Vec::new();
         for (known, node) in self.known.iter_mut().zip(&view.nodes) {
             let Some(report) = &node.report else { continue };
-            let problem = report.problem.as_ref();
-            let refused = problem.filter(|problem| problem.reason == "ConfigInvalid");
+            let refused = report.problem_of(&Reason::ConfigInvalid);
             if let (Some(problem), false) = (refused, known.1) {
                 news.push(PreserverEvent {
                     message: format!("FAILED: {}: {}", node.name, problem.message),

@@ -29,7 +29,7 @@ use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::{AsteriskProcess, call_files};
 use pbx_core::BootTime;
 use pbx_crds::copied_folders::CALL_FILES;
-use pbx_crds::copies::{DATA_KEPT_ASIDE, DATA_MISSING, DATA_SKIPPED, DataProblemStatus};
+use pbx_crds::copies::DataProblemStatus;
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
 use pbx_support::poll_gate::PollGate;
@@ -419,31 +419,33 @@ impl Task {
 
     /// Returns whether there are problems.
     async fn report(&self) -> bool {
-        let problem = |reason: &str, message| DataProblemStatus {
+        let problem = |reason, message| DataProblemStatus {
             name: NAME.into(),
-            reason: reason.into(),
+            reason,
             message,
         };
         let failures = self.failures.iter().flatten().cloned();
-        let mut problems: Vec<_> = failures.map(|it| problem(DATA_SKIPPED, it)).collect();
+        let mut problems: Vec<_> = failures
+            .map(|it| problem(pbx_crds::Reason::DataSkipped, it))
+            .collect();
         if let Some(of_round) = problems.last_mut().filter(|_| self.may_lack_note) {
             of_round.name = DUE_NAME.into();
         }
         let is_recent = (BATCH_TIME..BATCH_WARNING_TIME).contains(&now().since(self.role.1));
         if self.is_batch_cut && is_recent {
             let message = "call files were being copied at the failover, so the last of them may be only on the former active: start that node, which passes them on or sets them aside";
-            problems.push(problem(DATA_MISSING, message.into()));
+            problems.push(problem(pbx_crds::Reason::DataMissing, message.into()));
         }
         if let Some(disk) = &self.disk {
             let found = disk.run(|it| (it.is_overfull, Reason::ALL.map(|why| it.set_aside(why))));
             let (is_overfull, kept) = found.await;
             problems.extend(is_overfull.then(|| {
                 let message = format!("outgoing has more than {MAX_FILES} files, so not all are replicated: queue fewer at a time");
-                problem(DATA_SKIPPED, message)
+                problem(pbx_crds::Reason::DataSkipped, message)
             }));
             let kept = Reason::ALL.into_iter().zip(kept);
             let kept = kept.filter_map(|(reason, folder)| Some(kept_message(reason, &folder?)));
-            problems.extend(kept.map(|message| problem(DATA_KEPT_ASIDE, message)));
+            problems.extend(kept.map(|message| problem(pbx_crds::Reason::DataKeptAside, message)));
         }
         let has_problems = !problems.is_empty();
         self.inputs.status.send_if_modified(|status| {

@@ -30,9 +30,11 @@ use futures::Stream;
 use jiff::Timestamp;
 use pbx_asterisk::disk_thread::DiskThread;
 use pbx_asterisk::queue_log::QueueLog;
+use pbx_crds::Reason;
 use pbx_crds::copied_folders::{CALL_RECORDS, EARLIER_RECORDS_WANTED};
 use pbx_crds::error_chain::chain;
 use pbx_support::poll_gate::{PollGate, watch_contents, watch_names};
+use pbx_support::problems;
 use pbx_support::role::{REPLICATION_DELAY, RoleState};
 use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
@@ -43,7 +45,6 @@ use self::log_files::{LOG_DIR, is_kind};
 use self::merged::Merged;
 use self::reader::{Reader, list_numbered};
 use crate::Settings;
-use crate::status::ReplicationStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often old segments are joined.
@@ -80,7 +81,7 @@ struct Worker {
     collector: Collector,
     folder: PathBuf,
     queue_log: QueueLog,
-    status: watch::Sender<ReplicationStatus>,
+    node: String,
     has_failed: bool,
     retention_days: Option<u32>,
     /// The hour of the last upkeep, and whether this node was active then.
@@ -93,15 +94,14 @@ impl Worker {
         let queue_log = self.queue_log.settings();
         let queue_log = queue_log.map(|settings| settings.file_name.as_str());
         let result = self.collector.collect(queue_log, Timestamp::now());
-        let problem = result.as_ref().err().map(|error| chain(error));
-        self.status.send_if_modified(|status| {
-            let has_changed = status.call_records_error != problem;
-            if has_changed && let Some(error) = &problem {
-                tracing::error!(%error, "cannot collect call records: they stay in Asterisk's files until this is corrected");
-            }
-            status.call_records_error = problem;
-            has_changed
-        });
+        let error = result.as_ref().err().map(|error| chain(error));
+        let message =
+            (error.as_ref()).map(|it| format!("new call records stay on this node: {it}"));
+        if problems::publish(Reason::CallRecordsFailed, message)
+            && let Some(error) = error
+        {
+            tracing::error!(%error, "cannot collect call records: they stay in Asterisk's files until this is corrected");
+        }
         self.has_failed = result.is_err();
         result.unwrap_or(false)
     }
@@ -119,10 +119,11 @@ impl Worker {
         for error in expired.into_iter().chain(joined).filter_map(Result::err) {
             tracing::warn!(error = %chain(&error), "old call records stay as they are");
         }
-        let is_large = upkeep::is_large(&self.folder);
-        self.status.send_if_modified(|it| {
-            std::mem::replace(&mut it.are_call_records_large, is_large) != is_large
-        });
+        let message = upkeep::is_large(&self.folder).then(|| format!(
+            "the call records on {} take more room than their disk has left: enlarge it, or set asterisk.callRecordRetentionDays",
+            self.node
+        ));
+        problems::publish(Reason::CallRecordsLarge, message);
     }
 
     /// Whether nothing is to be done until inotify reports a change.
@@ -133,11 +134,7 @@ impl Worker {
 
 impl CallRecords {
     /// Starts collecting, for as long as the sidecar lives.
-    pub(crate) fn start(
-        settings: &Settings,
-        role: watch::Receiver<RoleState>,
-        status: watch::Sender<ReplicationStatus>,
-    ) -> Self {
+    pub(crate) fn start(settings: &Settings, role: watch::Receiver<RoleState>) -> Self {
         let asterisk = &settings.asterisk;
         let local = |path: &str| asterisk.file_system().join(path.trim_start_matches('/'));
         let (folder, days) = (local(CALL_RECORDS), asterisk.call_record_retention_days);
@@ -154,7 +151,7 @@ impl CallRecords {
             collector: Collector::new(local(LOG_DIR), folder.clone(), &settings.node, scope),
             folder,
             queue_log: QueueLog::new(&asterisk.config_dir),
-            status,
+            node: settings.node.clone(),
             has_failed: false,
             retention_days: days,
             kept_up: None,

@@ -8,8 +8,9 @@ use pbx_api::{NodeView, View};
 use pbx_asterisk::config::summarize;
 use pbx_asterisk::config_watch::{FileStamp, stamps};
 use pbx_core::{BootTime, MAX_NODES};
+use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
-use pbx_crds::managed_dir::{Applied, ApplyRequest, CONFIG_PENDING, VersionName, VersionState};
+use pbx_crds::managed_dir::{Applied, ApplyRequest, VersionName, VersionState};
 use pbx_crds::report::Problem;
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
@@ -383,12 +384,12 @@ impl Follower {
         });
         let problem = match &self.failure {
             Some(why) => Some((
-                "ConfigInvalid",
+                Reason::ConfigInvalid,
                 format!("changes in {folder} are not saved: {why}"),
             )),
             None if self.edits.is_empty() => None,
             None => Some((
-                CONFIG_PENDING,
+                Reason::ConfigPending,
                 format!(
                     "{folder} has changes that follow in a moment, or by pbxctl apply: {}",
                     summarize(&self.edits)
@@ -397,10 +398,7 @@ impl Follower {
         };
         let problem = problem
             .filter(|_| is_active)
-            .map(|(reason, message)| Problem {
-                reason: reason.into(),
-                message,
-            });
+            .map(|(reason, message)| Problem { reason, message });
         self.progress.set(|it| &mut it.managed_problem, problem);
 
         // A successor that reloads during the takeover would lose calls.

@@ -18,6 +18,7 @@ use std::io;
 use std::time::Duration;
 
 use pbx_core::BootTime;
+use pbx_crds::Reason;
 use pbx_support::clock::now;
 use pbx_support::metrics::count_reason;
 use rustix::time::{ClockId, clock_getres};
@@ -48,8 +49,8 @@ pub enum FenceEvent {
     Healthy,
     /// The rules are missing or cannot be opened.
     Broken {
-        /// Stable, `CamelCase`.
-        reason: &'static str,
+        /// What is wrong.
+        reason: Reason,
         /// A sentence.
         message: String,
         /// Rules are left that cannot be opened, so even an active would answer nobody.

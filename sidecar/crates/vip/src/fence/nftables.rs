@@ -14,6 +14,8 @@ use rustix::net::{
 };
 use thiserror::Error;
 
+use pbx_crds::Reason;
+
 use super::netlink::{self, Answer, Family};
 
 /// `nft` took 6 to 10 ms here.
@@ -63,14 +65,14 @@ pub enum FenceError {
 
 impl FenceError {
     /// A stable name.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Self::Open(_) => "FenceNotAllowed",
-            Self::Netlink(_) => "FenceUnreachable",
-            Self::Refused(_) => "FenceChanged",
-            Self::Renew(_) | Self::RulesIneffective => "FenceNotRenewed",
+            Self::Open(_) => Reason::FenceNotAllowed,
+            Self::Netlink(_) => Reason::FenceUnreachable,
+            Self::Refused(_) => Reason::FenceChanged,
+            Self::Renew(_) | Self::RulesIneffective => Reason::FenceNotRenewed,
             Self::Start(_) | Self::Load { .. } | Self::Signal(_) | Self::LoadTimedOut => {
-                "FenceNotLoaded"
+                Reason::FenceNotLoaded
             }
         }
     }

@@ -30,6 +30,7 @@ export interface Report {
   links: { name: string; state: string }[];
   peers?: { name: string; ready: boolean }[];
   problem?: { reason: string; message: string };
+  problems?: { reason: string; message: string }[];
 }
 
 export interface Move {

@@ -63,10 +63,9 @@ function* problemsOfNode(overview, node) {
     yield ["warn", "NoReport", `Its heartbeats reach ${overview.reporter}, but its reports do not. If that lasts, open TCP port 6940 between them.`];
     return;
   }
-  const { problem, health, dataProblems = [] } = report;
-  // `problem` repeats the first problem of data while the node has no other.
-  if (problem && !dataProblems.some((one) => one.reason === problem.reason)) yield ["warn", problem.reason, problem.message];
-  for (const one of dataProblems) yield ["warn", one.reason, `${one.name}: ${one.message}`];
+  // A sidecar of 0.5.0 has only its first problem.
+  const { problem, health, problems = problem ? [problem] : [] } = report;
+  for (const one of problems) yield ["warn", one.reason, one.message];
   if (health.level !== "Good") {
     const causes = health.sensors?.map((sensor) => `Sensor ${sensor}: ${SENSORS[sensor] ?? "check what it watches, as health.sensors names it"}.`);
     yield [healthTone(health.level), `Health: ${health.level}`, causes?.join(" ") ?? "The level falls once the sensors have been well for a while."];

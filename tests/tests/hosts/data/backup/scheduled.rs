@@ -4,10 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::net::SocketAddrV4;
 
-use pbx_crds::backups::{
-    AWAITING_BACKUP, BACKUP_FAILED, BACKUP_INCOMPLETE, BACKUP_OVERDUE, BACKUP_SCHEDULE,
-    BackupsStatus, STARTED_FROM_BACKUP,
-};
+use pbx_crds::backups::BackupsStatus;
 use pbx_crds::cluster::StandbyMode;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
@@ -121,10 +118,10 @@ fn schedule_outlasts_a_store_that_is_away_and_retention_leaves_a_clones_archives
     boot(&hosts, &in_store(&hosts, &store, backups));
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = (active + 1) % hosts.count();
-    let warning = wait_reason(&hosts, active, BACKUP_SCHEDULE);
+    let warning = wait_reason(&hosts, active, "BackupSchedule");
     assert!(warning.contains("It comes at 20"), "{warning}");
     wait_status(&hosts, active, "a backup", |it| it.last_archive.is_some());
-    let acknowledged = pbxctl(&hosts, standby, &["acknowledge", BACKUP_SCHEDULE]);
+    let acknowledged = pbxctl(&hosts, standby, &["acknowledge", "BackupSchedule"]);
     acknowledged.unwrap().assert(0, &["is acknowledged"]);
     let first = wait_backup(&hosts, active, "");
     let mut names = Vec::new();
@@ -147,10 +144,10 @@ fn schedule_outlasts_a_store_that_is_away_and_retention_leaves_a_clones_archives
     listed.assert(0, &[foreign[1], "another", "this cluster"]);
 
     store.stop().unwrap();
-    let message = wait_reason(&hosts, active, BACKUP_FAILED);
+    let message = wait_reason(&hosts, active, "BackupFailed");
     assert!(message.contains(&store.endpoint()), "{message}");
-    wait_reason(&hosts, active, BACKUP_OVERDUE);
-    status().assert(3, &[BACKUP_FAILED, BACKUP_OVERDUE, "does not answer"]);
+    wait_reason(&hosts, active, "BackupOverdue");
+    status().assert(3, &["BackupFailed", "BackupOverdue", "does not answer"]);
     assert!(metric(active, "failed") > 0.0 && metric(active, "overdue") > 0.0);
     let last = hosts.report(active).unwrap().backups.unwrap().last_archive;
 
@@ -188,7 +185,7 @@ fn assert_starts_with(hosts: &BareHosts, audio: &[u8]) -> usize {
         Ok((0..hosts.count()).all(|index| voicemail_audio(hosts, index, "msg0000.wav") == audio))
     })
     .unwrap();
-    let warning = wait_reason(hosts, active, STARTED_FROM_BACKUP);
+    let warning = wait_reason(hosts, active, "StartedFromBackup");
     assert!(
         warning.contains("original cluster is stopped") && !warning.contains("Not restored"),
         "{warning}"
@@ -226,7 +223,6 @@ fn one_file_starts_empty_at_first_and_from_the_folder_later() {
 }
 
 mod extended {
-    use pbx_crds::backups::{BACKUP_DAMAGED, BACKUP_NAMESAKE, BACKUP_SHRUNK, RESTORING_RECORDINGS};
 
     use super::*;
 
@@ -278,20 +274,20 @@ mod extended {
         fs::remove_dir_all(hosts.voicemail(active).join("default")).unwrap();
         let empty = [(); 2].map(|()| back_up(&hosts));
         assert_eq!(archives_in(folder.path()), [&*full, &empty[1]]);
-        assert!(wait_reason(&hosts, active, BACKUP_SHRUNK).contains(&full));
+        assert!(wait_reason(&hosts, active, "BackupShrunk").contains(&full));
         drop(hosts);
 
         let hosts = prepare("bkFull", StandbyMode::Hot);
         backups["startFrom"] = json!({});
         boot(&hosts, &backups);
         let active = assert_starts_with(&hosts, &audio);
-        assert!(wait_reason(&hosts, active, STARTED_FROM_BACKUP).contains("the last full archive"));
+        assert!(wait_reason(&hosts, active, "StartedFromBackup").contains("the last full archive"));
 
         let own = back_up(&hosts);
         fs::remove_dir_all(hosts.voicemail(active).join("default")).unwrap();
         back_up(&hosts);
         assert!(archives_in(folder.path()).contains(&own));
-        let acknowledged = pbxctl(&hosts, 0, &["acknowledge", BACKUP_SHRUNK]);
+        let acknowledged = pbxctl(&hosts, 0, &["acknowledge", "BackupShrunk"]);
         acknowledged.unwrap().assert(0, &[&own]);
         wait_until("the full archive to expire", BACKUP_TIMEOUT, || {
             Ok(!archives_in(folder.path()).contains(&own))
@@ -315,7 +311,7 @@ mod extended {
         fs::remove_dir_all(hosts.voicemail(active).join("default")).unwrap();
         let empty = back_up(&hosts);
         assert_eq!(archives_in(folder.path()), [&*full, &empty]);
-        assert!(wait_reason(&hosts, active, BACKUP_SHRUNK).contains(&full));
+        assert!(wait_reason(&hosts, active, "BackupShrunk").contains(&full));
     }
 
     #[test]
@@ -350,7 +346,7 @@ mod extended {
         run(&["restore", "--stored", "latest"]).assert(3, &[&first, "is damaged"]);
         hosts.crash(active).unwrap();
         let next = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-        assert!(wait_reason(&hosts, next, BACKUP_DAMAGED).contains(&second));
+        assert!(wait_reason(&hosts, next, "BackupDamaged").contains(&second));
         assert_eq!(
             hosts.report(next).unwrap().backups.unwrap().last_archive,
             Some(first)
@@ -367,13 +363,13 @@ mod extended {
             use_and_back_up(hosts).0
         });
         let latest = back_up(&live);
-        wait_reason(&live, live.actives()[0], BACKUP_NAMESAKE);
+        wait_reason(&live, live.actives()[0], "BackupNamesake");
         drop([live, staging]);
 
         let hosts = prepare("bkWhich", StandbyMode::Hot);
         backups["startFrom"] = json!({"optional": true});
         boot(&hosts, &backups);
-        let message = wait_reason(&hosts, 0, AWAITING_BACKUP);
+        let message = wait_reason(&hosts, 0, "AwaitingBackup");
         assert!(
             message.contains(&latest) && message.contains(&names[1]),
             "{message}"
@@ -398,7 +394,7 @@ mod extended {
         backups["startFrom"] = json!({});
         boot(&hosts, &backups);
         let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        wait_reason(&hosts, first, RESTORING_RECORDINGS);
+        wait_reason(&hosts, first, "RestoringRecordings");
         assert_eq!(hosts.new_messages(first).unwrap(), "1");
         assert!(
             hosts
@@ -408,7 +404,7 @@ mod extended {
         );
         assert_eq!(recordings(&hosts, first), 0);
         let made = pbxctl(&hosts, first, &["backup", "--now"]).unwrap();
-        made.assert(1, &[RESTORING_RECORDINGS]);
+        made.assert(1, &["RestoringRecordings"]);
         hosts.crash(first).unwrap();
         let second = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
         wait_until("the recordings", BACKUP_TIMEOUT, || {
@@ -419,7 +415,7 @@ mod extended {
             status
                 .problems
                 .iter()
-                .all(|it| it.reason != RESTORING_RECORDINGS)
+                .all(|it| it.reason != "RestoringRecordings")
         });
     }
 
@@ -436,7 +432,7 @@ mod extended {
         );
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let standby = (active + 1) % hosts.count();
-        let message = wait_reason(&hosts, standby, BACKUP_FAILED);
+        let message = wait_reason(&hosts, standby, "BackupFailed");
         assert!(message.contains("if it became active"), "{message}");
 
         let large = hosts.voicemail(active).with_file_name("large");
@@ -446,7 +442,7 @@ mod extended {
             .set_len(500 << 30)
             .unwrap();
         fs::create_dir(&share).unwrap();
-        let message = wait_reason(&hosts, active, BACKUP_INCOMPLETE);
+        let message = wait_reason(&hosts, active, "BackupIncomplete");
         assert!(
             message.contains("large: the 536870 MB of all files"),
             "{message}"
@@ -474,7 +470,7 @@ mod extended {
             (0..100).for_each(|it| fs::remove_file(monitor.join(format!("{it}.raw"))).unwrap());
             made.join().unwrap();
         });
-        assert!(wait_reason(&hosts, active, BACKUP_SHRUNK).contains(&full));
+        assert!(wait_reason(&hosts, active, "BackupShrunk").contains(&full));
         assert!(archives_in(folder.path()).contains(&full));
     }
 
@@ -575,7 +571,7 @@ mod extended {
             json!({"schedule": YEARLY, "folder": folder.path(), "include": ["recordings"]});
         boot(&hosts, &backups);
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let message = wait_reason(&hosts, active, BACKUP_INCOMPLETE);
+        let message = wait_reason(&hosts, active, "BackupIncomplete");
         assert!(message.contains("recordings: no such folder"), "{message}");
         assert_eq!(archives_in(folder.path()).len(), 1);
         let checked = pbxctl(
@@ -731,10 +727,10 @@ mod extended {
         let hosts = prepare("bkNew", StandbyMode::Hot);
         backups["startFrom"] = json!({"identityFile": key, "optional": true});
         boot(&hosts, &in_store(&hosts, &store, backups));
-        wait_reason(&hosts, 0, AWAITING_BACKUP);
+        wait_reason(&hosts, 0, "AwaitingBackup");
         let status = pbxctl(&hosts, 1, &["status"]).unwrap();
         assert!(
-            status.output.contains("NOT SERVING") && status.output.contains(AWAITING_BACKUP),
+            status.output.contains("NOT SERVING") && status.output.contains("AwaitingBackup"),
             "{status:?}"
         );
         assert!(hosts.actives().is_empty());
