@@ -1,17 +1,19 @@
 //! The section `network` of a sidecar's file: floating addresses, fenced ports, and ways to tell the network where the active is.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::address_commands::CommandsConfig;
 use crate::duration::ShortDuration;
 use crate::network_routing::{HealthCheckSpec, RouteSpec};
 use crate::service::Protocol;
+use crate::sidecar_config::Section;
 
 /// How traffic reaches a host while it is active, and only then.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NetworkConfig {
-    /// The addresses that the active answers at. All of them move together. Without any, each host serves at its own address, behind `fence.ports`.
+    /// The addresses that the active answers at, up to 8. All of them move together. Without any, each host serves at its own address, and `fence.ports` is required.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vip: Vec<VipConfig>,
     /// Further traffic that the kernel holds back from a host that is not active.
@@ -20,23 +22,26 @@ pub struct NetworkConfig {
     /// The longest that a new active waits for the traffic before it recovers calls and registers trunks. Left out: it does not wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_for_traffic: Option<ShortDuration>,
-    /// A health URL for load balancers and DNS services.
+    /// A health URL for load balancers and DNS services, [as in a PbxCluster](fields.md#network).
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Section>")]
     pub health_check: Option<HealthCheckSpec>,
-    /// A kernel route to each routed address while the node serves.
+    /// A kernel route to each routed address while the node serves, [as in a PbxCluster](fields.md#network).
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
         deserialize_with = "present"
     )]
+    #[schemars(with = "Option<Section>")]
     pub route: Option<RouteSpec>,
-    /// Commands that keep an address at the active through a vendor's API.
+    /// [Commands](../networks/commands.md) that keep an address at the active through a vendor's API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Section>")]
     pub commands: Option<CommandsConfig>,
 }
 
 /// One floating address.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct VipConfig {
     /// Address and length of its network's prefix, such as `192.0.2.50/24`.
@@ -53,7 +58,7 @@ pub struct VipConfig {
 }
 
 /// The fenced traffic beside that of the floating addresses, which are fenced whole.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct FenceConfig {
     /// Ports that only the active answers, at every address of the host. Loopback is left alone.
@@ -65,7 +70,7 @@ pub struct FenceConfig {
 }
 
 /// A port or a range of ports.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct FencedPorts {
     /// UDP or TCP. Default: UDP.

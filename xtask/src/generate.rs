@@ -4,11 +4,14 @@ use std::fs;
 
 use anyhow::{Context, bail};
 use kube::CustomResourceExt;
+use kube::core::schema::StructuralSchemaRewriter;
 use pbx_crds::PbxCluster;
+use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_tests::test_cluster::repository;
+use schemars::generate::SchemaSettings;
 
 use crate::samples::spec_schema;
-use crate::{reasons, reference};
+use crate::{generated_part, reasons, reference};
 
 /// Writes the generated files; with `check`, only says whether they are fresh.
 pub fn run(check: bool) -> anyhow::Result<()> {
@@ -18,10 +21,11 @@ pub fn run(check: bool) -> anyhow::Result<()> {
             crd_template()?,
         ),
         ("docs/reference/fields.md", reference::page(&spec_schema()?)),
-        (
-            reasons::PAGE,
-            reasons::page(&fs::read_to_string(repository().join(reasons::PAGE))?)?,
-        ),
+        generated_part::put("docs/reference/reasons.md", &reasons::tables())?,
+        generated_part::put(
+            "docs/reference/standalone.md",
+            &reference::table(&sidecar_file_schema()),
+        )?,
     ];
     for (name, fresh) in files {
         let path = repository().join(name);
@@ -33,6 +37,15 @@ pub fn run(check: bool) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// In the form of a resource's schema.
+fn sidecar_file_schema() -> serde_json::Value {
+    let settings = SchemaSettings::openapi3().with(|it| it.inline_subschemas = true);
+    let generator = settings
+        .with_transform(StructuralSchemaRewriter)
+        .into_generator();
+    generator.into_root_schema_for::<SidecarConfig>().into()
 }
 
 /// The CRD as a template of the chart: kept when the chart is removed, since removing it would delete every `PbxCluster`.

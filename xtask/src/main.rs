@@ -15,6 +15,7 @@ mod cluster;
 mod demo;
 mod dist;
 mod generate;
+mod generated_part;
 mod manual;
 mod reasons;
 mod reference;

@@ -1,4 +1,4 @@
-//! Renders docs/reference/fields.md from the schema of `spec`. Leaves out the insides of Kubernetes' own types, and the status, which docs/reference/status.md explains.
+//! Renders docs/reference/fields.md from the schema of `spec`, and the table of the sidecar's file. Leaves out the insides of Kubernetes' own types, and the status, which docs/reference/status.md explains.
 
 use serde_json::Value;
 
@@ -66,6 +66,21 @@ pub(crate) fn page(spec: &Value) -> String {
     lines.join("\n") + "\n"
 }
 
+/// All fields in one table.
+pub(crate) fn table(root: &Value) -> String {
+    let mut rows = vec![TABLE_HEAD.to_owned()];
+    for (name, schema) in fields(root) {
+        rows.push(row(
+            &format!("`{name}`"),
+            name,
+            schema,
+            is_required(root, name),
+        ));
+        add_rows(name, schema, &mut rows);
+    }
+    format!("\n{}\n", rows.join("\n"))
+}
+
 /// Adds a row for every field below `path`.
 fn add_rows(path: &str, schema: &Value, rows: &mut Vec<String>) {
     if kubernetes_type(path).is_some() {
@@ -129,7 +144,10 @@ fn type_of(path: &str, schema: &Value) -> String {
         let choices: Vec<String> = choices.map(|word| format!("`{word}`")).collect();
         return choices.join(", ");
     }
-    if let Some(value) = schema.get("additionalProperties") {
+    if let Some(value) = schema
+        .get("additionalProperties")
+        .filter(|it| it.is_object())
+    {
         return format!("map of {}", type_of(path, value));
     }
     if schema["pattern"] == DURATION_PATTERN {

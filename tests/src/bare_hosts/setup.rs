@@ -254,7 +254,6 @@ impl BareHosts {
             },
             services: Vec::new(),
             asterisk: AsteriskConfig {
-                managed_dir: None,
                 guard_socket: home.join("guard.sock"),
                 defaults_dir: self.rootfs.join("etc/asterisk"),
                 user_dirs: vec![home.join("user")],
@@ -262,10 +261,8 @@ impl BareHosts {
                 trunks: self.settings.trunks,
                 standby: self.settings.standby,
                 voicemail_dir: Some(self.voicemail(index)),
-                copied_folders: Vec::new(),
                 copy_megabits_per_second: self.settings.copy_megabits_per_second,
-                trash_retention: None,
-                call_record_retention_days: None,
+                ..serde_json::from_str("{}").expect("each field has a default")
             },
             record_dir: home.join("record"),
             network: self.network(),

@@ -43,7 +43,7 @@ fn pods_of_an_earlier_release_stay_until_the_spec_changes_them() {
     let scaled = applied(2, &built(|cluster| cluster.nodes = 3), &first);
     assert_eq!(template(&scaled), template(&released()));
     assert_eq!(scaled.spec.as_ref().unwrap().replicas, Some(3));
-    let changed = built(|cluster| cluster.priority_class_name = Some("high".into()));
+    let changed = built(|cluster| cluster.asterisk.priority_class_name = Some("high".into()));
     let rolled = applied(3, &changed, &scaled);
     assert_eq!(template(&rolled), template(&changed));
     assert!(!is_upgrade(&rolled));

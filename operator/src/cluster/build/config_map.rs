@@ -80,21 +80,11 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
         doors: interfaces::config(&cluster.doors),
         services: Vec::new(),
         asterisk: AsteriskConfig {
-            managed_dir: None,
-            guard_socket: "/run/pbx-ha/guard.sock".into(),
-            defaults_dir: "/run/pbx-ha/defaults".into(),
-            user_dirs: user_files::all(&cluster.files)
+            user_dirs: user_files::all(&cluster.asterisk.config)
                 .into_iter()
                 .map(|files| files.root)
                 .collect(),
-            config_dir: "/run/pbx-ha/config".into(),
-            trunks: cluster.trunks,
-            standby: cluster.standby,
-            voicemail_dir: None,
-            copied_folders: cluster.copied_folders.iter().map(Into::into).collect(),
-            copy_megabits_per_second: cluster.copy_megabits_per_second,
-            trash_retention: cluster.trash_retention,
-            call_record_retention_days: cluster.call_record_retention_days,
+            ..AsteriskConfig::of(&cluster.asterisk)
         },
         record_dir: "/run/pbx-ha/record".into(),
         network: cluster.vip_config.clone(),

@@ -239,9 +239,9 @@ network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}], fence: {
     fn the_pods_own_names_and_paths_are_reserved() {
         for spec in [MINIMAL, FULL, FLOATING] {
             let mut cluster = testing::validated(spec);
-            cluster.volumes.clear();
-            cluster.volume_mounts.clear();
-            cluster.containers.clear();
+            cluster.asterisk.volumes.clear();
+            cluster.asterisk.volume_mounts.clear();
+            cluster.asterisk.containers.clear();
             let template = build(&cluster).stateful_set.unwrap().spec.unwrap().template;
             let pod = template.spec.unwrap();
             for volume in pod.volumes.unwrap() {

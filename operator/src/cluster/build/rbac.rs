@@ -9,7 +9,7 @@ use super::{ValidatedCluster, metadata, with_users};
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
     let own = metadata(cluster, names::sidecar_account(&cluster.name));
     ServiceAccount {
-        metadata: with_users(own, &cluster.service_account_metadata),
+        metadata: with_users(own, &cluster.asterisk.service_account_metadata),
         automount_service_account_token: Some(false),
         ..ServiceAccount::default()
     }

@@ -44,7 +44,7 @@ pub fn build(cluster: &ValidatedCluster, config_hash: &str) -> StatefulSet {
                 ..LabelSelector::default()
             },
             template: PodTemplateSpec {
-                metadata: Some(with_users(pod_metadata, &cluster.pod_metadata)),
+                metadata: Some(with_users(pod_metadata, &cluster.asterisk.pod_metadata)),
                 spec: Some(if cluster.storage.is_some() {
                     storage::use_claim(pod::build(cluster))
                 } else {

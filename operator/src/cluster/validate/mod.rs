@@ -3,26 +3,15 @@
 //! The API server has checked the schema and its rules already; this catches what they cannot say, and clusters
 //! that were stored under older rules.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use k8s_openapi::api::core::v1::{
-    Affinity, Container, EnvVar, LocalObjectReference, PodSecurityContext, ResourceRequirements,
-    Toleration, TopologySpreadConstraint, Volume, VolumeMount,
-};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 use pbx_crds::Reason;
 use pbx_crds::address_commands::CommandsContainerSpec;
 use pbx_crds::calls::CallsSpec;
-use pbx_crds::cluster::{
-    AsteriskSpec, FailoverSpec, NetworkSpec, PbxClusterSpec, PullPolicy, ServiceSpec, StandbyMode,
-    TrunkPolicy, ZoneSpread,
-};
+use pbx_crds::cluster::{AsteriskSpec, FailoverSpec, NetworkSpec, PbxClusterSpec, ServiceSpec};
 use pbx_crds::doors::DoorsSpec;
-use pbx_crds::duration::ShortDuration;
-use pbx_crds::files::ConfigSource;
-use pbx_crds::metadata::MetadataSpec;
 use pbx_crds::network::{NetworkMode, sidecar_network};
 use pbx_crds::network_policy::NetworkPolicySpec;
 use pbx_crds::node_values::{self, NodeValuesSpec};
@@ -63,60 +52,20 @@ pub struct ValidatedCluster {
     pub blocks_evictions: bool,
     /// No pod is to run.
     pub is_hibernated: bool,
+    /// As the owner wrote it. What `image` and `storage` come to is in the fields below.
+    pub asterisk: AsteriskSpec,
     /// The PBX image.
     pub asterisk_image: String,
-    pub asterisk_pull_policy: PullPolicy,
     /// The image of sidecar and guard.
     pub sidecar_image: String,
     pub sidecar_pull_policy: String,
-    /// Secrets to pull images with.
-    pub image_pull_secrets: Vec<LocalObjectReference>,
-    /// The user's ConfigMaps and Secrets.
-    pub files: ConfigSource,
     /// Whether the pods can be made, and the hash of the configuration.
     pub config: Config,
-    /// Outbound registrations.
-    pub trunks: TrunkPolicy,
-    /// Whether a standby's Asterisk runs.
-    pub standby: StandbyMode,
-    /// Further folders that are replicated to every node.
-    pub copied_folders: Vec<String>,
-    /// The rate at which files are copied, if the user says.
-    pub copy_megabits_per_second: Option<u32>,
-    /// How long the standbys keep deleted items.
-    pub trash_retention: Option<ShortDuration>,
-    /// How long call records are kept, if the user says.
-    pub call_record_retention_days: Option<u32>,
-    /// Resources of the Asterisk container.
-    pub resources: Option<ResourceRequirements>,
-    /// Overrides the sidecar's default resources.
-    pub sidecar_resources: Option<ResourceRequirements>,
-    /// Overrides the seed container's default resources.
-    pub seed_resources: Option<ResourceRequirements>,
-    pub priority_class_name: Option<String>,
-    pub node_selector: BTreeMap<String, String>,
-    pub tolerations: Vec<Toleration>,
-    /// The user's affinity, to which the pods' anti-affinity is added.
-    pub affinity: Option<Affinity>,
-    pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    pub zones: Option<ZoneSpread>,
-    pub pod_metadata: MetadataSpec,
-    pub service_account_metadata: MetadataSpec,
-    /// Replaces the default user and group.
-    pub pod_security_context: Option<PodSecurityContext>,
     pub network_policy: Option<NetworkPolicySpec>,
     /// Where the operator runs, which the policy lets in.
     pub operator_namespace: String,
     /// A volume claim for each node.
     pub storage: Option<StorageSpec>,
-    /// Environment of the Asterisk container.
-    pub env: Vec<EnvVar>,
-    /// The user's own volumes.
-    pub volumes: Vec<Volume>,
-    /// Mounts of the user's volumes in the Asterisk container.
-    pub volume_mounts: Vec<VolumeMount>,
-    /// The user's own containers.
-    pub containers: Vec<Container>,
     /// Whether there is a Service: in Pod mode, or by `keepService`.
     pub has_service: bool,
     pub service: ServiceSpec,
@@ -257,7 +206,6 @@ pub fn validate(
         service::resolve(&spec.network).map_err(ValidateError::KeepService)?;
     let backups = backups::mounts(&name, spec).map_err(ValidateError::Backups)?;
     let storage = storage::resolve(&spec.asterisk, dereferenced.runs_without_volumes)?;
-    let asterisk = spec.asterisk.clone();
     let protection = Protection::of(cluster);
     Ok(ValidatedCluster {
         owner: cluster
@@ -271,14 +219,11 @@ pub fn validate(
         nodes: protection.nodes,
         blocks_evictions: protection.blocks_evictions,
         is_hibernated: hibernation::is_hibernated(cluster, &dereferenced.last_users),
-        asterisk_image: asterisk
-            .image
+        asterisk: spec.asterisk.clone(),
+        asterisk_image: (spec.asterisk.image.clone())
             .unwrap_or_else(|| settings.asterisk_image.clone()),
-        asterisk_pull_policy: asterisk.image_pull_policy,
         sidecar_image: settings.sidecar_image.clone(),
         sidecar_pull_policy: settings.sidecar_pull_policy.clone(),
-        image_pull_secrets: asterisk.image_pull_secrets,
-        files: asterisk.config,
         config: match &dereferenced.config {
             ConfigFound::Missing(missing) => Config::Missing(missing.clone()),
             ConfigFound::NotSpecified => Config::Present {
@@ -286,31 +231,9 @@ pub fn validate(
             },
             ConfigFound::Hash(hash) => Config::Present { hash: hash.clone() },
         },
-        trunks: asterisk.trunks,
-        standby: asterisk.standby,
-        copied_folders: asterisk.copied_folders,
-        copy_megabits_per_second: asterisk.copy_megabits_per_second.map(i32::unsigned_abs),
-        trash_retention: asterisk.trash_retention,
-        call_record_retention_days: asterisk.call_record_retention_days.map(i32::unsigned_abs),
-        resources: asterisk.resources,
-        sidecar_resources: asterisk.sidecar_resources,
-        seed_resources: asterisk.seed_resources,
-        priority_class_name: asterisk.priority_class_name,
-        node_selector: asterisk.node_selector,
-        tolerations: asterisk.tolerations,
-        affinity: asterisk.affinity,
-        topology_spread_constraints: asterisk.topology_spread_constraints,
-        zones: asterisk.zones,
-        pod_metadata: asterisk.pod_metadata,
-        service_account_metadata: asterisk.service_account_metadata,
-        pod_security_context: asterisk.pod_security_context,
         network_policy: spec.network.policy.clone(),
         operator_namespace: settings.lease_namespace.clone(),
         storage,
-        env: asterisk.env,
-        volumes: asterisk.volumes,
-        volume_mounts: asterisk.volume_mounts,
-        containers: asterisk.containers,
         has_service: spec.network.has_service(),
         service,
         announced_address,

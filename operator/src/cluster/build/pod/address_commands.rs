@@ -37,9 +37,13 @@ pub fn add(cluster: &ValidatedCluster, mut pod: PodSpec) -> PodSpec {
 /// The annotation that keeps a cloud's identity out of the other containers, unless the user has set it.
 pub fn annotation(cluster: &ValidatedCluster) -> Option<(String, String)> {
     cluster.commands_container.as_ref()?;
-    let users = cluster.containers.iter().map(|one| one.name.as_str());
+    let users = cluster
+        .asterisk
+        .containers
+        .iter()
+        .map(|one| one.name.as_str());
     let others = pbx_crds::pod_parts::CONTAINERS.into_iter().chain(users);
-    let annotations = &cluster.pod_metadata.annotations;
+    let annotations = &cluster.asterisk.pod_metadata.annotations;
     (!annotations.contains_key(EKS_SKIP_CONTAINERS)).then(|| {
         (
             EKS_SKIP_CONTAINERS.into(),

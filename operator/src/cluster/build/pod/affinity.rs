@@ -16,7 +16,7 @@ use crate::cluster::validate::ZONE_LABEL;
 
 /// The user's affinity plus our anti-affinity. A user's rule about other pods or about machines does not replace ours.
 pub fn affinity(cluster: &ValidatedCluster) -> Affinity {
-    let mut affinity = cluster.affinity.clone().unwrap_or_default();
+    let mut affinity = cluster.asterisk.affinity.clone().unwrap_or_default();
     let user_rule = affinity.pod_anti_affinity.take();
     affinity.pod_anti_affinity = match user_rule {
         Some(rule) if overrides_default(&rule, cluster) => Some(rule),
@@ -30,7 +30,7 @@ pub fn affinity(cluster: &ValidatedCluster) -> Affinity {
 
 /// The user's constraints, and that of `zones`.
 pub fn spread_constraints(cluster: &ValidatedCluster) -> Vec<TopologySpreadConstraint> {
-    let over_zones = cluster.zones.map(|zones| {
+    let over_zones = cluster.asterisk.zones.map(|zones| {
         // Without `minDomains` a single zone would count as an even spread.
         let (when_unsatisfiable, min_domains) = match zones {
             ZoneSpread::Preferred => ("ScheduleAnyway", None),
@@ -45,7 +45,7 @@ pub fn spread_constraints(cluster: &ValidatedCluster) -> Vec<TopologySpreadConst
             ..TopologySpreadConstraint::default()
         }
     });
-    let users = cluster.topology_spread_constraints.iter().cloned();
+    let users = cluster.asterisk.topology_spread_constraints.iter().cloned();
     users.chain(over_zones).collect()
 }
 

@@ -27,6 +27,7 @@ pub fn seed(cluster: &ValidatedCluster) -> Container {
     Container {
         name: "seed".into(),
         env: cluster
+            .asterisk
             .pod_security_context
             .is_some()
             .then(|| vec![seed_all]),
@@ -113,12 +114,12 @@ pub fn asterisk(cluster: &ValidatedCluster) -> Container {
             // No colour codes in the log.
             "-n",
         ])),
-        env: non_empty(&cluster.env),
+        env: non_empty(&cluster.asterisk.env),
         resources: Some(resources::asterisk(cluster)),
         volume_mounts: Some(
             volumes::asterisk_mounts()
                 .into_iter()
-                .chain(cluster.volume_mounts.clone())
+                .chain(cluster.asterisk.volume_mounts.clone())
                 .collect(),
         ),
         ..asterisk_image(cluster)
@@ -139,7 +140,7 @@ fn select_user_containers(
     cluster: &ValidatedCluster,
     is_native_sidecar: bool,
 ) -> impl Iterator<Item = Container> {
-    let selected = cluster.containers.iter().cloned();
+    let selected = cluster.asterisk.containers.iter().cloned();
     let selected =
         selected.filter(move |container| container.restart_policy.is_some() == is_native_sidecar);
     selected.map(|container| Container {
@@ -159,7 +160,7 @@ fn sidecar_image(cluster: &ValidatedCluster) -> Container {
 fn asterisk_image(cluster: &ValidatedCluster) -> Container {
     Container {
         image: Some(cluster.asterisk_image.clone()),
-        image_pull_policy: Some(cluster.asterisk_pull_policy.as_str().into()),
+        image_pull_policy: Some(cluster.asterisk.image_pull_policy.as_str().into()),
         security_context: Some(restricted()),
         ..Container::default()
     }

@@ -47,11 +47,12 @@ pub fn build(cluster: &ValidatedCluster) -> PodSpec {
             .then(|| "ClusterFirstWithHostNet".into()),
         dns_config: Some(fast_failing_dns()),
         host_aliases: Some(vec![ipv6_host_alias(cluster)]),
-        image_pull_secrets: non_empty(&cluster.image_pull_secrets),
-        node_selector: (!cluster.node_selector.is_empty()).then(|| cluster.node_selector.clone()),
-        tolerations: non_empty(&cluster.tolerations),
+        image_pull_secrets: non_empty(&cluster.asterisk.image_pull_secrets),
+        node_selector: (!cluster.asterisk.node_selector.is_empty())
+            .then(|| cluster.asterisk.node_selector.clone()),
+        tolerations: non_empty(&cluster.asterisk.tolerations),
         affinity: Some(affinity::affinity(cluster)),
-        priority_class_name: cluster.priority_class_name.clone(),
+        priority_class_name: cluster.asterisk.priority_class_name.clone(),
         topology_spread_constraints: non_empty(&affinity::spread_constraints(cluster)),
         ..PodSpec::default()
     };

@@ -20,19 +20,22 @@ const SIDECAR_MIB: u32 = 256;
 type Amounts = BTreeMap<String, Quantity>;
 
 pub fn asterisk(cluster: &ValidatedCluster) -> ResourceRequirements {
-    with_requests(cluster.resources.clone().unwrap_or_default())
+    with_requests(cluster.asterisk.resources.clone().unwrap_or_default())
 }
 
 /// Files that the sidecar writes to in-memory volumes count against its memory limit. No CPU limit: throttling would pause the heartbeats.
 pub fn sidecar(cluster: &ValidatedCluster) -> ResourceRequirements {
     let memory = SIDECAR_MIB + volumes::SIDECAR_MIB;
     let ours = defaults(SIDECAR_CPU, &format!("{memory}Mi"));
-    with_overrides(ours, cluster.sidecar_resources.as_ref())
+    with_overrides(ours, cluster.asterisk.sidecar_resources.as_ref())
 }
 
 /// Resources of the container that copies the image's files.
 pub fn seed(cluster: &ValidatedCluster) -> ResourceRequirements {
-    with_overrides(defaults("50m", "128Mi"), cluster.seed_resources.as_ref())
+    with_overrides(
+        defaults("50m", "128Mi"),
+        cluster.asterisk.seed_resources.as_ref(),
+    )
 }
 
 /// Resources of the container `commands`. A CLI in Python takes a second of a processor to start, which a failover waits for.

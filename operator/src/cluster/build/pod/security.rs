@@ -9,7 +9,7 @@ const IMAGE_USER_ID: i64 = 101;
 
 /// The user's context, or user 101, completed to what Pod Security `restricted` requires.
 pub fn context(cluster: &ValidatedCluster) -> PodSecurityContext {
-    let mut context = match cluster.pod_security_context.clone() {
+    let mut context = match cluster.asterisk.pod_security_context.clone() {
         None => PodSecurityContext {
             run_as_user: Some(IMAGE_USER_ID),
             run_as_group: Some(IMAGE_USER_ID),

@@ -57,14 +57,14 @@ pub fn all(cluster: &ValidatedCluster) -> Vec<Volume> {
         token(),
     ];
     volumes.extend(
-        user_files::all(&cluster.files)
+        user_files::all(&cluster.asterisk.config)
             .into_iter()
             .map(|files| files.volume),
     );
     let doors = interfaces::secrets(&cluster.doors);
     volumes.extend(doors.map(|interface| secret(interface.volume, interface.name.clone())));
     volumes.extend(backups(cluster).map(|(volume, _)| volume));
-    volumes.extend(cluster.volumes.iter().cloned());
+    volumes.extend(cluster.asterisk.volumes.iter().cloned());
     volumes
 }
 
@@ -124,7 +124,7 @@ pub fn sidecar_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
     mounts.push(mount(LOG_VOLUME, LOG_DIR));
     mounts.extend(user_mounts_of_own_logs(cluster));
     mounts.extend(
-        user_files::all(&cluster.files)
+        user_files::all(&cluster.asterisk.config)
             .into_iter()
             .map(|files| files.mount),
     );
@@ -161,12 +161,12 @@ fn backups(cluster: &ValidatedCluster) -> impl Iterator<Item = (Volume, VolumeMo
 /// The sidecar sees these as Asterisk does: it notices a shared claim, removes a dead Asterisk's locks there, and puts voicemail into backups.
 fn user_mounts_of_copied_folders(cluster: &ValidatedCluster) -> impl Iterator<Item = VolumeMount> {
     let is_copied = |mount: &&VolumeMount| {
-        let named = cluster.copied_folders.iter().map(String::as_str);
+        let named = cluster.asterisk.copied_folders.iter().map(String::as_str);
         let mut copied = named
             .chain(copied_folders::ALWAYS)
             .chain([copied_folders::VOICEMAIL]);
         // The kubelet mounts these read-only, whatever the mount says.
-        let is_from_api = cluster.volumes.iter().any(|volume| {
+        let is_from_api = cluster.asterisk.volumes.iter().any(|volume| {
             volume.name == mount.name
                 && (volume.config_map.is_some()
                     || volume.secret.is_some()
@@ -179,13 +179,18 @@ fn user_mounts_of_copied_folders(cluster: &ValidatedCluster) -> impl Iterator<It
             && mount.sub_path_expr.is_none()
             && copied.any(|folder| folder == mount.mount_path.trim_end_matches('/'))
     };
-    cluster.volume_mounts.iter().filter(is_copied).cloned()
+    cluster
+        .asterisk
+        .volume_mounts
+        .iter()
+        .filter(is_copied)
+        .cloned()
 }
 
 /// Volumes below the log folder that no other pod has. From a shared one every node would collect the same records.
 fn user_mounts_of_own_logs(cluster: &ValidatedCluster) -> impl Iterator<Item = VolumeMount> {
     let is_own_log = |mount: &&VolumeMount| {
-        let mut volumes = cluster.volumes.iter();
+        let mut volumes = cluster.asterisk.volumes.iter();
         Path::new(&mount.mount_path).starts_with(LOG_DIR)
             && mount.sub_path_expr.is_none()
             && volumes.any(|volume| {
@@ -193,7 +198,12 @@ fn user_mounts_of_own_logs(cluster: &ValidatedCluster) -> impl Iterator<Item = V
                     && (volume.empty_dir.is_some() || volume.ephemeral.is_some())
             })
     };
-    cluster.volume_mounts.iter().filter(is_own_log).cloned()
+    cluster
+        .asterisk
+        .volume_mounts
+        .iter()
+        .filter(is_own_log)
+        .cloned()
 }
 
 pub fn mount(name: &str, path: &str) -> VolumeMount {
