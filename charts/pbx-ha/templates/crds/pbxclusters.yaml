@@ -3270,7 +3270,7 @@ spec:
                   addressRules:
                     description: |-
                       The address to which the doors ari and webrtc apply permit, deny and acl of ari.conf and http.conf. Client: the one that the connection comes
-                      from, which a Service may have replaced. Loopback: 127.0.0.1 for every client, as up to release 0.4.0. A change replaces the pods.
+                      from, which a Service may have replaced. Loopback: 127.0.0.1 for every client. A change replaces the pods.
                       Default: Client.
                     enum:
                     - Client
