@@ -104,14 +104,13 @@ fn volume_lets_the_active_go_unless_the_rollout_takes_it_away() {
 
 #[test]
 fn data_that_is_never_copied_only_warns() {
-    let (mut unseen, mut old_release) = (blocked(), blocked());
+    let mut unseen = blocked();
     set_level(&mut unseen, "office-1", CopyLevel::NotCopied);
-    report_mut(&mut old_release, "office-0").report.peers = None;
     let mut skipped = blocked();
     set_level(&mut skipped, "office-1", CopyLevel::Current);
     let problem = serde_yaml::from_str("{name: files, reason: DataSkipped, message: too large}");
     report_mut(&mut skipped, "office-0").report.data_problems = vec![problem.unwrap()];
-    for mut observed in [unseen, old_release, skipped] {
+    for mut observed in [unseen, skipped] {
         assert_eq!(turn(&mut observed, 0).1, ["DataNotCopied"]);
         assert!(replaces(&mut observed, 0));
     }

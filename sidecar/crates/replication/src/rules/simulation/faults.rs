@@ -38,7 +38,8 @@ pub enum Fault {
     GiveUp,
 }
 
-pub const FAULTS: [Fault; 18] = [
+/// Tests name seeds, whose histories depend on the places in this list.
+pub const FAULTS: [Fault; 19] = [
     Fault::Move,
     Fault::Kill,
     Fault::PowerCut,
@@ -55,6 +56,7 @@ pub const FAULTS: [Fault; 18] = [
     Fault::RollBack,
     Fault::Mount,
     Fault::Unmount,
+    Fault::Downgrade,
     Fault::Downgrade,
     Fault::GiveUp,
 ];
