@@ -71,11 +71,11 @@ impl ChangedFiles {
         let read = |snapshot: &Snapshot| sources::read_dir(&snapshot.path.join(ACTIVE));
         let (before, after) = (read(old)?, read(new)?);
         let mut changed = Self::of(&before, &after);
-        changed.is_saved_dialplan = changed.names.iter().eq([DIALPLAN])
+        changed.is_saved_dialplan = changed.names.iter().all(|name| name == DIALPLAN)
             && before.len() == after.len()
             && before.get(DIALPLAN).is_some_and(|saved| {
                 old.writable.get(DIALPLAN).is_some_and(|it| it != saved)
-                    && saved_change::is_same_dialplan(saved, &after[DIALPLAN])
+                    && (after.get(DIALPLAN)).is_some_and(|it| saved_change::is_same_dialplan(saved, it))
             });
         Ok(changed)
     }
