@@ -237,8 +237,17 @@ mod extended {
         names
     }
 
+    /// A cluster that has started from an archive makes none before the recordings are back.
     fn back_up(hosts: &BareHosts) -> String {
-        let made = pbxctl(hosts, 0, &["backup", "--now", "-o", "json"]).unwrap();
+        let ask = || pbxctl(hosts, 0, &["backup", "--now", "-o", "json"]).unwrap();
+        let mut made = ask();
+        wait_until("the end of the restore", TIMEOUT, || {
+            if made.errors.contains("RestoringRecordings") {
+                made = ask();
+            }
+            Ok(!made.errors.contains("RestoringRecordings"))
+        })
+        .unwrap();
         made.assert(0, &[]);
         made.json().unwrap()["name"].as_str().unwrap().to_owned()
     }
@@ -739,11 +748,10 @@ mod extended {
         let active = assert_starts_with(&hosts, &audio);
 
         // It has another identity, so its retention spares the original's archive.
-        for _ in 0..2 {
-            pbxctl(&hosts, 0, &["backup", "--now"])
-                .unwrap()
-                .assert(0, &["Stored"]);
-        }
+        back_up(&hosts);
+        pbxctl(&hosts, 0, &["backup", "--now"])
+            .unwrap()
+            .assert(0, &["Stored"]);
         let names = store.objects(PREFIX).unwrap();
         assert!(
             names.len() == 2 && names[0] == name && !names[1].contains(identity),
