@@ -16,9 +16,9 @@ pub fn node_problems(observed: &Observed, name: &str) -> Vec<Problem> {
     let mut problems = Vec::from_iter(of_pod);
     problems
         .extend((reported.into_iter().flatten()).filter(|it| !it.reason.is_about(Subject::Data)));
-    // A pod that cannot start is not reached either.
-    if problems.is_empty() {
-        problems.extend(network_paths::problem_of(observed, name));
+    // A pod that cannot start is not reached either. A blocked path comes before any warning.
+    if !problems.iter().any(|it| it.reason.is_fault()) {
+        problems.splice(..0, network_paths::problem_of(observed, name));
     }
     problems
 }

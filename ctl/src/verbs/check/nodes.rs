@@ -122,7 +122,10 @@ fn roles(statuses: &Statuses) -> Vec<Finding> {
 
 fn problems(report: &Report) -> Vec<Finding> {
     let node = &report.node;
-    let problem = report.all_problems().into_iter().map(|problem| {
+    // These two get findings of their own below.
+    let mut reported = report.all_problems();
+    reported.retain(|it| !matches!(it.reason, Reason::CopyBehind | Reason::AsteriskIncomplete));
+    let problem = reported.into_iter().map(|problem| {
         let (result, area) = match &problem.reason {
             Reason::HeartbeatsBlocked => (Verdict::Failed, "ports"),
             // As `check -f` judges such files.

@@ -412,7 +412,9 @@ impl Facts<'_> {
         for report in self.reports() {
             // A fenced node runs no Asterisk, which explains all else.
             let all = report.all_problems().into_iter();
-            reported.extend(all.filter(|it| !report.fenced || it.reason.is_about(Subject::Data)));
+            reported.extend(all.filter(|it| {
+                !report.fenced || matches!(it.reason.row().subject, Subject::Data | Subject::Files)
+            }));
         }
         let of_backups = backups.problems.iter();
         reported.extend(of_backups.map(|it| problem(it.reason.clone(), it.message.clone())));

@@ -53,19 +53,12 @@ impl Controller {
     }
 }
 
-/// A node reports one problem. That of its address goes along, since a conflict there shows that the word was wrong.
-pub(crate) fn forced_problem(
-    config: &ValidatedConfig,
-    view: &CoreView,
-    of_address: Option<&Problem>,
-) -> Option<Problem> {
-    let also = of_address.map(|it| format!(". Also {}: {}", it.reason, it.message));
+pub(crate) fn forced_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Problem> {
     view.is_forced.then(|| Problem {
         reason: Reason::Forced,
         message: format!(
-            "{} was told to serve without a majority. Start the other servers only where they reach this one: their votes end this state{}",
-            config.node,
-            also.unwrap_or_default()
+            "{} was told to serve without a majority. Start the other servers only where they reach this one: their votes end this state",
+ config.node
         ),
     })
 }

@@ -44,17 +44,14 @@ impl Controller {
             serving.filter(|_| !config.file.vote_only),
             of_hang.or_else(|| self.write_fault.call_problem(context, &self.health)),
             self.write_fault.problem(context, &self.health),
-            force::forced_problem(config, view, vips.problem().or(elsewhere.as_ref())),
+            force::forced_problem(config, view).or_else(|| no_quorum_problem(view)),
             vips.problem().cloned(),
             vips.warning().cloned(),
             elsewhere,
             check_failed,
             self.traffic.wait.problem(&config.node),
-            no_quorum_problem(view),
             key_mismatch_problem(config, view),
             timings_problem(config, view),
-            configs.problem().cloned(),
-            self.waiting_move_problem(),
             self.last_good_writer.problem(context, configs),
             self.asterisk.writes.problem().cloned(),
             self.asterisk.unfenced_problem(context),
@@ -72,6 +69,18 @@ impl Controller {
         others.retain(|it| !all.contains(it));
         all.extend(others);
         all
+    }
+
+    /// Why changed files are not in use, or a move waits. The cause of a wait is preferred to the bare fact, which `pending` is too.
+    pub(super) fn change_problem(&self, pending: Option<Problem>) -> Option<Problem> {
+        let of_files = self.asterisk.config.problem().cloned();
+        let refusal = of_files
+            .clone()
+            .filter(|it| it.reason != Reason::ConfigWaiting);
+        refusal
+            .or_else(|| self.waiting_move_problem())
+            .or(of_files)
+            .or(pending)
     }
 
     fn dropped_records_problem(&self) -> Option<Problem> {

@@ -147,7 +147,11 @@ impl Controller {
         };
         (
             inputs,
-            [replication.service_problem.clone(), pending, host.problem],
+            [
+                replication.service_problem.clone(),
+                self.change_problem(pending),
+                host.problem,
+            ],
         )
     }
 

@@ -214,6 +214,12 @@ mod extended {
             Ok(near.register(hosts.sip(forced), 600).is_ok())
         })
         .unwrap();
+        let report = hosts.report(forced).unwrap();
+        let has = |reason| report.problem_of(&reason).is_some();
+        assert!(
+            has(pbx_crds::Reason::Forced) && !has(pbx_crds::Reason::WithoutQuorum),
+            "{report:?}"
+        );
         let epoch = hosts.report(forced).unwrap().epoch.to_string();
         // A split of less than two seconds counts as an ordinary failover.
         std::thread::sleep(Duration::from_secs(3));

@@ -75,7 +75,8 @@ impl ChangedFiles {
             && before.len() == after.len()
             && before.get(DIALPLAN).is_some_and(|saved| {
                 old.writable.get(DIALPLAN).is_some_and(|it| it != saved)
-                    && (after.get(DIALPLAN)).is_some_and(|it| saved_change::is_same_dialplan(saved, it))
+                    && (after.get(DIALPLAN))
+                        .is_some_and(|it| saved_change::is_same_dialplan(saved, it))
             });
         Ok(changed)
     }

@@ -63,8 +63,10 @@ function* problemsOfNode(overview, node) {
     yield ["warn", "NoReport", `Its heartbeats reach ${overview.reporter}, but its reports do not. If that lasts, open TCP port 6940 between them.`];
     return;
   }
-  // A sidecar of 0.5.0 has only its first problem.
-  const { problem, health, problems = problem ? [problem] : [] } = report;
+  const { problem, health, dataProblems = [] } = report;
+  // A sidecar of 0.5.0 lists only the problems of its data.
+  const isOther = problem && dataProblems.every((one) => one.reason !== problem.reason);
+  const problems = report.problems ?? (isOther ? [problem, ...dataProblems] : dataProblems);
   for (const one of problems) yield ["warn", one.reason, one.message];
   if (health.level !== "Good") {
     const causes = health.sensors?.map((sensor) => `Sensor ${sensor}: ${SENSORS[sensor] ?? "check what it watches, as health.sensors names it"}.`);

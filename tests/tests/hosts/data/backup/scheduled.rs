@@ -241,7 +241,7 @@ mod extended {
     fn back_up(hosts: &BareHosts) -> String {
         let ask = || pbxctl(hosts, 0, &["backup", "--now", "-o", "json"]).unwrap();
         let mut made = ask();
-        wait_until("the end of the restore", TIMEOUT, || {
+        wait_until("the end of the restore", BACKUP_TIMEOUT, || {
             if made.errors.contains("RestoringRecordings") {
                 made = ask();
             }
