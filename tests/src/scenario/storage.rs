@@ -147,7 +147,7 @@ impl<'a> SharedClaim<'a> {
             ),
             (
                 "PersistentVolumeClaim",
-                json!({ "accessModes": modes, "resources": { "requests": size } }),
+                json!({ "accessModes": modes, "storageClassName": "", "resources": { "requests": size } }),
             ),
         ] {
             let object = json!({ "apiVersion": "v1", "kind": kind, "metadata": { "name": Self::NAME }, "spec": spec });

@@ -36,6 +36,7 @@ spec:
   asterisk: {config: {configMap: desk-asterisk}}
   doors:
     tokenSecret: desk-doors
+    http: {requireToken: false}
     sysadm: {enabled: true}
     droonga: {enabled: true}
     ami: {enabled: true, port: 5038, usersSecret: desk-ami}
