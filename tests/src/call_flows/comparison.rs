@@ -76,7 +76,7 @@ impl Comparison {
         for office in [&mut self.control, &mut self.killed] {
             office.begin(Period::BeforeKill)?;
             Records::clear_logs(&office.roots())?;
-            office.tell_replayed(&calls)?;
+            office.write_replay_flags(&calls)?;
         }
         let steps: Vec<_> = flow.steps().copied().zip(call_numbers(flow)).collect();
         let (before, mut after) = steps.split_at(flow.before.len());

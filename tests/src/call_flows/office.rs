@@ -179,7 +179,7 @@ impl Office {
     }
 
     /// Tells the dialplan for each call of a flow whether a caller is unanswered at the kill.
-    pub(super) fn tell_replayed(&self, calls: &[CallSteps]) -> Result<()> {
+    pub(super) fn write_replay_flags(&self, calls: &[CallSteps]) -> Result<()> {
         for root in self.roots() {
             for (number, call) in calls.iter().enumerate() {
                 let is_replayed = u8::from(call.at_kill.unanswered > 0).to_string();

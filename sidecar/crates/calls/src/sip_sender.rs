@@ -162,7 +162,8 @@ impl SipSender {
         let port = socket.local_addr()?.port();
         let source = SocketAddr::new(preferred_source(leg.next_hop)?, port);
         // Past tokio, which refuses to write to a new socket until it has polled it.
-        let result = socket2::SockRef::from(&socket).send_to(&leg.teardown_message(source), &leg.next_hop.into());
+        let result = socket2::SockRef::from(&socket)
+            .send_to(&leg.teardown_message(source), &leg.next_hop.into());
         self.fallback = Some(socket);
         result.map(drop)
     }
