@@ -465,7 +465,8 @@ fn mtime_if_equal(path: &Path, bytes: &[u8]) -> Option<SystemTime> {
 fn mode_of(name: &str, bytes: &[u8], is_writable: bool) -> u32 {
     match name {
         _ if bytes.starts_with(b"#!") => 0o750,
-        _ if !is_writable => 0o440,
+        // Asterisk saves no other files, and their readers may need to write: unixODBC passes over an odbc.ini that it cannot append to.
+        _ if !is_writable && Path::new(name).extension().is_some_and(|it| it == "conf") => 0o440,
         "asterisk.conf" => 0o640,
         _ => 0o660,
     }
