@@ -58,7 +58,7 @@ pub(crate) fn forced_problem(config: &ValidatedConfig, view: &CoreView) -> Optio
         reason: Reason::Forced,
         message: format!(
             "{} was told to serve without a majority. Start the other servers only where they reach this one: their votes end this state",
- config.node
+            config.node
         ),
     })
 }
