@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::samples::Samples;
 
 /// The document that lists every rule, in protocol order.
-const RULES: &str = "sidecar/crates/core/RULES.md";
+const RULES: &str = "sidecar/crates/failover/core/RULES.md";
 /// The alerts, each of which names a heading of the manual.
 const ALERTS: [&str; 2] = [
     "charts/pbx-ha/files/alerts.yaml",
@@ -24,7 +24,7 @@ const DOCUMENTS: [&str; 7] = [
     "README.md",
     "SECURITY.md",
     RULES,
-    "sidecar/crates/model/README.md",
+    "sidecar/crates/failover/model/README.md",
 ];
 
 /// One line per broken reference. `code` holds the name and text of every Rust file.

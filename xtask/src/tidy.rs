@@ -35,8 +35,8 @@ pub(crate) fn check() -> Result<()> {
         code.push((name.to_string(), text));
     }
     violations.extend(citations::violations(&root, &code)?);
-    let manifest = root.join("sidecar/crates/core/Cargo.toml");
-    let manifest = fs::read_to_string(&manifest).context("read sidecar/crates/core/Cargo.toml")?;
+    let manifest = root.join("sidecar/crates/failover/core/Cargo.toml");
+    let manifest = fs::read_to_string(&manifest).context("read sidecar/crates/failover/core/Cargo.toml")?;
     violations.extend(forbidden_core_dependencies(&manifest));
     if violations.is_empty() {
         return Ok(());
@@ -106,7 +106,7 @@ fn forbidden_core_dependencies(manifest: &str) -> Vec<String> {
     names
         .filter(|name| !CORE_DEPENDENCIES.contains(name))
         .map(|name| {
-            format!("sidecar/crates/core/Cargo.toml: pbx-core depends on {name}: it must stay pure")
+            format!("sidecar/crates/failover/core/Cargo.toml: pbx-core depends on {name}: it must stay pure")
         })
         .collect()
 }

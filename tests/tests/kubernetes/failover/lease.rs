@@ -1,4 +1,4 @@
-//! Checks the failover protocol's assumptions against a real API server. The simulated one (`sidecar/crates/model/src/world/api.rs`)
+//! Checks the failover protocol's assumptions against a real API server. The simulated one (`sidecar/crates/failover/model/src/world/api.rs`)
 //! behaves identically; a more lenient model would hide split brain.
 
 use anyhow::ensure;

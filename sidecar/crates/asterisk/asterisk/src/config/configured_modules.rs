@@ -162,7 +162,7 @@ pub(super) fn matches_pattern(name: &str, module: &str) -> bool {
 mod tests {
     use super::*;
 
-    const IMAGE: &str = include_str!("../../../../../docker/asterisk-modules.conf");
+    const IMAGE: &str = include_str!("../../../../../../docker/asterisk-modules.conf");
 
     const FIRST_IMAGE: &str = include_str!("tests/modules-0.1.0.conf");
 

@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_document_lists_every_cause() {
-        let document = include_str!("../../../../../docs/reference/haast.md");
+        let document = include_str!("../../../../../../docs/reference/haast.md");
         for known in CAUSES {
             for has_lost in [true, false] {
                 let Code(number, words) = cause(known, has_lost);
