@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pbx_api::View;
-use pbx_asterisk::config::{Snapshot, summarize};
 use pbx_asterisk::process;
+use pbx_asterisk_config::{Snapshot, summarize};
 use pbx_crds::Reason;
 use pbx_crds::report::{BlockedPort, Problem, VOTER};
 use pbx_crds::service::Protocol;

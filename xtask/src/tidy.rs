@@ -9,8 +9,8 @@ use pbx_tests::test_cluster::repository;
 
 use crate::citations;
 
-const FOLDERS: [&str; 8] = [
-    "bench", "crds", "ctl", "operator", "services", "sidecar", "tests", "xtask",
+const FOLDERS: [&str; 9] = [
+    "bench", "crates", "crds", "ctl", "operator", "services", "sidecar", "tests", "xtask",
 ];
 /// The core's allowed dependencies: none uses threads, files, sockets or a clock.
 const CORE_DEPENDENCIES: [&str; 2] = ["serde", "thiserror"];
@@ -36,7 +36,8 @@ pub(crate) fn check() -> Result<()> {
     }
     violations.extend(citations::violations(&root, &code)?);
     let manifest = root.join("sidecar/crates/failover/core/Cargo.toml");
-    let manifest = fs::read_to_string(&manifest).context("read sidecar/crates/failover/core/Cargo.toml")?;
+    let manifest =
+        fs::read_to_string(&manifest).context("read sidecar/crates/failover/core/Cargo.toml")?;
     violations.extend(forbidden_core_dependencies(&manifest));
     if violations.is_empty() {
         return Ok(());

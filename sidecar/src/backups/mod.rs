@@ -1,7 +1,7 @@
 //! Backups by schedule, and a new cluster's start from one: tasks of the network thread.
 //!
 //! Reading order: this file (settings and state), [`schedule`] and [`status`] (the active's loop), [`standby`], [`section`] (from server to server), [`start`] (a new node), [`transfer`] (the threads that wait for
-//! the store). What is due and what may go is decided in `pbx-backup-store`; the archive's content is `pbx-replication`'s.
+//! the store). What is due and what may go is decided in `pbx-backup`, which also writes the archive.
 
 mod schedule;
 pub mod section;
@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use pbx_api::View;
-use pbx_backup_store::listing::Listing;
-use pbx_backup_store::name::IDENTITY_LENGTH;
-use pbx_backup_store::series::Archive;
-use pbx_backup_store::{Store, StoreError};
+use pbx_backup::store::listing::Listing;
+use pbx_backup::store::name::IDENTITY_LENGTH;
+use pbx_backup::store::series::Archive;
+use pbx_backup::store::{Store, StoreError};
+use pbx_backup::{BackupError, Backups, RestoreError};
 use pbx_crds::Reason;
 use pbx_crds::backups::{BackupProblem, BackupsSpec, BackupsStatus, CLAIM_MOUNTS, SECRET_MOUNTS};
 use pbx_crds::report::Report;
-use pbx_replication::backup::{BackupError, Backups, RestoreError};
 use pbx_support::role::RoleState;
 use pbx_support::watch::Latest as _;
 use sha2::{Digest as _, Sha256};

@@ -8,20 +8,22 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pbx_backup_store::Store;
-use pbx_backup_store::catalog::{Catalog, Contents, Entry};
-use pbx_backup_store::listing::Listing;
-use pbx_backup_store::name::ArchiveName;
-use pbx_backup_store::schedule::{self, Schedule};
-use pbx_backup_store::series::{self, Series};
+use pbx_backup::store::Store;
+use pbx_backup::store::catalog::{Catalog, Contents, Entry};
+use pbx_backup::store::listing::Listing;
+use pbx_backup::store::name::ArchiveName;
+use pbx_backup::store::schedule;
+use pbx_backup::store::schedule::Schedule;
+use pbx_backup::store::series;
+use pbx_backup::store::series::Series;
+use pbx_backup::{
+    Archive, BYTES_PER_SECOND, BackupError, Limit, Lineage, RestoreError, RestoreReport,
+    Unattended, Written,
+};
 use pbx_crds::Reason;
 use pbx_crds::backups::{BackupsSpec, BackupsStatus};
 use pbx_crds::copies::CopyStatus;
 use pbx_crds::error_chain::chain;
-use pbx_replication::backup::{
-    Archive, BYTES_PER_SECOND, BackupError, Limit, Lineage, RestoreError, RestoreReport,
-    Unattended, Written,
-};
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -432,7 +434,7 @@ impl<'a> Scheduler<'a> {
         };
         let mut include = self.spec.include.clone();
         if self.spec.recordings.unwrap_or(own.has_safe_defaults()) {
-            include.push(pbx_replication::backup::folders::ALL.into());
+            include.push(pbx_backup::folders::ALL.into());
         }
         Ok(self
             .inputs

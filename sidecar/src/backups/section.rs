@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_api::View;
-use pbx_backup_store::files_of;
+use pbx_backup::store::files_of;
 use pbx_crds::backups::{BackupsSpec, S3Files};
 use pbx_crds::report::VOTER;
 use pbx_peer::stream::message::{read_message, write_message};

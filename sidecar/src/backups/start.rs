@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_api::{NodeView, View};
-use pbx_backup_store::Store;
-use pbx_backup_store::listing::{Choice, Listing};
-use pbx_backup_store::series::{Archive, Condition, Series};
+use pbx_backup::store::Store;
+use pbx_backup::store::listing::{Choice, Listing};
+use pbx_backup::store::series::{Archive, Condition, Series};
+use pbx_backup::{Part, RestoreReport};
 use pbx_crds::Reason;
 use pbx_crds::backups::{BackupsSpec, BackupsStatus, StartFromSpec};
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::VOTER;
-use pbx_replication::backup::{Part, RestoreReport};
 use pbx_support::watch::Latest as _;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use pbx_backup_store::catalog::Loss;
-use pbx_backup_store::listing::{Choice, Listing};
-use pbx_backup_store::schedule::Schedule;
-use pbx_backup_store::series::{Archive, Condition, Series};
+use pbx_backup::store::catalog::Loss;
+use pbx_backup::store::listing::{Choice, Listing};
+use pbx_backup::store::schedule::Schedule;
+use pbx_backup::store::series::{Archive, Condition, Series};
 use pbx_crds::Reason;
 use pbx_crds::backups::{BackupProblem, BackupsStatus};
 

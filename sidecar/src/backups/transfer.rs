@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use futures::StreamExt as _;
-use pbx_backup_store::catalog::Catalog;
-use pbx_backup_store::listing::Listing;
-use pbx_backup_store::name::ArchiveName;
-use pbx_backup_store::{Store, StoreError, StoredArchive, encryption};
+use pbx_backup::Chunks;
+use pbx_backup::store::catalog::Catalog;
+use pbx_backup::store::listing::Listing;
+use pbx_backup::store::name::ArchiveName;
+use pbx_backup::store::{Store, StoreError, StoredArchive, encryption};
 use pbx_crds::backups::BackupsSpec;
-use pbx_replication::backup::Chunks;
 use pbx_support::priority;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;

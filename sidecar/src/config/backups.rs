@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use pbx_backup_store::schedule::Schedule;
-use pbx_backup_store::{check_endpoint, encryption};
+use pbx_backup::folders::parse_include;
+use pbx_backup::store::schedule::Schedule;
+use pbx_backup::store::{check_endpoint, encryption};
 use pbx_crds::sidecar_config::SidecarConfig;
-use pbx_replication::backup::folders::parse_include;
 
 pub(super) fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
     let Some(spec) = &file.backups else { return };

@@ -140,13 +140,13 @@ impl ValidatedConfig {
         pbx_asterisk::Settings {
             vips: vips.map(|vip| vip.ip).collect(),
             asterisk: self.file.asterisk.clone(),
-            replacements: pbx_asterisk::config::Replacements::of(&self.file),
+            replacements: pbx_asterisk_config::Replacements::of(&self.file),
             has_webrtc: self.file.doors.webrtc.is_some(),
             has_ari: self.file.doors.ari.is_some(),
-            http_doors: pbx_asterisk::config::HttpDoors::of(&self.file.doors),
+            http_doors: pbx_asterisk_config::HttpDoors::of(&self.file.doors),
             recovers_calls: self.file.calls.recover,
             values: self.values.clone(),
-            own_address: pbx_asterisk::config::OwnAddress::of(&self.file, &self.values),
+            own_address: pbx_asterisk_config::OwnAddress::of(&self.file, &self.values),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::{Manager, Snapshot};
+use pbx_asterisk_config::{Manager, Snapshot};
 use pbx_call_state::tracker::{CallLoss, CallsBehind};
 use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_crds::calls::CallOutcomes;

@@ -15,8 +15,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use pbx_asterisk::config::{AMI_USER, AriUser, AriUsers, LOOPBACK};
 use pbx_asterisk::http_server::HttpServer;
+use pbx_asterisk_config::{AMI_USER, AriUser, AriUsers, LOOPBACK};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, timeout};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nix::sys::socket::SockaddrStorage;
 use pbx_ami::shell::{ChangingListeners, Endpoint};
-use pbx_asterisk::config::{Manager, ManagerUser, hub_addresses};
+use pbx_asterisk_config::{Manager, ManagerUser, hub_addresses};
 use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use pbx_crds::sidecar_config::SidecarConfig;

@@ -20,10 +20,10 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use pbx_api::OnDropped;
 use pbx_api::tls::TlsStream;
-use pbx_asterisk::config::{
+use pbx_asterisk::http_server::HttpServer;
+use pbx_asterisk_config::{
     HTTP_PORT, LOOPBACK, MAX_WEB_CLIENTS, PRIVATE_HTTP_PORT, WEBSOCKET_PATH,
 };
-use pbx_asterisk::http_server::HttpServer;
 use pbx_calls::Websockets;
 use pbx_crds::doors::AddressRules;
 use pbx_support::role::RoleState;

@@ -1,4 +1,4 @@
-//! The door for programs beside Asterisk, while its HTTP server is private (`private_http.rs` in `pbx-asterisk`). It listens at the port that
+//! The door for programs beside Asterisk, while its HTTP server is private (`private_http.rs` in `pbx-asterisk-config`). It listens at the port that
 //! Asterisk has left, serves every path in every role, and applies the owner's rules as the other doors do.
 
 use std::net::{Ipv4Addr, SocketAddr};

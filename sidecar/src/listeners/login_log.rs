@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use pbx_asterisk::config::LOG_FOLDER;
+use pbx_asterisk_config::LOG_FOLDER;
 use pbx_support::fs::{File, OpenConfined as _};
 use pbx_support::watch::Latest as _;
 use tokio::sync::watch;

@@ -42,7 +42,7 @@ use crate::switchover::ForecastRequest;
 const REQUESTS: usize = 16;
 
 /// What HTTP serves besides the state.
-pub type Served = (StoredData, StoredBackups, HostChecks);
+pub type Served = (StoredData, pbx_backup::Backups, StoredBackups, HostChecks);
 
 /// The listeners' inputs from the rest of the sidecar.
 pub struct ListenerInputs {
@@ -65,7 +65,7 @@ pub struct ListenerInputs {
     /// Asterisk's HTTP server, and who may reach it.
     pub http_server: local_door::CurrentServer,
     /// What the configuration in use says of AMI; `None` before the first.
-    pub manager: watch::Receiver<Option<Arc<pbx_asterisk::config::Manager>>>,
+    pub manager: watch::Receiver<Option<Arc<pbx_asterisk_config::Manager>>>,
     /// Those of WebRTC phones.
     pub websockets: pbx_calls::Websockets,
 }

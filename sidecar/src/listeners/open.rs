@@ -57,7 +57,7 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, served: super::Served, ro
     if let Some(interface) = &doors.heartbeat {
         open_heartbeat(inputs, api, routes, interface);
     }
-    let ami = ami_hub::open(inputs, api, served.2.clone(), routes);
+    let ami = ami_hub::open(inputs, api, served.3.clone(), routes);
     open_http(
         inputs,
         api,
@@ -200,7 +200,7 @@ fn open_droonga(inputs: &ListenerInputs, api: &ApiContext, interface: &DroongaDo
 fn open_http(
     inputs: &ListenerInputs,
     api: &ApiContext,
-    (token, (stored_data, stored_backups, host)): (Token, super::Served),
+    (token, (stored_data, archives, stored_backups, host)): (Token, super::Served),
     (sysadm, droonga, ami): (Option<Sysadm>, Option<Droonga>, Option<axum::Router>),
     streams: &mut Routes,
 ) {
@@ -212,6 +212,7 @@ fn open_http(
         token,
         is_token_required: inputs.config.file.doors.http.require_token,
         stored_data,
+        archives,
         stored_backups,
         host,
         sysadm,

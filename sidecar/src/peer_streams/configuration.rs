@@ -1,9 +1,9 @@
-//! Sends this node's Asterisk configuration to a peer that has none, and fetches a peer's. `config/bundle.rs` in `pbx-asterisk` defines the format.
+//! Sends this node's Asterisk configuration to a peer that has none, and fetches a peer's. `bundle.rs` in `pbx-asterisk-config` defines the format.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_asterisk::config::{MAX_BUNDLE_BYTES, Snapshot, pack};
+use pbx_asterisk_config::{MAX_BUNDLE_BYTES, Snapshot, pack};
 use pbx_core::MAX_NODES;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service};

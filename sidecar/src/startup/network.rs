@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use pbx_asterisk::AsteriskProcess;
+use pbx_backup::Backups;
 use pbx_call_state::tracker::{CallLoss, CallsBehind};
 use pbx_calls::hub_link::DoorEnd;
 use pbx_calls::{CountRequest, HandoverNotice, Traffic};
@@ -127,6 +128,8 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         metrics: metrics.replication.clone(),
     };
     let stored_data = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
+    let replicas = stored_data.replicas.clone();
+    let archives = Backups::start(replicas, &streams.dialer, &mut streams.routes);
     let of_section = (
         streams.dialer.clone(),
         streams.routes.subscribe(Service::BackupSection),
@@ -139,7 +142,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         state: inputs.backups.1,
         role: inputs.role.clone(),
         view: view.clone(),
-        data: stored_data.backups.clone(),
+        data: archives.clone(),
         metrics: metrics.backups.clone(),
     });
     let plan = config.vip_plan.as_ref();
@@ -175,7 +178,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         count_requests: inputs.call_count_requests,
     });
     streams.exchange_configurations(inputs.configurations);
-    let served = (stored_data, stored_backups, host);
+    let served = (stored_data, archives, stored_backups, host);
     listeners::start(&inputs.listeners, view, (served, ari), &mut streams);
     streams.listen(metrics);
     // Keep the runtime, and with it the spawned tasks, alive.

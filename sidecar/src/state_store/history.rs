@@ -322,7 +322,7 @@ pub fn crd_cause(cause: Cause) -> pbx_crds::Cause {
 
 #[cfg(test)]
 mod tests {
-    use pbx_asterisk::last_log_lines::{MAX_LINE_BYTES, MAX_LINES};
+    use pbx_syntax::last_log_lines::{MAX_LINE_BYTES, MAX_LINES};
 
     use super::*;
 

@@ -15,10 +15,10 @@ pub(super) struct Topic {
 #[rustfmt::skip]
 static TOPICS: [Topic; 14] = [
     topic("calls", &["pbx-ari-state", "pbx-call-state", "pbx-calls", "pbx-syntax"]),
-    topic("configuration", &["pbx-asterisk", "pbx-sidecar"]),
+    topic("configuration", &["pbx-asterisk", "pbx-asterisk-config", "pbx-sidecar"]),
     topic("ctl", &["pbx-ctl"]),
-    topic("data", &["pbx-backup-store", "pbx-replication"]),
-    topic("failover", &["pbx-core", "pbx-driver", "pbx-guard", "pbx-model", "pbx-peer", "pbx-recorder", "pbx-sidecar", "pbx-vip"]),
+    topic("data", &["pbx-backup", "pbx-replication"]),
+    topic("failover", &["pbx-core", "pbx-driver", "pbx-fence-requests", "pbx-guard", "pbx-model", "pbx-peer", "pbx-recorder", "pbx-sidecar", "pbx-vip"]),
     topic("health", &["pbx-health", "pbx-sidecar"]),
     topic("install", &["pbx-crds", "pbx-operator", "pbx-service", "pbx-runner"]),
     topic("interfaces", &["pbx-ami", "pbx-api", "pbx-compat", "pbx-sidecar", "pbx-support"]),

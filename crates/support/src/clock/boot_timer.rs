@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     fn in_ms(milliseconds: u64) -> BootTime {
-        BootTime(pbx_guard::boot_now_ns()).after(Duration::from_millis(milliseconds))
+        crate::clock::now().after(Duration::from_millis(milliseconds))
     }
 
     #[tokio::test]

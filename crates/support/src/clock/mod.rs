@@ -9,10 +9,12 @@ pub mod sliced_timeout;
 use std::time::{Duration, UNIX_EPOCH};
 
 use pbx_core::BootTime;
+use rustix::time::{ClockId, clock_gettime};
 
 /// Since the machine's boot, sleep included; no one can set it.
 pub fn now() -> BootTime {
-    BootTime(pbx_guard::boot_now_ns())
+    let now = Duration::try_from(clock_gettime(ClockId::Boottime));
+    BootTime(now.expect("the time since boot is not negative").as_nanos() as u64)
 }
 
 /// The wall clock, which may have been set back.

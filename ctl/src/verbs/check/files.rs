@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use pbx_asterisk::config::{
+use pbx_asterisk_config::{
     BuildInputs, HttpDoors, OwnAddress, Trunks, assume_values, only_fenced_ports, preflight,
 };
 use pbx_crds::cluster::TrunkPolicy;
@@ -52,7 +52,7 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
         managed: server
             .as_ref()
             .filter(|config| config.asterisk.managed_dir.is_some())
-            .map(pbx_asterisk::config::Replacements::of),
+            .map(pbx_asterisk_config::Replacements::of),
         out_dir: folder("built")?,
         trunks: if is_untouched {
             Trunks::Untouched

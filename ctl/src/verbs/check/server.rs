@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pbx_asterisk::config::{ports_in, user_files};
+use pbx_asterisk_config::{ports_in, user_files};
 
 use super::{Finding, Verdict};
 use crate::cluster::server::{DEFAULT_FILE, Server};

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use pbx_asterisk::config::hub_addresses;
+use pbx_asterisk_config::hub_addresses;
 use pbx_crds::sidecar_config::SidecarConfig;
 use serde_yaml::Value;
 

@@ -29,7 +29,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine as _;
 use clap::Args;
-use pbx_asterisk::config::{self, BuildInputs, Replacements, Snapshot, Takeover, Trunks};
+use pbx_asterisk_config::{BuildInputs, Replacements, Snapshot, Takeover, Trunks};
 use pbx_crds::names::HEARTBEAT_PORT;
 use pbx_crds::node_values::ADDRESS;
 use pbx_crds::node_values::Values;
@@ -348,7 +348,7 @@ fn take_over(
         .filter(|own| !replacements.add_own(own.ip))
         .collect();
     let refusal = || format!("cannot take over {shown}, and nothing was changed");
-    let takeover = config::take_over(folder, &replacements).with_context(refusal)?;
+    let takeover = pbx_asterisk_config::take_over(folder, &replacements).with_context(refusal)?;
     ensure!(
         takeover.obstacles.is_empty(),
         "{}:\n{}",
@@ -375,7 +375,7 @@ fn take_over(
         values: Values::from([(ADDRESS.into(), own.address.to_string())]),
         own_address: None,
     };
-    let snapshot = config::build(&inputs).with_context(refusal)?;
+    let snapshot = pbx_asterisk_config::build(&inputs).with_context(refusal)?;
     terminal::note(&format!(
         "{shown} stays as it is, and is given to the user asterisk. Asterisk reads a copy, in which:"
     ));
@@ -407,7 +407,7 @@ fn take_over(
         ));
     }
     let [of_active, _] = snapshot.copies();
-    let ports = config::ports_in(&of_active).unwrap_or_default();
+    let ports = pbx_asterisk_config::ports_in(&of_active).unwrap_or_default();
     Ok((takeover, snapshot, ports))
 }
 

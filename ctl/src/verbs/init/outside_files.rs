@@ -11,7 +11,7 @@ use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result};
-use pbx_asterisk::config::Takeover;
+use pbx_asterisk_config::Takeover;
 use pbx_crds::copied_folders::ALWAYS;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;

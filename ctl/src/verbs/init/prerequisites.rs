@@ -1,8 +1,8 @@
 //! What a server needs for what `init` promises: kernel, Asterisk's version and its modules. Checked before anything is stopped.
 
 use anyhow::{Result, ensure};
-use pbx_asterisk::config::{Snapshot, Takeover};
-use pbx_asterisk::requirements::{WITHOUT_CHAN_SIP, recovery_modules, too_old};
+use pbx_asterisk_config::requirements::{WITHOUT_CHAN_SIP, recovery_modules, too_old};
+use pbx_asterisk_config::{Snapshot, Takeover};
 
 use super::install::ASTERISK_PROGRAM;
 use crate::options::Options;

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use pbx_asterisk::config::{self, Replacements};
+use pbx_asterisk_config::Replacements;
 use pbx_crds::report::{ReportedRole, VOTER};
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use serde::{Deserialize, Serialize};
@@ -113,7 +113,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             .managed_dir
             .as_ref()
             .or(config.asterisk.user_dirs.last());
-        let takeover = config::take_over(
+        let takeover = pbx_asterisk_config::take_over(
             folder.unwrap_or(&config.asterisk.defaults_dir),
             &Replacements::of(config),
         );

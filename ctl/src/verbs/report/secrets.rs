@@ -8,7 +8,7 @@ use anyhow::Result;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 #[cfg(target_os = "linux")]
-use pbx_asterisk::config::user_files;
+use pbx_asterisk_config::user_files;
 use pbx_crds::names;
 use serde_json::Value;
 

@@ -4,10 +4,10 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use pbx_asterisk::config::{Dialplan, LogChannel};
 use pbx_asterisk::local_files::{Findings, sounds};
-use pbx_asterisk::requirements;
+use pbx_asterisk::missing_requirements;
 use pbx_asterisk::sip_readiness::Inventory;
+use pbx_asterisk_config::{Dialplan, LogChannel};
 use pbx_core::{Epoch, Seat};
 use pbx_crds::Reason;
 use pbx_crds::asterisk_exit::AsteriskExit;
@@ -157,7 +157,8 @@ impl AsteriskDiagnosis {
         };
         let version = booted.version.as_deref().unwrap_or_default();
         let settings = context.config.asterisk_settings();
-        let mut missing = requirements::missing(&settings, built_config, version, inventory);
+        let mut missing =
+            missing_requirements::missing(&settings, built_config, version, inventory);
         missing.extend(context.config.file.calls.contexts().filter_map(|(field, context)| {
             let dialplan = Dialplan::read(&built_config.snapshot.config_dir).ok()?;
             dialplan.lacks(context).then(|| {

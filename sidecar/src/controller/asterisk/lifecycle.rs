@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
-use pbx_asterisk::config::{drain_blocker, only_fenced_ports};
 use pbx_asterisk::supervisor::{Phase, Supervisor, SupervisorAction};
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
+use pbx_asterisk_config::{drain_blocker, only_fenced_ports};
 use pbx_crds::Reason;
 use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::cluster::TrunkPolicy;

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use pbx_asterisk::config::{ExpectedObjects, expected_objects};
 use pbx_asterisk::faults::{Fault, Faults};
 use pbx_asterisk::serving_watchdog::{ServingPhase, ServingWatchdog};
 use pbx_asterisk::sip_readiness::{Inventory, ReadinessCheck, SipReadiness};
 use pbx_asterisk::supervisor::Phase;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig, read_inventory, trial};
+use pbx_asterisk_config::{ExpectedObjects, expected_objects};
 use pbx_core::{BootTime, Cause};
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;

@@ -4,10 +4,10 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use pbx_asterisk::config::Snapshot;
 use pbx_asterisk::config_watch;
 use pbx_asterisk::local_files::LocalFiles;
 use pbx_asterisk::voicemail_pins::{self, PinInputs};
+use pbx_asterisk_config::Snapshot;
 use pbx_crds::report::Problem;
 use pbx_support::watch::{Latest as _, Publish as _};
 use tokio::sync::{mpsc, oneshot, watch};

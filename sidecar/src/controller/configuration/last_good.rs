@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pbx_asterisk::config::{ConfigError, decompress, record_verified};
 use pbx_asterisk::{BuiltConfig, unpack_received};
+use pbx_asterisk_config::{ConfigError, decompress, record_verified};
 use pbx_crds::Reason;
 use pbx_crds::last_good;
 use pbx_crds::report::Problem;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pbx_asterisk::BuiltConfig;
-use pbx_asterisk::config::{Snapshot, compress, pack};
+use pbx_asterisk_config::{Snapshot, compress, pack};
 use pbx_core::BootTime;
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use pbx_asterisk::config::{LoadReport, LogChannel, Snapshot, summarize};
 use pbx_asterisk::config_change::ANNOUNCE_INTERVAL;
 use pbx_asterisk::supervisor::Supervisor;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial, unresolved_hosts};
+use pbx_asterisk_config::{LoadReport, LogChannel, Snapshot, summarize};
 use pbx_core::BootTime;
 use pbx_crds::Reason;
 use pbx_crds::report::Problem;

@@ -1,11 +1,11 @@
 //! Applies a changed configuration: a standby tries it, and the active follows once a standby has proven it.
 //! [`ConfigState`](super::state::ConfigState) decides each step.
 
-use pbx_asterisk::config::ConfigError;
 use pbx_asterisk::config_change::{ChangeInputs, ReloadOutcome, RunEnd};
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial};
+use pbx_asterisk_config::ConfigError;
 use pbx_core::Seat;
 use pbx_crds::error_chain::chain;
 use pbx_planner::Wish;

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use pbx_asterisk::BuiltConfig;
-use pbx_asterisk::config::{ACCEPT_FILE, ConfigError, NO_TRIAL_WORD, needs_restart};
 use pbx_asterisk::config_change::{
     ANNOUNCE_INTERVAL, ChangeAction, ChangeInputs, ConfigChange, MAX_KILLED_TRIALS, ReloadOutcome,
     ReloadVerdict, RunEnd,
 };
+use pbx_asterisk_config::{ACCEPT_FILE, ConfigError, NO_TRIAL_WORD, needs_restart};
 use pbx_core::{BootTime, Seat};
 use pbx_crds::Reason;
 use pbx_crds::report::Problem;

@@ -13,7 +13,7 @@ use pbx_api::OnDropped;
 use pbx_ari_state::hub::{Client, Effect, Hub, Now, RecordingParts, Settings, Ticket};
 use pbx_ari_state::request::Request;
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::HTTP_PORT;
+use pbx_asterisk_config::HTTP_PORT;
 use pbx_call_state::tracker::HubNotice;
 use pbx_calls::hub_link::{CONTEXT, FAIL_STASIS, FromDoor, LEAVE_STASIS, ToHub};
 use pbx_crds::calls::CallsSpec;

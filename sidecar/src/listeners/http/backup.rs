@@ -11,11 +11,11 @@ use axum::extract::{ConnectInfo, Path, RawQuery, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::{Stream, StreamExt as _};
-use pbx_crds::copies::CopyLevel;
-use pbx_crds::error_chain::chain;
-use pbx_replication::backup::{
+use pbx_backup::{
     Archive, BackupError, Manifest, RestoreError, RestoreOptions, RestoreReport, folders,
 };
+use pbx_crds::copies::CopyLevel;
+use pbx_crds::error_chain::chain;
 use pbx_support::metrics::count_reason;
 use pbx_support::watch::Latest as _;
 use serde::Serialize;

@@ -35,6 +35,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::routing::{any, get, post};
 use pbx_api::ApiContext;
 use pbx_api::token::{PROOF_PATH, Token};
+use pbx_backup::Backups;
 use pbx_compat::droonga::Droonga;
 use pbx_compat::sysadm::Sysadm;
 use pbx_crds::names::REPORT_STREAM_PATH;
@@ -42,7 +43,6 @@ use pbx_crds::report::Report;
 use pbx_peer::stream::Incoming;
 use pbx_recorder::writer::RecorderHandle;
 use pbx_replication::StoredData;
-use pbx_replication::backup::Backups;
 use pbx_replication::call_records::CallRecords;
 use pbx_replication::managed_dir::ManagedDir;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -81,6 +81,8 @@ pub struct HttpInputs {
     pub is_token_required: bool,
     /// Archives, call records and the managed folder.
     pub stored_data: StoredData,
+    /// Writes and restores archives.
+    pub archives: pbx_backup::Backups,
     /// The destination of `backups`.
     pub stored_backups: StoredBackups,
     /// Probes the peers' ports.
@@ -145,7 +147,7 @@ pub fn router(inputs: HttpInputs) -> Router {
         recorder: inputs.recorder,
         api: inputs.api,
         token: inputs.token,
-        backups: inputs.stored_data.backups,
+        backups: inputs.archives,
         stored_backups: inputs.stored_backups,
         call_records: inputs.stored_data.call_records,
         managed_dir: inputs.stored_data.managed_dir,

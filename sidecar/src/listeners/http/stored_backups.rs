@@ -3,8 +3,8 @@
 use axum::extract::{ConnectInfo, Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use pbx_backup_store::listing::Choice;
-use pbx_backup_store::series::{Archive, Condition};
+use pbx_backup::store::listing::Choice;
+use pbx_backup::store::series::{Archive, Condition};
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
 use pbx_crds::reason::Acknowledgement;

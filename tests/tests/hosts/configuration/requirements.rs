@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_asterisk::requirements::{Interface, Provider, REQUIREMENTS};
+use pbx_asterisk_config::requirements::{Interface, Provider, REQUIREMENTS};
 use pbx_tests::bare_hosts::{BareHosts, ONE_VOICEMAIL, PBX};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;

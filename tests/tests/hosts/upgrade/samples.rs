@@ -90,7 +90,7 @@ mod extended {
     }
 
     fn start_from_the_store(name: &str, release: &Samples) {
-        let samples = repository().join("sidecar/crates/data/backup-store/src/samples");
+        let samples = repository().join("sidecar/crates/data/backup/src/store/samples");
         let samples = samples.join(release.version);
         let folder = tempfile::tempdir().unwrap();
         let mut copy = Command::new("cp");

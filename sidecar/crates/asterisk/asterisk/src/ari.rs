@@ -10,10 +10,9 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use pbx_asterisk_config::{AMI_USER, AriEndpoint};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use super::config::{AMI_USER, AriEndpoint};
 
 /// Ten times what the slowest answer took on a busy machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -200,7 +199,7 @@ async fn connect(address: SocketAddr) -> Result<SendRequest<Body>, AriError> {
 /// Every byte but letters, digits and `-._~` as `%XX`.
 fn percent_encode(id: &str) -> String {
     let mut text = String::with_capacity(id.len() + 8);
-    for byte in super::raw_text::encode(id).iter() {
+    for byte in pbx_syntax::raw_text::encode(id).iter() {
         match byte {
             b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
                 text.push(char::from(*byte));

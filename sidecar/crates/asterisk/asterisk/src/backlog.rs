@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pbx_asterisk_config::CdrWait;
 use pbx_core::BootTime;
 use pbx_support::clock::now;
 use pbx_support::watch::Latest as _;
@@ -11,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::ami_client::SequentialAmi;
-use crate::config::CdrWait;
 use crate::responses::{self, TaskProcessor};
 use crate::{BuiltConfig, RELOAD_ACTION_TIMEOUT};
 

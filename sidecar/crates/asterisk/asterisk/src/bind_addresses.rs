@@ -1,12 +1,11 @@
 //! Delays Asterisk's start until its bind addresses exist, because it binds its transports only once. A network restart removes the addresses for a
 //! few seconds.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::time::Duration;
 
+use pbx_asterisk_config::{Transport, can_bind};
 use pbx_core::BootTime;
-
-use super::config::Transport;
 
 /// An address that is still missing after this time is a configuration error or a broken link; Asterisk then starts with the others.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,11 +43,6 @@ impl BindAddresses {
         });
         now.since(since) >= WAIT_TIMEOUT
     }
-}
-
-/// Tests by binding, as Asterisk will: a tentative or non-local address cannot be bound.
-pub(crate) fn can_bind(address: &IpAddr) -> bool {
-    UdpSocket::bind((*address, 0)).is_ok()
 }
 
 #[cfg(test)]

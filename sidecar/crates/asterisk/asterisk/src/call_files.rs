@@ -1,10 +1,10 @@
 //! Has a promoted Asterisk place call files. A standby's runs without the module for them.
 
+use pbx_asterisk_config::{SPOOL_MODULE, SPOOL_NOLOAD};
 use pbx_support::fs;
 
 use crate::BuiltConfig;
 use crate::ami_client::AmiError;
-use crate::config::{SPOOL_MODULE, SPOOL_NOLOAD};
 
 /// Whether the user's files load the module, and the running Asterisk does not have it.
 pub async fn is_held_back(config: &BuiltConfig) -> Result<bool, AmiError> {

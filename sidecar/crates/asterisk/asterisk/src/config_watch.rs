@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use pbx_asterisk_config::Snapshot;
+use pbx_asterisk_config::write_back::WriteBack;
 use pbx_crds::managed_dir::VersionName;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
@@ -18,9 +20,7 @@ use rustix::fs::FileType;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
-use super::config::Snapshot;
-use super::{BuiltConfig, Settings, config, configure, user_dirs};
-use crate::config::write_back::WriteBack;
+use super::{BuiltConfig, Settings, configure, user_dirs};
 
 /// The polling interval.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(15);
 const DEPTH: usize = 4;
 
 /// The result of building the user's files.
-pub type BuildResult = Box<Result<BuiltConfig, config::ConfigError>>;
+pub type BuildResult = Box<Result<BuiltConfig, pbx_asterisk_config::ConfigError>>;
 
 /// Polls, and sends an `event` for each change, until the receiver is dropped. A new `version` of the managed folder is built at once; each event names
 /// the version of its build. The same version once more has the files built again after a while, although they have not changed.
@@ -225,7 +225,7 @@ fn collect_stamps(dir: &Path, depth: usize, stamps: &mut Vec<FileStamp>) {
     }
 }
 
-async fn build(settings: Arc<Settings>) -> Result<BuiltConfig, config::ConfigError> {
+async fn build(settings: Arc<Settings>) -> Result<BuiltConfig, pbx_asterisk_config::ConfigError> {
     let built = spawn_blocking(move || configure(&settings));
     built
         .await

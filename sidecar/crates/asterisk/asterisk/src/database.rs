@@ -6,6 +6,8 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use pbx_asterisk_config::database_failures::{CACHED_FAILURE, failures_in, is_failure};
+use pbx_asterisk_config::{ChangedFiles, Connection, Query};
 use pbx_crds::error_chain::chain;
 use pbx_support::{fs, tcp_table};
 use tokio::net::TcpStream;
@@ -13,7 +15,6 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::ami_client::{Ami, AmiError, Message, SequentialAmi};
-use crate::config::{self, ChangedFiles, Connection, Databases, Query};
 use crate::qualify::reload_aors;
 use crate::reloads::UnderWay;
 use crate::trial::LOG_DELAY;
@@ -36,20 +37,6 @@ const CONTACTS_PER_LIST: usize = 100;
 const PJSIP_READERS: [&str; 2] = ["res_pjsip.so", "res_pjsip_outbound_registration.so"];
 const RECORD_READERS: [&str; 2] = ["cdr_adaptive_odbc.so", "cel_odbc.so"];
 const NO_OVERLOAD_TRIGGER: &str = "taskprocessor_overload_trigger = none\n";
-const CACHED_FAILURE: &str = "Negative connection cache";
-/// Asterisk's source files, and a part of the message by which each says that it has not reached its database, and why.
-const FAILURES: [(&str, &str); 9] = [
-    ("res_odbc.c", "Error SQLConnect"),
-    ("res_odbc.c", CACHED_FAILURE),
-    // SQL's class of connection exceptions, and PostgreSQL's of a server that shuts down.
-    ("res_odbc.c", "returned an error: 08"),
-    ("res_odbc.c", "returned an error: 57P"),
-    ("res_config_pgsql.c", "Failed to connect database"),
-    ("res_config_mysql.c", "Failed to connect database"),
-    ("res_config_ldap.c", "bind failed"),
-    ("cdr_pgsql.c", "Unable to connect to database server"),
-    ("cel_pgsql.c", "Unable to connect to database server"),
-];
 
 /// Why a database has not answered.
 #[derive(Debug, thiserror::Error)]
@@ -63,30 +50,6 @@ pub enum DatabaseError {
     /// Asterisk has not made the query.
     #[error(transparent)]
     NotAsked(#[from] AmiError),
-}
-
-/// The lines of Asterisk's log that say that it has not reached a database. A driver that is only loaded tries the one of Asterisk's samples.
-pub(crate) fn failures_in<'a>(
-    log: &'a str,
-    databases: &Databases,
-) -> impl Iterator<Item = &'a str> {
-    let is_in_use = |source: &str| {
-        let module = source.trim_end_matches(".c");
-        module == "res_odbc"
-            || databases
-                .drivers
-                .contains(module.trim_start_matches("res_config_"))
-    };
-    log.lines().filter(move |line| {
-        config::source_and_message(line)
-            .is_some_and(|(source, message)| is_failure(source, message) && is_in_use(source))
-    })
-}
-
-fn is_failure(source: &str, message: &str) -> bool {
-    FAILURES
-        .iter()
-        .any(|(file, part)| *file == source && message.contains(part))
 }
 
 /// Also for a table that is missing, or a driver.
@@ -204,7 +167,7 @@ impl BuiltConfig {
             return;
         }
         if let Err(error) = fs::write(
-            config::serving_file(&self.snapshot.config_dir),
+            pbx_asterisk_config::serving_file(&self.snapshot.config_dir),
             &shared.serving_mappings,
         ) {
             tracing::error!(%error, "cannot write into asterisk.configDir: phones in the database may be refused until the traffic has arrived");
@@ -226,7 +189,8 @@ impl BuiltConfig {
 
     /// Undoes that for the next start of a standby's Asterisk.
     pub(crate) fn hide_shared_tables(&self) {
-        if let Err(error) = fs::remove_file(config::serving_file(&self.snapshot.config_dir))
+        if let Err(error) =
+            fs::remove_file(pbx_asterisk_config::serving_file(&self.snapshot.config_dir))
             && error.kind() != ErrorKind::NotFound
         {
             tracing::error!(%error, "cannot hide the shared tables: this standby may delete the phones' contacts");
@@ -277,7 +241,7 @@ impl BuiltConfig {
 
     /// They hold from the next reload of PJSIP's files on.
     fn set_reading_options(&self, options: &str) {
-        let file = config::reading_options_file(&self.snapshot.config_dir);
+        let file = pbx_asterisk_config::reading_options_file(&self.snapshot.config_dir);
         if self.snapshot.databases.shared.has_phones()
             && let Err(error) = fs::write(file, options)
         {
@@ -463,6 +427,8 @@ fn connection_of(contact: &Message) -> Option<(&str, SocketAddr)> {
 
 #[cfg(test)]
 mod tests {
+    use pbx_asterisk_config::Databases;
+
     use super::*;
     use crate::ami_client::read_messages;
 

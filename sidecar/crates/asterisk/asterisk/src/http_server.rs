@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use pbx_asterisk_config::{AMI_USER, HttpAccess, READING_ARI_USER};
+
 use crate::BuiltConfig;
-use crate::config::{self, AMI_USER, HttpAccess, READING_ARI_USER};
 
 /// The server of one configuration.
 pub struct HttpServer {
@@ -45,8 +46,8 @@ impl HttpServer {
 
     /// What a private server calls the path and query that a client has named.
     pub fn private_target(&self, target: &str) -> String {
-        match config::below(target, self.access.prefix()) {
-            Some(rest) => config::private_prefix(&self.secret) + rest,
+        match pbx_asterisk_config::below(target, self.access.prefix()) {
+            Some(rest) => pbx_asterisk_config::private_prefix(&self.secret) + rest,
             None => target.to_owned(),
         }
     }

@@ -1,9 +1,9 @@
-//! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`], [`http_server`]), when it may run on a standby ([`supervisor`]), parsing
-//! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), its last writes ([`flush`]) and trunk registrations around a planned move
+//! This node's Asterisk: its interfaces ([`ami_client`], [`ari`], [`http_server`]), when it may run on a standby ([`supervisor`]), parsing
+//! its lists ([`responses`]), counting and draining calls ([`drain`]), its last writes ([`flush`]) and trunk registrations around a planned move
 //! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] and a [`backlog`], applying changed files ([`config_watch`], [`config_change`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
-//! wait for it. [`requirements`] lists what is needed of it, [`last_log_lines`] tells of its end, [`process`] of upgrades below it, [`local_files`] of what
-//! its node lacks. A [`disk_thread`] reaches its files as its user. The core decides which node serves; the guard owns the process.
+//! wait for it. [`missing_requirements`] says what it lacks, [`process`] tells of upgrades below it, [`local_files`] of what
+//! its node lacks. A [`disk_thread`] reaches its files as its user. `pbx-asterisk-pbx_asterisk_config` builds its files; the core decides which node serves; the guard owns the process.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -13,7 +13,6 @@ pub mod backlog;
 pub mod bind_addresses;
 pub mod call_files;
 mod chan_sip;
-pub mod config;
 pub mod config_change;
 pub mod config_watch;
 pub mod database;
@@ -23,13 +22,12 @@ pub mod faults;
 pub mod flush;
 pub mod http_server;
 pub mod local_files;
+pub mod missing_requirements;
 pub mod process;
 pub mod qualify;
 pub mod queue_log;
-pub mod raw_text;
 pub mod refused_records;
 pub mod reloads;
-pub mod requirements;
 pub mod responses;
 pub mod serving_watchdog;
 pub mod sip_readiness;
@@ -46,14 +44,15 @@ use std::time::Duration;
 
 use ami_client::{Ami, AmiError, Events, Login, Pool, SequentialAmi, SharedEvents, Subscription};
 use ari::Ari;
-use config::{BuildInputs, ChangedFiles, HttpDoors, OwnAddress, Replacements, Snapshot, Trunks};
 use config_change::ReloadOutcome;
+use pbx_asterisk_config::{
+    BuildInputs, ChangedFiles, HttpDoors, OwnAddress, Replacements, Snapshot, Trunks,
+};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
 use pbx_crds::node_values::Values;
 use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_support::fs;
-pub use pbx_syntax::last_log_lines;
 use sip_readiness::Inventory;
 
 /// AMI accepts connections a little after the process starts.
@@ -167,16 +166,16 @@ fn build_inputs(settings: &Settings) -> BuildInputs {
 }
 
 /// Builds the configuration directory. Asterisk reads the standby's copy until it is promoted.
-pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError> {
+pub fn configure(settings: &Settings) -> Result<BuiltConfig, pbx_asterisk_config::ConfigError> {
     let asterisk = &settings.asterisk;
     let inputs = build_inputs(settings);
     fs::create_dir_all(&inputs.out_dir).ok();
-    let mut snapshot = config::build_with_sources(&inputs, &settings.http_doors)?;
+    let mut snapshot = pbx_asterisk_config::build_with_sources(&inputs, &settings.http_doors)?;
     snapshot.warnings.extend(copied_logs_warning(asterisk));
     snapshot.warnings.extend(reserved_folder_warning(asterisk));
     Ok(BuiltConfig {
         snapshot,
-        secret: config::ami_secret(&inputs.out_dir)?,
+        secret: pbx_asterisk_config::ami_secret(&inputs.out_dir)?,
     })
 }
 
@@ -188,8 +187,8 @@ pub fn configure_last_good(settings: &Settings) -> Option<BuiltConfig> {
     inputs.user_dirs[0] =
         versions.join(fs::read_link(versions.join(pbx_crds::managed_dir::LAST_GOOD_VERSION)).ok()?);
     Some(BuiltConfig {
-        snapshot: config::build_for(&inputs, &settings.http_doors).ok()?,
-        secret: config::ami_secret(&inputs.out_dir).ok()?,
+        snapshot: pbx_asterisk_config::build_for(&inputs, &settings.http_doors).ok()?,
+        secret: pbx_asterisk_config::ami_secret(&inputs.out_dir).ok()?,
     })
 }
 
@@ -222,13 +221,13 @@ fn reserved_folder_warning(asterisk: &AsteriskConfig) -> Option<String> {
 pub async fn unpack_received(
     settings: &Settings,
     bundle: Vec<u8>,
-) -> Result<BuiltConfig, config::ConfigError> {
+) -> Result<BuiltConfig, pbx_asterisk_config::ConfigError> {
     let inputs = build_inputs(settings);
     let doors = settings.http_doors.clone();
     let written = tokio::task::spawn_blocking(move || {
         Ok(BuiltConfig {
-            snapshot: config::unpack(&bundle, &inputs, &doors)?,
-            secret: config::ami_secret(&inputs.out_dir)?,
+            snapshot: pbx_asterisk_config::unpack(&bundle, &inputs, &doors)?,
+            secret: pbx_asterisk_config::ami_secret(&inputs.out_dir)?,
         })
     });
     written.await.expect("writing a snapshot does not panic")
@@ -241,8 +240,8 @@ pub fn load_other_verified(
 ) -> Option<BuiltConfig> {
     let built = built.map(|built| &built.snapshot);
     Some(BuiltConfig {
-        snapshot: config::load_other_verified(&asterisk.config_dir, built)?,
-        secret: config::ami_secret(&asterisk.config_dir).ok()?,
+        snapshot: pbx_asterisk_config::load_other_verified(&asterisk.config_dir, built)?,
+        secret: pbx_asterisk_config::ami_secret(&asterisk.config_dir).ok()?,
     })
 }
 
@@ -252,7 +251,7 @@ impl BuiltConfig {
         if !self.snapshot.has_values() {
             return None;
         }
-        let snapshot = config::rebuild(
+        let snapshot = pbx_asterisk_config::rebuild(
             &self.snapshot,
             &build_inputs(settings),
             &settings.http_doors,
@@ -266,9 +265,9 @@ impl BuiltConfig {
         })
     }
 
-    /// See [`config::without_restart`].
+    /// See [`pbx_asterisk_config::without_restart`].
     pub fn without_restart(&self, running: &Self, settings: &Settings) -> Option<Self> {
-        let snapshot = config::without_restart(
+        let snapshot = pbx_asterisk_config::without_restart(
             &running.snapshot,
             &self.snapshot,
             &build_inputs(settings),
@@ -293,7 +292,7 @@ impl BuiltConfig {
         if !is_active {
             self.hide_shared_tables();
         }
-        if let Err(error) = config::activate(&self.snapshot, is_active) {
+        if let Err(error) = pbx_asterisk_config::activate(&self.snapshot, is_active) {
             tracing::error!(%error, is_active, "the configuration cannot be switched: trunks stay as they are");
         }
     }
@@ -340,8 +339,8 @@ impl BuiltConfig {
 
     fn login(&self) -> Login {
         Login {
-            address: SocketAddr::from(([127, 0, 0, 1], config::AMI_PORT)),
-            user: config::AMI_USER,
+            address: SocketAddr::from(([127, 0, 0, 1], pbx_asterisk_config::AMI_PORT)),
+            user: pbx_asterisk_config::AMI_USER,
             secret: self.secret.clone(),
         }
     }

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use pbx_asterisk_config::{ConfigError, Snapshot, StaticAors};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::ami_client::{Ami, AmiError, Message};
-use super::config::{self, ConfigError, Snapshot, StaticAors};
 use super::{BootedAsterisk, BuiltConfig, RELOAD_ACTION_TIMEOUT};
 
 /// Qualifying begins this long after a promotion, which needs the CPU first, as do the node's clients.
@@ -33,7 +33,7 @@ impl BuiltConfig {
             return;
         }
         sleep(QUALIFY_DELAY).await;
-        let aors = self.read(config::static_aors).await;
+        let aors = self.read(pbx_asterisk_config::static_aors).await;
         while !aors.is_empty() {
             if let Err(AmiError::Lost { .. }) = booted.ami.action("Ping", &[]).await {
                 return;

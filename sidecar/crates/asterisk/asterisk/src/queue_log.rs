@@ -6,11 +6,11 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use pbx_asterisk_config::QueueLogSettings;
 use pbx_crds::error_chain::chain;
 use pbx_support::fs;
 
 use crate::ami_client::{Ami, AmiError};
-use crate::config::{self, QueueLogSettings};
 use crate::{BuiltConfig, RELOAD_ACTION_TIMEOUT};
 
 /// For `logger reload FILE`. Asterisk reads the first section of a name, so the user's `[logfiles]` stay.
@@ -46,7 +46,7 @@ struct Outputs {
 impl QueueLog {
     /// `out_dir` is `asterisk.configDir` of the sidecar's file.
     pub fn new(out_dir: &Path) -> Self {
-        Self::at(config::config_dir_of(out_dir))
+        Self::at(pbx_asterisk_config::config_dir_of(out_dir))
     }
 
     fn at(config_dir: PathBuf) -> Self {
@@ -68,7 +68,7 @@ impl QueueLog {
 
     /// Call this before each replayed action, and [`Self::resume`] after the last. On a node that serves it resumes the log instead.
     pub async fn pause(&mut self, ami: &Ami) {
-        if !config::is_linked_to_standby(&self.config_dir) {
+        if !pbx_asterisk_config::is_linked_to_standby(&self.config_dir) {
             self.resume(ami).await;
         } else if let Err(error) = self.try_pause(ami).await {
             tracing::warn!(error = %chain(&error), "replayed queue members may appear in this standby's queue_log");
@@ -93,7 +93,10 @@ impl QueueLog {
         let Some(outputs) = outputs.filter(|outputs| *outputs != Outputs::default()) else {
             return Ok(());
         };
-        fs::write(config::pause_file(&self.config_dir), PAUSED_MAPPING)?;
+        fs::write(
+            pbx_asterisk_config::pause_file(&self.config_dir),
+            PAUSED_MAPPING,
+        )?;
         self.paused = outputs;
         if outputs.realtime {
             ami.reload_modules(&["extconfig"]).await?;
@@ -115,7 +118,7 @@ impl QueueLog {
             return Ok(());
         }
         // The file stays until Asterisk logs again, for `resume_queue_log`.
-        let pause_file = config::pause_file(&self.config_dir);
+        let pause_file = pbx_asterisk_config::pause_file(&self.config_dir);
         fs::write(&pause_file, "")?;
         // The mapping comes first: the logger asks the database for its columns.
         if self.paused.realtime {
@@ -140,7 +143,7 @@ impl BuiltConfig {
 
     /// At a promotion: ends a pause that is under way, or that an error or the sidecar's exit has left behind.
     pub async fn resume_queue_log(self) {
-        if !config::pause_file(&self.snapshot.config_dir).exists() {
+        if !pbx_asterisk_config::pause_file(&self.snapshot.config_dir).exists() {
             return;
         }
         let mut queue_log = self.queue_log();

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use pbx_asterisk_config::LogChannel;
 use pbx_core::BootTime;
+use pbx_syntax::last_log_lines;
 
 use crate::ami_client::SequentialAmi;
-use crate::config::LogChannel;
-use crate::last_log_lines;
 
 /// A call's record is written, and its failure logged, by then.
 const WRITE_TIME: Duration = Duration::from_secs(2);

@@ -5,15 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use pbx_asterisk_config::{Transport, join_names};
 use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 
 use super::ami_client::Ami;
-use super::config::Transport;
 use super::responses::{self, QueryError, UnknownFormat};
-
-/// Limit of names in a message, which should fit on one line.
-const MAX_NAMES: usize = 5;
 
 /// The transports and modules of a running Asterisk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -161,15 +158,6 @@ impl ReadinessCheck {
             ),
         };
         Some(Problem { reason, message })
-    }
-}
-
-/// Joins the first few names, and counts the rest.
-pub(super) fn join_names(names: &[String]) -> String {
-    let shown = names[..names.len().min(MAX_NAMES)].join(", ");
-    match names.len().saturating_sub(MAX_NAMES) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
     }
 }
 

@@ -8,10 +8,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pbx_asterisk_config::join_names;
+use pbx_asterisk_config::{ACCEPT_FILE, ExpectedObjects, LoadReport, Snapshot, summarize};
+
 use super::ami_client::{Ami, AmiError};
-use super::config::{ACCEPT_FILE, ExpectedObjects, LoadReport, Snapshot, summarize};
 use super::responses::{self, QueryError};
-use super::sip_readiness::{Inventory, join_names};
+use super::sip_readiness::Inventory;
 
 /// Asterisk writes its log on a thread of its own, which may lag behind the end of a start or reload.
 pub(crate) const LOG_DELAY: Duration = Duration::from_millis(300);

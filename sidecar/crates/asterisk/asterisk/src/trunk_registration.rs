@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use pbx_asterisk_config::join_names;
+use pbx_syntax::raw_text;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ami_client::{Ami, AmiError};
 use super::responses::{self, QueryError, Registration, RegistrationState};
-use super::sip_readiness::join_names;
-use super::{BootedAsterisk, BuiltConfig, raw_text};
+use super::{BootedAsterisk, BuiltConfig};
 
 /// How long a move waits for the providers. Allows for one lost datagram, which is retransmitted after half a second.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);

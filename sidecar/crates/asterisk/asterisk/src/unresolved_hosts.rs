@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pbx_asterisk_config::UnresolvedHost;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
 
@@ -12,42 +13,6 @@ const MODULE: &str = "res_pjsip_endpoint_identifier_ip.so";
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
 /// After this time Asterisk tries in any case: the name may have SRV records only.
 const MAX_PAUSE: Duration = Duration::from_mins(5);
-
-/// A `match` of an `identify`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnresolvedHost {
-    identify: String,
-    host: String,
-}
-
-impl UnresolvedHost {
-    /// From the errors of `ip_identify_apply`.
-    pub(crate) fn all_in<'a>(log: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<Self> {
-        let parse = |(source, message): (&str, &str)| {
-            let message = message
-                .strip_prefix("Identify '")
-                .filter(|_| source == "res_pjsip_endpoint_identifier_ip.c")?;
-            let (identify, rest) =
-                message.split_once("' failed when adding resolution results of '")?;
-            Some(Self {
-                identify: identify.into(),
-                host: rest.split(['\'', ':']).next()?.into(),
-            })
-        };
-        let mut found: Vec<Self> = log.filter_map(parse).collect();
-        found.dedup();
-        found
-    }
-
-    /// For the status.
-    pub fn message(&self, node: &str) -> String {
-        let Self { identify, host } = self;
-        format!(
-            "Asterisk on {node} could not resolve {host:.100}, and so does not recognise the calls of the identify {identify:.100}: correct the name \
-             or that node's DNS, and restart that Asterisk if this stays"
-        )
-    }
-}
 
 /// Returns once Asterisk has all of these objects. Drop the future when that Asterisk ends.
 pub async fn restore(config: BuiltConfig, mut missing: Vec<UnresolvedHost>) {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use pbx_asterisk_config::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF, with_pin};
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
@@ -25,7 +26,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
 use crate::ami_client::AmiError;
-use crate::config::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF, with_pin};
 use crate::{AsteriskProcess, BuiltConfig};
 
 const SECRET_CONF: &str = "secret.conf";
@@ -211,7 +211,7 @@ fn write_through(folder: &Path, mailbox: &Path, pin: &str) -> io::Result<()> {
     if fs::symlink_metadata(folder.join(&name))?.is_symlink() {
         return Ok(());
     }
-    crate::config::write_back::replace_file(folder, name.as_ref(), &text)
+    pbx_asterisk_config::write_back::replace_file(folder, name.as_ref(), &text)
 }
 
 /// Neither follows a link nor waits for a pipe: the sidecar may have more rights than Asterisk, whose folder this is.

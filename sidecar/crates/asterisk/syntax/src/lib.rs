@@ -1,4 +1,4 @@
-//! How Asterisk splits and unquotes text, and the encoders that keep a text whole. Pure.
+//! How Asterisk splits and unquotes text, and the encoders that keep a text whole; AMI's framing ([`ami`]), and text that is not UTF-8 ([`raw_text`]). Pure.
 //!
 //! These are all the ways in which the sidecar gives text to Asterisk. A new one needs a row here.
 //!
@@ -26,9 +26,11 @@
 //!
 //! Not here: what users send through the AMI hub or `pbxctl console`, and the extension of a test call, which users write in Asterisk's syntax.
 
+pub mod ami;
 pub mod arguments;
 pub mod functions;
 pub mod last_log_lines;
+pub mod raw_text;
 
 /// Makes a text one word of a CLI command.
 pub fn cli_word(text: &str) -> String {

@@ -8,8 +8,8 @@
 //! The new dialog's state is kept in the leg ([`RelayDialog`]), so that a restarted sidecar gets it back with the leg.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
+use pbx_fence_requests::{RELAY_PORT, RELAY_USER};
 use serde::{Deserialize, Serialize};
 
 use crate::address::{entries, socket_address, tag, uri};
@@ -21,32 +21,8 @@ use crate::message::{Message, StartLine};
 use crate::sdp;
 use crate::transfer::percent_encode;
 
-/// Where the relay listens, on the address that phones know.
-pub const RELAY_PORT: u16 = 15061;
-/// The user in a Request-URI that names no phone. The fence turns such a request to the relay, wherever the PBX sends it.
-pub const RELAY_USER: &str = "pbxha-relay";
 /// The reason phrase of the sidecar's 481. The fence holds back only those with the PBX's, which begins with `Call`.
 pub const UNKNOWN_DIALOG: &str = "Unknown Call or Transaction";
-/// A datagram to the relay's port on loopback that has the fence hold back the PBX's 481 responses.
-pub const HOLD_481_REQUEST: [u8; 8] = *b"pbxh-481";
-/// A datagram to one of the PBX's ports on loopback that has the fence turn the REFERs for that port to the relay.
-pub const TURN_REFERS_REQUEST: [u8; 8] = *b"pbxh-ref";
-/// A datagram to one of the PBX's ports on loopback that has the fence turn the INVITEs for that port to the relay, for [`TURN_INVITES_TIME`].
-pub const TURN_INVITES_REQUEST: [u8; 8] = *b"pbxh-inv";
-/// The longest time for which a new call waits for those that are being recovered.
-pub const TURN_INVITES_TIME: Duration = Duration::from_secs(2);
-/// A datagram to the relay's port on loopback that has the fence drop the INVITEs that it does not turn, for [`DROP_INVITES_TIME`].
-pub const DROP_INVITES_REQUEST: [u8; 8] = *b"pbxh-drp";
-/// One that ends that sooner.
-pub const PASS_INVITES_REQUEST: [u8; 8] = *b"pbxh-go!";
-/// Less than the second between SIP's first two retransmissions (RFC 3261, 17.1.1.2), and than TCP's first timeout (RFC 6298, 2.1).
-pub const DROP_INVITES_TIME: Duration = Duration::from_millis(950);
-/// A datagram to a port on loopback that has the fence let the 481 responses from that port pass.
-pub const PASS_481_REQUEST: [u8; 8] = *b"pbxh-pas";
-/// A datagram to a port on loopback that has the fence hold back the 481 responses from that port at any address. It has no time limit.
-pub const WILDCARD_PORT_REQUEST: [u8; 8] = *b"pbxh-any";
-/// How long the fence does each of the others. Longer than the takeover of a thousand calls, and shorter than the 32 s for which a phone retransmits.
-pub const HOLD_481_TIME: Duration = Duration::from_secs(20);
 /// The branch of the relay's own requests begins with this.
 const OWN_BRANCH: &str = "pbxha-own";
 /// Suffix of a request's branch, so that branches differ on the two sides of the relay.

@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use pbx_ari_state::mute::MuteChange;
 use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Events, Message};
-use pbx_asterisk::config::Dialplan;
+use pbx_asterisk_config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::admission::Challenge;
 use pbx_call_state::give_up::Unrecoverable;

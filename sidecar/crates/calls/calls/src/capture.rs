@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use pbx_asterisk::config::{HEP_PORT, Snapshot, capture_server};
+use pbx_asterisk_config::{HEP_PORT, Snapshot, capture_server};
 use pbx_call_state::{Tracker, hep};
 use pbx_core::BootTime;
 use pbx_support::clock::unix_time;

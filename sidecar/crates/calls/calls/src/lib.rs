@@ -56,19 +56,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::{HTTP_PORT, PRIVATE_HTTP_PORT, Transport};
+use pbx_asterisk_config::{HTTP_PORT, PRIVATE_HTTP_PORT, Transport};
 use pbx_call_state::connection::ProbeOutcome;
 use pbx_call_state::external_address::ExternalAddresses;
 use pbx_call_state::leg_store::Batch;
-use pbx_call_state::relay::{
-    DROP_INVITES_REQUEST, HOLD_481_REQUEST, PASS_481_REQUEST, PASS_INVITES_REQUEST, RELAY_PORT,
-    TURN_INVITES_REQUEST, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
-};
 use pbx_call_state::resets::SocketPair;
 use pbx_call_state::tracker::{CallLoss, CallSummary, CallsBehind, HandoverForecast, HubNotice};
 use pbx_call_state::{Step, Tracker, recovery, tracker};
 use pbx_crds::calls::{CallOutcomes, CallsSpec};
 use pbx_crds::cluster::Protocol;
+use pbx_fence_requests::{
+    DROP_INVITES_REQUEST, HOLD_481_REQUEST, PASS_481_REQUEST, PASS_INVITES_REQUEST, RELAY_PORT,
+    TURN_INVITES_REQUEST, TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,
+};
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::clock::{now, unix_time};
 use pbx_support::role::RoleState;

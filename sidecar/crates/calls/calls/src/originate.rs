@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use pbx_ari_state::mute::Mute;
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
-use pbx_asterisk::config::Dialplan;
+use pbx_asterisk_config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::give_up::Unrecoverable;
 use pbx_call_state::redial::{Destination, Party, Redial};

@@ -4,8 +4,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use pbx_call_state::Tracker;
-use pbx_call_state::relay::{OutgoingMessage, RELAY_PORT};
+use pbx_call_state::relay::OutgoingMessage;
 use pbx_core::BootTime;
+use pbx_fence_requests::RELAY_PORT;
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 

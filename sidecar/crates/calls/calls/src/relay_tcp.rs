@@ -8,11 +8,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use pbx_asterisk::config::Transport;
+use pbx_asterisk_config::Transport;
 use pbx_call_state::connection::{ProbeOutcome, TlsPeer};
 use pbx_call_state::message::{StartLine, first_message_length};
-use pbx_call_state::relay::{OutgoingMessage, RELAY_PORT};
+use pbx_call_state::relay::OutgoingMessage;
 use pbx_call_state::tracker::Probe;
+use pbx_fence_requests::RELAY_PORT;
 use pbx_support::watch::Latest as _;
 use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, Type};

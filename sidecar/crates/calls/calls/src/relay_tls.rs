@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pbx_asterisk::config::{TlsOptions, Transport};
+use pbx_asterisk_config::{TlsOptions, Transport};
 use pbx_call_state::address::split_host;
 use pbx_call_state::connection::TlsPeer;
 use pbx_support::fs;

@@ -1,22 +1,22 @@
-//! Replicates Asterisk's data between the nodes, and backs it up.
+//! Replicates Asterisk's data between the nodes.
 //!
 //! AstDB, voicemail and files share one design: the pure `rules` say which version of an item stays, the `engine` runs them, and `astdb` and `folders` are
 //! its stores. `registrations` need no disk, and travel over a `link`. [`status`] and [`metrics`] say how current a standby is. [`trash`] keeps what was
-//! deleted. [`backup`] writes and restores archives; it reaches the replicas through a `task_queue`.
+//! deleted.
 //! [`call_records`] turns Asterisk's logs of calls into replicated files, and `call_files` lets only the active place those.
 //! On servers, [`managed_dir`] replicates Asterisk's own files as a whole, and `service_copies` shows the services that follow the role as copies.
 //! `migrate` knows what earlier releases have left.
-//! Not here: calls (`pbx-calls`), building Asterisk's configuration.
+//! Not here: backups (`pbx-backup`, which uses [`for_backups`]), calls (`pbx-calls`), building Asterisk's configuration.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod astdb;
-pub mod backup;
 mod call_files;
 pub mod call_records;
 mod disk;
 mod engine;
 mod folders;
+pub mod for_backups;
 mod link;
 pub mod managed_dir;
 pub mod metrics;
@@ -36,7 +36,7 @@ use std::time::SystemTime;
 
 use pbx_api::View;
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::Snapshot;
+use pbx_asterisk_config::Snapshot;
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::role_services::RoleService;
 use pbx_crds::sidecar_config::AsteriskConfig;
@@ -45,11 +45,11 @@ use pbx_support::role::RoleState;
 use pbx_support::task_queue::TaskQueue;
 use tokio::sync::{mpsc, watch};
 
-use crate::backup::{Backups, Revisions};
 use crate::call_files::CallFiles;
 pub use crate::call_files::MAX_CALL_FILES_DELAY;
 use crate::call_records::CallRecords;
 pub use crate::folders::recording_parts;
+use crate::for_backups::Replicas;
 use crate::link::PeerLinks;
 use crate::managed_dir::ManagedDir;
 use crate::metrics::ReplicationMetrics;
@@ -107,8 +107,8 @@ pub struct Inputs {
 /// What clients can ask of the replicated data.
 #[derive(Clone)]
 pub struct StoredData {
-    /// Archives.
-    pub backups: Backups,
+    /// For backups.
+    pub replicas: Replicas,
     /// CDR, CEL and `queue_log` of all nodes.
     pub call_records: CallRecords,
     /// Set with `asterisk.managedDir`.
@@ -131,7 +131,6 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
         metrics,
     } = inputs;
     let trash = Trash::start(&settings, metrics.trash.clone());
-    let restores = routes.subscribe(Service::Restore);
     let call_records = CallRecords::start(&settings, role.clone());
     let (registrations, registration_jobs) = TaskQueue::new();
     let is_hot = settings.asterisk.standby == StandbyMode::Hot && !settings.is_vote_only;
@@ -192,25 +191,23 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
         async move || tokio::join!(records.flush(), call_files.flush(), handover.before_sync()).1,
         syncs,
     ));
-    let revisions = Revisions::follow(configuration);
-    let backups = Backups::new(
-        Arc::new(settings),
-        role,
-        asterisk,
-        engines.astdb,
-        registrations,
-        revisions,
-        (trash, dialer.clone(), restores),
-    );
     StoredData {
-        backups,
+        replicas: Replicas {
+            settings,
+            role,
+            asterisk,
+            configuration,
+            astdb: engines.astdb,
+            registrations,
+            trash,
+        },
         call_records,
         managed_dir,
     }
 }
 
 /// A number that no other node or process draws.
-fn random() -> u64 {
+pub fn random() -> u64 {
     let bytes = ring::rand::generate(&ring::rand::SystemRandom::new());
     u64::from_ne_bytes(bytes.expect("the kernel has random numbers").expose())
 }

@@ -1,4 +1,4 @@
-//! What earlier releases have left on a disk, and how it becomes the present format. Archives are read by [`crate::backup`], since one can arrive at any time.
+//! What earlier releases have left on a disk, and how it becomes the present format. Archives are read by `pbx-backup`, since one can arrive at any time.
 
 use std::path::Path;
 

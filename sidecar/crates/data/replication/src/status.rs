@@ -61,21 +61,23 @@ impl DataKind {
 
 /// How far one kind of data has been replicated to this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub enum Progress {
     /// No active has a stream to this node.
     #[default]
     Disconnected,
+    /// The active has more to send.
     Receiving,
     /// This node has everything that the active has sent, and the active has nothing more.
     Complete,
     /// Something could not be stored, for this reason.
     Failed(String),
+    /// This kind of data is not replicated, for this reason.
     NotReplicated(String),
 }
 
 /// The last full scan of a node that does not take in changes at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LastScan {
+pub struct LastScan {
     /// Later changes may be unknown. The lag counts from here.
     pub started_at: BootTime,
     /// The level counts from here, so that each scan makes a copy current, however long it takes: rollouts wait for that.
@@ -105,7 +107,7 @@ pub(crate) struct Findings {
 
 /// Something about the data that a person should know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DataProblem {
+pub enum DataProblem {
     /// Not copied: too large, unreadable, past a limit.
     Skipped,
     /// A conflicting or unversioned item was set aside.

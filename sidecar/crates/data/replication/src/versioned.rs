@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::Snapshot;
+use pbx_asterisk_config::Snapshot;
 use pbx_crds::names::ASTDB_MOUNT;
 use pbx_peer::stream::{Dialer, Routes, Service};
 use pbx_support::role::RoleState;

@@ -1,6 +1,6 @@
 //! The fuzz target of everything in this crate that parses input.
 
-use crate::wire::{ActionReader, MessageReader};
+use pbx_syntax::ami::{ActionReader, MessageReader};
 
 /// Parses the bytes as input from a client and from Asterisk, and checks that splitting them in two changes nothing. Also parses
 /// them as an action file, an event filter, an event mask and a query for transactions.

@@ -1,7 +1,7 @@
 //! The AMI hub: one connection to Asterisk's manager, and any number of clients that speak AMI unchanged, over TCP, TLS and a unix
 //! socket; and a durable queue of actions.
 //!
-//! Reading order: [`wire`] (parsing); [`user`], [`class`], `restrict`, [`filter`] (permissions and event filters); [`hub`] (the state machine);
+//! Reading order: `pbx_syntax::ami` (parsing); [`user`], [`class`], `restrict`, [`filter`] (permissions and event filters); [`hub`] (the state machine);
 //! [`shell`] (its sockets and thread); [`queue`] (the durable queue), fed by [`spool`] (action files) and [`http`]; [`config`]; [`fuzz`].
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -17,4 +17,3 @@ mod restrict;
 pub mod shell;
 pub mod spool;
 pub mod user;
-pub mod wire;

@@ -1,8 +1,9 @@
 //! The permission checks that Asterisk makes beyond the class of the action itself. The hub's own user has every class, so the hub must apply
 //! these checks to its clients.
 
+use pbx_syntax::ami::{Frame, lines, value_of};
+
 use crate::class::Classes;
-use crate::wire::{Frame, lines, value_of};
 
 /// Applications that run programs or make broad changes. Matched as substrings, as in Asterisk's `originate_app_permissions`.
 const APPLICATIONS: [&str; 8] = [

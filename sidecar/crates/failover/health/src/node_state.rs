@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::Databases;
+use pbx_asterisk_config::Databases;
 
 /// The node state that the sensors depend on.
 #[derive(Clone, Debug, Default)]

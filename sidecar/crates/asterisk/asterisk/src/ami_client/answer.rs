@@ -6,7 +6,7 @@
 
 use std::io;
 
-use pbx_ami::wire::message::ListMark;
+use pbx_syntax::ami::message::ListMark;
 
 use super::codec::Message;
 

@@ -16,10 +16,9 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
-use pbx_ami::wire::message::ListMark;
-use pbx_ami::wire::{MessageError, MessageReader};
-
-use super::super::raw_text;
+use pbx_syntax::ami::message::ListMark;
+use pbx_syntax::ami::{MessageError, MessageReader};
+use pbx_syntax::raw_text;
 
 /// The longest line that is sent; Asterisk takes 1022 bytes.
 const LINE_SENT_LIMIT_BYTES: usize = 1000;

@@ -5,9 +5,9 @@
 //! event to wide characters.
 
 use memchr::memmem;
-use pbx_ami::wire::MessageError;
+use pbx_syntax::ami::MessageError;
+use pbx_syntax::raw_text;
 
-use super::super::raw_text;
 use super::codec::{CodecError, Message};
 
 const END: &[u8] = b"\r\n\r\n";

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pbx_asterisk_config::requirements::{Interface, REQUIREMENTS};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
@@ -11,7 +12,6 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use crate::ami_client::{Ami, Login, Message, Response, SequentialAmi};
-use crate::requirements::{Interface, REQUIREMENTS};
 
 /// Two odd entries of each type stand around an ordinary one.
 const IS_ODD: [bool; 3] = [true, false, true];

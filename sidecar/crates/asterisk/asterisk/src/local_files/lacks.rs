@@ -1,12 +1,12 @@
 //! What a configuration calls for and Asterisk's file system lacks, and mail that waits there: a sentence for each. Blocks.
 
 use jiff::Timestamp;
+use pbx_asterisk_config::{Kind, NamedFiles, Need};
+use pbx_syntax::raw_text;
 use rustix::fs::Access;
 use rustix::io::Errno;
 
 use super::root::Root;
-use crate::config::{Kind, NamedFiles, Need};
-use crate::raw_text;
 
 /// The file name endings of Asterisk's formats.
 pub const FORMATS: [&str; 30] = [

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use pbx_asterisk_config::{NamedFiles, Snapshot};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, watch};
@@ -17,7 +18,6 @@ use tokio::task::spawn_blocking;
 use self::root::Root;
 use self::sounds::SoundCounts;
 use crate::AsteriskProcess;
-use crate::config::{NamedFiles, Snapshot};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const LACKS_INTERVAL: Duration = Duration::from_secs(10);

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use pbx_ari_state::record::Verdict;
 use pbx_core::BootTime;
+use pbx_fence_requests::RELAY_PORT;
 
 use self::attempt::Attempt;
 use self::conference::LedConferences;
@@ -31,7 +32,7 @@ use crate::give_up::Unrecoverable;
 use crate::leg::Leg;
 use crate::leg_store::{LegStore, Relayed};
 use crate::redial::{Destination, Party, Redial, is_past_channel_id, unique_channel_id};
-use crate::relay::{OutgoingMessage, RELAY_PORT, RelayedLeg};
+use crate::relay::{OutgoingMessage, RelayedLeg};
 
 /// Concurrent recoveries. With more, a PBX on two processors falls behind SIP's retransmission timers, which slows it further.
 const MAX_CONCURRENT: usize = 16;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use pbx_core::BootTime;
+use pbx_fence_requests::RELAY_PORT;
 
 use super::{SIP_PORT, Step, TeardownOutcome, Tracker};
 use crate::dialog_tracker::CapturedMessage;
 use crate::hep::HepPacket;
 use crate::message::{Message, StartLine};
-use crate::relay::RELAY_PORT;
 
 #[derive(Debug, Default)]
 pub(super) struct Addresses {

@@ -32,7 +32,7 @@
 //! - Each leg of a dead PBX is recovered, or its phone is sent a BYE. Only a call with direct media is left alone, and only without recovery.
 //! - A takeover of calls ends with one [`Step::Lost`], which counts as recovered what the PBX has connected. With recovery, each call that is lost has a [`Step::Unrecoverable`] before it.
 //! - No time of a call is in two records of [`Step::WriteCdrs`].
-//! - A new call is held for at most [`TURN_INVITES_TIME`](crate::relay::TURN_INVITES_TIME).
+//! - A new call is held for at most [`TURN_INVITES_TIME`](pbx_fence_requests::TURN_INVITES_TIME).
 //!
 //! # Parts
 //!

@@ -8,11 +8,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pbx_core::BootTime;
+use pbx_fence_requests::{DROP_INVITES_TIME, TURN_INVITES_TIME};
 
 use super::{Step, Tracker};
 use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
-use crate::relay::{DROP_INVITES_TIME, OutgoingMessage, TURN_INVITES_TIME};
+use crate::relay::OutgoingMessage;
 
 /// From the last phone's answer until its channel has entered its queue, for which the sidecar's dialplan waits 200 ms.
 const ENTRY_TIME: Duration = Duration::from_millis(250);

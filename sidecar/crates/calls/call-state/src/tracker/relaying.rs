@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use pbx_core::BootTime;
+use pbx_fence_requests::HOLD_481_TIME;
 
 use super::{SIP_PORT, Step, Tracker};
 use crate::address::tag;
@@ -14,9 +15,7 @@ use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
 use crate::message::{Message, StartLine};
 use crate::recovery::RECOVERY_TIMEOUT;
-use crate::relay::{
-    HOLD_481_TIME, OutgoingMessage, RelayDialog, UNKNOWN_DIALOG, accepts_own_request,
-};
+use crate::relay::{OutgoingMessage, RelayDialog, UNKNOWN_DIALOG, accepts_own_request};
 use crate::{sdp, transfer};
 
 /// What the fence was asked for, since phones have dialogs that the PBX does not know.

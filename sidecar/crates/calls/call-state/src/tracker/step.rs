@@ -38,13 +38,13 @@ pub enum Step {
     WriteCdrs(Vec<Cdr>),
     /// Have the PBX write the end of a lost call into `queue_log`.
     WriteQueueLog(QueueLogEntry),
-    /// Have the fence hold back the PBX's 481 responses, for [`HOLD_481_TIME`](crate::relay::HOLD_481_TIME) from now.
+    /// Have the fence hold back the PBX's 481 responses, for [`HOLD_481_TIME`](pbx_fence_requests::HOLD_481_TIME) from now.
     Hold481,
     /// Have the fence turn the REFERs for this UDP port to the relay, for as long.
     TurnRefers(u16),
-    /// Have the fence turn the INVITEs for this UDP port to the relay, for [`TURN_INVITES_TIME`](crate::relay::TURN_INVITES_TIME).
+    /// Have the fence turn the INVITEs for this UDP port to the relay, for [`TURN_INVITES_TIME`](pbx_fence_requests::TURN_INVITES_TIME).
     TurnInvites(u16),
-    /// Have the fence drop the INVITEs that it does not turn, for [`DROP_INVITES_TIME`](crate::relay::DROP_INVITES_TIME).
+    /// Have the fence drop the INVITEs that it does not turn, for [`DROP_INVITES_TIME`](pbx_fence_requests::DROP_INVITES_TIME).
     DropInvites,
     /// Have it end that now.
     PassInvites,

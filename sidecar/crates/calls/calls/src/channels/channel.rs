@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pbx_asterisk::ami_client::Message;
-use pbx_asterisk::config::{Effect, Effects};
+use pbx_asterisk_config::{Effect, Effects};
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK, QUEUE, STASIS};
 use pbx_call_state::snapshot::{

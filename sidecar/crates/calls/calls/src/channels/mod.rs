@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use pbx_ari_state::mute::MuteChange;
 use pbx_asterisk::ami_client::Message;
-use pbx_asterisk::config::Dialplan;
+use pbx_asterisk_config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::Member;
 use pbx_crds::calls::CallsSpec;

@@ -1,6 +1,6 @@
 //! What a step of the dialplan does, as far as the event `Newexten` shows it.
 
-use pbx_asterisk::config::{Effect, Effects};
+use pbx_asterisk_config::{Effect, Effects};
 use pbx_call_state::application::{Application, DIAL, QUEUE};
 use pbx_call_state::snapshot::{Assignment, DialplanStep};
 use pbx_syntax::arguments::{argument, escape, options, split, unquote};

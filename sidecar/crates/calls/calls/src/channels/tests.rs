@@ -343,7 +343,7 @@ fn a_caller_joins_no_other_call() {
 #[test]
 fn every_event_is_among_the_requirements() {
     for recovers in [false, true] {
-        let required: Vec<_> = pbx_asterisk::requirements::events(recovers).collect();
+        let required: Vec<_> = pbx_asterisk_config::requirements::events(recovers).collect();
         for event in subscription(recovers, 0).events {
             assert!(required.iter().any(|(name, _)| name == event), "{event}");
         }

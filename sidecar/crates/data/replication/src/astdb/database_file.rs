@@ -6,8 +6,8 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use pbx_asterisk::raw_text;
 use pbx_support::fs;
+use pbx_syntax::raw_text;
 use rusqlite::{Connection, OpenFlags};
 
 use super::marker::Marker;

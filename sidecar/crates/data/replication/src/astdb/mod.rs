@@ -30,9 +30,10 @@ use crate::rules::{Key, Value};
 /// Limit on replicated keys: 20 MiB of the sidecar's memory with typical values.
 pub const MAX_KEYS: usize = 50_000;
 
+/// This node's copy of Asterisk's database.
 pub type AstDbReplica = Node<AstDbStore>;
 
-/// The value of a key, in the form of `pbx_asterisk::raw_text`.
+/// The value of a key, in the form of `pbx_syntax::raw_text`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValue(pub Box<str>);
 

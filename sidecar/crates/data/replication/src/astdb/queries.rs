@@ -7,7 +7,7 @@
 
 use std::fmt::Write as _;
 
-use pbx_asterisk::raw_text;
+use pbx_syntax::raw_text;
 
 use super::families::NEVER_READ;
 

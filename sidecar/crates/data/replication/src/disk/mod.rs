@@ -1,13 +1,14 @@
 //! What all users of the disk share: [`raw_path`] (paths in any encoding), and operations on folders in this file.
 
 mod raw_path;
+
 #[cfg(test)]
 mod sample_tests;
 
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -35,16 +36,20 @@ pub enum DiskError {
     /// An I/O or permission error.
     #[error("{} cannot be read or written: give the user of the sidecar that right, as by `chown -R asterisk:` of its folder, or free the disk", path.display())]
     Io {
+        /// The file or folder.
         path: PathBuf,
+        /// What the kernel has answered.
         #[source]
         source: io::Error,
     },
     /// Too little free space.
     #[error("less than {} MiB would be left free on the disk of {}: free some", needed >> 20, path.display())]
     NoSpace {
+        /// A path on that disk.
         path: PathBuf,
         /// The required free space.
         needed: u64,
+        /// The free space now.
         free: u64,
     },
     /// A folder of messages has no free number.
@@ -164,4 +169,16 @@ pub fn sync(path: &Path) -> Result<(), DiskError> {
 /// A timestamp that names a new folder in [`KEPT_DIR`].
 pub fn kept_dir_timestamp() -> String {
     Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ").to_string()
+}
+
+/// Copies a file with its mode and time, or a link as a link, to a name that is free.
+pub fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(from)?;
+    if metadata.is_symlink() {
+        return fs::symlink(fs::read_link(from)?, to);
+    }
+    let mut copy = fs::create_new(to)?;
+    io::copy(&mut open(from)?, &mut copy)?;
+    copy.set_permissions(std::fs::Permissions::from_mode(metadata.mode() & 0o777))?;
+    copy.set_modified(metadata.modified()?)
 }

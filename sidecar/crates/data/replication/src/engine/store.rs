@@ -16,6 +16,7 @@ pub enum Scan {
 }
 
 /// Runs on the engine's thread, and may block it.
+#[allow(async_fn_in_trait, reason = "only this crate implements and calls it")]
 pub trait Store: 'static {
     type Value: Value;
 

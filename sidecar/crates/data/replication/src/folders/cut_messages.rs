@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
-use pbx_asterisk::config::MessageStorage;
+use pbx_asterisk_config::MessageStorage;
 use pbx_crds::error_chain::chain;
 use pbx_guard::writers::has_writer;
 use pbx_support::fs;

@@ -15,6 +15,7 @@ const MAX_SINGLE_FLUSHES: usize = 48;
 pub struct Unflushed(BTreeSet<PathBuf>);
 
 impl Unflushed {
+    /// Whether all is flushed.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -20,6 +20,7 @@ const TIME_RESOLUTIONS: [u64; 4] = [1, 100, 1000, 1_000_000_000];
 /// The metadata of a file, which replication preserves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
+    /// The size.
     pub bytes: u64,
     /// Modification time since the Unix epoch.
     pub modified_ns: u64,
@@ -28,6 +29,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
+    /// The stamp of a file on this disk.
     pub fn of(metadata: &Metadata) -> Self {
         Self {
             bytes: metadata.len(),
@@ -36,6 +38,7 @@ impl Stamp {
         }
     }
 
+    /// The modification time.
     pub fn modified(self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(self.modified_ns)
     }

@@ -20,6 +20,7 @@ use crate::rules::Key;
 pub const MAILBOX_DEPTH: usize = 2;
 /// Below the sounds: a language, its folder of announcements.
 pub const CUSTOM_DEPTH: usize = 2;
+/// The name of a language's folder of announcements.
 pub const CUSTOM: &str = "custom";
 
 /// A folder that is replicated recursively.
@@ -47,11 +48,14 @@ impl Root {
 /// A folder in a root.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Folder {
+    /// The index in [`Layout::roots`].
     pub root: usize,
+    /// The path below that root.
     pub relative: PathBuf,
 }
 
 impl Folder {
+    /// The root itself.
     pub fn root(root: usize) -> Self {
         Self {
             root,
@@ -59,6 +63,7 @@ impl Folder {
         }
     }
 
+    /// A folder in this one.
     #[must_use]
     pub fn join(&self, name: impl AsRef<Path>) -> Self {
         Self {
@@ -67,6 +72,7 @@ impl Folder {
         }
     }
 
+    /// `None` for a root.
     pub fn parent(&self) -> Option<Self> {
         Some(Self {
             root: self.root,
@@ -74,6 +80,7 @@ impl Folder {
         })
     }
 
+    /// How many folders lie between the root and its content: 0 for the root itself.
     pub fn depth(&self) -> usize {
         self.relative.iter().count()
     }
@@ -97,14 +104,17 @@ pub enum LinkKind {
     UnreachableFolder,
 }
 
+/// The replicated folders of one store, and the keys of what is in them.
 #[derive(Clone, Debug)]
 pub struct Layout {
+    /// The topmost folders.
     pub roots: Vec<Root>,
     /// The one root holds mailboxes.
     pub is_voicemail: bool,
 }
 
 impl Layout {
+    /// The layout of this Asterisk's voicemail.
     pub fn voicemail(asterisk: &AsteriskConfig) -> Self {
         Self::voicemail_at(asterisk.voicemail_folder())
     }
@@ -201,6 +211,7 @@ impl Layout {
             .collect()
     }
 
+    /// The key by which all nodes know a file or message of this folder.
     pub fn key(&self, folder: &Folder, leaf: Leaf<'_>) -> Key {
         let (separator, name): (&[u8], _) = match leaf {
             Leaf::File(name) => (b"/", name.as_bytes()),

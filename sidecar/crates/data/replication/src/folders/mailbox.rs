@@ -66,12 +66,14 @@ pub fn parse_name(name: &OsStr) -> Option<(u32, &[u8])> {
     is_valid.then_some((number, suffix))
 }
 
+/// What a mailbox has on disk.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listing {
     /// By folder and number.
     pub messages: Vec<FoundMessage>,
     /// Audio without a text, below the mailbox. Asterisk does not see it.
     pub orphans: Vec<FoundMessage>,
+    /// Asterisk's lock files.
     pub locks: Vec<PathBuf>,
 }
 

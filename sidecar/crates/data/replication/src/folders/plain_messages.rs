@@ -4,7 +4,7 @@
 
 use std::ffi::OsStr;
 
-use pbx_asterisk::config::MessageStorage;
+use pbx_asterisk_config::MessageStorage;
 use pbx_support::fs;
 
 use super::item::FileItem;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::{MessageStorage, Snapshot};
+use pbx_asterisk_config::{MessageStorage, Snapshot};
 use pbx_core::BootTime;
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;

@@ -49,6 +49,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_mins(5);
 /// How often the files that were found are looked at.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// A place outside the replicated folders at which Asterisk has written files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Uncopied {
     /// As Asterisk sees it: a folder, or a file that is directly in the spool.
@@ -59,6 +60,7 @@ pub struct Uncopied {
 }
 
 impl Uncopied {
+    /// What the owner can do about it.
     pub fn remedy(&self) -> &'static str {
         if self.is_folder {
             "add it to asterisk.copiedFolders, or remove the files that were written there"
@@ -220,6 +222,7 @@ pub struct Findings {
 }
 
 impl Findings {
+    /// A sentence on each finding, with its remedy.
     pub fn messages(&self) -> impl Iterator<Item = String> {
         self.found.iter().map(|found| {
             let (name, remedy) = (found.name.display(), found.remedy());

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use pbx_asterisk::config::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};
+use pbx_asterisk_config::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};
 use pbx_support::fs;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use sha2::{Digest as _, Sha256};

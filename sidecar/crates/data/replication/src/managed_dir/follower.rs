@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_api::{NodeView, View};
-use pbx_asterisk::config::summarize;
 use pbx_asterisk::config_watch::{FileStamp, stamps};
+use pbx_asterisk_config::summarize;
 use pbx_core::{BootTime, MAX_NODES};
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;

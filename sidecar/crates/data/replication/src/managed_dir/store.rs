@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use pbx_asterisk::NEWEST_VERSION;
-use pbx_asterisk::config::NO_TRIAL_FILE;
+use pbx_asterisk_config::NO_TRIAL_FILE;
 use pbx_crds::managed_dir::{LAST_GOOD_VERSION, MANIFEST, VersionName};
 use pbx_support::fs;
 

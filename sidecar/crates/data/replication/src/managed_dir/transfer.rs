@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use pbx_asterisk::config::FILE_LIMIT_BYTES;
+use pbx_asterisk_config::FILE_LIMIT_BYTES;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, PeerStream, PeerStreamError, Service};
 use tokio::time::timeout;

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use md5::{Digest as _, Md5};
+use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Message, Subscription};
 use pbx_asterisk::ari::{Ari, AriError};
 use pbx_asterisk::qualify::qualify_aor;
-use pbx_asterisk::{BuiltConfig, raw_text};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::unix_time;
 use pbx_support::role::REPLICATION_DELAY;
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
+use pbx_syntax::raw_text;
 use serde::de::IgnoredAny;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};

@@ -46,6 +46,7 @@ enum Listing {
     Current,
 }
 
+/// This node's copy of the phones' registrations.
 #[derive(Debug, Default)]
 pub struct RegistrationReplica {
     role: RoleState,

@@ -49,21 +49,25 @@ impl Selection {
     }
 }
 
+/// A deleted file that the trash keeps.
 #[derive(Clone, Debug)]
-pub(crate) struct TrashedFile {
+pub struct TrashedFile {
     /// Where it was, as Asterisk sees it.
     pub path: PathBuf,
+    /// Where it is now.
     pub in_trash: PathBuf,
     bytes: u64,
     deleted_at: Timestamp,
 }
 
+/// What can be restored from the trash as one.
 #[derive(Debug)]
-pub(crate) enum Item {
+pub enum Item {
     /// A file or a link.
     File(TrashedFile),
     /// The text and the audio of a message: one file at least.
     Message(Vec<TrashedFile>),
+    /// A key of AstDB.
     Key(DeletedKey),
 }
 
@@ -128,7 +132,8 @@ impl Listing {
 }
 
 impl Trash {
-    pub(crate) fn list(&self, selection: &Selection) -> io::Result<Listing> {
+    /// The selected items, for a client.
+    pub fn list(&self, selection: &Selection) -> io::Result<Listing> {
         let mut listing = Listing::default();
         self.for_each(selection, |item| {
             match item {
@@ -145,7 +150,7 @@ impl Trash {
     }
 
     /// Gives the chosen items to `visit`, the oldest first. A message is chosen as a whole.
-    pub(crate) fn for_each(
+    pub fn for_each(
         &self,
         selection: &Selection,
         mut visit: impl FnMut(Item) -> io::Result<()>,

@@ -18,7 +18,7 @@ use jiff::Timestamp;
 use pbx_asterisk::disk_thread::DiskThread;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 
-pub(crate) use self::listing::{Item, TrashedFile};
+pub use self::listing::{Item, TrashedFile};
 pub use self::listing::{Listing, Selection};
 pub(crate) use self::metrics::TrashMetrics;
 use self::store::{DiskSpace, Store};
@@ -26,13 +26,13 @@ use crate::Settings;
 use crate::disk::DiskError;
 
 /// As Asterisk sees it.
-pub(crate) const FOLDER: &str = "/var/spool/asterisk/pbx-ha-trash";
+pub const FOLDER: &str = "/var/spool/asterisk/pbx-ha-trash";
 /// How often a trash that holds something checks its age and the free space. The sensor `Disk` reads every 10 s.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2400);
 
 /// This node's trash. Its methods block on the disk, and need a thread of Asterisk's user. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Trash(Arc<Mutex<Store>>);
+pub struct Trash(Arc<Mutex<Store>>);
 
 impl Trash {
     /// Starts the task that removes what has expired, or is in the way.
@@ -53,9 +53,10 @@ impl Trash {
     }
 
     /// A trash of a day below this root folder, without the task.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "fixtures"))]
     pub fn in_folder(file_system: &Path) -> Self {
-        std::fs::create_dir_all(file_system.join("var/spool/asterisk")).unwrap();
+        pbx_support::fs::create_dir_all(file_system.join("var/spool/asterisk"))
+            .expect("the folder of a test");
         let retention = Duration::from_hours(24);
         Self::new(file_system, retention, TrashMetrics::default())
     }
@@ -103,6 +104,7 @@ impl Trash {
         }
     }
 
+    /// Whether the trash keeps nothing.
     pub fn is_empty(&self) -> bool {
         self.store().is_empty()
     }

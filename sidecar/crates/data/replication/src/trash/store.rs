@@ -15,7 +15,7 @@ use pbx_support::metrics::Reason;
 
 use super::batch::{Batch, BatchName, DeletedKey, FOLDER_FILE, KEYS_FILE};
 use super::metrics::TrashMetrics;
-use crate::backup::placing::copy_entry;
+use crate::disk::copy_entry;
 use crate::disk::{DiskError, io_error_at};
 use crate::folders::move_file;
 

@@ -6,15 +6,14 @@
 
 use std::path::Path;
 
-use pbx_crds::copied_folders::VOICEMAIL;
 use pbx_support::fs;
 
-use crate::backup::entry::Entry;
 use crate::disk::{STAGING_DIR, create_dirs};
 
 /// An empty file below the folder of voicemail.
 pub const SIGN: &str = "pbx-ha-new/audio-on-disk";
 
+/// Whether this folder of voicemail has the sign.
 pub fn is_set(root: &Path) -> bool {
     fs::symlink_metadata(root.join(SIGN)).is_ok()
 }
@@ -26,10 +25,4 @@ pub fn set(root: &Path, is_on_disk: bool) {
     } else if !is_set(root) && create_dirs(root, Path::new(STAGING_DIR)).is_ok() {
         let _ = fs::create_new(root.join(SIGN));
     }
-}
-
-/// The sign for an archive, if it is set.
-pub fn entry(root: &Path) -> Option<Entry> {
-    let entry = || Entry::open(&root.join(SIGN), Path::new(VOICEMAIL).join(SIGN));
-    is_set(root).then(entry).flatten()
 }

@@ -5,8 +5,8 @@ mod criteria;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::wire::{lines, value_of};
 use criteria::{Criteria, Method};
+use pbx_syntax::ami::{lines, value_of};
 
 /// The most filters of one kind in one session.
 const FILTERS_LIMIT: usize = 32;

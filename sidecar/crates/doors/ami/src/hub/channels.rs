@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use crate::wire::{Message, lines, value_of};
+use pbx_syntax::ami::{Message, lines, value_of};
 
 /// The most channels that are remembered.
 const CHANNELS_LIMIT: usize = 20_000;

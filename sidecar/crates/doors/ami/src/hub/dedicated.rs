@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
+use pbx_syntax::ami::{Frame, value_of};
+
 use super::session::write_response;
 use super::upstream::Requester;
 use super::{Completion, Hub, OUTCOME_UNKNOWN};
-use crate::wire::{Frame, value_of};
 
 /// An action for a connection of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]

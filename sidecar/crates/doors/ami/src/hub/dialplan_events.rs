@@ -1,10 +1,11 @@
 //! Has Asterisk send the events of the class `dialplan` only while a client wants them. They are most of the events of a GUI's call, and the hub of each
 //! node would get them all.
 
+use pbx_syntax::ami::Message;
+
 use super::Hub;
 use super::session::Session;
 use crate::class::Classes;
-use crate::wire::Message;
 
 impl Hub {
     /// A connection begins with all classes, and the first such event that nobody wants turns them off.

@@ -4,6 +4,8 @@
 use std::borrow::Cow;
 use std::time::Instant;
 
+use pbx_syntax::ami::Frame;
+
 use super::originate::{self, OriginateRoute};
 use super::session::{Phase, Session, SessionId};
 use super::session_actions::{SessionAction, denied, session_action_of};
@@ -11,7 +13,6 @@ use super::upstream::{Requester, Stage, Upstream};
 use super::{Completion, Hub, INPUT_LIMIT_BYTES, Submission, count};
 use crate::class::Classes;
 use crate::restrict;
-use crate::wire::Frame;
 
 /// The most actions per turn.
 const ACTIONS_PER_TURN: usize = 16;
@@ -174,7 +175,8 @@ impl Hub {
             Ok(frame) => frame,
             Err(_) if has_in_flight => return Served::Blocked,
             Err(fault) => {
-                let (text, is_endless) = (fault.to_string(), *fault == crate::wire::Fault::Endless);
+                let (text, is_endless) =
+                    (fault.to_string(), *fault == pbx_syntax::ami::Fault::Endless);
                 self.refuse_front(id, &text);
                 if is_endless {
                     self.end_session(id);

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::wire::Frame;
+use pbx_syntax::ami::Frame;
 
 /// Longer user names are truncated.
 const NAME_LIMIT: usize = 80;

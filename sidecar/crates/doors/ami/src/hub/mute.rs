@@ -1,7 +1,7 @@
 //! Asterisk raises no event for a mute, and cannot be asked for it. So the hub notes each one in a variable of the channel, whose `VarSet` tells
 //! the recovery of calls.
 
-use crate::wire::Frame;
+use pbx_syntax::ami::Frame;
 
 /// Its value is the direction and the state, as in `in=on`.
 pub const VARIABLE: &str = "PBXHA_MUTE";

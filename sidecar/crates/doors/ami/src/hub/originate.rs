@@ -1,8 +1,9 @@
 //! Synchronous Originates. They would block the shared AMI session, so the hub sends them with `Async`, or on a separate connection where
 //! `Async` would change their behaviour.
 
+use pbx_syntax::ami::Frame;
+
 use super::upstream::Stage;
-use crate::wire::Frame;
 
 /// How a call is to be made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,10 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
+use pbx_syntax::ami::action::HEADERS_LIMIT;
+use pbx_syntax::ami::{Frame, Message};
+
 use super::Submission;
-use crate::wire::action::HEADERS_LIMIT;
-use crate::wire::{Frame, Message};
 
 /// The hub may add two channel IDs, `Async` and `ActionID`; `HEADERS_LIMIT` already reserves room for one of the four.
 const ADDED_HEADERS: usize = 3;

@@ -1,7 +1,7 @@
 //! The events about recovered calls. The active's sidecar raises each as a `UserEvent`, which reaches the hubs of all nodes in order with
 //! Asterisk's own events.
 
-use crate::wire::{Message, lines, value_of};
+use pbx_syntax::ami::{Message, lines, value_of};
 
 /// The `UserEvent`, and the name and class of the event that is made of it.
 const EVENTS: [(&str, &str, &str); 3] = [

@@ -2,13 +2,14 @@
 
 use std::time::Instant;
 
+use pbx_syntax::ami::message::{Kind, ListMark};
+use pbx_syntax::ami::{Message, MessageReader, lines, value_of};
+
 use super::recovery_events::RecoveryEvent;
 use super::session::{Phase, Session, SessionId, Urgency};
 use super::upstream::{HubAction, InFlight, Phase as UpstreamPhase, Requester, Stage};
 use super::{ANSWER_LIMIT_BYTES, Completion, Hub, count};
 use crate::class::Classes;
-use crate::wire::message::{Kind, ListMark};
-use crate::wire::{Message, MessageReader, lines, value_of};
 
 impl Hub {
     /// Handles bytes received from Asterisk.

@@ -4,11 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use pbx_syntax::ami::{ActionReader, Message};
+
 use super::output::Output;
 use crate::class::Classes;
 use crate::filter::Filters;
 use crate::user::User;
-use crate::wire::{ActionReader, Message};
 
 /// A client's slot and generation. A slot is reused with a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

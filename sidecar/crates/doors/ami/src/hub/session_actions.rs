@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use pbx_syntax::ami::Frame;
+
 use super::session::{Phase, Session, SessionId};
 use super::{FailedLogin, Hub, count};
 use crate::class::Classes;
 use crate::user::{Credentials, Users};
-use crate::wire::Frame;
 
 /// Delays the answer to a failed login, as Asterisk does, to slow down guessing.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);

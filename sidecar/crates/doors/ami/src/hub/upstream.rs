@@ -6,10 +6,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use pbx_syntax::ami::{Frame, Message, MessageReader, value_of};
+
 use super::session::SessionId;
 use crate::class::{ALL_MASK, Classes};
 use crate::user::md5_key;
-use crate::wire::{Frame, Message, MessageReader, value_of};
 
 /// The most actions that are sent and not answered. Enough for Asterisk never to wait for the hub, few enough that a newcomer's turn
 /// comes soon.
@@ -645,7 +646,7 @@ fn commands_in(message: &Message<'_>) -> HashMap<Vec<u8>, Classes> {
         let name = line[..colon].to_ascii_lowercase();
         Some((name, Classes::of_privilege(classes)))
     };
-    crate::wire::lines(message.bytes)
+    pbx_syntax::ami::lines(message.bytes)
         .filter_map(of_line)
         .collect()
 }

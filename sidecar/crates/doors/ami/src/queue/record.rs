@@ -1,11 +1,11 @@
 //! An action of the queue, from its arrival to its end.
 
+use pbx_syntax::ami::{Frame, lines};
 use serde::{Deserialize, Serialize};
 
 use crate::class::Classes;
 use crate::hub::{Completion, OriginatedChannel, Outcome, first_header};
 use crate::user::User;
-use crate::wire::{Frame, lines};
 
 /// The state of a queued action.
 ///
@@ -287,7 +287,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// and comment lines (beginning with `#` or `;`) are ignored.
 pub fn parse_actions(text: &[u8]) -> Result<Vec<Vec<String>>, String> {
     let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
-    let mut reader = crate::wire::ActionReader::default();
+    let mut reader = pbx_syntax::ami::ActionReader::default();
     for line in text.split_inclusive(|&byte| byte == b'\n') {
         if !matches!(line.trim_ascii_start().first(), Some(b'#' | b';')) {
             reader.push(line);

@@ -5,14 +5,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pbx_support::watch::Latest as _;
+use pbx_syntax::ami::message::Kind;
+use pbx_syntax::ami::{Frame, MessageReader};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 
 use super::{Connector, Route, Shared, Stream};
 use crate::hub::{Account, DedicatedOutcome};
 use crate::user::md5_key;
-use crate::wire::message::Kind;
-use crate::wire::{Frame, MessageReader};
 
 /// The most concurrent calls; further ones wait.
 const CALLS_LIMIT: usize = 64;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pbx_asterisk::ami_client::{AmiError, SequentialAmi};
-use pbx_asterisk::config::{CdrWait, SELF_ENDPOINT};
+use pbx_asterisk_config::{CdrWait, SELF_ENDPOINT};
 use pbx_core::BootTime;
 use pbx_support::clock::now;
 use pbx_support::clock::sliced_timeout::SlicedTimeout;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::future::{FutureExt as _, LocalBoxFuture, join_all};
 use pbx_asterisk::BuiltConfig;
-use pbx_asterisk::config::Connection;
 use pbx_asterisk::database::{DatabaseError, QUERY_TIMEOUT};
 use pbx_asterisk::refused_records::{Calls, Refusal, RefusedRecords};
+use pbx_asterisk_config::Connection;
 use pbx_core::BootTime;
 use pbx_support::clock::now;
 use pbx_support::clock::sliced_timeout::SlicedTimeout;

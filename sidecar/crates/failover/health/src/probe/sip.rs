@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pbx_asterisk::backlog::BacklogWatch;
-use pbx_asterisk::config::{SELF_DOMAIN, SELF_ENDPOINT};
 use pbx_asterisk::responses::{QueryError, UnknownFormat};
 use pbx_asterisk::{reloads, responses};
+use pbx_asterisk_config::{SELF_DOMAIN, SELF_ENDPOINT};
 use pbx_core::BootTime;
 use pbx_support::clock::{coalescing_timer, now};
 

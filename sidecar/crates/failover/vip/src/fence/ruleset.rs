@@ -26,7 +26,7 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use pbx_call_state::relay::{
+use pbx_fence_requests::{
     DROP_INVITES_REQUEST, DROP_INVITES_TIME, HOLD_481_REQUEST, HOLD_481_TIME, PASS_481_REQUEST,
     PASS_INVITES_REQUEST, RELAY_PORT, RELAY_USER, TURN_INVITES_REQUEST, TURN_INVITES_TIME,
     TURN_REFERS_REQUEST, WILDCARD_PORT_REQUEST,

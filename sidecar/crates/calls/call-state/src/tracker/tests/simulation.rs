@@ -2,12 +2,13 @@
 //!
 //! All calls are answered and over UDP. The PBX does what `pbx-calls` has Asterisk do: it dials a call's first phone, then the second, and reports both.
 
+use pbx_fence_requests::TURN_INVITES_TIME;
 use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::address::tag;
 use crate::message::StartLine;
-use crate::relay::{OutgoingMessage, TURN_INVITES_TIME};
+use crate::relay::OutgoingMessage;
 use crate::snapshot::{ChannelSnapshot, DialplanStep};
 
 const NODES: usize = 3;

@@ -1,0 +1,448 @@
+//! Builds the configuration directory that Asterisk reads, since it never reads the mounted
+//! ConfigMap (that changes under both nodes at once).
+//!
+//! **Precedence**, later over earlier:
+//! 1. the image's defaults (`defaults_dir`, a copy of its /etc/asterisk), without Asterisk's samples of listeners, accounts and dialplans (`sample_filter.rs`);
+//! 2. the user's files (`user_dirs`, in order): a file replaces the default of the same name as a
+//!    whole;
+//! 3. ours, added to what is there (see `overrides.rs`; AMI and HTTP end up on loopback whatever
+//!    the user says).
+//!
+//! Anything that Asterisk ignores or reads from a database is ignored here too. The reference is its main/config.c and `res_sorcery_config.c`, whose
+//! relevant parts are the same in releases 20 to 23.
+//!
+//! **Trunks**: every snapshot has two copies, the active's and the standby's, which lacks the registrations (`trunks.rs`). Asterisk reads through one
+//! symlink; a promotion switches it and reloads the affected modules. The user's statements are never re-rendered. The active's copy is the user's
+//! text, with paths below /etc/asterisk rewritten (`path_rewrite.rs`) and statements appended. The standby's copy has lines blanked, so that line
+//! numbers in Asterisk's messages stay correct.
+//!
+//! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (files mapped to a database), `trunks.rs`, `chan_sip.rs`,
+//! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `events.rs`, `queue_log.rs`, `ari.rs` and `contacts.rs` (registrations of
+//! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
+//! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
+//! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
+//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `write_back.rs`, `saved_change.rs`, `own_file.rs` and `overwritten.rs` (writes into a snapshot),
+//! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk),
+//! `named_files.rs` (programs, sounds and certificates that they call for), `unexpanded_env.rs` (`ENV()` that stays text), [`requirements`] (what the sidecar uses of Asterisk), `error.rs`.
+//! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced).
+//! For the doors to the HTTP server: `acl.rs` (address rules), `http_access.rs` (where they apply), `private_http.rs` (if they shut out the sidecar).
+//! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
+//! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
+//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`], `login_logs.rs`,
+//! `earlier_content.rs` (an Apply of a GUI beside a file with a syntax error).
+//! Not here: when to build, when to switch, and the reload itself (`pbx-asterisk`).
+
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
+mod acl;
+mod affected_modules;
+mod applications;
+mod ari;
+mod bundle;
+mod call_files;
+mod cdr;
+mod chan_sip;
+mod configured_modules;
+mod contacts;
+pub mod database_failures;
+mod databases;
+mod dialplan;
+mod dialplan_effects;
+mod drain_check;
+mod earlier_content;
+mod error;
+mod events;
+mod expected;
+mod extconfig;
+mod hep;
+mod http_access;
+pub mod hub_addresses;
+mod ignored_settings;
+mod invalid_files;
+mod load_errors;
+mod load_report;
+mod log_channel;
+mod login_logs;
+mod manager;
+mod media_address;
+mod named_files;
+mod overrides;
+mod overwritten;
+mod own_file;
+mod parser;
+mod path_rewrite;
+mod placeholders;
+mod ports;
+mod preflight;
+mod private_http;
+mod queue_log;
+mod registration_check;
+mod replacements;
+pub mod requirements;
+mod restart;
+mod run_user;
+mod sample_filter;
+mod saved_change;
+mod secret;
+mod shared_tables;
+mod snapshot;
+mod sorcery;
+mod source_archive;
+mod sources;
+mod takeover;
+mod template;
+mod transports;
+mod tree;
+mod trunks;
+mod trunks_static;
+mod unexpanded_env;
+mod unresolved_hosts;
+mod verified;
+mod voicemail;
+pub mod write_back;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use pbx_crds::node_values::Values;
+
+pub use self::call_files::{SPOOL_MODULE, SPOOL_NOLOAD};
+pub use acl::LOOPBACK;
+pub use affected_modules::ChangedFiles;
+pub use ari::AriEndpoint;
+pub use bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack, without_restart};
+pub use cdr::CdrWait;
+pub use databases::{Connection, Databases, Query, Table};
+pub use dialplan::Dialplan;
+pub use dialplan_effects::{Effect, Effects};
+pub use drain_check::drain_blocker;
+pub use error::{ConfigError, join_names};
+pub use expected::{ExpectedObjects, expected_objects};
+pub use hep::{HEP_PORT, capture_server};
+pub use http_access::below;
+pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
+pub use load_errors::source_and_message;
+pub use load_report::LoadReport;
+pub use log_channel::LogChannel;
+pub use login_logs::LOG_FOLDER;
+pub use manager::{Manager, ManagerUser, read_manager};
+pub use media_address::OwnAddress;
+pub use named_files::{Kind, NamedFiles, Need};
+pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_DOMAIN, SELF_ENDPOINT};
+pub use ports::{only_fenced_ports, ports_in};
+pub use preflight::{Preflight, assume_values, preflight};
+pub use private_http::PRIVATE_HTTP_PORT;
+pub use private_http::prefix as private_prefix;
+pub use queue_log::QueueLogSettings;
+pub use queue_log::pause_file;
+pub use replacements::Replacements;
+pub use restart::needs_restart;
+use run_user::RunUser;
+pub use secret::READING_ARI_USER;
+pub use shared_tables::SharedTables;
+pub use shared_tables::{reading_options_file, serving_file};
+pub use snapshot::{Snapshot, activate, summarize};
+pub use snapshot::{config_dir_of, is_linked_to_standby};
+pub use source_archive::{KeptFiles, build_with_sources};
+pub use sources::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};
+pub use takeover::{Takeover, take_over};
+use template::Template;
+pub use transports::{TlsOptions, Transport, can_bind};
+use tree::{OnUnresolved, Tree};
+pub use trunks::Trunks;
+pub use trunks_static::{StaticAors, static_aors};
+pub use unresolved_hosts::UnresolvedHost;
+pub use verified::{load_other_verified, record_verified};
+pub use voicemail::with_pin;
+pub use voicemail::{ConfiguredPins, MessageStorage, PinVerdict, VOICEMAIL_CONF};
+
+/// The user's file that lists the hashes of configurations to apply in spite of their errors. It is no part of a snapshot, so it changes no hash.
+pub const ACCEPT_FILE: &str = "pbx-ha-accept";
+
+/// After a hash in [`ACCEPT_FILE`]: that configuration is applied without a trial.
+pub const NO_TRIAL_WORD: &str = "no-trial";
+
+/// In a version of `asterisk.managedDir`: it is applied without a trial. Like all names that begin with `..`, it is no part of a snapshot.
+pub const NO_TRIAL_FILE: &str = "..no-trial";
+
+/// Directories and options for building a snapshot.
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each is a setting of its own"
+)]
+#[derive(Debug, Clone)]
+pub struct BuildInputs {
+    /// The image's own configuration, as the seeding init container left it.
+    pub defaults_dir: PathBuf,
+    /// The mounted `ConfigMaps` and Secrets; later ones win.
+    pub user_dirs: Vec<PathBuf>,
+    /// Set if the first of `user_dirs` has all files of a single Asterisk (`asterisk.managedDir`). The defaults are then not read.
+    pub managed: Option<Replacements>,
+    /// Where snapshots are written; its path must be the same for the sidecar and for Asterisk, and
+    /// short (Asterisk cuts paths at 255 bytes).
+    pub out_dir: PathBuf,
+    /// Whether a standby is kept from registering.
+    pub trunks: Trunks,
+    /// Whether this Asterisk knows `max_random_initial_delay` of a registration; one that does not
+    /// would refuse to load it. Without it, the first REGISTER after a promotion is up to ten
+    /// seconds late.
+    pub quick_registration: bool,
+    /// Whether the WebRTC proxy is enabled: Asterisk then serves its phones on loopback.
+    pub has_webrtc: bool,
+    /// Whether ARI has a door of its own.
+    pub has_ari: bool,
+    /// Whether calls are recovered, which needs more AMI events.
+    pub recovers_calls: bool,
+    /// Whether the sidecar has the voicemail folder. Without it, nothing could remove a PIN that Asterisk saved there.
+    pub has_voicemail_folder: bool,
+    /// Whether this node is a pod. Only pods have a last good configuration after all nodes were lost, whatever their settings.
+    pub is_in_pod: bool,
+    /// The floating addresses, from which RTP is to leave.
+    pub vips: Vec<IpAddr>,
+    /// This node's values.
+    pub values: Values,
+    /// The address from which RTP is to leave where none floats.
+    pub own_address: Option<OwnAddress>,
+}
+
+impl BuildInputs {
+    /// Those of the built files whose change could be written back.
+    fn writable(&self, built: &sources::Files) -> sources::Files {
+        let version = self.managed.as_ref().and(self.user_dirs.first());
+        let is_managed = |name: &String| {
+            let has_it = |folder: &PathBuf| folder.join(name).is_file();
+            version.is_some_and(has_it) && !self.user_dirs.iter().skip(1).any(has_it)
+        };
+        let managed = built.iter().filter(|(name, _)| is_managed(name));
+        managed
+            .map(|(name, bytes)| (name.clone(), bytes.clone()))
+            .collect()
+    }
+
+    fn sources(&self) -> Result<sources::Sources, ConfigError> {
+        let (Some(replacements), [managed, others @ ..]) = (&self.managed, &self.user_dirs[..])
+        else {
+            return sources::read(&self.defaults_dir, &self.user_dirs);
+        };
+        let Takeover {
+            files,
+            earlier_contents,
+            ..
+        } = takeover::adapt(managed, replacements)?;
+        // An Asterisk without files would be the baseline of the first version's trial, in which every old error is then a new one.
+        if files.is_empty() {
+            let path = managed.clone();
+            return Err(ConfigError::NoFiles { path });
+        }
+        let mut sources = sources::Sources {
+            user_files: files.keys().cloned().collect(),
+            files,
+            earlier_contents,
+            ..Default::default()
+        };
+        sources::add_user_dirs(&mut sources, others)?;
+        Ok(sources)
+    }
+}
+
+/// [`build_for`] a sidecar without doors to Asterisk's HTTP server.
+pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
+    build_for(inputs, &HttpDoors::default())
+}
+
+/// Builds a snapshot from the current inputs. Asterisk does not see it until `activate` is called.
+pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, ConfigError> {
+    let mut sources = inputs.sources()?;
+    let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
+    sources.user_files.remove(ACCEPT_FILE);
+    let earlier_contents = std::mem::take(&mut sources.earlier_contents);
+    let mut snapshot = build_from(sources, inputs, doors, |files| {
+        // A server with such files must still start after a power cut, so there only a trial refuses them (`load_errors.rs`).
+        let found = inputs.is_in_pod.then(|| unexpanded_env::find(files));
+        found.into_iter().flatten().next().map_or(Ok(()), |it| {
+            Err(ConfigError::UnexpandedEnv {
+                problem: it.message(),
+                file: it.file,
+                line: it.line,
+            })
+        })
+    })?;
+    snapshot
+        .warnings
+        .splice(..0, earlier_contents.iter().cloned());
+    snapshot.earlier_contents = earlier_contents;
+    let version = inputs.managed.as_ref().and(inputs.user_dirs.first());
+    let lists = |text: &str| memchr::memmem::find(&accepted, text.as_bytes()).is_some();
+    snapshot.skips_trial = version.is_some_and(|folder| folder.join(NO_TRIAL_FILE).exists())
+        || lists(&format!("{} {NO_TRIAL_WORD}", snapshot.hash));
+    snapshot.is_accepted = snapshot.skips_trial || lists(&snapshot.hash);
+    Ok(snapshot)
+}
+
+/// Builds a snapshot that has values again, with those of `inputs`.
+pub fn rebuild(
+    snapshot: &Snapshot,
+    inputs: &BuildInputs,
+    doors: &HttpDoors,
+) -> Result<Snapshot, ConfigError> {
+    unpack(&template::read_packed(&snapshot.path)?, inputs, doors)
+}
+
+/// `check` gets the files as Asterisk will read them, before the sidecar's additions. Files that have served already are not checked again.
+fn build_from(
+    mut sources: sources::Sources,
+    inputs: &BuildInputs,
+    doors: &HttpDoors,
+    check: impl FnOnce(&sources::Files) -> Result<(), ConfigError>,
+) -> Result<Snapshot, ConfigError> {
+    let config_dir = snapshot::config_dir_of(&inputs.out_dir);
+    let template = placeholders::may_have_any(&sources).then(|| Template::of(&sources));
+    let replaced = placeholders::replace(&mut sources, &inputs.values);
+    if let Some(failure) = replaced.failures.into_iter().next() {
+        return Err(failure.into());
+    }
+    let mut template = template.filter(|_| !replaced.files.is_empty());
+    path_rewrite::rewrite_paths(&mut sources, &config_dir);
+    let samples = sample_filter::remove(&mut sources);
+    check(&sources.files)?;
+    if let Some(template) = &mut template {
+        let names = Dialplan::file_names(&sources.files);
+        if !names.is_disjoint(&replaced.files) {
+            template.hash_dialplan(&names);
+        }
+    }
+    if !samples.is_empty() {
+        tracing::info!(files = ?samples, "Asterisk's samples are left out of these defaults: supply a file of your own to use one");
+    }
+    configured_modules::enable_configured(&mut sources);
+    affected_modules::keep_func_odbc_loadable(&mut sources.files);
+    let run_user = run_user(&sources.files)?;
+    let settings = overrides::OverrideSettings {
+        config_dir,
+        secret_file: secret::ami_path(&inputs.out_dir),
+        changes_user: matches!(run_user, RunUser::Group(_)),
+        has_webrtc: inputs.has_webrtc,
+        has_ari: inputs.has_ari,
+    };
+    let mut warnings = Vec::new();
+    if inputs.managed.is_some() {
+        warnings = manager::warnings(&sources.files);
+    }
+    warnings.extend(overrides::overlay(&mut sources, &settings)?);
+    warnings.extend(replaced.warnings);
+    warnings.extend(run_user.warning());
+    databases::overlay(&mut sources, &settings.config_dir);
+    queue_log::overlay(&mut sources.files, &settings.config_dir)?;
+    let log = LogChannel::new(&inputs.out_dir);
+    log.overlay(&mut sources.files);
+    hep::overlay(&mut sources.files);
+    warnings.extend(media_address::overlay(&mut sources.files, &inputs.vips));
+    // Without a template the address would become part of the hash.
+    if let Some(address) = inputs.own_address.filter(|_| template.is_some()) {
+        warnings.extend(media_address::overlay_own(&mut sources.files, address));
+    }
+    events::overlay(&mut sources.files, inputs.recovers_calls);
+    if inputs.has_voicemail_folder {
+        voicemail::overlay(&mut sources.files);
+    }
+    let ari = ari::overlay(&mut sources.files, &secret::ari_path(&inputs.out_dir))?;
+    warnings.extend(apply_address_rules(&mut sources.files, inputs, doors)?);
+    let files = sources.files;
+    // If no trunks are held back, pjsip.conf may be in a form that only Asterisk can read. No transports are expected then.
+    let (transports, ignored) = read_pjsip(&files).unwrap_or_default();
+    warnings.extend(ignored);
+    let mut invalid_files = invalid_files::invalid(&files);
+    invalid_files.extend(invalid_files::invalid_certificates(
+        &transports,
+        &files,
+        &settings.config_dir,
+    ));
+    warnings.extend(invalid_files.iter().map(|file| file.why.clone()));
+    let ari_endpoint = contacts::ari_endpoint(&files, ari);
+    let mut role_files = trunks::split_by_role(files, inputs.trunks, inputs.quick_registration)?;
+    shared_tables::split(&mut role_files, inputs.trunks, &settings.config_dir)?;
+    call_files::hold_back(&mut role_files.standby);
+    warnings.extend(ari::hold_back(&mut role_files, inputs.trunks));
+    warnings.extend(chan_sip::hold_back(&mut role_files, inputs.trunks));
+    if inputs.managed.is_some() {
+        own_file::move_additions(&mut role_files.active);
+        own_file::move_additions(&mut role_files.standby);
+    }
+    for remark in &warnings {
+        tracing::warn!(remark, "a part of the configuration has no effect");
+    }
+    ami_secret(&inputs.out_dir)?;
+    let secrets = secret::paths(&inputs.out_dir);
+    let shared = log.paths.iter().chain(&secrets);
+    let shared: Vec<_> = shared.map(PathBuf::as_path).collect();
+    let granted = log
+        .create()
+        .and_then(|()| run_user.grant_access(&inputs.out_dir, &shared));
+    granted.map_err(|source| ConfigError::Write {
+        path: inputs.out_dir.clone(),
+        source,
+    })?;
+    let analysis = snapshot::Analysis {
+        writable: inputs.writable(&role_files.active),
+        transports,
+        warnings,
+        invalid_files,
+        ari_endpoint,
+    };
+    snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)
+}
+
+/// Keeps the restrictions of http.conf from shutting out the sidecar; returns the warnings on all address rules.
+fn apply_address_rules(
+    files: &mut sources::Files,
+    inputs: &BuildInputs,
+    doors: &HttpDoors,
+) -> Result<Vec<String>, ConfigError> {
+    let mut warnings = Vec::new();
+    if HttpAccess::read(files).shuts_out_sidecar(doors) {
+        warnings = private_http::overlay(files, &inputs.out_dir)?;
+    }
+    warnings.extend(HttpAccess::read(files).warnings(doors));
+    Ok(warnings)
+}
+
+/// The user's files by their names, as they were written: for an archive.
+pub fn user_files(user_dirs: &[PathBuf]) -> Result<BTreeMap<String, Vec<u8>>, ConfigError> {
+    sources::read_verbatim(user_dirs)
+}
+
+/// The transports of pjsip.conf, and warnings on its ignored parts. The file may be large, so it is parsed once for both.
+fn read_pjsip(files: &sources::Files) -> Result<(Vec<Transport>, Vec<String>), ConfigError> {
+    let databases = extconfig::RealtimeMappings::read(files)?;
+    if let Some((object, source)) = databases.mapping_for("pjsip.conf") {
+        return Ok((
+            Vec::new(),
+            vec![ignored_settings::realtime_warning(object, source)],
+        ));
+    }
+    let pjsip = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
+    Ok((
+        transports::transports(&pjsip),
+        ignored_settings::pjsip_warnings(&pjsip),
+    ))
+}
+
+/// In a pod even root cannot become another user.
+fn run_user(files: &sources::Files) -> Result<RunUser, ConfigError> {
+    let may_change = rustix::process::geteuid().is_root()
+        && std::env::var_os("KUBERNETES_SERVICE_HOST").is_none();
+    if !may_change {
+        return Ok(RunUser::Sidecar);
+    }
+    let asterisk = Tree::load(files, "asterisk.conf", OnUnresolved::Ignore)?;
+    Ok(run_user::run_user(&asterisk))
+}
+
+/// The secret of the AMI user that every snapshot below `out_dir` has; generated at the first call.
+pub fn ami_secret(out_dir: &std::path::Path) -> Result<String, ConfigError> {
+    secret::load_or_generate(out_dir)
+}
+
+#[cfg(test)]
+mod tests;
