@@ -43,12 +43,7 @@ fn essence(line: &str) -> String {
 impl Acknowledged {
     /// Other lines than those of problems match nothing, and so may be comments.
     pub fn parse(text: &str) -> Self {
-        Self(
-            text.trim_start_matches('\u{feff}')
-                .lines()
-                .map(essence)
-                .collect(),
-        )
+        Self(text.lines().map(essence).collect())
     }
 
     /// A message that names anything more is a new warning.
@@ -65,7 +60,7 @@ mod tests {
 
     #[test]
     fn a_warning_stays_acknowledged_on_another_node_and_line_but_not_with_another_cause() {
-        let file = "\u{feff}  AsteriskIncomplete: Asterisk on a: extensions.conf:7: there is no sound x\r\n# since May\r\nNoActive: no node is active";
+        let file = "  AsteriskIncomplete: Asterisk on a: extensions.conf:7: there is no sound x\r\n# since May\r\nNoActive: no node is active";
         let covers = |reason: &str, message: &str| {
             let (reason, message) = (crate::Reason::named(reason), message.into());
             Acknowledged::parse(file).covers(&Problem { reason, message })

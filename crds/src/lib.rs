@@ -34,6 +34,7 @@ pub mod acknowledged;
 pub mod address_commands;
 pub mod asterisk;
 pub mod asterisk_exit;
+pub mod backoff;
 pub mod backups;
 pub mod calls;
 pub mod cause;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::ops::Range;
 
+use ipnet::IpNet;
 use thiserror::Error;
 
 pub use crate::node_values_spec::{NodeValuesSpec, Values};
@@ -27,8 +28,8 @@ impl NodeValuesSpec {
     /// Whether it is for the node on `machine` that has these `addresses` of its own.
     fn matches(&self, machine: &str, addresses: &[IpAddr]) -> bool {
         let is_in = |subnet: &str| {
-            let subnet = Subnet::parse(subnet);
-            subnet.is_some_and(|subnet| addresses.iter().any(|address| subnet.contains(*address)))
+            let subnet = subnet.parse::<IpNet>();
+            subnet.is_ok_and(|subnet| addresses.iter().any(|address| subnet.contains(address)))
         };
         self.machine.as_deref().is_none_or(|name| name == machine)
             && self.subnet.as_deref().is_none_or(is_in)
@@ -50,31 +51,6 @@ pub fn of_node(file: &SidecarConfig, node: &str, machine: &str, pod_ip: Option<I
     values
 }
 
-#[derive(Clone, Copy)]
-struct Subnet {
-    address: IpAddr,
-    host_bits: u32,
-}
-
-impl Subnet {
-    fn parse(text: &str) -> Option<Self> {
-        let (address, prefix) = text.split_once('/')?;
-        let address: IpAddr = address.parse().ok()?;
-        let bits: u32 = if address.is_ipv4() { 32 } else { 128 };
-        let host_bits = bits.checked_sub(prefix.parse().ok()?)?;
-        Some(Self { address, host_bits })
-    }
-
-    fn contains(self, address: IpAddr) -> bool {
-        let difference = match (self.address, address) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => u128::from(own.to_bits() ^ other.to_bits()),
-            (IpAddr::V6(own), IpAddr::V6(other)) => own.to_bits() ^ other.to_bits(),
-            _ => return false,
-        };
-        difference.checked_shr(self.host_bits).unwrap_or(0) == 0
-    }
-}
-
 /// What is wrong with `entries`, each with its path from `nodeValues` on, and the fix.
 pub fn problems(entries: &[NodeValuesSpec]) -> Vec<String> {
     let mut problems = Vec::new();
@@ -85,7 +61,7 @@ pub fn problems(entries: &[NodeValuesSpec]) -> Vec<String> {
     }
     for (at, entry) in entries.iter().enumerate() {
         let subnet = entry.subnet.as_deref();
-        if let Some(subnet) = subnet.filter(|subnet| Subnet::parse(subnet).is_none()) {
+        if let Some(subnet) = subnet.filter(|subnet| subnet.parse::<IpNet>().is_err()) {
             problems.push(format!(
                 "nodeValues[{at}].subnet: {subnet:?} is no network with the length of its prefix: write it as 10.0.2.0/24 or 2001:db8::/64"
             ));

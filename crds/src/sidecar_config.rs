@@ -100,6 +100,14 @@ pub struct SidecarConfig {
 }
 
 impl SidecarConfig {
+    /// Each error names a line, and what to change there.
+    pub fn parse(text: &str) -> Result<Self, Vec<String>> {
+        serde_yaml::from_str(text).map_err(|error| match crate::yaml_mistakes::find(text) {
+            found if found.is_empty() => vec![error.to_string()],
+            found => found,
+        })
+    }
+
     /// The file's settings that may change while the sidecar runs.
     pub fn live_settings(&self) -> LiveSettings {
         LiveSettings {

@@ -135,7 +135,7 @@ fn optional(config: &SidecarConfig) -> Vec<(PathBuf, Kind)> {
         (doors.tls.as_ref().map(|tls| &tls.key), Kind::TlsKey),
     ]);
     let users = users.filter(|path| path.is_file());
-    let text = users.and_then(|path| fs::read_to_string(path).ok());
+    let text = users.and_then(|path| pbx_support::text::read(path).ok());
     let of_users = ami_secret_files(&text.unwrap_or_default());
     found.extend(of_users.into_iter().map(|path| (path, Kind::AmiSecret)));
     found
@@ -148,8 +148,7 @@ fn present(named: [(Option<&PathBuf>, Kind); 4]) -> Vec<(PathBuf, Kind)> {
 
 /// The sidecar reports a file that is wrong.
 fn ami_secret_files(users: &str) -> Vec<PathBuf> {
-    let users: Vec<serde_yaml::Value> =
-        serde_yaml::from_str(users.trim_start_matches('\u{feff}')).unwrap_or_default();
+    let users: Vec<serde_yaml::Value> = serde_yaml::from_str(users).unwrap_or_default();
     let files = users.iter().filter_map(|user| user["secretFile"].as_str());
     files.map(PathBuf::from).collect()
 }
@@ -179,11 +178,11 @@ fn recognise(path: &Path) -> Option<Kind> {
 /// One for `restore --identity` has any name, and is not in the sidecar's file.
 fn is_identity(path: &Path) -> bool {
     let has_key = |text: String| {
-        let mut lines = text.trim_start_matches('\u{feff}').lines();
+        let mut lines = text.lines();
         lines.any(|line| line.trim_start().starts_with(AGE_IDENTITY))
     };
     fs::metadata(path).is_ok_and(|it| it.len() <= MAX_IDENTITY_BYTES)
-        && fs::read_to_string(path).is_ok_and(has_key)
+        && pbx_support::text::read(path).is_ok_and(has_key)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kube::client::ClientBuilder;
 use kube::runtime::utils::Backoff;
 use kube::{Client, Config};
+use pbx_crds::backoff;
 use tower::timeout::TimeoutLayer;
 
 /// Timeout for the headers of every response. A watch sends its headers at once, too.
@@ -57,15 +58,11 @@ pub fn jittered(delay: Duration) -> Duration {
 /// Backoff of a failed watch: doubles up to about three seconds. kube's default goes up to thirty, during which the status would miss a failover although
 /// the API server is back. A handful of watches is no burden on the API server.
 #[derive(Clone, Debug)]
-pub struct WatchRetry {
-    next: Duration,
-}
+pub struct WatchRetry(backoff::Backoff);
 
 impl Default for WatchRetry {
     fn default() -> Self {
-        Self {
-            next: MIN_RETRY_DELAY,
-        }
+        Self(backoff::Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY))
     }
 }
 
@@ -73,9 +70,7 @@ impl Iterator for WatchRetry {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let delay = self.next;
-        self.next = (delay * 2).min(MAX_RETRY_DELAY);
-        Some(jittered(delay))
+        Some(jittered(self.0.pause()))
     }
 }
 

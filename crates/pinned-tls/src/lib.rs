@@ -1,11 +1,11 @@
 //! TLS 1.3 with raw public keys (RFC 7250) at both ends. Each process makes a [`Key`] when it starts, and keeps it in memory. The other end learns its
 //! fingerprint through the API server, so there is no authority, no name and no expiry.
 
-use std::fmt::Write as _;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
@@ -107,11 +107,7 @@ pub fn is_other_key(error: &io::Error) -> bool {
 }
 
 fn fingerprint(key: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in digest(&SHA256, key).as_ref() {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    HEXLOWER.encode(digest(&SHA256, key).as_ref())
 }
 
 #[derive(Debug)]

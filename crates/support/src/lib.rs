@@ -1,6 +1,6 @@
 //! What several of the sidecar's libraries need: clocks and timers ([`clock`]), the node's [`role`], timeouts that wait out a [`suspension`], helpers for [`metrics`], the log format ([`mod@log`]),
 //! running users' commands ([`command`]), reloading a [`certificate`], files that Asterisk can change ([`fs`]), inotify ([`folder_watch`], [`poll_gate`]), the [`priority`] of
-//! threads, the end at a [`mod@panic`], a [`task_queue`], the [`tcp_table`], and reading [`watch`] channels.
+//! threads, the end at a [`mod@panic`], a [`task_queue`], the [`tcp_table`], a person's [`text`], and reading [`watch`] channels.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -19,4 +19,5 @@ pub mod role;
 pub mod suspension;
 pub mod task_queue;
 pub mod tcp_table;
+pub mod text;
 pub mod watch;

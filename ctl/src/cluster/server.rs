@@ -9,7 +9,6 @@ use std::process::Command;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use pbx_api::token::{LOCAL_TOKEN_FILE, read_token};
 use pbx_crds::sidecar_config::SidecarConfig;
-use pbx_crds::yaml_mistakes;
 
 use crate::options::Options;
 use crate::sidecar::{Refusal, Sidecar};
@@ -33,7 +32,7 @@ impl Server {
             .clone()
             .unwrap_or_else(|| DEFAULT_FILE.into());
         let shown = path.display();
-        let text = match fs::read_to_string(&path) {
+        let text = match pbx_support::text::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 bail!(
                     "there is no {shown}: set this server up with pbxctl init, or name the file with --config; for Kubernetes use kubectl pbx"
@@ -44,12 +43,8 @@ impl Server {
             }
             text => text.with_context(|| format!("cannot read {shown}: run this as root"))?,
         };
-        let text = text.trim_start_matches('\u{feff}');
-        let config: SidecarConfig = serde_yaml::from_str(text)
-            .map_err(|error| match yaml_mistakes::find(text) {
-                found if found.is_empty() => error.into(),
-                found => anyhow!(found.join("; ")),
-            })
+        let config = SidecarConfig::parse(&text)
+            .map_err(|found| anyhow!(found.join("; ")))
             .with_context(|| format!("{shown} is wrong (pbx-sidecar check says what to change)"))?;
         let node = config
             .node

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::Api;
@@ -187,11 +188,7 @@ fn content_hash(entries: &BTreeMap<&str, &[u8]>) -> String {
 
 /// The first 16 bytes in hex: enough against accidental collisions, short enough to read.
 pub fn short_hex(bytes: &[u8]) -> String {
-    bytes.iter().take(16).fold(String::new(), |mut text, byte| {
-        use std::fmt::Write as _;
-        write!(text, "{byte:02x}").expect("a String takes all that is written");
-        text
-    })
+    HEXLOWER.encode(&bytes[..bytes.len().min(16)])
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use kube::runtime::controller::Action;
 use kube::{Resource, ResourceExt};
 use pbx_crds::PbxCluster;
 use pbx_crds::Reason;
+use pbx_crds::backoff::Backoff;
 use pbx_crds::error_chain::chain;
 
 use self::context::Context;
@@ -147,10 +148,7 @@ pub fn on_error(cluster: Arc<PbxCluster>, error: &ReconcileError, context: Arc<C
 const OWNERSHIP_RETRY: Duration = Duration::from_secs(15);
 
 fn backoff(failures: u32) -> Duration {
-    const MAX_BACKOFF: Duration = Duration::from_mins(1);
-    Duration::from_secs(1)
-        .saturating_mul(1 << failures.saturating_sub(1).min(6))
-        .min(MAX_BACKOFF)
+    Backoff::new(Duration::from_secs(1), Duration::from_mins(1)).after(failures.saturating_sub(1))
 }
 
 #[cfg(test)]

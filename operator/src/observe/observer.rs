@@ -12,6 +12,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
+use pbx_crds::backoff::Backoff;
 use pbx_crds::error_chain::chain;
 use pbx_crds::{PbxCluster, PbxClusterStatus, names};
 use serde::de::DeserializeOwned;
@@ -72,7 +73,7 @@ pub struct Observer {
     permit: PermitRequest,
     /// Pods that were deleted here and may still be in the cache.
     deleted: HashSet<String>,
-    retry: Duration,
+    retry: Backoff,
     /// Since when the stored status has been out of date.
     differs_since: Option<Instant>,
 }
@@ -121,7 +122,7 @@ impl Observer {
             role_events: RoleEvents::default(),
             paths: BlockedPathDetector::default(),
             deleted: HashSet::new(),
-            retry: MIN_RETRY_DELAY,
+            retry: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
             differs_since: None,
         }
     }
@@ -264,7 +265,7 @@ impl Observer {
             .chain(self.role_events.next_change())
             .chain(self.redundancy.next_change(&status));
         let change = change.min().map(|at| from_now(at, now));
-        let retry = retry.then(|| Instant::now() + jittered(self.retry));
+        let retry = retry.then(|| Instant::now() + jittered(self.retry.peek()));
         [
             change,
             retry,
@@ -424,10 +425,10 @@ impl Observer {
         }
         if let Err(error) = self.writer.write_status(cluster, status).await {
             tracing::warn!(cluster = %self.key.name, namespace = %self.key.namespace, reason = error.reason(), error = %chain(&error), "status not written");
-            self.retry = (self.retry * 2).min(MAX_RETRY_DELAY);
+            self.retry.pause();
             return true;
         }
-        self.retry = MIN_RETRY_DELAY;
+        self.retry.reset();
         self.differs_since = None;
         for record in cluster_events::new_changes(&observed.status, status) {
             self.context.metrics.count_role_change(&self.key, &record);

@@ -6,6 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use pbx_crds::backoff::Backoff;
 use pbx_crds::error_chain::chain;
 use pbx_crds::names;
 use pbx_crds::report::Report;
@@ -105,7 +106,7 @@ pub async fn follow(
     mut keys: Keys,
     events: mpsc::Sender<(String, StreamEvent)>,
 ) {
-    let mut backoff = FIRST_BACKOFF;
+    let mut backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF);
     let mut broken_at: Option<Instant> = None;
     loop {
         let mut has_reported = false;
@@ -122,7 +123,7 @@ pub async fn follow(
         }
         tracing::debug!(%address, error = %chain(&error), "report stream lost");
         if has_reported {
-            backoff = FIRST_BACKOFF;
+            backoff.reset();
             broken_at = Some(Instant::now());
         }
         let Some(since) = broken_at else {
@@ -130,10 +131,9 @@ pub async fn follow(
                 return;
             }
             tokio::select! {
-                () = sleep(jittered(backoff)) => {}
+                () = sleep(jittered(backoff.pause())) => {}
                 Ok(()) = keys.pinned.changed() => {}
             }
-            backoff = (backoff * 2).min(MAX_BACKOFF);
             continue;
         };
         if since.elapsed() < RESTART_GRACE {

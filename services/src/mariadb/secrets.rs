@@ -35,7 +35,7 @@ impl Secrets {
     }
 
     pub fn parse(text: &str) -> Option<Self> {
-        let lines = text.trim_start_matches('\u{feff}').lines();
+        let lines = text.lines();
         let fields: BTreeMap<_, _> = lines.filter_map(|it| it.trim().split_once('=')).collect();
         let field = |name| fields.get(name).copied();
         field("format").filter(|it| *it == "1")?;
@@ -71,7 +71,10 @@ mod tests {
             "\u{feff}{}",
             OF_RELEASE_0_3.trim_end().replace('\n', "\r\n")
         );
-        assert_eq!(Secrets::parse(&from_windows), Some(secrets));
+        assert_eq!(
+            Secrets::parse(&pbx_support::text::decode(from_windows.as_bytes()).unwrap()),
+            Some(secrets)
+        );
     }
 
     #[test]

@@ -108,10 +108,9 @@ fn new_certificate(key: &[u8], servers: &[IpAddr]) -> Result<Vec<u8>> {
 
 pub fn join(address: IpAddr) -> Result<()> {
     let mut own = check_server()?;
-    let mut text = String::new();
-    let _ = io::stdin()
-        .take(MAX_SECRETS_BYTES)
-        .read_to_string(&mut text);
+    let mut bytes = Vec::new();
+    let _ = io::stdin().take(MAX_SECRETS_BYTES).read_to_end(&mut bytes);
+    let text = pbx_support::text::decode(&bytes).unwrap_or_default();
     let public_key = |arguments: &[&str], pem: &[u8]| {
         output_of(command("openssl").args(arguments).stdin(input(pem).ok()?)).ok()
     };

@@ -21,6 +21,7 @@ use pbx_backup::{
     Unattended, Written,
 };
 use pbx_crds::Reason;
+use pbx_crds::backoff::Backoff;
 use pbx_crds::backups::{BackupsSpec, BackupsStatus};
 use pbx_crds::copies::CopyStatus;
 use pbx_crds::error_chain::chain;
@@ -203,7 +204,7 @@ impl<'a> Scheduler<'a> {
     }
 
     async fn work(&self, requests: &mut mpsc::Receiver<Request>) {
-        let mut pause = RETRY.0;
+        let mut pause = Backoff::new(RETRY.0, RETRY.1);
         sleep(PROMOTION_DELAY).await;
         let mut request = requests.try_recv().ok();
         loop {
@@ -212,15 +213,15 @@ impl<'a> Scheduler<'a> {
             let (mut wait, mut retry_at) = (LISTING_INTERVAL, None);
             match self.round(request).await {
                 Ok(at) => {
-                    (pause, retry_at) = (RETRY.0, at);
+                    pause.reset();
+                    retry_at = at;
                     self.known.send_modify(|it| it.failure = None);
                 }
                 Err(RoundError::Transient) => wait = RETRY.0,
                 Err(RoundError::Failed(why)) => {
                     tracing::warn!(why, "a backup has failed");
                     self.known.send_modify(|it| it.failure = Some(why));
-                    wait = pause;
-                    pause = (pause * 2).min(RETRY.1);
+                    wait = pause.pause();
                 }
             }
             request = tokio::select! {

@@ -13,6 +13,7 @@ use pbx_backup::store::listing::{Choice, Listing};
 use pbx_backup::store::series::{Archive, Condition, Series};
 use pbx_backup::{Part, RestoreReport};
 use pbx_crds::Reason;
+use pbx_crds::backoff::Backoff;
 use pbx_crds::backups::{BackupsSpec, BackupsStatus, StartFromSpec};
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::VOTER;
@@ -175,7 +176,7 @@ async fn restore(
         }
         sleep(POLL_INTERVAL).await;
     }
-    let mut pause = RETRY.0;
+    let mut pause = Backoff::new(RETRY.0, RETRY.1);
     loop {
         let why = match attempt(inputs, threads, spec, from).await {
             Ok(warning) => return warning,
@@ -186,8 +187,7 @@ async fn restore(
             "does not serve before it has restored a backup: {why}. To take another, name it in backups.startFrom.archive; to start empty, remove backups.startFrom"
         );
         report(inputs, Reason::AwaitingBackup, &message);
-        sleep(pause).await;
-        pause = (pause * 2).min(RETRY.1);
+        sleep(pause.pause()).await;
     }
 }
 

@@ -48,14 +48,7 @@ pub enum ConfigError {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// It is no YAML, or a field is unknown or of the wrong type.
-    #[error("{path}: {source}")]
-    Parse {
-        path: PathBuf,
-        /// Where and why.
-        source: serde_yaml::Error,
-    },
-    /// Values that do not go together.
+    /// It is no YAML, a field is unknown or of the wrong type, or values do not go together.
     #[error("{path}: {} problem(s)\n{}", problems.len(), problems.join("\n"))]
     Invalid {
         path: PathBuf,
@@ -228,22 +221,15 @@ pub fn load_commands(
     })
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "Asterisk cannot change this path"
-)]
 fn read(path: &Path) -> Result<(String, SidecarConfig), ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+    let text = pbx_support::text::read(path).map_err(|source| ConfigError::Read {
         path: path.into(),
         source,
     })?;
-    let (path, parsed) = (path.into(), serde_yaml::from_str(&text));
-    let problems = yaml_mistakes::find(&text);
-    match parsed {
-        Err(_) if !problems.is_empty() => Err(ConfigError::Invalid { path, problems }),
-        Err(source) => Err(ConfigError::Parse { path, source }),
-        Ok(file) => Ok((text, file)),
-    }
+    let path = path.into();
+    let file =
+        SidecarConfig::parse(&text).map_err(|problems| ConfigError::Invalid { path, problems })?;
+    Ok((text, file))
 }
 
 /// Reads only what the runner of `services` needs.

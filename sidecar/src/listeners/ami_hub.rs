@@ -238,12 +238,8 @@ fn hub_user(user: ManagerUser) -> Option<UserConfig> {
 }
 
 /// Reads the users file and inlines the secret files that it names. Unreadable secrets are left for validation to report.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "Asterisk cannot change this path"
-)]
 fn users(path: &Path) -> anyhow::Result<Vec<UserConfig>> {
-    let text = std::fs::read_to_string(path)
+    let text = pbx_support::text::read(path)
         .with_context(|| format!("doors.ami.usersFile: cannot read {}", path.display()))?;
     let listed: Vec<UserConfig> = serde_yaml::from_str(&text)
         .with_context(|| format!("{}: write a list of users", path.display()))?;

@@ -7,6 +7,7 @@ use pbx_api::{OnDropped, View};
 use pbx_compat::heartbeat::frame::MAX_BODY_BYTES;
 use pbx_compat::heartbeat::peers::PeerChannel;
 use pbx_compat::heartbeat::{ApiAuth, FromPeer, Rule, Settings, ToPeers};
+use pbx_crds::backoff::Backoff;
 use pbx_crds::sidecar_doors::HeartbeatDoor;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service, serve_each_peer};
@@ -73,11 +74,11 @@ pub async fn relay_messages(
 
 /// Sends the queued messages to the node in `seat`, reconnecting as needed.
 async fn send_to_peer(dialer: Dialer, seat: usize, mut pending: mpsc::Receiver<Vec<u8>>) {
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     while !pending.is_closed() {
         match dialer.open(seat, Service::Heartbeat).await {
             Ok(stream) => {
-                backoff = MIN_BACKOFF;
+                backoff.reset();
                 if let Err(error) = send_on_stream(stream, &mut pending).await {
                     tracing::debug!(seat, reason = error.reason(), "a stream to a peer ended");
                 }
@@ -86,8 +87,7 @@ async fn send_to_peer(dialer: Dialer, seat: usize, mut pending: mpsc::Receiver<V
                 tracing::debug!(seat, reason = error.reason(), "cannot connect to a peer");
             }
         }
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        sleep(backoff.pause()).await;
     }
 }
 

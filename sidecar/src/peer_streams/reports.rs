@@ -7,6 +7,7 @@ use std::time::Duration;
 use pbx_asterisk::local_files::sounds::SoundCounts;
 use pbx_core::{MAX_NODES, Seat};
 use pbx_crds::Reason;
+use pbx_crds::backoff::Backoff;
 use pbx_crds::copies::CopyStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Report, VOTER};
@@ -57,11 +58,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Sends this node's report to the node in `seat` for as long as the sidecar runs.
 pub async fn send_reports(dialer: Dialer, seat: usize, report: watch::Receiver<Arc<Report>>) {
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     loop {
         match dialer.open(seat, Service::Report).await {
             Ok(stream) => {
-                backoff = MIN_BACKOFF;
+                backoff.reset();
                 if let Err(error) = send_on_stream(stream, report.clone()).await {
                     tracing::debug!(seat, reason = error.reason(), "a stream to a peer ended");
                 }
@@ -70,8 +71,7 @@ pub async fn send_reports(dialer: Dialer, seat: usize, report: watch::Receiver<A
                 tracing::debug!(seat, reason = error.reason(), "cannot connect to a peer");
             }
         }
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(backoff.pause()).await;
     }
 }
 

@@ -4,8 +4,9 @@
 //! still compile. The samples are in `samples/<version>/` beside the module that owns the format. They are never edited: a release that extends a
 //! format adds a folder. In a JSON sample no field has its default value, or a renamed field with `#[serde(default)]` would pass.
 
-use std::fmt::{Debug, Write as _};
+use std::fmt::Debug;
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
@@ -55,7 +56,7 @@ pub fn assert_encodes<T: Debug>(sample: &str, values: &[T], encode: impl FnMut(&
         sample.lines().next().unwrap_or_default(),
         actual
             .iter()
-            .map(|bytes| hex(bytes))
+            .map(|bytes| HEXLOWER.encode(bytes))
             .collect::<Vec<_>>()
             .join("\n"),
     );
@@ -64,12 +65,8 @@ pub fn assert_encodes<T: Debug>(sample: &str, values: &[T], encode: impl FnMut(&
 /// The messages of a binary sample: one a line, in hexadecimal. Lines that begin with `#` are comments.
 pub fn hex_lines(sample: &str) -> Vec<Vec<u8>> {
     let parse = |line: &str| {
-        let bytes = (0..line.len())
-            .step_by(2)
-            .map(|at| u8::from_str_radix(&line[at..at + 2], 16));
-        bytes
-            .collect::<Result<_, _>>()
-            .expect("a binary sample is hexadecimal")
+        let bytes = HEXLOWER_PERMISSIVE.decode(line.as_bytes());
+        bytes.expect("a binary sample is hexadecimal")
     };
     lines(sample).map(parse).collect()
 }
@@ -140,13 +137,6 @@ fn is_subset(sample: &Value, actual: &Value) -> bool {
         }
         _ => sample == actual,
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 #[cfg(test)]

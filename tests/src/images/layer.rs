@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
 use super::{FileContent, ImageSpec};
@@ -278,9 +279,5 @@ fn sorted_names(folder: &Path) -> Result<Vec<String>> {
 }
 
 fn spell(hash: &[u8]) -> String {
-    use std::fmt::Write as _;
-    hash.iter().fold("sha256:".to_owned(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a string cannot fail");
-        text
-    })
+    format!("sha256:{}", HEXLOWER.encode(hash))
 }

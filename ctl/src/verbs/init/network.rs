@@ -1,11 +1,12 @@
 //! This server's interfaces, and where a floating address belongs among them.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, TcpStream, UdpSocket};
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use ipnet::{IpNet, Ipv4Net, ip_mask_to_prefix};
 use nix::sys::socket::SockaddrStorage;
 use pbx_crds::names::HEARTBEAT_PORT;
 use serde::{Deserialize, Serialize};
@@ -21,14 +22,14 @@ const DISCARD_PORT: u16 = 9;
 pub struct Interface {
     pub name: String,
     pub ip: IpAddr,
-    pub prefix: u32,
+    pub prefix: u8,
 }
 
 /// A floating address, as the user wrote it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Vip {
     pub ip: IpAddr,
-    pub prefix: Option<u32>,
+    pub prefix: Option<u8>,
 }
 
 /// All addresses that another machine can use.
@@ -43,7 +44,7 @@ pub fn interfaces() -> Result<Vec<Interface>> {
             // An alias such as eth0:1 is no link.
             name: one.interface_name.split(':').next()?.to_owned(),
             ip: ip_of(one.address).filter(|ip| is_host(*ip))?,
-            prefix: bits(ip_of(one.netmask)?).0.count_ones(),
+            prefix: ip_mask_to_prefix(ip_of(one.netmask)?).ok()?,
         })
     });
     Ok(found.collect())
@@ -66,18 +67,9 @@ fn is_host(ip: IpAddr) -> bool {
     !(ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() || is_link_local)
 }
 
-/// The address as a number, and its length.
-fn bits(ip: IpAddr) -> (u128, u32) {
-    match ip {
-        IpAddr::V4(v4) => (v4.to_bits().into(), Ipv4Addr::BITS),
-        IpAddr::V6(v6) => (v6.to_bits(), Ipv6Addr::BITS),
-    }
-}
-
 impl Interface {
     pub fn is_in_network(&self, ip: IpAddr) -> bool {
-        let ((own, length), (other, other_length)) = (bits(self.ip), bits(ip));
-        length == other_length && (own ^ other).unbounded_shr(length - self.prefix) == 0
+        IpNet::new(self.ip, self.prefix).is_ok_and(|network| network.contains(&ip))
     }
 
     /// For messages.
@@ -96,7 +88,7 @@ impl FromStr for Vip {
             return Ok(Self { ip, prefix: None });
         };
         let ip = parse_host(address)?;
-        let length = bits(ip).1;
+        let length = IpNet::from(ip).max_prefix_len();
         let prefix = prefix.parse().ok();
         ensure!(
             prefix.is_some_and(|prefix| (1..=length).contains(&prefix)),
@@ -108,7 +100,7 @@ impl FromStr for Vip {
 
 impl Vip {
     /// Its interface and prefix length: those of its network. Of several interfaces in that network, the one with `own` wins.
-    pub fn place<'a>(&self, own: IpAddr, interfaces: &'a [Interface]) -> Result<(&'a str, u32)> {
+    pub fn place<'a>(&self, own: IpAddr, interfaces: &'a [Interface]) -> Result<(&'a str, u8)> {
         let ip = self.ip;
         ensure!(
             interfaces.iter().all(|interface| interface.ip != ip),
@@ -124,9 +116,9 @@ impl Vip {
         })?;
         let prefix = self.prefix.unwrap_or(interface.prefix);
         if let (IpAddr::V4(v4), ..=30) = (ip, prefix) {
-            let hosts = u32::MAX >> prefix;
+            let network = Ipv4Net::new(v4, prefix)?;
             ensure!(
-                ![0, hosts].contains(&(v4.to_bits() & hosts)),
+                ![network.network(), network.broadcast()].contains(&v4),
                 "{ip} is the first or last address of its network, which no host can have: choose another"
             );
         }

@@ -97,8 +97,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     check_kind(&cluster, &plan, &server.node, node)?;
     super::check_current_folder(&plan, &asterisk)?;
     let [key, token] = secrets_of(config)?;
-    let text =
-        fs::read_to_string(DEFAULT_FILE).with_context(|| format!("cannot read {DEFAULT_FILE}"))?;
+    let text = pbx_support::text::read(DEFAULT_FILE)
+        .with_context(|| format!("cannot read {DEFAULT_FILE}"))?;
     let mut settings = Settings {
         sidecar_file: file_for(&text, &server.node, node)?,
         entries: Vec::new(),
@@ -230,7 +230,6 @@ fn secrets_of(config: &SidecarConfig) -> Result<[String; 2]> {
 
 /// The sidecar's file of the server `own`, made into that of `node`.
 fn file_for(text: &str, own: &str, node: &Node) -> Result<String> {
-    let text = text.trim_start_matches('\u{feff}');
     let config: SidecarConfig = serde_yaml::from_str(text)?;
     let mut file: serde_yaml::Mapping = serde_yaml::from_str(text)?;
     let of = |name: &str| {

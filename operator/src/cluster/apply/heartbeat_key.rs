@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use data_encoding::HEXLOWER;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::rbac::v1::{RoleBinding, RoleRef, Subject};
@@ -92,7 +93,7 @@ impl Objects<'_> {
 
     fn key_secret(&self) -> Result<Secret, ApplyError> {
         // Text, for a header of HTTP; and a draw of its own, since clients get to know it.
-        let token = random()?.map(|byte| format!("{byte:02x}")).concat();
+        let token = HEXLOWER.encode(&random()?);
         let entries = [
             ("key".to_owned(), ByteString(random()?.to_vec())),
             (

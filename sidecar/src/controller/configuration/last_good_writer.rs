@@ -9,6 +9,7 @@ use pbx_asterisk::BuiltConfig;
 use pbx_asterisk_config::{Snapshot, compress, pack};
 use pbx_core::BootTime;
 use pbx_crds::Reason;
+use pbx_crds::backoff::Backoff;
 use pbx_crds::error_chain::chain;
 use pbx_crds::last_good::LIMIT_BYTES;
 use pbx_crds::report::Problem;
@@ -44,7 +45,7 @@ pub enum SaveOutcome {
 #[derive(Debug, Default)]
 pub(crate) struct LastGoodWriter {
     /// The hash to save, the time of the next attempt, and the retry delay.
-    due: Option<(String, BootTime, Duration)>,
+    due: Option<(String, BootTime, Backoff)>,
     is_writing: bool,
     /// The hash that needs no further attempt: it is saved, or too large.
     settled: Option<String>,
@@ -71,7 +72,11 @@ impl LastGoodWriter {
                 is_due
             }
             _ => {
-                self.due = Some((hash.to_owned(), now.after(MIN_SERVING_TIME), RETRY));
+                self.due = Some((
+                    hash.to_owned(),
+                    now.after(MIN_SERVING_TIME),
+                    Backoff::new(RETRY, MAX_RETRY),
+                ));
                 false
             }
         }
@@ -82,8 +87,7 @@ impl LastGoodWriter {
         match outcome {
             SaveOutcome::Failed => {
                 if let Some((_, at, backoff)) = &mut self.due {
-                    *at = now.after(*backoff);
-                    *backoff = (*backoff * 2).min(MAX_RETRY);
+                    *at = now.after(backoff.pause());
                 }
             }
             SaveOutcome::Saved | SaveOutcome::TooLarge(_) => {

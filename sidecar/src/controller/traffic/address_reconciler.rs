@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 use pbx_crds::Reason;
+use pbx_crds::backoff::Backoff;
 use pbx_crds::report::Problem;
 
 use crate::address_commands::{Answer, Verb};
@@ -270,8 +271,7 @@ impl AddressReconciler {
 
 /// `first` after one attempt, and twice as long after each further one.
 fn backoff(first: Duration, attempts: u32, longest: Duration) -> Duration {
-    let factor = 2_u32.saturating_pow(attempts.saturating_sub(1));
-    first.saturating_mul(factor).min(longest)
+    Backoff::new(first, longest).after(attempts.saturating_sub(1))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 use std::io::{self, Cursor};
 
+use percent_encoding::{AsciiSet, percent_encode};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader};
 
 /// A connection keeps this buffer. Larger reads pass it.
@@ -26,13 +27,12 @@ pub(super) async fn escape_first<S: AsyncRead + AsyncWrite>(
 }
 
 fn escape(line: &[u8]) -> Vec<u8> {
-    let mut escaped = Vec::with_capacity(line.len());
-    for byte in line {
-        if b"\"#<>`".contains(byte) || !byte.is_ascii() {
-            escaped.extend(format!("%{byte:02X}").bytes());
-        } else {
-            escaped.push(*byte);
-        }
-    }
-    escaped
+    // Bytes outside ASCII are always escaped.
+    const REFUSED: &AsciiSet = &AsciiSet::EMPTY
+        .add(b'"')
+        .add(b'#')
+        .add(b'<')
+        .add(b'>')
+        .add(b'`');
+    percent_encode(line, REFUSED).to_string().into_bytes()
 }

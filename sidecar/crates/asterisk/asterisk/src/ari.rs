@@ -1,7 +1,6 @@
 //! A minimal client of ARI, Asterisk's REST interface, that adds a phone's registration to a running Asterisk. A contact written with `DBPut`
 //! instead can be called, but has no device state. It also sets the device states of ARI applications, which AMI cannot, and carries the ARI hub's own requests.
 
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use pbx_asterisk_config::{AMI_USER, AriEndpoint};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -131,7 +131,7 @@ impl Ari {
         id: &str,
         body: String,
     ) -> Result<(StatusCode, Bytes), AriError> {
-        let target = format!("{resource}/{}", percent_encode(id));
+        let target = format!("{resource}/{}", path_segment(id));
         self.request(method, &target, body).await
     }
 
@@ -196,24 +196,18 @@ async fn connect(address: SocketAddr) -> Result<SendRequest<Body>, AriError> {
     Ok(sender)
 }
 
-/// Every byte but letters, digits and `-._~` as `%XX`.
-fn percent_encode(id: &str) -> String {
-    let mut text = String::with_capacity(id.len() + 8);
-    for byte in pbx_syntax::raw_text::encode(id).iter() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                text.push(char::from(*byte));
-            }
-            _ => {
-                let _ = write!(text, "%{byte:02X}");
-            }
-        }
-    }
-    text
-}
-
 fn truncated_text(answer: &[u8]) -> String {
     String::from_utf8_lossy(answer).chars().take(200).collect()
+}
+
+/// Escapes all but the unreserved characters of RFC 3986.
+fn path_segment(id: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    percent_encode(&pbx_syntax::raw_text::encode(id), ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -227,7 +221,7 @@ mod tests {
 
     #[test]
     fn a_name_is_one_segment_of_the_path() {
-        assert_eq!(percent_encode("desk 1/a;@5d"), "desk%201%2Fa%3B%405d");
+        assert_eq!(path_segment("desk 1/a;@5d"), "desk%201%2Fa%3B%405d");
     }
 
     /// Puts a contact to a server that forbids the first `refusals` requests.

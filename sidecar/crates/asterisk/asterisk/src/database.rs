@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pbx_asterisk_config::database_failures::{CACHED_FAILURE, failures_in, is_failure};
 use pbx_asterisk_config::{ChangedFiles, Connection, Query};
+use pbx_crds::backoff::Backoff;
 use pbx_crds::error_chain::chain;
 use pbx_support::{fs, tcp_table};
 use tokio::net::TcpStream;
@@ -301,7 +302,11 @@ impl BuiltConfig {
         is_wanted: fn(&Connection) -> bool,
         reload: impl AsyncFn(&Ami) -> Result<(), AmiError>,
     ) {
-        let (log, mut pause, mut attempts) = (self.snapshot.log_channel(), MIN_RELOAD_PAUSE, 0);
+        let (log, mut pause, mut attempts) = (
+            self.snapshot.log_channel(),
+            Backoff::new(MIN_RELOAD_PAUSE, MAX_RELOAD_PAUSE),
+            0,
+        );
         let databases = &self.snapshot.databases;
         loop {
             self.wait_for_databases(is_wanted).await;
@@ -332,15 +337,14 @@ impl BuiltConfig {
                     tracing::warn!(%error, "Asterisk has not read its database: trying again");
                 }
             }
-            sleep(pause).await;
-            pause = MAX_RELOAD_PAUSE.min(pause * 2);
+            sleep(pause.pause()).await;
         }
     }
 
     /// Deletes the shared contacts whose connections ended with the previous active. They would be dialled, and count towards `max_contacts`.
     /// `node` is this node's name, and `nodes` has those of all.
     pub async fn remove_dead_contacts(&self, node: &str, nodes: &[String]) {
-        let mut pause = MIN_RELOAD_PAUSE;
+        let mut pause = Backoff::new(MIN_RELOAD_PAUSE, MAX_RELOAD_PAUSE);
         while self.snapshot.databases.shared.has_contacts() {
             let Err(error) = self.try_remove_dead_contacts(node, nodes).await else {
                 return;
@@ -349,8 +353,7 @@ impl BuiltConfig {
                 error,
                 "contacts of dead connections are still in the database"
             );
-            sleep(pause).await;
-            pause = MAX_RELOAD_PAUSE.min(pause * 2);
+            sleep(pause.pause()).await;
         }
     }
 

@@ -14,6 +14,7 @@
 use std::time::Duration;
 
 use pbx_core::BootTime;
+use pbx_crds::backoff::Backoff;
 
 /// kube-proxy syncs at most once a second; a little more covers its work.
 pub const TRAFFIC_SETTLE_TIME: Duration = Duration::from_millis(1_300);
@@ -292,7 +293,7 @@ const RETRY: Duration = Duration::from_millis(250);
 fn restart_delay(quick_exits: u32) -> Duration {
     match quick_exits {
         0 => Duration::ZERO,
-        more => MAX_RESTART_DELAY.min(Duration::from_millis(500) * (1 << (more - 1).min(6))),
+        more => Backoff::new(Duration::from_millis(500), MAX_RESTART_DELAY).after(more - 1),
     }
 }
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use pbx_asterisk_config::UnresolvedHost;
+use pbx_crds::backoff::Backoff;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +17,7 @@ const MAX_PAUSE: Duration = Duration::from_mins(5);
 
 /// Returns once Asterisk has all of these objects. Drop the future when that Asterisk ends.
 pub async fn restore(config: BuiltConfig, mut missing: Vec<UnresolvedHost>) {
-    let mut pause = LOOKUP_INTERVAL;
+    let mut pause = Backoff::new(LOOKUP_INTERVAL, MAX_PAUSE);
     loop {
         if let Ok(ami) = config.connect_without_events(AMI_TIMEOUT).await
             && let Ok(lines) = ami.command("pjsip show identifies").await
@@ -28,11 +29,10 @@ pub async fn restore(config: BuiltConfig, mut missing: Vec<UnresolvedHost>) {
         }
         // A reload that waits for a silent name server would hold up that of the trunks at a promotion.
         let deadline = Instant::now() + MAX_PAUSE;
-        sleep(pause).await;
+        sleep(pause.pause()).await;
         while Instant::now() < deadline && !resolves_any(&missing).await {
             sleep(LOOKUP_INTERVAL).await;
         }
-        pause = MAX_PAUSE.min(pause * 2);
         if let Err(error) = config.reload(&[MODULE]).await {
             tracing::warn!(%error, "cannot reload the identify objects: retrying");
         }

@@ -12,11 +12,12 @@ use super::overrides::{self, SELF_DOMAIN, SELF_ENDPOINT, self_endpoint};
 use super::parser;
 use super::queue_log::QUEUE_LOG;
 use super::shared_tables::SharedTables;
-use super::snapshot::hex;
 use super::sorcery::{SORCERY, Stores, realtime_family};
 use super::sources::{Files, Sources};
 use super::tree::{OnUnresolved, Section, Tree};
 use super::trunks::is_variable;
+
+use data_encoding::HEXLOWER;
 
 /// How the names of the sidecar's families begin. All its lines follow the first of them.
 const OWN_FAMILY: &str = "pbx-ha-";
@@ -429,7 +430,7 @@ fn own_family(kind: &str, name: &str) -> String {
     let name = if is_plain {
         name.to_owned()
     } else {
-        hex(name.as_bytes())
+        HEXLOWER.encode(name.as_bytes())
     };
     format!("{OWN_FAMILY}{kind}-{name}")
 }

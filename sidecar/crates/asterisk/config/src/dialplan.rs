@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 use super::dialplan_effects::Effects;
 use super::error::ConfigError;
 use super::extconfig::RealtimeMappings;
 use super::parser::is_true;
-use super::snapshot::hex;
 use super::sources::{self, Files};
 use super::template;
 use super::tree::{OnUnresolved, Tree};
@@ -87,7 +87,7 @@ impl Dialplan {
         let effects = Effects::of(&sections);
         let names = sections.into_iter().map(|section| section.name);
         Ok(Self {
-            hash: hex(&hasher.finalize()[..6]).into(),
+            hash: HEXLOWER.encode(&hasher.finalize()[..6]).into(),
             has_new_matcher,
             mutes,
             effects,

@@ -10,6 +10,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
 use pbx_syntax::raw_text;
 use sha2::{Digest as _, Sha256};
 
@@ -34,7 +35,7 @@ const FILE: &str = "http.conf";
 /// The `prefix`, with its slash. It is a hash, since Asterisk's console shows it.
 pub fn prefix(secret: &str) -> String {
     let hash = Sha256::digest(format!("{PREFIX_START}{secret}"));
-    format!("{PREFIX_START}{}", super::snapshot::hex(&hash[..16]))
+    format!("{PREFIX_START}{}", HEXLOWER.encode(&hash[..16]))
 }
 
 /// The text of [`GENERAL_FILE`]. The page `/httpstatus` would show the prefix.

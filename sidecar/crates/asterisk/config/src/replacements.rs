@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use ipnet::IpNet;
 use pbx_crds::sidecar_config::SidecarConfig;
 
 /// An unspecified replacement stands for each server's own address.
@@ -11,7 +12,7 @@ pub struct Replacements {
     /// `None` for an address that has no replacement and cannot stay.
     pub(super) exact: BTreeMap<IpAddr, Option<IpAddr>>,
     /// The floating addresses on a link, with their prefix lengths.
-    pub(super) networks: Vec<(IpAddr, u32)>,
+    pub(super) networks: Vec<IpNet>,
 }
 
 impl Replacements {
@@ -23,14 +24,16 @@ impl Replacements {
         };
         let mut is_on_link = false;
         for vip in &network.vip {
-            let (ip, prefix) = vip.address.split_once('/').unwrap_or((&vip.address, ""));
-            let Ok(ip) = ip.parse() else { continue };
+            let (ip, _) = vip.address.split_once('/').unwrap_or((&vip.address, ""));
+            let Ok(ip) = ip.parse::<IpAddr>() else {
+                continue;
+            };
             found.exact.entry(unspecified(ip)).or_insert(Some(ip));
             if !vip.routed {
                 is_on_link = true;
                 found
                     .networks
-                    .push((ip, prefix.parse().unwrap_or(u32::MAX)));
+                    .push(vip.address.parse().unwrap_or_else(|_| ip.into()));
             }
         }
         for node in &file.nodes {
@@ -60,7 +63,7 @@ impl Replacements {
 
     /// Only an address that is bound must be a server's; one that is advertised may be a router's in the same network.
     pub(super) fn get(&self, old: IpAddr, is_bound: bool) -> Option<IpAddr> {
-        let is_floating = self.networks.iter().any(|(vip, _)| *vip == old);
+        let is_floating = self.networks.iter().any(|vip| vip.addr() == old);
         match self.exact.get(&old) {
             Some(new) => *new,
             None => self.in_network(old).filter(|_| is_bound && !is_floating),
@@ -72,14 +75,10 @@ impl Replacements {
     }
 
     fn in_network(&self, ip: IpAddr) -> Option<IpAddr> {
-        let common_bits = |vip: IpAddr| match (vip, ip) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
-            (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
-            _ => None,
-        };
-        let mut networks = self.networks.iter();
-        let found = networks.find(|(vip, prefix)| common_bits(*vip) >= Some(*prefix));
-        found.map(|(vip, _)| *vip)
+        self.networks
+            .iter()
+            .find(|vip| vip.contains(&ip))
+            .map(IpNet::addr)
     }
 }
 

@@ -7,11 +7,11 @@
 //! A listener is closed by leaving its file out, not by `noload`: its module then declines to load, whatever modules.conf says, and a file that is
 //! supplied later starts it by a reload.
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 use super::extconfig::RealtimeMappings;
 use super::parser::{self, Statement};
-use super::snapshot::hex;
 use super::sources::{Files, Sources};
 use super::tree::{OnUnresolved, Section, Tree};
 
@@ -211,7 +211,7 @@ fn fingerprint(text: &[u8], comment: &str) -> String {
     let text = String::from_utf8_lossy(text);
     let code = text.lines().filter_map(|line| line.split(comment).next());
     let code: String = code.flat_map(str::split_ascii_whitespace).collect();
-    hex(&Sha256::digest(code)[..8])
+    HEXLOWER.encode(&Sha256::digest(code)[..8])
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use pbx_support::fs::{self, OpenConfined as _};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
@@ -83,7 +84,7 @@ fn generate() -> Result<String, ConfigError> {
     SystemRandom::new()
         .fill(&mut bytes)
         .map_err(|_unspecified| ConfigError::GenerateSecret)?;
-    Ok(super::snapshot::hex(&bytes))
+    Ok(HEXLOWER.encode(&bytes))
 }
 
 fn write(path: &Path, line: &str) -> io::Result<()> {

@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use data_encoding::HEXLOWER;
 use memchr::memmem::Finder;
 use pbx_crds::Reason;
 use pbx_crds::acknowledged::{self, Acknowledged};
@@ -305,18 +306,10 @@ pub(super) fn write(
 }
 
 pub(super) fn acknowledged_in(files: &Files) -> Arc<Acknowledged> {
-    let text = files
-        .get(acknowledged::FILE)
-        .map(|it| String::from_utf8_lossy(it));
-    Arc::new(Acknowledged::parse(&text.unwrap_or_default()))
-}
-
-/// Lower-case hex digits.
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    let text = files.get(acknowledged::FILE).map_or(&[][..], |it| it);
+    // A comment in another encoding must not void the other lines.
+    let (text, _) = encoding_rs::UTF_8.decode_with_bom_removal(text);
+    Arc::new(Acknowledged::parse(&text))
 }
 
 /// Excludes `out_dir`, which appears in some files and may differ between nodes, so that equal inputs give equal hashes.
@@ -338,7 +331,7 @@ pub(super) fn hash_of(role_files: &RoleFiles, out_dir: &Path) -> String {
 
 /// A digest as the hash of a configuration.
 pub(super) fn short_hash(digest: &[u8]) -> String {
-    hex(digest)[..HASH_DIGITS].to_owned()
+    HEXLOWER.encode(digest)[..HASH_DIGITS].to_owned()
 }
 
 fn without<'a>(text: &'a [u8], part: &Finder<'_>) -> Cow<'a, [u8]> {

@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use memchr::memmem;
 use pbx_syntax::raw_text;
 use sha2::{Digest as _, Sha256};
@@ -18,7 +19,6 @@ use sha2::{Digest as _, Sha256};
 use super::extconfig::RealtimeMappings;
 use super::overrides::{append, general};
 use super::parser::{self, Line, Statement};
-use super::snapshot::hex;
 use super::sources::Files;
 use super::tree::{OnUnresolved, Section, Tree};
 
@@ -222,7 +222,7 @@ impl ConfiguredPins {
         if option(&voicemail, LOCATION) != Some(SPOOLDIR) {
             return None;
         }
-        let digest = |pin: &str| hex(&Sha256::digest(raw_text::encode(pin)));
+        let digest = |pin: &str| HEXLOWER.encode(&Sha256::digest(raw_text::encode(pin)));
         let pins = pins(&voicemail, &users).into_iter();
         Some(Self(
             pins.map(|(folder, pin)| (folder, digest(pin))).collect(),

@@ -4,12 +4,13 @@
 //! While calls are being recovered, blind and attended transfers wait in [`DelayedRefers`].
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
 use crate::message::Message;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 const REFER_TO: &str = "refer-to";
 const REPLACES: &str = "replaces=";
@@ -77,31 +78,25 @@ fn split_replaces(refer_to: &str) -> Option<(&str, &str, &str)> {
     Some((before, value, after))
 }
 
-/// Decodes percent escapes.
-fn percent_decode(text: &str) -> String {
-    let mut parts = text.split('%');
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |mut text, part| {
-        let byte = part
-            .get(..2)
-            .and_then(|hex| u8::from_str_radix(hex, 16).ok());
-        match byte {
-            Some(byte) => text.extend([char::from(byte)].into_iter().chain(part[2..].chars())),
-            None => text.extend(['%'].into_iter().chain(part.chars())),
-        }
-        text
-    })
+/// The text of a SIP message has one character for each byte.
+fn bytes_of(text: &str) -> Vec<u8> {
+    text.chars().map(|letter| letter as u8).collect()
 }
 
+fn percent_decode(text: &str) -> String {
+    percent_encoding::percent_decode(&bytes_of(text))
+        .map(char::from)
+        .collect()
+}
+
+/// Escapes all but the unreserved characters of RFC 3986.
 pub(crate) fn percent_encode(text: &str) -> String {
-    text.chars().fold(String::new(), |mut text, letter| {
-        if letter.is_ascii_alphanumeric() || "-_.~".contains(letter) {
-            text.push(letter);
-        } else {
-            write!(text, "%{:02X}", u32::from(letter)).expect("a text can grow");
-        }
-        text
-    })
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    percent_encoding::percent_encode(&bytes_of(text), ESCAPED).to_string()
 }
 
 #[cfg(test)]

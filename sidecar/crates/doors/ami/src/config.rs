@@ -236,12 +236,8 @@ fn secret(config: &UserConfig) -> Result<String, String> {
 }
 
 /// The first line of a file.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "Asterisk cannot change this path"
-)]
 pub fn read_secret(path: &Path) -> std::io::Result<String> {
-    let text = std::fs::read_to_string(path)?;
+    let text = pbx_support::text::read(path)?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 

@@ -53,12 +53,8 @@ fn main() -> ExitCode {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "Asterisk cannot change this path"
-)]
 fn start(path: &str) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
+    let text = pbx_support::text::read(path).with_context(|| format!("cannot read {path}"))?;
     let file: File = serde_yaml::from_str(&text).with_context(|| path.to_owned())?;
     let secret_file = &file.asterisk.secret_file;
     let secret = read_secret(secret_file)

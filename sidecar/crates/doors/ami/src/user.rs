@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnet::{IpNet, ipv4_mask_to_prefix};
 use md5::{Digest, Md5};
 use pbx_support::watch::Latest as _;
 use tokio::sync::watch;
@@ -61,8 +62,7 @@ impl std::fmt::Debug for Secret {
 /// A network such as `10.0.0.0/8`, or one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
-    address: IpAddr,
-    prefix: u8,
+    addresses: IpNet,
     /// It was written with a leading `!`.
     is_denied: bool,
 }
@@ -75,42 +75,23 @@ impl Network {
         let address: IpAddr = address
             .parse()
             .map_err(|_| format!("{text}: write a network as 10.0.0.0/8 or fd00::/8"))?;
-        let longest = if address.is_ipv4() { 32 } else { 128 };
+        let longest = IpNet::from(address).max_prefix_len();
+        let of_mask = || ipv4_mask_to_prefix(prefix.parse().ok()?).ok();
         let prefix = match prefix {
-            "" => longest,
-            digits => digits
-                .parse()
-                .ok()
-                .or_else(|| prefix_of_mask(digits))
-                .unwrap_or(u8::MAX),
+            "" => Some(longest),
+            digits => digits.parse().ok().or_else(of_mask),
         };
-        if prefix > longest {
-            return Err(format!("{text}: the prefix is at most {longest}"));
-        }
+        let addresses = prefix.and_then(|prefix| IpNet::new(address, prefix).ok());
         Ok(Self {
-            address,
-            prefix,
+            addresses: addresses
+                .ok_or_else(|| format!("{text}: the prefix is at most {longest}"))?,
             is_denied: text.starts_with('!'),
         })
     }
 
     fn contains(self, peer: IpAddr) -> bool {
-        let bits = |address: IpAddr| match address {
-            IpAddr::V4(four) => (u128::from(four.to_bits()) << 96, true),
-            IpAddr::V6(six) => (six.to_bits(), false),
-        };
-        let ((own, own_is_four), (peer, peer_is_four)) =
-            (bits(self.address), bits(peer.to_canonical()));
-        let shift = 128 - u32::from(self.prefix);
-        let same = |shift| own.checked_shr(shift) == peer.checked_shr(shift);
-        own_is_four == peer_is_four && same(shift)
+        self.addresses.contains(&peer.to_canonical())
     }
-}
-
-/// The length of a mask such as `255.255.255.0`.
-fn prefix_of_mask(mask: &str) -> Option<u8> {
-    let bits = mask.parse::<std::net::Ipv4Addr>().ok()?.to_bits();
-    (bits.leading_ones() == bits.count_ones()).then_some(bits.count_ones() as u8)
 }
 
 /// All users, by name. Clones share one list.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_core::{BootTime, Cause};
+use pbx_crds::backoff::Backoff;
 
 use super::score::Assessment;
 use super::standby_check::StandbyVerdict;
@@ -239,7 +240,7 @@ impl HealthPolicy {
 
     /// Restarts a partly loaded standby, with backoff. It has no calls to lose, and a resource missing at the last boot, such as an address, may be back.
     fn repair(&mut self, now: BootTime) -> Option<Decision> {
-        let backoff = MAX_REPAIR_BACKOFF.min(MIN_REPAIR_BACKOFF * (1 << self.repairs.min(7)));
+        let backoff = Backoff::new(MIN_REPAIR_BACKOFF, MAX_REPAIR_BACKOFF).after(self.repairs);
         let due = *self.repair_at.get_or_insert(now.after(backoff));
         if now < due {
             return None;
@@ -268,7 +269,7 @@ impl HealthPolicy {
     }
 
     fn hang_backoff(&self) -> Duration {
-        MAX_HANG_BACKOFF.min(MIN_HANG_BACKOFF * (1 << self.hangs.saturating_sub(1).min(6)))
+        Backoff::new(MIN_HANG_BACKOFF, MAX_HANG_BACKOFF).after(self.hangs.saturating_sub(1))
     }
 }
 

@@ -106,7 +106,7 @@ fn credentials(
 
 /// Reads a shell's assignments, and the first profile of AWS's own file, whose names are in lower case.
 fn value_in(text: &str, name: &str) -> Option<String> {
-    let text = text.trim_start_matches('\u{feff}').replace('\r', "\n");
+    let text = text.replace('\r', "\n");
     let mut first_profile = text.split("\n[").filter(|part| part.contains('='));
     first_profile.next()?.lines().find_map(|line| {
         let (key, value) = line.trim().trim_start_matches("export ").split_once('=')?;
@@ -124,12 +124,8 @@ fn required(path: &Path) -> Result<String, StoreError> {
     optional(path)?.ok_or_else(missing)
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "Asterisk cannot change this path"
-)]
 fn optional(path: &Path) -> Result<Option<String>, StoreError> {
-    match std::fs::read_to_string(path) {
+    match pbx_support::text::read(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) if error.kind() == ErrorKind::InvalidData => Err(StoreError::Settings(format!(
@@ -156,7 +152,8 @@ mod tests {
             "AWS_ACCESS_KEY_ID=key\rAWS_SECRET_ACCESS_KEY=a/b=\r",
             "[default]\naws_access_key_id = key\naws_secret_access_key = a/b=\n[other]\naws_session_token = x",
         ] {
-            let read = credentials("the file", |name| Ok(value_in(text, name))).unwrap();
+            let text = pbx_support::text::decode(text.as_bytes()).unwrap();
+            let read = credentials("the file", |name| Ok(value_in(&text, name))).unwrap();
             assert_eq!(
                 (read.key(), read.secret(), read.token()),
                 ("key", "a/b=", None)

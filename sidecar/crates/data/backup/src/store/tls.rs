@@ -42,7 +42,7 @@ impl GivenCertificates {
             let why = "ca.crt or caFile of the backups holds no certificate: give it in PEM";
             StoreError::Settings(why.into())
         };
-        let pem = pem.trim_start_matches('\u{feff}').as_bytes();
+        let pem = pem.as_bytes();
         let given: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(given.iter().cloned());

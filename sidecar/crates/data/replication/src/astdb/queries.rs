@@ -5,8 +5,7 @@
 //! and when the highest row has grown by n as well, nothing was deleted. Names and values go as hexadecimal digits: any byte comes
 //! through, and nothing in them can end a line or a command.
 
-use std::fmt::Write as _;
-
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use pbx_syntax::raw_text;
 
 use super::families::NEVER_READ;
@@ -331,19 +330,12 @@ fn text(text: &str) -> String {
 }
 
 fn hex_literal(bytes: &[u8]) -> String {
-    let mut literal = String::with_capacity(2 * bytes.len() + 18);
-    literal.push_str("CAST(x'");
-    for byte in bytes {
-        let _ = write!(literal, "{byte:02x}");
-    }
-    literal.push_str("' AS TEXT)");
-    literal
+    format!("CAST(x'{}' AS TEXT)", HEXLOWER.encode_display(bytes))
 }
 
 fn decode_hex(hex: &str) -> Option<String> {
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    let bytes: Option<Vec<u8>> = hex.as_bytes().chunks(2).map(byte).collect();
-    Some(raw_text::decode(&bytes?).into_owned())
+    let bytes = HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok()?;
+    Some(raw_text::decode(&bytes).into_owned())
 }
 
 #[cfg(test)]

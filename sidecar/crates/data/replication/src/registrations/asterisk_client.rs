@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use md5::{Digest as _, Md5};
 use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Message, Subscription};
@@ -310,11 +311,7 @@ async fn unreachable(ami: &Ami) -> Result<BTreeSet<String>, AmiError> {
 
 fn contact_id(aor: &str, uri: &str) -> String {
     let hash = Md5::digest(raw_text::encode(uri));
-    hash.iter().fold(format!("{aor};@"), |mut id, byte| {
-        use std::fmt::Write as _;
-        let _ = write!(id, "{byte:02x}");
-        id
-    })
+    format!("{aor};@{}", HEXLOWER.encode(&hash))
 }
 
 fn unix_now() -> u64 {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use pbx_crds::backoff::Backoff;
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -80,7 +81,7 @@ impl Connector for TcpConnector {
 
 /// Keeps the hub connected for as long as it is polled.
 pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
-    let mut pause = BACKOFF.0;
+    let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     loop {
         let connector = route.latest_and_update();
         let Some(connector) = connector else {
@@ -97,11 +98,10 @@ pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
         let was_ready = shared.hub.borrow().is_ready();
         let was_paused = shared.hub.borrow().is_paused();
         shared.apply(Hub::upstream_lost);
-        pause = if was_ready {
-            BACKOFF.0
-        } else {
-            BACKOFF.1.min(pause * 2)
-        };
+        if was_ready {
+            backoff.reset();
+        }
+        let pause = backoff.pause();
         let Err(error) = end else {
             continue;
         };

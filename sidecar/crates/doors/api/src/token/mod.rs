@@ -1,9 +1,9 @@
 //! The token that authenticates clients, and what clients and sidecars both derive from it.
 //! Two weaker ones go with it: the [`read_token`], and on servers a local one, with which Asterisk's user may read and apply `asterisk.managedDir`.
 
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 
@@ -27,7 +27,7 @@ type Digest = [u8; 32];
 
 /// The token that can only read: the HMAC-SHA-256 of `read` under `token`. So it needs no file of its own, and changes with that token.
 pub fn read_token(token: &[u8]) -> String {
-    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), b"read").as_ref())
+    HEXLOWER.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), b"read").as_ref())
 }
 
 /// What a sidecar answers to `challenge`, to show that it knows `token`. It covers the client's and the server's end of the connection, so a program
@@ -40,7 +40,7 @@ fn proof_by_digest(token: &Digest, challenge: &str, ends: [SocketAddr; 2]) -> St
     // A listener at `[::]` sees IPv4 addresses as mapped ones.
     let [client, server] = ends.map(|end| SocketAddr::new(end.ip().to_canonical(), end.port()));
     let text = format!("proof {client} {server} {challenge}");
-    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), text.as_bytes()).as_ref())
+    HEXLOWER.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, token), text.as_bytes()).as_ref())
 }
 
 /// The token in the value of an `Authorization` header.
@@ -49,14 +49,6 @@ pub fn bearer(header: &[u8]) -> Option<&[u8]> {
     scheme
         .eq_ignore_ascii_case(b"bearer ")
         .then(|| token.trim_ascii())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }
 
 fn digest_of(token: &[u8]) -> Digest {

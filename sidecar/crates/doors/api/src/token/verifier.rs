@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use pbx_support::watch::Latest as _;
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
-use super::{Digest, LOCAL_TOKEN_FILE, bearer, digest_of, hex, proof_by_digest, read_token};
+use super::{Digest, LOCAL_TOKEN_FILE, bearer, digest_of, proof_by_digest, read_token};
 
 /// A changed file is noticed within this: kubelet takes up to a minute to write one.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -101,10 +102,13 @@ impl Token {
         let mut token = pbx_support::fs::read(&path).unwrap_or_default();
         if token.len() < MIN_BYTES {
             let random = generate::<Digest>(&SystemRandom::new());
-            token = hex(&random
-                .map_err(|_| std::io::ErrorKind::Unsupported)?
-                .expose())
-            .into();
+            token = HEXLOWER
+                .encode(
+                    &random
+                        .map_err(|_| std::io::ErrorKind::Unsupported)?
+                        .expose(),
+                )
+                .into();
             pbx_support::fs::write(&path, "")?;
             pbx_support::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640))?;
             pbx_support::fs::write(&path, &token)?;
