@@ -12,14 +12,13 @@ use pbx_crds::calls::CallsSpec;
 use rustix::process::Signal;
 
 use crate::ari::{self, Client, Program, subject};
-use crate::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section};
+use crate::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section, wait_for_other};
 use crate::call::Call;
 use crate::call_capture::CallCapture;
 use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::failover::cost::processor_time;
 use crate::linphone::Linphone;
-use crate::maintenance::wait_for_other;
 use crate::netns::udp_counter;
 use crate::office::conversations::{self, Conversation, Conversations, endpoints, fail_over};
 use crate::phone::Phone;

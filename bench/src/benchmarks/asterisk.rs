@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use pbx_crds::Cause;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings};
-use pbx_tests::maintenance::kubernetes::ForwardingPbx;
-use pbx_tests::maintenance::{Hang, drain_with_vip, hang, reload, settings, vip_settings};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, settings, vip_settings};
 use pbx_tests::office::call_load::CallLoadOutcome;
+use pbx_tests::scenario::on_hosts::{Hang, drain_with_vip, hang, reload};
+use pbx_tests::scenario::planned_moves::ForwardingPbx;
 use pbx_tests::test_cluster;
 
 use super::asterisk_rows::ROWS;

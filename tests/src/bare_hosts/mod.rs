@@ -28,8 +28,16 @@ use crate::progress::{output_of, tail};
 use crate::troubles::slow_path::SlowPath;
 use crate::{logs, packages, programs, troubles};
 
+pub mod config_sets;
+pub mod listeners;
 mod setup;
 mod sidecar_status;
+mod with_calls;
+
+pub use with_calls::{
+    DIALPLAN, begin_calls, end_calls, last_cause, settings, vip_settings, wait_files,
+    wait_for_other, wait_state, write_dialplan,
+};
 
 pub use crate::images::Release;
 pub use crate::office::callers::{

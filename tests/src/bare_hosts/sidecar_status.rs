@@ -10,10 +10,10 @@ use pbx_crds::report::Report;
 use pbx_crds::status::LinkState;
 
 use super::{BareHosts, name_of};
+use crate::bare_hosts::wait_for_other;
 use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::http;
-use crate::maintenance::wait_for_other;
 use crate::sidecar_log::notice_in;
 
 /// The log polling interval.

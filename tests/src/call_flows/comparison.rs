@@ -12,12 +12,12 @@ use super::call_steps::{CallSteps, call_numbers};
 use super::flow::Flow;
 use super::invariants::{self, Invariant, Times, Violation};
 use super::model::Model;
-use super::office::{HEALTHY_TIMEOUT, Office};
+use super::office::{FlowPhones, HEALTHY_TIMEOUT};
 use super::records::Records;
 use super::step::{PHONES, Phone, Step, Target, Transport};
 use super::tones::Period;
 use super::{differences, exemptions, history};
-use crate::maintenance::wait_for_other;
+use crate::bare_hosts::wait_for_other;
 use crate::troubles::freeze;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,8 +40,8 @@ pub(super) struct Verdict {
 
 #[derive(Debug)]
 pub(super) struct Comparison {
-    control: Office,
-    killed: Office,
+    control: FlowPhones,
+    killed: FlowPhones,
     model: Model,
     /// The dialogs that each phone has had beyond those in the control.
     further_dialogs: BTreeMap<Phone, usize>,
@@ -54,8 +54,8 @@ impl Comparison {
     /// `name` has at most 7 bytes.
     pub(super) fn start(name: &str, transport: Transport) -> Result<Self> {
         let (control, killed) = thread::scope(|scope| {
-            let control = scope.spawn(|| Office::start(&format!("{name}c"), transport));
-            let killed = Office::start(&format!("{name}k"), transport);
+            let control = scope.spawn(|| FlowPhones::start(&format!("{name}c"), transport));
+            let killed = FlowPhones::start(&format!("{name}k"), transport);
             (control.join(), killed)
         });
         Ok(Self {

@@ -27,7 +27,7 @@ const HEARD_FRAMES: usize = 2;
 const BOOKING: &str = "echo \"$1\" >> /var/log/asterisk/effects\nfor _ in $(seq 600); do [ -e \"$2\" ] && sleep 0.1; done\n";
 
 #[derive(Debug)]
-pub(super) struct Office {
+pub(super) struct FlowPhones {
     phones: Vec<Softphone>,
     receptions: Vec<Reception>,
     /// Each phone's established calls when it was last observed.
@@ -39,7 +39,7 @@ pub(super) struct Office {
     pub(super) hosts: BareHosts,
 }
 
-impl Office {
+impl FlowPhones {
     pub(super) fn start(name: &str, transport: Transport) -> Result<Self> {
         let certificate = server_pem(&format!("IP:{VIP}"))?;
         let mut files = vec![("tls.pem".to_owned(), certificate.clone())];

@@ -175,7 +175,7 @@ pub fn reach_all(observer: &Host, address: Ipv4Addr) -> Result<()> {
 }
 
 /// Probe settings for a LAN whose last two hosts are clients and whose other hosts are nodes.
-pub(crate) fn probe_settings(lan: &Lan, target: SocketAddrV4) -> VipProbeSettings {
+pub fn probe_settings(lan: &Lan, target: SocketAddrV4) -> VipProbeSettings {
     let nodes = &lan.hosts()[..lan.hosts().len() - 2];
     let (client, observer) = clients(lan);
     VipProbeSettings {
@@ -190,7 +190,7 @@ pub(crate) fn probe_settings(lan: &Lan, target: SocketAddrV4) -> VipProbeSetting
 }
 
 /// Waits for `WARM_ANSWERS` consecutive answers from one node and returns that node.
-pub(crate) fn wait_warm(asking: &VipProbe) -> Result<usize> {
+pub fn wait_warm(asking: &VipProbe) -> Result<usize> {
     let mut since = None;
     wait_until("answers before the fault", WARM_LIMIT, || {
         let Some((node, _)) = asking.last() else {

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 use super::cloud::Trouble;
 use super::elastic_ip::{ElasticIp, Move};
 use super::{CallOutcome, Fault, NODES, PUBLIC_SIP, Sites};
+use crate::bare_hosts::wait_for_other;
 use crate::cluster::wait_until;
 use crate::ctl::pbxctl;
-use crate::maintenance::wait_for_other;
 
 /// More than the longest back-off of a take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(50);

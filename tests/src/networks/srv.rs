@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::{Daemon, Fault, NODES, Outcome, Phones, SIP_PORT, Sites, SitesSettings};
+use crate::bare_hosts::wait_for_other;
 use crate::cluster::wait_until;
-use crate::maintenance::wait_for_other;
 use crate::packages;
 
 const PUBLIC: [Ipv4Addr; 2] = [

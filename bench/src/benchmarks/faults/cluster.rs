@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::measure::on_cluster::{FaultContext, Steps};
 use anyhow::{Context, Result, ensure};
 use pbx_crds::names;
-use pbx_tests::faults::on_cluster::{FaultContext, Steps};
 use pbx_tests::scenario::nodes::{keep_operator_off, wait_ready};
 use pbx_tests::site::Site as _;
 use pbx_tests::test_cluster::NAME;

@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::time::Duration;
 
+use super::measure::on_hosts::{FaultContext, Steps};
 use anyhow::{Context, Result, ensure};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, Release, VIP};
 use pbx_tests::failover::clients;
-use pbx_tests::faults::on_hosts::{FaultContext, Steps};
 use pbx_tests::neighbours::claim;
 use pbx_tests::netns::Host;
 use pbx_tests::progress::output_of;

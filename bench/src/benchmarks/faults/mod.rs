@@ -3,6 +3,7 @@
 
 mod cluster;
 mod hosts;
+mod measure;
 mod plan;
 mod table;
 
@@ -11,10 +12,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use self::measure::{FaultOutcome, on_cluster, on_hosts};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::faults::{FaultOutcome, on_cluster, on_hosts};
 use pbx_tests::programs;
 use pbx_tests::test_cluster::{TestCluster, ready};
 

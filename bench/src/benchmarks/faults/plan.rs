@@ -1,6 +1,6 @@
 //! The definition of a fault and its goal. The faults are listed in `hosts` and `cluster`.
 
-use pbx_tests::faults::{on_cluster, on_hosts};
+use super::measure::{on_cluster, on_hosts};
 
 /// The longest allowed outage: the default deadtime plus a second.
 const USUAL_MS: f64 = 1800.0;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use pbx_tests::faults::FaultOutcome;
+use super::measure::FaultOutcome;
 use pbx_tests::measure::Spread;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use pbx_tests::bare_hosts::{BareHosts, TEN_THOUSAND_KEYS};
-use pbx_tests::maintenance::wait_for_other;
+use pbx_tests::bare_hosts::{BareHosts, TEN_THOUSAND_KEYS, wait_for_other};
 
 use super::{WAIT_TIMEOUT, hosts};
 use crate::benchmarks::measured::Values;

@@ -4,11 +4,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use pbx_crds::calls::CallsSpec;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section, wait_for_other};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::netns::Host;
 use pbx_tests::softphone::Softphone;
 use pbx_tests::troubles::freeze;

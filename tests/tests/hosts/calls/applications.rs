@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use pbx_crds::calls::CallsSpec;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, phone_section, wait_for_other};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::phone::Phone;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);

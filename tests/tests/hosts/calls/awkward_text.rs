@@ -13,7 +13,7 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::spool::spool;
 use sha2::{Digest as _, Sha256};
 
-use super::fixture::{Office, TIMEOUT};
+use super::fixture::{RecoveringPbx, TIMEOUT};
 
 #[rustfmt::skip]
 const PIECES: [&str; 24] = [
@@ -142,7 +142,7 @@ fn assign(client: &mut Client, index: usize, text: &str) -> [Expected; 3] {
 #[test]
 fn awkward_texts_come_back_unchanged_and_none_is_run() {
     let texts = texts();
-    let office = Office::start(
+    let office = RecoveringPbx::start(
         "awkward",
         CallsSpec::default(),
         &[("extensions.conf", &dialplan(&texts))],

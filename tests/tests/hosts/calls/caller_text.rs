@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pbx_crds::calls::CallsSpec;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, wait_for_other};
 use pbx_tests::call::{Call, Caller};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// The phones accept re-INVITEs until none has come for this long.

@@ -4,12 +4,12 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use pbx_crds::calls::CallsSpec;
+use pbx_tests::bare_hosts::wait_for_other;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::spool::spool;
 use rustix::process::Signal;
 
-use super::fixture::{Office, TIMEOUT, press};
+use super::fixture::{RecoveringPbx, TIMEOUT, press};
 
 /// `TEXT` is `a,"b" (c\ ${EPOCH} $[1+1];`.
 const DIALPLAN: &str = "[default]
@@ -85,7 +85,7 @@ fn dialplan_goes_on_with_its_variables_and_gosub_stack_after_two_failovers() {
         gosub_context: Some("restored".into()),
         ..CallsSpec::default()
     };
-    let office = Office::start("stack", calls, &FILES);
+    let office = RecoveringPbx::start("stack", calls, &FILES);
     // Otherwise each Asterisk would give the caller's channel the same name.
     office.call("17").hang_up().unwrap();
     let mut call = office.call("10");
@@ -116,7 +116,7 @@ fn dialplan_goes_on_with_its_variables_and_gosub_stack_after_two_failovers() {
     office.wait_printed("database show seen", &seen);
 }
 
-fn recording_goes_on_in_parts_and_stays_muted(office: &Office) {
+fn recording_goes_on_in_parts_and_stays_muted(office: &RecoveringPbx) {
     let mut call = office.call("13");
     // What a part holds once the caller has spoken for a while: whether there is any sound.
     let has_sound = |part: &str| {
@@ -151,7 +151,7 @@ fn recording_goes_on_in_parts_and_stays_muted(office: &Office) {
     call.hang_up().unwrap();
 }
 
-fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(office: &Office) {
+fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(office: &RecoveringPbx) {
     let (agent, mut first) = (&office.phones[0], office.call("14"));
     office.wait_printed("queue show mobile", &["in call"]);
     let mut second = office.call("14");
@@ -199,7 +199,7 @@ fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(office
     );
 }
 
-fn conference_keeps_roles_and_lock_and_asks_for_no_pin(office: &Office) {
+fn conference_keeps_roles_and_lock_and_asks_for_no_pin(office: &RecoveringPbx) {
     let (mut guest, mut chair) = (office.call("16"), office.call("15"));
     office.wait_replicated();
     press(&chair, "12#");
@@ -212,7 +212,7 @@ fn conference_keeps_roles_and_lock_and_asks_for_no_pin(office: &Office) {
     }
 }
 
-fn wait_paused(office: &Office, is_paused: bool) {
+fn wait_paused(office: &RecoveringPbx, is_paused: bool) {
     let active = office.active();
     wait_until("the active to follow", TIMEOUT, || {
         Ok(office.hosts.report(active)?.paused == is_paused)
@@ -230,7 +230,7 @@ mod extended {
             exclude_variables: vec!["CARD_*".into()],
             ..CallsSpec::default()
         };
-        let office = Office::start("exclude", calls, &FILES);
+        let office = RecoveringPbx::start("exclude", calls, &FILES);
         let (mut with_card, mut limited, began) =
             (office.call("11"), office.call("12"), Instant::now());
         std::thread::sleep(Duration::from_secs(6));
@@ -260,7 +260,7 @@ mod extended {
 
     #[test]
     fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
-        let office = Office::start("inplace", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("inplace", CallsSpec::default(), &FILES);
         let mut call = office.call("10");
         let first = office.wait_replicated();
         let sidecar = office.hosts.sidecar(first).unwrap();
@@ -307,7 +307,7 @@ mod extended {
 
         #[test]
         fn queue_calls_recordings_and_conferences_keep_their_state() {
-            let office = Office::start("state", CallsSpec::default(), &FILES);
+            let office = RecoveringPbx::start("state", CallsSpec::default(), &FILES);
             agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(&office);
             office.wait_idle();
             recording_goes_on_in_parts_and_stays_muted(&office);

@@ -15,12 +15,12 @@ use pbx_tests::phone::Phone;
 pub const TIMEOUT: Duration = Duration::from_secs(40);
 const NUMBERS: [&str; 2] = ["100", "101"];
 
-pub struct Office {
+pub struct RecoveringPbx {
     pub phones: [Phone; 2],
     pub hosts: BareHosts,
 }
 
-impl Office {
+impl RecoveringPbx {
     /// `calls.recover` is set, whatever `calls` says.
     pub fn start(name: &str, calls: CallsSpec, files: &[(&str, &str)]) -> Self {
         Self::start_with(name, calls, files, "send_pai=yes")

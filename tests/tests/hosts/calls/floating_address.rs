@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, VIP6, phone_section};
+use pbx_tests::bare_hosts::{
+    BareHosts, BareSettings, PBX, VIP, VIP6, phone_section, wait_for_other,
+};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::phone::Phone;
 
 use crate::SHORT_TIMEOUT;

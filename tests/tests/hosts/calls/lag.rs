@@ -4,7 +4,7 @@ use pbx_crds::calls::CallsSpec;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::troubles::deadlock::BlockedThreads;
 
-use super::fixture::{Office, TIMEOUT};
+use super::fixture::{RecoveringPbx, TIMEOUT};
 
 const DIALPLAN: &str = "[default]
 exten => 100,1,Set(TICKET=7)
@@ -16,23 +16,23 @@ exten => 300,1,Set(TENANT=a)
  same => n,WaitExten(600)
 ";
 
-fn start(name: &str) -> (Office, usize) {
+fn start(name: &str) -> (RecoveringPbx, usize) {
     let files = [
         ("extensions.conf", DIALPLAN),
         ("queues.conf", "[support]\n"),
     ];
-    let office = Office::start(name, CallsSpec::default(), &files);
+    let office = RecoveringPbx::start(name, CallsSpec::default(), &files);
     let active = office.wait_replicated();
     (office, active)
 }
 
-fn hold_events(office: &Office, active: usize) -> BlockedThreads {
+fn hold_events(office: &RecoveringPbx, active: usize) -> BlockedThreads {
     let process = office.hosts.asterisk(active).unwrap().pid.cast_signed();
     BlockedThreads::of_events(process, |command| office.hosts.console(active, command)).unwrap()
 }
 
 /// Waits for a `CallsBehind` whose message has `part`, or for none.
-fn wait_behind(office: &Office, active: usize, part: Option<&str>) {
+fn wait_behind(office: &RecoveringPbx, active: usize, part: Option<&str>) {
     let waited = wait_until("CallsBehind", TIMEOUT, || {
         let problem = office.hosts.report(active)?.problem;
         Ok(
@@ -45,7 +45,7 @@ fn wait_behind(office: &Office, active: usize, part: Option<&str>) {
     waited.unwrap();
 }
 
-fn dry_run(office: &Office, active: usize) -> String {
+fn dry_run(office: &RecoveringPbx, active: usize) -> String {
     let path = "/v1/switchover?strategy=Move";
     office.hosts.http_get(active, path).unwrap()
 }
@@ -108,7 +108,7 @@ mod extended {
     fn a_call_that_the_dialplan_may_have_muted_ends() {
         let dialplan =
             "[default]\nexten => 100,1,Set(MUTEAUDIO(in)=on)\n same => n,Dial(PJSIP/100)\n";
-        let office = Office::start(
+        let office = RecoveringPbx::start(
             "lateMute",
             CallsSpec::default(),
             &[("extensions.conf", dialplan)],

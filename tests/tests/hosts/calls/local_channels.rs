@@ -4,12 +4,12 @@ mod extended {
     use std::time::Duration;
 
     use pbx_crds::calls::CallsSpec;
+    use pbx_tests::bare_hosts::wait_for_other;
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
-    use pbx_tests::maintenance::wait_for_other;
     use pbx_tests::spool::spool;
 
-    use super::super::fixture::{Office, TIMEOUT, press};
+    use super::super::fixture::{RecoveringPbx, TIMEOUT, press};
 
     /// Asterisk writes a recording in blocks of 32 KiB.
     const BUFFERED_TIME: Duration = Duration::from_secs(2);
@@ -48,18 +48,18 @@ exten => ring,1,Dial(PJSIP/100,5,g)
 exten => h,1,Set(DB(seen/h)=${DB(seen/h)}${WHO}-ended)
 ";
 
-    fn recovered_call(office: &Office, extension: &str) -> Call {
+    fn recovered_call(office: &RecoveringPbx, extension: &str) -> Call {
         let mut call = office.call(extension);
         office.fail_over(&mut [&mut call], 1);
         call
     }
 
-    fn size(office: &Office, file: &str) -> u64 {
+    fn size(office: &RecoveringPbx, file: &str) -> u64 {
         let folder = spool(&office.hosts, office.active()).join("monitor");
         std::fs::metadata(folder.join(file)).map_or(0, |it| it.len())
     }
 
-    fn wait_for_no_recording(office: &Office, channel: &str) {
+    fn wait_for_no_recording(office: &RecoveringPbx, channel: &str) {
         let list = format!("mixmonitor list {channel}");
         wait_until("the recording's end", TIMEOUT / 4, || {
             Ok(!office.console(&list).contains("/monitor/"))
@@ -67,12 +67,12 @@ exten => h,1,Set(DB(seen/h)=${DB(seen/h)}${WHO}-ended)
         .unwrap();
     }
 
-    fn second_half(office: &Office) -> String {
+    fn second_half(office: &RecoveringPbx) -> String {
         office.channel("Local/").replace(";1", ";2")
     }
 
-    fn start(name: &str) -> Office {
-        Office::start(name, CallsSpec::default(), &[("extensions.conf", DIALPLAN)])
+    fn start(name: &str) -> RecoveringPbx {
+        RecoveringPbx::start(name, CallsSpec::default(), &[("extensions.conf", DIALPLAN)])
     }
 
     #[test]

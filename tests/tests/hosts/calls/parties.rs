@@ -6,7 +6,7 @@ use pbx_crds::calls::CallsSpec;
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 
-use super::fixture::{Office, TIMEOUT, press};
+use super::fixture::{RecoveringPbx, TIMEOUT, press};
 
 const DIALPLAN: &str = "[default]
 exten => 10,1,Dial(Local/100@default/n,5,T)
@@ -49,7 +49,7 @@ const FILES: [(&str, &str); 4] = [
 ];
 
 /// Waits until the phones' channels that begin so, and no others, share a bridge.
-fn wait_bridged(office: &Office, expected: &[&str]) {
+fn wait_bridged(office: &RecoveringPbx, expected: &[&str]) {
     let mut rows = String::new();
     let waited = wait_until("a bridge", TIMEOUT / 2, || {
         rows = office.console("core show channels concise");
@@ -65,7 +65,7 @@ fn wait_bridged(office: &Office, expected: &[&str]) {
 }
 
 /// A caller who talked to phone 100 and now consults 101.
-fn consult(office: &Office) -> Call {
+fn consult(office: &RecoveringPbx) -> Call {
     let call = office.call("10");
     let invites = office.phones[1].calls();
     office.wait_replicated();
@@ -80,7 +80,7 @@ fn consult(office: &Office) -> Call {
     call
 }
 
-fn consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(office: &Office) {
+fn consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(office: &RecoveringPbx) {
     let mut call = consult(office);
     for _ in 0..2 {
         office.fail_over(&mut [&mut call], 2);
@@ -100,7 +100,7 @@ fn consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(office: &Offi
     office.wait_idle();
 }
 
-fn three_parties_are_one_call_and_go_on_together(office: &Office) {
+fn three_parties_are_one_call_and_go_on_together(office: &RecoveringPbx) {
     let mut call = consult(office);
     office.wait_replicated();
     press(&call, "*3");
@@ -121,7 +121,7 @@ fn answered_caller_is_rung_through_asked_again_or_given_to_the_fallback_context(
         gosub_context: Some("misspelt".into()),
         ..CallsSpec::default()
     };
-    let office = Office::start("fallback", calls, &FILES);
+    let office = RecoveringPbx::start("fallback", calls, &FILES);
     let [mut in_command, mut ringing, mut in_menu] = ["20", "21", "22"].map(|it| office.call(it));
     office.fail_over(&mut [&mut in_command, &mut ringing, &mut in_menu], 3);
     office.wait_printed("core show channels concise", &["!Read!"]);
@@ -162,13 +162,15 @@ mod extended {
         };
         let (dialplan, mut files) = ([DIALPLAN, SLOW].concat(), FILES);
         files[0].1 = &dialplan;
-        three_parties_are_one_call_and_go_on_together(&Office::start("latedial", calls, &files));
+        three_parties_are_one_call_and_go_on_together(&RecoveringPbx::start(
+            "latedial", calls, &files,
+        ));
     }
 
     #[test]
     fn an_invited_member_goes_on_during_its_entry_prompt() {
         let profile = "[default_user]\ntype=user\nannouncement=demo-instruct\n";
-        let office = Office::start(
+        let office = RecoveringPbx::start(
             "prompt",
             CallsSpec::default(),
             &[("confbridge.conf", profile)],
@@ -185,7 +187,7 @@ mod extended {
 
     #[test]
     fn redirected_caller_invited_member_and_timeout_extension_go_on() {
-        let office = Office::start("redirect", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("redirect", CallsSpec::default(), &FILES);
         let mut redirected = office.call("101");
         let rows = office.console("core show channels concise");
         let row = rows.lines().find(|row| row.contains("!Dial!")).unwrap();
@@ -204,7 +206,7 @@ mod extended {
 
     #[test]
     fn consultations_and_three_party_calls_go_on() {
-        let office = Office::start("consult", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("consult", CallsSpec::default(), &FILES);
         consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(&office);
         three_parties_are_one_call_and_go_on_together(&office);
     }

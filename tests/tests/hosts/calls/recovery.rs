@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use pbx_crds::calls::CallsSpec;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, phone_section, wait_for_other};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::phone::Phone;
 use pbx_tests::softphone::Softphone;
 use rustix::process::Signal;

@@ -1,9 +1,8 @@
 //! Phones that have to connect again, the parties that wait for them, and trunks over TLS. Browsers are in `interfaces/webrtc.rs`.
 
-use pbx_tests::bare_hosts::{BareSettings, PBX, VIP};
+use pbx_tests::bare_hosts::{BareSettings, PBX, VIP, wait_for_other};
 use pbx_tests::certificate::server_pem;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::pjsip_phone::{Kind, PjsipPhone};
 use pbx_tests::softphone::Softphone;
 use pbx_tests::tls_phones::TlsOffice;

@@ -5,13 +5,12 @@ mod extended {
     use std::time::Duration;
 
     use pbx_crds::calls::{CallOutcomes, CallsSpec};
-    use pbx_tests::bare_hosts::PBX;
+    use pbx_tests::bare_hosts::{PBX, wait_for_other};
     use pbx_tests::call::{Call, refused_status};
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
-    use pbx_tests::maintenance::wait_for_other;
 
-    use super::super::fixture::{Office, TIMEOUT, press};
+    use super::super::fixture::{RecoveringPbx, TIMEOUT, press};
 
     const DIALPLAN: &str = r#"[default]
 exten => 10,1,Answer()
@@ -89,7 +88,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
         ),
     ];
 
-    fn wait_outcomes(office: &Office, are_right: impl Fn(&CallOutcomes) -> bool) {
+    fn wait_outcomes(office: &RecoveringPbx, are_right: impl Fn(&CallOutcomes) -> bool) {
         let mut last = None;
         let waited = wait_until("the history's word", TIMEOUT / 4, || {
             let history = office
@@ -109,7 +108,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
             fallback_context: Some("failed".into()),
             ..CallsSpec::default()
         };
-        let office = Office::start("effect", calls, &FILES);
+        let office = RecoveringPbx::start("effect", calls, &FILES);
         let mut calls = ["10", "10", "11", "12"].map(|it| office.call(it));
         office.wait_printed("database show begun", &["/begun/s ", "/begun/11 "]);
         press(&calls[0], "1");
@@ -128,7 +127,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
 
     #[test]
     fn a_ringing_call_is_refused_if_its_replay_would_repeat_an_effect() {
-        let office = Office::start("ringEff", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("ringEff", CallsSpec::default(), &FILES);
         let (active, caller) = (office.active(), office.hosts.host(office.hosts.count() + 2));
         std::thread::scope(|scope| {
             let refused = ["70", "71", "72"].map(|it| {
@@ -149,7 +148,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
 
     #[test]
     fn a_mute_by_ami_outlasts_moves_and_the_records_add_up() {
-        let office = Office::start("amiMute", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("amiMute", CallsSpec::default(), &FILES);
         let (mut call, began) = (office.call("81"), std::time::Instant::now());
         let mute = |state| {
             let channel = office.channel("PJSIP/anonymous-");
@@ -208,7 +207,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
         );
     }
 
-    fn names_and_a_recordings_id_still_work(office: &Office) {
+    fn names_and_a_recordings_id_still_work(office: &RecoveringPbx) {
         let mut call = office.call("20");
         office.fail_over(&mut [&mut call], 1);
         office.fail_over(&mut [&mut call], 1);
@@ -221,7 +220,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
         call.hang_up().unwrap();
     }
 
-    fn transfers_are_looked_up_where_they_would_have_been(office: &Office) {
+    fn transfers_are_looked_up_where_they_would_have_been(office: &RecoveringPbx) {
         for expected in ["by-refer", "by-keys"] {
             let mut call = office.call("30");
             office.fail_over(&mut [&mut call], 1);
@@ -242,7 +241,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
 
     #[test]
     fn a_local_channel_still_reads_what_its_phone_has_shared() {
-        let office = Office::start("shared", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("shared", CallsSpec::default(), &FILES);
         let mut call = office.call("21");
         office.fail_over(&mut [&mut call], 1);
         office.wait_printed("core show channels concise", &["!Read!"]);
@@ -252,7 +251,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
 
     #[test]
     fn what_the_dialplan_has_remembered_still_works() {
-        let office = Office::start("names", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("names", CallsSpec::default(), &FILES);
         transfers_are_looked_up_where_they_would_have_been(&office);
         // The next Asterisk must not give the next caller's channel the same name.
         office.call("31").hang_up().unwrap();
@@ -261,7 +260,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
 
     #[test]
     fn a_page_goes_on_with_its_speaker_and_ends_with_her() {
-        let office = Office::start("page", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("page", CallsSpec::default(), &FILES);
         let mut speaker = office.call("50");
         office.console("channel originate Local/100@default/n application ConfBridge page,,paged");
         office.wait_printed("confbridge list page", &[" Em ", " M "]);
@@ -280,7 +279,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
 
     #[test]
     fn a_guest_leaves_if_the_leader_hangs_up_before_the_guest_is_back() {
-        let office = Office::start("leader", CallsSpec::default(), &FILES);
+        let office = RecoveringPbx::start("leader", CallsSpec::default(), &FILES);
         let [mut leader, mut guest] = ["50", "51"].map(|it| office.call(it));
         office.wait_printed("confbridge list page", &[" Em ", " M "]);
         let active = office.wait_replicated();
@@ -300,7 +299,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
             "[mappings]\nfiles.csv => ${CDR(dcontext)},${CDR(recordingfile)}\n",
         );
         let files = [&FILES[..], &[records]].concat();
-        let office = Office::start("board", CallsSpec::default(), &files);
+        let office = RecoveringPbx::start("board", CallsSpec::default(), &files);
         let [mut first, mut second] = ["60", "60"].map(|it| office.call(it));
         office.wait_printed("core show channels concise", &["CBRec/board"]);
         office.fail_over(&mut [&mut first, &mut second], 2);
@@ -342,7 +341,7 @@ exten => s,1,Set(DB(seen/${PBXHA_REASON}-${PBXHA_FIRST_UNIQUEID})=fallback)
         /// `dial` returns the status of a new call.
         fn assert_limit_holds(name: &str, answer_delay: Duration, dial: impl Fn(&Host) -> u16) {
             let transports = format!("[tcp]\ntype=transport\nprotocol=tcp\nbind={PBX}\n");
-            let office = Office::start(
+            let office = RecoveringPbx::start(
                 name,
                 CallsSpec::default(),
                 &[&FILES[..], &[("phones.conf", &transports)]].concat(),

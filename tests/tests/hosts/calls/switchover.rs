@@ -7,10 +7,9 @@ use pbx_crds::Cause;
 use pbx_crds::calls::CallsSpec;
 use pbx_crds::cluster::FailoverSpec;
 use pbx_crds::switchover::{SwitchoverSpec, SwitchoverState, SwitchoverStrategy};
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, wait_for_other};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::failover::reach_all;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::netns::Host;
 use pbx_tests::office::conversations::{
     Conversation, Conversations, DIALPLAN, endpoints, fail_over,

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use pbx_crds::health::HealthLevel;
-use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::bare_hosts::{BareHosts, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{settings, wait_for_other};
 use pbx_tests::provider::Provider;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);

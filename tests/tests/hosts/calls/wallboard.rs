@@ -7,7 +7,7 @@ use pbx_testkit::ami_client::{AmiEndpoint, Client};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::netns::run_in;
 
-use super::fixture::{Office, TIMEOUT};
+use super::fixture::{RecoveringPbx, TIMEOUT};
 
 fn header<'a>(event: &'a str, name: &str) -> &'a str {
     let mut lines = event.lines();
@@ -28,7 +28,7 @@ mod extended {
             ),
             ("queues.conf", "[sales]\nmember => PJSIP/100\n"),
         ];
-        let office = Office::start("board", CallsSpec::default(), &files);
+        let office = RecoveringPbx::start("board", CallsSpec::default(), &files);
         let active = office.active();
         let users = "- {name: board, secret: s3cret, read: 'call,agent', endQueueCalls: true}";
         std::fs::write(office.hosts.folder(active).join("ami-users.yaml"), users).unwrap();

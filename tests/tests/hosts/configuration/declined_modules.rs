@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::bare_hosts::{BareHosts, begin_calls, end_calls, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{begin_calls, end_calls, settings, wait_for_other};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

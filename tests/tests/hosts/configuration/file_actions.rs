@@ -4,9 +4,8 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use pbx_testkit::ami_client::{AmiEndpoint, Client};
-use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::bare_hosts::{BareHosts, settings, wait_files, write_dialplan};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{settings, wait_files, write_dialplan};
 use pbx_tests::netns::run_in;
 
 const TIMEOUT: Duration = Duration::from_mins(1);

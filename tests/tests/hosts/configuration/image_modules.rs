@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::maintenance::listeners::{SIP_ONLY, listeners};
-use pbx_tests::maintenance::{begin_calls, settings};
+use pbx_tests::bare_hosts::listeners::{SIP_ONLY, listeners};
+use pbx_tests::bare_hosts::{BareHosts, begin_calls, settings};
 
 const MODULES: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

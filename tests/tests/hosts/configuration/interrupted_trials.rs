@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::status::AsteriskState;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+use pbx_tests::bare_hosts::{
+    BareHosts, BareSettings, DIALPLAN, settings, wait_files, write_dialplan,
+};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{DIALPLAN, settings, wait_files, write_dialplan};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 

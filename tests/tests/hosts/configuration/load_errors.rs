@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use pbx_crds::cluster::StandbyMode;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, begin_calls, end_calls, wait_files};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{begin_calls, end_calls, wait_files};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// With an error in line 4.

@@ -5,11 +5,12 @@ mod extended {
     use std::time::Duration;
 
     use pbx_tests::asterisk_chroot::rootfs_of_release_16;
-    use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section};
+    use pbx_tests::bare_hosts::{
+        BareHosts, BareSettings, PBX, VIP, phone_section, vip_settings, wait_for_other,
+    };
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
-    use pbx_tests::maintenance::{vip_settings, wait_for_other};
     use pbx_tests::netns::run_in;
     use pbx_tests::phone::Phone;
     use pbx_tests::provider::Provider;

@@ -4,15 +4,16 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use pbx_crds::report::Problem;
-use pbx_tests::bare_hosts::{BareHosts, TOKEN};
+use pbx_tests::bare_hosts::config_sets::{boot_with, files_of};
+use pbx_tests::bare_hosts::{
+    BareHosts, DIALPLAN, TOKEN, begin_calls, end_calls, settings, wait_files, wait_for_other,
+    write_dialplan,
+};
 use pbx_tests::certificate;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
-use pbx_tests::maintenance::config_sets::{boot_with, files_of};
-use pbx_tests::maintenance::{
-    DIALPLAN, begin_calls, end_calls, reload, settings, wait_files, wait_for_other, write_dialplan,
-};
 use pbx_tests::progress::output_of;
+use pbx_tests::scenario::on_hosts::reload;
 use pbx_tests::troubles::throttle::Throttle;
 use rustix::process::Signal;
 

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use pbx_asterisk_config::requirements::{Interface, Provider, REQUIREMENTS};
-use pbx_tests::bare_hosts::{BareHosts, ONE_VOICEMAIL, PBX};
+use pbx_tests::bare_hosts::{BareHosts, ONE_VOICEMAIL, PBX, settings, vip_settings};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{settings, vip_settings};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 const FEW_MODULES: &str = "[modules]\nautoload = no\nload = codec_ulaw.so\nload = pbx_config.so\nload = res_pjsip_sdp_rtp.so\n\

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use pbx_tests::bare_hosts::listeners::{SIP_ONLY, listeners};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::listeners::{SIP_ONLY, listeners};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -7,10 +7,9 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::{BareHosts, TOKEN};
+use pbx_tests::bare_hosts::{BareHosts, DIALPLAN, TOKEN, begin_calls, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::{Ran, healthy, pbxctl, pbxctl_command};
-use pbx_tests::maintenance::{DIALPLAN, begin_calls, settings, wait_for_other};
 use pbx_tests::programs;
 use pbx_tests::progress::output_of;
 use rustix::process::Signal;

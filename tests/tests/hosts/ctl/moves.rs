@@ -2,22 +2,21 @@
 
 use pbx_crds::calls::CallsSpec;
 use pbx_crds::copies::why_behind;
-use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::bare_hosts::{BareHosts, begin_calls, settings};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::{healthy, pbxctl};
-use pbx_tests::maintenance::{begin_calls, settings};
 use pbx_tests::progress::output_of;
 use serde_json::json;
 
-use crate::calls::fixture::{Office, TIMEOUT};
+use crate::calls::fixture::{RecoveringPbx, TIMEOUT};
 
 /// No caller can be put back into `WaitDigit`.
 const DIALPLAN: &str = "[default]\nexten => 600,1,Answer()\n same => n,Echo()\nexten => 601,1,Answer()\n same => n,WaitDigit(300)\n";
 
 #[test]
 fn a_switchover_does_what_its_dry_run_says_and_cuts_no_call_unasked() {
-    let office = Office::start_with(
+    let office = RecoveringPbx::start_with(
         "ctlmove",
         CallsSpec::default(),
         &[("extensions.conf", DIALPLAN)],

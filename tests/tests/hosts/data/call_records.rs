@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pbx_crds::names::HTTP_PORT;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, TOKEN};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, TOKEN, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::progress::output_of;
 use pbx_tests::spool::spool;
 use rusqlite::Connection;

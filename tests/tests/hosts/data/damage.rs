@@ -7,10 +7,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use pbx_crds::copies::{CopyLevel, names_at};
 use pbx_tests::bare_hosts::{
-    BareHosts, BareSettings, MAILBOX, ONE_VOICEMAIL, TEN_THOUSAND_KEYS, phone_section,
+    BareHosts, BareSettings, MAILBOX, ONE_VOICEMAIL, TEN_THOUSAND_KEYS, phone_section, settings,
+    wait_for_other,
 };
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{settings, wait_for_other};
 use pbx_tests::spool::{differing, leave_messages, record, spool};
 use rustix::process::Signal;
 

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use pbx_crds::status::AsteriskState;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
-use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, wait_for_other, wait_state};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{wait_for_other, wait_state};
 use pbx_tests::phone::Phone;
 use pbx_tests::spool::{differing, record, spool};
 

@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::status::AsteriskState;
 use pbx_tests::bare_hosts::{
-    BareHosts, BareSettings, INBOX, MAILBOX, ONE_VOICEMAIL, TEN_THOUSAND_KEYS,
+    BareHosts, BareSettings, INBOX, MAILBOX, ONE_VOICEMAIL, TEN_THOUSAND_KEYS, wait_for_other,
 };
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::phone::Phone;
 
 use crate::SHORT_TIMEOUT;

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, ONE_VOICEMAIL};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, ONE_VOICEMAIL, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::progress::output_of;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);

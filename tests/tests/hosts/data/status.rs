@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::copies::{CopyLevel, names_at};
-use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::bare_hosts::{BareHosts, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{settings, wait_for_other};
 use pbx_tests::spool::{differing, record, spool};
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);

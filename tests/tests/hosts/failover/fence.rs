@@ -4,11 +4,12 @@ use std::fs;
 use std::time::Duration;
 
 use pbx_crds::report::ReportedRole;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, VIP6};
+use pbx_tests::bare_hosts::{
+    BareHosts, BareSettings, PBX, VIP, VIP6, settings, vip_settings, wait_for_other,
+};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::images::{Architecture, nft};
-use pbx_tests::maintenance::{settings, vip_settings, wait_for_other};
 use pbx_tests::neighbours::{wait_answered, who_has};
 use pbx_tests::progress::output_of;
 use pbx_tests::tools::make_executable;
@@ -24,12 +25,12 @@ const FIREWALL_RELOAD: &str =
 /// The old nft, without the command by which the sidecar gets around its crash.
 const CRASHING_NFT: &str = "exec /usr/sbin/nft \"$@\" < <(grep -v '^list ')";
 
-struct Office {
+struct TwoNfts {
     hosts: BareHosts,
     image: TempDir,
 }
 
-impl Office {
+impl TwoNfts {
     /// Also returns the active and the two standbys.
     fn start(settings: BareSettings) -> (Self, [usize; 3]) {
         let image = tempfile::tempdir().unwrap();
@@ -103,7 +104,7 @@ impl Office {
 
 #[test]
 fn without_a_fence_standbys_drop_the_addresses_and_vote_and_the_active_keeps_its_calls() {
-    let (office, [active, second, third]) = Office::start(vip_settings("nftGone"));
+    let (office, [active, second, third]) = TwoNfts::start(vip_settings("nftGone"));
     let (hosts, phone) = (&office.hosts, office.hosts.host(3));
     let call = Call::begin(&phone.path(), phone.address, PBX, "100").unwrap();
     office.break_fence(third);
@@ -156,7 +157,7 @@ mod extended {
     fn old_and_new_nft_load_the_fence_beside_each_others_sets() {
         let mut settings = vip_settings("nftBoth");
         settings.calls.recover = true;
-        let (office, [active, server, _]) = Office::start(settings);
+        let (office, [active, server, _]) = TwoNfts::start(settings);
         let image = office.image.path().display();
         office.set_nft(
             active,
@@ -197,7 +198,7 @@ mod extended {
     #[test]
     fn without_a_fence_for_its_ports_a_standby_stops_its_asterisk() {
         let ports = "network: {fence: {ports: [{port: 5060}, {port: 10000, endPort: 20000}]}}";
-        let (office, [active, standby, _]) = Office::start(BareSettings {
+        let (office, [active, standby, _]) = TwoNfts::start(BareSettings {
             sections: vec![ports.into(); 3],
             ..settings("nftPort")
         });

@@ -5,11 +5,10 @@ mod extended {
     use std::time::Duration;
 
     use pbx_crds::cluster::{FailoverSpec, OnQuorumLoss};
-    use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
+    use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, wait_for_other};
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
-    use pbx_tests::maintenance::wait_for_other;
     use pbx_tests::phone::Phone;
     use rustix::process::Signal;
 

@@ -6,10 +6,9 @@ mod extended {
 
     use pbx_crds::ShortDuration;
     use pbx_crds::cluster::FailoverSpec;
-    use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+    use pbx_tests::bare_hosts::{BareHosts, BareSettings, wait_for_other};
     use pbx_tests::cluster::{Process, wait_until};
     use pbx_tests::ctl::pbxctl;
-    use pbx_tests::maintenance::wait_for_other;
     use pbx_tests::office::conversations::fail_over;
     use pbx_tests::troubles::frozen_disk::{FOLDER, FrozenDisk};
     use rustix::process::Signal;
@@ -255,7 +254,7 @@ mod extended {
         asterisk.signal(Signal::KILL).unwrap();
         let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
         assert!(FrozenDisk::holds_thread_of(&asterisk));
-        let cause = pbx_tests::maintenance::last_cause(&hosts.report(successor).unwrap());
+        let cause = pbx_tests::bare_hosts::last_cause(&hosts.report(successor).unwrap());
         assert_eq!(cause, Some(pbx_crds::Cause::AsteriskExited));
         disk.thaw().unwrap();
         console.wait().unwrap();

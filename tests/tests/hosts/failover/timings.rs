@@ -6,9 +6,8 @@ use std::time::Duration;
 use pbx_crds::ShortDuration;
 use pbx_crds::cluster::FailoverSpec;
 use pbx_crds::sidecar_config::SidecarConfig;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use rustix::process::Signal;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

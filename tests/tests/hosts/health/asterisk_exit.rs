@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::bare_hosts::{BareHosts, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{settings, wait_for_other};
 use rustix::process::Signal;
 
 const TIMEOUT: Duration = Duration::from_mins(1);

@@ -4,12 +4,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use pbx_crds::Cause;
-use pbx_tests::bare_hosts::{PBX, VIP};
+use pbx_tests::bare_hosts::{PBX, VIP, last_cause, wait_for_other};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::database::pbx::{RealtimePbx, Tables, WAIT_TIMEOUT};
 use pbx_tests::database::{Engine, PASSWORD};
-use pbx_tests::maintenance::{last_cause, wait_for_other};
 use pbx_tests::site::Site;
 
 /// Shorter than the ten seconds by which Asterisk may delay a registration, and than a trunk's retry.

@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use pbx_crds::Cause;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, last_cause, wait_for_other};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{last_cause, wait_for_other};
 use pbx_tests::troubles;
 
 const TIMEOUT: Duration = Duration::from_secs(90);

@@ -5,10 +5,11 @@ mod extended {
     use std::time::{Duration, Instant};
 
     use pbx_crds::Cause;
-    use pbx_tests::bare_hosts::BareHosts;
+    use pbx_tests::bare_hosts::{
+        BareHosts, begin_calls, end_calls, last_cause, settings, wait_for_other,
+    };
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
-    use pbx_tests::maintenance::{begin_calls, end_calls, last_cause, settings, wait_for_other};
 
     const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
     /// For so long after a promotion any overload is tolerated.

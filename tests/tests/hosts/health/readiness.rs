@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use pbx_crds::Cause;
 use pbx_crds::report::Report;
-use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{
-    begin_calls, end_calls, last_cause, settings, vip_settings, wait_for_other,
+use pbx_tests::bare_hosts::{
+    BareHosts, begin_calls, end_calls, last_cause, settings, vip_settings, wait_for_other,
 };
+use pbx_tests::cluster::wait_until;
 use rustix::process::Signal;
 
 use crate::SHORT_TIMEOUT;

@@ -8,11 +8,11 @@ use pbx_crds::cluster::StandbyMode;
 use pbx_crds::health::{HealthLevel, HealthSpec};
 use pbx_crds::status::AsteriskState;
 use pbx_crds::switchover::HookSpec;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings};
-use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{
-    Hang, begin_calls, end_calls, hang, last_cause, settings, wait_for_other,
+use pbx_tests::bare_hosts::{
+    BareHosts, BareSettings, begin_calls, end_calls, last_cause, settings, wait_for_other,
 };
+use pbx_tests::cluster::wait_until;
+use pbx_tests::scenario::on_hosts::{Hang, hang};
 
 use crate::SHORT_TIMEOUT;
 

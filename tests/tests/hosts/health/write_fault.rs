@@ -8,12 +8,12 @@ use std::time::Duration;
 use pbx_crds::Cause;
 use pbx_crds::health::HealthLevel;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
+use pbx_tests::bare_hosts::{
+    BareHosts, BareSettings, PBX, begin_calls, end_calls, last_cause, settings, vip_settings,
+    wait_for_other, wait_state,
+};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{
-    begin_calls, end_calls, last_cause, settings, vip_settings, wait_for_other, wait_state,
-};
 use pbx_tests::progress::output_of;
 use pbx_tests::spool::spool;
 

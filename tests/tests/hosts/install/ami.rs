@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::systemd_server::TIMEOUT;
 
-use super::office::{Office, PLAIN};
+use super::office::{PLAIN, PackagedServers};
 
 const FILE: &str = "/etc/pbx-ha/sidecar.yaml";
 const FIRST: &str = "198.18.169.1/5038";
@@ -25,34 +25,34 @@ fn manager_conf(general: &str) -> String {
     )
 }
 
-fn start(name: &str, script: &str) -> (Office, String) {
-    let office = Office::boot(name);
+fn start(name: &str, script: &str) -> (PackagedServers, String) {
+    let office = PackagedServers::boot(name);
     let first = &office.servers[0];
     first.run(&format!("{PLAIN}\n{script}")).unwrap();
     let said = office.form_cluster();
     (office, said)
 }
 
-fn apply(office: &Office, general: &str) {
+fn apply(office: &PackagedServers, general: &str) {
     let script = format!("{}; pbxctl apply --no-trial", manager_conf(general));
     office.servers[0].run(&script).unwrap();
 }
 
-fn bash(office: &Office, from: usize, script: &str) -> Command {
+fn bash(office: &PackagedServers, from: usize, script: &str) -> Command {
     let mut command = office.lan.hosts()[from].command("bash");
     command.args(["-ec", script]).stderr(Stdio::null());
     command
 }
 
 /// `place` is `ADDRESS/PORT`.
-fn logs_in(office: &Office, from: usize, place: &str) -> bool {
+fn logs_in(office: &PackagedServers, from: usize, place: &str) -> bool {
     let script = format!(
         r#"timeout 9 bash -ec "exec 3<> /dev/tcp/{place}; {LOGIN} >&3; head -n 2 <&3" | grep -q Success"#
     );
     bash(office, from, &script).status().unwrap().success()
 }
 
-fn wait_for_login(office: &Office, from: usize, place: &str, is_expected: bool) {
+fn wait_for_login(office: &PackagedServers, from: usize, place: &str, is_expected: bool) {
     let what = format!("a login of host {from} at {place} to be {is_expected}");
     wait_until(&what, TIMEOUT, || {
         Ok(logs_in(office, from, place) == is_expected)
@@ -61,7 +61,7 @@ fn wait_for_login(office: &Office, from: usize, place: &str, is_expected: bool) 
 }
 
 /// The first line of the answer to that user's request for its transactions. `place` is `ADDRESS/PORT`.
-fn by_http(office: &Office, from: usize, place: &str) -> String {
+fn by_http(office: &PackagedServers, from: usize, place: &str) -> String {
     let script = format!(
         r"exec 3<> /dev/tcp/{place}; printf 'GET /v1/ami/actions HTTP/1.1\r\nHost: {}\r\nAuthorization: Basic Y3JtOnM=\r\n\r\n' >&3; timeout 9 head -n 1 <&3",
         place.replace('/', ":")
@@ -71,7 +71,7 @@ fn by_http(office: &Office, from: usize, place: &str) -> String {
 }
 
 /// A client that has logged in, and runs until its connection ends.
-fn session(office: &Office, from: usize, place: &str) -> Child {
+fn session(office: &PackagedServers, from: usize, place: &str) -> Child {
     let script = format!("exec 3<> /dev/tcp/{place}; {LOGIN} >&3; exec cat <&3");
     let mut command = bash(office, from, &script);
     let mut client = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -89,7 +89,7 @@ fn wait_for_end(client: &mut Child) {
 }
 
 /// Replaces the line `ami` of a server's sidecar file.
-fn set_door(office: &Office, at: usize, line: &str) {
+fn set_door(office: &PackagedServers, at: usize, line: &str) {
     let script = format!(
         r"sed -i -e '/^  ami:/d' -e '/^doors:/a\  {line}' {FILE}; systemctl reload pbx-ha-sidecar"
     );

@@ -1,7 +1,7 @@
 //! The services' data in backups, which only root can get.
 
 mod extended {
-    use crate::install::office::{Office, PLAIN};
+    use crate::install::office::{PLAIN, PackagedServers};
 
     /// A service with data, whose `backup` fails while `/run/broken` exists.
     const SET_UP: &str = r#"
@@ -24,7 +24,7 @@ systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
 
     #[test]
     fn the_section_of_a_lost_server_outlasts_a_power_cut_and_is_closed_to_asterisk() {
-        let office = Office::boot("bkCopy");
+        let office = PackagedServers::boot("bkCopy");
         office.servers[0].run(PLAIN).unwrap();
         office.form_cluster();
         let [first, second, _] = &office.servers;
@@ -46,7 +46,7 @@ systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
 
     #[test]
     fn the_section_of_the_voter_counts_until_it_is_removed_there() {
-        let office = Office::boot("bkVoter");
+        let office = PackagedServers::boot("bkVoter");
         office.servers[0].run(PLAIN).unwrap();
         office.form_cluster();
         let [first, _, voter] = &office.servers;
@@ -63,7 +63,7 @@ systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
 
     #[test]
     fn a_service_is_saved_and_one_that_fails_leaves_the_rest_saved() {
-        let office = Office::boot("bkSvc");
+        let office = PackagedServers::boot("bkSvc");
         office.servers[0].run(PLAIN).unwrap();
         office.form_cluster();
         let [first, second, _] = &office.servers;

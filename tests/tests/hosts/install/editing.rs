@@ -6,7 +6,7 @@ use pbx_crds::names::HTTP_PORT;
 use pbx_tests::http::{self, LOCAL};
 use pbx_tests::systemd_server::{Server, TIMEOUT};
 
-use super::office::{Office, PLAIN};
+use super::office::{PLAIN, PackagedServers};
 use super::root_inputs::console;
 
 fn add(extension: u32) -> String {
@@ -19,8 +19,8 @@ fn has(extension: u32) -> String {
     format!("asterisk -rx 'dialplan show {extension}@default' | grep Echo")
 }
 
-fn start(name: &str, script: &str) -> Office {
-    let office = Office::boot(name);
+fn start(name: &str, script: &str) -> PackagedServers {
+    let office = PackagedServers::boot(name);
     office.servers[0]
         .run(&format!("{PLAIN}\n{script}"))
         .unwrap();

@@ -2,15 +2,15 @@
 
 use pbx_tests::systemd_server::{START_PACKAGES, Server};
 
-use super::office::Office;
+use super::office::PackagedServers;
 use super::root_inputs::{gui_settings, services, terminal};
 
 pub const LEADS: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 0; crontab -u asterisk -l | grep fwconsole; pgrep '^PM2 v'";
 pub const IS_READ_ONLY: &str = "test $(mariadb -BNe 'select 0 + @@read_only') = 1";
 const RECORDS: &str = "select count(*) from asteriskcdrdb.cdr where dst = 101";
 
-pub fn start(name: &str) -> Office {
-    let office = Office::boot(name);
+pub fn start(name: &str) -> PackagedServers {
+    let office = PackagedServers::boot(name);
     office.servers[0].install_gui().unwrap();
     office.servers[1].run(START_PACKAGES).unwrap();
     let said = office.form_cluster();
@@ -23,11 +23,11 @@ pub fn start(name: &str) -> Office {
     office
 }
 
-pub fn wait_follows(office: &Office, at: usize) {
+pub fn wait_follows(office: &PackagedServers, at: usize) {
     office.wait(at, &format!("{IS_READ_ONLY}; test -z \"$(crontab -u asterisk -l; pgrep '^PM2 v')\"; /usr/lib/pbx-ha/mariadb check | grep level=Current"));
 }
 
-pub fn wait_sql(office: &Office, at: usize, query: &str, row: &str) {
+pub fn wait_sql(office: &PackagedServers, at: usize, query: &str, row: &str) {
     office.wait(at, &format!("test \"$(mariadb -BNe \"{query}\")\" = {row}"));
 }
 
@@ -363,7 +363,7 @@ mod extended {
     #[test]
     fn what_a_server_lacks_is_reported_until_it_is_mended_or_acknowledged() {
         const FAIL2BAN: &str = "printf '[Service]\\nExecStart=sleep 9999\\n' > /etc/systemd/system/fail2ban.service; systemctl start fail2ban";
-        let office = Office::boot("guiLacks");
+        let office = PackagedServers::boot("guiLacks");
         let [first, second, _] = &office.servers;
         first
             .install_gui()
@@ -460,7 +460,7 @@ mod extended {
 
     #[test]
     fn an_init_that_fails_leaves_the_former_pbx_and_can_be_run_again() {
-        let office = Office::boot("guiUndo");
+        let office = PackagedServers::boot("guiUndo");
         let [first, second, _] = &office.servers;
         first.install_gui().unwrap();
         first.run("mkdir /etc/asterisk/.git; chown root /etc/asterisk; chmod g+w /etc/asterisk; mv /usr/sbin/nft /usr/sbin/real-nft").unwrap();

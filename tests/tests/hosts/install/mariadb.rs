@@ -137,7 +137,7 @@ mod extended {
     use pbx_tests::systemd_server::{Server, TIMEOUT};
 
     use super::super::gui::{LEADS, start, wait_follows, wait_sql};
-    use super::super::office::Office;
+    use super::super::office::PackagedServers;
     use super::{AS_GUI, Pair, SERVICE};
 
     const SET_ASIDE: &str = "ls /var/lib/pbx-ha-mariadb/set-aside-*";
@@ -170,7 +170,7 @@ chmod +x mariadb"#
         format!("select count(*) from asteriskcdrdb.cdr where dst = '{destination}'")
     }
 
-    fn assert_crash_keeps_role(office: &Office) {
+    fn assert_crash_keeps_role(office: &PackagedServers) {
         let [first, second, _] = &office.servers;
         let crashed = first.run("pgrep -x asterisk").unwrap();
         first.run("pkill -KILL -x asterisk").unwrap();

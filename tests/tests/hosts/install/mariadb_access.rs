@@ -1,17 +1,17 @@
 //! Who reaches the address that `init` and `join` add to MariaDB's own (docs/reference/mariadb.md).
 
-use super::office::Office;
+use super::office::PackagedServers;
 
 const SERVICE: &str = "/usr/lib/pbx-ha/mariadb";
 /// The machine that is no server.
 const OUTSIDE: usize = 3;
 
 /// Whether the host `from` gets a connection to the MariaDB of the server `to`.
-fn connects(office: &Office, from: usize, to: usize) -> bool {
+fn connects(office: &PackagedServers, from: usize, to: usize) -> bool {
     connects_at(office, from, &office.lan.hosts()[to].address.to_string())
 }
 
-fn connects_at(office: &Office, from: usize, address: &str) -> bool {
+fn connects_at(office: &PackagedServers, from: usize, address: &str) -> bool {
     let script = format!("exec 2> /dev/null 3<> /dev/tcp/{address}/3306");
     let mut command = office.lan.hosts()[from].command("timeout");
     let ended = command.args(["2", "bash", "-c", &script]).status();
@@ -19,7 +19,7 @@ fn connects_at(office: &Office, from: usize, address: &str) -> bool {
 }
 
 /// Runs `init` on the first of these servers, and `join` on the last.
-fn add_server(office: &Office, count: usize) {
+fn add_server(office: &PackagedServers, count: usize) {
     let addresses: Vec<_> = (1..=count).map(|it| format!("198.18.169.{it}")).collect();
     let (first, last) = (&office.servers[0], &office.servers[count - 1]);
     let init = format!("{SERVICE} init {} > secrets", addresses.join(" "));
@@ -39,7 +39,7 @@ mod extended {
 
     #[test]
     fn only_the_servers_reach_the_added_address_whatever_flushes_the_rules() {
-        let office = Office::boot("sqlWall");
+        let office = PackagedServers::boot("sqlWall");
         let first = &office.servers[0];
         let assert_closed = |after: &str| {
             assert!(connects(&office, 1, 0), "{after}");

@@ -17,12 +17,12 @@ pub const PLAIN: &str = r"cd /etc/asterisk
     printf '[general]\n[default]\n100 => 1234,Ann\n' > voicemail.conf
     printf '[default]\nexten => 100,1,Answer()\n same => n,Echo()\n' > extensions.conf";
 
-pub struct Office {
+pub struct PackagedServers {
     pub servers: [Server; 3],
     pub lan: Lan,
 }
 
-impl Office {
+impl PackagedServers {
     /// The package is installed, and nothing is set up.
     pub fn boot(name: &str) -> Self {
         let lan = Lan::create(name, Ipv4Addr::new(198, 18, 169, 0), 4).unwrap();

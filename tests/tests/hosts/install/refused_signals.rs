@@ -1,7 +1,7 @@
 //! A guard under systemd that may not kill Asterisk.
 
 mod extended {
-    use super::super::office::{Office, PLAIN};
+    use super::super::office::{PLAIN, PackagedServers};
 
     /// Asterisk loses its parent-death signal with its user, and the guard has no right to signal that other user.
     const OTHER_USER: &str = "AmbientCapabilities=CAP_SETUID CAP_DAC_OVERRIDE
@@ -11,7 +11,7 @@ ExecStart=/usr/bin/pbx-guard pbx --socket /run/pbx-ha/guard.sock -- setpriv --re
 
     #[test]
     fn systemd_ends_an_asterisk_that_outlives_its_leash_and_the_status_names_a_filter() {
-        let office = Office::boot("noKill");
+        let office = PackagedServers::boot("noKill");
         let [first, standby, _] = &office.servers;
         first.run(PLAIN).unwrap();
         office.form_cluster();

@@ -4,12 +4,12 @@ mod extended {
     use pbx_tests::systemd_server::{self, START_PACKAGES, TIMEOUT};
 
     use super::super::gui;
-    use super::super::office::{Office, PLAIN};
+    use super::super::office::{PLAIN, PackagedServers};
 
     const SOUNDS: &str = "/usr/share/asterisk/sounds/de";
 
     /// Gives the server an empty disk with the package, and returns what `join` has printed.
-    fn replace(office: &Office, at: usize, words: &str, preparation: &str) -> String {
+    fn replace(office: &PackagedServers, at: usize, words: &str, preparation: &str) -> String {
         let (active, server) = (&office.servers[0], &office.servers[at]);
         let folder = tempfile::tempdir().unwrap();
         server.power_off().unwrap();
@@ -27,8 +27,8 @@ mod extended {
         server.run(&script).unwrap()
     }
 
-    fn start(name: &str) -> Office {
-        let office = Office::boot(name);
+    fn start(name: &str) -> PackagedServers {
+        let office = PackagedServers::boot(name);
         office.servers[0].run(PLAIN).unwrap();
         office.form_cluster();
         office

@@ -54,11 +54,11 @@ mod extended {
 
     use pbx_tests::networks::Daemon;
 
-    use super::super::office::{INIT, Office, PLAIN};
+    use super::super::office::{INIT, PLAIN, PackagedServers};
     use super::*;
 
-    fn start(name: &str) -> Office {
-        let office = Office::boot(name);
+    fn start(name: &str) -> PackagedServers {
+        let office = PackagedServers::boot(name);
         office.servers[0].run(PLAIN).unwrap();
         office.form_cluster();
         office
@@ -101,7 +101,7 @@ mod extended {
     }
 
     /// Asterisk's user has the port that `relayed.yaml` names, and passes all on to the real sidecar.
-    fn assert_relay_gets_no_token(office: &Office) {
+    fn assert_relay_gets_no_token(office: &PackagedServers) {
         let (server, log) = (&office.servers[0], tempfile::NamedTempFile::new().unwrap());
         let prepare = "cd /etc/pbx-ha; { cat sidecar.yaml; echo http: 127.0.0.1:9081; } > /root/relayed.yaml; id -u asterisk";
         let user = server.run(prepare).unwrap();
@@ -139,7 +139,7 @@ mod extended {
 
     #[test]
     fn init_copies_no_file_that_only_root_can_read() {
-        let office = Office::boot("ownFiles");
+        let office = PackagedServers::boot("ownFiles");
         let [first, second, _] = &office.servers;
         first.run(&format!(r"{PLAIN}; cd /root; chmod 700 .
             for name in linked named; do echo of root | install -m 600 /dev/stdin $name; done; echo of root > open
@@ -169,7 +169,7 @@ mod extended {
 
         #[test]
         fn init_refuses_what_would_open_a_secret_and_a_failure_opens_none() {
-            let office = Office::boot("ownFolder");
+            let office = PackagedServers::boot("ownFolder");
             let first = &office.servers[0];
             first.run(&format!("{PLAIN}; {PREPARE_SECRETS}")).unwrap();
             let before = prepared_rights(first);
@@ -229,7 +229,7 @@ mod extended {
 
         #[test]
         fn join_keeps_copies_as_closed_as_their_originals_and_trusts_nothing_of_asterisks_user() {
-            let office = Office::boot("ownJoin");
+            let office = PackagedServers::boot("ownJoin");
             let [first, second, voter] = &office.servers;
             first.run(&format!(r"{PLAIN}
             install -d -m 750 -g asterisk /etc/closed; echo a > /etc/closed/a.key
@@ -285,7 +285,7 @@ mod extended {
         #[test]
         fn secrets_that_the_sidecar_cannot_read_are_named_and_so_are_files_left_open() {
             const SHUT_OUT: &str = "the sidecar cannot read ";
-            let office = Office::boot("ownRestored");
+            let office = PackagedServers::boot("ownRestored");
             let [first, _, voter] = &office.servers;
             let shut_out = |said: &str| {
                 let rests = said.split(SHUT_OUT).skip(1);
@@ -344,7 +344,7 @@ mod extended {
 
         #[test]
         fn runner_admits_whoever_reads_the_key_and_a_gui_is_refused_by_the_check() {
-            let office = Office::boot("ownRunner");
+            let office = PackagedServers::boot("ownRunner");
             let server = &office.servers[0];
             server.run("useradd --user-group deploy; install -d -m 750 -g asterisk /etc/pbx-ha
                 install -m 640 -g asterisk /dev/stdin /etc/pbx-ha/sidecar.yaml << END

@@ -1,6 +1,6 @@
 //! What happens on real servers around pbx-ha: firewalls, addresses, upgrades, and an Asterisk that lacks something.
 
-use super::office::{INIT, Office, PLAIN};
+use super::office::{INIT, PLAIN, PackagedServers};
 
 const FIREWALL: &str = "nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }; add rule inet wall in th dport 5060 drop'";
 
@@ -9,7 +9,7 @@ mod extended {
 
     #[test]
     fn init_checks_first_and_the_cluster_outlasts_firewalls_addresses_and_upgrades() {
-        let office = Office::boot("around");
+        let office = PackagedServers::boot("around");
         let [active, standby, voter] = &office.servers;
         active
         .run(&format!(

@@ -5,7 +5,7 @@ mod extended {
     use pbx_tests::systemd_server::START_PACKAGES;
 
     use super::super::gui::{LEADS, wait_follows, wait_sql};
-    use super::super::office::Office;
+    use super::super::office::PackagedServers;
 
     /// Only the first server has it, so the second warns.
     const PROTECTION: &str = "/etc/fail2ban/jail.local";
@@ -13,8 +13,8 @@ mod extended {
         "select value from asterisk.freepbx_settings where keyword = 'LAUNCH_AGI_AS_FASTAGI'";
 
     /// The units and scripts are those of the present package.
-    fn start(name: &str, release: Release) -> Office {
-        let (office, programs) = (Office::boot(name), build_release(release).unwrap());
+    fn start(name: &str, release: Release) -> PackagedServers {
+        let (office, programs) = (PackagedServers::boot(name), build_release(release).unwrap());
         for server in &office.servers {
             for name in ["pbx-guard", "pbx-service", "pbx-sidecar", "pbxctl"] {
                 server.receive(&programs.join(name)).unwrap();

@@ -14,7 +14,6 @@ use pbx_tests::ami::{
 };
 use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance;
 use pbx_tests::netns::run_in;
 use pbx_tests::progress::output_of;
 
@@ -22,7 +21,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 fn ami_clients_stay_connected_through_failover() {
-    let hosts = BareHosts::start_with(maintenance::settings("amihub")).unwrap();
+    let hosts = BareHosts::start_with(pbx_tests::bare_hosts::settings("amihub")).unwrap();
     let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = (0..hosts.count()).find(|host| *host != first).unwrap();
     let endpoint = AmiEndpoint {
@@ -40,7 +39,7 @@ fn ami_clients_stay_connected_through_failover() {
     request_ok(&mut client, "Setvar", &[("Variable", "A"), ("Value", "1")]);
     request_ok(&mut client, "Ping", &[]);
     request_ok(&mut listener, "Events", &[("EventMask", "call,dialplan")]);
-    let _calls = maintenance::begin_calls(&hosts, first, 1).unwrap();
+    let _calls = pbx_tests::bare_hosts::begin_calls(&hosts, first, 1).unwrap();
     listener
         .wait_event(&["Event: Newexten", "Application: Wait"])
         .unwrap();

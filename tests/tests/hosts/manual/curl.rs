@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, TOKEN};
-use pbx_tests::maintenance::wait_for_other;
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, TOKEN, wait_for_other};
 use pbx_tests::manual::commands_of;
 use pbx_tests::packages;
 use pbx_tests::progress::output_of;

@@ -3,9 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::phone_section;
+use pbx_tests::bare_hosts::{phone_section, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::networks::balancer::{Balanced, settings};
 use pbx_tests::networks::{DIALPLAN, Fault, PUBLIC_SIP, Sites, SitesSettings};
 use pbx_tests::phone::Phone;

@@ -1,6 +1,6 @@
 //! The dashboard's queries, in a real Prometheus that scrapes servers: no operator, and no label `namespace`.
 
-use pbx_tests::maintenance::wait_for_other;
+use pbx_tests::bare_hosts::wait_for_other;
 use pbx_tests::prometheus::{Dashboard, Prometheus};
 use serde_json::json;
 

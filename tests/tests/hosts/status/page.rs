@@ -1,10 +1,9 @@
 //! The web page in a real Chromium, used by keyboard alone. Screenshots are kept with the logs.
 
-use pbx_tests::bare_hosts::{BareHosts, READ_TOKEN, TOKEN};
+use pbx_tests::bare_hosts::{BareHosts, READ_TOKEN, TOKEN, wait_for_other};
 use pbx_tests::browser::Browser;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
-use pbx_tests::maintenance::wait_for_other;
 
 use super::{MARKUP, TIMEOUT, call, start};
 

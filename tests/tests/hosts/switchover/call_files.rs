@@ -4,10 +4,9 @@ use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
-use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::bare_hosts::{BareHosts, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
-use pbx_tests::maintenance::{settings, wait_for_other};
 use pbx_tests::spool::spool;
 use pbx_tests::troubles;
 use pbx_tests::wake_up::{KEPT, Sleeper, set_aside};

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use pbx_crds::Cause;
 use pbx_crds::switchover::SwitchoverState;
-use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::maintenance::{last_cause, settings, wait_for_other, wait_state};
+use pbx_tests::bare_hosts::{BareHosts, last_cause, settings, wait_for_other, wait_state};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 use pbx_crds::Cause;
 use pbx_crds::calls::CallsSpec;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
+use pbx_tests::bare_hosts::{
+    BareHosts, BareSettings, PBX, begin_calls, end_calls, settings, vip_settings, wait_for_other,
+    wait_state,
+};
 use pbx_tests::call::{Call, refused_status};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{
-    begin_calls, end_calls, settings, vip_settings, wait_for_other, wait_state,
-};
 use pbx_tests::office::conversations::{Conversations, DIALPLAN, endpoints, fail_over};
 use rustix::process::Signal;
 

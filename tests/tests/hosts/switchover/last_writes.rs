@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use pbx_crds::switchover::SwitchoverState;
-use pbx_tests::bare_hosts::{BareHosts, PBX, phone_section};
-use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{
-    DIALPLAN, end_calls, settings, vip_settings, wait_for_other, wait_state,
+use pbx_tests::bare_hosts::{
+    BareHosts, DIALPLAN, PBX, end_calls, phone_section, settings, vip_settings, wait_for_other,
+    wait_state,
 };
+use pbx_tests::cluster::wait_until;
 use pbx_tests::office::write_load::{EXTENSIONS, WriteLoad, phones};
 use pbx_tests::spool::spool;
 

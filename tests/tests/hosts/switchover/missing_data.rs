@@ -5,10 +5,9 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::bare_hosts::{BareHosts, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::{Ran, pbxctl, pbxctl_command};
-use pbx_tests::maintenance::{settings, wait_for_other};
 use pbx_tests::spool::{differing, spool};
 use pbx_tests::troubles;
 

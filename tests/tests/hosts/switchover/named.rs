@@ -4,9 +4,8 @@ mod extended {
     use std::time::Duration;
 
     use pbx_crds::Cause;
-    use pbx_tests::bare_hosts::BareHosts;
+    use pbx_tests::bare_hosts::{BareHosts, last_cause, settings, wait_for_other};
     use pbx_tests::ctl::pbxctl;
-    use pbx_tests::maintenance::{last_cause, settings, wait_for_other};
 
     const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 

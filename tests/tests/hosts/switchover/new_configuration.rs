@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use pbx_crds::cluster::StandbyMode;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{settings, wait_for_other};
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const CHANGED: &str = "[options]\nmaxcalls = 500\n";

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use pbx_crds::Cause;
 use pbx_crds::switchover::{FailoverMode, SwitchoverState};
-use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::{
-    begin_calls, drain, end_calls, last_cause, settings, wait_for_other, wait_state,
+use pbx_tests::bare_hosts::{
+    BareHosts, begin_calls, end_calls, last_cause, settings, wait_for_other, wait_state,
 };
+use pbx_tests::cluster::wait_until;
+use pbx_tests::scenario::on_hosts::drain;
 use rustix::process::Signal;
 
 use crate::SHORT_TIMEOUT;

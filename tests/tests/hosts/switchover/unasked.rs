@@ -7,11 +7,12 @@ mod extended {
 
     use pbx_crds::ShortDuration;
     use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
-    use pbx_tests::bare_hosts::{BareHosts, BareSettings, VIP};
+    use pbx_tests::bare_hosts::{
+        BareHosts, BareSettings, VIP, vip_settings, wait_for_other, wait_state,
+    };
     use pbx_tests::call::Call;
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
-    use pbx_tests::maintenance::{vip_settings, wait_for_other, wait_state};
 
     const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
     const DIALPLAN: &str = "exten => 500,1,Answer()\n same => n,AGI(/bin/sleep,600)\n\

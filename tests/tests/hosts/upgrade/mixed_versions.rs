@@ -18,7 +18,6 @@ use pbx_tests::bare_hosts::{
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
-use pbx_tests::maintenance;
 use pbx_tests::phone::Phone;
 use pbx_tests::spool::spool;
 use pbx_tests::wake_up::Sleeper;
@@ -136,7 +135,7 @@ fn move_call_files_and_backups(name: &str) {
             ..CallsSpec::default()
         },
         sections: vec![format!("backups: {{folder: {}}}", store.path().display()); 3],
-        ..maintenance::vip_settings(name)
+        ..pbx_tests::bare_hosts::vip_settings(name)
     })
     .unwrap();
     if hosts.wait_healthy(TIMEOUT).unwrap() != OLD {

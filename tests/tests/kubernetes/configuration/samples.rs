@@ -1,6 +1,6 @@
 //! The sample files of the supplied image open no port.
 
-use pbx_tests::maintenance::listeners::{SIP_ONLY, listeners};
+use pbx_tests::bare_hosts::listeners::{SIP_ONLY, listeners};
 
 use crate::support::test_cluster;
 

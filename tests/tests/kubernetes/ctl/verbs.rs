@@ -52,7 +52,7 @@ fn the_plugin_finds_token_and_active_by_itself() {
 }
 
 mod extended {
-    use pbx_tests::maintenance::kubernetes::write_files;
+    use pbx_tests::scenario::planned_moves::write_files;
     use pbx_tests::test_cluster::CONFIG_MAP;
     use serde_json::json;
 

@@ -16,12 +16,12 @@ mod extended {
     const WHOLE_TIMEOUT: Duration = Duration::from_mins(2);
 
     /// The example with so many nodes. The usual one is back when this is dropped.
-    struct Office {
+    struct SizedCluster {
         pbx: &'static TestCluster,
         nodes: u8,
     }
 
-    impl Office {
+    impl SizedCluster {
         fn of(nodes: u8) -> Self {
             let pbx = test_cluster();
             remove(&pbx.cluster).unwrap();
@@ -73,7 +73,7 @@ mod extended {
         }
     }
 
-    impl Drop for Office {
+    impl Drop for SizedCluster {
         fn drop(&mut self) {
             let cluster = &self.pbx.cluster;
             if let Err(error) = remove(cluster).and_then(|()| apply(cluster)) {
@@ -83,7 +83,7 @@ mod extended {
     }
 
     fn each_move_ends_at_its_successor(nodes: u8) {
-        let office = Office::of(nodes);
+        let office = SizedCluster::of(nodes);
         let failovers = office.pbx.watcher.view().status.counts.failovers;
         for named in (1..nodes).rev().map(|seat| names::pod(NAME, seat)) {
             if office.pbx.active().unwrap() != named {
@@ -115,7 +115,7 @@ mod extended {
 
     #[test]
     fn pods_that_are_deleted_by_force_are_replaced_on_their_own_word() {
-        let office = Office::of(3);
+        let office = SizedCluster::of(3);
         let before = office.pbx.watcher.view().status.active_since;
         for standby in office.pbx.standbys().unwrap() {
             office.replace(&[standby], "--force");
@@ -127,7 +127,7 @@ mod extended {
 
     #[test]
     fn a_deleted_pod_that_kubelet_does_not_end_is_named_with_a_safe_step() {
-        let office = Office::of(3);
+        let office = SizedCluster::of(3);
         let pbx = office.pbx;
         for (pod, available) in [
             (pbx.standbys().unwrap().remove(0), "True"),
@@ -156,7 +156,7 @@ mod extended {
     /// An eviction under memory pressure has this grace period too.
     #[test]
     fn a_pod_that_can_say_nothing_is_replaced_on_the_word_of_kubelet() {
-        let office = Office::of(3);
+        let office = SizedCluster::of(3);
         let standby = office.pbx.standbys().unwrap().remove(0);
         let _frozen =
             troubles::begin("freeze-sidecar", office.pbx, seat(&standby).unwrap()).unwrap();

@@ -2,7 +2,7 @@
 
 use pbx_crds::Cause;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
-use pbx_tests::maintenance::kubernetes::{request_switchover, wait_state};
+use pbx_tests::scenario::planned_moves::{request_switchover, wait_state};
 use pbx_tests::scenario::role_change::{Steps, observe};
 
 use crate::support::test_cluster;

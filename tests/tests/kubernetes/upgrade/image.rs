@@ -1,7 +1,7 @@
 //! Upgrades of Asterisk's image.
 
-use pbx_tests::maintenance::agi;
-use pbx_tests::maintenance::kubernetes::upgrade_with;
+use pbx_tests::scenario::agi;
+use pbx_tests::scenario::planned_moves::upgrade_with;
 
 use crate::support::test_cluster;
 

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use pbx_crds::calls::{CallOutcomes, CallsSpec};
 use pbx_tests::ari::{self, Client, KEY, Program, answer_with_tone, generated, subject};
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section, wait_for_other};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::netns::run_in;
 use pbx_tests::phone::Phone;
 
@@ -36,12 +35,12 @@ exten => s,1,Set(GLOBAL(FALLBACK)=${PBXHA_APPLICATION})
  same => n,Echo()
 ";
 
-struct Office {
+struct AriPbx {
     phone: Phone,
     hosts: BareHosts,
 }
 
-impl Office {
+impl AriPbx {
     /// `calls` is in YAML.
     fn start(name: &str, calls: &str) -> Self {
         let calls: CallsSpec =
@@ -217,7 +216,7 @@ fn press_key(call: &Call, program: &Program, id: &str, count: usize) {
 
 #[test]
 fn a_program_keeps_its_conversation_and_a_mute_through_two_failovers() {
-    let office = Office::start("ari", "applications: [desk]");
+    let office = AriPbx::start("ari", "applications: [desk]");
     let program = office.program("desk");
     let (mut call, id) = office.conversation(&program);
     let mut active = office.replicated();
@@ -261,9 +260,9 @@ fn a_program_keeps_its_conversation_and_a_mute_through_two_failovers() {
 mod extended {
     use pbx_ari_state::operations::{OPERATIONS, Treatment};
     use pbx_crds::switchover::SwitchoverState;
+    use pbx_tests::bare_hosts::{vip_settings, wait_state};
     use pbx_tests::call::Caller;
     use pbx_tests::call_flows::seeds;
-    use pbx_tests::maintenance::{vip_settings, wait_state};
     use rustix::process::Signal;
 
     use super::*;
@@ -274,7 +273,7 @@ mod extended {
     #[test]
     fn generated_programs_see_the_same_after_a_kill() {
         let names = generated::applications().join(",");
-        let office = Office::start("ariGen", &format!("applications: [{names}]"));
+        let office = AriPbx::start("ariGen", &format!("applications: [{names}]"));
         let fail_over = || {
             let active = office.hosts.wait_calls_replicated(TIMEOUT)?;
             office.hosts.kill_asterisk(active)?;
@@ -330,7 +329,7 @@ mod extended {
 
     #[test]
     fn a_party_muted_by_an_unlisted_application_stays_muted_and_drain_warns() {
-        let office = Office::start("ariMute", "");
+        let office = AriPbx::start("ariMute", "");
         let program = office.program("desk");
         // Asterisk's native bridge forwards RTP in spite of addChannel's mute.
         let (mut call, id) = office.conversation_in(&program, "mixing,proxy_media");
@@ -358,7 +357,7 @@ mod extended {
 
     #[test]
     fn a_restarted_sidecar_still_knows_a_recovered_call_by_its_old_id() {
-        let office = Office::start("ariSide", "applications: [desk]");
+        let office = AriPbx::start("ariSide", "applications: [desk]");
         let program = office.program("desk");
         let (mut call, id) = office.conversation(&program);
         office.fail_over(office.replicated(), &mut call);
@@ -384,7 +383,7 @@ mod extended {
     #[test]
     fn the_caller_of_a_program_that_stays_away_goes_to_the_fallback_context() {
         let calls = "applications: [desk], fallbackContext: reception, reconnectTimeout: 2s";
-        let office = Office::start("ariAway", calls);
+        let office = AriPbx::start("ariAway", calls);
         let program = office.program("desk");
         let mut call = office.call("600");
         let id = subject(&program.wait("StasisStart", "", 1).unwrap()).to_owned();
@@ -407,7 +406,7 @@ mod extended {
 
     #[test]
     fn events_wait_for_a_late_program_although_a_new_call_fails_meanwhile() {
-        let office = Office::start("ariLate", "applications: [desk]");
+        let office = AriPbx::start("ariLate", "applications: [desk]");
         let program = office.program("desk");
         let (mut call, id) = office.conversation(&program);
         let active = office.replicated();
@@ -430,7 +429,7 @@ mod extended {
 
     #[test]
     fn without_its_program_a_conversation_ends_with_the_first_hangup() {
-        let office = Office::start("ariBye", "applications: [desk], reconnectTimeout: 2s");
+        let office = AriPbx::start("ariBye", "applications: [desk], reconnectTimeout: 2s");
         let program = office.program("desk");
         let (mut call, _) = office.conversation(&program);
         let active = office.replicated();
@@ -449,7 +448,7 @@ mod extended {
 
     #[test]
     fn a_call_that_cannot_be_restored_talks_on_and_the_history_names_the_request() {
-        let office = Office::start("ariNot", "applications: [desk]");
+        let office = AriPbx::start("ariNot", "applications: [desk]");
         let program = office.program("desk");
         let (mut call, id) = office.conversation(&program);
         program
@@ -468,7 +467,7 @@ mod extended {
 
     #[test]
     fn a_bot_of_the_dialplan_is_connected_again_under_its_uuid() {
-        let office = Office::start("ariPlan", "reconnectBots: true");
+        let office = AriPbx::start("ariPlan", "reconnectBots: true");
         let address = office.bot_address();
         let bot = office.beside_program(|| TcpListener::bind(address).unwrap());
         for (extension, number) in [("602", 1), ("603", 2)] {
@@ -487,7 +486,7 @@ mod extended {
 
     #[test]
     fn the_door_gives_nobody_more_rights_than_ari_conf_and_a_standby_places_no_call() {
-        let office = Office::start("ariAuth", "applications: [desk]");
+        let office = AriPbx::start("ariAuth", "applications: [desk]");
         let active = office.hosts.wait_healthy(TIMEOUT).unwrap();
         let stranger = office.client_as("desk:wrong");
         assert_eq!(stranger.send("GET channels").unwrap().0, 401);
@@ -539,7 +538,7 @@ mod extended {
     #[test]
     fn the_table_has_each_request_that_asterisk_describes_and_the_manual_each_that_is_not_restored()
     {
-        let office = Office::start("ariDocs", "");
+        let office = AriPbx::start("ariDocs", "");
         let client = office.client_as(KEY);
         let resources = client.ask("GET api-docs/resources.json").unwrap();
         let mut described = Vec::new();
@@ -574,7 +573,7 @@ mod extended {
 
     #[test]
     fn asyncari_keeps_its_caller_with_the_lines_of_the_manual() {
-        let office = Office::start("ariPy", "applications: [kiosk]");
+        let office = AriPbx::start("ariPy", "applications: [kiosk]");
         let manual = include_str!("../../../../../docs/ari.md");
         let script = manual
             .split("```python\n")
@@ -625,7 +624,7 @@ mod extended {
 
     #[test]
     fn a_channel_that_was_originated_into_an_unlisted_application_gets_the_fallback_context() {
-        let office = Office::start("ariOrig", "fallbackContext: reception");
+        let office = AriPbx::start("ariOrig", "fallbackContext: reception");
         let program = Program::start(office.client_as(KEY), "desk", answer_with_tone).unwrap();
         program
             .client

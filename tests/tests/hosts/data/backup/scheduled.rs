@@ -6,9 +6,9 @@ use std::net::SocketAddrV4;
 
 use pbx_crds::backups::BackupsStatus;
 use pbx_crds::cluster::StandbyMode;
+use pbx_tests::bare_hosts::wait_for_other;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
-use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::object_store::{self, ACCESS_KEY, BUCKET, ObjectStore, SECRET_KEY};
 use pbx_tests::progress::output_of;
 use serde_json::json;

@@ -12,7 +12,7 @@ const OWN_PORT: u16 = 15088;
 const CHANGING: [&str; 3] = ["timestamp", "creationtime", "date"];
 
 /// The door, and Asterisk's own port.
-fn both_ports(office: &Office) -> [Client; 2] {
+fn both_ports(office: &AriPbx) -> [Client; 2] {
     let active = office
         .hosts
         .host(office.hosts.wait_healthy(TIMEOUT).unwrap());
@@ -66,7 +66,7 @@ fn requests_get_the_same_responses() {
     const FORM: &str = "Content-Type: application/x-www-form-urlencoded\n\n";
     const JSON: &str = "Content-Type: application/json\n\n";
     const READ: (&str, &str) = ("GET /ari/asterisk/variable?variable=A", "");
-    let office = Office::start("ariSame", "applications: [desk]");
+    let office = AriPbx::start("ariSame", "applications: [desk]");
     let program = office.program("desk");
     let mut call = office.call("600");
     let id = subject(&program.wait("StasisStart", "", 1).unwrap()).to_owned();
@@ -157,7 +157,7 @@ fn requests_get_the_same_responses() {
 
 #[test]
 fn websockets_get_the_same_applications_and_responses() {
-    let office = Office::start("ariWs", "applications: [desk]");
+    let office = AriPbx::start("ariWs", "applications: [desk]");
     let write = |value: &str| json!([{"name": "variable", "value": "A"}, {"name": "value", "value": value}]);
     let requests = [
         json!({"method": "GET", "uri": "applications/other"}),
@@ -202,7 +202,7 @@ fn a_bot_connects_to_its_channel_and_a_download_may_pause() {
     /// Longer than a connection's data may go unacknowledged.
     const PAUSE: Duration = Duration::from_secs(40);
     const FILE_BYTES: usize = 20 << 20;
-    let office = Office::start("ariMedia", "applications: [desk]");
+    let office = AriPbx::start("ariMedia", "applications: [desk]");
     let (program, active) = (office.program("desk"), office.replicated());
     let client = &program.client;
     client

@@ -10,7 +10,7 @@ use super::*;
 const PACKET_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A caller, and the ID of its channel.
-fn caller(office: &Office, program: &Program, extension: &str) -> (Call, String) {
+fn caller(office: &AriPbx, program: &Program, extension: &str) -> (Call, String) {
     let call = office.call(extension);
     (
         call,
@@ -59,7 +59,7 @@ fn wait_packet(socket: &UdpSocket) {
 
 #[test]
 fn a_speaking_bot_keeps_one_address_and_gets_no_error_from_a_failover_or_a_reload() {
-    let office = Office::start("ariBot", "applications: [desk]");
+    let office = AriPbx::start("ariBot", "applications: [desk]");
     let (program, address) = (office.program("desk"), office.bot_address());
     let bot = office.beside_program(|| UdpSocket::bind(address).unwrap());
     let (mut call, id) = caller(&office, &program, "600");
@@ -123,7 +123,7 @@ fn a_speaking_bot_keeps_one_address_and_gets_no_error_from_a_failover_or_a_reloa
 
 #[test]
 fn an_originated_bot_is_connected_again_and_the_history_counts_one_that_refuses() {
-    let office = Office::start("ariSock", "applications: [desk]");
+    let office = AriPbx::start("ariSock", "applications: [desk]");
     let (program, address) = (office.program("desk"), office.bot_address());
     let bot = office.beside_program(|| TcpListener::bind(address).unwrap());
     let (mut call, id) = caller(&office, &program, "600");
@@ -157,7 +157,7 @@ fn an_originated_bot_is_connected_again_and_the_history_counts_one_that_refuses(
 
 #[test]
 fn snoops_on_both_parties_of_a_dial_go_on_through_two_failovers() {
-    let office = Office::start("ariSnoop", "applications: [desk]");
+    let office = AriPbx::start("ariSnoop", "applications: [desk]");
     let program = office.program("desk");
     let (mut call, id) = caller(&office, &program, "604");
     let listen = |name: &str, target: &str| {
@@ -234,7 +234,7 @@ fn a_recording_is_one_file_under_its_name_when_the_program_hears_of_its_end() {
     const BYTES_PER_SECOND: u64 = 16_000;
     /// A killed Asterisk has not written its last two seconds.
     const PART: Duration = Duration::from_secs(5);
-    let office = Office::start("ariRec", "applications: [desk]");
+    let office = AriPbx::start("ariRec", "applications: [desk]");
     let program = office.program("desk");
     let (mut call, id) = caller(&office, &program, "600");
     program

@@ -9,12 +9,12 @@ use pbx_crds::PbxClusterStatus;
 
 use super::status_accuracy::longest_mismatch_ms;
 use super::{FaultOutcome, note};
-use crate::clock::Moment;
-use crate::probe::ProbeLog;
-use crate::scenario::resize::resize;
-use crate::site::seat;
-use crate::test_cluster::{TestCluster, is_healthy, is_healthy_and_current};
-use crate::watcher::{Change, ObservedChange, View};
+use pbx_tests::clock::Moment;
+use pbx_tests::probe::ProbeLog;
+use pbx_tests::scenario::resize::resize;
+use pbx_tests::site::seat;
+use pbx_tests::test_cluster::{TestCluster, is_healthy, is_healthy_and_current};
+use pbx_tests::watcher::{Change, ObservedChange, View};
 
 /// Number of answers from the traffic's target node that end a run, on both a new and a reused client port.
 const ANSWERS_AFTER: usize = 250;

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use pbx_crds::names;
 use serde_json::json;
 
-use super::kubernetes::write_files;
+use super::planned_moves::write_files;
 use crate::cluster::wait_until;
 use crate::scenario::pods::pod_uids;
 use crate::test_cluster::{NAME, NAMESPACE, SIP_PORT, TestCluster};

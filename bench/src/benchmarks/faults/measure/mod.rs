@@ -2,15 +2,15 @@
 //! faults` tabulates the results.
 //!
 //! [`on_hosts`] injects them into bare hosts, [`on_cluster`] into pods on Kubernetes; [`status_accuracy`] checks the reported status. The caller
-//! composes the faults of [troubles](crate::troubles).
+//! composes the faults of [troubles](pbx_tests::troubles).
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::site::Site;
-use crate::troubles::Ongoing;
+use pbx_tests::site::Site;
+use pbx_tests::troubles::Ongoing;
 
 pub mod on_cluster;
 pub mod on_hosts;

@@ -1,6 +1,6 @@
 //! Checks the status by comparing the reported active with the node that answered. Pure.
 
-use crate::clock::Moment;
+use pbx_tests::clock::Moment;
 
 /// With probes every few milliseconds, a gap this long means that no node serves.
 const HEARD_MS: f64 = 200.0;

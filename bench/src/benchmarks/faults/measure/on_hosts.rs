@@ -15,13 +15,13 @@ use pbx_crds::status::LinkState;
 
 use super::status_accuracy::longest_mismatch_ms;
 use super::{FaultOutcome, note};
-use crate::bare_hosts::{BareHosts, BareSettings, VIP};
-use crate::clock::Moment;
-use crate::cluster::wait_until;
-use crate::failover::{broadcast_neighbour, probe_settings, wait_warm};
-use crate::http;
-use crate::probe::{ProbeLog, VipProbe, VipProbeSettings};
-use crate::test_cluster::SIP_PORT;
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, VIP};
+use pbx_tests::clock::Moment;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::failover::{broadcast_neighbour, probe_settings, wait_warm};
+use pbx_tests::http;
+use pbx_tests::probe::{ProbeLog, VipProbe, VipProbeSettings};
+use pbx_tests::test_cluster::SIP_PORT;
 
 const HOSTS: u8 = 3;
 /// One client probes the floating address; the other reaches all hosts at once.
@@ -169,7 +169,7 @@ struct StatusWatch {
 impl StatusWatch {
     fn start(hosts: &BareHosts) -> Result<Self> {
         let own = &hosts.lan().hosts()[..hosts.count()];
-        let namespaces: Vec<PathBuf> = own.iter().map(crate::netns::Host::path).collect();
+        let namespaces: Vec<PathBuf> = own.iter().map(pbx_tests::netns::Host::path).collect();
         let is_over = Arc::new(AtomicBool::new(false));
         let (asked, ends) = (namespaces.clone(), Arc::clone(&is_over));
         let worker = std::thread::Builder::new()
@@ -206,7 +206,8 @@ fn look(namespaces: &[PathBuf]) -> StatusSample {
     let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, HTTP_PORT);
     let report = |namespace: &PathBuf| {
         let text =
-            http::get_with_token(namespace, address, "/status", crate::bare_hosts::TOKEN).ok()?;
+            http::get_with_token(namespace, address, "/status", pbx_tests::bare_hosts::TOKEN)
+                .ok()?;
         serde_json::from_str(&text).ok()
     };
     StatusSample {

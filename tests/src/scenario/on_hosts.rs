@@ -1,29 +1,23 @@
 //! Asterisk maintenance on bare hosts: hangs, and switchovers and reloads during calls. The tests assert these measurements and
 //! the benchmark reports them.
 
-pub mod agi;
-pub mod config_sets;
-pub mod kubernetes;
-pub mod listeners;
-pub mod sip_port;
-
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use pbx_crds::Cause;
-use pbx_crds::report::Report;
-use pbx_crds::switchover::{SwitchoverState, SwitchoverStatus};
+use pbx_crds::switchover::SwitchoverState;
 use rustix::process::Signal;
 
-use crate::bare_hosts::{BareHosts, BareSettings, PBX};
+use crate::bare_hosts::{
+    BareHosts, PBX, begin_calls, end_calls, last_cause, wait_files, wait_for_other, wait_state,
+    write_dialplan,
+};
 use crate::call::{Call, refused_status};
 use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::office::call_load::{CallLoad, CallLoadOutcome, Parties};
 use crate::troubles::deadlock::BlockedThreads;
 
-/// The dialplan of the test's calls: 100 answers and stays, 400 is the callee.
-pub const DIALPLAN: &str = "[default]\nexten => 100,1,Answer()\n same => n,Wait(3600)\nexten => 200,1,Answer()\n same => n,Hangup()\nexten => 400,1,Dial(PJSIP/callee)\n";
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(40);
 const DRAIN_HOLD: Duration = Duration::from_secs(12);
 
@@ -34,23 +28,6 @@ pub enum Hang {
     Stopped,
     /// The task processor threads are stopped: AMI still answers, SIP does not.
     Blocked,
-}
-
-/// Hosts for calls: a dialplan, and a namespace for the callers.
-pub fn settings(name: &str) -> BareSettings {
-    BareSettings {
-        clients: 1,
-        files: vec![("extensions.conf".into(), DIALPLAN.into())],
-        ..BareSettings::plain(name, 3)
-    }
-}
-
-/// Like `settings`, with floating addresses.
-pub fn vip_settings(name: &str) -> BareSettings {
-    BareSettings {
-        has_vip: true,
-        ..settings(name)
-    }
 }
 
 /// Hangs the active Asterisk; returns the time until another node is active, and the reported cause.
@@ -168,70 +145,4 @@ pub fn reload(hosts: &BareHosts, calls: usize, mark: &str) -> Result<(usize, Dur
     let after = hosts.report(active)?;
     ensure!(after.epoch == before.epoch, "the role moved: {after:?}");
     Ok((lost, took))
-}
-
-/// Gives every host a new dialplan, in which `mark` is a comment.
-pub fn write_dialplan(hosts: &BareHosts, mark: &str) -> Result<()> {
-    for index in 0..hosts.count() {
-        let text = format!("{DIALPLAN}exten => 300,1,Answer()\n same => n,Hangup()\n; {mark}\n");
-        hosts.write_file(index, "extensions.conf", &text)?;
-    }
-    Ok(())
-}
-
-/// Waits until the active's configuration hash differs from the one in `before`.
-pub fn wait_files(hosts: &BareHosts, active: usize, before: &Report) -> Result<()> {
-    wait_until(
-        "the active to have the new files",
-        Duration::from_mins(1),
-        || Ok(hosts.report(active)?.config_hash != before.config_hash),
-    )
-}
-
-/// Answered calls from the client to a host.
-pub fn begin_calls(hosts: &BareHosts, index: usize, count: usize) -> Result<Vec<Call>> {
-    let caller = hosts.host(hosts.count());
-    let target = hosts.sip(index);
-    (0..count)
-        .map(|_| Call::begin(&caller.path(), caller.address, target, "100"))
-        .collect()
-}
-
-/// Hangs up the calls; returns how many had already been dropped.
-pub fn end_calls(calls: Vec<Call>) -> usize {
-    calls
-        .into_iter()
-        .map(Call::hang_up)
-        .filter(Result::is_err)
-        .count()
-}
-
-/// Waits until a host other than `old` is active.
-pub fn wait_for_other(hosts: &BareHosts, old: usize, limit: Duration) -> Result<usize> {
-    let mut found = None;
-    wait_until("another active", limit, || {
-        found = hosts.actives().into_iter().find(|index| *index != old);
-        Ok(found.is_some())
-    })?;
-    found.context("another is active")
-}
-
-/// Waits until a host reports its switchover in `state`.
-pub fn wait_state(
-    hosts: &BareHosts,
-    index: usize,
-    state: SwitchoverState,
-) -> Result<SwitchoverStatus> {
-    let mut found = None;
-    wait_until("a state of the switchover", Duration::from_secs(15), || {
-        found = hosts.report(index)?.switchover;
-        Ok(found.as_ref().is_some_and(|one| one.state == state))
-    })
-    .with_context(|| format!("waited for {state:?}"))?;
-    found.context("there is a switchover")
-}
-
-/// Why the role moved last, as a node knows it.
-pub fn last_cause(report: &Report) -> Option<Cause> {
-    report.ledger.history().first().map(|record| record.cause)
 }
