@@ -7,8 +7,8 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Reason;
 use crate::reason::Mark;
+use crate::report::Problem;
 
 /// In the sidecar's container, the Secret `secretName` is mounted at the folder of its name in this one.
 pub const SECRET_MOUNTS: &str = "/etc/pbx-ha/backups";
@@ -219,17 +219,7 @@ pub struct BackupsStatus {
     pub left_out: Vec<String>,
     /// What is wrong or awaited, the gravest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub problems: Vec<BackupProblem>,
-}
-
-/// What is wrong with the backups, or awaited.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct BackupProblem {
-    /// Such as BackupFailed, BackupShrunk or AwaitingBackup.
-    pub reason: Reason,
-    /// The fault and the remedy.
-    pub message: String,
+    pub problems: Vec<Problem>,
 }
 
 impl BackupsStatus {

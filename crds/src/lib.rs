@@ -24,6 +24,10 @@
 //! - [`sidecar_config`]: the YAML file of a sidecar, written by the operator or by the owner of a bare host.
 //!
 //! No IO here, and nothing that decides.
+//!
+//! Invariants:
+//! - Nothing judges a reason by its name.
+//! - No enum value is a boolean to a YAML 1.1 reader.
 
 #![allow(
     clippy::doc_markdown,

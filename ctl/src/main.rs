@@ -4,6 +4,12 @@
 //! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`archive_file`], [`asterisk_user`], [`firewall`].
 //! For root on a server: `program`, `asterisk_access` (what Asterisk's user can read and change), `sidecar_access` (what the sidecar cannot read), `secrets` (their files).
 //! The sidecars decide; nothing here is needed for a failover.
+//!
+//! Invariants:
+//! - On Kubernetes it runs the user's kubectl, so that every way to log in works.
+//! - The token goes only to loopback, and on servers only to a sidecar that [`proof`] has checked. Reading takes the read token.
+//! - `init` and `join` set rights only on what they make, before it has content.
+//! - Foreign text is escaped before it reaches a terminal. A report's text passes `verbs/report/redact.rs`.
 
 mod action;
 mod archive_file;

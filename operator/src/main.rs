@@ -11,6 +11,12 @@
 //! - [`leader_election`], [`http`], [`events`], [`metrics`], [`settings`]: what every operator has.
 //!
 //! It takes no part in a failover: without it, only the status is stale.
+//!
+//! Invariants:
+//! - Calls to the API server are bounded, and reads come from caches. There is no polling and no finalizer.
+//! - An object is touched only if the cluster owns it, or if it has the cluster's labels and no living owner.
+//! - The last pod with the data is removed only at its owner's word (`observe/data/`). A volume is known by the ID of its data.
+//! - It has no right to read Secrets or to delete claims, and writes endpoints only to empty a restored slice.
 
 mod annotate;
 mod api;

@@ -7,6 +7,11 @@
 //! | `fwconsole` | [`gui::fwconsole`]: keeps FreePBX's own command from starting a second Asterisk | docs/freepbx.md |
 //!
 //! Both services obey the contract of docs/reference/services.md, so any command may be killed at any moment. [`system`] has what they share.
+//!
+//! Invariants:
+//! - What becomes of two histories is a pure function, and the order of the steps is simulated with a crash after each.
+//! - Root runs nothing that Asterisk's user can change, and reaches that user's files only as that user.
+//! - MariaDB's root neither makes nor imports a dump.
 
 mod gui;
 mod mariadb;

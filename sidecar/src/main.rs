@@ -6,6 +6,11 @@
 //! [`backups`] (by schedule), [`host_checks`] (firewalls and upgrades of a server), [`metrics`] and [`tcp_listener`].
 //!
 //! Exit codes: 0 the node has left, 1 it could not go on, 2 the file is wrong.
+//!
+//! Invariants:
+//! - Each piece of state has one owner, and the core's thread waits only for events.
+//! - An address is never released, and no command's result changes the role.
+//! - The web page (`listeners/http/page/`) has no build step, and makes no markup from strings.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

@@ -1,5 +1,8 @@
 //! TLS 1.3 with raw public keys (RFC 7250) at both ends. Each process makes a [`Key`] when it starts, and keeps it in memory. The other end learns its
 //! fingerprint through the API server, so there is no authority, no name and no expiry.
+//!
+//! Invariants:
+//! - A failed handshake never leads to plain HTTP.
 
 use std::io;
 use std::net::Ipv4Addr;

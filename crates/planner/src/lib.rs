@@ -2,6 +2,9 @@
 //!
 //! Every planned move and the dry run go through [`plan`]. [`rule`] has the table, [`facts`] what is known of the cluster, and [`objection`] why a move does
 //! not begin. Not here: when a move is wanted, its steps (the sidecar's `switchover/`), and whether it is safe (`pbx-core`).
+//!
+//! Invariants:
+//! - An edit, a failback, a drill or a rollout cuts no call before its timeout, unless a strategy was chosen for it.
 
 pub mod facts;
 pub mod objection;

@@ -75,7 +75,7 @@ pub enum OnCalls {
     FollowsStrategy,
     /// It takes the first strategy that cuts none, or waits until there is one. At the timeout it goes on.
     Waits,
-    /// The same, but at the timeout it gives up.
+    /// It takes the first strategy that cuts no call, or waits until there is one. At the timeout it gives up.
     WaitsOrGivesUp,
 }
 

@@ -11,7 +11,7 @@ pub fn connections() -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
     rows().filter_map(|row| open_connection(&row))
 }
 
-/// The same, of those that have sent a segment again at least `times` times in a row, and have had no acknowledgement.
+/// Both ends of the connections that have sent a segment again at least `times` times in a row, and have had no acknowledgement.
 pub fn retransmitting(times: u32) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
     let unanswered = rows().filter(move |row| retransmissions(row) >= Some(times));
     unanswered.filter_map(|row| open_connection(&row))

@@ -16,7 +16,7 @@ pub trait Latest<T> {
     fn latest(&self) -> T;
 }
 
-/// The same, for a receiver that waits for changes.
+/// Takes a copy of the value and marks it as seen, for a receiver that waits for changes.
 pub trait LatestAndUpdate<T> {
     /// Marks the value as seen.
     fn latest_and_update(&mut self) -> T;

@@ -2,8 +2,9 @@
 
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::Reason;
-use pbx_crds::backups::{BackupProblem, BackupsStatus};
+use pbx_crds::backups::BackupsStatus;
 use pbx_crds::reason::Mark;
+use pbx_crds::report::Problem;
 
 use crate::facts::Observed;
 
@@ -32,7 +33,7 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
     } else if let Some(report) = serving
         && observed.old_pods().any(|pod| pod.name == report.node)
     {
-        status.problems = vec![BackupProblem {
+        status.problems = vec![Problem {
             reason: Reason::BackupFailed,
             message: format!(
                 "{} makes no backups before its pod is replaced: see the condition Progressing",
@@ -59,7 +60,7 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
 }
 
 /// Why a new cluster does not serve yet, if `startFrom` is the cause.
-pub fn start(status: &PbxClusterStatus) -> Option<&BackupProblem> {
+pub fn start(status: &PbxClusterStatus) -> Option<&Problem> {
     let find = |reason: Reason| problems(status).find(|one| one.reason == reason);
     // The others say `RestoringBackup` while the first cannot get the archive.
     let found = find(Reason::AwaitingBackup).or_else(|| find(Reason::RestoringBackup));
@@ -74,7 +75,7 @@ pub fn warnings(status: &PbxClusterStatus) -> impl Iterator<Item = (Reason, Stri
     })
 }
 
-fn problems(status: &PbxClusterStatus) -> impl Iterator<Item = &BackupProblem> {
+fn problems(status: &PbxClusterStatus) -> impl Iterator<Item = &Problem> {
     status.backups.iter().flat_map(|backups| &backups.problems)
 }
 
@@ -95,7 +96,7 @@ mod tests {
     }
 
     fn tell(observed: &mut Observed, node: &str, last: Option<i64>, reasons: &[&str]) {
-        let problem = |reason: &&str| BackupProblem {
+        let problem = |reason: &&str| Problem {
             reason: Reason::named(reason),
             message: format!("{reason} on {node}"),
         };

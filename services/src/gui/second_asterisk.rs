@@ -43,7 +43,7 @@ fn started_by_script(asterisk: Pid) -> Option<[Pid; 2]> {
     is_second.then_some([script, asterisk])
 }
 
-/// Likewise, as descriptors. Any user can give a process these names and end it, after which its number may be one of root's.
+/// Descriptors of the two processes that `started_by_script` finds. Any user can give a process these names and end it, after which its number may be one of root's.
 fn open_both(asterisk: Pid) -> Option<[OwnedFd; 2]> {
     let pids = started_by_script(asterisk)?;
     let [first, second] = pids.map(|it| pidfd_open(it, PidfdFlags::empty()).ok());

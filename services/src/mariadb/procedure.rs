@@ -20,7 +20,7 @@ pub trait Database {
     fn allow_writes(&mut self) -> Result<()>;
 }
 
-/// The same, with the active's address.
+/// A [`Database`] that knows the active's address.
 pub trait Follower: Database {
     /// How many servers have a database.
     fn servers(&self) -> usize;

@@ -16,7 +16,7 @@ pub struct Secrets {
     pub runs_events: bool,
     /// In PEM.
     pub certificate: Vec<u8>,
-    /// Likewise.
+    /// In PEM.
     pub key: Vec<u8>,
 }
 

@@ -21,7 +21,8 @@ use pbx_backup::store::series::Archive;
 use pbx_backup::store::{Store, StoreError};
 use pbx_backup::{BackupError, Backups, RestoreError};
 use pbx_crds::Reason;
-use pbx_crds::backups::{BackupProblem, BackupsSpec, BackupsStatus, CLAIM_MOUNTS, SECRET_MOUNTS};
+use pbx_crds::backups::{BackupsSpec, BackupsStatus, CLAIM_MOUNTS, SECRET_MOUNTS};
+use pbx_crds::report::Problem;
 use pbx_crds::report::Report;
 use pbx_support::role::RoleState;
 use pbx_support::watch::Latest as _;
@@ -78,7 +79,7 @@ pub struct BackupState {
     /// This node restores, so its Asterisk has to run until a node serves.
     pub needs_asterisk: bool,
     /// How its start from a backup goes, or went.
-    start: Option<BackupProblem>,
+    start: Option<Problem>,
     /// `None` unless backups are set.
     scheduled: Option<BackupsStatus>,
 }
@@ -259,10 +260,6 @@ pub fn why_data_may_be_old(report: &Report) -> Option<String> {
 
 fn spec_of(settings: Option<&BackupSettings>) -> Option<&BackupsSpec> {
     settings?.spec.as_ref()
-}
-
-fn problem(reason: Reason, message: String) -> BackupProblem {
-    BackupProblem { reason, message }
 }
 
 impl Inputs {

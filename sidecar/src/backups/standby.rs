@@ -5,11 +5,12 @@ use std::time::Duration;
 use pbx_crds::Reason;
 use pbx_crds::backups::{BackupsSpec, BackupsStatus};
 use pbx_crds::error_chain::chain;
+use pbx_crds::report::Problem;
 use pbx_support::watch::Latest as _;
 use tokio::time::{Instant, sleep};
 
+use super::Inputs;
 use super::transfer::Threads;
-use super::{Inputs, problem};
 
 /// How often it looks at the active's report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -46,7 +47,7 @@ pub(super) async fn watch(inputs: &Inputs, threads: &Threads, spec: &BackupsSpec
             problems: Vec::from_iter(
                 of_active
                     .or(own)
-                    .map(|it| problem(Reason::BackupFailed, it)),
+                    .map(|it| Problem::new(Reason::BackupFailed, it)),
             ),
             ..BackupsStatus::default()
         }));

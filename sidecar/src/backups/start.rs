@@ -16,12 +16,13 @@ use pbx_crds::Reason;
 use pbx_crds::backoff::Backoff;
 use pbx_crds::backups::{BackupsSpec, BackupsStatus, StartFromSpec};
 use pbx_crds::error_chain::chain;
+use pbx_crds::report::Problem;
 use pbx_crds::report::VOTER;
 use pbx_support::watch::Latest as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::transfer::Threads;
-use super::{Inputs, problem, spec_of};
+use super::{Inputs, spec_of};
 
 /// For a peer that is unheard or has data: it may be about to serve.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -83,7 +84,7 @@ pub async fn run(inputs: Arc<Inputs>) {
     if has_warning {
         inputs.data.end_start().await;
     }
-    release(warning.map(|it| problem(Reason::StartedFromBackup, it)));
+    release(warning.map(|it| Problem::new(Reason::StartedFromBackup, it)));
     if !has_warning {
         return inputs.data.end_start().await;
     }
@@ -150,7 +151,7 @@ async fn is_new(inputs: &Inputs) -> bool {
 
 fn report(inputs: &Inputs, reason: Reason, message: &str) {
     let message = format!("{} {message}", inputs.config.node);
-    inputs.update(|state| state.start = Some(problem(reason, message)));
+    inputs.update(|state| state.start = Some(Problem::new(reason, message)));
 }
 
 async fn restore(

@@ -7,9 +7,8 @@ use pbx_backup::store::listing::{Choice, Listing};
 use pbx_backup::store::schedule::Schedule;
 use pbx_backup::store::series::{Archive, Condition, Series};
 use pbx_crds::Reason;
-use pbx_crds::backups::{BackupProblem, BackupsStatus};
-
-use super::problem;
+use pbx_crds::backups::BackupsStatus;
+use pbx_crds::report::Problem;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
@@ -45,7 +44,7 @@ impl Known {
         let failure = self.failure.as_ref();
         let problems = [
             is_overdue.then(|| self.overdue()),
-            failure.map(|why| problem(Reason::BackupFailed, format!("{node} {why}"))),
+            failure.map(|why| Problem::new(Reason::BackupFailed, format!("{node} {why}"))),
             self.damaged(),
             self.shrunk(),
             self.incomplete(),
@@ -65,7 +64,7 @@ impl Known {
         }
     }
 
-    fn overdue(&self) -> BackupProblem {
+    fn overdue(&self) -> Problem {
         let last = self.own().and_then(Series::newest);
         let since = last.map(|it| format!(" since {}", it.stored.completed_at));
         let remedy = match self.failure {
@@ -77,10 +76,10 @@ impl Known {
         let since = since.unwrap_or_default();
         let message =
             format!("no backup is known{since}, though the schedule asks for one: {remedy}");
-        problem(Reason::BackupOverdue, message)
+        Problem::new(Reason::BackupOverdue, message)
     }
 
-    fn damaged(&self) -> Option<BackupProblem> {
+    fn damaged(&self) -> Option<Problem> {
         let listed = self.own().and_then(|it| it.damaged().last()).map(|it| {
             let sent = it.entry.as_ref().map(|it| format!(" of {}", it.bytes));
             format!(
@@ -92,13 +91,13 @@ impl Known {
         });
         let of_start = self.unrestored.as_ref();
         let what = listed.or(of_start.map(|it| format!("{it}. Then")))?;
-        Some(problem(
+        Some(Problem::new(
             Reason::BackupDamaged,
             format!("{what} run `acknowledge BackupDamaged`"),
         ))
     }
 
-    fn shrunk(&self) -> Option<BackupProblem> {
+    fn shrunk(&self) -> Option<Problem> {
         let (listing, own) = self.listed.as_ref()?;
         let kept = listing.kept_by(own).into_iter();
         let (unknown, known): (Vec<_>, Vec<_>) = kept.partition(|it| it.1 == Loss::CatalogLost);
@@ -130,31 +129,31 @@ impl Known {
         let message = format!(
             "{kept}. No retention removes what is named here{start}. If you need that data, run `restore --stored` with each name. Then run `acknowledge BackupShrunk`"
         );
-        Some(problem(Reason::BackupShrunk, message))
+        Some(Problem::new(Reason::BackupShrunk, message))
     }
 
-    fn incomplete(&self) -> Option<BackupProblem> {
+    fn incomplete(&self) -> Option<Problem> {
         let newest = self.own()?.newest()?;
         (newest.condition == Condition::Incomplete).then(|| {
             let gap = self.gap.as_deref();
             let gap =
                 gap.unwrap_or("data: its manifest.json and left-out.jsonl say which, and why");
             let message = format!("the last backup lacks {gap}; mend that, and run `backup --now`");
-            problem(Reason::BackupIncomplete, message)
+            Problem::new(Reason::BackupIncomplete, message)
         })
     }
 
-    fn namesake(&self) -> Option<BackupProblem> {
+    fn namesake(&self) -> Option<Problem> {
         let (listing, own) = self.listed.as_ref()?;
         let other = &listing.namesakes(own, Timestamp::MAX).first()?.identity;
         let message = format!(
             "another cluster named {} has stored archives here, with the identity {other}, so startFrom could not choose: give one of the two another destination or s3.prefix, and move its archives there",
             own.cluster
         );
-        Some(problem(Reason::BackupNamesake, message))
+        Some(Problem::new(Reason::BackupNamesake, message))
     }
 
-    fn schedule(&self) -> Option<BackupProblem> {
+    fn schedule(&self) -> Option<Problem> {
         let (text, times) = self.with_seconds.as_ref()?;
         (!self.own()?.catalog.acknowledged.contains(text)).then(|| {
             let times: Vec<_> = times.iter().map(ToString::to_string).collect();
@@ -162,14 +161,14 @@ impl Known {
                 "backups.schedule \"{text}\" has more than cron's five fields, so its first is the second. It comes at {} and so on: write five fields, or run `acknowledge BackupSchedule`",
                 times.join(", ")
             );
-            problem(Reason::BackupSchedule, message)
+            Problem::new(Reason::BackupSchedule, message)
         })
     }
 }
 
-fn restoring(name: &str) -> BackupProblem {
+fn restoring(name: &str) -> Problem {
     let message = format!(
         "the recordings of {name} are being restored and replicated, and no backup is made until then: keep backups.startFrom, and wait. To do without them, run `acknowledge RestoringRecordings`"
     );
-    problem(Reason::RestoringRecordings, message)
+    Problem::new(Reason::RestoringRecordings, message)
 }

@@ -17,7 +17,7 @@ use crate::tools::cargo;
 pub(super) const PACKAGES: [&str; 4] = ["pbx-operator", "pbx-sidecar", "pbx-guard", "pbx-ami"];
 /// Earlier releases lack it.
 pub(super) const CTL_PACKAGE: &str = "pbx-ctl";
-/// Likewise.
+/// Earlier releases lack it.
 pub(super) const SERVICE_PACKAGE: &str = "pbx-service";
 /// Without it, glibc asks the network for names that /etc/hosts has.
 const NSSWITCH: &[u8] = b"passwd: files\ngroup: files\nhosts: files dns\n";

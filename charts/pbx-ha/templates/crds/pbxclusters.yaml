@@ -4597,13 +4597,13 @@ spec:
                   problems:
                     description: What is wrong or awaited, the gravest first.
                     items:
-                      description: What is wrong with the backups, or awaited.
+                      description: Something that a person may have to mend.
                       properties:
                         message:
-                          description: The fault and the remedy.
+                          description: A sentence that names the object, the fault and the remedy.
                           type: string
                         reason:
-                          description: Such as BackupFailed, BackupShrunk or AwaitingBackup.
+                          description: Its name in the reference of reasons.
                           type: string
                       required:
                       - message

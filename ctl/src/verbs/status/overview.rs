@@ -277,7 +277,7 @@ impl Facts<'_> {
             }
             Liveness::Forbidden(_) | Liveness::Running => return None,
         };
-        Some(problem(reason, why.clone()))
+        Some(Problem::new(reason, why.clone()))
     }
 
     /// The operator knows whether the Service leads to the active; its word counts while it is about the node that says it serves.
@@ -407,7 +407,7 @@ impl Facts<'_> {
         reported.extend(
             conditions
                 .filter(|it| is_about_data(&it.type_))
-                .map(|it| problem(Reason::named(&it.reason), it.message.clone())),
+                .map(|it| Problem::new(Reason::named(&it.reason), it.message.clone())),
         );
         for report in self.reports() {
             // A fenced node runs no Asterisk, which explains all else.
@@ -416,8 +416,8 @@ impl Facts<'_> {
                 !report.fenced || matches!(it.reason.row().subject, Subject::Data | Subject::Files)
             }));
         }
-        let of_backups = backups.problems.iter();
-        reported.extend(of_backups.map(|it| problem(it.reason.clone(), it.message.clone())));
+
+        reported.extend(backups.problems.iter().cloned());
         let mut problems = Vec::from_iter(self.operator_problem());
         let mut of_resource = self.resource_problems();
         if of_resource.iter().any(|it| it.reason == Reason::Hibernated) {
@@ -446,7 +446,7 @@ impl Facts<'_> {
             } else {
                 format!(" on {}", paused.join(", "))
             };
-            problems.push(problem(
+            problems.push(Problem::new(
                 Reason::Paused,
                 format!("failovers are paused{place}: `{program} resume` ends that"),
             ));
@@ -458,10 +458,10 @@ impl Facts<'_> {
                 .iter()
                 .all(|node| node.state != Some(NodeState::Active))
         {
-            problems.push(problem(Reason::NoActive, format!("no node is active: more than half of the votes must be up; if the cluster is paused or in mode Manual, `{program} switchover NODE` names one")));
+            problems.push(Problem::new(Reason::NoActive, format!("no node is active: more than half of the votes must be up; if the cluster is paused or in mode Manual, `{program} switchover NODE` names one")));
         }
         if self.reports().any(|report| report.key_rotation.is_some()) {
-            problems.push(problem(
+            problems.push(Problem::new(
                 Reason::KeyRotation,
                 format!(
                     "there are two heartbeat keys: `{program} rotate-key` finishes the rotation"
@@ -504,7 +504,7 @@ impl Facts<'_> {
                 .map(|condition| condition.message.clone())
                 .chain(of_backups.map(|it| it.message.clone()))
                 .chain(of_data.map(|problem| problem.message));
-            problems.push(problem(
+            problems.push(Problem::new(
                 reason.clone(),
                 messages
                     .next()
@@ -520,10 +520,11 @@ impl Facts<'_> {
             )
         });
         let hibernation = hibernation.filter(|it| status.problem.as_ref() != Some(&it.reason));
-        problems
-            .extend(hibernation.map(|it| problem(Reason::named(&it.reason), it.message.clone())));
+        problems.extend(
+            hibernation.map(|it| Problem::new(Reason::named(&it.reason), it.message.clone())),
+        );
         if status.observed_generation != object["metadata"]["generation"].as_i64() {
-            problems.push(problem(Reason::NotObserved, "the operator has not seen the last change of the PbxCluster: if this lasts, see whether it runs".into()));
+            problems.push(Problem::new(Reason::NotObserved, "the operator has not seen the last change of the PbxCluster: if this lasts, see whether it runs".into()));
         }
         problems
     }
@@ -532,7 +533,7 @@ impl Facts<'_> {
         let (name, detail, program) = (&node.name, &node.detail, self.program);
         let is_dead = |node: &Node| node.state == Some(NodeState::Dead);
         if is_dead(node) {
-            return vec![problem(
+            return vec![Problem::new(
                 Reason::NodeDead,
                 format!(
                     "{name} does not answer ({detail}): start its machine, or see `{program} logs {name}`"
@@ -544,31 +545,31 @@ impl Facts<'_> {
             && self.why_none_answers().is_none()
         {
             problems.push(if is_forbidden(error) {
-                problem(
+                Problem::new(
                     Reason::MissingRight,
                     format!("you lack the right to ask {name}: {error:#}"),
                 )
             } else {
-                problem(
+                Problem::new(
                     Reason::NotAsked,
                     format!("{name} cannot be asked from here: {error:#}"),
                 )
             });
         }
         if detail == "Fenced" {
-            problems.push(problem(
+            problems.push(Problem::new(
                 Reason::Fenced,
                 format!("{name} is out of service: `{program} unfence {name}` lets it back"),
             ));
         } else if detail == "Draining" {
-            problems.push(problem(Reason::Draining, format!("{name} stands by once its last call has ended; `{program} fence {name}` cuts them")));
+            problems.push(Problem::new(Reason::Draining, format!("{name} stands by once its last call has ended; `{program} fence {name}` cuts them")));
         } else if !node.ready && node.state.is_some() {
             // "Ready" tells only of its Asterisk.
             let detail = match detail.as_str() {
                 "Ready" => String::new(),
                 other => format!(" ({other})"),
             };
-            problems.push(problem(
+            problems.push(Problem::new(
                 Reason::NotReady,
                 format!("{name} is not ready{detail}: if this lasts, see `{program} logs {name}`"),
             ));
@@ -578,7 +579,7 @@ impl Facts<'_> {
             .as_ref()
             .filter(|health| health.level != HealthLevel::Good && node.ready)
         {
-            problems.push(problem(
+            problems.push(Problem::new(
                 Reason::Unhealthy,
                 match (health.level.as_str(), health.sensors.join(", ").as_str()) {
                     (level, "") => format!("the health of {name} stays {level} until its sensors have been good for health.recovery"),
@@ -592,7 +593,7 @@ impl Facts<'_> {
                 .and_then(|asterisk| asterisk.problem(name)),
         );
         problems.extend(
-            why_behind(name, &node.copies).map(|message| problem(Reason::CopyBehind, message)),
+            why_behind(name, &node.copies).map(|message| Problem::new(Reason::CopyBehind, message)),
         );
         for link in node
             .links
@@ -603,7 +604,7 @@ impl Facts<'_> {
                 .iter()
                 .any(|peer| peer.name == link.peer() && is_dead(peer))
             {
-                problems.push(problem(Reason::LinkDown, format!("{name} does not hear {}: check that network, and its UDP port of the heartbeats", link.name)));
+                problems.push(Problem::new(Reason::LinkDown, format!("{name} does not hear {}: check that network, and its UDP port of the heartbeats", link.name)));
             }
         }
         problems
@@ -626,10 +627,6 @@ fn differing_configuration(nodes: &[Node]) -> Option<String> {
         "{} runs other files for Asterisk than {}. Unless that is intended, save the same files on every server.",
         other.name, active.name
     ))
-}
-
-fn problem(reason: Reason, message: String) -> Problem {
-    Problem { reason, message }
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub struct Outage {
     pub starts: Vec<(Timestamp, String)>,
     /// Now: whether it was so then is not recorded.
     pub is_paused: bool,
-    /// Likewise.
+    /// The mode is Manual now: whether it was then is not recorded.
     pub is_manual: bool,
 }
 

@@ -88,7 +88,7 @@ pub(super) fn of_removal(
     let holders = Holders::of(observed, active, now);
     let is_active = active == Some(&pod.name);
     let is_running = |name: &str| observed.connected(name).is_some();
-    // A copy that may be lost already stands in only for another such copy.
+    // A pod that does not run may have lost its copy. So it counts as a second holder only if this pod does not run either.
     let stands_in = |other: &PodFacts| {
         other.name != pod.name
             && holders.has(&other.name)

@@ -293,7 +293,7 @@ impl<C: ConfigVersion> ConfigState<C> {
         } else {
             Reason::ConfigInvalid
         };
-        self.problem = Some(problem(reason, error.to_string()));
+        self.problem = Some(Problem::new(reason, error.to_string()));
         self.queued = self.previous.as_ref().and(self.problem.clone()).map(Err);
     }
 
@@ -368,7 +368,7 @@ impl<C: ConfigVersion> ConfigState<C> {
                 tracing::warn!(
                     "another reload of Asterisk is still running: the new configuration waits for it"
                 );
-                self.problem = Some(problem(
+                self.problem = Some(Problem::new(
                     Reason::ConfigWaiting,
                     format!(
                         "the new configuration waits: another reload of Asterisk on {} has not ended; if it never does, ask for a switchover",
@@ -580,7 +580,7 @@ impl<C: ConfigVersion> ConfigState<C> {
                     "no standby runs it yet; {others}; to do without a trial, run kubectl pbx apply --no-trial (pbxctl with asterisk.managedDir), or add a file {ACCEPT_FILE} with the text `{hash} {NO_TRIAL_WORD}` to your files"
                 )
             };
-            self.problem = Some(problem(
+            self.problem = Some(Problem::new(
                 Reason::ConfigWaiting,
                 format!("configuration {hash} waits: {why}"),
             ));
@@ -589,14 +589,10 @@ impl<C: ConfigVersion> ConfigState<C> {
 }
 
 fn rejected(hash: &str, why: &str) -> Problem {
-    problem(
+    Problem::new(
         Reason::ConfigRejected,
         format!("configuration {hash} is not applied: {why}"),
     )
-}
-
-fn problem(reason: Reason, message: String) -> Problem {
-    Problem { reason, message }
 }
 
 #[cfg(test)]

@@ -120,7 +120,7 @@ pub enum ChangeAction {
     Accept,
     /// Restart the standby's Asterisk with the previous configuration.
     RollBack,
-    /// The same, without a verdict: the trial will be repeated.
+    /// Restart the standby's Asterisk with the previous configuration, without a verdict: the trial will be repeated.
     Interrupt,
     /// Give the candidate to the active: by a reload, or by a switchover where that is not enough.
     Apply,

@@ -3,7 +3,13 @@
 //! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] and a [`backlog`], applying changed files ([`config_watch`], [`config_change`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`missing_requirements`] says what it lacks, [`process`] tells of upgrades below it, [`local_files`] of what
-//! its node lacks. A [`disk_thread`] reaches its files as its user. `pbx-asterisk-pbx_asterisk_config` builds its files; the core decides which node serves; the guard owns the process.
+//! its node lacks. A [`disk_thread`] reaches its files as its user. `pbx-asterisk-config` builds its files; the core decides which node serves; the guard owns the process.
+//!
+//! Invariants:
+//! - There is no SQL client: a database is asked through Asterisk.
+//! - All threads share one AMI session for actions and one for events, since each session costs Asterisk time for each event.
+//! - Asterisk prints remote parties' line breaks into AMI. So an entry is all that surrounds one `ActionID`, and a repeated header has no
+//!   value (`ami_client/codec.rs`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

@@ -31,6 +31,11 @@
 //! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`], `login_logs.rs`,
 //! `earlier_content.rs` (an Apply of a GUI beside a file with a syntax error).
 //! Not here: when to build, when to switch, and the reload itself (`pbx-asterisk`).
+//!
+//! Invariants:
+//! - Every action, event and module that the sidecar uses is in [`requirements`].
+//! - A node's values are neither in the configuration's hash nor sent to a peer.
+//! - Asterisk keeps the owner's address rules, and the doors apply them too (`http_access.rs`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

@@ -102,7 +102,8 @@ impl Snapshot {
         ports
     }
 
-    /// Those of PJSIP and RTP, without the ports of transports that swallow a probe: those at all addresses, and those of UDP at the machine's own.
+    /// The ports of PJSIP and RTP at which a peer's firewall can be probed. A transport that is bound to all addresses, or by UDP to the machine's own,
+    /// would take the probe itself, so its port is left out.
     pub fn ports_to_probe(&self, floating: &[IpAddr]) -> Vec<FencedPorts> {
         let is_swallowed = |ports: &FencedPorts| {
             let is_own = |ip: IpAddr| !ip.is_loopback() && !floating.contains(&ip);

@@ -19,7 +19,7 @@ pub struct Transport {
     pub address: Option<IpAddr>,
     /// An IP address or a host name.
     pub external_signaling_address: Option<String>,
-    /// Likewise.
+    /// An IP address or a host name.
     pub external_media_address: Option<String>,
     /// Where other machines reach it; `None` on loopback, and without a socket of its own.
     pub port: Option<(Protocol, u16)>,

@@ -10,6 +10,11 @@
 //! [`record`] (what is replicated, and which calls can be restored), [`hub`] (the state machine), [`fuzz`].
 //!
 //! Not here: sockets (the sidecar's `listeners/ari/`), and dialling the phones (`pbx-call-state`).
+//!
+//! Invariants:
+//! - Asterisk checks every user.
+//! - No request is sent twice, and the hub repeats only what Asterisk has accepted.
+//! - A mute is restored before a bridge.
 
 pub mod fuzz;
 pub mod hub;

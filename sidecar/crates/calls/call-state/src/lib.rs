@@ -17,6 +17,11 @@
 //! - Bad input: [`refusals`] (counters and a rate limit), [`fuzz`] (the fuzz target).
 //!
 //! Not here: sockets and AMI (`pbx-calls`), and the keys of encrypted media, which are forwarded and never stored.
+//!
+//! Invariants:
+//! - A recovery keeps privacy, mute and route, and repeats no outside effect, or else gives the call up with a reason.
+//! - Messages go only to addresses that their dialog has used.
+//! - There is no SIP stack: the published parsers are unmaintained or bring one along.
 
 pub mod address;
 pub mod admission;

@@ -17,6 +17,11 @@
 //! - [`metrics`], which `reporting` updates.
 //!
 //! If any of these fails, the rest of the sidecar keeps working.
+//!
+//! Invariants:
+//! - Only a serving node sends to phones.
+//! - `channels/` and `restore/` are pure.
+//! - Variables are never evaluated, cut short, or written to a disk.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

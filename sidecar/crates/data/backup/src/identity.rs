@@ -17,7 +17,7 @@ pub const KEY: &str = "/pbx-ha-cluster/identity";
 pub(super) const LAST_BACKUP: &str = "/pbx-ha-cluster/last-backup";
 /// The name of the archive that the cluster has started from.
 pub(super) const STARTED_FROM: &str = "/pbx-ha-cluster/started-from";
-/// The same, while its large folders are not restored yet.
+/// The name of the archive that the cluster has started from, while its large folders are not restored yet.
 pub(super) const RESTORING: &str = "/pbx-ha-cluster/restoring";
 /// What the restore of those folders has left out, until that is acknowledged.
 pub(super) const UNRESTORED: &str = "/pbx-ha-cluster/unrestored";

@@ -7,6 +7,12 @@
 //! On servers, [`managed_dir`] replicates Asterisk's own files as a whole, and `service_copies` shows the services that follow the role as copies.
 //! `migrate` knows what earlier releases have left.
 //! Not here: backups (`pbx-backup`, which uses [`for_backups`]), calls (`pbx-calls`), building Asterisk's configuration.
+//!
+//! Invariants:
+//! - Old data never keeps a node from taking over.
+//! - An index names only what is flushed.
+//! - Only a node whose Asterisk serves, or served and still runs, deletes.
+//! - A moved file stays until its successor is in place.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

@@ -3,6 +3,12 @@
 //!
 //! Reading order: `pbx_syntax::ami` (parsing); [`user`], [`class`], `restrict`, [`filter`] (permissions and event filters); [`hub`] (the state machine);
 //! [`shell`] (its sockets and thread); [`queue`] (the durable queue), fed by [`spool`] (action files) and [`http`]; [`config`]; [`fuzz`].
+//!
+//! Invariants:
+//! - A client's input reaches Asterisk only after it was parsed as Asterisk will parse it.
+//! - No action is sent twice.
+//! - A client's unrequested output stays below 1 MiB.
+//! - The hub knows nothing of roles.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

@@ -9,6 +9,10 @@
 //!
 //! Left out on purpose: threads (a parent-death signal follows the *thread* that forked), an async
 //! runtime, and any decision about roles: the guard knows deadlines, not votes.
+//!
+//! Invariants:
+//! - A deadline only moves later, and one that comes too late is refused.
+//! - The timer is never disarmed.
 
 pub mod arguments;
 pub mod backoff;

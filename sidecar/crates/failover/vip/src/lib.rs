@@ -9,6 +9,10 @@
 //!     │                                 ├─ both confirmed ──► promoted ──► announce
 //!     └──── deadline ──► fence ─────────┘
 //! ```
+//!
+//! Invariants:
+//! - The kernel closes the fence at the deadline, and deletes a route that is no longer renewed.
+//! - A standby without a fence has no floating address.
 
 pub mod address;
 pub mod announce;

@@ -246,14 +246,14 @@ impl AddressReconciler {
                 |error| format!("this standby may answer phones: {error}"),
                 |()| "until the fence works, this node only votes".to_owned(),
             );
-            return Err(problem(reason, format!("{message}; {outcome}")));
+            return Err(Problem::new(reason, format!("{message}; {outcome}")));
         }
         self.configure().await?;
         if is_shut {
-            return Err(problem(reason, message));
+            return Err(Problem::new(reason, message));
         }
         let message = format!("{message}; this node goes on serving without a fence");
-        Ok(VipEvent::Unfenced(problem(reason, message)))
+        Ok(VipEvent::Unfenced(Problem::new(reason, message)))
     }
 
     /// Takes all floating addresses off this host.
@@ -278,7 +278,7 @@ impl AddressReconciler {
         let removed = address::remove_stale(&self.handle, &self.plan.addresses).await;
         let settings = sysctl::check(&self.plan, Path::new("/proc/sys/net"));
         if let Some(wrong) = settings.into_iter().next() {
-            return Err(problem(Reason::KernelSetting, wrong));
+            return Err(Problem::new(Reason::KernelSetting, wrong));
         }
         ensured.and(removed.map_err(|error| address_problem(&error)))
     }
@@ -303,7 +303,7 @@ impl AddressReconciler {
         let interface = &address.interface;
         let link = self.read_link(interface).await?;
         if !link.is_up {
-            return Err(problem(
+            return Err(Problem::new(
                 Reason::LinkDown,
                 format!(
                     "{interface} is down or has no carrier: {} cannot be served",
@@ -317,7 +317,7 @@ impl AddressReconciler {
             return self.add_if_missing(address, device).await;
         }
         if !link.is_on_link(address.ip, &self.plan.addresses) {
-            return Err(problem(
+            return Err(Problem::new(
                 Reason::AddressNotOnLink,
                 format!(
                     "{}/{} is in no network that this host has an own address of on {interface}: correct network.vip, give {interface} its address, or set routed to true if routers bring the address here",
@@ -373,7 +373,7 @@ impl AddressReconciler {
         }
         if let Some(why) = link.unusable(address.ip) {
             let message = format!("{} on {interface} is {why}", address.ip);
-            return Err(problem(Reason::AddressNotAdded, message));
+            return Err(Problem::new(Reason::AddressNotAdded, message));
         }
         tracing::info!(ip = %address.ip, interface, "added a floating address behind the fence");
         // If the queue is full, the events already in it suffice.
@@ -385,7 +385,7 @@ impl AddressReconciler {
         let open = |address: &Vip| Announcer::open(address, &links[&address.interface]);
         let announcers: Result<Vec<_>, _> = self.plan.announced().map(open).collect();
         let announcers =
-            announcers.map_err(|error| problem(Reason::CannotAnnounce, error.to_string()))?;
+            announcers.map_err(|error| Problem::new(Reason::CannotAnnounce, error.to_string()))?;
         self.announcers.replace(announcers);
         for watch in self.watches.drain(..) {
             watch.abort();
@@ -473,11 +473,7 @@ fn address_problem(error: &AddressError) -> Problem {
         | AddressError::Add { .. }
         | AddressError::Remove { .. } => Reason::AddressNotAdded,
     };
-    problem(reason, error.to_string())
-}
-
-fn problem(reason: Reason, message: String) -> Problem {
-    Problem { reason, message }
+    Problem::new(reason, error.to_string())
 }
 
 /// Uses a separate socket, so that an overflow of notifications loses no answer to a request.
@@ -526,7 +522,7 @@ fn is_renewal(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {
 fn check_capabilities() -> Result<(), Problem> {
     let own = capabilities(None).ok();
     match own.and_then(|own| missing_capability_in(own.effective)) {
-        Some(missing) => Err(problem(
+        Some(missing) => Err(Problem::new(
             Reason::NotAllowed,
             format!("{missing}, and restart it"),
         )),

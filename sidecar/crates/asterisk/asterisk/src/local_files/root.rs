@@ -9,7 +9,7 @@ use rustix::io::{Errno, Result};
 pub struct Root(OwnedFd);
 
 impl Root {
-    /// `None` while no Asterisk runs, or under a guard of an earlier release.
+    /// `None` while no Asterisk runs.
     pub fn of_guard(socket: &Path) -> Option<Self> {
         pbx_guard::root_folder::receive(socket).ok().map(Self)
     }

@@ -4,6 +4,11 @@
 //!
 //! Reading order: [`name`], [`catalog`], [`series`], [`listing`] and [`schedule`] (pure); [`Store`] with `s3`, `tls` and `folder`; [`encryption`]. All IO here blocks.
 //! Not here: the archive's content (the crate's other modules), roles and timers (the sidecar).
+//!
+//! Invariants:
+//! - No retention removes the last full archive.
+//! - An archive has its name only when it is whole, and only the cluster's own are removed.
+//! - No signed URL is logged, and no credentials come from the environment or a metadata service.
 
 pub mod catalog;
 mod credentials;

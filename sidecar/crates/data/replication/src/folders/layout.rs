@@ -100,7 +100,7 @@ pub enum LinkKind {
     Plain,
     /// A context or mailbox on another disk. Asterisk follows it, and so does the sidecar.
     Folder,
-    /// The same, but the sidecar does not find its target.
+    /// A context or mailbox on another disk, whose target the sidecar does not find.
     UnreachableFolder,
 }
 
