@@ -103,3 +103,9 @@ pub fn sidecar_network(vip: &[VipSpec], fence: &FenceSpec) -> NetworkConfig {
         ..NetworkConfig::default()
     }
 }
+/// An address with the length of its prefix, such as `192.0.2.50/24`. `IpNet`'s own parser refuses `/024`, which released files may have.
+pub fn parse_network(text: &str) -> Option<ipnet::IpNet> {
+    let (address, prefix) = text.split_once('/')?;
+    ipnet::IpNet::new(address.parse().ok()?, prefix.parse().ok()?).ok()
+}
+

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::ops::Range;
 
-use ipnet::IpNet;
 use thiserror::Error;
 
 pub use crate::node_values_spec::{NodeValuesSpec, Values};
+use crate::network::parse_network;
 use crate::sidecar_config::{PeerConfig, SidecarConfig};
 
 /// The value that is the address at which a node serves, where none floats.
@@ -28,8 +28,8 @@ impl NodeValuesSpec {
     /// Whether it is for the node on `machine` that has these `addresses` of its own.
     fn matches(&self, machine: &str, addresses: &[IpAddr]) -> bool {
         let is_in = |subnet: &str| {
-            let subnet = subnet.parse::<IpNet>();
-            subnet.is_ok_and(|subnet| addresses.iter().any(|address| subnet.contains(address)))
+            let subnet = parse_network(subnet);
+            subnet.is_some_and(|subnet| addresses.iter().any(|address| subnet.contains(address)))
         };
         self.machine.as_deref().is_none_or(|name| name == machine)
             && self.subnet.as_deref().is_none_or(is_in)
@@ -61,7 +61,7 @@ pub fn problems(entries: &[NodeValuesSpec]) -> Vec<String> {
     }
     for (at, entry) in entries.iter().enumerate() {
         let subnet = entry.subnet.as_deref();
-        if let Some(subnet) = subnet.filter(|subnet| subnet.parse::<IpNet>().is_err()) {
+        if let Some(subnet) = subnet.filter(|subnet| parse_network(subnet).is_none()) {
             problems.push(format!(
                 "nodeValues[{at}].subnet: {subnet:?} is no network with the length of its prefix: write it as 10.0.2.0/24 or 2001:db8::/64"
             ));

@@ -1,4 +1,4 @@
-//! What several of the sidecar's libraries need: clocks and timers ([`clock`]), the node's [`role`], timeouts that wait out a [`suspension`], helpers for [`metrics`], the log format ([`mod@log`]),
+//! What several programs and libraries need: clocks and timers ([`clock`]), the node's [`role`], timeouts that wait out a [`suspension`], helpers for [`metrics`], the log format ([`mod@log`]),
 //! running users' commands ([`command`]), reloading a [`certificate`], files that Asterisk can change ([`fs`]), inotify ([`folder_watch`], [`poll_gate`]), the [`priority`] of
 //! threads, the end at a [`mod@panic`], a [`task_queue`], the [`tcp_table`], a person's [`text`], and reading [`watch`] channels.
 //!

@@ -33,7 +33,7 @@ impl Replacements {
                 is_on_link = true;
                 found
                     .networks
-                    .push(vip.address.parse().unwrap_or_else(|_| ip.into()));
+                    .push(pbx_crds::network::parse_network(&vip.address).unwrap_or(ip.into()));
             }
         }
         for node in &file.nodes {
