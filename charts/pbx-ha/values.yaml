@@ -21,7 +21,7 @@ image:
 imagePullSecrets: []
 
 # Number of operators: one works, the others are spare. Several are spread over machines, and get a disruption budget.
-replicas: 1
+replicas: 2
 # Namespaces whose clusters are served; they must exist. Default: all.
 watchNamespaces: []
 # How many clusters have their pods replaced at a time when the images above change. 0 holds them all.

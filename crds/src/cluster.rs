@@ -48,17 +48,20 @@ use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, Switcho
     validation = Rule::new("self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)").message("with network.mode Host the sidecar must know Asterisk's user: set asterisk.podSecurityContext.runAsUser"),
     validation = Rule::new("!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != 'Move' || !has(self.spec.calls) || self.spec.calls.recover").message("rollout.strategy Move takes calls along by calls.recover: set that to true, or choose another strategy"),
     validation = Rule::new("!has(self.spec.calls) || !has(self.spec.calls.applications) || size(self.spec.calls.applications) == 0 || (has(self.spec.doors) && ((has(self.spec.doors.ari) && self.spec.doors.ari.enabled) || (has(self.spec.doors.webrtc) && self.spec.doors.webrtc.enabled && has(self.spec.doors.webrtc.paths))))").message("calls.applications needs programs that connect through the sidecar: set doors.ari.enabled"),
+    printcolumn(name = "Status", type_ = "string", json_path = ".status.summary", description = "Healthy, or in a word what is wrong or awaited"),
     printcolumn(name = "Active", type_ = "string", json_path = ".status.active", description = "The node that serves"),
-    printcolumn(name = "Ready", type_ = "string", json_path = ".status.ready", description = "Standbys that could take over, of those configured"),
-    printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.epoch", description = "Grows with every promotion"),
+    printcolumn(name = "Nodes", type_ = "string", json_path = ".status.readyNodes", description = "Nodes that serve or could take over, of all"),
+    printcolumn(name = "Address", type_ = "string", json_path = ".status.address", description = "Where phones reach the cluster"),
     printcolumn(name = "Failovers", type_ = "integer", json_path = ".status.counts.failovers", description = "Unplanned moves since the cluster was made"),
     printcolumn(name = "Last-Cause", type_ = "string", json_path = ".status.lastCause", description = "Why the active changed last"),
-    printcolumn(name = "Paused", type_ = "boolean", json_path = ".spec.paused", description = "Maintenance: nothing moves by itself"),
+    printcolumn(name = "Since", type_ = "date", json_path = ".status.activeSince", description = "How long this node has been active"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
+    printcolumn(name = "Ready", type_ = "string", json_path = ".status.ready", priority = "1", description = "Standbys that could take over, of those configured"),
+    printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.epoch", priority = "1", description = "Grows with every promotion"),
+    printcolumn(name = "Paused", type_ = "boolean", json_path = ".spec.paused", priority = "1", description = "Maintenance: nothing moves by itself"),
     printcolumn(name = "Health", type_ = "string", json_path = ".status.health", priority = "1", description = "Level of the active node's health"),
     printcolumn(name = "Version", type_ = "string", json_path = ".status.version", priority = "1", description = "Asterisk's version on the active"),
-    printcolumn(name = "Since", type_ = "date", json_path = ".status.activeSince", priority = "1", description = "How long this node has been active"),
-    printcolumn(name = "Problem", type_ = "string", json_path = ".status.problem", description = "What is wrong or awaited, in a word")
+    printcolumn(name = "Problem", type_ = "string", json_path = ".status.problem", priority = "1", description = "What is wrong or awaited, in a word")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct PbxClusterSpec {
@@ -84,7 +87,7 @@ pub struct PbxClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls: Option<CallsSpec>,
     /// When a node counts as sick. A change is applied at once.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub health: HealthSpec,
     /// Switchovers by schedule, which prove that the standby can take over.
     #[serde(default)]
@@ -109,7 +112,7 @@ pub struct PbxClusterSpec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hibernate: bool,
     /// Interfaces for other programs: status, events and actions, AMI, ARI, WebRTC phones.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub doors: DoorsSpec,
 }
 
@@ -135,6 +138,11 @@ impl LiveSettings {
             hooks: spec.hooks.clone(),
         }
     }
+}
+
+/// A section that is left out with this gets no default in the schema, so the API server does not add it to what the owner wrote.
+pub(crate) fn is_default<T: Default + PartialEq>(section: &T) -> bool {
+    *section == T::default()
 }
 
 fn default_nodes() -> u8 {

@@ -2,6 +2,7 @@
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 /// Where Asterisk's files come from. They lie over the image's own /etc/asterisk; a file of the same name replaces the image's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
@@ -123,6 +124,21 @@ pub fn how_to_place(included: &str) -> Option<String> {
     Some(format!(
         "put the files of {folder}/ into a ConfigMap of their own, and add `{{configMap: ITS-NAME, folder: {folder}}}` to spec.asterisk.config.sources"
     ))
+}
+
+/// Tells whether a mounted folder has the entries of a ConfigMap. Each file counts with the last part of its path, in any order.
+pub fn digest<'a>(files: impl Iterator<Item = (&'a str, &'a [u8])>) -> String {
+    let of_file = |(path, content): (&str, &[u8])| {
+        let name = path.rsplit('/').next().unwrap_or(path);
+        Sha256::new()
+            .chain_update(name)
+            .chain_update("/")
+            .chain_update(content)
+            .finalize()
+    };
+    let mut digests: Vec<_> = files.map(of_file).collect();
+    digests.sort_unstable();
+    data_encoding::HEXLOWER.encode(&Sha256::digest(digests.concat())[..8])
 }
 
 #[cfg(test)]

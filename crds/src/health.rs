@@ -213,3 +213,14 @@ fn default_failure() -> u16 {
 fn default_recovery() -> ShortDuration {
     ShortDuration::from_millis(10_000)
 }
+
+/// The active's PJSIP trunks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrunkCounts {
+    /// Outbound registrations that hold.
+    pub registered: usize,
+    /// Outbound registrations that do not.
+    pub unregistered: usize,
+    /// Static contacts that do not answer their OPTIONS.
+    pub unreachable: usize,
+}

@@ -209,9 +209,10 @@ impl Ledger {
 /// Fills in the fields that are reported after the change. Each is set once, or only grows.
 fn complete(known: &mut FailoverRecord, later: &FailoverRecord) {
     known.traffic_ms = known.traffic_ms.or(later.traffic_ms);
-    known.calls_before = known.calls_before.or(later.calls_before);
+    known.calls_before = known.calls_before.max(later.calls_before);
     known.calls_recovered = known.calls_recovered.or(later.calls_recovered);
-    known.calls_lost = known.calls_lost.or(later.calls_lost);
+    // A drain can lose calls long after its move.
+    known.calls_lost = known.calls_lost.max(later.calls_lost);
     if let Some(later) = &later.call_outcomes {
         known.call_outcomes.get_or_insert_default().merge(later);
     }

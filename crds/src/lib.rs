@@ -6,6 +6,7 @@
 //! - [`copies`]: how current a node's copies of the active's data are; [`data_holders`]: which pods have the data.
 //! - [`doors`]: `spec.doors`, the interfaces for clients; [`sidecar_doors`]: the same in a sidecar's file.
 //! - [`status`]: its status, printed by `kubectl get pbx`.
+//! - [`advice`]: a node's state, and what to do about it.
 //! - [`acknowledged`]: warnings that the owner has accepted.
 //! - [`asterisk_exit`]: how an Asterisk ended.
 //! - [`cause`]: the stable reasons of a change of roles.
@@ -36,6 +37,7 @@
 
 pub mod acknowledged;
 pub mod address_commands;
+pub mod advice;
 pub mod asterisk;
 pub mod asterisk_exit;
 pub mod backoff;

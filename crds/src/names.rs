@@ -149,3 +149,6 @@ pub fn claim(cluster: &str, seat: u8) -> String {
 pub fn seat_of_pod(cluster: &str, pod: &str) -> Option<u8> {
     pod.strip_prefix(cluster)?.strip_prefix('-')?.parse().ok()
 }
+
+/// What to do if the Secret of [`heartbeat_secret`] does not exist.
+pub const HEARTBEAT_SECRET_REMEDY: &str = "restore it, or delete the pod of a standby that is not the only one with the data: the operator then makes a new Secret, which the other pods read within two minutes";

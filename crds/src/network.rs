@@ -108,4 +108,3 @@ pub fn parse_network(text: &str) -> Option<ipnet::IpNet> {
     let (address, prefix) = text.split_once('/')?;
     ipnet::IpNet::new(address.parse().ok()?, prefix.parse().ok()?).ok()
 }
-

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use thiserror::Error;
 
-pub use crate::node_values_spec::{NodeValuesSpec, Values};
 use crate::network::parse_network;
+pub use crate::node_values_spec::{NodeValuesSpec, Values};
 use crate::sidecar_config::{PeerConfig, SidecarConfig};
 
 /// The value that is the address at which a node serves, where none floats.

@@ -51,6 +51,9 @@ pub struct Report {
     /// Hash of the configuration that its Asterisk has in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_hash: Option<String>,
+    /// In a pod: a [digest](crate::files::digest) of each ConfigMap of Asterisk's files, as of the last change that was applied or refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<Vec<String>>,
     /// Its health.
     #[serde(default)]
     pub health: HealthStatus,
@@ -103,6 +106,9 @@ pub struct Report {
     /// Maintenance: the role does not move. A sidecar of an earlier version does not tell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// `failover.mode` is Manual: it takes over only when it is asked to. A sidecar of 0.5.0 does not tell.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub manual: bool,
     /// The action `fence` keeps it out of service. A sidecar of an earlier version does not tell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fenced: bool,
@@ -152,6 +158,7 @@ impl Report {
     pub fn without_names(&self) -> Self {
         const HIDDEN: &str = "the details need a token: see pbxctl status, or kubectl pbx status";
         let mut report = self.clone();
+        report.files = None;
         (report.problem.iter_mut().chain(&mut report.problems))
             .filter(|it| it.reason.row().text == Text::Private)
             .map(|it| &mut it.message)

@@ -28,6 +28,15 @@ pub struct PbxClusterStatus {
     /// Namespace and Lease of the operator that has written this. The status is current only while that Lease is renewed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<String>,
+    /// Healthy, or in a word what is wrong or awaited: the column STATUS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<String>,
+    /// Where phones reach the cluster: its floating address, or that of its Service. Of a NodePort, only the port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// Nodes that serve or could take over, of all, such as 2/2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_nodes: Option<String>,
     /// The node that serves; empty while none does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<String>,
@@ -77,7 +86,7 @@ pub struct PbxClusterStatus {
     /// Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
     /// HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
     /// DataLost, DataAway, ClaimDeleted, OnlyCopy and DataNotCopied: warnings about the data, only while they are True. Likewise BackupOverdue,
-    /// BackupFailed, and the other warnings of `status.backups`.
+    /// BackupFailed, and the other warnings of `status.backups`, and SecretMissing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -106,7 +115,7 @@ pub struct PbxClusterStatus {
 pub struct NodeStatus {
     /// Name of the node: its pod's.
     pub name: String,
-    /// active serves; standby is alive and does not; dead does not answer.
+    /// active serves; standby is alive and does not; dead does not answer, or its Asterisk cannot run.
     pub state: NodeState,
     /// The state in one word: Serving, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, Suspended, ShuttingDown, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.
     pub detail: String,
@@ -148,6 +157,13 @@ pub struct NodeStatus {
     pub counts: NodeCounts,
 }
 
+impl NodeStatus {
+    /// Whether it is dead because not even its sidecar answers.
+    pub fn is_absent(&self) -> bool {
+        self.state == NodeState::Dead && self.asterisk.is_none()
+    }
+}
+
 /// How a node is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -156,7 +172,7 @@ pub enum NodeState {
     Active,
     /// Is alive, and does not serve.
     Standby,
-    /// Does not answer.
+    /// Does not answer, or its Asterisk cannot run.
     Dead,
 }
 
@@ -187,6 +203,9 @@ pub struct AsteriskStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }
+
+/// [`PbxClusterStatus::summary`] while nothing is wrong or awaited.
+pub const HEALTHY: &str = "Healthy";
 
 /// The reason of all conditions, and the detail of all nodes, while `spec.hibernate` has stopped the pods.
 pub const HIBERNATED: &str = "Hibernated";

@@ -22,6 +22,15 @@ groups:
       summary: "{{ $labels.cluster }}: no standby could take over."
       description: "The next fault stops the service. Run: pbxctl status"
       runbook: docs/troubleshooting.md#a-standby-is-not-ready
+  - alert: PbxProblem
+    # All reasons but those that another alert tells of.
+    expr: max by (cluster, reason) (pbxha_problem{job="pbx-ha-nodes", reason!~"Suspended|WithoutQuorum|Forced|AddressConflict|AddressElsewhere|CommandFailed|Data(Missing|MayBeOld|Reset|Skipped|KeptAside)|BackupOverdue|BackupFailed"}) == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.cluster }}: {{ $labels.reason }}."
+      description: "The status has the cause and the cure. Run: pbxctl status"
+      runbook: docs/troubleshooting.md#reasons
   - alert: PbxServerAway
     expr: up{job="pbx-ha-nodes"} == 0
     for: 5m

@@ -30,10 +30,15 @@ impl ClusterKey {
     pub fn of_claim(claim: &impl ResourceExt) -> Option<Self> {
         let name = claim.meta().name.as_deref()?;
         let pod = name.strip_prefix(storage::VOLUME)?.strip_prefix('-')?;
+        Self::of_pod(claim.namespace()?, pod)
+    }
+
+    /// The key of the cluster that has a pod of this name.
+    pub fn of_pod(namespace: String, pod: &str) -> Option<Self> {
         let (cluster, _) = pod.rsplit_once('-')?;
         names::seat_of_pod(cluster, pod)?;
         Some(Self {
-            namespace: claim.namespace()?,
+            namespace,
             name: cluster.into(),
         })
     }

@@ -1,6 +1,7 @@
 //! The operator's `/metrics`, in `OpenMetrics`. The library adds `_total` to counters.
 
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
 
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::Reason;
@@ -13,6 +14,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use crate::cache::lock;
 use crate::cluster_key::ClusterKey;
 
 /// All metrics of the operator. Clones share the same values.
@@ -26,6 +28,9 @@ pub struct Metrics {
     reconcile_errors: Family<ReasonLabels, Counter>,
     active: Family<NodeLabels, Gauge>,
     redundant: Family<ClusterLabels, Gauge>,
+    problems: Family<ProblemLabels, Gauge>,
+    /// Those that `problems` has of each cluster.
+    shown_problems: Arc<Mutex<HashMap<ClusterKey, BTreeSet<Reason>>>>,
     data_lost: Family<ClusterLabels, Gauge>,
     data_at_risk: Family<ClusterLabels, Gauge>,
     restarts: Family<NodeLabels, Counter>,
@@ -52,6 +57,13 @@ struct ClusterLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct ProblemLabels {
+    namespace: String,
+    cluster: String,
+    reason: String,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct CauseLabels {
     namespace: String,
     cluster: String,
@@ -65,6 +77,7 @@ impl Metrics {
         let reconcile_errors = Family::default();
         let active = Family::default();
         let redundant = Family::default();
+        let problems = Family::default();
         let data_lost = Family::default();
         let data_at_risk = Family::default();
         let restarts = Family::default();
@@ -91,6 +104,11 @@ impl Metrics {
             "cluster_redundant",
             "1 while a standby could take over",
             redundant.clone(),
+        );
+        registry.register(
+            "cluster_problem",
+            "1 for each problem of the cluster or of a node",
+            problems.clone(),
         );
         registry.register(
             "cluster_data_lost",
@@ -124,6 +142,8 @@ impl Metrics {
             reconcile_errors,
             active,
             redundant,
+            problems,
+            shown_problems: Arc::default(),
             data_lost,
             data_at_risk,
             restarts,
@@ -191,8 +211,29 @@ impl Metrics {
             .set(i64::from(is_at_risk));
     }
 
+    /// Shows these problems of a cluster, and no others.
+    pub fn set_problems(&self, key: &ClusterKey, reasons: BTreeSet<Reason>) {
+        let labels = |reason: &Reason| ProblemLabels {
+            namespace: key.namespace.clone(),
+            cluster: key.name.clone(),
+            reason: reason.to_string(),
+        };
+        let mut shown = lock(&self.shown_problems);
+        let before = shown.remove(key).unwrap_or_default();
+        for reason in reasons.difference(&before) {
+            self.problems.get_or_create(&labels(reason)).set(1);
+        }
+        for reason in before.difference(&reasons) {
+            self.problems.remove(&labels(reason));
+        }
+        if !reasons.is_empty() {
+            shown.insert(key.clone(), reasons);
+        }
+    }
+
     /// Removes the gauges and restart counters of a deleted cluster.
     pub fn forget_cluster(&self, key: &ClusterKey) {
+        self.set_problems(key, BTreeSet::new());
         self.redundant.remove(&cluster_labels(key));
         self.data_lost.remove(&cluster_labels(key));
         self.data_at_risk.remove(&cluster_labels(key));

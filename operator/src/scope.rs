@@ -42,6 +42,7 @@ use crate::concurrency::{self, Permits};
 use crate::events::EventRecorder;
 use crate::metrics::Metrics;
 use crate::observe::data::removal::Protection;
+use crate::observe::missing_secrets::{self, FailedMount};
 use crate::observe::rollout::queue::UpgradeQueue;
 use crate::observe::{ObserverContext, Observers, Stores};
 use crate::settings::Settings;
@@ -116,9 +117,11 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
     ]);
     let mut unlisted_kinds = scope.context.unlisted_kinds.subscribe();
     let listed = clusters.clone();
+    let failed_mounts = scope.failed_mounts();
     tokio::spawn(async move {
         drop(unlisted_kinds.wait_for(|count| *count == 0).await);
         shared.upgrades.add_scope(listed);
+        failed_mounts.await;
     });
     Controller::for_stream(scope.changed_specs(cluster_writer), clusters)
         .with_config(controller::Config::default().concurrency(concurrency::RECONCILES))
@@ -250,6 +253,29 @@ impl Scope {
         })
     }
 
+    /// Tells the observers of Secrets that kubelet misses. To be run once clusters and pods are listed, since an Event of an unknown pod is dropped.
+    fn failed_mounts(&self) -> impl Future<Output = ()> + Send + use<> {
+        let observers = Arc::clone(&self.context.observers);
+        let config = watcher::Config::default()
+            .page_size(PAGE_SIZE)
+            .fields(missing_secrets::EVENTS);
+        let events = watcher(self.api(), config).backoff(WatchRetry::default());
+        events.applied_objects().for_each(move |event| {
+            if let Some((key, mount)) = event.ok().as_ref().and_then(FailedMount::of) {
+                observers.on_failed_mount(&key, mount);
+            }
+            std::future::ready(())
+        })
+    }
+
+    fn api<K: Watched>(&self) -> Api<K> {
+        let client = self.context.client.clone();
+        match &self.namespace {
+            Some(namespace) => Api::namespaced(client, namespace),
+            None => Api::all(client),
+        }
+    }
+
     /// Yields the clusters that `on_event` names, and after each list all: anything may have changed while the watch was down.
     fn triggers<K: Watched>(
         &self,
@@ -280,11 +306,6 @@ impl Scope {
         &self,
         config: watcher::Config,
     ) -> impl Stream<Item = Event<K>> + Send + use<K> {
-        let client = self.context.client.clone();
-        let api = match &self.namespace {
-            Some(namespace) => Api::<K>::namespaced(client, namespace),
-            None => Api::all(client),
-        };
         let unlisted = self.context.unlisted_kinds.clone();
         unlisted.send_modify(|count| *count += 1);
         let mut is_listed = false;
@@ -297,7 +318,7 @@ impl Scope {
         ]
         .iter()
         .all(|observed| *observed != TypeId::of::<K>());
-        watcher(api, config)
+        watcher(self.api::<K>(), config)
             .backoff(WatchRetry::default())
             .modify(|object| object.meta_mut().managed_fields = None)
             .filter_map(move |event| {

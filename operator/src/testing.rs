@@ -115,6 +115,9 @@ pub fn observed() -> Observed {
         data: DataFacts::default(),
         operator: "default/pbx-ha-operator".into(),
         refused: None,
+        missing_secret: None,
+        is_manual: false,
+        is_host_mode: false,
         traffic: Some(TrafficFacts {
             uid: Some(uid("office-0")),
             epoch: 4,
@@ -204,6 +207,8 @@ pub fn report(name: &str) -> NodeReport {
         terminating: false,
         departed: false,
         paused: false,
+        manual: false,
+        files: None,
         fenced: false,
         active_lost_at: None,
         problem: None,

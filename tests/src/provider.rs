@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -22,6 +22,7 @@ const CHALLENGE: &str =
 pub struct Provider {
     bindings: Arc<Mutex<BTreeSet<IpAddr>>>,
     requests: Arc<AtomicUsize>,
+    is_refusing: Arc<AtomicBool>,
 }
 
 impl Provider {
@@ -34,6 +35,8 @@ impl Provider {
         let shared = Arc::downgrade(&bindings);
         let requests = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&requests);
+        let is_refusing = Arc::new(AtomicBool::new(false));
+        let refuses = Arc::clone(&is_refusing);
         thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Some(bindings) = shared.upgrade() {
@@ -47,6 +50,9 @@ impl Provider {
                 let mut bindings = bindings.lock().expect("nothing panics with the lock");
                 let head = if of("Authorization").is_empty() {
                     CHALLENGE.to_owned()
+                } else if refuses.load(Ordering::Relaxed) {
+                    bindings.remove(&from.ip());
+                    "403 Forbidden".to_owned()
                 } else if of("Expires") == "0" {
                     bindings.remove(&from.ip());
                     "200 OK\r\nExpires: 0".to_owned()
@@ -58,7 +64,16 @@ impl Provider {
                 socket.send_to(answer.as_bytes(), from).ok();
             }
         });
-        Ok(Self { bindings, requests })
+        Ok(Self {
+            bindings,
+            requests,
+            is_refusing,
+        })
+    }
+
+    /// Answers each registration with 403, as for an unpaid bill; or no longer.
+    pub fn set_refusing(&self, is_refusing: bool) {
+        self.is_refusing.store(is_refusing, Ordering::Relaxed);
     }
 
     /// How many requests have arrived, also those that were challenged.

@@ -34,6 +34,15 @@ groups:
       summary: "{{ $labels.cluster }}: no standby could take over."
       description: "The next fault stops the service. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
       runbook: docs/troubleshooting.md#a-standby-is-not-ready
+  - alert: PbxProblem
+    # All reasons but those that another alert tells of.
+    expr: max by (namespace, cluster, reason) (pbxha_cluster_problem{reason!~"NoActive|StandbyMissing|StandbyNotReady|OneMachine|Suspended|WithoutQuorum|Forced|AddressConflict|AddressElsewhere|CommandFailed|Data(Lost|Away|Missing|MayBeOld|Reset|Skipped|KeptAside)|ClaimDeleted|OnlyCopy|BackupOverdue|BackupFailed"}) == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.cluster }}: {{ $labels.reason }}."
+      description: "The status has the cause and the cure. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
+      runbook: docs/troubleshooting.md#reasons
   - alert: PbxDataLost
     expr: pbxha_cluster_data_lost == 1
     labels: {severity: critical}

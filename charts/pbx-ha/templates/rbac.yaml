@@ -87,7 +87,7 @@ rules:
   # list: why Kubernetes refuses a pod.
   - apiGroups: [""]
     resources: [events]
-    verbs: [list, create, patch]
+    verbs: [list, watch, create, patch]
 ---
 # Bound by the operator to itself, in the namespace of a cluster: it may create the heartbeat key there, and never read one.
 # update: a right of the sidecars on one Secret, by which they keep the last good configuration.

@@ -154,6 +154,8 @@ pub enum Mark {
     FilesNotInUse,
     /// A path between nodes, or from the operator, is blocked. That comes before any other problem of a standby.
     BlockedPath,
+    /// Asterisk does not start, or not for long, so its node is no standby.
+    AsteriskCannotRun,
     /// The active is known to get no traffic.
     NoTraffic,
     /// The timings may not hold, which the condition Redundant remarks on.
@@ -198,6 +200,11 @@ impl Reason {
     /// Whether it is about that.
     pub fn is_about(&self, subject: Subject) -> bool {
         self.row().subject == subject
+    }
+
+    /// Whether it is a warning or worse, and so no work that ends by itself.
+    pub fn needs_attention(&self) -> bool {
+        self.row().severity >= Severity::Warning
     }
 
     /// Whether it is worse than a warning.

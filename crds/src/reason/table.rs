@@ -6,10 +6,10 @@ reasons! {
     Suspended: Node, Fault, Public, Never, [],
         "the node has lost its majority, and keeps its Asterisk [suspended](../suspension.md)",
         "mend the network between the nodes, or the API server, before `failover.suspendLimit` has passed";
-    GuardCannotKill: Node, Fault, Public, Never, [EndsSetup],
+    GuardCannotKill: Node, Fault, Public, Never, [EndsSetup, AsteriskCannotRun],
         "a security policy refuses the signals by which the guard ends Asterisk, so this node starts none. It keeps its vote",
         "[allow those signals](../fencing.md#where-signals-are-refused)";
-    AsteriskCrashLoop: Asterisk, Fault, Private, Never, [Common, EndsSetup],
+    AsteriskCrashLoop: Asterisk, Fault, Private, Never, [Common, EndsSetup, AsteriskCannotRun],
         "Asterisk has ended within seconds of its start, three times or more",
         "mend the cause. The message has the exit code or signal and the last errors; often it is modules.conf or a broken file";
     TrafficFailed: Kubernetes, Fault, Public, Never, [],
@@ -21,7 +21,7 @@ reasons! {
     DatabaseUnreachable: Asterisk, Outage, Private, Never, [],
         "Asterisk gets nothing from [a database that calls use](database.md#the-sensor-database). The message has the connection, Asterisk's error, and why an active keeps the role",
         "mend the database, the way to it, its login or the ODBC driver. If nothing needs it, remove its lines from your files";
-    GuardMissing: Node, Fault, Public, Never, [],
+    GuardMissing: Node, Fault, Public, Never, [AsteriskCannotRun],
         "the guard, which starts Asterisk, does not run, or did not answer at a takeover",
         "on a server start `pbx-ha-asterisk`; in a pod see the log of container `asterisk`. On a [server that only votes](standalone.md#a-third-server-that-only-votes), set `voteOnly`";
     AsteriskShuttingDown: Asterisk, Fault, Private, Never, [],
@@ -33,6 +33,9 @@ reasons! {
     SipSilent: Asterisk, Fault, Public, Never, [Common, EndsSetup],
         "Asterisk has none of the transports of pjsip.conf: no phone is answered. The node keeps the role only while it hears no other node, and restarts Asterisk every 10 s",
         "find the transport in Asterisk's log. Give the machine its address, free its port, or mend its section of pjsip.conf";
+    NoListener: Asterisk, Outage, Public, Never, [Common, NoTraffic],
+        "Asterisk's files give phones no way in: pjsip.conf is missing, has no transport, or has none on a port of the Service",
+        "supply pjsip.conf under that name, with a transport on a port of `network.service.ports`";
     SipMissing: Asterisk, Degraded, Public, Never, [],
         "Asterisk lacks some of its transports, or a module that it ran before. The other transports work, but another node is preferred as the active",
         "as for [SipSilent](#common-reasons); remove a transport that nobody needs";
@@ -153,6 +156,9 @@ reasons! {
     DatabaseDegraded: Asterisk, Warning, Private, Never, [],
         "a database fault that calls can do without: a database of call records or a database with a fallback does not answer; a table is missing; the database [refuses call records](database.md#refused-call-records); modules have not read their database yet; or a new active is [still reading the phones](database.md#after-a-promotion)",
         "as for DatabaseUnreachable; afterwards [add the missing records](../database.md#call-records-during-an-outage)";
+    TrunksDown: Asterisk, Warning, Private, InFile, [Common],
+        "the PJSIP trunks that the message names have not been registered, or have not answered, for a minute. No failover or rollout waits for them",
+        "check the account, the provider and the way to it; `pjsip show registrations` has their state. Or [acknowledge it](../status.md#acknowledge-a-warning)";
     CallRecordsFailed: Asterisk, Warning, Private, Never, [],
         "new [call records](../call_records.md) are not collected, and stay in this node's own files. Or [the records of calls that a failover ended](call_records.md#records-of-a-failover) were not written",
         "if the message names a file, let the sidecar's user read it, or make room in the spool. Otherwise take the records from the sidecar's log";
@@ -284,7 +290,7 @@ reasons! {
         "read the container's log. If it is `seed`, the [pods' user](../platform.md#another-user-id-and-openshift) may not read a file of the image. If it is `sidecar`, with exit code 2, the timings are too short for 2 or 4 nodes ([rules](timings.md#rules))";
     ContainerNotCreated: Kubernetes, Fault, Public, Never, [],
         "kubelet cannot make a container",
-        "look for a Secret of `config.secrets` or `doors` that does not exist. If the heartbeat key is missing, the operator creates it again within 10 s";
+        "the message has kubelet's error, such as a Secret of `asterisk.env` that does not exist";
     ImageUnavailable: Kubernetes, Fault, Public, Never, [],
         "an image cannot be pulled",
         "correct its name, or set `imagePullSecrets`";
@@ -325,7 +331,7 @@ reasons! {
         "the operator's Lease cannot be read, so [its status does not count](cli.md#status)",
         "see whether the operator runs; failovers do not need it";
     PodRefused: Kubernetes, Fault, Public, Never, [],
-        "a quota, a limit range, an admission policy or a missing PriorityClass keeps a pod from being made",
+        "a quota, a limit range, Pod Security, an admission policy or a missing PriorityClass keeps a pod from being made",
         "change that rule, or [what the pods ask for](install.md#resources-and-placement)";
     ReportUnreadable: Kubernetes, Fault, Public, Never, [BlockedPath],
         "a pod answers on TCP 8081, but not with [its sidecar's key](../../SECURITY.md#operator-and-sidecars), or not with a report that the operator can parse; the status shows what the other nodes know",
@@ -346,17 +352,17 @@ reasons! {
         "a new pod is not ready after two minutes; or the `check` of `network.commands` fails in it; or the active has not handed over for five minutes; or an old pod has [the only copy of the data](../rollouts.md#the-only-copy-of-the-data). The active keeps serving",
         "correct the spec or roll the chart back: a pod that never became ready is then replaced at once. For the other causes, follow the message";
     LoadBalancerPending: Kubernetes, Fault, Public, Never, [],
-        "with `keepService`, no load balancer has given the Service the floating address, so nobody announces it",
-        "check [the setup of MetalLB](../networks/metallb.md#when-phones-do-not-get-through)";
+        "no load balancer has given the Service an address, or with `keepService` the floating one, so phones cannot reach it",
+        "wait a few minutes; then read the Events of the Service, and check [the setup of MetalLB](../networks/metallb.md#when-phones-do-not-get-through)";
     ServiceFixed: Kubernetes, Fault, Private, Never, [Stalls],
         "the Service's address or class cannot be changed as you ask; all else is applied",
         "ask for another one, or follow the steps for [fixed addresses](../load_balancers.md#fixed-addresses-and-ports)";
     ServiceRefused: Kubernetes, Fault, Private, Never, [Stalls],
         "Kubernetes refuses the address or port that you ask for the Service; all else is applied",
         "ask for another one, or follow the steps for [fixed addresses](../load_balancers.md#fixed-addresses-and-ports)";
-    SecretMissing: Command, Fault, Public, Never, [],
-        "the Secret with the token or the heartbeat key does not exist",
-        "[restore it, or have a new one made](../day_two.md#rotate-secrets)";
+    SecretMissing: Kubernetes, Fault, Public, Never, [OwnCondition],
+        "a Secret that the pods mount does not exist. Running pods go on, and no new one starts",
+        "create it, or correct its name. The one with the token or the heartbeat key can be [made anew](../day_two.md#rotate-secrets)";
     SidecarUnreachable: Kubernetes, Fault, Public, Never, [BlockedPath],
         "the operator does not reach TCP 8081 of a running pod",
         "open the port to the operator's namespace, for example with [`network.policy`](../platform.md#networkpolicy)";
@@ -385,8 +391,8 @@ reasons! {
         "Kubernetes refuses the claim or its labels, usually because of a quota; the pods stay as they are",
         "raise the quota, or change `spec.asterisk.storage`";
     NodeDead: Command, Fault, Public, Never, [],
-        "a node does not answer",
-        "start its machine, or read its log";
+        "a node does not answer, or does not run",
+        "mend the other problem that names it; otherwise start its machine, or read its log";
     NotAsked: Command, Fault, Public, Never, [],
         "a sidecar cannot be asked from here",
         "read the error in the message";
@@ -419,6 +425,9 @@ reasons! {
         "wait";
     Rolling: Kubernetes, Pending, Public, Never, [],
         "pods are being replaced",
+        "wait";
+    Applying: Kubernetes, Pending, Public, Never, [],
+        "a ConfigMap of Asterisk's files has changed, and not every node runs the new files yet",
         "wait";
     Resizing: Kubernetes, Pending, Public, Never, [],
         "the number of nodes changes",

@@ -10,7 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use pbx_crds::Reason;
 use pbx_crds::reason::{Mark, Subject};
 use pbx_crds::report::Problem;
-use pbx_crds::status::{HIBERNATED, NodeState, NodeStatus};
+use pbx_crds::status::{HIBERNATED, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
 use serde_json::Value;
 
@@ -126,11 +126,7 @@ impl Resource {
             self.reading_token = OnceLock::new();
         }
         // A forward to a machine that has lost its power stays open, and answers nothing.
-        let dead = self
-            .status
-            .nodes
-            .iter()
-            .filter(|node| node.state == NodeState::Dead);
+        let dead = self.status.nodes.iter().filter(|node| node.is_absent());
         let forwards = self
             .forwards
             .get_mut()
@@ -176,7 +172,7 @@ impl Resource {
             address
         } else {
             let forward = {
-                let is_dead = |node: &NodeStatus| node.name == pod && node.state == NodeState::Dead;
+                let is_dead = |node: &NodeStatus| node.name == pod && node.is_absent();
                 let timeout = if self.status.nodes.iter().any(is_dead) {
                     DEAD_POD_TIMEOUT
                 } else {
@@ -225,7 +221,7 @@ impl Resource {
     /// The problem if `secret`, that of the token or of the heartbeat key, does not exist.
     pub fn secret_missing(&self, secret: &str) -> Problem {
         let remedy = if secret == names::heartbeat_secret(&self.name) {
-            "restore it, or delete the pod of a standby that is not the only one with the data: the operator then makes a new Secret, which the other pods read within two minutes"
+            names::HEARTBEAT_SECRET_REMEDY
         } else {
             "create it again, with an entry token of at least 16 random characters"
         };

@@ -18,7 +18,7 @@ pub enum ConfigFound {
     NotSpecified,
     /// A ConfigMap or one of its entries is missing.
     Missing(Missing),
-    /// Hash of their entries.
+    /// The digest of each, with commas between.
     Hash(String),
 }
 

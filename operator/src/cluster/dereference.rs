@@ -10,7 +10,7 @@ use kube::{Client, ResourceExt};
 use pbx_crds::PbxCluster;
 use pbx_crds::Reason;
 use pbx_crds::files::FileItem;
-use sha2::{Digest, Sha256};
+use pbx_crds::files::digest;
 
 use super::config_maps::{ConfigFound, Missing};
 use super::context::Context;
@@ -106,10 +106,14 @@ async fn read_config(
             Err(missing) => return Ok(ConfigFound::Missing(missing)),
         }
     }
-    Ok(combine_hashes(hashes).map_or(ConfigFound::NotSpecified, ConfigFound::Hash))
+    Ok(if hashes.is_empty() {
+        ConfigFound::NotSpecified
+    } else {
+        ConfigFound::Hash(hashes.join(","))
+    })
 }
 
-/// The hash of a ConfigMap that has all `items`.
+/// The digest of what a pod mounts of a ConfigMap that has all `items`.
 fn check(name: &str, found: Option<&ConfigMap>, items: &[FileItem]) -> Result<String, Missing> {
     let map = found.ok_or_else(|| Missing::ConfigMap(name.into()))?;
     let entries = entries(map);
@@ -117,7 +121,10 @@ fn check(name: &str, found: Option<&ConfigMap>, items: &[FileItem]) -> Result<St
         .iter()
         .find(|item| !entries.contains_key(item.key.as_str()));
     match lacking {
-        None => Ok(content_hash(&entries)),
+        None if items.is_empty() => Ok(digest(entries.into_iter())),
+        None => Ok(digest(
+            items.iter().map(|it| (&*it.path, entries[&*it.key])),
+        )),
         Some(item) => Err(Missing::Entry {
             map: name.into(),
             key: item.key.clone(),
@@ -140,14 +147,6 @@ fn summarize_keys(entries: &BTreeMap<&str, &[u8]>) -> String {
         return "none".into();
     }
     format!("{}{rest}", names.join(", "))
-}
-
-/// Combines the hashes. A single ConfigMap keeps its own hash, as in releases that allowed only one.
-fn combine_hashes(hashes: Vec<String>) -> Option<String> {
-    match hashes.len() {
-        0 | 1 => hashes.into_iter().next(),
-        _ => Some(short_hex(&Sha256::digest(hashes.join(" ")))),
-    }
 }
 
 async fn read_config_map(
@@ -174,18 +173,6 @@ fn entries(map: &ConfigMap) -> BTreeMap<&str, &[u8]> {
         .collect()
 }
 
-/// Hashes names and contents in order, each prefixed with its length to keep the boundaries unambiguous.
-fn content_hash(entries: &BTreeMap<&str, &[u8]>) -> String {
-    let mut hasher = Sha256::new();
-    for (name, content) in entries {
-        for part in [name.as_bytes(), content] {
-            hasher.update((part.len() as u64).to_le_bytes());
-            hasher.update(part);
-        }
-    }
-    short_hex(&hasher.finalize())
-}
-
 /// The first 16 bytes in hex: enough against accidental collisions, short enough to read.
 pub fn short_hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(&bytes[..bytes.len().min(16)])
@@ -208,7 +195,7 @@ mod tests {
 
     #[test]
     fn the_hash_follows_names_and_contents() {
-        let hash_of = |map: &ConfigMap| content_hash(&entries(map));
+        let hash_of = |map: &ConfigMap| check("default/a", Some(map), &[]).unwrap();
         let hash = hash_of(&map(&[("a", "1"), ("b", "2")]));
         assert_eq!(hash, hash_of(&map(&[("b", "2"), ("a", "1")])));
         for other in [
@@ -218,15 +205,6 @@ mod tests {
         ] {
             assert_ne!(hash, hash_of(&other));
         }
-    }
-
-    #[test]
-    fn one_config_map_has_its_own_hash_and_several_have_one_of_all() {
-        let hashes =
-            |list: &[&str]| combine_hashes(list.iter().map(|&hash| hash.to_owned()).collect());
-        assert_eq!(hashes(&[]), None);
-        assert_eq!(hashes(&["a"]).as_deref(), Some("a"));
-        assert_ne!(hashes(&["a", "b"]), hashes(&["b", "a"]));
     }
 
     #[test]

@@ -4,10 +4,11 @@ use kube::ResourceExt;
 use pbx_crds::PbxCluster;
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
+use pbx_crds::network::NetworkMode;
 use pbx_crds::report::Problem;
 
 use super::ReconcileError;
-use super::apply::{Applied, ApplyError};
+use super::apply::{Applied, ApplyError, service};
 use super::context::Context;
 use crate::cluster_key::ClusterKey;
 use crate::facts::ObjectsState;
@@ -33,12 +34,29 @@ pub fn update_status(
             .as_ref()
             .ok()
             .and_then(|applied| applied.user_hash.clone()),
+        address: address_of(context, cluster),
         has_failed: result.is_err(),
     };
     tracing::debug!(cluster = %cluster.name_any(), ?state, "reconciled");
     context
         .observers
         .set_objects(&ClusterKey::of(cluster), state);
+}
+
+/// The first floating address, or else that of the Service.
+fn address_of(context: &Context, cluster: &PbxCluster) -> Option<String> {
+    let network = &cluster.spec.network;
+    if network.mode == NetworkMode::Host {
+        return network
+            .vip
+            .first()?
+            .address
+            .split('/')
+            .next()
+            .map(String::from);
+    }
+    let key = ClusterKey::of(cluster);
+    service::address_of(&context.caches.get(&key.namespace, &key.name)?)
 }
 
 fn problem_of(error: &ReconcileError) -> Problem {

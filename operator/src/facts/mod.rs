@@ -49,6 +49,12 @@ pub struct Observed {
     pub operator: String,
     /// Why Kubernetes does not make a pod that is missing.
     pub refused: Option<Problem>,
+    /// A Secret that the pods mount does not exist.
+    pub missing_secret: Option<Problem>,
+    /// `failover.mode` is Manual.
+    pub is_manual: bool,
+    /// The pods have their machines' addresses.
+    pub is_host_mode: bool,
     /// Where the traffic goes; `None` without an EndpointSlice.
     pub traffic: Option<TrafficFacts>,
     /// Blocked network paths.
@@ -86,8 +92,10 @@ pub struct ObjectsState {
     pub problem: Option<Problem>,
     /// A claim that has less than it asks for.
     pub growth: Option<Problem>,
-    /// Hash of the user's ConfigMap, as far as it is known.
+    /// The digests of the user's ConfigMaps, with commas between, as far as they are known.
     pub user_hash: Option<String>,
+    /// Where phones reach the cluster, if that is not the active's own address.
+    pub address: Option<String>,
     pub has_failed: bool,
 }
 

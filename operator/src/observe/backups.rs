@@ -55,8 +55,24 @@ pub fn status_of(observed: &Observed, active: Option<&str>) -> Option<BackupsSta
             status.problems.push(problem.clone());
         }
     }
+    // A pod from before the setting lacks its Secret or claim. That is no failure while the rollout replaces it.
+    let had_failed = problems(&observed.status).any(|it| it.reason == Reason::BackupFailed);
+    if observed.old_pods().next().is_some() && !had_failed && !is_rollout_stopped(&observed.status)
+    {
+        status
+            .problems
+            .retain(|it| it.reason != Reason::BackupFailed);
+    }
     // Server-side apply drops an empty object, which would then differ from this one at every turn.
     (status != BackupsStatus::default()).then_some(status)
+}
+
+fn is_rollout_stopped(status: &PbxClusterStatus) -> bool {
+    let mut progressing = status
+        .conditions
+        .iter()
+        .filter(|it| it.type_ == "Progressing");
+    progressing.any(|it| it.status == "False" && Reason::named(&it.reason).is_fault())
 }
 
 /// Why a new cluster does not serve yet, if `startFrom` is the cause.

@@ -20,6 +20,9 @@ use crate::facts::Observed;
 /// How long an Event waits to learn how Asterisk ended. That usually follows within a second, but never from a dead machine.
 const EXIT_TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
 
+/// A cloud takes a minute or two to make a load balancer.
+const BALANCER_TIMEOUT: SignedDuration = SignedDuration::from_mins(3);
+
 /// Changes of the active that are in `new` but not in `old`, oldest first.
 pub fn new_changes(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<FailoverRecord> {
     let newest = old.failover_history.iter().map(|record| record.epoch).max();
@@ -61,7 +64,8 @@ pub fn new_lost_calls(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Clu
     let to_event = |record: &FailoverRecord| {
         let lost = record.calls_lost.filter(|lost| *lost > 0)?;
         let mut known = old.failover_history.iter();
-        let was_counted = known.any(|old| old.epoch == record.epoch && old.calls_lost.is_some());
+        let was_counted =
+            known.any(|old| old.epoch == record.epoch && old.calls_lost >= Some(lost));
         (!was_counted).then(|| ClusterEvent {
             type_: EventType::Warning,
             reason: "CallsLost".into(),
@@ -93,7 +97,10 @@ pub fn new_suspensions(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Cl
 
 /// The conditions about the data and its backups that `new` has and `old` had not. The message of a second loss has another time.
 pub fn new_data_warnings(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<ClusterEvent> {
-    let is_warning = |type_: &str| Reason::named(type_).has(Mark::OwnCondition);
+    // `ReportedProblems` announces a missing Secret.
+    let is_warning = |type_: &str| {
+        Reason::named(type_).has(Mark::OwnCondition) && Reason::SecretMissing != type_
+    };
     let is_known = |one: &Condition| {
         let mut same = old.conditions.iter().filter(|old| old.type_ == one.type_);
         same.any(|old| one.type_ != Reason::DataLost || old.message == one.message)
@@ -269,21 +276,41 @@ impl RedundancyTracker {
     }
 }
 
+fn condition<'a>(status: &'a PbxClusterStatus, type_: &str) -> Option<&'a Condition> {
+    status.conditions.iter().find(|it| it.type_ == type_)
+}
+
 fn redundancy(status: &PbxClusterStatus) -> Option<&Condition> {
-    let mut conditions = status.conditions.iter();
-    conditions.find(|condition| condition.type_ == "Redundant")
+    condition(status, "Redundant")
+}
+
+/// When a load balancer that has given no address is worth a Warning.
+pub fn balancer_overdue_at(status: &PbxClusterStatus) -> Option<Timestamp> {
+    let ready = condition(status, "Ready").filter(|it| it.reason == Reason::LoadBalancerPending)?;
+    Some(ready.last_transition_time.0 + BALANCER_TIMEOUT)
 }
 
 fn loss_reportable_at(status: &PbxClusterStatus) -> Option<Timestamp> {
     let lost = redundancy(status).filter(|condition| condition.status == "False")?;
     let delay = SignedDuration::try_from(REDUNDANCY_TIMEOUT).unwrap_or(SignedDuration::MAX);
+    // A rollout takes the standby away on purpose, and so does a trial of changed files. Each has its own Warning if it does not end.
+    let progressing = condition(status, "Progressing");
+    if progressing.is_some_and(|it| {
+        it.status == "True"
+            && matches!(
+                Reason::named(&it.reason),
+                Reason::Rolling | Reason::Resizing | Reason::Applying
+            )
+    }) {
+        return None;
+    }
     // While no node served, as before the first start, no standby was missing.
-    let available = status
-        .conditions
-        .iter()
-        .find(|one| one.type_ == "Available");
-    let served_since = available.map_or(Timestamp::MIN, |one| one.last_transition_time.0);
-    let since = lost.last_transition_time.0.max(served_since);
+    let others = condition(status, "Available")
+        .into_iter()
+        .chain(progressing.filter(|it| it.status == "False"));
+    let since = others.fold(lost.last_transition_time.0, |since, it| {
+        since.max(it.last_transition_time.0)
+    });
     status.active.is_some().then(|| since + delay)
 }
 
@@ -302,8 +329,11 @@ struct ProblemKey {
 
 impl ReportedProblems {
     /// Problems not yet announced. A problem is remembered until its subject recovers, so that flapping causes no duplicate Events.
-    pub fn due_events(&mut self, observed: &Observed) -> Vec<ClusterEvent> {
-        let present = problems(observed);
+    pub fn due_events(&mut self, observed: &Observed, now: Timestamp) -> Vec<ClusterEvent> {
+        let mut present = problems(observed);
+        if balancer_overdue_at(&observed.status).is_none_or(|at| now < at) {
+            present.retain(|(key, _)| key.reason != Reason::LoadBalancerPending);
+        }
         self.0.retain(|key| {
             let is_there = present.iter().any(|(other, _)| other == key);
             let is_unready = observed
@@ -336,11 +366,20 @@ fn problems(observed: &Observed) -> Vec<(ProblemKey, String)> {
         };
         problems.push((key, message));
     };
-    for problem in observed.objects.problem.iter().chain(&observed.refused) {
+    for problem in observed
+        .objects
+        .problem
+        .iter()
+        .chain(&observed.refused)
+        .chain(&observed.missing_secret)
+    {
         add("", None, problem.clone());
     }
     for pod in observed.pods.values() {
-        for problem in node_problems(observed, &pod.name) {
+        for problem in node_problems(observed, &pod.name)
+            .into_iter()
+            .filter(|it| it.reason != Reason::SecretMissing)
+        {
             add(&pod.uid, None, problem);
         }
         let report = observed.connected(&pod.name);

@@ -32,21 +32,21 @@ fn problem_is_reported_once_until_its_pod_is_ready() {
     let pod = pod_mut(&mut observed, "office-1");
     pod.is_ready = false;
     pod.problem = Some(problem.clone());
-    assert_eq!(announced.due_events(&observed).len(), 1);
-    assert!(announced.due_events(&observed).is_empty());
+    assert_eq!(announced.due_events(&observed, now()).len(), 1);
+    assert!(announced.due_events(&observed, now()).is_empty());
     pod_mut(&mut observed, "office-1").problem = None;
-    assert!(announced.due_events(&observed).is_empty());
+    assert!(announced.due_events(&observed, now()).is_empty());
     pod_mut(&mut observed, "office-1").problem = Some(problem.clone());
     assert!(
-        announced.due_events(&observed).is_empty(),
+        announced.due_events(&observed, now()).is_empty(),
         "it never was well"
     );
     let pod = pod_mut(&mut observed, "office-1");
     pod.problem = None;
     pod.is_ready = true;
-    assert!(announced.due_events(&observed).is_empty());
+    assert!(announced.due_events(&observed, now()).is_empty());
     pod_mut(&mut observed, "office-1").problem = Some(problem);
-    assert_eq!(announced.due_events(&observed).len(), 1);
+    assert_eq!(announced.due_events(&observed, now()).len(), 1);
 }
 
 #[test]
@@ -71,11 +71,11 @@ fn each_problem_of_data_is_announced_and_listed_and_changes_no_condition() {
     report.problem = Some(problems[0].to_problem("office-0"));
     report.data_problems = problems.to_vec();
     let mut announced = ReportedProblems::default();
-    let events = announced.due_events(&observed);
+    let events = announced.due_events(&observed, now);
     let reasons: Vec<_> = events.iter().map(|event| event.reason.as_str()).collect();
     assert_eq!(reasons, ["DataSkipped", "DataSkipped", "DataKeptAside"]);
     assert_eq!(events[1].message, "astdb on office-0: see there");
-    assert!(announced.due_events(&observed).is_empty());
+    assert!(announced.due_events(&observed, now).is_empty());
     let after = status(&observed);
     assert_eq!(after.nodes[0].data_problems, problems);
     assert_eq!(after.conditions, before.conditions);
@@ -303,12 +303,17 @@ fn what_asterisk_lacks_is_announced_once_beside_another_problem() {
     let report = &mut report_mut(&mut observed, "office-1").report;
     report.asterisk.missing = vec!["res_hep.so does not run".into()];
     report.problem = report.asterisk.problem("office-1");
-    assert_eq!(ReportedProblems::default().due_events(&observed).len(), 1);
+    assert_eq!(
+        ReportedProblems::default()
+            .due_events(&observed, now())
+            .len(),
+        1
+    );
     report_mut(&mut observed, "office-1").report.problem = Some(Problem {
         reason: pbx_crds::Reason::ConfigIgnored,
         message: String::new(),
     });
-    let due = ReportedProblems::default().due_events(&observed);
+    let due = ReportedProblems::default().due_events(&observed, now());
     let reasons: Vec<_> = due.iter().map(|event| &*event.reason).collect();
     assert_eq!(reasons, ["ConfigIgnored", "AsteriskIncomplete"]);
 }

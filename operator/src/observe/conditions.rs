@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::Reason;
+use pbx_crds::advice;
 use pbx_crds::copies::why_behind;
 use pbx_crds::reason::{Mark, Severity, Subject};
 use pbx_crds::report::Problem;
@@ -43,7 +44,14 @@ pub fn conditions_of(
         progressing(observed, status, rollout),
     ];
     let summary = summary::verdicts(observed, status, &verdicts, now);
-    let warnings = data::warnings(observed, status, now).chain(backups::warnings(status));
+    let of_secret = observed
+        .missing_secret
+        .clone()
+        .map(|it| (it.reason, it.message));
+    let warnings = of_secret
+        .into_iter()
+        .chain(data::warnings(observed, status, now))
+        .chain(backups::warnings(status));
     verdicts
         .into_iter()
         .chain(summary)
@@ -234,14 +242,22 @@ fn redundant(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
         if outdated.len() >= ready {
             return verdict("Redundant", false, &Reason::CopyBehind, outdated.join("; "));
         }
-        let message = format!("{ready} of {} standbys could take over", standbys.len());
+        let when = if observed.is_manual {
+            ", but only when asked: failover.mode is Manual"
+        } else {
+            ""
+        };
+        let message = format!(
+            "{ready} of {} standbys could take over{when}",
+            standbys.len()
+        );
         if let Some(remark) = timing_problem(observed).or_else(|| blocked_path(observed)) {
             let message = format!("{message}; {}", remark.message);
             return verdict("Redundant", true, &remark.reason, message);
         }
         return verdict("Redundant", true, &Reason::StandbyReady, message);
     }
-    let alive = standbys.iter().any(|node| node.state != NodeState::Dead);
+    let alive = standbys.iter().any(|node| !node.is_absent());
     let problems = standbys
         .iter()
         .map(|node| path_or_node_problem(observed, node));
@@ -299,7 +315,17 @@ fn progressing(observed: &Observed, status: &PbxClusterStatus, rollout: &Rollout
     }
     match rollout {
         Rollout::Complete => {
-            if let Some(problem) = config_problem(observed) {
+            let problem = config_problem(observed);
+            let is_stopped = problem
+                .as_ref()
+                .is_some_and(|it| it.reason.has(Mark::FilesNotInUse));
+            if let Some(node) = node_with_former_files(observed).filter(|_| !is_stopped) {
+                let message = format!(
+                    "{node} does not run the changed files yet: a standby tries them first"
+                );
+                return verdict("Progressing", true, &Reason::Applying, message);
+            }
+            if let Some(problem) = problem {
                 return verdict("Progressing", false, &problem.reason, problem.message);
             }
             if let Some(growth) = &observed.objects.growth {
@@ -371,6 +397,20 @@ fn config_problem(observed: &Observed) -> Option<Problem> {
         .min_by_key(|problem| problem.reason.clone())
 }
 
+/// A node that has neither applied nor refused the present ConfigMaps. One whose Asterisk is kept from running tries no files.
+fn node_with_former_files(observed: &Observed) -> Option<&str> {
+    let wanted = observed.objects.user_hash.as_ref()?;
+    let mut running = observed
+        .all_connected()
+        .filter(|(_, it)| !it.fenced && it.state() != NodeState::Dead);
+    let found = running.find(|(_, it)| {
+        it.files
+            .as_ref()
+            .is_some_and(|files| files.join(",") != *wanted)
+    });
+    found.map(|(name, _)| name)
+}
+
 /// In an otherwise redundant cluster: a link that is too slow for the timings, which may cause false alarms, or timings that differ.
 fn timing_problem(observed: &Observed) -> Option<Problem> {
     observed
@@ -379,7 +419,14 @@ fn timing_problem(observed: &Observed) -> Option<Problem> {
 }
 
 fn describe_node(node: &NodeStatus) -> String {
-    format!("{} is {} ({})", node.name, node.state.as_str(), node.detail)
+    let meaning = advice::meaning_of(&node.detail).filter(|_| node.state == NodeState::Standby);
+    let meaning = meaning.map_or_else(String::new, |it| format!(": {it}"));
+    format!(
+        "{} is {} ({}){meaning}",
+        node.name,
+        node.state.as_str(),
+        node.detail
+    )
 }
 
 #[cfg(test)]

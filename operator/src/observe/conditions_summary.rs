@@ -1,16 +1,20 @@
 //! What the other conditions add up to: Ready, Reconciling and Stalled as kstatus defines them, by which Helm and Flux judge a resource, and the
-//! one word of the column PROBLEM. Pure.
+//! one word of the column STATUS. Pure.
 //!
 //! These tools give up at once on Stalled. So it is kept for what waiting does not mend, and Reconciling stands for all else that is not ready.
+
+use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::Reason;
+use pbx_crds::advice;
 use pbx_crds::reason::{Mark, Severity, Subject};
+use pbx_crds::status::HEALTHY;
 
 use super::{Verdict, describe_node, verdict};
 use crate::facts::Observed;
-use crate::observe::readiness::{node_problem, ready_standbys};
+use crate::observe::readiness::{node_problem, node_problems, ready_standbys};
 use crate::observe::seats::predecessor::seat_taken_problem;
 
 /// How long a pod may take to become ready, for a new machine and its images. A Deployment's default `progressDeadlineSeconds`.
@@ -24,7 +28,14 @@ pub(super) fn verdicts(
     now: Timestamp,
 ) -> Vec<Verdict> {
     let Some((reason, message)) = why_not_ready(observed, status, basic) else {
-        let message = "a node serves, and all others could take over".into();
+        // Events expire, so the text of a warning stands here.
+        let mut warnings = observed
+            .node_names()
+            .filter_map(|name| node_problem(observed, &name));
+        let remark = warnings
+            .next()
+            .map_or_else(String::new, |it| format!("; {}: {}", it.reason, it.message));
+        let message = format!("a node serves, and all others could take over{remark}");
         return vec![verdict("Ready", true, &Reason::AllNodesReady, message)];
     };
     let [_, _, progressing] = basic;
@@ -118,6 +129,45 @@ pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String>
         .chain(of_data.map(|problem| problem.reason.clone()))
         .min_by_key(rank)
         .map(String::from)
+}
+
+/// What `problem` leaves to other fields: a pause, and sensors that fail.
+fn other_problems<'a>(
+    observed: &'a Observed,
+    status: &'a PbxClusterStatus,
+) -> impl Iterator<Item = Reason> + 'a {
+    let unhealthy = status
+        .nodes
+        .iter()
+        .filter_map(|node| advice::unhealthy(&node.name, node.health.as_ref()?));
+    unhealthy
+        .map(|it| it.reason)
+        .chain(observed.rollout.is_paused.then_some(Reason::Paused))
+}
+
+/// The column STATUS, of a status that has its `problem`.
+pub fn word(observed: &Observed, status: &PbxClusterStatus) -> String {
+    let other = || other_problems(observed, status).next().map(String::from);
+    status
+        .problem
+        .clone()
+        .or_else(other)
+        .unwrap_or_else(|| HEALTHY.into())
+}
+
+/// All that needs attention, for the metrics.
+pub fn all_problems(observed: &Observed, status: &PbxClusterStatus) -> BTreeSet<Reason> {
+    let of_conditions = status.conditions.iter().map(|it| Reason::named(&it.reason));
+    let of_nodes = observed
+        .node_names()
+        .flat_map(|name| node_problems(observed, &name));
+    let of_data = status.nodes.iter().flat_map(|node| &node.data_problems);
+    of_conditions
+        .chain(of_nodes.map(|it| it.reason))
+        .chain(of_data.map(|it| it.reason.clone()))
+        .chain(other_problems(observed, status))
+        .filter(Reason::needs_attention)
+        .collect()
 }
 
 #[cfg(test)]

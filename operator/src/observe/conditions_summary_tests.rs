@@ -1,4 +1,4 @@
-//! What Helm, Flux and the column PROBLEM say of a cluster.
+//! What Helm, Flux and the column STATUS say of a cluster.
 
 use pbx_crds::report::Problem;
 
@@ -111,4 +111,36 @@ fn refused_files_are_not_ready_and_warnings_only_show_in_the_column() {
     let mut observed = observed();
     pod_mut(&mut observed, "office-1").node_name = Some("kube-0".into());
     assert_eq!(judged(&observed), "Current OneMachine");
+}
+
+/// The columns STATUS and NODES.
+fn line(observed: &Observed) -> String {
+    let (status, _) = status_of(observed, now());
+    format!(
+        "{} {}",
+        status.summary.unwrap(),
+        status.ready_nodes.unwrap()
+    )
+}
+
+#[test]
+fn the_line_is_never_empty_and_counts_the_active() {
+    let mut observed = observed();
+    assert_eq!(line(&observed), "Healthy 2/2");
+    report_mut(&mut observed, "office-0").report.problem = Some(a_problem("TrunksDown"));
+    assert_eq!(line(&observed), "TrunksDown 2/2");
+    assert_eq!(judged(&observed), "Current TrunksDown");
+    assert_eq!(line(&without_machines_for(5)), "Unschedulable 0/2");
+}
+
+#[test]
+fn changed_files_are_waited_for_until_each_node_has_them() {
+    let mut observed = observed();
+    observed.objects.user_hash = Some("new".into());
+    for (node, files) in [("office-0", "old"), ("office-1", "new")] {
+        report_mut(&mut observed, node).report.files = Some(vec![files.into()]);
+    }
+    assert_eq!(judged(&observed), "InProgress Applying");
+    report_mut(&mut observed, "office-0").report.files = Some(vec!["new".into()]);
+    assert_eq!(judged(&observed), "Current -");
 }

@@ -45,6 +45,8 @@ pub struct Mailbox {
     pub(super) state: Mutex<(ObjectsState, u32)>,
     pub(super) is_ours: AtomicBool,
     pub(super) wake: Notify,
+    /// Those that the observer has not taken yet.
+    pub(super) failed_mounts: Mutex<Vec<super::missing_secrets::FailedMount>>,
 }
 
 impl Mailbox {

@@ -21,6 +21,7 @@ pub mod data;
 mod http_stream;
 mod key_rotation;
 pub mod missing_pods;
+pub mod missing_secrets;
 pub mod network_paths;
 pub mod observer;
 pub mod placement;
@@ -103,6 +104,14 @@ impl Observers {
     /// Wakes the cluster's observer, if there is one.
     pub fn wake(&self, key: &ClusterKey) {
         if let Some(one) = lock(&self.running).get(key) {
+            one.mailbox.wake.notify_one();
+        }
+    }
+
+    /// kubelet could not mount a Secret into a pod that may be this cluster's.
+    pub fn on_failed_mount(&self, key: &ClusterKey, mount: missing_secrets::FailedMount) {
+        if let Some(one) = lock(&self.running).get(key) {
+            lock(&one.mailbox.failed_mounts).push(mount);
             one.mailbox.wake.notify_one();
         }
     }

@@ -14,6 +14,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 use pbx_crds::backoff::Backoff;
 use pbx_crds::error_chain::chain;
+use pbx_crds::network::NetworkMode;
+use pbx_crds::switchover::FailoverMode;
 use pbx_crds::{PbxCluster, PbxClusterStatus, names};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
@@ -21,8 +23,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::cluster_events::{self, RedundancyTracker, ReportedProblems, RoleEvents};
+use super::conditions::summary;
 use super::context::{Mailbox, ObserverContext};
 use super::data::removal;
+use super::missing_secrets::MissingSecrets;
 use super::network_paths::BlockedPathDetector;
 use super::pod_refusal::RefusalWatch;
 use super::report_stream::{self, Keys, StreamEvent};
@@ -34,6 +38,7 @@ use super::status_patch::StatusPatcher;
 use super::write::Writer;
 use super::{missing_pods, status};
 use crate::api::jittered;
+use crate::cache::lock;
 use crate::cluster_key::ClusterKey;
 use crate::concurrency::{PermitRequest, Work};
 use crate::facts::data::DataFacts;
@@ -68,6 +73,7 @@ pub struct Observer {
     seats: SeatReconciler,
     rollouts: RolloutReconciler,
     refusals: RefusalWatch,
+    secrets: MissingSecrets,
     restart: Restart,
     failover_permit: PermitRequest,
     permit: PermitRequest,
@@ -107,6 +113,7 @@ impl Observer {
             ),
             rollouts: RolloutReconciler::new(context.client.clone(), context.upgrades.clone()),
             refusals: RefusalWatch::new(context.client.clone(), key.clone()),
+            secrets: MissingSecrets::default(),
             restart: Restart::default(),
             failover_permit: PermitRequest::new(context.permits.clone(), Work::FailoverStatus),
             permit: PermitRequest::new(context.permits.clone(), Work::Observation),
@@ -199,6 +206,8 @@ impl Observer {
             BTreeMap::new()
         };
         self.sync_report_streams(&pods);
+        let mounts = std::mem::take(&mut *lock(&self.mailbox.failed_mounts));
+        self.secrets.follow(mounts, &pods);
         let mut observed = self.observe(&cluster, pods);
         if !is_ours {
             self.publish_problem_events(&cluster, &observed);
@@ -239,6 +248,7 @@ impl Observer {
             metrics.forget_cluster(&self.key);
         } else {
             metrics.set_cluster_gauges(&self.key, observed.node_names(), &status);
+            metrics.set_problems(&self.key, summary::all_problems(&observed, &status));
         }
         if !self.permit.try_acquire() {
             return None;
@@ -260,9 +270,11 @@ impl Observer {
             self.context.announcer.record(&cluster, redundancy_event);
         }
         let refusals = self.refusals.sync(&observed).await;
+        let secrets = self.secrets.sync(&self.context.client, &self.key).await;
         let change = status::next_change(&observed, now)
             .into_iter()
             .chain(self.role_events.next_change())
+            .chain(cluster_events::balancer_overdue_at(&status).filter(|at| *at > now))
             .chain(self.redundancy.next_change(&status));
         let change = change.min().map(|at| from_now(at, now));
         let retry = retry.then(|| Instant::now() + jittered(self.retry.peek()));
@@ -272,6 +284,7 @@ impl Observer {
             seats_recheck_at,
             rollout_recheck_at,
             refusals,
+            secrets,
         ]
         .into_iter()
         .flatten()
@@ -286,7 +299,9 @@ impl Observer {
 
     /// Publishes Events for new problems. If another operator leads the cluster, that is the only problem reported.
     fn publish_problem_events(&mut self, cluster: &PbxCluster, observed: &Observed) {
-        let due = self.reported_problems.due_events(observed);
+        let due = self
+            .reported_problems
+            .due_events(observed, Timestamp::now());
         for cluster_event in self.restart.without_announced(due) {
             self.context.announcer.record(cluster, cluster_event);
         }
@@ -324,6 +339,12 @@ impl Observer {
             .filter(|pod| pod.belongs_to_cluster(began_at, own_set.as_deref()))
             .map(|mut pod| {
                 pod.is_terminating |= self.deleted.contains(&pod.uid);
+                if pod.was_never_ready
+                    && pod.problem.is_none()
+                    && !self.reports.contains_key(&pod.uid)
+                {
+                    pod.problem = self.secrets.problem(&self.key, Some(&pod.uid));
+                }
                 (pod.name.clone(), pod)
             })
             .collect()
@@ -354,6 +375,9 @@ impl Observer {
             data,
             operator: self.context.operator.clone(),
             refused: self.refusals.found(),
+            missing_secret: self.secrets.problem(&self.key, None),
+            is_manual: cluster.spec.failover.mode == FailoverMode::Manual,
+            is_host_mode: cluster.spec.network.mode == NetworkMode::Host,
             traffic: slice.map(|slice| TrafficFacts::of(&slice)),
             blocked: BTreeSet::new(),
         }

@@ -115,15 +115,23 @@ fn refusal(events: &[Event], pod: &str, since: Timestamp) -> Option<Problem> {
     let text = last.message.as_deref()?;
     let why = text.split_once(" error: ").map_or(text, |(_, why)| why);
     let why: String = why.chars().take(600).collect();
+    let remedy = if why.contains("violates PodSecurity") {
+        let namespace = last.metadata.namespace.as_deref().unwrap_or("NAMESPACE");
+        format!(
+            "Mode Host needs the level privileged: `kubectl label namespace {namespace} --overwrite pod-security.kubernetes.io/enforce=privileged`. \
+             In mode Pod, remove from spec.asterisk what the message names"
+        )
+    } else {
+        "Change what refuses it, or what the pods ask for in spec.asterisk: resources, sidecarResources, seedResources, priorityClassName".into()
+    };
     Some(Problem {
         reason: Reason::PodRefused,
-        message: format!(
-            "Kubernetes refuses pod {pod}: {why}. Change what refuses it, or what the pods ask for in spec.asterisk: resources, sidecarResources, seedResources, priorityClassName"
-        ),
+        message: format!("Kubernetes refuses pod {pod}: {why}. {remedy}"),
     })
 }
 
-fn time_of(event: &Event) -> Option<Timestamp> {
+/// When it was last repeated.
+pub fn time_of(event: &Event) -> Option<Timestamp> {
     let last = event.last_timestamp.as_ref().map(|time| time.0);
     last.or(event.event_time.as_ref().map(|time| time.0))
 }
@@ -168,5 +176,18 @@ mod tests {
         let refused = event(5, "FailedCreate", REFUSED);
         let later = "2026-01-01T00:00:06Z".parse().unwrap();
         assert_eq!(refusal(&[refused], "office-1", later), None);
+    }
+
+    #[test]
+    fn pod_security_is_cured_by_the_label_of_the_namespace() {
+        let refused = REFUSED.replace(
+            "exceeded quota: small",
+            "violates PodSecurity \"baseline:latest\": host namespaces",
+        );
+        let message = found(&[event(5, "FailedCreate", &refused)]).unwrap();
+        assert!(
+            message.contains("enforce=privileged") && !message.contains("seedResources"),
+            "{message}"
+        );
     }
 }

@@ -107,7 +107,7 @@ mod tests {
         observed.status = status_of(&observed, testing::now()).0;
         let mut restart = Restart::default();
         assert!(!waits(&mut restart, &observed, Instant::now()));
-        let due = ReportedProblems::default().due_events(&observed);
+        let due = ReportedProblems::default().due_events(&observed, crate::testing::now());
         assert_eq!(restart.without_announced(due.clone()), []);
         assert_eq!(restart.without_announced(due).len(), 1);
     }

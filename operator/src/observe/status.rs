@@ -3,6 +3,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use pbx_crds::advice::SILENT;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::Report;
 use pbx_crds::status::{HIBERNATED, NodeState, NodeStatus};
@@ -38,6 +39,9 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         replicas: Some(existing_pod_count(observed)),
         selector: Some(format!("{}={}", names::CLUSTER_LABEL, observed.name)),
         problem: None,
+        summary: None,
+        address: address(observed, active_name.as_deref()),
+        ready_nodes: Some(ready_nodes(observed, active_name.as_deref(), epoch)),
         last_cause: history.first().map(|record| record.cause),
         version: serving.and_then(|report| report.asterisk.version.clone()),
         config_hash: serving
@@ -61,7 +65,30 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
     status.upgrade = rollout::hold::upgrade_state(observed, &rollout);
     status.conditions = conditions::conditions_of(observed, &status, &rollout, now);
     status.problem = summary::problem(observed, &status);
+    status.summary = Some(summary::word(observed, &status));
     (status, rollout)
+}
+
+/// Where no address floats, phones reach the active's machine.
+fn address(observed: &Observed, active: Option<&str>) -> Option<String> {
+    let own = || {
+        observed
+            .pods
+            .get(active.filter(|_| observed.is_host_mode)?)?
+            .address
+            .clone()
+    };
+    if observed.objects.generation.is_none() {
+        return observed.status.address.clone();
+    }
+    observed.objects.address.clone().or_else(own)
+}
+
+fn ready_nodes(observed: &Observed, active: Option<&str>, epoch: Option<i64>) -> String {
+    let serves =
+        active.is_some_and(|name| observed.connected(name).is_none_or(Report::is_in_service));
+    let count = usize::from(serves) + ready_standbys(observed, active, epoch);
+    format!("{count}/{}", observed.nodes)
 }
 
 fn existing_pod_count(observed: &Observed) -> i32 {
@@ -227,15 +254,21 @@ fn state_of(
     } else {
         NodeState::Standby
     };
-    if let Some(report) = observed.connected(name) {
-        return (living, report.detail.clone());
-    }
     let (pod, report) = observed.node(name);
+    let cannot_start = living == NodeState::Standby && pod.is_some_and(|it| it.problem.is_some());
+    if let Some(report) = observed.connected(name) {
+        let is_dead = living == NodeState::Standby
+            && (report.state() == NodeState::Dead || (cannot_start && !report.ready));
+        return (
+            if is_dead { NodeState::Dead } else { living },
+            report.detail.clone(),
+        );
+    }
     let Some(pod) = pod else {
         return without_pod(observed, old, now);
     };
     if is_silent_to_peers(observed, name) {
-        return dead("Silent");
+        return dead(SILENT);
     }
     if observed.is_unreachable(name) {
         return (living, "Unreachable".into());
@@ -243,8 +276,8 @@ fn state_of(
     let was_seen = report.is_some() || was_seen_before(old, pod);
     match (was_seen, pod.is_ready) {
         (true, true) => (living, old.map_or("Starting", |old| &old.detail).to_owned()),
-        (true, false) => dead("Silent"),
-        (false, _) if now < pod.created_at + initdead(observed) => starting(),
+        (true, false) => dead(SILENT),
+        (false, _) if now < pod.created_at + initdead(observed) && !cannot_start => starting(),
         (false, _) => dead("NotSeen"),
     }
 }

@@ -67,7 +67,7 @@ impl Controller {
                 self.switchover.on_demoted();
                 // An Asterisk with nothing to drain is killed, and its exit may be known first.
                 if self.asterisk.supervisor.phase() == Phase::Stopped {
-                    self.switchover.on_exited();
+                    self.end_drain(false);
                 }
                 self.health.take_move_request();
                 self.health.update_sensor_role(&self.context);
@@ -125,6 +125,20 @@ impl Controller {
         self.asterisk.on_active(resumes);
         self.asterisk
             .register_lost_trunks(&self.context, &self.traffic.wait);
+    }
+
+    /// The calls that end with a draining Asterisk count for the move that began the drain.
+    fn end_drain(&mut self, is_orderly: bool) {
+        let lost = self.switchover.on_exited(now(), is_orderly);
+        if lost > 0 {
+            self.history.on_drained_calls_lost(lost);
+            self.context.update_ledger_metrics(&self.history);
+            self.notify_hooks(
+                HookEvent::CallsLost,
+                Some(format!("{lost} of {lost} calls")),
+                None,
+            );
+        }
     }
 
     pub(super) fn on_calls_lost(&mut self, loss: CallLoss) {
@@ -233,7 +247,7 @@ impl Controller {
                 self.asterisk.supervisor.on_exited(now(), quick_exits);
                 self.published.forget_condition();
                 self.asterisk.load_checks.expect_start(&self.context);
-                self.switchover.on_exited();
+                self.end_drain(!asked && status == ExitKind::Code(0));
                 // The trial reports its own exits. A cold standby has no next boot that would end a crash loop.
                 if self.asterisk.config.on_trial().is_none() {
                     let exit = self.diagnosis.last_exit();

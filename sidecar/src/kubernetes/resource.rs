@@ -20,6 +20,8 @@ pub struct DesiredState {
     pub request: Option<String>,
     /// The Service's target ports.
     pub ports: Vec<SlicePort>,
+    /// The names of the mounted folders of Asterisk's files that are ConfigMaps.
+    pub config_map_folders: Vec<String>,
     /// With what the backups need of the status.
     pub backups: BackupSettings,
 }
@@ -29,6 +31,9 @@ pub fn desired_state(resource: &PbxCluster) -> DesiredState {
     DesiredState {
         live_settings: LiveSettings::of(&resource.spec),
         request: resource.annotations().get(SWITCHOVER_ANNOTATION).cloned(),
+        config_map_folders: (resource.spec.asterisk.config.layers().into_iter())
+            .filter_map(|(name, source)| source.config_map.map(|_| name))
+            .collect(),
         ports: ports::desired(&resource.spec.network.service_ports()),
         backups: backup_settings(resource),
     }

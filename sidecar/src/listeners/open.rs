@@ -212,6 +212,10 @@ fn open_http(
         token,
         is_token_required: inputs.config.file.doors.http.require_token,
         stored_data,
+        command: (inputs.config.resource_namespace()).map_or_else(
+            || "pbxctl".into(),
+            |it| format!("kubectl pbx -n {it} --pbx {}", inputs.config.file.cluster).into(),
+        ),
         archives,
         stored_backups,
         host,

@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicU64;
 pub use ami_hub::AmiHubMetrics;
 pub use backups::BackupMetrics;
 use pbx_calls::metrics::CallMetrics;
+use pbx_crds::report::Report;
 use pbx_health::metrics::HealthMetrics;
 use pbx_peer::heartbeat::metrics::HeartbeatMetrics;
 use pbx_replication::metrics::ReplicationMetrics;
@@ -21,6 +22,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, prometheus_client::encoding::EncodeLabelSet)]
+struct ProblemLabel {
+    reason: String,
+}
 
 /// All metrics of a sidecar.
 #[derive(Clone)]
@@ -54,6 +60,8 @@ pub struct Metrics {
     pub redundant: Gauge,
     /// Kinds of data that have a problem, by its reason.
     pub data_problems: Family<Reason, Gauge>,
+    /// 1 for each present problem, by its reason.
+    problems: Family<ProblemLabel, Gauge>,
     /// Calls to the API, by outcome.
     pub api_calls: Family<Reason, Counter>,
     /// Events of the floating addresses' fence.
@@ -138,11 +146,8 @@ impl Metrics {
                 "data_problems",
                 "Kinds of this node's data that have a problem, by reason",
             ),
-            api_calls: register(
-                metrics_registry,
-                "api_calls",
-                "Calls to the Kubernetes API, by outcome",
-            ),
+            problems: register(metrics_registry, "problem", "1 for each problem"),
+            api_calls: register(metrics_registry, "api_calls", "API calls, by outcome"),
             address_conflicts: register(
                 metrics_registry,
                 "address_conflicts",
@@ -191,6 +196,31 @@ impl Metrics {
             ledger_digest: Arc::default(),
             last_step_at_ns: Arc::default(),
             registry: Arc::new(registry),
+        }
+    }
+
+    /// The report has changed. A scrape in between misses no problem that stays.
+    pub fn set_problems(&self, before: &Report, now: &Report) {
+        let labels = |report: &Report| -> Vec<ProblemLabel> {
+            let of_backups = report.backups.iter().flat_map(|it| &it.problems);
+            let reasons = report
+                .problems
+                .iter()
+                .chain(of_backups)
+                .map(|it| &it.reason);
+            reasons
+                .filter(|it| it.needs_attention())
+                .map(|it| ProblemLabel {
+                    reason: it.to_string(),
+                })
+                .collect()
+        };
+        let present = labels(now);
+        for label in &present {
+            self.problems.get_or_create(label).set(1);
+        }
+        for label in labels(before).iter().filter(|it| !present.contains(it)) {
+            self.problems.remove(label);
         }
     }
 

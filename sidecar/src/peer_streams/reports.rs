@@ -108,7 +108,7 @@ async fn send_on_stream(
         }
         let trimmed = Report {
             ledger: Ledger::default(),
-            switchover: None,
+            files: None,
             ..Report::clone(&report.latest_and_update())
         };
         let json = serde_json::to_vec(&trimmed).expect("a report is JSON");

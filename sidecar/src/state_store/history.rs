@@ -162,6 +162,20 @@ impl History {
         self.save();
     }
 
+    /// Adds calls that this node has kept after its last handover, and then lost.
+    pub fn on_drained_calls_lost(&mut self, count: u32) {
+        let mut entries = self.ledger.entries.values_mut().rev();
+        let Some(record) = entries.find(|it| it.from.as_ref() == Some(&self.node)) else {
+            return;
+        };
+        let lost = record.calls_lost.unwrap_or(0) + count;
+        record.calls_lost = Some(lost);
+        record.calls_before = record
+            .calls_before
+            .max(Some(lost + record.calls_recovered.unwrap_or(0)));
+        self.save();
+    }
+
     /// Adds what has become known of the calls since. Returns that entry as a part for the peers.
     pub fn on_call_outcomes(&mut self, epoch: i64, outcomes: CallOutcomes) -> Option<Vec<u8>> {
         let record = FailoverRecord {

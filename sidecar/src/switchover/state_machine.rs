@@ -36,6 +36,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The last count of calls is awaited for so long, since the trunks are unregistered meanwhile.
 const LAST_COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The guard ends a drain by its own timer, which may come a little before the timeout.
+const DRAIN_END_MARGIN: Duration = Duration::from_secs(1);
+
 const WAITING_MESSAGE: &str = "waits for the end of calls";
 const SYNCING_MESSAGE: &str = "brings the successor up to date";
 
@@ -152,6 +155,8 @@ pub struct Switchover {
     awaits_successor: bool,
     /// A node that was not asked for has taken it.
     has_missed: bool,
+    /// When the calls of a drain are cut.
+    drain_until: Option<BootTime>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -425,10 +430,11 @@ impl Switchover {
     ) -> Option<SwitchoverStep> {
         let request = &self.progress.as_ref()?.request;
         let is_drain = request.strategy == SwitchoverStrategy::Drain;
+        self.drain_until = is_drain.then(|| now.after(request.timeout));
         let step = SwitchoverStep::HandOver {
             to: request.to,
             cause: request.cause,
-            drain_until: is_drain.then(|| now.after(request.timeout)),
+            drain_until: self.drain_until,
         };
         self.stage = Stage::HandingOver {
             until: now.after(ANSWER_TIMEOUT),
@@ -512,20 +518,28 @@ impl Switchover {
         }
     }
 
-    /// Asterisk has gone.
-    pub fn on_exited(&mut self) {
-        if self.stage == Stage::Draining {
-            let cut = self
-                .progress
-                .as_ref()
-                .and_then(|progress| progress.calls_left);
-            let message = match cut {
-                None => "the role has moved, and the old Asterisk has ended".to_owned(),
-                Some(0) => "the role has moved, all calls have ended".to_owned(),
-                Some(left) => format!("the role has moved; {left} calls were cut at the timeout"),
-            };
-            self.end_drain(&message);
+    /// Asterisk has gone; `is_orderly` if it has ended by itself with code 0, as after its last call. Returns how many calls of a drain were lost with it.
+    pub fn on_exited(&mut self, now: BootTime, is_orderly: bool) -> u32 {
+        if self.stage != Stage::Draining {
+            return 0;
         }
+        let left = self.progress.as_ref().and_then(|it| it.calls_left);
+        let left = if is_orderly { Some(0) } else { left };
+        let is_timeout = self
+            .drain_until
+            .is_some_and(|until| now.after(DRAIN_END_MARGIN) >= until);
+        let message = match left {
+            None => "the role has moved, and the old Asterisk has ended".to_owned(),
+            Some(0) => "the role has moved, all calls have ended".to_owned(),
+            Some(left) if is_timeout => {
+                format!("the role has moved; calls cut at the timeout: {left}")
+            }
+            Some(left) => format!(
+                "the role has moved; the old Asterisk has ended in the drain, and its calls are lost: {left}"
+            ),
+        };
+        self.end_drain(&message);
+        left.unwrap_or(0)
     }
 
     /// Returns the step that is due at `now`, if any.

@@ -115,7 +115,7 @@ fn a_move_fails_if_the_first_new_active_is_not_the_named_one() {
             for active in [first_active, 3] {
                 switchover.on_other_active(Seat(active), |seat| format!("pbx-{}", seat.0));
             }
-            switchover.on_exited();
+            switchover.on_exited(NOW, true);
             assert_eq!(state(&switchover), expected, "{strategy:?}");
             let message = &switchover.progress().unwrap().message;
             assert_eq!(message.contains("pbx-1 is active"), first_active == 1);
@@ -175,15 +175,26 @@ fn drain_lasts_until_asterisk_exits_and_reports_cut_calls() {
     assert_eq!(state(&switchover), SwitchoverState::Draining);
     assert_eq!(switchover.on_call_count(NOW, 2), None);
     assert!(switchover.is_busy());
-    switchover.on_exited();
+    assert_eq!(switchover.on_exited(at(60_003), false), 2);
     assert_eq!(state(&switchover), SwitchoverState::Done);
     assert!(
         switchover
             .progress()
             .unwrap()
             .message
-            .contains("2 calls were cut")
+            .ends_with("cut at the timeout: 2")
     );
+    for (is_orderly, lost, end) in [
+        (false, 1, "its calls are lost: 1"),
+        (true, 0, "all calls have ended"),
+    ] {
+        let mut switchover = started(SwitchoverStrategy::Drain);
+        switchover.on_unregistered(at(3));
+        switchover.on_demoted();
+        switchover.on_call_count(NOW, 1);
+        assert_eq!(switchover.on_exited(at(9_000), is_orderly), lost);
+        assert!(switchover.progress().unwrap().message.ends_with(end));
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::ops::Range;
 use super::exemptions::{self, Exemption};
 use super::history::{History, Outcome, length};
 use super::reporting_checks;
+use super::status::Status;
 use crate::clock::Ms;
 use crate::office::data::Kind;
 use crate::split_brain::overlaps;
@@ -20,7 +21,9 @@ const ONE_FAILOVER: Ms = 3000;
 const RECONNECT_TIME: Ms = 2000;
 /// How long the status may say healthy while no new call is served.
 const OUTAGE_SHOWN: Ms = 5000;
-/// The same while a node is missing or its copy is not kept up.
+/// How long the line of `kubectl get pbx` may say Healthy while phones or trunk do not work.
+const DEAD_LINE_SHOWN: Ms = 90_000;
+/// How long the status may say healthy while a node is missing or its copy is not kept up.
 pub(super) const STALENESS_SHOWN: Ms = 30_000;
 
 /// Reasons that blame a particular thing, and the troubles of which one must have happened. All others tell a consequence, such as `NotReady`.
@@ -305,6 +308,7 @@ fn false_health(history: &History) -> Vec<Objection> {
             ));
         }
     }
+    found.extend(false_line(history).into_iter().map(|text| (text, None)));
     for event in history.with(Visible) {
         // Another trouble may have ended this one, as a reboot ends a mount.
         let mut others = history
@@ -322,6 +326,40 @@ fn false_health(history: &History) -> Vec<Objection> {
         }
     }
     found
+}
+
+/// The line of `kubectl get pbx` while no phone is answered; and any status while the trunk is refused.
+fn false_line(history: &History) -> Vec<String> {
+    let healthy_in = |span: Range<Ms>, is_healthy: fn(&Status) -> bool, what: &str| {
+        let mut late = history
+            .statuses
+            .iter()
+            .filter(|it| span.start + DEAD_LINE_SHOWN < it.asked && it.answered + 1000 < span.end);
+        let at = history.clock(late.find(|it| is_healthy(it))?.asked);
+        Some(format!(
+            "Healthy at {at}, while {what} since {}",
+            history.clock(span.start)
+        ))
+    };
+    let of_phones = history
+        .cluster
+        .gaps()
+        .filter_map(|gap| healthy_in(gap, Status::has_healthy_line, "no phone was answered"));
+    let of_trunk = history.with(Trait::BreaksTrunk).filter_map(|event| {
+        // A new Asterisk counts its trunks' minute anew.
+        let starts = history
+            .interruptions()
+            .chain(history.moves())
+            .map(|it| it.end)
+            .filter(|at| event.held.contains(at));
+        let span = starts.fold(event.held.start, Ms::max)..event.held.end;
+        healthy_in(
+            span,
+            |it| it.has_healthy_line() || it.says_healthy(),
+            "the trunk was refused",
+        )
+    });
+    of_phones.chain(of_trunk).collect()
 }
 
 fn false_blame(history: &History) -> Vec<Objection> {

@@ -5,7 +5,7 @@ use pbx_crds::report::Problem;
 use serde::Deserialize;
 
 use crate::clock::{Ms, now_ms};
-use crate::site::Site;
+use crate::site::{Site, on_kubernetes};
 
 /// These tell of something past, and stay for a stated time or until a person has looked.
 const NOTICES: [&str; 3] = ["DataReset", "DataKeptAside", "DataLost"];
@@ -21,6 +21,8 @@ pub(super) struct Status {
     pub(super) active: Option<String>,
     pub(super) switchover: Option<serde_json::Value>,
     pub(super) problems: Vec<Problem>,
+    /// The column STATUS of `kubectl get pbx`.
+    pub(super) line: Option<String>,
 }
 
 impl Status {
@@ -37,6 +39,9 @@ impl Status {
         Self {
             asked,
             answered: now_ms(),
+            line: on_kubernetes(site)
+                .ok()
+                .and_then(|it| it.watcher.view().status.summary),
             ..answer.unwrap_or_else(unknown)
         }
     }
@@ -49,6 +54,14 @@ impl Status {
         let mut reasons = self.problems.iter().map(|problem| problem.reason.as_str());
         matches!(&*self.state, "Healthy" | "Degraded")
             && reasons.all(|reason| NOTICES.contains(&reason) || is_waiting(reason))
+    }
+
+    /// Without an operator the line stands still, as the manual says.
+    pub(super) fn has_healthy_line(&self) -> bool {
+        let is_current = !self.state.starts_with("unknown")
+            && !self.has("OperatorAway")
+            && !self.has("OperatorUnknown");
+        is_current && self.line.as_deref() == Some(pbx_crds::status::HEALTHY)
     }
 
     pub(super) fn is_healthy_but_for(&self, reason: &str) -> bool {

@@ -431,3 +431,26 @@ fn outage_after_the_verb_force_is_a_violation() {
         assert_eq!(violations(&history).contains(&Check::NeverWorse), expected);
     }
 }
+
+#[test]
+fn a_healthy_line_is_a_violation_after_ninety_seconds_without_phones_or_trunk() {
+    let is_blamed = |trouble, word: &str, at| {
+        let mut history = history(&[trouble]);
+        history.events[0].held = TAKEOVER..200_000;
+        let line = Some(word.into());
+        history.statuses.push(Status {
+            line,
+            ..status(at, &[])
+        });
+        history.cluster.activity.served = (0..200_000).step_by(20).collect();
+        if trouble == "leave-out-pjsip" {
+            refuse(&mut history.cluster, TAKEOVER..190_000);
+        }
+        violations(&history).contains(&Check::Status)
+    };
+    for trouble in ["leave-out-pjsip", "provider-refuses"] {
+        assert!(is_blamed(trouble, "Healthy", 101_000), "{trouble}");
+        assert!(!is_blamed(trouble, "Healthy", 99_000), "{trouble}");
+        assert!(!is_blamed(trouble, "TrunksDown", 101_000), "{trouble}");
+    }
+}

@@ -44,17 +44,18 @@ pub fn power_off_of_active(office: &TestCluster) -> Result<Moment> {
     Ok(at)
 }
 
-/// Moves the operator off `node`. Losing the operator would affect only the status, but for the minutes that Kubernetes takes to reschedule it.
+/// Moves the operators off `node`. Losing the leading one would affect only the status, until the other has taken over.
 pub fn keep_operator_off(office: &TestCluster, node: NodeId) -> Result<()> {
     let cluster = &office.cluster;
     let mut pods = cluster.running_pods().into_iter();
-    let Some(pod) = pods.find(|pod| pod.namespace == OPERATOR_NAMESPACE && pod.node == node) else {
+    if !pods.any(|pod| pod.namespace == OPERATOR_NAMESPACE && pod.node == node) {
         return Ok(());
-    };
+    }
+    let there = format!("--field-selector=spec.nodeName={node}");
     let own = ["--namespace", OPERATOR_NAMESPACE];
     cluster.kubectl(&["cordon", &node.to_string()])?;
     let moved = cluster
-        .kubectl(&[&["delete", "pod", &pod.name], &own[..]].concat())
+        .kubectl(&[&["delete", "pod", &there], &own[..]].concat())
         .and_then(|_| {
             let ready = ["wait", "deployment", "--all", "--timeout=60s"];
             let available = ["--for=condition=Available"];

@@ -45,7 +45,7 @@ pub fn operator_down(office: &TestCluster) -> Result<RoleChange> {
     };
     let found = scale_operator(office, 0).and_then(|()| observe(office, &steps));
     // Also after a failure: the cluster cannot recover fully without the operator.
-    scale_operator(office, 1)?;
+    scale_operator(office, 2)?;
     found
 }
 
@@ -56,7 +56,7 @@ fn fail_over_without_operator(office: &TestCluster) -> Result<Moment> {
     office
         .watcher
         .wait_until("the traffic to move", SLICE_TIMEOUT, has_moved)?;
-    scale_operator(office, 1)?;
+    scale_operator(office, 2)?;
     Ok(at)
 }
 

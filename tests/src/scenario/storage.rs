@@ -128,6 +128,7 @@ impl Drop for Volumes<'_> {
 #[derive(Debug)]
 pub struct SharedClaim<'a> {
     cluster: &'a Cluster,
+    namespace: &'a str,
     /// The backing folder.
     pub folder: PathBuf,
 }
@@ -137,7 +138,7 @@ impl<'a> SharedClaim<'a> {
     pub const NAME: &'static str = "pbxha-shared";
 
     /// Makes the volume and the claim.
-    pub fn provide(cluster: &'a Cluster) -> Result<Self> {
+    pub fn provide(cluster: &'a Cluster, namespace: &'a str) -> Result<Self> {
         let folder = cluster.layout().run().join(Self::NAME);
         let (modes, size) = (["ReadWriteMany"], json!({ "storage": "1Gi" }));
         for (kind, spec) in [
@@ -151,9 +152,13 @@ impl<'a> SharedClaim<'a> {
             ),
         ] {
             let object = json!({ "apiVersion": "v1", "kind": kind, "metadata": { "name": Self::NAME }, "spec": spec });
-            cluster.apply_text(&["--namespace", NAMESPACE], &object.to_string())?;
+            cluster.apply_text(&["--namespace", namespace], &object.to_string())?;
         }
-        Ok(Self { cluster, folder })
+        Ok(Self {
+            cluster,
+            namespace,
+            folder,
+        })
     }
 }
 
@@ -164,7 +169,7 @@ impl Drop for SharedClaim<'_> {
             "pvc,pv",
             Self::NAME,
             "--namespace",
-            NAMESPACE,
+            self.namespace,
             "--wait=false",
         ];
         if let Err(error) = self.cluster.kubectl(&delete) {

@@ -40,6 +40,12 @@ impl Site for BareHosts {
         Ran::of(pbxctl_command(self, node)?.args(words.split(' ')))
     }
 
+    fn read_file(&self, name: &str) -> Result<String> {
+        Ok(std::fs::read_to_string(
+            self.folder(0).join("user").join(name),
+        )?)
+    }
+
     fn write_file(&self, name: &str, text: &str) -> Result<()> {
         (0..self.count()).try_for_each(|node| Self::write_file(self, node, name, text))
     }

@@ -79,6 +79,8 @@ pub trait Site: Any + Sync {
     fn ctl(&self, node: usize, words: &str) -> Result<Ran>;
     /// Changes one of Asterisk's files, as the installation's owner would.
     fn write_file(&self, name: &str, text: &str) -> Result<()>;
+    /// One of the files that [`Self::write_file`] changes.
+    fn read_file(&self, name: &str) -> Result<String>;
 }
 
 /// An installation that serves [the office](crate::office).

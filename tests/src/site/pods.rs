@@ -254,6 +254,10 @@ impl Site for Pods {
     fn write_file(&self, name: &str, text: &str) -> Result<()> {
         self.pbx.write_file(name, text)
     }
+
+    fn read_file(&self, name: &str) -> Result<String> {
+        self.pbx.read_file(name)
+    }
 }
 
 impl OfficeSite for Pods {

@@ -340,6 +340,12 @@ impl Site for Servers {
         Ran::of(&mut self.all[node].command(&format!("exec timeout 60 pbxctl {words}"))?)
     }
 
+    fn read_file(&self, name: &str) -> Result<String> {
+        Ok(fs::read_to_string(
+            self.active()?.path("/etc/asterisk")?.join(name),
+        )?)
+    }
+
     fn write_file(&self, name: &str, text: &str) -> Result<()> {
         let server = if self.setup == Setup::Plain {
             &self.all[0]

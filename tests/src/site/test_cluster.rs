@@ -67,6 +67,18 @@ impl Site for TestCluster {
         )
     }
 
+    fn read_file(&self, name: &str) -> Result<String> {
+        let template = format!("--output=go-template={{{{index .data {name:?}}}}}");
+        self.cluster.kubectl(&[
+            "get",
+            "configmap",
+            CONFIG_MAP,
+            "--namespace",
+            NAMESPACE,
+            &template,
+        ])
+    }
+
     fn write_file(&self, name: &str, text: &str) -> Result<()> {
         self.patch(
             "configmap",

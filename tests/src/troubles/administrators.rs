@@ -148,7 +148,7 @@ fn rotate_key(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
 }
 
 /// A server that misses the first text gets the last.
-fn edit<'a>(site: &'a dyn Site, name: &'a str, first: &str, last: String) -> Heal<'a> {
+pub(super) fn edit<'a>(site: &'a dyn Site, name: &'a str, first: &str, last: String) -> Heal<'a> {
     site.write_file(name, first).ok();
     Box::new(move || site.write_file(name, &last))
 }

@@ -12,6 +12,7 @@ mod disks;
 mod gui;
 mod kubernetes;
 mod machines;
+mod mistakes;
 mod networks;
 mod ongoing;
 mod port_scan;
@@ -132,6 +133,8 @@ pub enum Trait {
     RestoresData,
     /// Asterisk's files change.
     ChangesFiles,
+    /// The trunk is not registered.
+    BreaksTrunk,
     /// While it lasts, the cluster is certainly not healthy.
     Visible,
 }
@@ -170,6 +173,7 @@ impl Trouble {
             gui::ALL,
             kubernetes::ALL,
             administrators::ALL,
+            mistakes::ALL,
         ]
         .into_iter()
         .flatten()

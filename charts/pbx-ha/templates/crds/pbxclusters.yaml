@@ -22,18 +22,22 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
+    - description: Healthy, or in a word what is wrong or awaited
+      jsonPath: .status.summary
+      name: Status
+      type: string
     - description: The node that serves
       jsonPath: .status.active
       name: Active
       type: string
-    - description: Standbys that could take over, of those configured
-      jsonPath: .status.ready
-      name: Ready
+    - description: Nodes that serve or could take over, of all
+      jsonPath: .status.readyNodes
+      name: Nodes
       type: string
-    - description: Grows with every promotion
-      jsonPath: .status.epoch
-      name: Epoch
-      type: integer
+    - description: Where phones reach the cluster
+      jsonPath: .status.address
+      name: Address
+      type: string
     - description: Unplanned moves since the cluster was made
       jsonPath: .status.counts.failovers
       name: Failovers
@@ -42,13 +46,28 @@ spec:
       jsonPath: .status.lastCause
       name: Last-Cause
       type: string
-    - description: 'Maintenance: nothing moves by itself'
-      jsonPath: .spec.paused
-      name: Paused
-      type: boolean
+    - description: How long this node has been active
+      jsonPath: .status.activeSince
+      name: Since
+      type: date
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - description: Standbys that could take over, of those configured
+      jsonPath: .status.ready
+      name: Ready
+      priority: 1
+      type: string
+    - description: Grows with every promotion
+      jsonPath: .status.epoch
+      name: Epoch
+      priority: 1
+      type: integer
+    - description: 'Maintenance: nothing moves by itself'
+      jsonPath: .spec.paused
+      name: Paused
+      priority: 1
+      type: boolean
     - description: Level of the active node's health
       jsonPath: .status.health
       name: Health
@@ -59,14 +78,10 @@ spec:
       name: Version
       priority: 1
       type: string
-    - description: How long this node has been active
-      jsonPath: .status.activeSince
-      name: Since
-      priority: 1
-      type: date
     - description: What is wrong or awaited, in a word
       jsonPath: .status.problem
       name: Problem
+      priority: 1
       type: string
     name: v1alpha1
     schema:
@@ -3247,24 +3262,6 @@ spec:
                 - message: 'applications needs the recovery of calls: set recover to true, or leave it out'
                   rule: self.recover || !has(self.applications) || size(self.applications) == 0
               doors:
-                default:
-                  ami:
-                    enabled: false
-                    port: 5038
-                  droonga:
-                    enabled: false
-                    port: 10031
-                    tag: droonga
-                  haast:
-                    enabled: true
-                  heartbeat:
-                    enabled: true
-                  http: {}
-                  sysadm:
-                    enabled: false
-                  webrtc:
-                    enabled: false
-                    port: 8088
                 description: 'Interfaces for other programs: status, events and actions, AMI, ARI, WebRTC phones.'
                 properties:
                   addressRules:
@@ -3617,11 +3614,6 @@ spec:
                 - message: 'initdead is below deadtime: raise initdead, or lower deadtime'
                   rule: duration(self.deadtime) <= duration(self.initdead)
               health:
-                default:
-                  critical: 50
-                  failure: 100
-                  recovery: 10s
-                  warning: 20
                 description: When a node counts as sick. A change is applied at once.
                 properties:
                   critical:
@@ -4576,6 +4568,10 @@ spec:
                 format: date-time
                 nullable: true
                 type: string
+              address:
+                description: 'Where phones reach the cluster: its floating address, or that of its Service. Of a NodePort, only the port.'
+                nullable: true
+                type: string
               backups:
                 description: The last good backup and the problems of backups, while spec.backups is set.
                 nullable: true
@@ -4617,7 +4613,7 @@ spec:
                   Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
                   HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
                   DataLost, DataAway, ClaimDeleted, OnlyCopy and DataNotCopied: warnings about the data, only while they are True. Likewise BackupOverdue,
-                  BackupFailed, and the other warnings of `status.backups`.
+                  BackupFailed, and the other warnings of `status.backups`, and SecretMissing.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -5225,7 +5221,7 @@ spec:
                       nullable: true
                       type: string
                     state:
-                      description: active serves; standby is alive and does not; dead does not answer.
+                      description: active serves; standby is alive and does not; dead does not answer, or its Asterisk cannot run.
                       enum:
                       - active
                       - standby
@@ -5257,6 +5253,10 @@ spec:
                 description: Standbys that could take over now, of those configured, such as 1/1.
                 nullable: true
                 type: string
+              readyNodes:
+                description: Nodes that serve or could take over, of all, such as 2/2.
+                nullable: true
+                type: string
               replicas:
                 description: Nodes that have a pod, as `kubectl scale` and autoscalers count them.
                 format: int32
@@ -5264,6 +5264,10 @@ spec:
                 type: integer
               selector:
                 description: The label selector of the pods, for the scale subresource.
+                nullable: true
+                type: string
+              summary:
+                description: 'Healthy, or in a word what is wrong or awaited: the column STATUS.'
                 nullable: true
                 type: string
               suspensions:

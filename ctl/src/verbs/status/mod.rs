@@ -125,9 +125,13 @@ fn gather(clusters: &[Cluster]) -> Vec<Overview> {
         };
         let forecast = active_of(&statuses)
             .and_then(|active| Move::default().forecast(cluster, &active.report.node).ok());
-        let calls = forecast.map(|forecast| forecast.calls.iter().map(|group| group.count).sum());
+        let calls = forecast
+            .as_ref()
+            .map(|forecast| forecast.calls.iter().map(|group| group.count).sum());
         Overview {
             calls,
+            phones: forecast.as_ref().and_then(|it| it.phones),
+            trunks: forecast.and_then(|it| it.trunks),
             ..judge(cluster, &statuses)
         }
     };

@@ -4,12 +4,13 @@ use anyhow::Result;
 use jiff::Timestamp;
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::Reason;
+use pbx_crds::advice;
 use pbx_crds::backups::BackupsStatus;
 use pbx_crds::copies::{CopyLevel, CopyStatus, names_at, why_behind};
-use pbx_crds::health::{HealthLevel, HealthStatus};
+use pbx_crds::health::{HealthStatus, TrunkCounts};
 use pbx_crds::ledger::Ledger;
 use pbx_crds::reason::{Mark, Subject};
-use pbx_crds::report::{Problem, Report, ReportedRole, VOTER};
+use pbx_crds::report::{Problem, Report, VOTER};
 use pbx_crds::status::{AsteriskStatus, FailoverRecord, LinkState, LinkStatus, NodeState};
 use pbx_crds::switchover::SwitchoverStatus;
 use serde::Serialize;
@@ -49,6 +50,11 @@ pub struct Overview {
     pub active: Option<String>,
     /// Those of the active, if it was asked and could say.
     pub calls: Option<u32>,
+    /// The active's registered phones, if it knows them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub phones: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trunks: Option<TrunkCounts>,
     /// One that is under way.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,
@@ -135,6 +141,8 @@ impl Overview {
             is_ready: serves && nodes.iter().all(Node::is_whole) && facts.is_reconciled(),
             active: active.map(|node| node.name.clone()),
             calls: None,
+            phones: None,
+            trunks: None,
             switchover,
             backups: facts.backups(),
             problems,
@@ -147,6 +155,7 @@ impl Overview {
                 })
                 .into_iter()
                 .chain(of_files.or_else(|| differing_configuration(&nodes)))
+                .chain(facts.manual_note())
                 .chain(facts.operator_note())
                 .chain(facts.acknowledged_note())
                 .collect(),
@@ -160,10 +169,12 @@ impl Overview {
         }
     }
 
-    /// A problem that neither the nodes nor the operator know.
+    /// A problem that the nodes do not know, and the operator perhaps not yet.
     pub fn add_problem(&mut self, problem: Problem) {
         self.notes.retain(|note| !note.contains(&problem.message));
-        self.problems.push(problem);
+        if self.problems.iter().all(|it| it.reason != problem.reason) {
+            self.problems.push(problem);
+        }
         if self.state == State::Healthy {
             self.state = State::Degraded;
         }
@@ -256,6 +267,18 @@ impl Facts<'_> {
         Some(format!("This is what the sidecars report; {why}"))
     }
 
+    fn manual_note(&self) -> Option<String> {
+        let in_spec = self
+            .resource
+            .is_some_and(|(it, _)| it["spec"]["failover"]["mode"] == "Manual");
+        (in_spec || self.reports().any(|it| it.manual)).then(|| {
+            format!(
+                "The mode is Manual: no standby takes over until `{} switchover NODE` asks it to.",
+                self.program
+            )
+        })
+    }
+
     fn acknowledged_note(&self) -> Option<String> {
         let all = self.reports().flat_map(|it| &it.acknowledged);
         let reasons: std::collections::BTreeSet<_> = all.map(|it| it.reason.as_str()).collect();
@@ -318,23 +341,10 @@ impl Facts<'_> {
             ..Node::default()
         };
         if let Some(Ok(Status { report, link_times })) = self.answer_of(name) {
-            let is_active = report.role == ReportedRole::Active;
             return Node {
-                state: Some(if is_active {
-                    NodeState::Active
-                } else {
-                    NodeState::Standby
-                }),
-                detail: if report.fenced {
-                    "Fenced".into()
-                } else {
-                    report.detail.clone()
-                },
-                ready: if is_active {
-                    report.detail == "Serving"
-                } else {
-                    (report.ready && !report.fenced) || report.detail == VOTER
-                },
+                state: Some(report.state()),
+                detail: report.shown_detail().into(),
+                ready: report.is_in_service(),
                 since: Some(report.since.0),
                 health: report.known_health().cloned(),
                 asterisk: Some(report.asterisk.clone()),
@@ -386,7 +396,7 @@ impl Facts<'_> {
             },
             (Some(false), _) => Node {
                 state: Some(NodeState::Dead),
-                detail: "Silent".into(),
+                detail: advice::SILENT.into(),
                 ..node
             },
             (None, _) => Node {
@@ -531,14 +541,10 @@ impl Facts<'_> {
 
     fn node_problems(&self, node: &Node, nodes: &[Node]) -> Vec<Problem> {
         let (name, detail, program) = (&node.name, &node.detail, self.program);
-        let is_dead = |node: &Node| node.state == Some(NodeState::Dead);
-        if is_dead(node) {
-            return vec![Problem::new(
-                Reason::NodeDead,
-                format!(
-                    "{name} does not answer ({detail}): start its machine, or see `{program} logs {name}`"
-                ),
-            )];
+        let is_absent =
+            |node: &Node| node.state == Some(NodeState::Dead) && node.asterisk.is_none();
+        if is_absent(node) {
+            return vec![advice::no_answer(name, detail, program)];
         }
         let mut problems = Vec::new();
         if let Some(Err(error)) = self.answer_of(name)
@@ -556,37 +562,11 @@ impl Facts<'_> {
                 )
             });
         }
-        if detail == "Fenced" {
-            problems.push(Problem::new(
-                Reason::Fenced,
-                format!("{name} is out of service: `{program} unfence {name}` lets it back"),
-            ));
-        } else if detail == "Draining" {
-            problems.push(Problem::new(Reason::Draining, format!("{name} stands by once its last call has ended; `{program} fence {name}` cuts them")));
-        } else if !node.ready && node.state.is_some() {
-            // "Ready" tells only of its Asterisk.
-            let detail = match detail.as_str() {
-                "Ready" => String::new(),
-                other => format!(" ({other})"),
-            };
-            problems.push(Problem::new(
-                Reason::NotReady,
-                format!("{name} is not ready{detail}: if this lasts, see `{program} logs {name}`"),
-            ));
+        if !node.ready && node.state.is_some() {
+            problems.push(advice::not_in_service(name, detail, program));
         }
-        if let Some(health) = node
-            .health
-            .as_ref()
-            .filter(|health| health.level != HealthLevel::Good && node.ready)
-        {
-            problems.push(Problem::new(
-                Reason::Unhealthy,
-                match (health.level.as_str(), health.sensors.join(", ").as_str()) {
-                    (level, "") => format!("the health of {name} stays {level} until its sensors have been good for health.recovery"),
-                    (level, sensors) => format!("the health of {name} is {level}, by the sensors {sensors}"),
-                },
-            ));
-        }
+        let health = node.health.as_ref().filter(|_| node.ready);
+        problems.extend(health.and_then(|it| advice::unhealthy(name, it)));
         problems.extend(
             node.asterisk
                 .as_ref()
@@ -602,9 +582,9 @@ impl Facts<'_> {
         {
             if !nodes
                 .iter()
-                .any(|peer| peer.name == link.peer() && is_dead(peer))
+                .any(|peer| peer.name == link.peer() && is_absent(peer))
             {
-                problems.push(Problem::new(Reason::LinkDown, format!("{name} does not hear {}: check that network, and its UDP port of the heartbeats", link.name)));
+                problems.push(advice::link_down(name, &link.name));
             }
         }
         problems

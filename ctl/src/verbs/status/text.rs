@@ -34,6 +34,21 @@ pub fn screen(overview: &Overview, is_wide: bool, now: Timestamp) -> String {
         );
     }
     text.push_str(".\n");
+    if let Some(phones) = overview.phones {
+        let _ = writeln!(text, "Phones: {phones} registered.");
+    }
+    if let Some(trunks) = overview.trunks {
+        let counts = [
+            (trunks.registered, "registered"),
+            (trunks.unregistered, "not registered"),
+            (trunks.unreachable, "unreachable"),
+        ];
+        let counts = counts.iter().filter(|(count, _)| *count > 0);
+        let counts: Vec<_> = counts
+            .map(|(count, what)| format!("{count} {what}"))
+            .collect();
+        let _ = writeln!(text, "Trunks: {}.", counts.join(", "));
+    }
     if let Some(switchover) = &overview.switchover {
         let _ = writeln!(
             text,

@@ -17,7 +17,7 @@ mod last_good;
 mod network_policy;
 mod previous_timings;
 mod restore;
-mod service;
+pub mod service;
 mod service_removal;
 mod stateful_set;
 mod template;
@@ -279,8 +279,7 @@ impl Objects<'_> {
         let body = to_json(&desired);
         match self.apply_if_changed(live.as_ref(), &desired, body).await {
             Ok(()) => Ok(immutable_problem.or_else(|| {
-                let address = self.cluster.announced_address?;
-                service::pending_address(&desired, live.as_ref(), address)
+                service::pending_address(&desired, live.as_ref(), self.cluster.announced_address)
             })),
             Err(error) => service::refusal(&error).map(Some).ok_or(error),
         }

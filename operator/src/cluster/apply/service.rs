@@ -70,30 +70,57 @@ pub fn refusal(error: &ApplyError) -> Option<Problem> {
     })
 }
 
-/// The problem to report while the load balancer has not given the Service the floating `address`: until then nobody announces it.
+/// The addresses and names that its load balancer has given a Service.
+fn ingress(live: &Service) -> impl Iterator<Item = &String> {
+    let balancers = live.status.iter().flat_map(|it| &it.load_balancer);
+    let ingress = balancers.flat_map(|it| it.ingress.iter().flatten());
+    ingress.filter_map(|it| it.ip.as_ref().or(it.hostname.as_ref()))
+}
+
+/// Where phones reach a Service; `None` while its load balancer has no address.
+pub fn address_of(live: &Service) -> Option<String> {
+    let spec = live.spec.as_ref()?;
+    let external = ingress(live)
+        .chain(spec.external_ips.iter().flatten())
+        .next()
+        .cloned();
+    external.or_else(|| match spec.type_.as_deref() {
+        Some("LoadBalancer") => None,
+        Some("NodePort") => Some(format!("*:{}", spec.ports.as_ref()?.first()?.node_port?)),
+        _ => spec.cluster_ip.clone(),
+    })
+}
+
+/// The problem to report while the load balancer has given the Service no address, or not the `floating` one: until then nobody announces it.
 pub fn pending_address(
     desired: &Service,
     live: Option<&Service>,
-    address: Ipv4Addr,
+    floating: Option<Ipv4Addr>,
 ) -> Option<Problem> {
-    let ingress = live.and_then(|live| {
-        live.status
-            .as_ref()?
-            .load_balancer
-            .as_ref()?
-            .ingress
-            .as_ref()
-    });
-    let address = address.to_string();
-    let mut assigned = ingress.into_iter().flatten();
-    if assigned.any(|one| one.ip.as_ref() == Some(&address)) {
-        return None;
-    }
     let (name, namespace) = (desired.name_any(), desired.namespace().unwrap_or_default());
+    let (lacking, remedy) = if let Some(address) = floating.map(|it| it.to_string()) {
+        if live.into_iter().flat_map(ingress).any(|it| *it == address) {
+            return None;
+        }
+        (
+            format!("the address {address}"),
+            "add the address to an IPAddressPool of MetalLB",
+        )
+    } else {
+        if desired.spec.as_ref()?.type_.as_deref() != Some("LoadBalancer")
+            || live.and_then(address_of).is_some()
+        {
+            return None;
+        }
+        (
+            "an address".into(),
+            "install a load balancer that takes UDP, such as MetalLB, or choose another spec.network.service.type",
+        )
+    };
     Some(Problem {
         reason: Reason::LoadBalancerPending,
         message: format!(
-            "no load balancer has given the Service {name} the address {address} yet, so phones cannot reach it. If that lasts, add the address to an IPAddressPool of MetalLB; `kubectl describe service {name} --namespace {namespace}` says why"
+            "no load balancer has given the Service {name} {lacking} yet, so phones cannot reach it. If that lasts, {remedy}; `kubectl describe service {name} --namespace {namespace}` says why"
         ),
     })
 }
@@ -163,5 +190,34 @@ mod tests {
             "{reported}"
         );
         assert_eq!(refusal(&error(503)), None);
+    }
+
+    #[test]
+    fn the_address_is_the_one_that_phones_use_and_a_balancer_without_one_is_a_problem() {
+        let balancer = "{type: LoadBalancer, clusterIP: 10.96.0.7}";
+        let with = |ingress: &str| {
+            service(&format!(
+                "{balancer}\nstatus: {{loadBalancer: {{ingress: [{ingress}]}}}}"
+            ))
+        };
+        for (live, address) in [
+            (
+                service("{type: ClusterIP, clusterIP: 10.96.0.7}"),
+                Some("10.96.0.7"),
+            ),
+            (
+                service("{type: NodePort, ports: [{port: 5060, nodePort: 30060}]}"),
+                Some("*:30060"),
+            ),
+            (with("{ip: 192.0.2.50}"), Some("192.0.2.50")),
+            (with("{hostname: pbx.example.com}"), Some("pbx.example.com")),
+            (with(""), None),
+        ] {
+            assert_eq!(address_of(&live).as_deref(), address);
+            assert_eq!(
+                pending_address(&live, Some(&live), None).is_some(),
+                address.is_none()
+            );
+        }
     }
 }

@@ -9,7 +9,7 @@ use pbx_crds::Cause;
 use pbx_crds::copies::CopyStatus;
 use pbx_crds::data_holders::DataHolder;
 use pbx_crds::report::{Report, ReportedRole};
-use pbx_crds::status::{NodeState, NodeStatus};
+use pbx_crds::status::NodeStatus;
 
 use crate::facts::{Observed, PodFacts};
 
@@ -152,7 +152,7 @@ fn has_fallen_behind(observed: &Observed, name: &str, now: Timestamp) -> bool {
     match observed.connected(name) {
         Some(report) => report.copies.iter().any(CopyStatus::is_lacking),
         None => stored_node(observed, name)
-            .filter(|node| node.state == NodeState::Dead)
+            .filter(|node| node.is_absent())
             .and_then(|node| node.since.as_ref())
             .is_some_and(|since| now >= since.0 + LEVEL_DELAY),
     }

@@ -13,7 +13,6 @@ use pbx_crds::PbxClusterStatus;
 use pbx_crds::Reason;
 use pbx_crds::copies::{CopyLevel, names_at};
 use pbx_crds::data_holders::{DataHolder, DataStatus};
-use pbx_crds::status::NodeState;
 
 use self::claims::claim_of;
 use self::holders::{Holders, LEVEL_DELAY};
@@ -167,10 +166,7 @@ fn not_copied(observed: &Observed) -> Option<String> {
 /// The moments at which `status.data` may change though nothing happens.
 pub fn deadlines(status: &PbxClusterStatus) -> impl Iterator<Item = Timestamp> {
     let data = status.data.as_ref();
-    let dead = status
-        .nodes
-        .iter()
-        .filter(|node| node.state == NodeState::Dead);
+    let dead = status.nodes.iter().filter(|node| node.is_absent());
     let waits = [
         (data.and_then(|data| data.lost_at.as_ref()), LOSS_SHOWN),
         (

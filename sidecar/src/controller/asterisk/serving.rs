@@ -147,6 +147,27 @@ impl ServingState {
         self.readiness.lacks_transports()
     }
 
+    /// The problem of an active whose files let no phone in. Asterisk may have a transport that the files do not show, as from an `#exec`.
+    pub(crate) fn listener_problem(
+        &self,
+        context: &Context,
+        configs: &ConfigState,
+    ) -> Option<Problem> {
+        let snapshot = &configs
+            .effective(true)
+            .filter(|_| context.is_active())?
+            .snapshot;
+        if snapshot.transports.is_empty() && self.inventory.as_ref()?.has_transports() {
+            return None;
+        }
+        let why = snapshot.listeners.lack(configs.service_ports())?;
+        let message = format!(
+            "no phone reaches Asterisk on {}: {why}",
+            context.config.node
+        );
+        Some(Problem::new(Reason::NoListener, message))
+    }
+
     /// This standby's Asterisk reads other files from now on.
     pub(crate) fn begin_trial(&mut self) {
         self.trial = Trial {

@@ -30,7 +30,7 @@ const FETCH_RETRY: Duration = Duration::from_secs(3);
 pub(crate) struct LastGood {
     /// A request to the peers is pending.
     is_fetching: bool,
-    /// The local build, which Asterisk partly refuses; used as a last resort.
+    /// The local build, which Asterisk partly refuses or which has no SIP; used as a last resort.
     invalid_local: Option<BuiltConfig>,
 }
 
@@ -47,7 +47,7 @@ impl LastGood {
         self.is_fetching
     }
 
-    /// The first configuration has a file that Asterisk would refuse, or cannot be built at all.
+    /// The first configuration has a file that Asterisk would refuse, has no SIP, or cannot be built at all.
     pub(crate) fn fetch(&mut self, context: &Context, invalid_local: Option<BuiltConfig>) {
         self.invalid_local = invalid_local;
         self.fetch_from_peers(context, Duration::ZERO);
@@ -81,19 +81,33 @@ impl LastGood {
             // The files were fixed meanwhile.
             return None;
         }
+        let refusal = invalid_local
+            .as_ref()
+            .zip(fallback.as_ref())
+            .map(|(own, other)| {
+                let invalid = own.snapshot.invalid_files.first().map(|it| it.why.clone());
+                invalid.or_else(|| {
+                    own.snapshot
+                        .listener_loss(&other.built_config.snapshot, configs.service_ports())
+                })
+            });
+        // The others have no SIP either. The files are built again, since their snapshot has made room for the fallback.
+        if refusal == Some(None)
+            && let Ok(own) = pbx_asterisk::configure(&context.config.asterisk_settings())
+        {
+            return Some((own, None));
+        }
         match (fallback, invalid_local) {
-            (Some(fallback), invalid_local) => {
+            (Some(fallback), _) => {
                 let hash = &fallback.built_config.snapshot.hash;
                 tracing::warn!(
                     hash,
                     from = fallback.from,
                     "the user's files are refused: Asterisk starts with the last good configuration"
                 );
-                let refused = invalid_local
-                    .as_ref()
-                    .and_then(|one| one.snapshot.invalid_files.first());
-                let why = match (refused, configs.problem()) {
-                    (Some(refused), _) => &refused.why,
+                let refusal = refusal.flatten();
+                let why = match (&refusal, configs.problem()) {
+                    (Some(why), _) => why,
                     (None, Some(problem)) => &problem.message,
                     (None, None) => "the files are refused",
                 };

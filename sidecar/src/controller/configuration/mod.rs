@@ -49,7 +49,9 @@ impl Controller {
             }
             ConfigurationEvent::Built(built, version) => {
                 self.managed_version.on_built(version);
-                self.on_config_built(*built);
+                let (digests, built) = *built;
+                self.asterisk.config.on_files_read(digests);
+                self.on_config_built(built);
             }
             ConfigurationEvent::Overwritten(problem) => {
                 self.asterisk.writes.set_overwritten(problem);

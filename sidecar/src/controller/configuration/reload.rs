@@ -4,8 +4,8 @@
 use pbx_asterisk::config_change::{ChangeInputs, ReloadOutcome, RunEnd};
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
-use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial};
-use pbx_asterisk_config::ConfigError;
+use pbx_asterisk::{BootedAsterisk, BuiltConfig, config_watch, trial};
+use pbx_asterisk_config::{ConfigError, Snapshot};
 use pbx_core::Seat;
 use pbx_crds::error_chain::chain;
 use pbx_planner::Wish;
@@ -37,6 +37,11 @@ impl Controller {
 
     /// Runs the step of a change that is due.
     pub(crate) fn tick_config_change(&mut self) {
+        if self.update_service_ports() {
+            self.on_config_built(pbx_asterisk::configure(
+                &self.context.config.asterisk_settings(),
+            ));
+        }
         self.asterisk
             .load_checks
             .tick_first_config(&self.context, &self.asterisk.config);
@@ -50,6 +55,16 @@ impl Controller {
             .config
             .on_tick(now(), state, self.serving.trial_fault());
         self.apply_config_action(action);
+    }
+
+    /// Returns whether the user's files are to be judged again. With a floating address, phones reach any port.
+    fn update_service_ports(&mut self) -> bool {
+        let ports = self
+            .traffic
+            .endpoints
+            .target_ports()
+            .filter(|_| self.context.config.vip_plan.is_none());
+        self.asterisk.config.set_service_ports(ports)
     }
 
     /// Asterisk has ended. A trial that ends with it puts the previous files back at once, before the next Asterisk is started.
@@ -256,7 +271,12 @@ impl Controller {
         if self.asterisk.last_good.is_fetching() {
             return;
         }
-        let built = pbx_asterisk::configure(&self.context.config.asterisk_settings());
+        let settings = self.context.config.asterisk_settings();
+        self.update_service_ports();
+        self.asterisk
+            .config
+            .on_files_read(config_watch::digests(&settings));
+        let built = pbx_asterisk::configure(&settings);
         if is_running
             && let Some(verified) = pbx_asterisk::load_other_verified(
                 &self.context.config.file.asterisk,
@@ -265,8 +285,15 @@ impl Controller {
         {
             return self.resume_config(verified, built);
         }
+        // Files without SIP may be a change that the other nodes have refused.
+        let is_beyond_doubt = |snapshot: &Snapshot| {
+            let has_sip = snapshot
+                .listeners
+                .has_sip(self.asterisk.config.service_ports());
+            snapshot.invalid_files.is_empty() && (has_sip || is_running || snapshot.is_accepted)
+        };
         match built {
-            Ok(built_config) if built_config.snapshot.invalid_files.is_empty() => {
+            Ok(built_config) if is_beyond_doubt(&built_config.snapshot) => {
                 let snapshot = &built_config.snapshot;
                 if is_running && snapshot.has_values() && snapshot.is_other_standby_linked() {
                     // Asterisk never worked with its files, perhaps because of a value that has now been corrected.

@@ -10,7 +10,8 @@ use pbx_asterisk::config_change::{
     ANNOUNCE_INTERVAL, ChangeAction, ChangeInputs, ConfigChange, MAX_KILLED_TRIALS, ReloadOutcome,
     ReloadVerdict, RunEnd,
 };
-use pbx_asterisk_config::{ACCEPT_FILE, ConfigError, NO_TRIAL_WORD, needs_restart};
+use pbx_asterisk::config_watch::Digests;
+use pbx_asterisk_config::{ACCEPT_FILE, ConfigError, NO_TRIAL_WORD, Port, needs_restart};
 use pbx_core::{BootTime, Seat};
 use pbx_crds::Reason;
 use pbx_crds::report::Problem;
@@ -27,6 +28,8 @@ pub(crate) trait ConfigVersion: Clone {
     fn skips_trial(&self) -> bool;
     /// Why Asterisk would refuse a file of this configuration that it accepts in `running`.
     fn new_parse_error(&self, running: &Self) -> Option<String>;
+    /// Why it would cut off phones that get through with `running`.
+    fn listener_loss(&self, running: &Self, service: Option<&[Port]>) -> Option<String>;
     /// A difference from `running` that needs a restart of Asterisk.
     fn needs_restart(&self, running: &Self) -> Result<Option<String>, ConfigError>;
 }
@@ -47,6 +50,10 @@ impl ConfigVersion for BuiltConfig {
     fn new_parse_error(&self, running: &Self) -> Option<String> {
         let refused = self.snapshot.newly_invalid(&running.snapshot);
         refused.map(|file| file.why.clone())
+    }
+
+    fn listener_loss(&self, running: &Self, service: Option<&[Port]>) -> Option<String> {
+        self.snapshot.listener_loss(&running.snapshot, service)
     }
 
     fn needs_restart(&self, running: &Self) -> Result<Option<String>, ConfigError> {
@@ -110,6 +117,14 @@ pub(crate) struct ConfigState<C = BuiltConfig> {
     held_until: Option<BootTime>,
     /// How many builds have failed for a disk or for rights, which can be mended without a change of the files.
     io_failures: u64,
+    /// The ports to which the Service leads, or is to lead. `None` if phones come without one.
+    service_ports: Option<Vec<Port>>,
+    /// The digests of the mounted folders at their last build.
+    read_files: Digests,
+    /// Those of the last build that was applied or refused.
+    judged_files: Digests,
+    /// The folders that the resource fills from ConfigMaps, once it has been read.
+    config_map_folders: Option<Vec<String>>,
 }
 
 impl<C: ConfigVersion> ConfigState<C> {
@@ -131,7 +146,43 @@ impl<C: ConfigVersion> ConfigState<C> {
             last_announced: None,
             held_until: None,
             io_failures: 0,
+            service_ports: None,
+            read_files: Digests::new(),
+            judged_files: Digests::new(),
+            config_map_folders: None,
         }
+    }
+
+    pub(crate) fn service_ports(&self) -> Option<&[Port]> {
+        self.service_ports.as_deref()
+    }
+
+    /// Returns whether the user's files are to be built again, since they may have been refused for the former ports.
+    pub(super) fn set_service_ports(&mut self, ports: Option<Vec<Port>>) -> bool {
+        let is_change = std::mem::replace(&mut self.service_ports, ports) != self.service_ports;
+        is_change
+            && self
+                .problem()
+                .is_some_and(|it| it.reason == Reason::ConfigRejected)
+    }
+
+    /// The mounted folders had these digests before the build that follows.
+    pub(super) fn on_files_read(&mut self, digests: Digests) {
+        self.read_files = digests;
+    }
+
+    pub(crate) fn set_config_map_folders(&mut self, folders: Vec<String>) {
+        self.config_map_folders = Some(folders);
+    }
+
+    /// For the report, by which the operator tells whether a change is still under way. A Secret's digest would let a reader try passwords.
+    pub(crate) fn judged_config_maps(&self) -> Option<Vec<String>> {
+        let folders = self.config_map_folders.as_ref()?.iter();
+        Some(
+            folders
+                .filter_map(|it| self.judged_files.get(it).cloned())
+                .collect(),
+        )
     }
 
     pub(crate) fn on_recovery_started(&mut self, now: BootTime) {
@@ -257,7 +308,8 @@ impl<C: ConfigVersion> ConfigState<C> {
             return Some(ConfigAction::AllowStart);
         };
         let (hash, running) = (built.hash(), current.hash());
-        if let Some(why) = built.new_parse_error(current) {
+        let listener_loss = || built.listener_loss(current, self.service_ports());
+        if let Some(why) = built.new_parse_error(current).or_else(listener_loss) {
             tracing::error!(hash, why, "the changed configuration is not applied");
             self.problem = Some(rejected(hash, &why));
             self.candidate = None;
@@ -396,6 +448,9 @@ impl<C: ConfigVersion> ConfigState<C> {
             Some(Ok(built)) => drop(self.on_built(now, built)),
             Some(Err(problem)) => self.problem = Some(problem),
             None => {}
+        }
+        if self.has_nothing_to_apply() {
+            self.judged_files.clone_from(&self.read_files);
         }
         if let Some(action) = self.reload_without_trial(state) {
             return Some(action);
@@ -622,6 +677,10 @@ mod tests {
 
         fn new_parse_error(&self, _running: &Self) -> Option<String> {
             self.0.ends_with('!').then(|| "line 3 is wrong".to_owned())
+        }
+
+        fn listener_loss(&self, _running: &Self, _service: Option<&[Port]>) -> Option<String> {
+            None
         }
 
         fn needs_restart(&self, _running: &Self) -> Result<Option<String>, ConfigError> {

@@ -217,6 +217,9 @@ impl Controller {
         let backup_settings = &self.context.channels.data.backup_settings;
         backup_settings.send_replace(Some(desired.backups));
         self.traffic.endpoints.on_ports(Some(desired.ports));
+        self.asterisk
+            .config
+            .set_config_map_folders(desired.config_map_folders);
         if let Some(value) = self.settings.manual_requests.on_annotation(desired.request) {
             self.on_manual_request(&value);
         }
@@ -340,7 +343,11 @@ impl Controller {
         };
         let missing = plan.successor.iter().flat_map(|it| &it.missing);
         let missing: Vec<String> = missing.map(|it| it.name.clone()).collect();
+        let configured = self.asterisk.config.current();
+        let knows_phones = configured.is_some_and(|it| it.snapshot.contacts.ari_endpoint.is_ok());
         Forecast {
+            phones: knows_phones.then(|| self.context.metrics.replication.registration_count()),
+            trunks: self.health.assessment().trunks,
             lost_to_programs: None,
             lost_to_programs_reasons: Vec::new(),
             calls_behind_seconds: None,

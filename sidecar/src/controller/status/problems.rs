@@ -42,6 +42,7 @@ impl Controller {
             database,
             database_warning,
             serving.filter(|_| !config.file.vote_only),
+            self.serving.listener_problem(context, configs),
             of_hang.or_else(|| self.write_fault.call_problem(context, &self.health)),
             self.write_fault.problem(context, &self.health),
             force::forced_problem(config, view).or_else(|| no_quorum_problem(view)),

@@ -11,7 +11,7 @@ use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::managed_dir::{ManagedDirReport, VersionState};
 use pbx_crds::report::{Problem, Report};
 use pbx_crds::status::AsteriskStatus;
-use pbx_crds::switchover::{HookEvent, SwitchoverStatus};
+use pbx_crds::switchover::{FailoverMode, HookEvent, SwitchoverStatus};
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _, Publish as _};
 
 use super::hooks::HookPayload;
@@ -93,6 +93,10 @@ impl Controller {
         let assessment = self.health.assessment();
         self.asterisk.supervisor.phase() == Phase::Booted
             && !self.serving.lacks_transports()
+            && self
+                .serving
+                .listener_problem(&self.context, &self.asterisk.config)
+                .is_none()
             && !self.asterisk.graceful_stop.refuses_calls()
             && !assessment.is_hung
             && assessment.waiting_calls.is_none()
@@ -209,6 +213,8 @@ impl Controller {
             can_win_election,
             is_terminating: self.shutdown.is_started(),
             is_paused: self.settings.live().paused,
+            is_manual: self.settings.live().mode == FailoverMode::Manual,
+            files: self.asterisk.config.judged_config_maps(),
             is_fenced: self.asterisk.lockout.is_set(),
             asterisk: &warnings.asterisk,
             sounds: self.diagnosis.local_files.sounds.as_ref(),
@@ -233,6 +239,7 @@ impl Controller {
             let report = build_report(&self.context.config, inputs, Some(before));
             let is_new = **before != report;
             if is_new {
+                self.context.metrics.set_problems(before, &report);
                 *before = Arc::new(report);
             }
             is_new
@@ -327,6 +334,8 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
         can_win_election: false,
         is_terminating: false,
         is_paused: config.file.paused,
+        is_manual: config.file.failover.mode == FailoverMode::Manual,
+        files: None,
         is_fenced: false,
         asterisk: &AsteriskStatus::default(),
         sounds: None,

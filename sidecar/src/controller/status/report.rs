@@ -53,6 +53,9 @@ pub struct ReportInputs<'a> {
     /// The pod is terminating.
     pub is_terminating: bool,
     pub is_paused: bool,
+    pub is_manual: bool,
+    /// See [`Report::files`].
+    pub files: Option<Vec<String>>,
     pub is_fenced: bool,
     /// Its Asterisk tries changed files.
     pub is_on_trial: bool,
@@ -149,6 +152,8 @@ pub fn build_report(
         terminating: inputs.is_terminating,
         departed: inputs.view.has_departed,
         paused: inputs.is_paused,
+        manual: inputs.is_manual,
+        files: inputs.files.clone(),
         fenced: inputs.is_fenced,
         active_lost_at: previous
             .filter(|_| inputs.view.active.is_none())

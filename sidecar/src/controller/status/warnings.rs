@@ -1,8 +1,11 @@
 //! The warnings that can stand for good, without those that the owner has acknowledged.
 
+use pbx_asterisk_config::join_names;
+use pbx_crds::Reason;
 use pbx_crds::copies::DataProblemStatus;
 use pbx_crds::report::Problem;
 use pbx_crds::status::AsteriskStatus;
+use pbx_health::Assessment;
 use pbx_support::watch::Latest as _;
 
 use super::report::slow_link_problem;
@@ -38,7 +41,12 @@ impl Controller {
         }
         let of_ami = context.channels.host.latest().ami.problem;
         let of_files = self.asterisk.load_checks.ignored_problem(context, configs);
-        let others = [slow_link_problem(&context.config, view), of_ami, of_files];
+        let others = [
+            slow_link_problem(&context.config, view),
+            of_ami,
+            of_files,
+            trunks_problem(node, self.health.assessment()),
+        ];
         let mut problems: Vec<_> = others.into_iter().flatten().filter(is_new).collect();
         problems.extend(of_services);
         problems.extend(data_problems.iter().map(|it| it.to_problem(node)));
@@ -50,4 +58,30 @@ impl Controller {
             acknowledged,
         }
     }
+}
+
+/// `on NODE:` lets an acknowledgement hold on every node.
+fn trunks_problem(node: &str, health: &Assessment) -> Option<Problem> {
+    let kinds = [
+        (
+            &health.unregistered_trunks,
+            "not registered",
+            "registrations",
+        ),
+        (&health.unreachable_trunks, "no answer", "contacts"),
+    ];
+    let parts: Vec<String> = kinds
+        .into_iter()
+        .filter(|(names, ..)| !names.is_empty())
+        .map(|(names, what, list)| {
+            format!(
+                "{what} for over a minute: {} (see `pjsip show {list}`)",
+                join_names(names)
+            )
+        })
+        .collect();
+    (!parts.is_empty()).then(|| {
+        let message = format!("Trunks on {node}: {}; calls by them fail: check the account, the provider, and the way to it", parts.join("; "));
+        Problem::new(Reason::TrunksDown, message)
+    })
 }

@@ -72,6 +72,28 @@ impl Endpoints {
         Self { state }
     }
 
+    /// The ports that the resource asks for, and those that the slice keeps until Asterisk has moved. `None` without a Service.
+    pub(crate) fn target_ports(&self) -> Option<Vec<pbx_asterisk_config::Port>> {
+        let state = self.state.as_ref()?;
+        let kept = state
+            .reconciler
+            .cached()
+            .into_iter()
+            .flat_map(|view| &view.ports);
+        let mut ports = Vec::new();
+        for port in state
+            .ports
+            .iter()
+            .chain(kept)
+            .map(|it| (it.protocol, it.port))
+        {
+            if !ports.contains(&port) {
+                ports.push(port);
+            }
+        }
+        Some(ports)
+    }
+
     /// Why the traffic does not come here.
     pub(crate) fn problem(&self) -> Option<&Problem> {
         self.state.as_ref()?.reconciler.problem()

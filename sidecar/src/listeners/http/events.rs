@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use futures::stream::{select, unfold};
 use futures::{Stream, StreamExt as _};
 use pbx_api::{JOB_UPDATES_CAPACITY, Job, View};
+use pbx_crds::status::NodeState;
 use pbx_support::watch::LatestAndUpdate as _;
 use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
@@ -171,11 +172,18 @@ pub fn sse_event(name: &str, data: &impl Serialize) -> Event {
 
 /// The state of the node at an index of the view.
 pub fn state_of(view: &View, at: usize) -> &'static str {
-    match (view.active == Some(at), view.nodes[at].is_up) {
-        (true, true) => "active",
-        (false, true) => "standby",
-        (_, false) => "dead",
-    }
+    let node = &view.nodes[at];
+    let cannot_run = || {
+        node.report
+            .as_ref()
+            .is_some_and(|it| it.state() == NodeState::Dead)
+    };
+    let state = match (view.active == Some(at), node.is_up) {
+        (true, true) => NodeState::Active,
+        (false, true) if !cannot_run() => NodeState::Standby,
+        _ => NodeState::Dead,
+    };
+    state.as_str()
 }
 
 fn cluster(view: &View) -> Cluster<'_> {

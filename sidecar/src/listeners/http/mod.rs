@@ -81,6 +81,8 @@ pub struct HttpInputs {
     pub is_token_required: bool,
     /// Archives, call records and the managed folder.
     pub stored_data: StoredData,
+    /// What the user types to reach this cluster, for the page's advice.
+    pub command: Arc<str>,
     /// Writes and restores archives.
     pub archives: pbx_backup::Backups,
     /// The destination of `backups`.
@@ -101,6 +103,7 @@ pub struct HttpInputs {
 
 #[derive(Clone)]
 struct HttpState {
+    command: Arc<str>,
     report: watch::Receiver<Arc<Report>>,
     metrics: Metrics,
     recorder: RecorderHandle,
@@ -152,6 +155,7 @@ pub fn router(inputs: HttpInputs) -> Router {
         call_records: inputs.stored_data.call_records,
         managed_dir: inputs.stored_data.managed_dir,
         host: inputs.host,
+        command: inputs.command,
         jobs,
         forecasts: Arc::new(Mutex::new(inputs.forecasts)),
         streams: StreamLimit::new(MAX_STREAMS),

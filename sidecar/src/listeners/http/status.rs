@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::Stream;
 use pbx_crds::report::{Report, ReportedRole, VOTER};
@@ -157,8 +157,14 @@ pub async fn readyz(State(shared): State<HttpState>) -> Response {
     }
 }
 
-pub async fn metrics_text(State(shared): State<HttpState>) -> Response {
-    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// A browser would save the type of OpenMetrics as a file.
+pub async fn metrics_text(State(shared): State<HttpState>, headers: HeaderMap) -> Response {
+    let accepted = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
+    let kind = if accepted.is_some_and(|it| it.starts_with("text/html")) {
+        "text/plain; charset=utf-8"
+    } else {
+        "application/openmetrics-text; version=1.0.0; charset=utf-8"
+    };
     ([(header::CONTENT_TYPE, kind)], shared.metrics.text()).into_response()
 }
 

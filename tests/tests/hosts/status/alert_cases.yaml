@@ -104,3 +104,12 @@ tests:
   promql_expr_test:
   - {eval_time: 1m, expr: 'count(ALERTS{alertname="PbxFailover", alertstate="firing"})', exp_samples: []}
   - {eval_time: 12m, expr: 'count(ALERTS{alertname="PbxFailover", alertstate="firing"})', exp_samples: []}
+- name: refused files raise the general alert, and a problem with an alert of its own does not
+  interval: 30s
+  input_series:
+  - {series: 'pbxha_cluster_problem{namespace="n", cluster="c", reason="ConfigRejected"}', values: 1x19 stale}
+  - {series: 'pbxha_cluster_problem{namespace="n", cluster="c", reason="BackupFailed"}', values: 1x40}
+  promql_expr_test:
+  - {eval_time: 4m, expr: 'count(ALERTS{alertname="PbxProblem", alertstate="firing"})', exp_samples: []}
+  - {eval_time: 7m, expr: 'count by (reason) (ALERTS{alertname="PbxProblem", alertstate="firing"})', exp_samples: [{labels: '{reason="ConfigRejected"}', value: 1}]}
+  - {eval_time: 12m, expr: 'count(ALERTS{alertname="PbxProblem", alertstate="firing"})', exp_samples: []}

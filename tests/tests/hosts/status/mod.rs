@@ -4,6 +4,7 @@ mod alerts;
 mod dashboard;
 mod endings;
 mod page;
+mod phones;
 
 use std::net::SocketAddrV4;
 use std::time::Duration;

@@ -74,7 +74,7 @@ fn follows_a_failover_makes_a_switchover_and_outlives_its_node() {
     page.wait_text(&card, "Stopped").unwrap();
     assert!(!page.text(&card).unwrap().contains("Good"));
     hosts.crash(silent).unwrap();
-    let problem = format!("Silent pbx-{silent}");
+    let problem = format!("NodeDead pbx-{silent}");
     page.wait_text("#problems", &problem).unwrap();
     look(&mut page, "problem");
     check_log(&page);
@@ -175,4 +175,150 @@ fn look(page: &mut Browser, name: &str) {
     page.screenshot(&format!("{name}-phone")).unwrap();
     page.emulate(DESKTOP, "light").unwrap();
     page.screenshot(name).unwrap();
+}
+
+mod extended {
+    use pbx_crds::switchover::{FailoverMode, SwitchoverState};
+    use pbx_tests::bare_hosts::{BareSettings, wait_state};
+    use pbx_tests::clients;
+    use pbx_tests::networks::Daemon;
+
+    use super::*;
+
+    fn open(hosts: &BareHosts, node: usize) -> Browser {
+        let mut page = Browser::start(hosts.host(hosts.count()), &[]).unwrap();
+        page.open(&format!(
+            "http://{}:8081/#token={READ_TOKEN}",
+            hosts.host(node).address
+        ))
+        .unwrap();
+        page
+    }
+
+    #[test]
+    fn another_nodes_page_calls_off_a_waiting_switchover_and_tells_a_drain_and_its_crash() {
+        let hosts = start("pagewait");
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let _call = call(&hosts, active);
+        hosts.request_switchover(active, "any WhenIdle").unwrap();
+        wait_state(&hosts, active, SwitchoverState::Waiting).unwrap();
+        let mut page = open(&hosts, (active + 2) % 3);
+        let left = format!("1 call left on pbx-{active}");
+        page.wait_text("#progress", &format!("waits for the end of calls. {left}"))
+            .unwrap();
+        open_dialog(&mut page);
+        page.tab_to("token").unwrap();
+        page.type_keys(TOKEN).unwrap();
+        confirm(&mut page, "The role stays");
+        wait_state(&hosts, active, SwitchoverState::Cancelled).unwrap();
+        page.wait_text("#open-switchover", "Switch over").unwrap();
+
+        open_dialog(&mut page);
+        choose(&mut page, "D", "and be cut after");
+        wait_state(&hosts, active, SwitchoverState::Draining).unwrap();
+        page.wait_text("#progress", &left).unwrap();
+        page.wait_text("#calls", &format!("1 left on pbx-{active}"))
+            .unwrap();
+        assert_eq!(
+            page.evaluate("document.getElementById('open-switchover').disabled")
+                .unwrap(),
+            true
+        );
+        look(&mut page, "drain");
+
+        hosts.kill_asterisk(active).unwrap();
+        let ended = wait_state(&hosts, active, SwitchoverState::Done).unwrap();
+        assert!(
+            ended.message.ends_with("its calls are lost: 1"),
+            "{ended:?}"
+        );
+        page.wait_text("#moves", "1 call lost").unwrap();
+        check_log(&page);
+    }
+
+    #[test]
+    fn five_nodes_in_mode_manual_fit_a_phone_and_one_whose_asterisk_cannot_run_is_dead() {
+        let mut settings = BareSettings {
+            clients: 1,
+            ..BareSettings::plain("pagefive", 5)
+        };
+        settings.failover =
+            serde_yaml::from_str("{keepalive: 300ms, warntime: 1500ms, deadtime: 3s}").unwrap();
+        settings.failover.mode = FailoverMode::Manual;
+        let hosts = BareHosts::start_with(settings).unwrap();
+        wait_until("an active", TIMEOUT, || {
+            Ok(!hosts.actives().is_empty() || hosts.post_action(0, "promote", "").is_ok())
+        })
+        .unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let broken = (active + 1) % 5;
+        let mut page = open(&hosts, (active + 2) % 5);
+        page.wait_text("#verdict", "only when asked").unwrap();
+        assert!(
+            !page
+                .text("#verdict")
+                .unwrap()
+                .contains("ready to take over")
+        );
+        pbxctl(&hosts, active, &["status"])
+            .unwrap()
+            .assert(0, &["The mode is Manual"]);
+
+        open_dialog(&mut page);
+        page.wait_text("#to", &format!("pbx-{broken}")).unwrap();
+        hosts.stop_guard(broken).unwrap();
+        page.wait_text(&format!("#nodes li:nth-child({})", broken + 1), "Dead")
+            .unwrap();
+        assert!(!page.text("#to").unwrap().contains(&format!("pbx-{broken}")));
+        let status = pbxctl(&hosts, active, &["status", "-o", "json"])
+            .unwrap()
+            .json()
+            .unwrap();
+        assert_eq!(status["nodes"][broken]["state"], "dead", "{status}");
+        page.evaluate("document.getElementById('close').click()")
+            .unwrap();
+        for screen in [PHONE, DESKTOP] {
+            page.emulate(screen, "light").unwrap();
+            let overflow = "document.getElementById('data').scrollWidth - document.getElementById('data').clientWidth";
+            assert_eq!(page.evaluate(overflow).unwrap(), 0, "{screen:?}");
+        }
+        look(&mut page, "five");
+        check_log(&page);
+    }
+
+    #[test]
+    fn works_below_a_prefix_of_a_proxy_and_claims_nothing_once_its_node_has_lost_power() {
+        let hosts = start("pageproxy");
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let (own, folder) = ((active + 1) % 3, tempfile::tempdir().unwrap());
+        let (node, at) = (hosts.host(own).address, folder.path().display());
+        let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+            .map(|it| format!("{it}_temp_path {at};"))
+            .concat();
+        let settings = format!(
+            "daemon off; master_process off; pid {at}/pid; events {{}} http {{ access_log off; {temporary}
+             server {{ listen 8000; location /office/ {{ proxy_pass http://{node}:8081/; proxy_buffering off; }} }} }}"
+        );
+        let file = folder.path().join("nginx.conf");
+        std::fs::write(&file, settings).unwrap();
+        let program = clients::debian("nginx").unwrap().join("usr/sbin/nginx");
+        let mut nginx = hosts.host(4).command(program.to_str().unwrap());
+        let _proxy = Daemon::start("nginx", nginx.args(["-e", "stderr", "-c"]).arg(&file)).unwrap();
+
+        let mut page = Browser::start(hosts.host(3), &[]).unwrap();
+        page.open(&format!(
+            "http://{}:8000/office/#token={READ_TOKEN}",
+            hosts.host(4).address
+        ))
+        .unwrap();
+        wait_active(&mut page, active);
+        page.wait_text("#calls", "0 registered").unwrap();
+        page.wait_text("#data", "Current").unwrap();
+        let links = "Promise.all(['json', 'metrics'].map(id => fetch(document.getElementById(id).href).then(it => it.status))).then(String)";
+        assert_eq!(page.evaluate(links).unwrap(), "200,200");
+
+        hosts.crash(own).unwrap();
+        page.wait_text("#headline", "Not connected").unwrap();
+        assert!(!page.text("#data").unwrap().contains("Current"));
+    }
 }

@@ -33,7 +33,7 @@ mod extended {
         let [text, json, check, why] = ["status", "status -o json", "check", "why"]
             .map(|verb| run(&format!("{verb} --as=viewer")));
         let by_sidecars = run("status");
-        at_operator("scale deployment pbx-ha-operator --replicas=1").unwrap();
+        at_operator("scale deployment pbx-ha-operator --replicas=2").unwrap();
         gone.unwrap();
         text.assert(4, &["office: unknown.", "OperatorAway", "MissingRight"]);
         json.assert(4, &[r#""state": "Unknown""#, r#""active": null"#]);

@@ -65,18 +65,34 @@ fn kubectl_explain_describes_the_fields() {
 }
 
 #[test]
-fn kubectl_get_shows_active_readiness_epoch_and_failovers() {
+fn kubectl_get_shows_one_line_that_anybody_can_read() {
     let office = test_cluster();
-    let text = office
-        .cluster
-        .kubectl(&["get", "pbx", "--namespace", NAMESPACE])
-        .unwrap();
-    let head = text.lines().next().unwrap();
-    for column in ["ACTIVE", "READY", "EPOCH", "FAILOVERS", "LAST-CAUSE", "AGE"] {
-        assert!(head.contains(column), "{text}");
-    }
-    let active = office.active().unwrap();
-    assert!(text.contains(&active) && text.contains("1/1"), "{text}");
+    let get = || {
+        office
+            .cluster
+            .kubectl(&["get", "pbx", "office", "--namespace", NAMESPACE])
+            .unwrap()
+    };
+    let words = |text: &str, line| -> Vec<String> {
+        text.lines()
+            .nth(line)
+            .unwrap()
+            .split_whitespace()
+            .map(String::from)
+            .collect()
+    };
+    let text = get();
+    assert_eq!(
+        words(&text, 0).join(" "),
+        "NAME STATUS ACTIVE NODES ADDRESS FAILOVERS LAST-CAUSE SINCE AGE"
+    );
+    let (cells, address) = (words(&text, 1), office.service().unwrap().ip().to_string());
+    assert_eq!(cells.len(), 9, "{text}");
+    assert_eq!(
+        cells[2..5],
+        [office.active().unwrap(), "2/2".into(), address],
+        "{text}"
+    );
 }
 
 #[test]

@@ -305,7 +305,7 @@ mod extended {
     #[test]
     fn shared_claim_is_not_replicated_and_stale_locks_are_removed() {
         let cluster = &test_cluster().cluster;
-        let claim = SharedClaim::provide(cluster).unwrap();
+        let claim = SharedClaim::provide(cluster, NAMESPACE).unwrap();
         let asterisk = json!({
             "config": {"configMap": "lab-shared"},
             "volumes": [{"name": "shared", "persistentVolumeClaim": {"claimName": SharedClaim::NAME}}],

@@ -5,4 +5,5 @@ mod asterisk_exit;
 mod blocked_ports;
 mod conditions;
 mod fleet;
+mod line;
 mod report_tls;

@@ -32,8 +32,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(15);
 /// As deep as the files of a snapshot.
 const DEPTH: usize = 4;
 
-/// The result of building the user's files.
-pub type BuildResult = Box<Result<BuiltConfig, pbx_asterisk_config::ConfigError>>;
+/// By the name of a mounted folder.
+pub type Digests = std::collections::BTreeMap<String, String>;
+
+/// The [`digests`] of the user's files, and the result of building them after that.
+pub type BuildResult = Box<(
+    Digests,
+    Result<BuiltConfig, pbx_asterisk_config::ConfigError>,
+)>;
 
 /// Polls, and sends an `event` for each change, until the receiver is dropped. A new `version` of the managed folder is built at once; each event names
 /// the version of its build. The same version once more has the files built again after a while, although they have not changed.
@@ -85,7 +91,7 @@ async fn watch_since<E>(
         retry_at = None;
         known.clone_from(&seen);
         let built = build(settings.clone()).await;
-        if sender.send(event(Box::new(built), version)).await.is_err() {
+        if sender.send(event(built, version)).await.is_err() {
             return;
         }
     }
@@ -225,8 +231,30 @@ fn collect_stamps(dir: &Path, depth: usize, stamps: &mut Vec<FileStamp>) {
     }
 }
 
-async fn build(settings: Arc<Settings>) -> Result<BuiltConfig, pbx_asterisk_config::ConfigError> {
-    let built = spawn_blocking(move || configure(&settings));
+/// A digest of each folder that kubelet has filled. Blocks.
+pub fn digests(settings: &Settings) -> Digests {
+    // kubelet's link `..data` leads to all files of a volume.
+    let of_folder = |folder: &PathBuf| {
+        let found = stamps(std::slice::from_ref(folder));
+        let (data, ..) = found.iter().find(|(path, ..)| path.ends_with("..data"))?;
+        let files: Vec<_> = stamps(std::slice::from_ref(data))
+            .into_iter()
+            .filter_map(|(path, ..)| Some((path.to_str()?.to_owned(), fs::read(&path).ok()?)))
+            .collect();
+        let digest =
+            pbx_crds::files::digest(files.iter().map(|(path, content)| (&**path, &**content)));
+        Some((folder.file_name()?.to_str()?.to_owned(), digest))
+    };
+    settings
+        .asterisk
+        .user_dirs
+        .iter()
+        .filter_map(of_folder)
+        .collect()
+}
+
+async fn build(settings: Arc<Settings>) -> BuildResult {
+    let built = spawn_blocking(move || Box::new((digests(&settings), configure(&settings))));
     built
         .await
         .expect("building a configuration does not panic")

@@ -19,7 +19,7 @@
 //! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (files mapped to a database), `trunks.rs`, `chan_sip.rs`,
 //! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `events.rs`, `queue_log.rs`, `ari.rs` and `contacts.rs` (registrations of
 //! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
-//! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
+//! (what a drain keeps), `transports.rs` (what has to answer), `listeners.rs` (whether phones get in), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
 //! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `write_back.rs`, `saved_change.rs`, `own_file.rs` and `overwritten.rs` (writes into a snapshot),
 //! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk),
@@ -64,6 +64,7 @@ mod http_access;
 pub mod hub_addresses;
 mod ignored_settings;
 mod invalid_files;
+mod listeners;
 mod load_errors;
 mod load_report;
 mod log_channel;
@@ -127,6 +128,7 @@ pub use expected::{ExpectedObjects, expected_objects};
 pub use hep::{HEP_PORT, capture_server};
 pub use http_access::below;
 pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
+pub use listeners::{Listeners, Port};
 pub use load_errors::source_and_message;
 pub use load_report::LoadReport;
 pub use log_channel::LogChannel;

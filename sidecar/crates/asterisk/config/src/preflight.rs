@@ -61,6 +61,10 @@ pub fn preflight(
                 .errors
                 .extend(snapshot.invalid_files.into_iter().map(|file| file.why));
             found.warnings = snapshot.warnings;
+            let lack = snapshot.listeners.lack(None);
+            found
+                .warnings
+                .extend(lack.map(|why| format!("pjsip.conf: phones would get no answer: {why}")));
             if snapshot.trunks.has_chan_sip && snapshot.transports.is_empty() {
                 found.warnings.push(ONLY_CHAN_SIP.into());
             }

@@ -41,6 +41,7 @@ use super::databases::Databases;
 use super::error::ConfigError;
 use super::http_access::HttpAccess;
 use super::invalid_files::InvalidFile;
+use super::listeners::Listeners;
 use super::log_channel::LogChannel;
 use super::manager::Manager;
 use super::overwritten::Checksums;
@@ -82,6 +83,8 @@ pub struct Snapshot {
     pub trunks: TrunkPlan,
     /// The SIP transports that Asterisk must have.
     pub transports: Vec<Transport>,
+    /// The ways by which phones get in.
+    pub listeners: Listeners,
     /// The ports of RTP and RTCP.
     pub rtp_ports: RangeInclusive<u16>,
     /// The ports of `chan_sip`, if sip.conf is in use.
@@ -139,6 +142,13 @@ impl Snapshot {
                 .any(|known| known.name == file.name)
         };
         self.invalid_files.iter().find(|file| !was(file))
+    }
+
+    /// Why it would cut off phones that get through with `before`, unless its owner has accepted that. `service` has the ports of the Service, if phones come by one.
+    pub fn listener_loss(&self, before: &Self, service: Option<&[super::Port]>) -> Option<String> {
+        self.listeners
+            .loss(&before.listeners, service, &self.hash)
+            .filter(|_| !self.is_accepted)
     }
 
     /// Its warnings and `more` as a problem for the status; `None` if there are none.
@@ -276,13 +286,15 @@ pub(super) fn write(
         path: path.clone(),
         source,
     })?;
+    let chan_sip_ports = super::chan_sip::ports(&role_files.active);
     Ok(Snapshot {
         hash,
+        listeners: Listeners::read(&role_files.active, &analysis.transports, &chan_sip_ports),
         config_dir: config_dir_of(out_dir),
         trunks: role_files.plan,
         transports: analysis.transports,
         rtp_ports: rtp_ports(&role_files.active),
-        chan_sip_ports: super::chan_sip::ports(&role_files.active),
+        chan_sip_ports,
         acknowledged: acknowledged_in(&role_files.active),
         earlier_contents: Vec::new(),
         http_access: Arc::new(HttpAccess::read(&role_files.active)),

@@ -63,7 +63,10 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
     let path = paths.find(|path| path.is_dir())?;
     let files = sources::read_dir(&path.join(snapshot::ACTIVE)).ok()?;
     let standby = sources::read_dir(&path.join(snapshot::STANDBY)).unwrap_or_default();
+    let transports = super::read_pjsip(&files).unwrap_or_default().0;
+    let chan_sip_ports = super::chan_sip::ports(&files);
     Some(Snapshot {
+        listeners: super::Listeners::read(&files, &transports, &chan_sip_ports),
         writable: Arc::default(),
         hash: record.hash,
         path,
@@ -73,9 +76,9 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
             has_ari_programs: super::ari::is_held_back(&standby),
             ..record.trunks
         },
-        transports: super::read_pjsip(&files).unwrap_or_default().0,
+        transports,
         rtp_ports: super::ports::rtp_ports(&files),
-        chan_sip_ports: super::chan_sip::ports(&files),
+        chan_sip_ports,
         acknowledged: snapshot::acknowledged_in(&files),
         earlier_contents: Vec::new(),
         contacts: ContactPlan {

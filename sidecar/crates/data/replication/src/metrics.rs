@@ -89,6 +89,11 @@ impl ReplicationMetrics {
             ("files", self.files.count.get()),
         ]
     }
+
+    /// The contacts of phones that this node knows.
+    pub fn registration_count(&self) -> i64 {
+        self.registrations.count.get()
+    }
 }
 
 /// The metrics of one kind of data.

@@ -85,6 +85,8 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         terminating: false,
         departed: false,
         paused: false,
+        manual: false,
+        files: None,
         fenced: false,
         active_lost_at: None,
         problem: None,

@@ -34,6 +34,12 @@ pub struct Forecast {
     /// The successor knows the calls as they were this long ago. Omitted below three seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls_behind_seconds: Option<u64>,
+    /// The registered contacts of PJSIP phones. Omitted if they are in a database, or are not replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub phones: Option<i64>,
+    /// Omitted if none registers, and none is unreachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trunks: Option<pbx_crds::health::TrunkCounts>,
 }
 
 /// Calls of one kind.

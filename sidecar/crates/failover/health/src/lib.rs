@@ -28,6 +28,7 @@ pub use policy::{Decision, HealthPolicy, PolicyInput};
 pub use probe::dependencies::{Scope, probe as probe_dependencies};
 pub use score::{
     Assessment, CallFault, DatabaseFault, DatabaseWarning, LateAnswer, Reading, Scoreboard,
+    TrunkReading,
 };
 pub use standby_check::{Answer, Standby, StandbyCheck, StandbyVerdict};
 pub use write_policy::{WriteDecision, WriteFault, WritePolicy};

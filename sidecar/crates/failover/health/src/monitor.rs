@@ -99,7 +99,7 @@ async fn run_sensor<E>(
     let (mut timeouts, mut failures) = (0, 0u32);
     let awaits_recovery =
         u32::from(sensor.failures.max(2))..u32::from(sensor.failures) + RECOVERY_PROBES;
-    let mut last_exported = None;
+    let (mut last_exported, mut trunks) = (None, None);
     loop {
         let current = context.latest_and_update();
         let started_at = tokio::time::Instant::now();
@@ -118,7 +118,8 @@ async fn run_sensor<E>(
             last_exported = Some(exported);
         }
         let verdict = reading.verdict;
-        let should_report = verdict != before || !verdict.is_harmless();
+        let should_report = verdict != before || !verdict.is_harmless() || trunks != reading.trunks;
+        trunks.clone_from(&reading.trunks);
         if verdict == Verdict::Unreadable && verdict != before {
             tracing::warn!(
                 sensor = sensor.name,

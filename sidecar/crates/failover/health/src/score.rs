@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_core::BootTime;
-use pbx_crds::health::{HealthLevel, HealthSpec, HealthStatus, SensorKind};
+use pbx_crds::health::{HealthLevel, HealthSpec, HealthStatus, SensorKind, TrunkCounts};
 
 use super::sensors::{self, Sensor};
 use super::write_policy::WriteFault;
@@ -24,6 +24,8 @@ use super::write_policy::WriteFault;
 const WARNING_DIVISOR: u16 = 5;
 /// A burst of calls or a reload overloads Asterisk for a shorter time, which the phones' retransmissions bridge.
 const LASTING_OVERLOAD: Duration = Duration::from_secs(5);
+/// A provider's restart, or a registration that is challenged after a failover, is over sooner.
+const LASTING_TRUNK_LOSS: Duration = Duration::from_mins(1);
 /// The most sensors named in a status.
 const MAX_NAMED_SENSORS: usize = 5;
 
@@ -63,6 +65,17 @@ pub struct Reading {
     pub late_answer: Option<LateAnswer>,
     /// The text is about call records that a database refuses.
     pub has_refused_records: bool,
+    /// What a sensor of trunks has found.
+    pub trunks: Option<TrunkReading>,
+}
+
+/// Outbound registrations, or contacts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TrunkReading {
+    /// How many there are.
+    pub all: usize,
+    /// The names of those that are not registered, or do not answer.
+    pub lost: Vec<String>,
 }
 
 /// The answer to a probe whose timeout had passed.
@@ -81,6 +94,7 @@ impl Reading {
             verdict,
             text: text.into(),
             has_refused_records: false,
+            trunks: None,
             value: None,
             late_answer: None,
         }
@@ -106,6 +120,8 @@ struct SensorState {
     consecutive_failures: u8,
     /// How many of the last of those were silence.
     consecutive_timeouts: u8,
+    /// Since when each trunk is lost.
+    lost_since: BTreeMap<String, BootTime>,
 }
 
 /// The node's current health.
@@ -135,6 +151,12 @@ pub struct Assessment {
     pub database_fault: Option<DatabaseFault>,
     /// The same of another database.
     pub database_warning: Option<DatabaseWarning>,
+    /// The trunks at their last reading, if a sensor has found any.
+    pub trunks: Option<TrunkCounts>,
+    /// The trunks that have not been registered for a minute.
+    pub unregistered_trunks: Vec<String>,
+    /// The trunks that have not answered for a minute.
+    pub unreachable_trunks: Vec<String>,
 }
 
 /// A fault of a database that calls do not depend on.
@@ -178,6 +200,7 @@ impl Scoreboard {
                 reading: None,
                 consecutive_failures: 0,
                 consecutive_timeouts: 0,
+                lost_since: BTreeMap::new(),
             };
             (sensor.name.clone(), entry)
         };
@@ -200,7 +223,7 @@ impl Scoreboard {
     pub fn on_reading(&mut self, now: BootTime, name: &str, reading: Reading) -> Assessment {
         self.late_answer = reading.late_answer.or(self.late_answer);
         if let Some(entry) = self.sensors.get_mut(name) {
-            entry.record(reading);
+            entry.record(now, reading);
         }
         self.assess(now)
     }
@@ -210,6 +233,7 @@ impl Scoreboard {
         for entry in self.sensors.values_mut() {
             if sensors::queries_asterisk(entry.sensor.kind) {
                 entry.reading = None;
+                entry.lost_since.clear();
                 (entry.consecutive_failures, entry.consecutive_timeouts) = (0, 0);
             }
         }
@@ -284,7 +308,32 @@ impl Scoreboard {
                 .sensors
                 .values()
                 .find_map(SensorState::database_warning),
+            trunks: self.trunk_counts(),
+            unregistered_trunks: self.lost_trunks(now, SensorKind::Registrations),
+            unreachable_trunks: self.lost_trunks(now, SensorKind::Trunks),
         }
+    }
+
+    fn of_kind(&self, kind: SensorKind) -> Option<&SensorState> {
+        self.sensors.values().find(|it| it.sensor.kind == kind)
+    }
+
+    fn trunk_counts(&self) -> Option<TrunkCounts> {
+        let read = |kind| self.of_kind(kind)?.reading.as_ref()?.trunks.as_ref();
+        let (all, unregistered) =
+            read(SensorKind::Registrations).map_or((0, 0), |it| (it.all, it.lost.len()));
+        let counts = TrunkCounts {
+            registered: all - unregistered,
+            unregistered,
+            unreachable: read(SensorKind::Trunks).map_or(0, |it| it.lost.len()),
+        };
+        (counts != TrunkCounts::default()).then_some(counts)
+    }
+
+    fn lost_trunks(&self, now: BootTime, kind: SensorKind) -> Vec<String> {
+        let lost = self.of_kind(kind).into_iter().flat_map(|it| &it.lost_since);
+        let lasting = lost.filter(|(_, since)| now.since(**since) >= LASTING_TRUNK_LOSS);
+        lasting.map(|(name, _)| name.clone()).collect()
     }
 
     /// When the level falls if no new reading arrives.
@@ -339,7 +388,17 @@ impl Scoreboard {
 }
 
 impl SensorState {
-    fn record(&mut self, reading: Reading) {
+    fn record(&mut self, now: BootTime, reading: Reading) {
+        if reading.verdict != Verdict::Silent {
+            let lost = reading.trunks.iter().flat_map(|it| &it.lost);
+            let since = |name: &String| {
+                (
+                    name.clone(),
+                    self.lost_since.get(name).copied().unwrap_or(now),
+                )
+            };
+            self.lost_since = lost.map(since).collect();
+        }
         let is_failure = matches!(reading.verdict, Verdict::Critical | Verdict::Silent);
         self.consecutive_failures = if is_failure {
             self.consecutive_failures.saturating_add(1)
@@ -653,5 +712,25 @@ mod tests {
             assert!(!assessment.is_failing, "{assessment:?}");
             assert_eq!(assessment.overload.is_some(), second == 5);
         }
+    }
+
+    #[test]
+    fn a_trunk_is_down_after_a_minute_of_its_own_and_fails_no_node() {
+        let mut board = board();
+        let mut lose = |second, names: &[&str]| {
+            let lost = names.iter().map(|name| (*name).to_owned()).collect();
+            let reading = Reading {
+                trunks: Some(TrunkReading { all: 3, lost }),
+                ..Reading::new(Verdict::Critical, "as read")
+            };
+            let found = board.on_reading(after(second), "Registrations", reading);
+            assert_eq!(found.status.level, HealthLevel::Good);
+            found.unregistered_trunks
+        };
+        assert_eq!(lose(0, &["north", "south"]), [""; 0]);
+        assert_eq!(lose(30, &["north"]), [""; 0]);
+        assert_eq!(lose(59, &["north", "south"]), [""; 0]);
+        assert_eq!(lose(60, &["north", "south"]), ["north"]);
+        assert_eq!(lose(119, &["south"]), ["south"]);
     }
 }

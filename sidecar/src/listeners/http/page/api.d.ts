@@ -4,6 +4,7 @@ export type Tone = "good" | "warn" | "bad" | "plain";
 
 export interface Overview {
   cluster: string;
+  command: string;
   reporter: string;
   version: string;
   nodes: ClusterNode[];
@@ -16,21 +17,21 @@ export interface ClusterNode {
   state: "active" | "standby" | "dead";
   address?: string;
   report?: Report;
+  isHeard: boolean;
+  ready: boolean;
+  problems: { grave: boolean; reason: string; message: string }[];
 }
 
 export interface Report {
   role: "active" | "standby";
   detail: string;
-  ready: boolean;
   asterisk: { state: string; version?: string; missing?: string[] };
   health: { level: string; sensors?: string[] };
   copies?: { name: string; level: string; message?: string }[];
   dataProblems?: { name: string; reason: string; message: string }[];
-  switchover?: { state: string; message: string };
-  links: { name: string; state: string }[];
-  peers?: { name: string; ready: boolean }[];
-  problem?: { reason: string; message: string };
-  problems?: { reason: string; message: string }[];
+  switchover?: { state: string; message: string; callsLeft?: number };
+  paused?: boolean;
+  manual?: boolean;
 }
 
 export interface Move {
@@ -72,6 +73,8 @@ export interface Forecast {
   callsBehindSeconds?: number;
   missing?: string[];
   calls: { kind: string; count: number; fate: string }[];
+  phones?: number;
+  trunks?: { registered: number; unregistered: number; unreachable: number };
 }
 
 export interface Problem {

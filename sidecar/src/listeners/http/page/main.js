@@ -16,6 +16,8 @@ const SILENCE_MS = 3000;
 const CONNECT_TIMEOUT_MS = 6000;
 const RETRY_MS = 1000;
 const CALLS_INTERVAL_MS = 3000;
+/** A browser has only six connections to a server. So a hidden tab keeps none, and looks this often, for its title. */
+const HIDDEN_INTERVAL_MS = 5000;
 
 /** @type {{overview: Overview, sample: Sample, at: number} | undefined} The newest data, and when it came. */
 let known;
@@ -28,6 +30,7 @@ let source;
 let timer = 0;
 
 function connect() {
+  source?.close();
   /** @type {Overview | undefined} Of this connection: the address may lead to another node than before. */
   let overview;
   source = new EventSource(addressOf("events?details=true"));
@@ -41,7 +44,8 @@ function connect() {
     const wasLive = isLive;
     known = { overview, sample: JSON.parse(event.data), at: Date.now() };
     isLive = true;
-    schedule(disconnect, SILENCE_MS);
+    if (document.hidden) source?.close();
+    schedule(document.hidden ? connect : disconnect, document.hidden ? HIDDEN_INTERVAL_MS : SILENCE_MS);
     plotSample(overview, known.sample);
     draw();
     if (!wasLive) void refreshCalls();
@@ -105,14 +109,15 @@ function draw() {
   const { overview, sample } = known;
   byId("details").hidden = false;
   fill("cluster", overview.cluster);
+  fill("token-command", `${overview.command} ui --token`);
   fill("version", `pbx-ha ${overview.version}`);
   drawProblems(overview);
   drawNodes(overview, isLive);
-  drawData(overview, sample);
+  drawData(overview, sample, isLive);
   drawMoves(overview);
   const active = activeOf(overview);
-  if (!isLive || !active) drawCalls(isLive ? "No active node to ask." : "Not known without a connection.");
-  else drawCalls(typeof calls === "string" || calls.from === active.name ? calls : "Asking the active…");
+  if (!isLive || !active) drawCalls(isLive ? "No active node to ask." : "Not known without a connection.", overview);
+  else drawCalls(typeof calls === "string" || calls.from === active.name ? calls : "Asking the active…", overview);
 }
 
 /** Only the active knows its calls by kind, and its forecast lists them. */
@@ -130,8 +135,12 @@ async function poll() {
 
 // Timers stand still while a device sleeps, and are slowed in a hidden tab.
 document.addEventListener("visibilitychange", () => {
-  if (isLive && known && Date.now() - known.at > SILENCE_MS) disconnect();
-  else void refreshCalls();
+  if (document.hidden) return;
+  if (known && Date.now() - known.at > SILENCE_MS) isLive = false;
+  connect();
+  draw();
+  void refreshCalls();
 });
+for (const [id, path] of [["json", "status"], ["metrics", "../metrics"]]) byId(id).setAttribute("href", addressOf(path));
 connect();
 void poll();

@@ -2,11 +2,13 @@
 
 /** @import { ClusterNode, Forecast, Move, Overview, Sample, Tone } from "./api.js" */
 import { byId, element, fill, terms } from "./dom.js";
-import { healthTone, isReady, isVoter, problemsOf } from "./summary.js";
+import { healthTone, isVoter, problemsOf, switchoverIn } from "./summary.js";
 import { causeOf, count, moment } from "./words.js";
 
 /** @type {Record<string, string>} */
 const KINDS_OF_DATA = { registrations: "Registrations", astdb: "AstDB", voicemail: "Voicemail", files: "Files" };
+
+const MAX_NAME = 12;
 
 /** @type {Record<string, [Tone, string]>} */
 const COPY_LEVELS = {
@@ -32,15 +34,14 @@ export function drawProblems(overview) {
 }
 
 /**
- * @param {Overview} overview
  * @param {ClusterNode} node
  * @returns {[Tone, string]}
  */
-function roleOf(overview, node) {
-  if (node.state === "dead") return ["bad", "Silent"];
+function roleOf(node) {
+  if (node.state === "dead") return ["bad", node.isHeard ? "Dead" : "Silent"];
   if (node.state === "active") return ["good", "Active"];
   if (isVoter(node)) return ["plain", "Voter"];
-  return isReady(overview, node) ? ["plain", "Standby"] : ["warn", "Not ready"];
+  return node.ready ? ["plain", "Standby"] : ["warn", "Not ready"];
 }
 
 /**
@@ -49,7 +50,7 @@ function roleOf(overview, node) {
  */
 export function drawNodes(overview, isLive) {
   const cards = overview.nodes.map((node) => {
-    const [tone, role] = roleOf(overview, node);
+    const [tone, role] = roleOf(node);
     const badge = element("span", `badge ${tone}`, isLive ? role : `Was ${role.toLowerCase()}`);
     const report = isLive ? node.report : undefined;
     const withAsterisk = isVoter(node) ? undefined : report;
@@ -58,7 +59,7 @@ export function drawNodes(overview, isLive) {
     // Without a running Asterisk its sensors are not read, and so cannot fail.
     const isUnmeasured = level === "Good" && state !== "Running";
     const facts = terms([
-      ["State", report?.role === node.state ? report.detail : "Unknown"],
+      ["State", report && (report.role === "active") === (node.state === "active") ? report.detail : "Unknown"],
       ["Health", isUnmeasured ? "Not measured" : level && mark(healthTone(level), level)],
       ["Asterisk", state === "Running" ? (version ?? state) : state],
       ["Address", node.address],
@@ -68,8 +69,11 @@ export function drawNodes(overview, isLive) {
   fill("nodes", ...cards);
 }
 
-/** @param {Forecast | string} calls The active's answer, or why there is none. */
-export function drawCalls(calls) {
+/**
+ * @param {Forecast | string} calls The active's answer, or why there is none.
+ * @param {Overview} overview
+ */
+export function drawCalls(calls, overview) {
   if (typeof calls === "string") {
     fill("calls", element("p", "figure muted", "–"), element("p", "muted", calls));
     return;
@@ -78,11 +82,20 @@ export function drawCalls(calls) {
   const kinds = new Map();
   for (const group of calls.calls) kinds.set(group.kind, (kinds.get(group.kind) ?? 0) + group.count);
   const total = calls.calls.reduce((sum, group) => sum + group.count, 0);
+  const drain = switchoverIn(overview, ["Draining"]);
+  const { registered, unregistered, unreachable } = calls.trunks ?? {};
+  const trunks = [registered && `${registered} registered`, unregistered && `${unregistered} not registered`, unreachable && `${unreachable} unreachable`];
+  /** @type {[string, string][]} */
+  const ofKinds = [...kinds].map(([kind, number]) => [kind, number.toLocaleString("en")]);
   fill(
     "calls",
-    element("p", "figure", total.toLocaleString("en")),
-    element("p", "muted", `on ${calls.from}`),
-    terms([...kinds].map(([kind, number]) => [kind, number.toLocaleString("en")])),
+    element("p", "figure", (total + (drain?.callsLeft ?? 0)).toLocaleString("en")),
+    element("p", "muted", drain?.callsLeft ? `${total} on ${calls.from}, and ${drain.callsLeft} left on ${drain.node}` : `on ${calls.from}`),
+    terms([
+      ...ofKinds,
+      ["Phones", calls.phones !== undefined && `${calls.phones.toLocaleString("en")} registered`],
+      ["Trunks", trunks.filter(Boolean).join(", ")],
+    ]),
   );
 }
 
@@ -101,14 +114,22 @@ function copyOf(node, kind) {
 /**
  * @param {Overview} overview
  * @param {Sample} sample
+ * @param {boolean} isLive
  */
-export function drawData(overview, sample) {
+export function drawData(overview, sample, isLive) {
   const nodes = overview.nodes.filter((node) => !isVoter(node));
   const hasItems = nodes.some((node) => node.name === overview.reporter);
-  const head = ["Kind", ...nodes.map((node) => node.name)].map((title) => element("th", { scope: "col" }, title));
-  const rows = Object.entries(KINDS_OF_DATA).map(([kind, title]) => {
-    const items = hasItems && element("span", { class: "muted", title: `Items on ${overview.reporter}` }, sample.items[kind].toLocaleString("en"));
-    return element("tr", "", element("th", { scope: "row" }, title, " ", items), ...nodes.map((node) => element("td", "", copyOf(node, kind))));
+  const kinds = Object.entries(KINDS_OF_DATA);
+  const head = kinds.map(([kind, title]) => {
+    const items = hasItems && element("span", { class: "items", title: `Items on ${overview.reporter}` }, sample.items[kind].toLocaleString("en"));
+    return element("th", { scope: "col" }, title, " ", items);
+  });
+  head.unshift(element("th", { scope: "col" }, "Node"));
+  // A row for each node, since nodes may be many, and their names long. They differ in their ends.
+  const rows = nodes.map((node) => {
+    const short = node.name.length > MAX_NAME ? `…${node.name.slice(1 - MAX_NAME)}` : node.name;
+    const cells = kinds.map(([kind]) => element("td", "", isLive ? copyOf(node, kind) : element("span", "muted", "Unknown")));
+    return element("tr", "", element("th", { scope: "row", title: node.name }, short), ...cells);
   });
   fill("data", element("table", "", element("thead", "", element("tr", "", ...head)), element("tbody", "", ...rows)));
 }

@@ -3,7 +3,7 @@
 /** @import { Forecast, Job, Overview, Tone } from "./api.js" */
 import { addressOf } from "./access.js";
 import { byId, element, fill, find } from "./dom.js";
-import { activeOf, isVoter, ownReport } from "./summary.js";
+import { activeOf, isVoter, switchoverIn } from "./summary.js";
 import { count, duration } from "./words.js";
 
 const REQUEST_TIMEOUT_MS = 8000;
@@ -13,8 +13,8 @@ const RESULT_SHOWN_MS = 30_000;
 const FATES = {
   Cut: "will be cut",
   Recovered: "will go on through the new active",
-  Drained: "will go on through the old active, for up to TIMEOUT",
-  Awaited: "will be waited for, for up to TIMEOUT",
+  Drained: "will go on through the old active, and be cut after TIMEOUT",
+  Awaited: "will be waited for; after TIMEOUT the role moves all the same",
 };
 
 const dialog = find("dialog", HTMLDialogElement);
@@ -28,7 +28,8 @@ const token = find("token", HTMLInputElement);
 let cluster;
 /** @type {{job: Job, at: number} | undefined} The newest job that moves the role. */
 let newest;
-let isUnderWay = false;
+/** A switchover waits for calls, and so can be called off. */
+let isWaiting = false;
 /** What the open dialog does. It does not change under the user's hand. */
 let cancels = false;
 let isSending = false;
@@ -81,6 +82,7 @@ export async function refreshForecast() {
   const number = ++asked;
   if (!dialog.open) return;
   if (!cluster) return showForecast("warn", "Not connected", ["Wait until the page is live again."]);
+  if (cancels && !isWaiting) return showForecast("warn", "Nothing to call off", ["The switchover no longer waits."]);
   if (cancels) return showForecast("plain", "The role stays where it is", ["Only a switchover that still waits for calls can be called off."], "Call it off");
   if (!activeOf(cluster)) return showForecast("warn", "No node is active", ["Choose the node that is to take the role."], to.value ? "Promote" : undefined);
   const forecast = await forecastOf(choices());
@@ -107,10 +109,19 @@ function onChoice() {
   void refreshForecast();
 }
 
+/** Keeps the list of standbys current, and the choice if it still is one. */
+function listStandbys() {
+  const names = cluster?.nodes.filter((node) => node.state === "standby" && !isVoter(node)).map((node) => node.name) ?? [];
+  const listed = [...to.options].slice(1).map((option) => option.value);
+  if (!cluster || (to.length && listed.join() === names.join())) return;
+  const chosen = to.value;
+  to.replaceChildren(new Option("The best standby", ""), ...names.map((name) => new Option(name, name, false, name === chosen)));
+  if (dialog.open) onChoice();
+}
+
 function open() {
-  cancels = isUnderWay;
-  const standbys = cluster?.nodes.filter((node) => node.state === "standby" && !isVoter(node)) ?? [];
-  to.replaceChildren(new Option("The best standby", ""), ...standbys.map((node) => new Option(node.name, node.name)));
+  cancels = isWaiting;
+  to.value = "";
   byId("choices").hidden = cancels;
   fill("dialog-title", cancels ? "Call off the switchover" : "Switch over");
   dialog.showModal();
@@ -148,16 +159,18 @@ export function drawSwitchover(overview) {
   cluster = overview;
   // The end of a job may be missed without a connection.
   if (!overview) newest = undefined;
-  const own = overview && ownReport(overview)?.switchover;
-  const moving = own && ["Waiting", "Moving"].includes(own.state) ? own : undefined;
-  isUnderWay = Boolean(moving ?? (newest && newest.job.state !== "Finished"));
+  listStandbys();
+  const moving = overview && switchoverIn(overview, ["Waiting", "Moving", "Draining"]);
+  const isUnderWay = Boolean(moving ?? (newest && newest.job.state !== "Finished"));
+  isWaiting = moving?.state === "Waiting";
   const step = newest && Date.now() - newest.at < RESULT_SHOWN_MS ? newest.job.steps.at(-1) : undefined;
   const hasFailed = !isUnderWay && Boolean(step?.return_code);
   byId("progress").className = hasFailed ? "warn" : "plain";
-  if (isUnderWay) fill("progress", `A switchover is under way${moving ? `: ${moving.message}` : ""}.`);
+  const left = moving?.callsLeft ? ` ${count(moving.callsLeft, "call")} left on ${moving.node}.` : "";
+  if (isUnderWay) fill("progress", `A switchover is under way${moving ? `: ${moving.message}` : ""}.${left}`);
   else fill("progress", step && `${hasFailed ? "The switchover was not made" : "The switchover is done"}: ${step.log}.`);
-  fill("open-switchover", isUnderWay ? "Call off…" : "Switch over…");
-  opener.disabled = !overview;
+  fill("open-switchover", isWaiting ? "Call off…" : "Switch over…");
+  opener.disabled = !overview || (isUnderWay && !isWaiting);
 }
 
 opener.addEventListener("click", open);

@@ -51,10 +51,47 @@ fn of_file(need: &Need, named: &NamedFiles, root: &Root) -> Option<String> {
             _ => format!("there is no program {name}: install it, or correct the name"),
         });
     };
-    let is_runnable = need.kind == Kind::Certificate
-        || root.stat(found).ok()?.st_mode & 0o111 != 0
-            && !root.is_root_only(found, Access::EXEC_OK);
-    (!is_runnable).then(|| format!("{found} is not executable for Asterisk: give it the mode 755"))
+    if need.kind == Kind::Certificate {
+        return None;
+    }
+    if root.stat(found).ok()?.st_mode & 0o111 == 0 || root.is_root_only(found, Access::EXEC_OK) {
+        return Some(format!(
+            "{found} is not executable for Asterisk: give it the mode 755"
+        ));
+    }
+    of_interpreter(found, named, root)
+}
+
+/// The program after `#!`, or after `#!/usr/bin/env`.
+fn of_interpreter(script: &str, named: &NamedFiles, root: &Root) -> Option<String> {
+    let head = root.head(script).ok()?;
+    let head = raw_text::decode(&head);
+    if head.starts_with("\u{feff}#!") {
+        return Some(format!(
+            "{script} cannot start, since it begins with a byte-order mark: save it without one"
+        ));
+    }
+    let line = head.strip_prefix("#!")?.split('\n').next()?;
+    let mut words = line.split([' ', '\t']).filter(|word| !word.is_empty());
+    let first = words.next()?;
+    let is_env = first.ends_with("/env") && !root.lacks(first);
+    let name = if is_env {
+        words.find(|word| !word.starts_with('-') && !word.contains('='))?
+    } else {
+        first
+    };
+    if name.ends_with('\r') {
+        return Some(format!(
+            "{script} cannot start, since it has the line ends of Windows: save it with those of Unix"
+        ));
+    }
+    let interpreter = Need {
+        kind: Kind::Program,
+        name: name.into(),
+    };
+    named.paths_of(&interpreter).iter().all(|path| root.lacks(path)).then(|| {
+        format!("{script} cannot start, since there is no {name}: install it, in a pod by an image of your own, or correct the script's first line")
+    })
 }
 
 /// A call's language is not known before, so a sound of any counts.

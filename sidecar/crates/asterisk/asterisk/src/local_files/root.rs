@@ -28,6 +28,17 @@ impl Root {
         rustix::fs::fstat(self.open(path, OFlags::PATH)?)
     }
 
+    /// The first bytes of a file, as many as the kernel reads for `#!`. A pipe does not block it.
+    pub fn head(&self, path: &str) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; 256];
+        let length = rustix::io::read(
+            self.open(path, OFlags::RDONLY | OFlags::NONBLOCK)?,
+            &mut bytes[..],
+        )?;
+        bytes.truncate(length);
+        Ok(bytes)
+    }
+
     /// What the sidecar may not look at could still be there for Asterisk.
     pub fn lacks(&self, path: &str) -> bool {
         matches!(self.stat(path), Err(Errno::NOENT | Errno::NOTDIR))

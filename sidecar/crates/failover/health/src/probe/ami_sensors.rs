@@ -255,12 +255,18 @@ fn lost_reading(all: usize, names: &[&str], what: &str) -> Reading {
     if all == 0 {
         return Reading::new(Verdict::Skipped, "there are none");
     }
+    let lost = names.iter().map(|name| (*name).to_owned()).collect();
+    let trunks = Some(crate::TrunkReading { all, lost });
     if names.is_empty() {
-        return count_reading(Verdict::Good, 0, &format!("{what} lost"));
+        return Reading {
+            trunks,
+            ..count_reading(Verdict::Good, 0, &format!("{what} lost"))
+        };
     }
     let shown = names[..names.len().min(MAX_NAMES)].join(", ");
     Reading {
         text: format!("{what} lost: {shown}"),
+        trunks,
         ..count_reading(Verdict::Critical, names.len(), what)
     }
 }
