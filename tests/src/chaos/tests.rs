@@ -440,7 +440,7 @@ fn a_healthy_line_is_a_violation_after_ninety_seconds_without_phones_or_trunk() 
         let line = Some(word.into());
         history.statuses.push(Status {
             line,
-            ..status(at, &[])
+            ..status(at, &["TrunksDown"])
         });
         history.cluster.activity.served = (0..200_000).step_by(20).collect();
         if trouble == "leave-out-pjsip" {
