@@ -4,7 +4,12 @@ kind: PbxCluster
 metadata: {name: office}
 spec:
   asterisk:
-    config: {configMap: office-asterisk}
+    config: {configMap: office-asterisk, secrets: [office-passwords]}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: office-passwords}
+stringData: {PHONE_100: change-me-100, PHONE_101: change-me-101}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -34,7 +39,7 @@ data:
     [100]
     type = auth
     username = 100
-    password = change-me-100
+    password = $(PBXHA_PHONE_100)
 
     ; Your softphone.
     [101](phone)
@@ -43,7 +48,7 @@ data:
     [101]
     type = auth
     username = 101
-    password = change-me-101
+    password = $(PBXHA_PHONE_101)
     [101]
     type = aor
     max_contacts = 1

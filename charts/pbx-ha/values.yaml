@@ -17,6 +17,8 @@ image:
   asterisk:
     repository: localhost/pbx-ha/asterisk
     tag: "22"
+# The architectures that these images have: all pods go only to such machines. A release's chart lists its own. Empty: any.
+architectures: []
 # Secrets to pull the operator's image with.
 imagePullSecrets: []
 

@@ -121,7 +121,7 @@ pub struct AsteriskSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 36500))]
     pub call_record_retention_days: Option<i32>,
-    /// Environment of the Asterisk container, such as TZ for its time zone. The dialplan reads it with ENV(NAME). pjsip.conf and most other files cannot: put a file with passwords into a Secret of config.secrets.
+    /// Environment of the Asterisk container. The dialplan reads it with ENV(NAME). pjsip.conf and most other files cannot: for passwords, see config.secrets. Asterisk ignores TZ: set timeZone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100), transform = pod_parts::brief)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]

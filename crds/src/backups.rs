@@ -39,7 +39,7 @@ const NEEDS_RETENTION: &str = "each archive holds all recordings anew: set reten
     validation = Rule::new("!has(self.schedule) || has(self.recordings) && !self.recordings || has(self.retention) && (has(self.retention.days) || has(self.retention.count))").message(NEEDS_RETENTION)
 )]
 pub struct BackupsSpec {
-    /// When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2) or `@daily`, in UTC. The first is made at once. Default: only on request.
+    /// When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2) or `@daily`, in timeZone. The first is made at once. Default: only on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 100))]
     pub schedule: Option<String>,

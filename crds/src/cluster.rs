@@ -80,6 +80,11 @@ pub struct PbxClusterSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub node_values: Vec<NodeValuesSpec>,
+    /// A name such as Europe/Vienna: Asterisk's local time, as for GotoIfTime, voicemail and call records, and that of the schedules of backups and drills.
+    /// A change replaces the pods one after the other. Default: UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64))]
+    pub time_zone: Option<String>,
     /// When a standby takes over.
     #[serde(default)]
     pub failover: FailoverSpec,
@@ -87,7 +92,8 @@ pub struct PbxClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls: Option<CallsSpec>,
     /// When a node counts as sick. A change is applied at once.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default)]
+    #[schemars(transform = without_default)]
     pub health: HealthSpec,
     /// Switchovers by schedule, which prove that the standby can take over.
     #[serde(default)]
@@ -112,7 +118,8 @@ pub struct PbxClusterSpec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hibernate: bool,
     /// Interfaces for other programs: status, events and actions, AMI, ARI, WebRTC phones.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default)]
+    #[schemars(transform = without_default)]
     pub doors: DoorsSpec,
 }
 
@@ -140,9 +147,9 @@ impl LiveSettings {
     }
 }
 
-/// A section that is left out with this gets no default in the schema, so the API server does not add it to what the owner wrote.
-pub(crate) fn is_default<T: Default + PartialEq>(section: &T) -> bool {
-    *section == T::default()
+/// With a default in the schema, the API server would add the whole section to what the owner wrote.
+fn without_default(schema: &mut schemars::Schema) {
+    schema.remove("default");
 }
 
 fn default_nodes() -> u8 {

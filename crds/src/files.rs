@@ -17,7 +17,8 @@ pub struct ConfigSource {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub config_map: Option<String>,
-    /// Names of Secrets whose entries are files, for parts with passwords; the last one wins over the others and over the ConfigMap.
+    /// Names of Secrets whose entries are files, for parts with passwords; the last one wins over the others and over the ConfigMap. A key such as PHONE_101 is also a value:
+    /// write `password = $(PBXHA_PHONE_101)` in any file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), inner(length(min = 1, max = 253)))]
     pub secrets: Vec<String>,

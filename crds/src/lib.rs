@@ -80,6 +80,7 @@ pub mod status;
 pub mod storage;
 pub mod suspension;
 pub mod switchover;
+pub mod time_zone;
 pub mod timing;
 pub mod yaml_mistakes;
 

@@ -9,6 +9,10 @@ pub const ASTERISK_UID_VARIABLE: &str = "PBXHA_ASTERISK_UID";
 /// Environment variable that is `true` for `doors.addressRules: Loopback`. That is set during an upgrade, when the pods of earlier releases would
 /// refuse it in the sidecars' file.
 pub const LOOPBACK_RULES_VARIABLE: &str = "PBXHA_LOOPBACK_RULES";
+/// Environment variable with `timeZone`. A pod keeps it until it is replaced, as its Asterisk keeps the zone.
+pub const TIME_ZONE_VARIABLE: &str = "PBXHA_TIME_ZONE";
+/// Who sets fields for `pbxctl` and for the commands in messages. Flux removes the fields of kubectl's own managers at each reconcile.
+pub const BY_HAND: &str = "--field-manager=pbxctl";
 /// Where a sidecar that may not write Asterisk's files sees /var/lib/asterisk, to read AstDB's last changes after Asterisk has ended.
 pub const ASTDB_MOUNT: &str = "/pbx-ha/asterisk-lib";
 /// API group of the resource.

@@ -108,3 +108,17 @@ pub fn parse_network(text: &str) -> Option<ipnet::IpNet> {
     let (address, prefix) = text.split_once('/')?;
     ipnet::IpNet::new(address.parse().ok()?, prefix.parse().ok()?).ok()
 }
+
+/// The address by which a pod is reached, of those that it has: IPv4, as the Service is, and else its first.
+pub fn preferred_address<'a>(
+    addresses: impl IntoIterator<Item = &'a str>,
+) -> Option<std::net::IpAddr> {
+    let parsed = addresses.into_iter().filter_map(|it| it.parse().ok());
+    parsed.min_by_key(std::net::IpAddr::is_ipv6)
+}
+
+/// The [`preferred_address`] of a pod.
+pub fn address_of_pod(status: &k8s_openapi::api::core::v1::PodStatus) -> Option<std::net::IpAddr> {
+    let all = status.pod_ips.iter().flatten().map(|it| &*it.ip);
+    preferred_address(all.chain(status.pod_ip.as_deref()))
+}

@@ -132,6 +132,14 @@ pub enum PlaceholderError {
         /// The names that have a value, as a list.
         known: String,
     },
+    /// The file of this name has a value that Asterisk would not read as it is written.
+    #[error("$(PBXHA_{name}): {why}")]
+    Unfit {
+        /// The name, without the prefix.
+        name: String,
+        /// The fault and its remedy, without the value.
+        why: String,
+    },
     /// The name, which this holds, is not followed by `)`.
     #[error(
         "$(PBXHA_{0} is not closed: write $(PBXHA_NAME), with a name of capitals, digits and '_'"

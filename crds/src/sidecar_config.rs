@@ -51,6 +51,9 @@ pub struct SidecarConfig {
     #[serde(default)]
     #[schemars(with = "Section")]
     pub health: HealthSpec,
+    /// The zone of the schedules of backups and drills, such as `Europe/Vienna`; UTC if it is left out. Asterisk keeps the server's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     /// [Scheduled switchovers](../switchover.md), as in a PbxCluster.
     #[serde(default)]
     #[schemars(with = "Section")]

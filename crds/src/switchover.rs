@@ -74,7 +74,7 @@ impl SwitchoverStrategy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct DrillSpec {
-    /// When there is a drill, as cron has it, such as `0 3 * * 0` (Sundays at 3), in UTC. Default: never.
+    /// When there is a drill, as cron has it, such as `0 3 * * 0` (Sundays at 3), in timeZone. Default: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 9, max = 100))]
     pub schedule: Option<String>,

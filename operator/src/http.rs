@@ -14,9 +14,9 @@ use crate::metrics::Metrics;
 /// Why the HTTP server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    #[error("cannot listen on {address}: choose another --listen")]
+    #[error("cannot listen on {addresses:?}: choose another --listen")]
     Listen {
-        address: SocketAddr,
+        addresses: Vec<SocketAddr>,
         source: std::io::Error,
     },
     #[error("cannot serve HTTP any more")]
@@ -24,10 +24,10 @@ pub enum HttpError {
 }
 
 /// Serves until it fails. A replica that waits for leadership is healthy and ready too: the event loop answers.
-pub async fn serve(address: SocketAddr, metrics: Metrics) -> Result<(), HttpError> {
-    let listener = TcpListener::bind(address)
+pub async fn serve(addresses: Vec<SocketAddr>, metrics: Metrics) -> Result<(), HttpError> {
+    let listener = TcpListener::bind(&*addresses)
         .await
-        .map_err(|source| HttpError::Listen { address, source })?;
+        .map_err(|source| HttpError::Listen { addresses, source })?;
     let router = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(|| async { "ok\n" }))

@@ -157,7 +157,7 @@ async fn work(
 ) -> anyhow::Result<()> {
     let metrics = Metrics::new();
     tokio::select! {
-        result = http::serve(settings.listen, metrics.clone()) => result.context("the operator's HTTP failed"),
+        result = http::serve(settings.listen.clone(), metrics.clone()) => result.context("the operator's HTTP failed"),
         result = run_as_leader(settings.clone(), key, metrics, elected) => result,
     }
 }

@@ -105,10 +105,10 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
         scope.leases(),
         scope.claims(),
         scope.user_config_maps(),
-        scope.network_policies(),
+        scope.read_back::<NetworkPolicy>(),
         scope.owned::<StatefulSet>(),
         scope.owned::<EndpointSlice>(),
-        scope.owned::<Service>(),
+        scope.read_back::<Service>(),
         scope.owned::<ServiceAccount>(),
         scope.owned::<ConfigMap>(),
         scope.owned::<PodDisruptionBudget>(),
@@ -181,9 +181,9 @@ impl Scope {
         })
     }
 
-    /// The operator's own write starts a reconcile too: the spec may have dropped the policy while the cache did not have it yet.
-    fn network_policies(&self) -> Triggers {
-        self.triggers::<NetworkPolicy>(labelled(), |context, event| {
+    /// The operator's own write starts a reconcile too: it gives a Service its address, and the spec may have dropped a policy while the cache did not have it yet.
+    fn read_back<K: Watched + Serialize>(&self) -> Triggers {
+        self.triggers::<K>(labelled(), |context, event| {
             context.caches.on_event(event);
             wake(context, event, true)
         })

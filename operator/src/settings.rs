@@ -25,12 +25,20 @@ pub struct Settings {
     /// When the sidecar's image is pulled.
     #[arg(long, env = "SIDECAR_PULL_POLICY", default_value = "IfNotPresent", value_parser = ["Always", "IfNotPresent", "Never"])]
     pub sidecar_pull_policy: String,
+    /// The architectures that the sidecar's image has, separated by commas. Pods go only to such machines. Default: any.
+    #[arg(long, env = "ARCHITECTURES", value_delimiter = ',')]
+    pub architectures: Vec<String>,
     /// How many clusters have their pods replaced at a time for an upgrade of pbx-ha. 0 holds them all.
     #[arg(long, env = "MAX_CONCURRENT_UPGRADES", default_value_t = 3)]
     pub max_concurrent_upgrades: usize,
-    /// Where /metrics, /healthz and /readyz are served.
-    #[arg(long, env = "LISTEN", default_value = "0.0.0.0:8080")]
-    pub listen: SocketAddr,
+    /// Where /metrics, /healthz and /readyz are served: at the first of these that the machine has.
+    #[arg(
+        long,
+        env = "LISTEN",
+        value_delimiter = ',',
+        default_value = "[::]:8080,0.0.0.0:8080"
+    )]
+    pub listen: Vec<SocketAddr>,
     /// Namespace of the operator's own Lease.
     #[arg(long, env = "POD_NAMESPACE", default_value = "default")]
     pub lease_namespace: String,

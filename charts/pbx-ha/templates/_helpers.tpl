@@ -3,7 +3,8 @@
 {{ include "pbx-ha.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+{{- /* Flux adds + and a digest to the version, and a label may not have a +. */}}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
 {{- end }}
 
 {{- define "pbx-ha.selector" -}}
@@ -33,4 +34,18 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- define "pbx-ha.image" -}}
 {{- $name := printf "%s:%s" .image.repository (.image.tag | default .root.Chart.AppVersion) -}}
 {{ $name }}{{ with get (.root.Files.Get "files/digests.yaml" | fromYaml) $name }}@{{ . }}{{ end }}
+{{- end }}
+
+{{/* The user's affinity, and the images' architectures. One term is enough for a machine to match, so each gets the requirement. */}}
+{{- define "pbx-ha.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) -}}
+{{- with .Values.architectures -}}
+{{- $requirement := dict "key" "kubernetes.io/arch" "operator" "In" "values" . -}}
+{{- $terms := dig "nodeAffinity" "requiredDuringSchedulingIgnoredDuringExecution" "nodeSelectorTerms" list $affinity | default (list dict) -}}
+{{- range $terms -}}
+{{- $_ := set . "matchExpressions" (append (.matchExpressions | default list) $requirement) -}}
+{{- end -}}
+{{- $_ := mergeOverwrite $affinity (dict "nodeAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms))) -}}
+{{- end -}}
+{{- with $affinity }}{{ toYaml . }}{{ end -}}
 {{- end }}

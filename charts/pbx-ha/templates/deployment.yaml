@@ -59,6 +59,10 @@ spec:
             - name: MAX_CONCURRENT_UPGRADES
               value: {{ .Values.maxConcurrentUpgrades | quote }}
             {{- end }}
+            {{- with .Values.architectures }}
+            - name: ARCHITECTURES
+              value: {{ join "," . | quote }}
+            {{- end }}
             - name: RUST_LOG
               value: {{ .Values.logLevel | quote }}
           ports:
@@ -82,9 +86,9 @@ spec:
       tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.affinity }}
+      {{- with include "pbx-ha.affinity" . }}
       affinity:
-        {{- toYaml . | nindent 8 }}
+        {{- . | nindent 8 }}
       {{- end }}
       {{- if gt (int .Values.replicas) 1 }}
       # A spare on the same machine is lost with the one that works. Not required, so that a Kubernetes of one machine runs them too.

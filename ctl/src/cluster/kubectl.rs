@@ -79,6 +79,7 @@ impl Kubectl {
             kind,
             name,
             "--type=merge",
+            pbx_crds::names::BY_HAND,
             "--patch-file=/dev/stdin",
         ];
         self.run_with_input(&words, &patch.to_string()).map(drop)

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use pbx_crds::Reason;
+use pbx_crds::names::BY_HAND;
 use pbx_crds::reason::{Mark, Subject};
 use pbx_crds::report::Problem;
 use pbx_crds::status::{HIBERNATED, NodeStatus};
@@ -156,7 +157,7 @@ impl Resource {
                 .conditions
                 .iter()
                 .any(|it| it.reason == HIBERNATED),
-            r#"{name} is hibernated.{warning} To start it: kubectl patch pbx {name} --namespace {namespace} --type=merge -p '{{"spec":{{"hibernate":false}}}}'"#
+            r#"{name} is hibernated.{warning} To start it: kubectl patch pbx {name} --namespace {namespace} {BY_HAND} --type=merge -p '{{"spec":{{"hibernate":false}}}}'"#
         );
         Ok(())
     }

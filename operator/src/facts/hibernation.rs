@@ -3,6 +3,7 @@
 use kube::ResourceExt as _;
 use pbx_crds::PbxCluster;
 use pbx_crds::Reason;
+use pbx_crds::names::BY_HAND;
 use pbx_crds::names::DATA_LOSS_ANNOTATION;
 use pbx_crds::report::Problem;
 
@@ -32,7 +33,7 @@ pub fn refusal(cluster: &PbxCluster, has_storage: bool, is_hibernated: bool) -> 
         reason: Reason::HibernationRefused,
         message: format!(
             "spec.hibernate would lose AstDB, voicemail and recordings, {cause}. To lose that data: \
-             kubectl annotate pbx {name} --namespace {namespace} --overwrite {DATA_LOSS_ANNOTATION}={ACCEPTED}"
+             kubectl annotate pbx {name} --namespace {namespace} {BY_HAND} --overwrite {DATA_LOSS_ANNOTATION}={ACCEPTED}"
         ),
     })
 }

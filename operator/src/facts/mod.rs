@@ -14,6 +14,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 use pbx_crds::cluster::NetworkSpec;
+use pbx_crds::names::BY_HAND;
 use pbx_crds::network::NetworkMode;
 use pbx_crds::report::{Problem, Report};
 use pbx_crds::{PbxClusterStatus, names};
@@ -190,7 +191,7 @@ impl Observed {
     pub fn annotate_command(&self, annotation: &str, value: &str) -> String {
         let (name, namespace) = (&self.name, &self.rollout.namespace);
         format!(
-            "kubectl annotate pbx {name} --namespace {namespace} --overwrite {annotation}={value}"
+            "kubectl annotate pbx {name} --namespace {namespace} {BY_HAND} --overwrite {annotation}={value}"
         )
     }
 

@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 use kube::ResourceExt;
 use pbx_crds::Reason;
 use pbx_crds::names;
+use pbx_crds::network::address_of_pod;
 use pbx_crds::report::Problem;
 use pbx_crds::storage::VOLUME;
 
@@ -49,7 +50,11 @@ impl PodFacts {
         Some(Self {
             name: pod.name_any(),
             uid: pod.uid()?,
-            address: status.pod_ip,
+            address: pod
+                .status
+                .as_ref()
+                .and_then(address_of_pod)
+                .map(|it| it.to_string()),
             node_name: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
             revision: pod.labels().get("controller-revision-hash").cloned(),
             is_ready,

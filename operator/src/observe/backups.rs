@@ -72,7 +72,7 @@ fn is_rollout_stopped(status: &PbxClusterStatus) -> bool {
         .conditions
         .iter()
         .filter(|it| it.type_ == "Progressing");
-    progressing.any(|it| it.status == "False" && Reason::named(&it.reason).is_fault())
+    progressing.any(|it| it.status == "False" && it.reason != Reason::Complete)
 }
 
 /// Why a new cluster does not serve yet, if `startFrom` is the cause.
@@ -182,10 +182,15 @@ mod tests {
     }
 
     #[test]
-    fn active_of_an_older_release_is_said_to_make_none() {
+    fn an_active_from_before_the_setting_is_said_to_make_none_once_the_rollout_stands_still() {
         let mut observed = observed();
         assert_eq!(turn(&mut observed), (None, 0));
         pod_mut(&mut observed, "office-0").revision = Some("r0".into());
+        turn(&mut observed);
+        turn(&mut observed);
+        assert!(condition(&observed, "BackupFailed").is_none());
+        observed.rollout.is_paused = true;
+        turn(&mut observed);
         turn(&mut observed);
         assert!(condition(&observed, "BackupFailed").is_some());
     }

@@ -9,6 +9,7 @@ use kube::Client;
 use kube::api::{Api, ListParams};
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
+use pbx_crds::names::BY_HAND;
 use pbx_crds::report::Problem;
 use tokio::time::{Instant, timeout};
 
@@ -118,7 +119,7 @@ fn refusal(events: &[Event], pod: &str, since: Timestamp) -> Option<Problem> {
     let remedy = if why.contains("violates PodSecurity") {
         let namespace = last.metadata.namespace.as_deref().unwrap_or("NAMESPACE");
         format!(
-            "Mode Host needs the level privileged: `kubectl label namespace {namespace} --overwrite pod-security.kubernetes.io/enforce=privileged`. \
+            "Mode Host needs the level privileged: `kubectl label namespace {namespace} {BY_HAND} --overwrite pod-security.kubernetes.io/enforce=privileged`. \
              In mode Pod, remove from spec.asterisk what the message names"
         )
     } else {

@@ -166,7 +166,9 @@ fn unrestored(name: &str, report: &RestoreReport) -> Option<String> {
 impl<'a> Scheduler<'a> {
     fn new(inputs: &'a Inputs, threads: &'a Threads, spec: &'a BackupsSpec) -> Self {
         let (text, now) = (spec.schedule.as_deref(), Timestamp::now());
-        let parsed = text.map(|text| Schedule::parse(text, now)).transpose();
+        let parsed = text
+            .map(|text| Schedule::parse(text, inputs.config.time_zone.clone(), now))
+            .transpose();
         let times = parsed.iter().flatten().flat_map(|parsed| {
             std::iter::successors(parsed.next(now), |time| parsed.next(*time)).take(3)
         });

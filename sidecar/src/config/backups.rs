@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use pbx_backup::folders::parse_include;
 use pbx_backup::store::schedule::Schedule;
 use pbx_backup::store::{check_endpoint, encryption};
@@ -13,7 +14,7 @@ pub(super) fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
     let schedule = spec.schedule.as_deref();
     let is_encrypted = !spec.encrypt_to.is_empty();
     let errors = [
-        schedule.and_then(|it| Schedule::parse(it, Timestamp::now()).err()),
+        schedule.and_then(|it| Schedule::parse(it, TimeZone::UTC, Timestamp::now()).err()),
         spec.s3.as_ref().and_then(|it| check_endpoint(it).err()),
         is_encrypted
             .then(|| encryption::encryptor(&spec.encrypt_to).err())

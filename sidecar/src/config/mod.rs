@@ -1,11 +1,12 @@
 //! Reads and validates the sidecar's file, and reports all problems at once, each with its path in the file. [`links`], [`network`] and [`interfaces`]
 //! validate their sections.
 //!
-//! In a pod the environment adds what only the pod knows: `POD_NAME`, `POD_UID`, `POD_IP`, `NODE_NAME`.
+//! In a pod the environment adds what only the pod knows: `POD_NAME`, `POD_UID`, `POD_IPS`, `NODE_NAME`.
 
 mod address_commands;
 mod backups;
 mod interfaces;
+mod ip_families;
 mod links;
 mod network;
 mod node_values;
@@ -18,8 +19,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use jiff::tz::TimeZone;
 use pbx_core::{Incarnation, MAX_NODES, Occupant, OnQuorumLoss, Seat, Seats, Settings, Timing};
 use pbx_crds::doors::AddressRules;
+use pbx_crds::network::preferred_address;
 use pbx_crds::node_values::ADDRESS;
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use pbx_crds::switchover::SwitchoverStrategy;
@@ -62,7 +65,11 @@ pub enum ConfigError {
 pub struct Environment {
     pub pod_name: Option<String>,
     pub pod_uid: Option<String>,
+    /// See [`preferred_address`].
     pub pod_ip: Option<String>,
+    /// The kubelet's probes come by IPv6.
+    pub is_ipv6_first: bool,
+    pub time_zone: Option<String>,
     /// The Kubernetes node.
     pub node_name: Option<String>,
     /// The resource has `doors.addressRules: Loopback`.
@@ -72,10 +79,14 @@ pub struct Environment {
 impl Environment {
     pub fn read() -> Self {
         let get = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let addresses = get("POD_IPS").or_else(|| get("POD_IP")).unwrap_or_default();
+        let addresses: Vec<_> = addresses.split(',').collect();
         Self {
             pod_name: get("POD_NAME"),
             pod_uid: get("POD_UID"),
-            pod_ip: get("POD_IP"),
+            pod_ip: preferred_address(addresses.iter().copied()).map(|it| it.to_string()),
+            is_ipv6_first: addresses[0].contains(':'),
+            time_zone: get(names::TIME_ZONE_VARIABLE),
             node_name: get("NODE_NAME"),
             has_loopback_rules: get(names::LOOPBACK_RULES_VARIABLE).is_some_and(|it| it == "true"),
         }
@@ -103,6 +114,8 @@ pub struct ValidatedConfig {
     pub vip_plan: Option<VipPlan>,
     /// This node's values, by their names without `PBXHA_`.
     pub values: BTreeMap<String, String>,
+    /// That of the schedules.
+    pub time_zone: TimeZone,
     /// `network.commands`, unless this node only votes.
     pub commands: Option<AddressCommands>,
     /// This node as an endpoint, if traffic is moved by an EndpointSlice.
@@ -282,7 +295,13 @@ fn check(
     if environment.has_loopback_rules {
         file.doors.address_rules = AddressRules::Loopback;
     }
+    ip_families::adapt(&mut file, environment);
     let mut problems = Vec::new();
+    let zone = environment.time_zone.as_ref().or(file.time_zone.as_ref());
+    let time_zone = pbx_crds::time_zone::named(zone.map(String::as_str)).unwrap_or_else(|error| {
+        problems.push(error.to_string());
+        TimeZone::UTC
+    });
     let node = own_name(&file, environment, &mut problems);
     let seat = own_seat(&file, &node, &mut problems);
     check_nodes(&file, &mut problems);
@@ -296,7 +315,11 @@ fn check(
         values.get(ADDRESS).and_then(|it| it.parse().ok()),
         &mut problems,
     );
-    if file.calls.recover && file.network.is_none() && endpoint.is_none() {
+    let has_slice = file
+        .kubernetes
+        .as_ref()
+        .is_some_and(|it| it.endpoint_slice.is_some());
+    if file.calls.recover && file.network.is_none() && !has_slice {
         problems.push(
             "calls.recover: needs floating addresses or fenced ports: add network.vip or network.fence.ports, or leave it out".into(),
         );
@@ -344,6 +367,7 @@ fn check(
         next_key_problem: keys.next_problem.map(|problem| problem.to_string()),
         vip_plan,
         values,
+        time_zone,
         commands,
         endpoint,
         links,
@@ -505,6 +529,10 @@ fn endpoint(
                 .into(),
         );
     }
+    // The Service has IPv4 only, and the operator reports that Kubernetes refuses it.
+    if address.as_ref().is_some_and(|it| it.contains(':')) {
+        return None;
+    }
     let uid = environment
         .pod_uid
         .clone()
@@ -564,7 +592,7 @@ kubernetes: {namespace: default, lease: office-witness, endpointSlice: {name: of
             pod_uid: Some("0b9f3c1e-7d2a-4c55-9e01-ffd2c3a4b5c6".into()),
             pod_ip: Some("10.0.0.2".into()),
             node_name: Some("worker".into()),
-            has_loopback_rules: false,
+            ..Environment::default()
         }
     }
 

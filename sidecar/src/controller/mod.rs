@@ -179,7 +179,7 @@ impl Controller {
         controller
             .context
             .update_ledger_metrics(&controller.history);
-        controller.settings.apply_schedule();
+        controller.settings.apply_schedule(&controller.context);
         controller.spawn_watchers(needs_traffic_read);
         (controller, task_events_rx)
     }

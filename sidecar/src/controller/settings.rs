@@ -63,9 +63,10 @@ impl Settings {
     }
 
     /// Applies the schedule of the present settings.
-    pub(super) fn apply_schedule(&mut self) {
+    pub(super) fn apply_schedule(&mut self, context: &Context) {
         let schedule = self.live.drills.schedule.as_deref();
-        self.drills.apply(schedule, Timestamp::now());
+        self.drills
+            .apply(schedule, &context.config.time_zone, Timestamp::now());
     }
 
     pub(super) fn apply(
@@ -84,7 +85,7 @@ impl Settings {
             self.hooks = Hooks::start(self.live.hooks.clone(), context.metrics.clone());
         }
         if before.drills.schedule != self.live.drills.schedule {
-            self.apply_schedule();
+            self.apply_schedule(context);
         }
     }
 

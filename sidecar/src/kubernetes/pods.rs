@@ -1,10 +1,11 @@
 //! Looks up a peer's address by a GET of its pod, whose name follows from its seat. DNS is not used, because it fails just when it is needed.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client};
+use pbx_crds::network::address_of_pod;
 
 use super::{KubeError, call_with_timeout};
 
@@ -18,9 +19,6 @@ pub async fn heartbeat_address(
 ) -> Result<Option<SocketAddr>, KubeError> {
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let found = call_with_timeout("read Pod", pod, deadline, api.get(pod)).await?;
-    let address: Option<IpAddr> = found
-        .status
-        .and_then(|status| status.pod_ip)
-        .and_then(|ip| ip.parse().ok());
+    let address = found.status.as_ref().and_then(address_of_pod);
     Ok(address.map(|ip| SocketAddr::new(ip, port)))
 }

@@ -33,11 +33,12 @@ pub enum ScheduleError {
     },
 }
 
-/// A schedule, in UTC.
+/// A schedule, in its zone.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     text: String,
     cron: Cron,
+    zone: TimeZone,
     next: Timestamp,
 }
 
@@ -50,9 +51,12 @@ pub struct Drills {
 
 impl Drills {
     /// Replaces the schedule. An invalid schedule turns drills off and is reported as a problem.
-    pub fn apply(&mut self, schedule: Option<&str>, now: Timestamp) {
+    pub fn apply(&mut self, schedule: Option<&str>, zone: &TimeZone, now: Timestamp) {
         *self = Self::default();
-        match schedule.map(|text| Schedule::new(text, now)).transpose() {
+        match schedule
+            .map(|text| Schedule::new(text, zone, now))
+            .transpose()
+        {
             Ok(schedule) => {
                 if let Some(schedule) = &schedule {
                     tracing::info!(schedule = schedule.text, next = %schedule.next, "drills");
@@ -89,15 +93,16 @@ impl Drills {
 
 impl Schedule {
     /// Parses a schedule and finds its first occurrence after `now`.
-    pub fn new(schedule: &str, now: Timestamp) -> Result<Self, ScheduleError> {
+    pub fn new(schedule: &str, zone: &TimeZone, now: Timestamp) -> Result<Self, ScheduleError> {
         let cron = Cron::from_str(schedule).map_err(|source| ScheduleError::Parse {
             schedule: schedule.to_owned(),
             source,
         })?;
-        let next = next_occurrence(&cron, schedule, now)?;
+        let next = next_occurrence(&cron, schedule, &now.to_zoned(zone.clone()))?;
         Ok(Self {
             text: schedule.to_owned(),
             cron,
+            zone: zone.clone(),
             next,
         })
     }
@@ -108,7 +113,8 @@ impl Schedule {
             return false;
         }
         // A schedule that has fired once is expected to fire again.
-        self.next = next_occurrence(&self.cron, &self.text, now).unwrap_or(Timestamp::MAX);
+        self.next = next_occurrence(&self.cron, &self.text, &now.to_zoned(self.zone.clone()))
+            .unwrap_or(Timestamp::MAX);
         true
     }
 }
@@ -116,9 +122,9 @@ impl Schedule {
 fn next_occurrence(
     cron: &Cron,
     schedule: &str,
-    now: Timestamp,
+    now: &jiff::Zoned,
 ) -> Result<Timestamp, ScheduleError> {
-    let next = cron.find_next_occurrence(&now.to_zoned(TimeZone::UTC), false);
+    let next = cron.find_next_occurrence(now, false);
     let next = next.map_err(|source| ScheduleError::Never {
         schedule: schedule.to_owned(),
         source,
@@ -136,7 +142,8 @@ mod tests {
 
     #[test]
     fn a_schedule_is_due_once_and_missed_ones_are_one() {
-        let mut schedule = Schedule::new("0 3 * * 0", at("2026-11-20T12:00:00Z")).unwrap();
+        let mut schedule =
+            Schedule::new("0 3 * * 0", &TimeZone::UTC, at("2026-11-20T12:00:00Z")).unwrap();
         assert_eq!(schedule.next, at("2026-11-22T03:00:00Z"));
         assert!(!schedule.is_due(at("2026-11-22T02:59:59Z")));
         assert!(schedule.is_due(at("2026-12-01T00:00:00Z")));
@@ -147,9 +154,13 @@ mod tests {
     #[test]
     fn malformed_and_impossible_schedules_are_errors() {
         let now = at("2026-11-20T12:00:00Z");
-        let nonsense = Schedule::new("every sunday", now).unwrap_err().to_string();
+        let nonsense = Schedule::new("every sunday", &TimeZone::UTC, now)
+            .unwrap_err()
+            .to_string();
         assert!(nonsense.contains("write five fields"), "{nonsense}");
-        let never = Schedule::new("0 3 30 2 *", now).unwrap_err().to_string();
+        let never = Schedule::new("0 3 30 2 *", &TimeZone::UTC, now)
+            .unwrap_err()
+            .to_string();
         assert!(never.contains("never comes"), "{never}");
     }
 
@@ -157,13 +168,28 @@ mod tests {
     fn invalid_schedule_disables_drills_until_fixed() {
         let now = at("2026-11-20T12:00:00Z");
         let mut drills = Drills::default();
-        drills.apply(Some("every sunday"), now);
+        drills.apply(Some("every sunday"), &TimeZone::UTC, now);
         assert_eq!(drills.problem().unwrap().reason, "ScheduleInvalid");
         assert!(drills.wait(now).is_none() && !drills.is_due(Timestamp::MAX));
-        drills.apply(Some("0 13 * * *"), now);
+        drills.apply(Some("0 13 * * *"), &TimeZone::UTC, now);
         assert_eq!(drills.problem(), None);
         assert_eq!(drills.wait(now), Some(Duration::from_hours(1)));
-        drills.apply(None, now);
+        drills.apply(None, &TimeZone::UTC, now);
         assert_eq!(drills.wait(now), None);
+    }
+
+    #[test]
+    fn a_drill_comes_once_in_a_night_when_the_clocks_change() {
+        let vienna = pbx_crds::time_zone::named(Some("Europe/Vienna")).unwrap();
+        for (evening, expected) in [
+            ("2027-03-27T20:00Z", "2027-03-28T01:00Z"),
+            ("2027-10-30T20:00Z", "2027-10-31T00:30Z"),
+        ] {
+            let mut schedule = Schedule::new("30 2 * * *", &vienna, at(evening)).unwrap();
+            let times =
+                (0..600).map(|minute| at(evening) + jiff::SignedDuration::from_mins(minute));
+            let due: Vec<_> = times.filter(|now| schedule.is_due(*now)).collect();
+            assert_eq!(due, [at(expected)]);
+        }
     }
 }

@@ -232,6 +232,7 @@ impl BareHosts {
             failover: self.settings.failover.clone(),
             calls: self.settings.calls.clone(),
             health: self.settings.health.clone(),
+            time_zone: None,
             drills: self.settings.drills.clone(),
             backups: None,
             hooks: self.settings.hooks.clone(),

@@ -10,6 +10,7 @@ use std::thread;
 use anyhow::{Context, Result, anyhow};
 use serde_json::json;
 
+use super::families::twin;
 use super::layout::{API_PORT, API_SERVICE, CONTROL_PLANE, Layout, NodeId};
 use crate::progress::output_of;
 
@@ -64,15 +65,20 @@ fn holders(nodes: &[NodeId]) -> Vec<Holder> {
         client("proxy", "/CN=system:kube-proxy", Some(CONTROL_PLANE)),
         Holder {
             alternative_names: format!(
-                "IP:127.0.0.1,IP:{CONTROL_PLANE},IP:{API_SERVICE},DNS:localhost,DNS:kubernetes,\
+                "IP:127.0.0.1,IP:{CONTROL_PLANE},IP:{API_SERVICE},IP:{},DNS:localhost,DNS:kubernetes,\
                  DNS:kubernetes.default,DNS:kubernetes.default.svc,\
-                 DNS:kubernetes.default.svc.cluster.local"
+                 DNS:kubernetes.default.svc.cluster.local",
+                twin(API_SERVICE)
             ),
             ..client("apiserver", "/CN=kube-apiserver", None)
         },
     ];
     holders.extend(nodes.iter().map(|node| Holder {
-        alternative_names: format!("DNS:{node},IP:{}", node.address()),
+        alternative_names: format!(
+            "DNS:{node},IP:{},IP:{}",
+            node.address(),
+            twin(node.address())
+        ),
         ..client(
             &node.to_string(),
             &format!("/O=system:nodes/CN=system:node:{node}"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::layout::{CONTROL_PLANE, Layout, SERVICES};
-use super::process;
+use super::{families, process};
 
 const ETCD_URL: &str = "http://127.0.0.1:2379";
 const ETCD_PEER_URL: &str = "http://127.0.0.1:2380";
@@ -97,8 +97,11 @@ pub(super) fn api_server(layout: &Layout, kube: &Path) -> Vec<String> {
         "kube-apiserver",
         &[
             ("etcd-servers", ETCD_URL.into()),
-            ("advertise-address", CONTROL_PLANE.to_string()),
-            ("service-cluster-ip-range", SERVICES.into()),
+            ("advertise-address", families::first(CONTROL_PLANE)),
+            (
+                "service-cluster-ip-range",
+                families::all(SERVICES).join(","),
+            ),
             ("tls-cert-file", pki("apiserver.crt")),
             ("tls-private-key-file", pki("apiserver.key")),
             ("client-ca-file", pki("ca.crt")),

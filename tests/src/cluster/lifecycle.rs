@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -12,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::layout::{BRIDGE, CONTROL_PLANE, DNS_SERVICE, Layout, NodeId};
 use super::{
-    COREDNS_IMAGE, Cluster, PAUSE_IMAGE, certificates, cgroups, control_plane, mounts, node,
-    process, runtime_images, write,
+    COREDNS_IMAGE, Cluster, PAUSE_IMAGE, certificates, cgroups, control_plane, families, mounts,
+    node, process, runtime_images, write,
 };
 use crate::images::{Image, ImageSpec, build_image};
 use crate::kube_build;
@@ -191,6 +190,10 @@ fn connect_control_plane() -> Result<()> {
     ];
     ip(&own)?;
     ip(&["addr", "add", &format!("{CONTROL_PLANE}/24"), "dev", BRIDGE])?;
+    if families::has_ipv6() {
+        let address = families::twin(format!("{CONTROL_PLANE}/24"));
+        ip(&["addr", "add", &address, "dev", BRIDGE, "nodad"])?;
+    }
     ip(&["link", "set", BRIDGE, "up"])
 }
 
@@ -208,10 +211,9 @@ fn start_runtimes(cluster: &Cluster, images: &[Image]) -> Result<()> {
 }
 
 fn apply_dns(cluster: &Cluster) -> Result<()> {
-    let address: Ipv4Addr = DNS_SERVICE;
     let manifest = include_str!("../../assets/cluster/coredns.yaml")
         .replace("COREDNS_IMAGE", COREDNS_IMAGE)
-        .replace("DNS_ADDRESS", &address.to_string());
+        .replace("DNS_ADDRESS", &families::first(DNS_SERVICE));
     let apply = cluster.apply_text(&["--server-side"], &manifest);
     apply.context("apply CoreDNS")
 }

@@ -22,6 +22,7 @@ pub mod api_only;
 mod certificates;
 pub(crate) mod cgroups;
 mod control_plane;
+mod families;
 mod layout;
 mod lifecycle;
 mod mounts;

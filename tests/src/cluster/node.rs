@@ -12,13 +12,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::control_plane::{command, path};
+use super::families::twin;
 use super::layout::{
     API_PORT, API_SERVICE_PORT, BRIDGE, CONTROL_PLANE, DNS_SERVICE, Layout, NodeId, PODS, REGISTRY,
 };
 use super::pods::RunningPod;
 use super::process::{self, Process};
-use super::{PAUSE_IMAGE, cgroups, mounts};
-use crate::netns::ip;
+use super::{PAUSE_IMAGE, cgroups, families, mounts};
+use crate::netns::{HOST_LINK, ip};
 use crate::progress::output_of;
 
 const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -106,13 +107,13 @@ pub(super) fn power_off(layout: &Layout, node: NodeId) -> Result<()> {
 
 /// Silently drops traffic from the node and its pods to the API server. Idempotent.
 pub(super) fn cut_api(node: NodeId) -> Result<()> {
-    let dropped = format!("ip daddr {CONTROL_PLANE} tcp dport {API_PORT} drop;");
+    let dropped = format!("tcp dport {API_PORT} drop;");
     let chain =
         |hook: &str| format!("chain {hook} {{ type filter hook {hook} priority 10; {dropped} }};");
     let chains = [chain("output"), chain("forward")].concat();
     heal_api(node)?;
     node.host()
-        .nft(&format!("table ip {API_CUT} {{ {chains} }}"))
+        .nft(&format!("table inet {API_CUT} {{ {chains} }}"))
 }
 
 /// Silently drops traffic in both directions on the pod's current connections to the API server.
@@ -125,21 +126,19 @@ pub(super) fn cut_connections(pod: &RunningPod) -> Result<()> {
     );
     let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
     let ports = ports.join(", ");
-    let there =
-        format!("ip daddr {CONTROL_PLANE} tcp dport {API_PORT} tcp sport {{ {ports} }} drop;");
-    let back =
-        format!("ip saddr {CONTROL_PLANE} tcp sport {API_PORT} tcp dport {{ {ports} }} drop;");
+    let there = format!("tcp dport {API_PORT} tcp sport {{ {ports} }} drop;");
+    let back = format!("tcp sport {API_PORT} tcp dport {{ {ports} }} drop;");
     let chain =
         format!("chain forward {{ type filter hook forward priority 10; {there} {back} }};");
     heal_api(pod.node)?;
     let host = pod.node.host();
-    host.nft(&format!("table ip {API_CUT} {{ {chain} }}"))
+    host.nft(&format!("table inet {API_CUT} {{ {chain} }}"))
 }
 
 /// Undoes `cut_api` and `cut_connections`. Idempotent.
 pub(super) fn heal_api(node: NodeId) -> Result<()> {
     // Deleting a missing table fails, so add it first.
-    let gone = format!("add table ip {API_CUT}; delete table ip {API_CUT};");
+    let gone = format!("add table inet {API_CUT}; delete table inet {API_CUT};");
     node.host().nft(&gone)
 }
 
@@ -209,6 +208,9 @@ fn connect(node: NodeId, others: &[NodeId]) -> Result<()> {
             &gateway,
         ])?;
     }
+    if families::has_ipv6() {
+        connect_ipv6(node, others)?;
+    }
     // /proc/sys/net refers to the network namespace of the thread that opens it.
     crate::netns::run_in(&host.path(), || {
         // The file is missing until conntrack is loaded; the default timeout applies in that case.
@@ -216,6 +218,34 @@ fn connect(node: NodeId, others: &[NodeId]) -> Result<()> {
         fs::write("/proc/sys/net/ipv4/ip_forward", "1")
     })?
     .context("let the node forward packets")
+}
+
+fn connect_ipv6(node: NodeId, others: &[NodeId]) -> Result<()> {
+    let host = node.host();
+    crate::netns::run_in(&host.path(), || {
+        // A machine keeps its address while its link is down.
+        fs::write("/proc/sys/net/ipv6/conf/all/keep_addr_on_down", "1")?;
+        fs::write("/proc/sys/net/ipv6/conf/default/accept_dad", "0")?;
+        fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
+    })?
+    .context("let the node forward IPv6")?;
+    let address = twin(format!("{}/24", node.address()));
+    host.ip(&format!("addr add {address} dev {HOST_LINK} nodad"))?;
+    host.ip(&format!("route add default via {}", twin(CONTROL_PLANE)))?;
+    for other in others {
+        host.ip(&format!(
+            "route add {} via {}",
+            twin(other.pod_network()),
+            twin(other.address())
+        ))?;
+    }
+    ip(&[
+        "route",
+        "replace",
+        &twin(node.pod_network()),
+        "via",
+        &twin(node.address()),
+    ])
 }
 
 /// `nsenter` and not `ip netns exec`, which hides the cgroups.
@@ -239,7 +269,7 @@ fn kubelet(layout: &Layout, node: NodeId, kube: &Path) -> Result<Vec<String>> {
                 path(&layout.run().join(format!("{node}.kubeconfig"))),
             ),
             ("hostname-override", node.to_string()),
-            ("node-ip", node.address().to_string()),
+            ("node-ip", families::all(node.address()).join(",")),
             ("root-dir", path(&folder.join("kubelet"))),
             ("cert-dir", path(&folder.join("pki"))),
             ("boot-id-file", path(&folder.join(BOOT_ID))),
@@ -264,8 +294,8 @@ fn proxy(layout: &Layout, node: NodeId, kube: &Path) -> Vec<String> {
             ),
             ("kubeconfig", path(&layout.run().join("proxy.kubeconfig"))),
             ("hostname-override", node.to_string()),
-            ("bind-address", node.address().to_string()),
-            ("cluster-cidr", PODS.into()),
+            ("bind-address", families::first(node.address())),
+            ("cluster-cidr", families::all(PODS).join(",")),
             // These are settings of the whole machine: left as they are.
             ("conntrack-max-per-core", "0".into()),
             ("conntrack-tcp-timeout-established", "0s".into()),
@@ -311,6 +341,14 @@ fn write_boot(layout: &Layout, node: NodeId) -> Result<()> {
 }
 
 fn pod_network_settings(layout: &Layout, node: NodeId) -> String {
+    let networks = families::all(node.pod_network());
+    let ranges: Vec<_> = networks
+        .iter()
+        .map(|it| json!([{ "subnet": it }]))
+        .collect();
+    let default_route =
+        |it: &String| json!({ "dst": if it.contains(':') { "::/0" } else { "0.0.0.0/0" } });
+    let routes: Vec<_> = networks.iter().map(default_route).collect();
     json!({
         "cniVersion": "1.0.0",
         "name": "pods",
@@ -323,8 +361,8 @@ fn pod_network_settings(layout: &Layout, node: NodeId) -> String {
                 "ipam": {
                     "type": "host-local",
                     "dataDir": layout.node(node).join("ipam"),
-                    "ranges": [[{ "subnet": node.pod_network() }]],
-                    "routes": [{ "dst": "0.0.0.0/0" }],
+                    "ranges": ranges,
+                    "routes": routes,
                 },
             },
             { "type": "portmap", "capabilities": { "portMappings": true } },
@@ -379,7 +417,7 @@ fn kubelet_settings(layout: &Layout, node: NodeId) -> String {
         "tlsCertFile": pki("crt"),
         "tlsPrivateKeyFile": pki("key"),
         "containerRuntimeEndpoint": format!("unix://{}", layout.containerd_socket(node).display()),
-        "clusterDNS": [DNS_SERVICE],
+        "clusterDNS": [families::first(DNS_SERVICE)],
         "clusterDomain": "cluster.local",
         "resolvConf": folder.join("resolv.conf"),
         // Several kubelets share one machine: none may claim its resources.

@@ -101,8 +101,9 @@ impl RunningPod {
     /// The local ports of the pod's established TCP connections to any of `ports`.
     pub fn connections_to(&self, ports: &[u16]) -> Result<Vec<u16>> {
         const ESTABLISHED: &str = "01";
-        let table = format!("/proc/{}/net/tcp", self.sandbox_pid);
-        let table = fs::read_to_string(&table).with_context(|| format!("read {table}"))?;
+        let read = |name| fs::read_to_string(format!("/proc/{}/net/{name}", self.sandbox_pid));
+        let table =
+            read("tcp").context("read the pod's connections")? + &read("tcp6").unwrap_or_default();
         let port = |address: &str| u16::from_str_radix(address.split(':').nth(1)?, 16).ok();
         let connections = table.lines().filter_map(|line| {
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();

@@ -33,12 +33,7 @@ pub fn build(folder: &Path) -> Result<ProjectImages> {
     packages::ensure(&[ASTERISK_CHROOT, BUILDAH])?;
     let storage = tempfile::tempdir_in(cache_dir()?).context("make a folder for buildah")?;
     let buildah = Buildah(storage.path());
-    let path = ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"];
-    buildah.import(
-        &debian(SUITE, &[])?,
-        &format!("docker.io/library/debian:{SUITE}-slim"),
-        &path,
-    )?;
+    buildah.import_debian()?;
     buildah.import(
         &debian("bookworm", &["gcc", "libc6-dev"])?,
         RUST_IMAGE,
@@ -46,10 +41,25 @@ pub fn build(folder: &Path) -> Result<ProjectImages> {
     )?;
     let (rust, version) = (rust_volumes()?, env!("CARGO_PKG_VERSION"));
     Ok(ProjectImages {
-        asterisk: buildah.build("asterisk", "22", "docker", &[], folder)?,
-        operator: buildah.build("operator", version, ".", &rust, folder)?,
-        sidecar: buildah.build("sidecar", version, ".", &rust, folder)?,
+        asterisk: buildah.build("docker", "asterisk", "22", "docker", &[], folder)?,
+        operator: buildah.build("docker", "operator", version, ".", &rust, folder)?,
+        sidecar: buildah.build("docker", "sidecar", version, ".", &rust, folder)?,
     })
+}
+
+/// The manual's image with Python, on top of the supplied one.
+pub fn build_with_python(folder: &Path) -> Result<Image> {
+    packages::ensure(&[ASTERISK_CHROOT, BUILDAH])?;
+    let storage = tempfile::tempdir_in(cache_dir()?).context("make a folder for buildah")?;
+    let buildah = Buildah(storage.path());
+    buildah.import_debian()?;
+    let supplied = format!(
+        "oci-archive:{}",
+        asterisk_chroot::image()?.archive.display()
+    );
+    let id = output_of(&mut buildah.command(&["pull", "--quiet", &supplied]))?;
+    let base = format!("--build-arg=ASTERISK={}", id.trim());
+    buildah.build("examples", "python", "1", "examples", &[base], folder)
 }
 
 fn debian(suite: &str, packages: &[&str]) -> Result<PathBuf> {
@@ -105,6 +115,15 @@ impl Buildah<'_> {
         buildah
     }
 
+    fn import_debian(&self) -> Result<()> {
+        let name = format!("docker.io/library/debian:{SUITE}-slim");
+        self.import(
+            &debian(SUITE, &[])?,
+            &name,
+            &["PATH=/usr/sbin:/usr/bin:/sbin:/bin"],
+        )
+    }
+
     fn import(&self, root: &Path, name: &str, environment: &[&str]) -> Result<()> {
         let container = output_of(&mut self.command(&["from", "scratch"]))?;
         let container = container.trim();
@@ -118,6 +137,7 @@ impl Buildah<'_> {
 
     fn build(
         &self,
+        place: &str,
         name: &str,
         tag: &str,
         context: &str,
@@ -125,7 +145,7 @@ impl Buildah<'_> {
         folder: &Path,
     ) -> Result<Image> {
         let (file, reference) = (
-            format!("docker/{name}.Dockerfile"),
+            format!("{place}/{name}.Dockerfile"),
             format!("localhost/pbx-ha/{name}:{tag}"),
         );
         let step = Step::begin(format!("{file}: building"), "2 to 10 minutes");

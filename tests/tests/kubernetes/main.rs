@@ -11,6 +11,7 @@ mod install;
 mod interfaces;
 mod manual;
 mod networks;
+mod shop;
 mod status;
 mod support;
 mod switchover;

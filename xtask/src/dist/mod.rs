@@ -129,9 +129,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     copy.args(["--recursive", "--dereference", "--parents"])
         .args(COPIED);
     output_of(copy.arg(&folder).current_dir(repository()))?;
-    let mut package = Command::new(helm()?);
-    package.args(["package", &chart()?, "--destination"]);
-    output_of(package.arg(&folder))?;
+    package_chart(&builds, scratch.path(), &folder)?;
     let krew = plugin::manifest(&plugins, arguments.download_url.as_deref())?;
     write(&folder.join("krew/pbx.yaml"), krew)?;
     let sbom = format!("{:#}\n", sbom::of(&builds)?);
@@ -229,6 +227,32 @@ fn licences_in(image: &Image) -> Result<String> {
         append_licence(&mut text, &path, &String::from_utf8_lossy(&licence));
     }
     Ok(text)
+}
+
+/// The chart, with the architectures of the images.
+fn package_chart(builds: &[Build], scratch: &Path, folder: &Path) -> Result<()> {
+    let copy = scratch.join("chart");
+    output_of(
+        Command::new("cp")
+            .args(["--recursive", "--dereference", &chart()?])
+            .arg(&copy),
+    )?;
+    let values = fs::read_to_string(copy.join("values.yaml")).context("read the chart's values")?;
+    let names: Vec<_> = builds.iter().map(|it| it.architecture.name()).collect();
+    let listed = format!("architectures: [{}]", names.join(", "));
+    write(
+        &copy.join("values.yaml"),
+        values.replace("architectures: []", &listed),
+    )?;
+    let mut package = Command::new(helm()?);
+    output_of(
+        package
+            .arg("package")
+            .arg(copy)
+            .arg("--destination")
+            .arg(folder),
+    )
+    .map(drop)
 }
 
 fn write_images(builds: &[Build], folder: &Path) -> Result<()> {

@@ -623,7 +623,9 @@ spec:
                         nullable: true
                         type: string
                       secrets:
-                        description: Names of Secrets whose entries are files, for parts with passwords; the last one wins over the others and over the ConfigMap.
+                        description: |-
+                          Names of Secrets whose entries are files, for parts with passwords; the last one wins over the others and over the ConfigMap. A key such as PHONE_101 is also a value:
+                          write `password = $(PBXHA_PHONE_101)` in any file.
                         items:
                           maxLength: 253
                           minLength: 1
@@ -1605,7 +1607,7 @@ spec:
                     nullable: true
                     type: integer
                   env:
-                    description: 'Environment of the Asterisk container, such as TZ for its time zone. The dialplan reads it with ENV(NAME). pjsip.conf and most other files cannot: put a file with passwords into a Secret of config.secrets.'
+                    description: 'Environment of the Asterisk container. The dialplan reads it with ENV(NAME). pjsip.conf and most other files cannot: for passwords, see config.secrets. Asterisk ignores TZ: set timeZone.'
                     items:
                       description: EnvVar represents an environment variable present in a Container.
                       properties:
@@ -3140,7 +3142,7 @@ spec:
                     - endpoint
                     type: object
                   schedule:
-                    description: 'When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2) or `@daily`, in UTC. The first is made at once. Default: only on request.'
+                    description: 'When there is a backup, as cron has it, such as `0 2 * * *` (daily at 2) or `@daily`, in timeZone. The first is made at once. Default: only on request.'
                     maxLength: 100
                     minLength: 1
                     nullable: true
@@ -3482,7 +3484,7 @@ spec:
                 description: Switchovers by schedule, which prove that the standby can take over.
                 properties:
                   schedule:
-                    description: 'When there is a drill, as cron has it, such as `0 3 * * 0` (Sundays at 3), in UTC. Default: never.'
+                    description: 'When there is a drill, as cron has it, such as `0 3 * * 0` (Sundays at 3), in timeZone. Default: never.'
                     maxLength: 100
                     minLength: 9
                     nullable: true
@@ -4550,6 +4552,14 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              timeZone:
+                description: |-
+                  A name such as Europe/Vienna: Asterisk's local time, as for GotoIfTime, voicemail and call records, and that of the schedules of backups and drills.
+                  A change replaces the pods one after the other. Default: UTC.
+                maxLength: 64
+                minLength: 1
+                nullable: true
+                type: string
             required:
             - asterisk
             type: object

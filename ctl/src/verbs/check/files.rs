@@ -89,7 +89,7 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
         server.as_ref().and_then(only_fenced_ports),
     );
     found.warnings.extend(assumed.iter().map(|(name, place)| {
-        format!("{place}: $(PBXHA_{name}) needs a value on each node: see that nodeValues has it, and pass --value {name}=TEXT to check with one")
+        format!("{place}: $(PBXHA_{name}) needs a value on each node: see that nodeValues or a Secret has it, and pass --value {name}=TEXT to check with one")
     }));
     let errors = found
         .errors

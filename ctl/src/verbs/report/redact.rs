@@ -70,7 +70,7 @@ impl Redactor {
         }
     }
 
-    /// Learns the passwords and PINs of one of Asterisk's files or of a list of users; or a file that is one word, as a token is.
+    /// Learns the passwords and PINs of one of Asterisk's files or of a list of users; or a file that is one line, as a token or a placeholder's value is.
     pub fn learn_file(&mut self, bytes: &[u8]) {
         let text = String::from_utf8_lossy(bytes);
         let values = self
@@ -87,7 +87,7 @@ impl Redactor {
         {
             self.learn(value);
         }
-        if text.split_whitespace().count() == 1 {
+        if text.trim().lines().count() == 1 && !text.contains(" = ") {
             self.learn(&text);
         }
     }

@@ -218,7 +218,9 @@ fn place_for(sources: &[Source], path: &str, bytes: &[u8]) -> Result<usize> {
         let mut all = sources.iter();
         all.position(|it| it.is_secret == is_secret && !it.is_foreign && it.key_of(path).is_some())
     };
-    let config_map = find(false).filter(|_| !has_secret(bytes));
+    // A file without an ending may be the value of a placeholder.
+    let is_value = std::path::Path::new(path).extension().is_none();
+    let config_map = find(false).filter(|_| !is_value && !has_secret(bytes));
     match config_map.or_else(|| find(true)) {
         Some(at) => Ok(at),
         None if find(false).is_some() => {
@@ -280,6 +282,7 @@ mod tests {
                 Some("secret = abcd"),
                 &["passwords/c.conf=secret = abcd"],
             ),
+            ("PIN", Some("123"), &["passwords/PIN=123"]),
             ("pjsip.d/2.conf", Some("x = y"), &["phones/2.conf=x = y"]),
             ("keys/pbx.pem", Some("expired"), &[certificate]),
         ] {

@@ -15,6 +15,7 @@ use kube::api::ListParams;
 use pbx_crds::PbxCluster;
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
+use pbx_crds::names::BY_HAND;
 use pbx_crds::names::{self, VIP_OWNER_ANNOTATION};
 use pbx_crds::network::NetworkMode;
 use pbx_crds::quorum::QuorumRecord;
@@ -278,7 +279,7 @@ impl Objects<'_> {
         Problem {
             reason: Reason::RestoreUnconfirmed,
             message: format!(
-                "this cluster was restored or copied, and the original may still hold its floating addresses. Once that is certainly stopped: kubectl annotate pbx {name} --namespace {namespace} --overwrite {VIP_OWNER_ANNOTATION}={uid}"
+                "this cluster was restored or copied, and the original may still hold its floating addresses. Once that is certainly stopped: kubectl annotate pbx {name} --namespace {namespace} {BY_HAND} --overwrite {VIP_OWNER_ANNOTATION}={uid}"
             ),
         }
     }

@@ -61,10 +61,15 @@ pub fn refusal(error: &ApplyError) -> Option<Problem> {
     let kube::Error::Api(status) = source else {
         return None;
     };
+    let remedy = if status.message.contains("spec.ipFamilies") {
+        "SIP through a Service needs IPv4, so give this Kubernetes both families, or set spec.network.mode to Host"
+    } else {
+        "change spec.network.service"
+    };
     (status.code == INVALID).then(|| Problem {
         reason: Reason::ServiceRefused,
         message: format!(
-            "Kubernetes refuses the Service {name}: {}; change spec.network.service",
+            "Kubernetes refuses the Service {name}: {}; {remedy}",
             status.message
         ),
     })
@@ -107,9 +112,12 @@ pub fn pending_address(
             "add the address to an IPAddressPool of MetalLB",
         )
     } else {
-        if desired.spec.as_ref()?.type_.as_deref() != Some("LoadBalancer")
-            || live.and_then(address_of).is_some()
-        {
+        let is_balancer = |it: &&Service| {
+            it.spec
+                .as_ref()
+                .is_some_and(|it| it.type_.as_deref() == Some("LoadBalancer"))
+        };
+        if !is_balancer(&desired) || live.filter(is_balancer).and_then(address_of).is_some() {
             return None;
         }
         (

@@ -1,5 +1,6 @@
 //! The ConfigMap with the sidecars' file, and its hash, which rolls the pods when it changes.
 
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ConfigMap;
 use pbx_crds::cluster::{FailoverSpec, PortSpec, ServiceSpec};
 use pbx_crds::health::HealthSpec;
@@ -11,7 +12,7 @@ use pbx_crds::sidecar_config::{
 use pbx_crds::switchover::{DrillSpec, FailoverMode, SwitchoverSpec};
 use sha2::{Digest, Sha256};
 
-use super::{ValidatedCluster, interfaces, metadata, user_files};
+use super::{ValidatedCluster, interfaces, local_time, metadata, user_files};
 use crate::cluster::dereference::short_hex;
 
 /// Entry of the ConfigMap, and name of the file in the pod.
@@ -24,6 +25,14 @@ pub fn build(cluster: &ValidatedCluster, sidecar_yaml: String) -> ConfigMap {
     ConfigMap {
         metadata: metadata(cluster, names::sidecar_config_map(&cluster.name)),
         data: Some([(FILE.to_owned(), sidecar_yaml)].into()),
+        // Also for UTC: a pod from before the zone was taken out still mounts it when its container restarts.
+        binary_data: Some(
+            [(
+                local_time::FILE.to_owned(),
+                ByteString(local_time::file(&cluster.time_zone)),
+            )]
+            .into(),
+        ),
         ..ConfigMap::default()
     }
 }
@@ -71,6 +80,8 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
         },
         calls: cluster.calls.clone(),
         health: HealthSpec::default(),
+        // A pod gets it by `TIME_ZONE_VARIABLE`.
+        time_zone: None,
         drills: DrillSpec::default(),
         backups: None,
         hooks: Vec::new(),

@@ -8,6 +8,7 @@ mod disruption_budget;
 mod endpoint_slice;
 mod interfaces;
 mod last_good;
+mod local_time;
 mod network_policy;
 mod pod;
 mod rbac;

@@ -17,6 +17,8 @@ pub fn build(cluster: &ValidatedCluster) -> Service {
         metadata,
         spec: Some(ServiceSpec {
             type_: Some(type_name(requested.type_).into()),
+            // Phones and the usual transport have IPv4, whichever family the cluster lists first.
+            ip_families: Some(vec!["IPv4".into()]),
             ports: Some(requested.ports.iter().map(port).collect()),
             external_traffic_policy: external_traffic_policy(cluster),
             // Its one port leads nowhere.

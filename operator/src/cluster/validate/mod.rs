@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use jiff::tz::TimeZone;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 use pbx_crds::Reason;
@@ -17,6 +18,7 @@ use pbx_crds::network_policy::NetworkPolicySpec;
 use pbx_crds::node_values::{self, NodeValuesSpec};
 use pbx_crds::sidecar_config::NetworkConfig;
 use pbx_crds::storage::StorageSpec;
+use pbx_crds::time_zone::{self, UnknownZone};
 use pbx_crds::{PbxCluster, names, timing};
 
 use super::config_maps::{ConfigFound, Missing};
@@ -59,6 +61,11 @@ pub struct ValidatedCluster {
     /// The image of sidecar and guard.
     pub sidecar_image: String,
     pub sidecar_pull_policy: String,
+    /// Those that the images of this installation have; empty if that is not known.
+    pub architectures: Vec<String>,
+    pub time_zone: TimeZone,
+    /// The spec names the zone. Otherwise Asterisk keeps that of its image.
+    pub time_zone_name: Option<String>,
     /// Whether the pods can be made, and the hash of the configuration.
     pub config: Config,
     pub network_policy: Option<NetworkPolicySpec>,
@@ -148,6 +155,12 @@ pub enum ValidateError {
     Vip(String),
     #[error("spec.{0}")]
     NodeValues(String),
+    #[error("spec.{0}")]
+    TimeZone(UnknownZone),
+    #[error(
+        "spec.timeZone and an entry of spec.asterisk.volumeMounts both set /etc/localtime: remove the mount"
+    )]
+    TwoTimeZones,
     #[error(
         "spec.failover.preferredNode is \"{given}\", which is no node of this cluster: choose one of {known}"
     )]
@@ -177,6 +190,8 @@ impl ValidateError {
             | Self::Backups(_)
             | Self::Vip(_)
             | Self::NodeValues(_)
+            | Self::TimeZone(_)
+            | Self::TwoTimeZones
             | Self::NameOfStorage
             | Self::PreferredNode { .. } => Reason::InvalidSpec,
         }
@@ -199,6 +214,15 @@ pub fn validate(
     volume_mounts::check(&spec.asterisk)?;
     let commands_container = address_commands::container(spec)?;
     check_zones(&spec.asterisk)?;
+    if spec.time_zone.is_some()
+        && spec
+            .asterisk
+            .volume_mounts
+            .iter()
+            .any(|it| it.mount_path == "/etc/localtime")
+    {
+        return Err(ValidateError::TwoTimeZones);
+    }
     check_node_values(&spec.node_values)?;
     check_preferred(&name, spec.nodes, &spec.failover)?;
     let vip_config = vip_config(&spec.network)?;
@@ -224,6 +248,14 @@ pub fn validate(
             .unwrap_or_else(|| settings.asterisk_image.clone()),
         sidecar_image: settings.sidecar_image.clone(),
         sidecar_pull_policy: settings.sidecar_pull_policy.clone(),
+        architectures: settings
+            .architectures
+            .iter()
+            .filter(|it| !it.is_empty())
+            .cloned()
+            .collect(),
+        time_zone: time_zone::named(spec.time_zone.as_deref()).map_err(ValidateError::TimeZone)?,
+        time_zone_name: spec.time_zone.clone(),
         config: match &dereferenced.config {
             ConfigFound::Missing(missing) => Config::Missing(missing.clone()),
             ConfigFound::NotSpecified => Config::Present {

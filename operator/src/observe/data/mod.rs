@@ -13,6 +13,7 @@ use pbx_crds::PbxClusterStatus;
 use pbx_crds::Reason;
 use pbx_crds::copies::{CopyLevel, names_at};
 use pbx_crds::data_holders::{DataHolder, DataStatus};
+use pbx_crds::names::BY_HAND;
 
 use self::claims::claim_of;
 use self::holders::{Holders, LEVEL_DELAY};
@@ -107,7 +108,7 @@ fn no_volumes(observed: &Observed) -> Option<String> {
     let lacks_all = pods.len() > 0 && pods.all(|pod| pod.own_claim.is_none());
     (observed.data.has_default_storage && lacks_all).then(|| format!(
         "voicemail, AstDB and recordings are on no volume, and are lost when all pods end. This gives each node one, and keeps data and calls: \
-         kubectl patch pbx {name} --namespace {namespace} --type merge --patch '{{\"spec\":{{\"asterisk\":{{\"storage\":{{\"size\":\"10Gi\"}}}}}}}}'. \
+         kubectl patch pbx {name} --namespace {namespace} {BY_HAND} --type merge --patch '{{\"spec\":{{\"asterisk\":{{\"storage\":{{\"size\":\"10Gi\"}}}}}}}}'. \
          To go without, set spec.asterisk.storage.ephemeral to true"
     ))
 }

@@ -105,7 +105,9 @@ mod extended {
     #[test]
     fn a_refused_trunk_is_one_warning_after_a_minute_that_can_be_acknowledged_and_holds_up_no_move()
     {
-        let hosts = BareHosts::start_with(settings("trunkdown")).unwrap();
+        let mut settings = settings("trunkdown");
+        settings.files.push(("phones.conf".into(), String::new()));
+        let hosts = BareHosts::start_with(settings).unwrap();
         let provider = Provider::start(hosts.host(3)).unwrap();
         provider.set_refusing(true);
         let address = hosts.host(3).address;

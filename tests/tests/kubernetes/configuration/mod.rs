@@ -2,5 +2,6 @@
 
 mod changes;
 mod database;
+mod own_office;
 mod samples;
 mod supplied_image;

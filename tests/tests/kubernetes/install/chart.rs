@@ -71,6 +71,67 @@ mod extended {
     use super::*;
 
     #[test]
+    fn the_chart_is_taken_with_a_version_of_flux_and_as_a_dependency() {
+        let (cluster, folder) = (&test_cluster().cluster, tempfile::tempdir().unwrap());
+        let (path, version) = (folder.path().to_str().unwrap(), "0.6.0+4fda46fd8c4e");
+        let umbrella = format!(
+            "{{apiVersion: v2, name: all, version: 1.0.0, dependencies: [{{name: pbx-ha, version: '{version}', condition: pbx-ha.enabled}}]}}"
+        );
+        std::fs::write(folder.path().join("Chart.yaml"), umbrella).unwrap();
+        let run = |words: &[&str]| {
+            pbx_tests::progress::output_of(
+                std::process::Command::new(pbx_tests::tools::helm().unwrap()).args(words),
+            )
+            .unwrap()
+        };
+        run(&[
+            "package",
+            &chart().unwrap(),
+            "--version",
+            version,
+            "--destination",
+            &format!("{path}/charts"),
+        ]);
+        let term = r#"pbx-ha.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms=[{"matchExpressions":[{"key":"a","operator":"Exists"}]},{"matchExpressions":[{"key":"b","operator":"Exists"}]}]"#;
+        let render = |enabled| {
+            run(&[
+                "template",
+                "all",
+                path,
+                "-n",
+                "default",
+                "--set",
+                &format!(
+                    "pbx-ha.enabled={enabled},pbx-ha.architectures={{arm64}},pbx-ha.crds.install=false"
+                ),
+                "--set-json",
+                term,
+            ])
+        };
+        assert_eq!(render(false).trim(), "");
+        let objects = render(true);
+        assert_eq!(objects.matches("key: kubernetes.io/arch").count(), 2);
+        cluster
+            .apply_text(&["--server-side", "--dry-run=server"], &objects)
+            .unwrap();
+    }
+
+    #[test]
+    fn a_pause_belongs_to_no_manager_that_flux_removes() {
+        let shop = crate::shop::Shop::new(
+            "own-pause",
+            &serde_json::json!({"pjsip.conf": crate::shop::PJSIP}),
+            &serde_json::json!({}),
+        );
+        shop.wait("Healthy", "");
+        pbx_tests::ctl::kubectl_pbx(shop.cluster, shop.namespace, &["pause"])
+            .unwrap()
+            .assert(0, &[]);
+        let owned = shop.kubectl("get pbx shop -o=jsonpath={.metadata.managedFields[?(@.manager=='pbxctl')].fieldsV1}").unwrap();
+        assert!(owned.contains("f:paused"), "{owned}");
+    }
+
+    #[test]
     fn helm_upgrade_and_uninstall_leave_the_pbx_running() {
         let office = test_cluster();
         let original_uids = pods::pod_uids(office);

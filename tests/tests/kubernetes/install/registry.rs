@@ -64,6 +64,8 @@ mod extended {
             ))
         };
         let images = images(NAMESPACE) + " " + &images(OPERATOR_NAMESPACE);
+        let affinity = kubectl("get pod office-0 --output=jsonpath={.spec.affinity.nodeAffinity}");
+        assert!(affinity.contains("kubernetes.io/arch"), "{affinity}");
         let log = registry.log().unwrap();
         for name in ["operator", "sidecar", "asterisk"] {
             let start = format!("{REGISTRY}/telephony/{name}:");

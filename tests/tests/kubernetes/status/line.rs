@@ -3,102 +3,15 @@
 mod extended {
     use std::time::{Duration, Instant};
 
-    use pbx_crds::PbxClusterStatus;
     use pbx_crds::status::NodeState;
-    use pbx_tests::cluster::{Cluster, wait_until};
+    use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::kubectl_pbx;
     use pbx_tests::scenario::storage::SharedClaim;
-    use pbx_tests::test_cluster::{OPERATOR_NAMESPACE, create_namespace, remove_namespace};
-    use pbx_tests::watcher::{View, Watcher};
+    use pbx_tests::test_cluster::OPERATOR_NAMESPACE;
+    use pbx_tests::watcher::View;
     use serde_json::{Value, json};
 
-    use crate::support::test_cluster;
-
-    const TIMEOUT: Duration = Duration::from_mins(3);
-    const PJSIP: &str = "[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5060\n";
-
-    /// The cluster `shop`, in a namespace that ends with the test.
-    struct Shop {
-        cluster: &'static Cluster,
-        namespace: &'static str,
-        watcher: Watcher,
-    }
-
-    impl Shop {
-        fn new(namespace: &'static str, files: &Value, more: &Value) -> Self {
-            let cluster = &test_cluster().cluster;
-            create_namespace(cluster, namespace).unwrap();
-            let watcher = Watcher::start(cluster, namespace, "shop").unwrap();
-            let shop = Self {
-                cluster,
-                namespace,
-                watcher,
-            };
-            shop.set_files(files);
-            let mut spec = json!({
-                "asterisk": {"config": {"configMap": "shop"}, "storage": {"ephemeral": true}},
-                "failover": {"keepalive": "250ms", "warntime": "1s", "deadtime": "3s"},
-            });
-            for (path, value) in more.as_object().unwrap() {
-                *path.split('.').fold(&mut spec, |it, name| &mut it[name]) = value.clone();
-            }
-            shop.apply(&json!({"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "metadata": {"name": "shop"}, "spec": spec}));
-            shop
-        }
-
-        fn apply(&self, object: &Value) {
-            self.cluster
-                .apply_text(&["-n", self.namespace], &object.to_string())
-                .unwrap();
-        }
-
-        fn set_files(&self, files: &Value) {
-            self.apply(&json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop"}, "data": files}));
-        }
-
-        fn kubectl(&self, line: &str) -> anyhow::Result<String> {
-            self.cluster.kubectl(
-                &line
-                    .split(' ')
-                    .chain(["-n", self.namespace])
-                    .collect::<Vec<_>>(),
-            )
-        }
-
-        fn patch(&self, spec: &Value) {
-            self.kubectl(&format!(
-                "patch pbx shop --type=merge -p {}",
-                json!({"spec": spec})
-            ))
-            .unwrap();
-        }
-
-        /// Waits until STATUS is `word`, and a condition has `words`.
-        fn wait(&self, word: &str, words: &str) -> PbxClusterStatus {
-            let view = self.watcher.wait_until(word, TIMEOUT, |view| {
-                view.status.summary.as_deref() == Some(word)
-                    && view
-                        .status
-                        .conditions
-                        .iter()
-                        .any(|it| it.message.contains(words))
-            });
-            view.unwrap().status
-        }
-
-        fn warnings(&self) -> String {
-            self.kubectl("get events --no-headers --field-selector type=Warning,involvedObject.kind=PbxCluster").unwrap()
-        }
-    }
-
-    impl Drop for Shop {
-        fn drop(&mut self) {
-            self.cluster
-                .repair()
-                .and_then(|()| remove_namespace(self.cluster, self.namespace))
-                .ok();
-        }
-    }
+    use crate::shop::{PJSIP, Shop, TIMEOUT};
 
     #[test]
     fn a_wait_follows_changed_files_and_none_that_cut_off_the_phones_are_applied() {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    Affinity, PodAffinityTerm, PodAntiAffinity, TopologySpreadConstraint, WeightedPodAffinityTerm,
+    Affinity, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, PodAntiAffinity,
+    TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::{Selector, SelectorExt as _};
@@ -25,7 +26,29 @@ pub fn affinity(cluster: &ValidatedCluster) -> Affinity {
             cluster,
         )),
     };
+    if !cluster.architectures.is_empty() {
+        require_architecture(&mut affinity, &cluster.architectures);
+    }
     affinity
+}
+
+/// One term is enough for a machine to match, so each gets the requirement.
+fn require_architecture(affinity: &mut Affinity, architectures: &[String]) {
+    let of_nodes = affinity.node_affinity.get_or_insert_default();
+    let required = &mut of_nodes.required_during_scheduling_ignored_during_execution;
+    let terms = &mut required.get_or_insert_default().node_selector_terms;
+    if terms.is_empty() {
+        terms.push(NodeSelectorTerm::default());
+    }
+    for term in terms {
+        term.match_expressions
+            .get_or_insert_default()
+            .push(NodeSelectorRequirement {
+                key: "kubernetes.io/arch".into(),
+                operator: "In".into(),
+                values: Some(architectures.to_vec()),
+            });
+    }
 }
 
 /// The user's constraints, and that of `zones`.
@@ -132,5 +155,16 @@ mod tests {
         assert_eq!(preferred(&about("{app: database}")), (2, true));
         assert_eq!(preferred(&about("{pbxha.dev/cluster: office}")), (1, false));
         assert_eq!(preferred("{podAntiAffinity: {}}"), (0, false));
+    }
+
+    #[test]
+    fn each_of_the_users_terms_requires_the_images_architecture() {
+        let users = "nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchFields: []}, {matchExpressions: [{key: a, operator: Exists}]}]}}";
+        for (text, terms) in [("{}", 1), (users, 2)] {
+            let mut affinity = serde_yaml::from_str(text).unwrap();
+            super::require_architecture(&mut affinity, &["amd64".into()]);
+            let text = serde_yaml::to_string(&affinity).unwrap();
+            assert_eq!(text.matches("kubernetes.io/arch").count(), terms, "{text}");
+        }
     }
 }

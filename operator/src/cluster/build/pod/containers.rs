@@ -64,6 +64,7 @@ pub fn sidecar(cluster: &ValidatedCluster) -> Container {
                 .into_iter()
                 .chain(asterisk_user(cluster))
                 .chain(loopback_rules(cluster))
+                .chain(time_zone(cluster))
                 .collect(),
         ),
         ports: Some(ports(cluster)),
@@ -119,6 +120,7 @@ pub fn asterisk(cluster: &ValidatedCluster) -> Container {
         volume_mounts: Some(
             volumes::asterisk_mounts()
                 .into_iter()
+                .chain(volumes::local_time(cluster))
                 .chain(cluster.asterisk.volume_mounts.clone())
                 .collect(),
         ),
@@ -199,6 +201,14 @@ fn with_network_capabilities() -> SecurityContext {
     }
 }
 
+fn time_zone(cluster: &ValidatedCluster) -> Option<EnvVar> {
+    Some(EnvVar {
+        name: names::TIME_ZONE_VARIABLE.into(),
+        value: Some(cluster.time_zone_name.clone()?),
+        value_from: None,
+    })
+}
+
 fn loopback_rules(cluster: &ValidatedCluster) -> Option<EnvVar> {
     (cluster.doors.address_rules == AddressRules::Loopback).then(|| EnvVar {
         name: names::LOOPBACK_RULES_VARIABLE.into(),
@@ -222,6 +232,7 @@ pub fn downward_env() -> Vec<EnvVar> {
         ("POD_NAME", "metadata.name"),
         ("POD_UID", "metadata.uid"),
         ("POD_IP", "status.podIP"),
+        ("POD_IPS", "status.podIPs"),
         ("POD_NAMESPACE", "metadata.namespace"),
         ("NODE_NAME", "spec.nodeName"),
     ]

@@ -13,7 +13,7 @@ use pbx_crds::backups::{CLAIM_MOUNTS, SECRET_MOUNTS};
 use pbx_crds::{copied_folders, last_good, names};
 
 use super::ValidatedCluster;
-use crate::cluster::build::{config_map, interfaces, user_files};
+use crate::cluster::build::{config_map, interfaces, local_time, user_files};
 
 /// The sidecar's file.
 pub const SIDECAR_FILE: &str = "/etc/pbx-ha/sidecar.yaml";
@@ -98,6 +98,14 @@ pub fn asterisk_mounts() -> Vec<VolumeMount> {
         // Asterisk passes the output of `#exec` through a file in /var/tmp.
         mount("tmp", "/var/tmp"),
     ]
+}
+
+/// Asterisk's zone, if the spec names one.
+pub fn local_time(cluster: &ValidatedCluster) -> Option<VolumeMount> {
+    cluster.time_zone_name.as_ref().map(|_| VolumeMount {
+        sub_path: Some(local_time::FILE.into()),
+        ..read_only("sidecar-config", local_time::PATH)
+    })
 }
 
 /// The sidecar's file is a subPath mount: a running pod keeps the version it started with, and a new file rolls the pods.

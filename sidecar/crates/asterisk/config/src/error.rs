@@ -150,7 +150,7 @@ pub enum ConfigError {
         problem: &'static str,
     },
     /// A `$(PBXHA_NAME)` that cannot be replaced.
-    #[error("{file}:{line}: {cause}")]
+    #[error("{file}:{line}: {cause}{}", secret_advice(cause))]
     Placeholder {
         /// The file's name.
         file: String,
@@ -277,5 +277,14 @@ pub fn join_names(names: &[String]) -> String {
     match names.len().saturating_sub(MAX_NAMES) {
         0 => shown,
         more => format!("{shown} and {more} more"),
+    }
+}
+
+fn secret_advice(cause: &PlaceholderError) -> String {
+    match cause {
+        PlaceholderError::Unknown { name, .. } => format!(
+            ". For a password, add the key {name} to a Secret of asterisk.config, or on a server a file of that name"
+        ),
+        _ => String::new(),
     }
 }

@@ -24,7 +24,7 @@
 //! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `write_back.rs`, `saved_change.rs`, `own_file.rs` and `overwritten.rs` (writes into a snapshot),
 //! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk),
 //! `named_files.rs` (programs, sounds and certificates that they call for), `unexpanded_env.rs` (`ENV()` that stays text), [`requirements`] (what the sidecar uses of Asterisk), `error.rs`.
-//! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced).
+//! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced), `secret_values.rs` (values from files).
 //! For the doors to the HTTP server: `acl.rs` (address rules), `http_access.rs` (where they apply), `private_http.rs` (if they shut out the sidecar).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
@@ -34,6 +34,7 @@
 //!
 //! Invariants:
 //! - Every action, event and module that the sidecar uses is in [`requirements`].
+//! - A value from a file is in no message.
 //! - A node's values are neither in the configuration's hash nor sent to a peer.
 //! - Asterisk keeps the owner's address rules, and the doors apply them too (`http_access.rs`).
 
@@ -90,6 +91,7 @@ mod run_user;
 mod sample_filter;
 mod saved_change;
 mod secret;
+mod secret_values;
 mod shared_tables;
 mod snapshot;
 mod sorcery;
@@ -264,6 +266,7 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
     let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
     sources.user_files.remove(ACCEPT_FILE);
     let earlier_contents = std::mem::take(&mut sources.earlier_contents);
+    placeholders::replace_from_files(&mut sources, &inputs.values);
     let mut snapshot = build_from(sources, inputs, doors, |files| {
         // A server with such files must still start after a power cut, so there only a trial refuses them (`load_errors.rs`).
         let found = inputs.is_in_pod.then(|| unexpanded_env::find(files));
@@ -376,6 +379,7 @@ fn build_from(
         own_file::move_additions(&mut role_files.active);
         own_file::move_additions(&mut role_files.standby);
     }
+    mask_values(&role_files.active, &mut warnings, &mut invalid_files);
     for remark in &warnings {
         tracing::warn!(remark, "a part of the configuration has no effect");
     }
@@ -398,6 +402,20 @@ fn build_from(
         ari_endpoint,
     };
     snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)
+}
+
+fn mask_values(
+    files: &sources::Files,
+    warnings: &mut [String],
+    invalid: &mut [invalid_files::InvalidFile],
+) {
+    let mask = secret_values::Mask::of(files);
+    for text in warnings
+        .iter_mut()
+        .chain(invalid.iter_mut().map(|it| &mut it.why))
+    {
+        *text = mask.apply(std::mem::take(text));
+    }
 }
 
 /// Keeps the restrictions of http.conf from shutting out the sidecar; returns the warnings on all address rules.

@@ -12,6 +12,7 @@ use pbx_support::fs::{self, OpenConfined as _};
 use pbx_syntax::last_log_lines;
 
 use super::overrides;
+use super::secret_values::Mask;
 use super::sources::Files;
 use super::tree::{OnUnresolved, Tree};
 
@@ -91,7 +92,13 @@ impl LogChannel {
 
     /// What Asterisk has logged since it last started or reloaded. Empty if it does not use the channel: it writes a line when it opens the file.
     pub fn since_load(&self) -> String {
-        since_marker(&self.paths[..2], LIMIT_BYTES)
+        self.mask()
+            .apply(since_marker(&self.paths[..2], LIMIT_BYTES))
+    }
+
+    /// Asterisk quotes the settings that it refuses.
+    fn mask(&self) -> Mask {
+        Mask::of_snapshots(self.paths[0].parent().unwrap_or(&self.paths[0]))
     }
 
     /// The last entries since then, fit for the status.
@@ -114,7 +121,11 @@ impl LogChannel {
             .iter()
             .map(|path| read_end(path, KEPT_BYTES))
             .collect();
-        (since_marker(plain, KEPT_BYTES / 2), default)
+        let mask = self.mask();
+        (
+            mask.apply(since_marker(plain, KEPT_BYTES / 2)),
+            mask.apply(default),
+        )
     }
 
     /// Cuts a file that has grown too large down to its last lines, and removes what `logger rotate` has left. Blocks.

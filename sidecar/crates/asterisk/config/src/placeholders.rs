@@ -1,4 +1,4 @@
-//! Replaces `$(PBXHA_NAME)` in the user's files by this node's values. Pure.
+//! Replaces `$(PBXHA_NAME)` in the user's files by this node's values, or by the text of the file `NAME` (`secret_values.rs`). Pure.
 //!
 //! Only files in Asterisk's configuration dialect are changed: those named `*.conf`, and what they include. There it is known what a comment is, and
 //! how a value is written so that it stays text. Line numbers do not change.
@@ -9,8 +9,10 @@ use std::path::Path;
 use memchr::memmem;
 use pbx_crds::node_values::{PLACEHOLDER_START, PlaceholderError, Values, placeholders};
 
+use super::dialplan::Dialplan;
 use super::error::ConfigError;
 use super::parser::{self, Statement};
+use super::secret_values::{self, ValueFiles};
 use super::sources::{Files, Sources, is_configuration};
 use super::tree::glob_matches;
 
@@ -23,6 +25,15 @@ pub(super) struct Replaced {
     pub(super) failures: Vec<Failure>,
     /// Placeholders in programs, which stay too.
     pub(super) warnings: Vec<String>,
+    /// The values that have come from files.
+    secrets: BTreeSet<String>,
+}
+
+struct Lookup<'a> {
+    of_node: &'a Values,
+    of_files: ValueFiles,
+    /// The node's values are not put in yet.
+    is_for_template: bool,
 }
 
 /// A placeholder that cannot be replaced.
@@ -62,11 +73,25 @@ fn first_placeholder(text: &[u8]) -> Option<usize> {
 
 /// Replaces the placeholders that are outside of comments.
 pub(super) fn replace(sources: &mut Sources, values: &Values) -> Replaced {
+    replace_some(sources, values, false)
+}
+
+/// Replaces only those that have the same value on all nodes. [`replace`] tells what is wrong with the rest.
+pub(super) fn replace_from_files(sources: &mut Sources, values: &Values) {
+    replace_some(sources, values, true);
+}
+
+fn replace_some(sources: &mut Sources, of_node: &Values, is_for_template: bool) -> Replaced {
+    let lookup = Lookup {
+        of_node,
+        of_files: ValueFiles::of(sources),
+        is_for_template,
+    };
     let mut replaced = Replaced::default();
     let mut left: BTreeSet<String> = candidates(sources).cloned().collect();
     let files = &mut sources.files;
     let mut replace_in = |files: &mut Files, name: &str| {
-        let text = replaced_text(name, &files[name], values, &mut replaced);
+        let text = replaced_text(name, files, &lookup, &mut replaced);
         files.insert(name.to_owned(), text);
     };
     let names = files.keys().filter(|name| is_configuration(name));
@@ -88,6 +113,7 @@ pub(super) fn replace(sources: &mut Sources, values: &Values) -> Replaced {
     }
     let warnings = left.iter().map(|name| program_warning(name, &files[name]));
     replaced.warnings = warnings.flatten().collect();
+    secret_values::note(files, std::mem::take(&mut replaced.secrets));
     replaced
 }
 
@@ -114,7 +140,9 @@ fn program_warning(name: &str, text: &[u8]) -> Option<String> {
     ))
 }
 
-fn replaced_text(name: &str, text: &[u8], values: &Values, replaced: &mut Replaced) -> Vec<u8> {
+fn replaced_text(name: &str, files: &Files, lookup: &Lookup, replaced: &mut Replaced) -> Vec<u8> {
+    let text = &files[name];
+    let is_dialplan = || Dialplan::file_names(files).contains(name);
     let mut result = Vec::with_capacity(text.len());
     for (number, line) in (1..).zip(parser::parse(text)) {
         let raw = &text[line.bytes.clone()];
@@ -124,7 +152,27 @@ fn replaced_text(name: &str, text: &[u8], values: &Values, replaced: &mut Replac
             if !parser::is_code(&line, raw, range.start) {
                 continue;
             }
-            match placeholder.value(values) {
+            let value = match placeholder.value(lookup.of_node) {
+                Ok(_) if lookup.is_for_template => continue,
+                Err(unknown @ PlaceholderError::Unknown { .. }) => {
+                    match lookup
+                        .of_files
+                        .get(placeholder.name, &line.statement, is_dialplan)
+                    {
+                        Some(Ok(value)) => {
+                            replaced.secrets.insert(value.to_owned());
+                            Ok(value)
+                        }
+                        Some(Err(why)) => Err(PlaceholderError::Unfit {
+                            name: placeholder.name.into(),
+                            why,
+                        }),
+                        None => Err(unknown),
+                    }
+                }
+                of_node => of_node,
+            };
+            match value {
                 Ok(value) => {
                     let (before, after) = (&raw[..range.start], &raw[range.end..]);
                     result.extend(&before[copied..]);

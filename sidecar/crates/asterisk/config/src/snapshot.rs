@@ -58,7 +58,7 @@ const HASH_DIGITS: usize = 12;
 /// The link that Asterisk reads through.
 const CURRENT: &str = "current";
 /// How the name of a snapshot's folder begins.
-const FOLDER_PREFIX: &str = "current-";
+pub(super) const FOLDER_PREFIX: &str = "current-";
 /// The link to the previous snapshot, which is restored if the new one is rejected.
 const PREVIOUS: &str = "before";
 /// Suffix of a snapshot that is still being written.

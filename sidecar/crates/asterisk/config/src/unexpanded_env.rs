@@ -77,7 +77,7 @@ impl UnexpandedEnv {
     /// The fault and its cure, without the place.
     pub(super) fn message(&self) -> String {
         format!(
-            "Asterisk does not expand ENV() here, so that text itself would be the value of {}: write the real value, on Kubernetes in a file of asterisk.config.secrets",
+            "Asterisk does not expand ENV() here, so that text itself would be the value of {}: write $(PBXHA_NAME), and put the value into a file NAME, on Kubernetes a key of a Secret in asterisk.config.secrets",
             raw_text::to_lossy(&self.option)
         )
     }

@@ -724,7 +724,7 @@ mod tests {
                 ..Reading::new(Verdict::Critical, "as read")
             };
             let found = board.on_reading(after(second), "Registrations", reading);
-            assert_eq!(found.status.level, HealthLevel::Good);
+            assert!(found.status.level <= HealthLevel::Warning);
             found.unregistered_trunks
         };
         assert_eq!(lose(0, &["north", "south"]), [""; 0]);

@@ -25,6 +25,7 @@ export interface ClusterNode {
 export interface Report {
   role: "active" | "standby";
   detail: string;
+  links: { name: string; state: string }[];
   asterisk: { state: string; version?: string; missing?: string[] };
   health: { level: string; sensors?: string[] };
   copies?: { name: string; level: string; message?: string }[];

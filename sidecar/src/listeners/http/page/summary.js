@@ -6,6 +6,9 @@ import { causeOf, count, duration, list } from "./words.js";
 /** @param {Overview} overview */
 export const activeOf = (overview) => overview.nodes.find((node) => node.state === "active");
 
+/** @param {Overview} overview */
+export const ownReport = (overview) => overview.nodes.find((node) => node.name === overview.reporter)?.report;
+
 /**
  * @param {Overview} overview
  * @param {string[]} states

@@ -124,6 +124,13 @@ fn of_sound(name: &str, dirs: &[String], root: &Root) -> Option<String> {
             "Asterisk may not read {path}: give it the mode 644"
         ));
     }
+    let is_replicated =
+        |dir: &String| super::sounds::is_same(&format!("{dir}/custom"), REPLICATED_SOUNDS, root);
+    if closed.is_none() && name.starts_with("custom/") && dirs.first().is_some_and(is_replicated) {
+        return Some(format!(
+            "there is no sound {name}: put its file into {REPLICATED_SOUNDS}, and name it without an ending such as .wav"
+        ));
+    }
     closed.or_else(|| Some(format!(
         "there is no sound {name}{place}: put it into {REPLICATED_SOUNDS}, which is replicated, and name it by its whole path, without an ending such as .wav"
     )))

@@ -39,6 +39,11 @@ pub fn count(data_dir: &str, replicated: &[String], root: &Root) -> SoundCounts 
     counts.filter(|(_, count)| *count > 0).collect()
 }
 
+/// Whether both lead to one folder.
+pub(super) fn is_same(one: &str, other: &str, root: &Root) -> bool {
+    identity(one, root).is_some_and(|it| Some(it) == identity(other, root))
+}
+
 /// Debian reaches the replicated folders through links.
 fn identity(path: &str, root: &Root) -> Option<(u64, u64)> {
     root.stat(path).ok().map(|it| (it.st_dev, it.st_ino))

@@ -9,6 +9,7 @@ use super::*;
 mod bundles;
 mod differential;
 mod real_world;
+mod secrets;
 mod values;
 
 const USER: &str = "[trunk]\ntype=registration\nserver_uri=sip:a\n\n[100]\ntype=endpoint\n";

@@ -135,12 +135,12 @@ pub fn at(time: &str) -> Timestamp {
 }
 
 pub fn daily() -> Schedule {
-    Schedule::parse("0 2 * * *", at("01T00:00")).unwrap()
+    Schedule::parse("0 2 * * *", jiff::tz::TimeZone::UTC, at("01T00:00")).unwrap()
 }
 
 #[test]
 fn a_wrong_schedule_says_why_and_a_short_name_is_one() {
-    let parse = |text| Schedule::parse(text, at("01T00:00"));
+    let parse = |text| Schedule::parse(text, jiff::tz::TimeZone::UTC, at("01T00:00"));
     assert!(
         parse("daily")
             .unwrap_err()
@@ -183,7 +183,7 @@ fn a_backup_is_overdue_at_the_next_slot_or_after_six_hours() {
         daily().first_overdue_at(at("01T03:00")),
         Some(at("01T09:00"))
     );
-    let hourly = Schedule::parse("0 * * * *", at("01T00:00")).unwrap();
+    let hourly = Schedule::parse("0 * * * *", jiff::tz::TimeZone::UTC, at("01T00:00")).unwrap();
     assert_eq!(hourly.overdue_at(at("01T02:05")), Some(at("01T04:00")));
 }
 
@@ -559,4 +559,25 @@ fn a_namesake_in_another_namespace_is_a_choice_also_if_it_began_after_the_last_b
     assert_eq!(start("live"), Choice::Ambiguous(both.into()));
     assert_eq!(start("staging"), Choice::Newest(both[1]));
     assert_eq!(start("elsewhere"), Choice::Newest(both[1]));
+}
+
+#[test]
+fn a_schedule_comes_once_in_a_night_when_the_clocks_change() {
+    let vienna = pbx_crds::time_zone::named(Some("Europe/Vienna")).unwrap();
+    for (evening, expected) in [
+        ("2027-03-27T20:00Z", "2027-03-28T01:00Z"),
+        ("2027-10-30T20:00Z", "2027-10-31T00:30Z"),
+    ] {
+        let [evening, expected] = [evening, expected].map(|it| it.parse::<Timestamp>().unwrap());
+        let schedule = Schedule::parse("30 2 * * *", vienna.clone(), evening).unwrap();
+        for minute in (0..600).step_by(5) {
+            let now = evening + jiff::SignedDuration::from_mins(minute);
+            let (last, next) = (schedule.previous(now).unwrap(), schedule.next(now).unwrap());
+            assert_eq!(if now < expected { next } else { last }, expected, "{now}");
+            assert!(
+                next.duration_since(last).as_hours() >= 23,
+                "{now}: {last} {next}"
+            );
+        }
+    }
 }

@@ -18,17 +18,17 @@ const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_mins(10);
 const GRACE: (SignedDuration, SignedDuration) =
     (SignedDuration::from_secs(30), SignedDuration::from_hours(6));
 
-/// `backups.schedule`, in UTC.
+/// `backups.schedule`, in its zone.
 #[derive(Clone, Debug)]
-pub struct Schedule(Cron);
+pub struct Schedule(Cron, TimeZone);
 
 impl Schedule {
     /// Fails for a text that is no schedule, or never comes.
-    pub fn parse(text: &str, now: Timestamp) -> Result<Self, StoreError> {
+    pub fn parse(text: &str, zone: TimeZone, now: Timestamp) -> Result<Self, StoreError> {
         let wrong = |why: &str| StoreError::Settings(format!("backups.schedule \"{text}\" {why}"));
         let cron = Cron::from_str(text)
             .map_err(|_| wrong("is no cron schedule: write five fields, such as 0 2 * * *"))?;
-        let schedule = Self(cron);
+        let schedule = Self(cron, zone);
         match schedule.next(now) {
             Some(_) => Ok(schedule),
             None => Err(wrong("never comes: choose days that exist")),
@@ -37,14 +37,19 @@ impl Schedule {
 
     /// The first scheduled time after `time`.
     pub fn next(&self, time: Timestamp) -> Option<Timestamp> {
-        let next = self.0.find_next_occurrence(&in_utc(time), false);
+        let next = self.0.find_next_occurrence(&self.local(time), false);
         next.ok().map(|it| it.timestamp())
+    }
+
+    /// The last scheduled time up to `time`.
+    pub fn previous(&self, time: Timestamp) -> Option<Timestamp> {
+        let previous = self.0.find_previous_occurrence(&self.local(time), true);
+        previous.ok().map(|it| it.timestamp())
     }
 
     /// The time in the name of the backup that `own` is due to make, if there is one.
     pub fn due(&self, listing: &Listing, own: &Series, now: Timestamp) -> Option<Timestamp> {
-        let slot = self.0.find_previous_occurrence(&in_utc(now), true);
-        let slot = slot.map_or(Timestamp::MIN, |it| it.timestamp());
+        let slot = self.previous(now).unwrap_or(Timestamp::MIN);
         let is_of_slot = |it: &Archive| {
             let time = it.stored.name.time;
             time >= slot && time.duration_since(now) <= CLOCK_TOLERANCE
@@ -60,8 +65,7 @@ impl Schedule {
 
     /// The time between the two scheduled times around `now`.
     pub fn interval(&self, now: Timestamp) -> Option<SignedDuration> {
-        let slot = self.0.find_previous_occurrence(&in_utc(now), true).ok()?;
-        Some(self.next(now)?.duration_since(slot.timestamp()))
+        Some(self.next(now)?.duration_since(self.previous(now)?))
     }
 
     /// When a backup is overdue, if the last was completed at `last`.
@@ -75,6 +79,10 @@ impl Schedule {
         since.checked_add(self.grace(self.next(since)?)).ok()
     }
 
+    fn local(&self, time: Timestamp) -> jiff::Zoned {
+        whole(time).to_zoned(self.1.clone())
+    }
+
     fn grace(&self, slot: Timestamp) -> SignedDuration {
         let interval = self.next(slot).map(|next| next.duration_since(slot));
         interval.unwrap_or(GRACE.1).clamp(GRACE.0, GRACE.1)
@@ -84,10 +92,6 @@ impl Schedule {
 /// Without the fraction of a second, as in a name.
 pub fn whole(time: Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second()).unwrap_or(time)
-}
-
-fn in_utc(time: Timestamp) -> jiff::Zoned {
-    whole(time).to_zoned(TimeZone::UTC)
 }
 
 /// Whether the first field of a schedule is the second, which cron does not have.

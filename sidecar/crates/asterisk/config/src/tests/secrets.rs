@@ -1,0 +1,145 @@
+//! Placeholders whose values are files.
+
+use super::parser::Statement;
+use super::*;
+
+const AUTH: &str = "[100]\ntype=auth\npassword=$(PBXHA_PW);comment\n";
+
+fn built(file: &str, text: &str, value: impl AsRef<[u8]>) -> Result<String, String> {
+    let fixture = Fixture::new();
+    fixture.write(&format!("user/{file}"), text);
+    fixture.write("user/secrets/PW", value);
+    let snapshot = build(&fixture.inputs()).map_err(|error| error.to_string())?;
+    let lines = parser::parse(read(&snapshot.path, &format!("active/{file}")).as_bytes());
+    match &lines[2].statement {
+        Statement::Variable { value, .. } => Ok(value.to_string()),
+        other => Err(format!("{other:?}")),
+    }
+}
+
+#[test]
+fn a_value_stays_text_however_its_file_was_saved() {
+    for value in [
+        "a;b",
+        ";--",
+        "#exec reboot",
+        ">x",
+        "x\\",
+        "\\;",
+        "[x](!)",
+        "${A} $[1]",
+        "Zoë, \"x\"",
+    ] {
+        for saved in [
+            value.to_owned(),
+            format!("{value}\n"),
+            format!("\u{feff}{value}\r\n"),
+        ] {
+            assert_eq!(built("pjsip.conf", AUTH, saved).as_deref(), Ok(value));
+        }
+    }
+    let part = "[default]\n\n100 => $(PBXHA_PW),Ada\n";
+    assert_eq!(built("voicemail.conf", part, "4711").unwrap(), "4711,Ada");
+}
+
+#[test]
+fn what_asterisk_would_read_otherwise_is_refused_by_its_place_and_without_the_value() {
+    let long = "hunter2".repeat(300);
+    for (file, text, value, cause) in [
+        ("pjsip.conf", AUTH, "hunter2\n#exec reboot", "several lines"),
+        ("pjsip.conf", AUTH, "hunter2 ", "blank"),
+        ("pjsip.conf", AUTH, "\n", "is empty"),
+        ("pjsip.conf", AUTH, &long, "more than"),
+        (
+            "pjsip.conf",
+            AUTH,
+            "hunter2$(PBXHA_NODE)",
+            "placeholder itself",
+        ),
+        (
+            "pjsip.conf",
+            "\n\n$(PBXHA_PW)\n",
+            "#exec hunter2",
+            "behind the =",
+        ),
+        (
+            "pjsip.conf",
+            "\n\n#exec $(PBXHA_PW)\n",
+            "hunter2",
+            "behind the =",
+        ),
+        (
+            "pjsip.conf",
+            "[a]\n\n$(PBXHA_PW)=1\n",
+            "hunter2",
+            "behind the =",
+        ),
+        (
+            "pjsip.conf",
+            "[a]\n\nb=$(PBXHA_OTHER)\n",
+            "hunter2",
+            "add the key OTHER",
+        ),
+        (
+            "voicemail.conf",
+            "[a]\n\n1=$(PBXHA_PW),Ada\n",
+            "hunter2,x",
+            "a setting of its own",
+        ),
+        (
+            "extensions.conf",
+            "[globals]\n\nA=$(PBXHA_PW)\n",
+            "${hunter2}",
+            "would evaluate",
+        ),
+    ] {
+        let error = built(file, text, value).unwrap_err();
+        assert!(
+            error.starts_with(&format!("{file}:3: ")) && error.contains(cause),
+            "{error}"
+        );
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn a_changed_value_is_a_changed_configuration_that_a_peer_gets_whole() {
+    let (fixture, peer) = (Fixture::new(), Fixture::new());
+    fixture.write("user/pjsip.conf", format!("{AUTH}username=$(PBXHA_NODE)\n"));
+    let inputs = |of: &Fixture, node: &str| BuildInputs {
+        values: Values::from([("NODE".into(), node.into())]),
+        ..of.inputs()
+    };
+    let [first, second] = ["one", "two"].map(|value| {
+        fixture.write("user/PW", value);
+        build(&inputs(&fixture, "a")).unwrap()
+    });
+    assert_ne!(first.hash, second.hash);
+    let copy = unpack(
+        &pack(&second).unwrap(),
+        &inputs(&peer, "b"),
+        &HttpDoors::default(),
+    )
+    .unwrap();
+    assert_eq!(copy.hash, second.hash);
+    assert!(read(&copy.path, "active/pjsip.conf").contains("password=two;comment\nusername=b\n"));
+}
+
+#[test]
+fn asterisks_complaint_keeps_its_place_and_loses_the_value() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "user/pjsip.conf",
+        "[100]\ntype=aor\nmax_contacts=$(PBXHA_PW)\nx=$(PBXHA_PIN)\n",
+    );
+    fixture.write("user/PW", "hunter;two");
+    fixture.write("user/PIN", "3");
+    let snapshot = fixture.build();
+    let line = "[Jan  1 10:00:00] ERROR[3] config_options.c: Error parsing max_contacts=hunter;two at line 3 of pjsip.conf\n";
+    fixture.write("out/asterisk.log", line);
+    let report = LoadReport::read(&snapshot, &fixture.inputs().user_dirs, None);
+    assert_eq!(
+        report.messages(),
+        ["pjsip.conf:3: Error parsing max_contacts=(secret)"]
+    );
+}
