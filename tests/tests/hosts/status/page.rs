@@ -266,7 +266,7 @@ mod extended {
 
         open_dialog(&mut page);
         page.wait_text("#to", &format!("pbx-{broken}")).unwrap();
-        hosts.stop_guard(broken).unwrap();
+        hosts.kill_guard(broken).unwrap();
         page.wait_text(&format!("#nodes li:nth-child({})", broken + 1), "Dead")
             .unwrap();
         assert!(!page.text("#to").unwrap().contains(&format!("pbx-{broken}")));

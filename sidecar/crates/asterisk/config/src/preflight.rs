@@ -268,7 +268,10 @@ mod tests {
         let found = preflight_of(&[
             ("extension.conf", "[a]\n"),
             ("app_skel.conf", "[general]\n"),
-            ("pjsip.conf", "[a]\ntype=Endpoint\n[b]\ntype=endpiont\n[udp]\ntype=transport\nbind=0.0.0.0\n"),
+            (
+                "pjsip.conf",
+                "[a]\ntype=Endpoint\n[b]\ntype=endpiont\n[udp]\ntype=transport\nbind=0.0.0.0\n",
+            ),
         ]);
         assert_eq!(places(&found.warnings), ["pjsip.conf:1", "extension.conf"]);
         assert_eq!(places(&found.errors), ["pjsip.conf:3"]);
