@@ -73,7 +73,7 @@ impl ManagedVersion {
             (VersionState::Refused, vec![why.to_owned()])
         } else if configs.settled().is_none() {
             (VersionState::Pending, Vec::new())
-        } else if configs.candidate_hash().is_none() {
+        } else if configs.has_nothing_to_apply() {
             let earlier = configs
                 .current()
                 .map(|it| it.snapshot.earlier_contents.clone());

@@ -289,8 +289,9 @@ impl Controller {
         let is_beyond_doubt = |snapshot: &Snapshot| {
             let has_sip = snapshot
                 .listeners
-                .has_sip(self.asterisk.config.service_ports());
-            snapshot.invalid_files.is_empty() && (has_sip || is_running || snapshot.is_accepted)
+                .has_own_sip(self.asterisk.config.service_ports());
+            snapshot.invalid_files.is_empty()
+                && (has_sip || is_running || snapshot.may_cut_off_phones)
         };
         match built {
             Ok(built_config) if is_beyond_doubt(&built_config.snapshot) => {

@@ -513,7 +513,7 @@ impl<C: ConfigVersion> ConfigState<C> {
         }
     }
 
-    /// The hash to announce to the peers, if an announcement is due. `is_working`: whether this standby's Asterisk works with that configuration.
+    /// The hash to announce to the peers, if an announcement is due; an empty one withdraws the last. `is_working`: whether this standby's Asterisk works with that configuration.
     pub(super) fn due_announcement(
         &mut self,
         now: BootTime,
@@ -523,8 +523,12 @@ impl<C: ConfigVersion> ConfigState<C> {
         let is_due = self
             .last_announced
             .is_none_or(|(to, at)| to != active || now.since(at) >= ANNOUNCE_INTERVAL);
+        // Its last word no longer holds, and would bring it the role if the owner went back to those files.
+        if self.change.is_on_trial() {
+            return self.last_announced.take().map(|_| String::new());
+        }
         let current = self.current.as_ref()?;
-        if !is_due || !is_working || self.change.is_on_trial() {
+        if !is_due || !is_working {
             return None;
         }
         self.last_announced = Some((active, now));
@@ -958,6 +962,22 @@ mod tests {
         configs.on_reload_finished(&ReloadOutcome::Read, true);
         assert_eq!(configs.settled(), Some(&FakeConfig("values")));
         assert_eq!(reason(&configs), Some("ConfigRejected"));
+    }
+
+    #[test]
+    fn a_standby_withdraws_its_word_when_it_tries_other_files() {
+        let mut configs = with_old();
+        configs.due_announcement(NOW, Seat(1), true).unwrap();
+        configs.on_built(NOW, FakeConfig("new"));
+        assert_eq!(
+            configs.on_tick(NOW, ChangeInputs::STANDBY, None),
+            Some(ConfigAction::StartTrial)
+        );
+        assert_eq!(
+            configs.due_announcement(NOW, Seat(1), false).as_deref(),
+            Some("")
+        );
+        assert_eq!(configs.due_announcement(at(9), Seat(1), true), None);
     }
 
     #[test]

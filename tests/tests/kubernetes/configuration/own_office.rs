@@ -94,12 +94,10 @@ mod extended {
 
     #[test]
     fn local_time_a_custom_prompt_and_a_script_in_python_work() {
-        let folder = tempfile::tempdir().unwrap();
-        let image = build_with_python(folder.path()).unwrap();
-        crate::support::test_cluster()
-            .cluster
-            .load_images([&image])
-            .unwrap();
+        // A node that boots imports the archive again, so it must last as long as the cluster.
+        let cluster = &crate::support::test_cluster().cluster;
+        let image = build_with_python(cluster.layout().run()).unwrap();
+        cluster.load_images([&image]).unwrap();
         let dialplan = "[default]\nexten => 1,1,Answer()\n same => n,AGI(lookup.py)\n same => n,Playback(custom/welcome)\n\
                         same => n,Set(GLOBAL(SEEN)=${NAME} ${PLAYBACKSTATUS} ${STRFTIME(1909137600,,%H:%M)} ${STRFTIME(1893499200,,%H:%M)} ${STRFTIME(1909137600,UTC,%H:%M)})\n";
         let shop = Shop::new(

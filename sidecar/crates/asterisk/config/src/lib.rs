@@ -287,6 +287,8 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
     snapshot.skips_trial = version.is_some_and(|folder| folder.join(NO_TRIAL_FILE).exists())
         || lists(&format!("{} {NO_TRIAL_WORD}", snapshot.hash));
     snapshot.is_accepted = snapshot.skips_trial || lists(&snapshot.hash);
+    let names_it = |line: &str| line.contains(&snapshot.hash) && !line.contains(NO_TRIAL_WORD);
+    snapshot.may_cut_off_phones = String::from_utf8_lossy(&accepted).lines().any(names_it);
     Ok(snapshot)
 }
 

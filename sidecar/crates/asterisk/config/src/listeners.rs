@@ -35,6 +35,9 @@ const SAMPLE_ACCOUNTS: [&str; 7] = [
     "myfriend1",
 ];
 
+/// How the transport begins that `takeover.rs` gives a pjsip.conf without sections.
+pub(super) const ADDED_TRANSPORT: &str = "[transport-udp]\ntype = transport\nprotocol = udp\n";
+
 /// What a configuration listens for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listeners {
@@ -43,6 +46,8 @@ pub struct Listeners {
     has_indirect_sip: bool,
     /// WebRTC, IAX2, DAHDI and the like.
     has_others: bool,
+    /// Its transport is the [`ADDED_TRANSPORT`], at which no phone has an account.
+    is_blank: bool,
 }
 
 impl Listeners {
@@ -58,7 +63,11 @@ impl Listeners {
             .next()
             .is_some();
         let of_chan_sip = of_chan_sip.iter().map(|it| (it.protocol, it.port));
+        let added = [parser::ADDITIONS, ADDED_TRANSPORT].concat();
+        let pjsip = files.get("pjsip.conf");
         Self {
+            is_blank: pjsip
+                .is_some_and(|text| memchr::memmem::find(text, added.as_bytes()).is_some()),
             sip_ports: transports
                 .iter()
                 .filter_map(|it| it.port)
@@ -81,6 +90,11 @@ impl Listeners {
         self.has_indirect_sip || self.sip_ports.iter().any(is_reached)
     }
 
+    /// The same, by a transport of the user's.
+    pub fn has_own_sip(&self, service: Option<&[Port]>) -> bool {
+        self.has_sip(service) && !self.is_blank
+    }
+
     /// Why no phone gets through, with the cure.
     pub fn lack(&self, service: Option<&[Port]>) -> Option<String> {
         (!self.has_others && !self.has_sip(service)).then(|| self.why_no_sip(service))
@@ -91,12 +105,16 @@ impl Listeners {
         let loses_sip = [None, service]
             .into_iter()
             .any(|ports| before.has_sip(ports) && !self.has_sip(ports));
-        (loses_sip || (before.has_others && self.lack(service).is_some())).then(|| {
-            format!(
-                "phones would get no answer: {} (to apply it all the same, add a file {ACCEPT_FILE} with the text {hash} to your files)",
-                self.why_no_sip(service)
-            )
-        })
+        let why = if loses_sip || (before.has_own_sip(None) && self.is_blank) {
+            self.why_no_sip(service)
+        } else if before.has_others && !self.has_others && !self.has_own_sip(service) {
+            "the accounts of iax.conf, WebRTC or the like are gone, and there is no SIP; put their file back".into()
+        } else {
+            return None;
+        };
+        Some(format!(
+            "phones would get no answer: {why} (to apply it all the same, add a file {ACCEPT_FILE} with the text {hash} to your files)"
+        ))
     }
 
     fn why_no_sip(&self, service: Option<&[Port]>) -> String {
@@ -106,7 +124,7 @@ impl Listeners {
                 .map(|(protocol, port)| format!("{} {port}", protocol.as_str()));
             ports.collect::<Vec<_>>().join(", ")
         };
-        match service.filter(|_| !self.sip_ports.is_empty()) {
+        match service.filter(|_| self.has_own_sip(None)) {
             Some(service) => format!(
                 "SIP listens on {}, and the Service leads to {}; correct `bind` in pjsip.conf, or set targetPort in spec.network.service.ports",
                 listed(&self.sip_ports),
@@ -216,5 +234,25 @@ mod tests {
                 && !is_refused(&[IAX], &[IAX], SERVICE)
                 && !is_refused(&[], &[], None)
         );
+    }
+
+    #[test]
+    fn the_transport_of_an_empty_file_takes_the_place_of_no_listener() {
+        let text = format!("{}{ADDED_TRANSPORT}bind = 192.0.2.50\n", parser::ADDITIONS);
+        let emptied = ("pjsip.conf", &*text);
+        let loss = |before: &[_], now: &[_]| of(now).loss(&of(before), None, "h");
+        assert!(
+            loss(&[UDP], &[emptied])
+                .unwrap()
+                .contains("has no transport")
+        );
+        assert!(
+            loss(&[emptied, IAX], &[emptied])
+                .unwrap()
+                .contains("iax.conf")
+        );
+        assert_eq!(loss(&[emptied], &[emptied, IAX]), None);
+        assert_eq!(loss(&[emptied], &[UDP]), None);
+        assert_eq!(of(&[emptied]).lack(None), None);
     }
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 use pbx_syntax::raw_text;
 
 use super::ignored_settings::unlogged_error;
+use super::secret_values::Mask;
 use super::sources::Files;
 use super::tree::{LineKind, OnUnresolved, Tree};
 use super::unexpanded_env;
@@ -142,12 +143,13 @@ pub(super) fn unlogged_errors(files: &Files) -> Vec<LoadError> {
         .locations
         .iter()
         .filter(|it| it.kind == LineKind::Header);
+    let mask = Mask::of(files);
     // A section that is added to has several headers.
     let mut seen = BTreeSet::new();
     let errors = headers.filter_map(|header| {
         let section = header.section.filter(|section| seen.insert(*section))?;
         Some(LoadError {
-            message: unlogged_error(&tree.sections[section])?,
+            message: mask.apply(unlogged_error(&tree.sections[section])?),
             file: Some(header.file.to_string()),
             line: Some(header.line + 1),
             statement: String::new(),

@@ -82,6 +82,10 @@ pub fn preflight(
         path_rewrite::rewrite_paths(&mut sources, &inputs.out_dir);
         sample_filter::remove(&mut sources);
         add_file_errors(&sources, &mut found);
+        let mask = super::secret_values::Mask::of(&sources.files);
+        for text in found.errors.iter_mut().chain(&mut found.warnings) {
+            *text = mask.apply(std::mem::take(text));
+        }
     }
     let mut seen = BTreeSet::new();
     found.errors.retain(|error| seen.insert(error.clone()));

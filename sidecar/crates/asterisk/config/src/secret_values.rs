@@ -77,8 +77,8 @@ fn read(bytes: &[u8]) -> Result<String, String> {
         format!("has more than {MAX_BYTES} bytes: shorten it")
     } else if value.contains(char::is_control) {
         "has several lines or a control character: write the value alone, on one line".into()
-    } else if value.trim_matches(' ') != value {
-        "begins or ends with a blank, which Asterisk would drop: remove it".into()
+    } else if value.trim() != value {
+        "begins or ends with a blank: remove it".into()
     } else if value.contains(PLACEHOLDER_START) {
         "has a placeholder itself: write the value alone".into()
     } else {

@@ -107,6 +107,8 @@ pub struct Snapshot {
     pub invalid_files: Vec<InvalidFile>,
     /// The owner wants it applied in spite of the errors that Asterisk finds in it.
     pub is_accepted: bool,
+    /// The owner has accepted it by its hash alone. Doing without a trial, as a GUI always does, is no such word.
+    pub may_cut_off_phones: bool,
     /// The owner wants each node to reload it at once.
     pub skips_trial: bool,
     /// The user's files; none for a snapshot received from a peer.
@@ -148,7 +150,7 @@ impl Snapshot {
     pub fn listener_loss(&self, before: &Self, service: Option<&[super::Port]>) -> Option<String> {
         self.listeners
             .loss(&before.listeners, service, &self.hash)
-            .filter(|_| !self.is_accepted)
+            .filter(|_| !self.may_cut_off_phones)
     }
 
     /// Its warnings and `more` as a problem for the status; `None` if there are none.
@@ -303,6 +305,7 @@ pub(super) fn write(
         warnings: analysis.warnings,
         invalid_files: analysis.invalid_files,
         is_accepted: false,
+        may_cut_off_phones: false,
         skips_trial: false,
         sources: None,
         configured_pins: ConfiguredPins::read(&role_files.active).map(Arc::new),

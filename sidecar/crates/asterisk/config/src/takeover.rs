@@ -12,6 +12,7 @@ use pbx_syntax::raw_text;
 use super::chan_sip::{self, SIP};
 use super::contacts::type_filter;
 use super::error::ConfigError;
+use super::listeners::ADDED_TRANSPORT;
 use super::media_address::opens_socket;
 use super::overrides::OWN_DIRECTORIES;
 use super::parser::{self, Statement};
@@ -263,9 +264,9 @@ impl Takeover {
         });
         let is_new = pjsip.sections.is_empty() && !self.files.contains_key(SIP);
         if is_new && !may_have_transports && self.files.contains_key(PJSIP) {
-            addition = format!("[transport-udp]\ntype = transport\nprotocol = udp\nbind = {vip}\n");
+            addition = format!("{ADDED_TRANSPORT}bind = {vip}\n");
             self.changes.push(format!(
-                "{PJSIP}: a transport for UDP at {vip} is added; the file has no phones yet"
+                "{PJSIP}: a transport for UDP at {vip} is added while the file is empty; write one of your own with your first phone"
             ));
         }
         trunks::append(&mut self.files, PJSIP, &pjsip, &addition);

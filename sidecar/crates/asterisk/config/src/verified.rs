@@ -91,6 +91,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
         warnings: record.warnings,
         invalid_files: Vec::new(),
         is_accepted: false,
+        may_cut_off_phones: false,
         skips_trial: false,
         sources: None,
         configured_pins: ConfiguredPins::read(&files).map(Arc::new),

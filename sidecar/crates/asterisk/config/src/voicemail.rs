@@ -179,7 +179,10 @@ pub fn with_pin(folder: &Path, mailbox: &Path, pin: &str) -> Option<(String, Vec
         let sign = line.bytes.start + memchr::memchr(b'=', &text[line.bytes.clone()])?;
         let gap = text[sign..line.bytes.end].iter();
         let start = sign + gap.take_while(|byte| b"=> \t".contains(byte)).count();
-        if !text[start..].starts_with(&old) {
+        // A placeholder says that the PIN is not to stand in this file.
+        if !text[start..].starts_with(&old)
+            || super::placeholders::is_assumed(value.split(',').next()?)
+        {
             return None;
         }
         text.splice(start..start + old.len(), pin.bytes());

@@ -282,3 +282,19 @@ fn files_written_into_a_snapshot_are_named_and_not_packed() {
     );
     assert_eq!(pack(&snapshot).unwrap_err().reason(), "ConfigOverwritten");
 }
+
+#[test]
+fn doing_without_a_trial_gives_up_no_listener() {
+    let fixture = Fixture::new();
+    fixture.write("user/pjsip.conf", "[udp]\ntype=transport\nbind=0.0.0.0\n");
+    let before = fixture.build();
+    fixture.write("user/pjsip.conf", "");
+    let hash = fixture.build().hash;
+    for (word, is_refused) in [(" no-trial", true), ("", false)] {
+        fixture.write("user/pbx-ha-accept", format!("{hash}{word}\n"));
+        assert_eq!(
+            fixture.build().listener_loss(&before, None).is_some(),
+            is_refused
+        );
+    }
+}

@@ -48,6 +48,7 @@ fn what_asterisk_would_read_otherwise_is_refused_by_its_place_and_without_the_va
     for (file, text, value, cause) in [
         ("pjsip.conf", AUTH, "hunter2\n#exec reboot", "several lines"),
         ("pjsip.conf", AUTH, "hunter2 ", "blank"),
+        ("pjsip.conf", AUTH, "hunter2\u{a0}", "blank"),
         ("pjsip.conf", AUTH, "\n", "is empty"),
         ("pjsip.conf", AUTH, &long, "more than"),
         (
@@ -141,5 +142,31 @@ fn asterisks_complaint_keeps_its_place_and_loses_the_value() {
     assert_eq!(
         report.messages(),
         ["pjsip.conf:3: Error parsing max_contacts=(secret)"]
+    );
+}
+
+#[test]
+fn a_pin_that_is_changed_by_phone_replaces_no_placeholder() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "user/voicemail.conf",
+        "[default]\n1 => $(PBXHA_PIN),Ada\n2 => 4711,Bob\n",
+    );
+    let is_written =
+        |mailbox: &str| with_pin(&fixture.path("user"), mailbox.as_ref(), "9753").is_some();
+    assert_eq!(["default/1", "default/2"].map(is_written), [false, true]);
+}
+
+#[test]
+fn a_check_quotes_no_value() {
+    let fixture = Fixture::new();
+    fixture.write("user/pjsip.conf", "[100]\ntype=$(PBXHA_PW)\n");
+    fixture.write("user/PW", "hunter2");
+    let checked = preflight(&fixture.inputs(), &HttpDoors::default(), None);
+    let loaded = LoadReport::read(&fixture.build(), &[], None);
+    let shown = format!("{checked:?} {:?}", loaded.messages());
+    assert!(
+        shown.contains("(secret)") && !shown.contains("hunter2"),
+        "{shown}"
     );
 }
