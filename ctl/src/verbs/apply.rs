@@ -175,6 +175,7 @@ fn verdict(reports: &[Report], version: &VersionName, no_trial: bool) -> Option<
         let (node, said) = (&report.node, managed.messages.join("\n"));
         let serves = report.role == ReportedRole::Active || no_trial;
         match managed.state {
+            VersionState::Refused if managed.version.as_ref() != Some(version) => Some((Outcome::ExitCode(1), format!("is overtaken by a later version, which is refused on {node}:\n{said}"))),
             VersionState::Refused => Some((Outcome::ExitCode(1), format!("is refused on {node}, and Asterisk runs with the files before:\n{said}"))),
             VersionState::InEffect if serves && said.is_empty() => Some((Outcome::Done, format!("is in effect on {node}."))),
             VersionState::InEffect if serves => Some((Outcome::Problem, format!("is in effect on {node}, with errors:\n{said}"))),

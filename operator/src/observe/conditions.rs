@@ -199,6 +199,13 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
 }
 
 fn no_traffic(observed: &Observed, active: &str) -> Problem {
+    // With IPv6 alone there is no Service, and no address for the slice.
+    let of_objects = observed.objects.problem.clone();
+    if let Some(refusal) = of_objects
+        .filter(|it| it.reason == Reason::ServiceRefused && observed.objects.address.is_none())
+    {
+        return refusal;
+    }
     let slice = names::endpoint_slice(&observed.name);
     let destination = observed.traffic_target();
     let destination = destination.map_or("to nobody".to_owned(), |other| format!("to {other}"));

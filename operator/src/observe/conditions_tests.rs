@@ -175,6 +175,12 @@ fn an_active_without_traffic_is_not_available() {
     );
     assert!(message(&status, "Available").contains("the traffic goes to nobody"));
     assert!(awaits_traffic(&observed, &status));
+    let mut refused = observed.clone();
+    refused.objects.problem = Some(Problem::new(Reason::ServiceRefused, "no IPv4".to_owned()));
+    assert_eq!(
+        status_of(&refused, now()).0.summary.unwrap(),
+        "ServiceRefused"
+    );
     observed.traffic = None;
     let (status, _) = status_of(&observed, now());
     assert_eq!(

@@ -33,6 +33,10 @@ pub fn files_of(set: &str) -> Result<Files> {
                 let folder = asterisk_chroot::rootfs()?.join("etc/asterisk");
                 collect(&folder, "", &mut files)?;
             }
+            "with-transport" => {
+                let pjsip = files.entry("pjsip.conf".into()).or_default();
+                pjsip.extend(b"\n[udp]\ntype=transport\nbind=0.0.0.0\n");
+            }
             "with-keys" => add_keys(&mut files)?,
             "on-windows" => files.values_mut().for_each(save_on_windows),
             "in-utf-16" => {

@@ -29,6 +29,8 @@ use crate::switchover::state_machine::Switchover;
 
 /// A guard may start a little later than its sidecar without being reported missing.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// In a pod the guard comes after the sidecar, once Asterisk's image is pulled. The operator names a container that cannot start.
+const CONTAINER_START_TIME: Duration = Duration::from_mins(5);
 
 /// Tracks whether this node's Asterisk can serve.
 pub(crate) struct ServingState {
@@ -77,6 +79,9 @@ impl ServingState {
         if config.file.failover.restart_in_place {
             watchdog.allow_boot_time(restart_in_place::BOOT_TIMEOUT);
         }
+        let start = config
+            .resource_namespace()
+            .map_or(Duration::ZERO, |_| CONTAINER_START_TIME);
         Self {
             readiness: ReadinessCheck::default(),
             checked_hash: None,
@@ -87,7 +92,7 @@ impl ServingState {
             faults: Faults::default(),
             has_served: false,
             pending_fault: None,
-            guard_missing_since: Some(now),
+            guard_missing_since: Some(now.after(start)),
         }
     }
 

@@ -104,6 +104,9 @@ impl ManagedVersion {
         let of_version = || {
             let report = report.filter(|_| context.is_active() && configs.has_candidate())?;
             let why = match report.state {
+                VersionState::Pending if context.replication().is_managed_version_refused => {
+                    return None;
+                }
                 VersionState::Pending => {
                     "a standby tries it first; pbxctl apply --no-trial does without".to_owned()
                 }

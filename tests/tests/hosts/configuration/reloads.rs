@@ -135,9 +135,10 @@ fn served_certificate(hosts: &BareHosts, index: usize) -> String {
 
 /// Realistic configurations (`tests/assets/sets`), as: set, outcome, a CLI command, and output that only this set produces. A
 /// refused set is followed by the working set that its error message leads to.
-const SETS: [[&str; 4]; 14] = [
+const SETS: [[&str; 4]; 15] = [
+    ["samples", "refused: has no transport", "", ""],
     [
-        "samples",
+        "samples with-transport",
         "runs but: no module provides the application 'VoiceMail'",
         "dialplan show demo",
         "'s' =>",

@@ -150,7 +150,7 @@ pub enum ConfigError {
         problem: &'static str,
     },
     /// A `$(PBXHA_NAME)` that cannot be replaced.
-    #[error("{file}:{line}: {cause}{}", secret_advice(cause))]
+    #[error("{file}:{line}: {}", in_a_file(cause))]
     Placeholder {
         /// The file's name.
         file: String,
@@ -280,11 +280,13 @@ pub fn join_names(names: &[String]) -> String {
     }
 }
 
-fn secret_advice(cause: &PlaceholderError) -> String {
+/// Unlike a command, a file can also take a value from another file.
+fn in_a_file(cause: &PlaceholderError) -> String {
     match cause {
-        PlaceholderError::Unknown { name, .. } => format!(
-            ". For a password, add the key {name} to a Secret of asterisk.config, or on a server a file of that name"
+        PlaceholderError::Unknown { name, known } => format!(
+            "$(PBXHA_{name}) has no value: for a password, add the key {name} to a Secret of asterisk.config, or on a server a file of that name; \
+             for a value of this node, add it to an entry of nodeValues that matches it, or use one of {known}"
         ),
-        _ => String::new(),
+        other => other.to_string(),
     }
 }

@@ -243,6 +243,8 @@ pub struct ReplicationStatus {
     pub managed_version: Option<VersionName>,
     /// Of edits in that folder that are in no version.
     pub managed_problem: Option<Problem>,
+    /// A node has refused the newest version, and reports why.
+    pub is_managed_version_refused: bool,
     /// For the report.
     pub service_positions: BTreeMap<String, u64>,
     /// On the active: each seat that does not keep up with the position of a service, with that service's name.
@@ -270,6 +272,7 @@ impl Default for ReplicationStatus {
             may_call_files_delay_move: false,
             managed_version: None,
             managed_problem: None,
+            is_managed_version_refused: false,
             service_positions: BTreeMap::new(),
             lagging_services: Vec::new(),
             do_services_follow: false,

@@ -378,6 +378,23 @@ impl Scoreboard {
             .values()
             .filter(|entry| entry.points(unanswered) > 0)
             .collect();
+        // A sensor that alone would leave the level Good is not to be blamed for what a trunk has done.
+        let is_of_trunks = |it: &&SensorState| {
+            matches!(
+                it.sensor.kind,
+                SensorKind::Registrations | SensorKind::Trunks
+            )
+        };
+        let of_others = counting
+            .iter()
+            .filter(|it| !is_of_trunks(it))
+            .map(|it| it.points(unanswered));
+        if counting.iter().any(is_of_trunks)
+            && self.level != HealthLevel::Failure
+            && self.level_of(of_others.sum()) == HealthLevel::Good
+        {
+            counting.retain(is_of_trunks);
+        }
         counting.sort_by_key(|entry| std::cmp::Reverse(entry.points(unanswered)));
         counting
             .iter()
@@ -732,5 +749,17 @@ mod tests {
         assert_eq!(lose(59, &["north", "south"]), [""; 0]);
         assert_eq!(lose(60, &["north", "south"]), ["north"]);
         assert_eq!(lose(119, &["south"]), ["south"]);
+    }
+
+    #[test]
+    fn a_lost_trunk_puts_no_blame_on_a_disk_that_is_still_good() {
+        let mut board = board();
+        read(&mut board, NOW, "Disk", Verdict::Warning);
+        for _ in 0..5 {
+            read(&mut board, NOW, "Registrations", Verdict::Critical);
+        }
+        assert_eq!(board.assess(NOW).status.sensors, ["Registrations"]);
+        let full = read(&mut board, NOW, "Disk", Verdict::Critical);
+        assert_eq!(full.status.sensors, ["Disk", "Registrations"]);
     }
 }

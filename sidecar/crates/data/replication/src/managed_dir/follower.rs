@@ -400,6 +400,13 @@ impl Follower {
             .filter(|_| is_active)
             .map(|(reason, message)| Problem { reason, message });
         self.progress.set(|it| &mut it.managed_problem, problem);
+        let mut reports = view
+            .nodes
+            .iter()
+            .filter_map(|it| it.report.as_ref()?.managed_dir.as_ref());
+        let is_refused = reports.any(|it| it.version == own && it.state == VersionState::Refused);
+        self.progress
+            .set(|it| &mut it.is_managed_version_refused, is_refused);
 
         // A successor that reloads during the takeover would lose calls.
         let is_read_at_once = self.store.newest.as_ref().is_some_and(|it| it.no_trial);
