@@ -84,8 +84,9 @@ fn helm_does_not_take_a_cluster_without_a_running_pod_for_ready() {
     let nowhere = json!({"asterisk": {"nodeSelector": {"no-such": "machine"}}});
     let error = release.deploy(nowhere, "3s").unwrap_err();
     assert!(format!("{error:#}").contains("InProgress"), "{error:#}");
-    wait_until("the last column to say why", TIMEOUT, || {
-        Ok(release.get("pbx waiting").ends_with(" Unschedulable"))
+    wait_until("the column STATUS to say why", TIMEOUT, || {
+        let line = release.get("pbx waiting --no-headers");
+        Ok(line.split_whitespace().nth(1) == Some("Unschedulable"))
     })
     .unwrap();
     let selector = release.get("pbx waiting --subresource=scale -o jsonpath={.status.selector}");

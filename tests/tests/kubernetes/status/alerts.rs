@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::kubectl_pbx;
 use pbx_tests::prometheus::{Dashboard, Prometheus, pod_targets};
 use pbx_tests::test_cluster::{NAME, NAMESPACE};
 use rustix::process::Signal;
@@ -51,6 +52,15 @@ fn a_failover_and_a_restart_in_place_raise_their_alerts() {
     pause(false);
     office.wait_healthy().unwrap();
 
+    // The metric of problems has series only while there is one.
+    let standby = office.standbys().unwrap().remove(0);
+    let on_standby = |verb| {
+        let ran = kubectl_pbx(&office.cluster, NAMESPACE, &[verb, &standby]).unwrap();
+        assert_eq!(ran.code, 0, "{}", ran.output);
+    };
+    on_standby("fence");
+    let fenced = format!(r#"pbxha_cluster_problem{{{own}, reason="Fenced"}} == 1"#);
+    prometheus.wait_for(&fenced).unwrap();
     let rules = prometheus.rules().unwrap();
     assert!(!rules.is_empty());
     for rule in rules {
@@ -60,6 +70,8 @@ fn a_failover_and_a_restart_in_place_raise_their_alerts() {
         let description = rule["annotations"]["description"].to_string();
         assert!(description.contains("kubectl "), "{rule}");
     }
+    on_standby("unfence");
+    office.wait_healthy().unwrap();
     let dashboard = Dashboard::read(NAMESPACE, NAME).unwrap();
     prometheus.check_dashboard(&dashboard).unwrap();
 }
