@@ -80,6 +80,18 @@ impl Tenant {
             pod["metadata"]["name"] = json!(names::pod(NAME, seat));
             pod["metadata"]["labels"]["controller-revision-hash"] = json!(REVISION);
             pod["metadata"]["ownerReferences"] = json!([set.controller_owner_ref(&())]);
+            // As the StatefulSet's controller does for each template of a claim.
+            let claims = set
+                .spec
+                .iter()
+                .flat_map(|it| it.volume_claim_templates.iter().flatten());
+            for name in claims.filter_map(|it| it.metadata.name.as_deref()) {
+                let claim = json!({"claimName": format!("{name}-{}", names::pod(NAME, seat))});
+                let volumes = pod["spec"]["volumes"]
+                    .as_array_mut()
+                    .context("the pod has no volumes")?;
+                volumes.push(json!({"name": name, "persistentVolumeClaim": claim}));
+            }
             pod["spec"]["nodeName"] = json!(format!("node-{seat}"));
             let uid = self.create::<Pod>(pod).await?.uid();
             self.pod_uids.push(uid.context("no UID")?);
