@@ -155,6 +155,9 @@ pub fn detect(gui: Gui) -> Result<()> {
     if fwconsole::original().is_some() {
         changes.push("fwconsole start, stop and restart act on pbx-ha's Asterisk, through /usr/local/sbin/fwconsole.".into());
         fields.extend([("folder", BACKUPS.into()), ("unit", daemons::UNIT.into())]);
+        // The Backup module makes its key for SSH servers there, when its page is first opened.
+        let keys = format!("{}/.ssh", user::account()?.home);
+        fields.extend((!Path::new(&keys).is_symlink()).then_some(("folder", keys)));
     }
     fields.extend(changes.into_iter().map(|it| ("change", it)));
     if system::exists(FIREWALL_MARK) {

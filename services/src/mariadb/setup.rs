@@ -32,6 +32,26 @@ pub fn init(servers: &[IpAddr]) -> Result<()> {
     let (mut own, address) = (check_server()?, servers[0]);
     check_addresses(address, servers)?;
     let _lock = files::lock()?;
+    let secrets = secrets_for(&mut own, servers)?;
+    store(&secrets)?;
+    Marks(own.status()?.datadir).set(Mark::Complete, "")?;
+    let mut own = configure(own, address, &secrets)?;
+    // A first transaction, so that each copy has a position.
+    if own.status()?.logged.0.is_empty() {
+        own.run_all(&["SET sql_log_bin = 1", "FLUSH PRIVILEGES"])?;
+    }
+    system::print_fields(&secrets.fields())
+}
+
+/// Prints what a further server joins with. MariaDB serves, so nothing is set up again.
+pub fn init_again() -> Result<()> {
+    let mut own = check_server()?;
+    let _lock = files::lock()?;
+    system::print_fields(&secrets_for(&mut own, &files::servers()?)?.fields())
+}
+
+/// Those that are stored, as far as they fit.
+fn secrets_for(own: &mut Connection, servers: &[IpAddr]) -> Result<Secrets> {
     let status = own.status()?;
     let marks = Marks(status.datadir);
     ensure!(
@@ -53,7 +73,7 @@ pub fn init(servers: &[IpAddr]) -> Result<()> {
     };
     let key = stored("key.pem").or_else(|_| new_key().map(String::into_bytes))?;
     let is_same_cluster = files::servers().is_ok_and(|it| it == servers);
-    let secrets = Secrets {
+    Ok(Secrets {
         port: own.row("SELECT @@port")?,
         password: accounts::password()
             .or_else(|_| text_of(&["openssl", "rand", "-hex", "16"]))?
@@ -66,22 +86,7 @@ pub fn init(servers: &[IpAddr]) -> Result<()> {
         },
         servers,
         key,
-    };
-    store(&secrets)?;
-    marks.set(Mark::Complete, "")?;
-    let mut own = configure(own, address, &secrets)?;
-    // A first transaction, so that each copy has a position.
-    if own.status()?.logged.0.is_empty() {
-        own.run_all(&["SET sql_log_bin = 1", "FLUSH PRIVILEGES"])?;
-    }
-    system::print_fields(&secrets.fields())
-}
-
-/// With the servers of the last time, so that the certificate stays and MariaDB is not restarted.
-pub fn init_again() -> Result<()> {
-    let (own, mut servers) = (setting("address")?, files::servers()?);
-    servers.sort_by_key(|it| it.to_string() != own);
-    init(&servers)
+    })
 }
 
 fn new_certificate(key: &[u8], servers: &[IpAddr]) -> Result<Vec<u8>> {

@@ -127,6 +127,8 @@ mod extended {
         let office = gui::start("newGui");
         let first = &office.servers[0];
         first.add_extension(101).unwrap();
+        let key = "runuser -u asterisk -- install -D -m 600 /etc/hostname ~asterisk/.ssh/id_ecdsa";
+        first.run(key).unwrap();
         let database = first.run("pgrep -x mariadbd").unwrap();
         replace(&office, 1, "b", START_PACKAGES);
         office.wait_healthy(0);
@@ -134,6 +136,12 @@ mod extended {
         assert_eq!(first.run("pgrep -x mariadbd").unwrap(), database);
         office.wait(0, "pbxctl switchover --yes");
         office.wait(1, gui::LEADS);
+        // Its MariaDB has got another server ID with its copy.
+        let same = "pid=$(pgrep -x mariadbd); pbxctl join-file a; test $pid = $(pgrep -x mariadbd)";
+        office.servers[1].run(same).unwrap();
+        office.servers[1]
+            .run("test -e ~asterisk/.ssh/id_ecdsa")
+            .unwrap();
         office.servers[1].add_extension(102).unwrap();
         for extension in ["101", "102"] {
             office.call(extension).unwrap().hang_up().unwrap();
