@@ -83,6 +83,11 @@ pub fn build(
     for name in SERVICES {
         symlink(SERVICE_PROGRAM, own.join(name)).with_context(|| format!("link {name}"))?;
     }
+    copy(
+        &repository().join("packaging/deb/asterisk"),
+        &own.join("asterisk"),
+        0o755,
+    )?;
     copy(licences, &root.join(DOC).join("third-party.txt"), 0o644)?;
     output_of(
         Command::new("cp")

@@ -14,6 +14,7 @@ mod force;
 pub mod history;
 #[cfg(target_os = "linux")]
 pub mod init;
+mod is_active;
 mod logs;
 mod pause;
 mod records;
@@ -41,6 +42,8 @@ use crate::options::Options;
 pub enum Verb {
     /// Show nodes, health, calls, data, the last moves and problems
     Status(status::Arguments),
+    /// On a server, for scripts: exit with 0 if it is the active one, and with 3 if not
+    IsActive,
     /// Accept a warning of the status that is going to stay
     Acknowledge(acknowledge::Arguments),
     /// List the changes of the active, with cause, pause and calls
@@ -106,6 +109,7 @@ impl Verb {
         match self {
             Self::Status(arguments) => status::run(&arguments, options),
             Self::Acknowledge(arguments) => acknowledge::run(&arguments, options),
+            Self::IsActive => is_active::run(options),
             Self::History => history::run(options),
             Self::Why(arguments) => why::run(&arguments, options),
             Self::Logs(arguments) => logs::run(&arguments, options),

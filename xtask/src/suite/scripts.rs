@@ -13,12 +13,13 @@ use pbx_tests::tools::{from_conda_forge, is_installed};
 use super::tally::Tally;
 
 const LINTERS: [&str; 2] = ["actionlint", "shellcheck"];
-const SCRIPTS: [&str; 16] = [
+const SCRIPTS: [&str; 17] = [
     ".ci/run",
     "demo",
     "docker/asterisk-extras.sh",
     "docker/sendmail",
     "packaging/completions/pbxctl.bash",
+    "packaging/deb/asterisk",
     "packaging/deb/postinst",
     "packaging/deb/postrm",
     "packaging/deb/prerm",

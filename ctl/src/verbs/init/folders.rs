@@ -21,6 +21,27 @@ const DATA_FOLDERS: [&str; 3] = [
 ];
 /// The versions of an earlier cluster's data would outrank the first server's data, which has none.
 const INDEX: &str = "/var/lib/asterisk/pbx-ha-index";
+/// Where `custom/` leads with Debian's Asterisk.
+const CUSTOM_PROMPTS: &str = "/usr/local/share/asterisk/sounds";
+const CUSTOM_LINK: &str = "/usr/share/asterisk/sounds/custom";
+
+/// Has the prompts replicated that the dialplan knows as `custom/NAME`.
+pub fn add_custom_prompts(plan: &mut Plan) {
+    let folder = Path::new(CUSTOM_PROMPTS);
+    let is_custom = fs::canonicalize(CUSTOM_LINK).is_ok_and(|it| it == folder);
+    if is_custom && !plan.copied_folders.iter().any(|it| folder.starts_with(it)) {
+        plan.copied_folders.push(folder.into());
+    }
+}
+
+/// Debian gives that folder to root, and the sidecar writes as Asterisk's user.
+pub fn give_custom_prompts(plan: &Plan, asterisk: &AsteriskUser) -> Result<()> {
+    let folder = Path::new(CUSTOM_PROMPTS);
+    if !plan.copied_folders.iter().any(|it| it == folder) {
+        return Ok(());
+    }
+    give_managed(folder, asterisk)
+}
 
 /// The folder around `path` that `init` or `join` gives to Asterisk's user, with root's files in it. A GUI gets those of the sounds.
 pub fn given_around<'a>(path: &Path, plan: &'a Plan) -> Option<&'a Path> {

@@ -110,8 +110,14 @@ pub fn prepare(contents: &Contents, sidecar_file: &str, asterisk: &AsteriskUser)
     if let Some(settings) = &contents.manifest.settings {
         settings.place()?;
     }
-    // An earlier cluster's second key and votes.
-    output_of(&["rm", "-rf", &format!("{KEY}-next"), "/run/pbx-ha"])?;
+    // An earlier cluster's second key, votes and shared settings.
+    output_of(&[
+        "rm",
+        "-rf",
+        &format!("{KEY}-next"),
+        "/run/pbx-ha",
+        "/var/lib/pbx-ha/settings-1.json",
+    ])?;
     if !contents.asterisk_files.is_empty() {
         let folder = Path::new(ASTERISK_FILES);
         // An empty one may have any rights.
@@ -181,6 +187,8 @@ pub fn commit(manifest: &Manifest, own: &Node, asterisk: &AsteriskUser) -> Resul
     if !own.vote_only {
         units::retire_plain_asterisk()?;
         folders::give_data()?;
+        folders::give_custom_prompts(&manifest.plan, asterisk)?;
+        manifest.surroundings.place(asterisk)?;
         outside_files::check(&manifest.named_paths, asterisk);
     }
     if let Some(folder) = manifest

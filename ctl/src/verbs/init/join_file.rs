@@ -19,6 +19,7 @@ use tar::{Archive, Builder, Entry, EntryType, Header};
 use super::outside_files::{self, Copied};
 use super::plan::{Node, Plan};
 use super::replacement::Settings;
+use super::surroundings::Surroundings;
 use crate::asterisk_access::AsteriskUser;
 use crate::relative_path::stays_inside;
 
@@ -48,6 +49,9 @@ pub struct Manifest {
     /// They replace the sidecar's file that `plan` would give.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Settings>,
+    /// Empty in a file of release 0.5.0, and for a voter.
+    #[serde(default)]
+    pub surroundings: Surroundings,
 }
 
 /// All but the outside files, which may be large.
@@ -98,10 +102,13 @@ fn pack(
         header.set_mode(0o600);
         archive.append_data(&mut header, path, bytes)
     };
-    let manifest = Manifest {
+    let mut manifest = Manifest {
         node: node.name.clone(),
         ..contents.manifest.clone()
     };
+    if node.vote_only {
+        manifest.surroundings = Surroundings::default();
+    }
     append(Path::new(MANIFEST), &serde_json::to_vec_pretty(&manifest)?)?;
     if !node.vote_only {
         for (folder, files) in [

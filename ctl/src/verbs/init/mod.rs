@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`plan`] (the cluster, and each server's sidecar.yaml), [`network`] (this server's interfaces), [`join_file`] (what the other
 //! servers get), [`outside_files`] (keys, sounds and scripts), [`prerequisites`], [`ami`] (who reaches AMI), [`services`] (MariaDB, a GUI), [`files`] (how one is written),
-//! [`install`] (/etc/pbx-ha), [`folders`] (Asterisk's), [`units`] (systemd), [`undo`], [`join`], [`replacement`] (a later server).
+//! [`install`] (/etc/pbx-ha), [`folders`] (Asterisk's), [`units`] (systemd), [`surroundings`] (time zone, drop-ins), [`undo`], [`join`], [`replacement`] (a later server).
 //! Asterisk's files, AstDB, voicemail and recordings are left to the sidecars, which replicate them from the first active.
 
 mod ami;
@@ -17,6 +17,7 @@ mod plan;
 mod prerequisites;
 pub mod replacement;
 mod services;
+mod surroundings;
 mod timings;
 mod undo;
 mod units;
@@ -124,6 +125,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     if arguments.mariadb {
         services::add_mariadb(&mut plan)?;
     }
+    folders::add_custom_prompts(&mut plan);
     let sidecar_file = plan.sidecar_file(&own, &interfaces, true)?;
     folders::check(&plan, &asterisk)?;
     check_current_folder(&plan, &asterisk)?;
@@ -131,6 +133,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     confirm_left_out(&outside.left_out, options)?;
     confirm_addresses(&plan, &own, options)?;
     warn(arguments);
+    let surroundings = surroundings::Surroundings::of_plain_asterisk(&asterisk)?;
     let consequence = "This stops the running Asterisk and ends its calls. Phones are served again once a majority of the servers has joined";
     units::ask_if_asterisk_runs(options, consequence)?;
     let mut contents = Contents {
@@ -143,6 +146,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             token: random_text()?,
             named_paths: outside.named,
             settings: None,
+            surroundings,
         },
         asterisk_files: BTreeMap::new(),
         service_files: BTreeMap::new(),

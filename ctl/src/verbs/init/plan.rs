@@ -17,7 +17,8 @@ use super::install::{ASTERISK_FILES, DEFAULTS};
 use super::network::{Interface, Vip, parse_host};
 use crate::secrets::{KEY, TOKEN};
 
-pub const FILE_HEADING: &str = "# The fields are in reference/standalone.md of the manual. After a change: systemctl reload pbx-ha-sidecar\n";
+pub const FILE_HEADING: &str = "# The fields are in reference/standalone.md of the manual. After a change: systemctl reload pbx-ha-sidecar\n\
+# For calls, drills, health, hooks and the like, the last edit on any server counts: see servers/configuration.md.\n";
 
 /// A server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -136,6 +136,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             token,
             named_paths: outside.named,
             settings: Some(settings),
+            surroundings: super::surroundings::Surroundings::of_member(&asterisk)?,
         },
         asterisk_files: BTreeMap::new(),
         service_files,

@@ -15,8 +15,8 @@ const STARTERS: [&str; 3] = ["freepbx.service", "issabelpbx.service", units::PLA
 
 /// How Asterisk was run before.
 pub struct Before {
-    /// What `systemctl is-enabled` said of [`units::PLAIN`].
-    plain_state: String,
+    /// [`units::PLAIN`] was started at each boot.
+    was_enabled: bool,
     /// The unit that starts Asterisk again, if it ran.
     starter: Option<&'static str>,
 }
@@ -40,13 +40,9 @@ impl Before {
                 .find(|it| units::is_console_open() && property(it, "LoadState") == "loaded")
         };
         // Debian's Asterisk has a script in /etc/init.d, whose unit is only `generated`.
-        let is_enabled = output_of(&["systemctl", "is-enabled", units::PLAIN]).is_ok();
+        let was_enabled = output_of(&["systemctl", "is-enabled", units::PLAIN]).is_ok();
         Self {
-            plain_state: if is_enabled {
-                "enabled".into()
-            } else {
-                property(units::PLAIN, "LoadState")
-            },
+            was_enabled,
             starter: active.or_else(by_hand),
         }
     }
@@ -85,10 +81,8 @@ impl Before {
     }
 
     fn start_asterisk(&self) -> Result<()> {
-        if self.plain_state != "masked" {
-            output_of(&["systemctl", "unmask", units::PLAIN])?;
-        }
-        if self.plain_state == "enabled" {
+        units::recall_plain_asterisk()?;
+        if self.was_enabled {
             output_of(&["systemctl", "enable", units::PLAIN])?;
         }
         let Some(unit) = self.starter else {

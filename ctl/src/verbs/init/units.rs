@@ -1,10 +1,14 @@
 //! systemd: ends the Asterisk that ran without pbx-ha, and starts pbx-ha's units.
 
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
+use super::files::{self, Rights};
 use super::install::ASTERISK_PROGRAM;
 use super::plan::{Node, Plan};
 use crate::options::Options;
@@ -15,6 +19,19 @@ pub const SIDECAR: &str = "pbx-ha-sidecar.service";
 pub const ASTERISK: &str = "pbx-ha-asterisk.service";
 pub const SERVICES: &str = "pbx-ha-services.service";
 pub const PLAIN: &str = "asterisk.service";
+/// Keeps [`PLAIN`] from starting. The package's prerm removes it, and [`CONSOLE_LINK`].
+pub const REFUSAL: &str = "/etc/systemd/system/asterisk.service.d/pbx-ha.conf";
+/// systemctl has no message but the name of the unit that it misses. That of a masked unit says nothing.
+const REFUSAL_TEXT: &str = "\
+# By pbxctl: this unit would start a second Asterisk. No unit has the name below.
+[Unit]
+Description=Asterisk without pbx-ha (see pbxctl status, and use the unit pbx-ha-asterisk)
+Requires=use-pbx-ha-asterisk-instead.service
+";
+/// It comes before [`ASTERISK_PROGRAM`] in root's PATH.
+const CONSOLE_LINK: &str = "/usr/local/sbin/asterisk";
+/// The package's script that warns of a standby's console.
+const CONSOLE_SCRIPT: &str = "/usr/lib/pbx-ha/asterisk";
 /// The socket of `asterisk -r`.
 const CONSOLE: &str = "/run/asterisk/asterisk.ctl";
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,9 +81,15 @@ pub fn ask_if_asterisk_runs(options: &Options, consequence: &str) -> Result<()> 
 
 /// Stops it, and keeps boots and upgrades of its package from starting it again.
 pub fn retire_plain_asterisk() -> Result<()> {
-    // The unit may not exist, and one in /etc cannot be masked. The outcome is checked below.
-    for verb in ["stop", "disable", "mask"] {
+    // The unit may not exist. The outcome is checked below.
+    for verb in ["stop", "disable"] {
         output_of(&["systemctl", verb, PLAIN]).ok();
+    }
+    files::write(REFUSAL, Rights::new(0, 0o644), REFUSAL_TEXT.as_bytes())?;
+    output_of(&["systemctl", "daemon-reload"])?;
+    // The owner's own program of that name stays.
+    if Path::new(CONSOLE_SCRIPT).exists() {
+        symlink(CONSOLE_SCRIPT, CONSOLE_LINK).ok();
     }
     if is_console_open() {
         // Asterisk's user may have written the real asterisk.conf, by which even a remote console makes a folder, and finds its socket.
@@ -80,6 +103,15 @@ pub fn retire_plain_asterisk() -> Result<()> {
         "Asterisk still runs: stop it and whatever starts it, and run this command again"
     );
     Ok(())
+}
+
+/// Lets the plain Asterisk be started again.
+pub fn recall_plain_asterisk() -> Result<()> {
+    if fs::read_link(CONSOLE_LINK).is_ok_and(|it| it == Path::new(CONSOLE_SCRIPT)) {
+        fs::remove_file(CONSOLE_LINK).ok();
+    }
+    fs::remove_file(REFUSAL).ok();
+    output_of(&["systemctl", "daemon-reload"]).map(drop)
 }
 
 /// Now, and at every boot.
