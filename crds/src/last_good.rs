@@ -17,6 +17,8 @@ pub const DIR: &str = "/etc/pbx-ha/last-good";
 pub const CONFIGURATION: &str = "configuration";
 /// The entry with their hash.
 pub const HASH: &str = "hash";
+/// The entry with a digest of the user's files that it was built from; empty if those are not known. Release 0.5.0 writes none.
+pub const FILES: &str = "files";
 /// The entry with the moment in which they were kept, as RFC 3339.
 pub const KEPT_AT: &str = "kept-at";
 /// Kubernetes' limit on the total size of a Secret's entries.

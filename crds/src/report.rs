@@ -78,6 +78,9 @@ pub struct Report {
     /// On a server: the ports for phones that it does not reach at its peers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked_ports: Vec<BlockedPort>,
+    /// On a server with an Asterisk: what the others compare themselves with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub surroundings: Option<Surroundings>,
     /// By folder below Asterisk's `sounds`, how many it has that are not replicated.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sounds: BTreeMap<String, u32>,
@@ -158,7 +161,7 @@ impl Report {
     pub fn without_names(&self) -> Self {
         const HIDDEN: &str = "the details need a token: see pbxctl status, or kubectl pbx status";
         let mut report = self.clone();
-        report.files = None;
+        (report.files, report.surroundings) = (None, None);
         (report.problem.iter_mut().chain(&mut report.problems))
             .filter(|it| it.reason.row().text == Text::Private)
             .map(|it| &mut it.message)
@@ -188,6 +191,16 @@ impl Report {
         }
         report
     }
+}
+
+/// What a server gives its Asterisk beside the files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Surroundings {
+    /// Its offsets from UTC, in words.
+    pub time_zone: String,
+    /// fail2ban runs.
+    pub has_fail2ban: bool,
 }
 
 /// A port of a peer from which a probe gets no answer.

@@ -201,6 +201,7 @@ pub fn report(name: &str) -> NodeReport {
         managed_dir: None,
         service_positions: std::collections::BTreeMap::new(),
         blocked_ports: Vec::new(),
+        surroundings: None,
         sounds: std::collections::BTreeMap::new(),
         data: None,
         timings: None,

@@ -1,4 +1,5 @@
-//! What can go wrong on a server around pbx-ha: a firewall that phones would not pass, and an upgrade below the running Asterisk. Both only warn.
+//! What can go wrong on a server around pbx-ha: a firewall that phones would not pass, an upgrade below the running Asterisk, and other [`surroundings`]
+//! than its peers have. All only warn.
 //!
 //! Asterisk listens at the floating address, so a peer's kernel refuses a probe of the same port at its own address. That refusal shows that no firewall
 //! is in the way, and the fence stays shut. Where no address floats, the fence itself covers those ports, and nothing is probed.
@@ -13,7 +14,7 @@ use pbx_api::View;
 use pbx_asterisk::process;
 use pbx_asterisk_config::{Snapshot, summarize};
 use pbx_crds::Reason;
-use pbx_crds::report::{BlockedPort, Problem, VOTER};
+use pbx_crds::report::{BlockedPort, Problem, Surroundings, VOTER};
 use pbx_crds::service::Protocol;
 use pbx_crds::sidecar_config::FencedPorts;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
@@ -23,6 +24,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use crate::config::ValidatedConfig;
+use crate::surroundings;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Together they last longer than the second in which Linux sends one ICMP error to a host.
@@ -37,6 +39,7 @@ pub struct HostFindings {
     pub blocked_ports: Vec<BlockedPort>,
     pub problem: Option<Problem>,
     pub ami: AmiFindings,
+    pub surroundings: Option<Surroundings>,
 }
 
 /// What has come of manager.conf's address.
@@ -109,7 +112,10 @@ impl HostChecks {
                 blocked_ports,
                 problem,
                 ami: self.findings.latest().ami,
+                surroundings: Some(surroundings::read()),
             };
+            let difference = surroundings::difference(&self.view.latest());
+            pbx_support::problems::publish(Reason::ServerDiffers, difference);
             self.findings.publish(new);
         }
     }

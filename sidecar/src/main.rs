@@ -27,8 +27,10 @@ mod metrics;
 mod peer_streams;
 #[cfg(test)]
 mod sample_tests;
+mod shared_settings;
 mod startup;
 mod state_store;
+mod surroundings;
 mod switchover;
 mod tcp_listener;
 
@@ -117,6 +119,7 @@ fn main() -> ExitCode {
                 eprintln!("{}: {problem}", path.display());
                 return ExitCode::from(2);
             }
+            let checked = shared_settings::apply(checked, &path, &Environment::read());
             pbx_guard::memory::limit_free_heap();
             startup::confinement::build(&checked, &path).apply();
             exit_code(startup::run(Arc::new(checked)))

@@ -177,6 +177,9 @@ reasons! {
     PortsBlocked: Asterisk, Warning, Public, Never, [],
         "a standby's [firewall](../servers/install.md#firewalls) blocks a port for phones that is open on the active",
         "open the port on the standby";
+    ServerDiffers: Node, Warning, Private, InFile, [Common],
+        "this server has another time zone than the active, or lacks the fail2ban that another one runs",
+        "make it like the server that the message names, or [acknowledge it](../status.md#acknowledge-a-warning)";
     RestartDue: Asterisk, Warning, Public, Never, [Common],
         "on a server, an upgrade has replaced Asterisk or a library that it has loaded",
         "[restart one server after the other](../servers/upgrade.md)";

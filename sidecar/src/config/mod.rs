@@ -110,6 +110,8 @@ pub struct ValidatedConfig {
     pub next_key_problem: Option<String>,
     /// A message on fields that mean nothing.
     pub unknown_fields: Option<String>,
+    /// On a server whose unit names a folder for them.
+    pub shared_settings: Option<crate::shared_settings::SharedSettings>,
     /// The floating addresses and their fence, if addresses float.
     pub vip_plan: Option<VipPlan>,
     /// This node's values, by their names without `PBXHA_`.
@@ -194,6 +196,22 @@ pub fn load(path: &Path, environment: &Environment) -> Result<ValidatedConfig, C
         previous_timings: Timings::previous_in(&text).map(core_timing).collect(),
         unknown_fields: unknown_fields(&text),
         ..config
+    })
+}
+
+/// Checks another content for the file that `own` is from.
+pub fn with_file(
+    own: &ValidatedConfig,
+    file: serde_json::Value,
+    environment: &Environment,
+) -> Result<ValidatedConfig, Vec<String>> {
+    let file: SidecarConfig =
+        serde_json::from_value(file).map_err(|error| vec![error.to_string()])?;
+    let keys = key_files::read(&file.heartbeat.key_file);
+    Ok(ValidatedConfig {
+        previous_timings: own.previous_timings.clone(),
+        unknown_fields: own.unknown_fields.clone(),
+        ..check(file, environment, keys)?
     })
 }
 
@@ -363,6 +381,7 @@ fn check(
         settings,
         previous_timings: Vec::new(),
         unknown_fields: None,
+        shared_settings: None,
         keys: keys.keys,
         next_key_problem: keys.next_problem.map(|problem| problem.to_string()),
         vip_plan,

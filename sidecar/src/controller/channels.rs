@@ -38,6 +38,14 @@ pub struct Channels {
     pub calls: CallChannels,
     pub data: DataChannels,
     pub configuration: ConfigurationChannels,
+    pub upkeep: UpkeepChannels,
+}
+
+/// The queues to the task that keeps a standby's Asterisk current.
+pub struct UpkeepChannels {
+    pub inputs: watch::Sender<pbx_asterisk::upkeep::Inputs>,
+    /// Asks to give the standbys what only the active's memory holds. The sender is dropped when they have it.
+    pub carry_requests: mpsc::Sender<tokio::sync::oneshot::Sender<()>>,
 }
 
 /// The queues to and from the thread of the calls.

@@ -45,7 +45,9 @@ use self::asterisk::diagnosis::AsteriskDiagnosis;
 use self::asterisk::lifecycle::AsteriskLifecycle;
 use self::asterisk::serving::ServingState;
 use self::asterisk::suspension::SuspensionState;
-pub use self::channels::{CallChannels, Channels, ConfigurationChannels, DataChannels};
+pub use self::channels::{
+    CallChannels, Channels, ConfigurationChannels, DataChannels, UpkeepChannels,
+};
 use self::configuration::ConfigurationEvent;
 use self::configuration::last_good_writer::LastGoodWriter;
 use self::configuration::managed_version::ManagedVersion;
@@ -325,6 +327,7 @@ impl Controller {
         self.asterisk
             .writes
             .tick(&self.context, &self.asterisk.config);
+        self.asterisk.tick_upkeep(&self.context);
         let good = self.serving.good_configuration(&self.asterisk);
         configuration::last_good::offer_configuration(&self.context, good);
         self.last_good_writer.tick(&self.context, &self.api, good);

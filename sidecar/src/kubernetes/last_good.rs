@@ -21,6 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct SavedConfig {
     /// Hash of the configuration.
     pub hash: String,
+    /// See [`last_good::FILES`].
+    pub files_digest: Option<String>,
     /// When the configuration was saved.
     pub saved_at: Timestamp,
     pub packed: Vec<u8>,
@@ -35,6 +37,7 @@ pub fn read(dir: &Path) -> Option<SavedConfig> {
     let at = fs::read_to_string(dir.join(last_good::KEPT_AT)).ok()?;
     Some(SavedConfig {
         hash: fs::read_to_string(dir.join(last_good::HASH)).ok()?,
+        files_digest: fs::read_to_string(dir.join(last_good::FILES)).ok(),
         saved_at: at.parse().ok()?,
         packed: fs::read(dir.join(last_good::CONFIGURATION)).ok()?,
     })
@@ -55,6 +58,10 @@ pub async fn write(
     let entries = [
         (last_good::CONFIGURATION, saved.packed),
         (last_good::HASH, saved.hash.into_bytes()),
+        (
+            last_good::FILES,
+            saved.files_digest.unwrap_or_default().into_bytes(),
+        ),
         (last_good::KEPT_AT, saved.saved_at.to_string().into_bytes()),
     ];
     let entries = entries.map(|(name, bytes)| (name.to_owned(), ByteString(bytes)));

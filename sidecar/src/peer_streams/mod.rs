@@ -1,17 +1,19 @@
-//! This node's end of the streams between sidecars: where the peers are, the listening sockets, and the two streams that belong to no library
-//! ([`reports`], [`configuration`]).
+//! This node's end of the streams between sidecars: where the peers are, the listening sockets, and the streams that belong to no library
+//! ([`reports`], [`configuration`], [`memory`]).
 
 pub mod configuration;
+pub mod memory;
 pub mod reports;
 
 use std::sync::Arc;
 
+use pbx_asterisk::upkeep;
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Report;
 use pbx_peer::stream::{Dialer, Listeners, PeerAddresses, Routes, Service, StreamKey};
 use pbx_support::metrics::count_reason;
 use pbx_support::watch::LatestAndUpdate as _;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::config::ValidatedConfig;
 use crate::daemon::{CoreView, ToCore};
@@ -86,6 +88,38 @@ impl PeerStreams {
             own,
             exchange.fetch_requests,
         ));
+    }
+
+    /// Starts the upkeep of this node's Asterisk, and connects it to that of the peers.
+    pub fn exchange_memory(
+        &mut self,
+        inputs: watch::Receiver<upkeep::Inputs>,
+        carry_requests: mpsc::Receiver<oneshot::Sender<()>>,
+        view: watch::Receiver<Arc<pbx_api::View>>,
+    ) {
+        let (sender, requests) = mpsc::channel(1);
+        tokio::spawn(upkeep::run(inputs, requests));
+        tokio::spawn(memory::receive(
+            self.routes.subscribe(Service::Memory),
+            sender.clone(),
+        ));
+        tokio::spawn(memory::send(
+            carry_requests,
+            sender,
+            view,
+            self.dialer.clone(),
+        ));
+    }
+
+    /// On a server, shares the edits of its settings with the others.
+    pub fn exchange_settings(&mut self, view: watch::Receiver<Arc<pbx_api::View>>) {
+        if let Some(shared) = self.config.shared_settings.clone() {
+            shared.start(
+                view,
+                self.dialer.clone(),
+                self.routes.subscribe(Service::Settings),
+            );
+        }
     }
 
     /// Accepts streams on every link, for the services that have taken their route.

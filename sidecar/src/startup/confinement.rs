@@ -80,7 +80,10 @@ pub fn build(config: &ValidatedConfig, path: &Path) -> Confinement {
         confinement.allow(folder, LinkTargets::Any);
     }
     confinement.hide(Path::new(SECRET_MOUNTS));
-    if let Some(file) = section::path() {
+    for file in section::path()
+        .into_iter()
+        .chain(crate::shared_settings::path())
+    {
         confinement.allow(file.parent().unwrap_or(&file), LinkTargets::Any);
         confinement.hide(&file);
     }

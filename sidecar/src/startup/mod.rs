@@ -77,7 +77,12 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (sync_tx, sync_requests) = mpsc::channel(pbx_replication::sync::QUEUE_CAPACITY);
     let (arrivals_tx, traffic_arrivals) = mpsc::channel(1);
     let (backup_settings, backup_settings_rx) = watch::channel(BackupSettings::at_start(&config));
+    let (carry_tx, carry_requests) = mpsc::channel(1);
     let channels = controller::Channels {
+        upkeep: controller::UpkeepChannels {
+            inputs: watch::Sender::default(),
+            carry_requests: carry_tx,
+        },
         calls: controller::CallChannels {
             losses: losses.subscribe(),
             behind: calls_behind.subscribe(),
@@ -150,6 +155,8 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         traffic_arrivals: arrivals_tx,
         handover_notices: handover_rx,
         call_count_requests,
+        upkeep: channels.upkeep.inputs.subscribe(),
+        carry_requests,
     })?;
     let jobs = Jobs::new(requests, job_updates, next_job_id);
     controller_runtime()?.block_on(async move {

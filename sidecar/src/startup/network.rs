@@ -66,6 +66,9 @@ pub struct NetworkInputs {
     ),
     /// Requests for the calls by kind.
     pub call_count_requests: mpsc::Receiver<CountRequest>,
+    pub upkeep: watch::Receiver<pbx_asterisk::upkeep::Inputs>,
+    /// Requests to give the standbys the memory of the active's Asterisk.
+    pub carry_requests: mpsc::Receiver<tokio::sync::oneshot::Sender<()>>,
 }
 
 /// Starts the thread. A panic ends the process, and the guard starts it again within 50 ms.
@@ -136,6 +139,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     );
     let backup_settings =
         backups::section::start(config, inputs.backups.0, view.clone(), of_section);
+    streams.exchange_settings(view.clone());
     let stored_backups = backups::start(backups::Inputs {
         config: config.clone(),
         settings: backup_settings,
@@ -178,6 +182,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         count_requests: inputs.call_count_requests,
     });
     streams.exchange_configurations(inputs.configurations);
+    streams.exchange_memory(inputs.upkeep, inputs.carry_requests, view.clone());
     let served = (stored_data, archives, stored_backups, host);
     listeners::start(&inputs.listeners, view, (served, ari), &mut streams);
     streams.listen(metrics);

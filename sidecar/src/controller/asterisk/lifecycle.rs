@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
 use pbx_asterisk::supervisor::{Phase, Supervisor, SupervisorAction};
+use pbx_asterisk::upkeep::{self, Role};
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
 use pbx_asterisk_config::{drain_blocker, only_fenced_ports};
 use pbx_crds::Reason;
@@ -53,10 +54,12 @@ pub(crate) struct AsteriskLifecycle {
     was_booted: bool,
     /// Set during a crash loop.
     crash_loop: Option<Problem>,
-    /// Registers the trunks again after an abandoned move.
+    /// Registers trunks again: after an abandoned move, and those that are refused.
     trunks_task: Option<AbortHandle>,
     /// This sidecar took over a serving Asterisk. The previous sidecar may have unregistered the trunks for a move and died before making it.
     may_lack_trunks: bool,
+    /// How this node has last become active.
+    active_as: Role,
     /// What the snapshot at this path has against a drain. A move that waits asks twice a second, and the answer takes reading all its files.
     drain_blocker: RefCell<Option<(PathBuf, Option<String>)>>,
 }
@@ -83,6 +86,7 @@ impl AsteriskLifecycle {
             crash_loop: None,
             trunks_task: None,
             may_lack_trunks: false,
+            active_as: Role::Resumed,
             drain_blocker: RefCell::default(),
         }
     }
@@ -134,6 +138,11 @@ impl AsteriskLifecycle {
     /// `resumes`: this sidecar took over an Asterisk that was already serving.
     pub(crate) fn on_active(&mut self, resumes: bool) {
         self.may_lack_trunks = resumes;
+        self.active_as = if resumes {
+            Role::Resumed
+        } else {
+            Role::Promoted
+        };
         // The core does not stop an Asterisk that it has promoted meanwhile.
         self.load_checks.set_outdated(false);
     }
@@ -249,6 +258,41 @@ impl AsteriskLifecycle {
         }
     }
 
+    /// Tells the [`upkeep`] of the role, the running Asterisk and its files.
+    pub(crate) fn tick_upkeep(&self, context: &Context) {
+        let role = if context.is_active() {
+            self.active_as
+        } else {
+            Role::Standby
+        };
+        let may_reload = self.config.settled().is_some() && !self.load_checks.is_pending();
+        let config = self
+            .config
+            .effective(true)
+            .filter(|_| !self.config.is_on_trial());
+        let asterisk = context.channels.asterisk.latest().zip(config);
+        context.channels.upkeep.inputs.send_if_modified(|known| {
+            let of_known = known
+                .asterisk
+                .as_ref()
+                .map(|it| (it.0.number, &it.1.snapshot.path));
+            let is_same = (known.role, known.may_reload) == (role, may_reload)
+                && of_known
+                    == asterisk
+                        .as_ref()
+                        .map(|it| (it.0.number, &it.1.snapshot.path));
+            if !is_same {
+                let asterisk = asterisk.map(|(process, config)| (process, config.clone()));
+                *known = upkeep::Inputs {
+                    asterisk,
+                    role,
+                    may_reload,
+                };
+            }
+            !is_same
+        });
+    }
+
     /// An Asterisk that started at the promotion would answer calls before it has the restored keys.
     fn tick_restore(&mut self, context: &Context) {
         if !context.channels.data.backups.latest().needs_asterisk {
@@ -270,9 +314,24 @@ impl AsteriskLifecycle {
 
     /// Registers the trunks after an abandoned move. A reload would not: it skips registrations whose configuration is unchanged.
     pub(crate) fn reregister_trunks(&mut self, context: &Context) {
+        self.tend_trunks(context, async |config, booted| {
+            config.reregister_trunks(booted).await;
+        });
+    }
+
+    /// Runs `first` on a serving Asterisk, and then sees to the trunks that their providers refuse.
+    fn tend_trunks(
+        &mut self,
+        context: &Context,
+        first: impl AsyncFnOnce(&BuiltConfig, &BootedAsterisk) + 'static,
+    ) {
         self.abort_trunks_task();
-        if let Some((built_config, booted)) = self.serving(context) {
-            let task = spawn_local(async move { built_config.reregister_trunks(&booted).await });
+        if let Some((config, booted)) = self.serving(context) {
+            let policy = context.config.file.asterisk.trunks;
+            let task = spawn_local(async move {
+                first(&config, &booted).await;
+                config.retry_refused_trunks(&booted, policy).await;
+            });
             self.trunks_task = Some(task.abort_handle());
         }
     }
@@ -282,11 +341,11 @@ impl AsteriskLifecycle {
         if !self.may_lack_trunks || traffic_wait.holds_trunks() {
             return;
         }
-        if let Some((built_config, booted)) = self.serving(context) {
+        if self.serving(context).is_some() {
             self.may_lack_trunks = false;
-            self.abort_trunks_task();
-            let task = spawn_local(async move { built_config.register_lost_trunks(&booted).await });
-            self.trunks_task = Some(task.abort_handle());
+            self.tend_trunks(context, async |config, booted| {
+                config.register_lost_trunks(booted).await;
+            });
         }
     }
 
@@ -320,12 +379,12 @@ impl AsteriskLifecycle {
                 return;
             }
             spawn_local(built_config.clone().register_trunks());
-            if context.config.file.asterisk.trunks == TrunkPolicy::Untouched {
-                self.abort_trunks_task();
-                let (config, booted) = (built_config.clone(), booted.clone());
-                let task = spawn_local(async move { config.register_failed_trunks(&booted).await });
-                self.trunks_task = Some(task.abort_handle());
-            }
+            let is_untouched = context.config.file.asterisk.trunks == TrunkPolicy::Untouched;
+            self.tend_trunks(context, async move |config, booted| {
+                if is_untouched {
+                    config.register_failed_trunks(booted).await;
+                }
+            });
             spawn_local(
                 built_config.qualify_static_contacts(booted, context.config.file.asterisk.trunks),
             );

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pbx_asterisk::{BuiltConfig, unpack_received};
-use pbx_asterisk_config::{ConfigError, decompress, record_verified};
+use pbx_asterisk_config::{ConfigError, Snapshot, decompress, record_verified};
 use pbx_crds::Reason;
 use pbx_crds::last_good;
 use pbx_crds::report::Problem;
@@ -173,6 +173,28 @@ pub(crate) fn offer_configuration(context: &Context, good: Option<&BuiltConfig>)
             }
             is_new
         });
+}
+
+/// The last good configuration that this node has by itself, if the user's files have changed since. They may have been refused, which a restart
+/// forgets. This makes room for it on the disk, so `built` is to be built again.
+pub(super) fn before_untried_files(
+    config: &ValidatedConfig,
+    built: &Snapshot,
+) -> Option<BuiltConfig> {
+    let settings = config.asterisk_settings();
+    if built.skips_trial {
+        return None;
+    }
+    if config.resource_namespace().is_none() {
+        let is_untried = pbx_asterisk::has_untried_version(&settings.asterisk);
+        return is_untried.then(|| pbx_asterisk::configure_last_good(&settings))?;
+    }
+    // Another release or image gives the same files another hash.
+    let saved = secret::read(Path::new(last_good::DIR))?;
+    if saved.hash == built.hash || saved.files_digest? == built.files_digest {
+        return None;
+    }
+    pbx_asterisk::unpack(&settings, &decompress(&saved.packed).ok()?).ok()
 }
 
 /// The last good version of `asterisk.managedDir`.

@@ -27,8 +27,8 @@ const MIN_SERVING_TIME: Duration = Duration::from_secs(10);
 /// Delay after a failed write; doubled each time.
 const RETRY: Duration = Duration::from_mins(1);
 const MAX_RETRY: Duration = Duration::from_hours(1);
-/// Size limit of the packed files, leaving room for the Secret's other two entries.
-const MAX_BYTES: usize = LIMIT_BYTES - 100;
+/// Size limit of the packed files, leaving room for the Secret's other entries.
+const MAX_BYTES: usize = LIMIT_BYTES - 200;
 
 /// The result of saving a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +159,7 @@ async fn save(
     cluster: &str,
     snapshot: Snapshot,
 ) -> SaveOutcome {
-    let hash = snapshot.hash.clone();
+    let (hash, files_digest) = (snapshot.hash.clone(), Some(snapshot.files_digest.clone()));
     let packing = spawn_blocking(move || pack(&snapshot).map(|bundle| compress(&bundle)));
     let packed = match packing.await.expect("packing a snapshot does not panic") {
         Ok(packed) if packed.len() > MAX_BYTES => return SaveOutcome::TooLarge(packed.len()),
@@ -172,6 +172,7 @@ async fn save(
     let (bytes, at) = (packed.len(), Timestamp::now());
     let saved = SavedConfig {
         hash: hash.clone(),
+        files_digest,
         saved_at: at,
         packed,
     };

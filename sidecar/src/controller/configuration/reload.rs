@@ -12,9 +12,9 @@ use pbx_planner::Wish;
 use pbx_planner::objection::Objection;
 use pbx_planner::rule::Trigger;
 
-use super::ConfigurationEvent;
 use super::load_checks::{Load, LoadEvent};
 use super::state::ConfigAction;
+use super::{ConfigurationEvent, last_good};
 use crate::controller::asterisk::database::DatabaseEvent;
 use crate::controller::asterisk::serving;
 use crate::controller::peer_message::PeerMessage;
@@ -296,6 +296,12 @@ impl Controller {
         match built {
             Ok(built_config) if is_beyond_doubt(&built_config.snapshot) => {
                 let snapshot = &built_config.snapshot;
+                if !is_running
+                    && let Some(good) =
+                        last_good::before_untried_files(&self.context.config, snapshot)
+                {
+                    return self.begin_with_last_good(good);
+                }
                 if is_running && snapshot.has_values() && snapshot.is_other_standby_linked() {
                     // Asterisk never worked with its files, perhaps because of a value that has now been corrected.
                     self.asterisk.stop_outdated(&self.context);
@@ -318,6 +324,21 @@ impl Controller {
                 self.asterisk.last_good.fetch(&self.context, None);
             }
         }
+    }
+
+    /// The user's files get their trial against it.
+    fn begin_with_last_good(&mut self, good: BuiltConfig) {
+        tracing::info!(
+            hash = good.snapshot.hash,
+            "the files have changed since they last worked: Asterisk starts with the last good ones"
+        );
+        good.link(false);
+        self.asterisk.load_checks.trust_config();
+        self.asterisk
+            .set_initial_config(&self.context, &self.traffic.vips, good, None);
+        self.on_config_built(pbx_asterisk::configure(
+            &self.context.config.asterisk_settings(),
+        ));
     }
 
     /// Goes on with the configuration of the running Asterisk. Changed files and changed values get their trial.

@@ -22,6 +22,7 @@ use super::asterisk::lifecycle::AsteriskLifecycle;
 use super::context::Context;
 use super::status::quorum_diagnosis::{node_count, peer_seats};
 use super::{Controller, earliest, now};
+use crate::peer_streams::memory::CARRY_TIMEOUT;
 
 /// How long a planned move waits for the successor to be up to date, and a node that ends for the active.
 pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,17 +133,21 @@ pub(crate) fn data_report(context: &Context) -> Option<DataReport> {
 }
 
 /// The last step before a serving Asterisk is stopped: what it acknowledges from now on is in its files, from which replication takes it afterwards.
-/// Resolves to false if that failed.
+/// Resolves to false if that failed. Meanwhile the standbys get what only its memory holds.
 pub(crate) fn flush_asterisk(
     context: &Context,
     asterisk: &AsteriskLifecycle,
 ) -> impl Future<Output = bool> + use<> {
     let asterisk = asterisk.serving(context);
+    let carry_requests = context.channels.upkeep.carry_requests.clone();
     async move {
         let Some((built_config, _)) = asterisk else {
             return true;
         };
-        let flushed = flush::keep_flushed(&built_config).await;
+        let (done, carried) = oneshot::channel();
+        let _ = carry_requests.try_send(done);
+        let carried = tokio::time::timeout(CARRY_TIMEOUT, carried);
+        let (flushed, _) = tokio::join!(flush::keep_flushed(&built_config), carried);
         if let Err(error) = &flushed {
             tracing::warn!(error = %chain(error), "cannot commit AstDB: if Asterisk is killed, the keys of its last second are lost");
         }

@@ -148,6 +148,7 @@ impl Controller {
             managed_dir,
             service_positions: replication.service_positions.clone(),
             blocked_ports: host.blocked_ports,
+            surroundings: host.surroundings,
         };
         (
             inputs,

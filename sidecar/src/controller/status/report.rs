@@ -84,6 +84,7 @@ pub struct ServerInputs {
     pub managed_dir: Option<ManagedDirReport>,
     pub service_positions: BTreeMap<String, u64>,
     pub blocked_ports: Vec<BlockedPort>,
+    pub surroundings: Option<pbx_crds::report::Surroundings>,
 }
 
 /// Builds the current report; `since` changes only with the role.
@@ -138,6 +139,7 @@ pub fn build_report(
         managed_dir: inputs.server.managed_dir.clone(),
         service_positions: inputs.server.service_positions.clone(),
         blocked_ports: inputs.server.blocked_ports.clone(),
+        surroundings: inputs.server.surroundings.clone(),
         sounds: inputs.sounds.cloned().unwrap_or_default(),
         switchover: inputs.switchover.cloned(),
         timings: Some(Timings::of(&config.file.failover)),

@@ -7,6 +7,7 @@ mod heartbeat_key;
 mod last_server;
 mod quorum;
 mod refused_signals;
+mod same_pbx;
 mod short_troubles;
 mod suspension;
 mod timings;

@@ -12,5 +12,6 @@ mod refused_signals;
 mod replacement;
 mod rights;
 mod root_inputs;
+mod same_server;
 mod surroundings;
 mod upgrade;

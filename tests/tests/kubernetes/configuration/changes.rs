@@ -190,6 +190,39 @@ mod extended {
         lose_all_pods_with(pjsip, "pjsip.conf:7: Asterisk does not expand ENV()");
     }
 
+    #[test]
+    fn files_that_only_a_trial_refuses_stay_refused_after_all_pods_are_lost() {
+        let office = test_cluster();
+        let good = office.wait_healthy().unwrap().status.config_hash.unwrap();
+        wait_until("the configuration to be kept", LAST_GOOD_TIMEOUT, || {
+            Ok(last_good_hash(office)? == good)
+        })
+        .unwrap();
+        write_files(
+            office,
+            &json!({"extensions.conf": "[default]\nextem => 100,1,Answer()\n"}),
+        )
+        .unwrap();
+        delete_all(office).unwrap();
+        let reported =
+            office
+                .watcher
+                .wait_until("an active, and the refusal", REPLACEMENT_TIMEOUT, |view| {
+                    view.status.active.is_some()
+                        && reason(view).is_some_and(|(reason, message)| {
+                            reason == "ConfigRejected" && message.contains("extem")
+                        })
+                });
+        apply(&office.cluster).unwrap();
+        assert_eq!(reported.unwrap().status.config_hash, Some(good));
+        let is_complete = |view: &_| reason(view).is_some_and(|(reason, _)| reason == "Complete");
+        office
+            .watcher
+            .wait_until("the fixed files", REJECTION_TIMEOUT, is_complete)
+            .unwrap();
+        office.wait_healthy().unwrap();
+    }
+
     /// The only remaining copy of the good files is the one that the active's sidecar saved.
     fn lose_all_pods_with(pjsip: &str, fault: &str) {
         let office = test_cluster();

@@ -7,14 +7,12 @@ use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::ami_client::{Ami, AmiError};
-use super::{AMI_TIMEOUT, BuiltConfig};
+use super::{AMI_TIMEOUT, BuiltConfig, LATE_KEYS_TIME};
 
 pub const MODULE: &str = "chan_sip.so";
 /// It reloads in a thread of its own, and tells nobody when that has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_POLLS: usize = 15;
-/// A cold standby gets AstDB's keys after its boot, and any new active may merge some from another node.
-const LATE_KEYS_TIME: Duration = Duration::from_secs(5);
 const CONTEXT: &str = "pbx-ha-chan-sip";
 /// `AST_DEVICE_INVALID` and `AST_DEVICE_UNAVAILABLE`.
 const PASSED_OVER: [&str; 2] = ["4", "5"];

@@ -3,7 +3,7 @@
 //! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] and a [`backlog`], applying changed files ([`config_watch`], [`config_change`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`missing_requirements`] says what it lacks, [`process`] tells of upgrades below it, [`local_files`] of what
-//! its node lacks. A [`disk_thread`] reaches its files as its user. `pbx-asterisk-config` builds its files; the core decides which node serves; the guard owns the process.
+//! its node lacks. The [`upkeep`] keeps a standby's values current. A [`disk_thread`] reaches its files as its user. `pbx-asterisk-config` builds its files; the core decides which node serves; the guard owns the process.
 //!
 //! Invariants:
 //! - There is no SQL client: a database is asked through Asterisk.
@@ -41,6 +41,7 @@ pub mod supervisor;
 pub mod trial;
 mod trunk_registration;
 pub mod unresolved_hosts;
+pub mod upkeep;
 pub mod voicemail_pins;
 
 use std::net::{IpAddr, SocketAddr};
@@ -52,7 +53,7 @@ use ami_client::{Ami, AmiError, Events, Login, Pool, SequentialAmi, SharedEvents
 use ari::Ari;
 use config_change::ReloadOutcome;
 use pbx_asterisk_config::{
-    BuildInputs, ChangedFiles, HttpDoors, OwnAddress, Replacements, Snapshot, Trunks,
+    BuildInputs, ChangedFiles, HttpDoors, IAX_MODULE, OwnAddress, Replacements, Snapshot, Trunks,
 };
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
@@ -68,6 +69,9 @@ const AMI_TIMEOUT: Duration = Duration::from_secs(2);
 pub const SLOW_BOOT: Duration = Duration::from_secs(30);
 /// Thousands of objects take seconds to read or to list.
 const RELOAD_ACTION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A cold standby gets AstDB's keys after its boot, and any new active may merge some from another node.
+const LATE_KEYS_TIME: Duration = Duration::from_secs(5);
 
 /// The sessions are the process's, since there is one Asterisk.
 static ACTION_SESSIONS: LazyLock<Arc<Pool>> = LazyLock::new(Arc::default);
@@ -113,6 +117,8 @@ pub struct AsteriskProcess {
     pub built_config: Arc<BuiltConfig>,
     /// Asks the replication of AstDB to add the queues' dynamic members again.
     pub queue_members_lost: Arc<tokio::sync::Notify>,
+    /// Counts the batches of other nodes' keys that replication has written into its AstDB.
+    pub keys_written: tokio::sync::watch::Sender<u64>,
 }
 
 /// A fully booted Asterisk.
@@ -198,6 +204,13 @@ pub fn configure_last_good(settings: &Settings) -> Option<BuiltConfig> {
     })
 }
 
+/// Whether `asterisk.managedDir` has a newer version than its last good one.
+pub fn has_untried_version(asterisk: &AsteriskConfig) -> bool {
+    let [newest, last_good] = [NEWEST_VERSION, pbx_crds::managed_dir::LAST_GOOD_VERSION]
+        .map(|link| fs::read_link(asterisk.versions_folder().join(link)).ok());
+    asterisk.managed_dir.is_some() && last_good.is_some() && last_good != newest
+}
+
 /// One node's logs would replace another's, so replication leaves them out (`is_followed` in `pbx-replication`).
 fn copied_logs_warning(asterisk: &AsteriskConfig) -> Option<String> {
     let logs = ["cdr-csv", "cdr-custom", "cel-custom"]
@@ -228,15 +241,21 @@ pub async fn unpack_received(
     settings: &Settings,
     bundle: Vec<u8>,
 ) -> Result<BuiltConfig, pbx_asterisk_config::ConfigError> {
-    let inputs = build_inputs(settings);
-    let doors = settings.http_doors.clone();
-    let written = tokio::task::spawn_blocking(move || {
-        Ok(BuiltConfig {
-            snapshot: pbx_asterisk_config::unpack(&bundle, &inputs, &doors)?,
-            secret: pbx_asterisk_config::ami_secret(&inputs.out_dir)?,
-        })
-    });
+    let settings = settings.clone();
+    let written = tokio::task::spawn_blocking(move || unpack(&settings, &bundle));
     written.await.expect("writing a snapshot does not panic")
+}
+
+/// Writes a packed configuration. Blocks.
+pub fn unpack(
+    settings: &Settings,
+    bundle: &[u8],
+) -> Result<BuiltConfig, pbx_asterisk_config::ConfigError> {
+    let inputs = build_inputs(settings);
+    Ok(BuiltConfig {
+        snapshot: pbx_asterisk_config::unpack(bundle, &inputs, &settings.http_doors)?,
+        secret: pbx_asterisk_config::ami_secret(&inputs.out_dir)?,
+    })
 }
 
 /// The configuration that Asterisk last ran well with, if that is not `built`.
@@ -387,7 +406,33 @@ impl BuiltConfig {
 
     /// Makes the active's fully booted Asterisk register its trunks.
     pub async fn register_trunks(self) {
-        futures::join!(self.reload_trunk_modules(), self.enable_chan_sip());
+        let reloads = async {
+            self.reload_trunk_modules().await;
+            self.reload_further_modules().await;
+        };
+        futures::join!(reloads, self.enable_chan_sip());
+    }
+
+    async fn reload_further_modules(&self) {
+        let trunks = &self.snapshot.trunks;
+        let mut modules = trunks.further_modules.clone();
+        modules.retain(|it| !trunks.modules_to_reload().contains(it));
+        let reload = async |modules: &[&str]| match self.reload(modules).await {
+            Err(error)
+                if error.is_reload_under_way() || !matches!(error, AmiError::Refused { .. }) =>
+            {
+                tracing::warn!(?modules, %error, "cannot reload modules for the active: reload Asterisk by hand");
+            }
+            // Asterisk may lack any of them.
+            _ => {}
+        };
+        if !modules.is_empty() {
+            reload(&modules).await;
+        }
+        if trunks.further_modules.contains(&IAX_MODULE) {
+            tokio::time::sleep(LATE_KEYS_TIME).await;
+            reload(&[IAX_MODULE]).await;
+        }
     }
 
     async fn reload_trunk_modules(&self) {

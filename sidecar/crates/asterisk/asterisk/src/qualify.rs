@@ -14,12 +14,17 @@ use tokio::time::sleep;
 use super::ami_client::{Ami, AmiError, Message};
 use super::{BootedAsterisk, BuiltConfig, RELOAD_ACTION_TIMEOUT};
 
-/// Qualifying begins this long after a promotion, which needs the CPU first, as do the node's clients.
-pub const QUALIFY_DELAY: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Interval between qualifying two AORs: each endpoint has no state until its contact responds.
 pub const QUALIFY_INTERVAL: Duration = Duration::from_millis(20);
 /// A little more than the default `qualify_timeout`, after which a request from before the promotion marks its contact unreachable again.
 const QUALIFY_TIMEOUT: Duration = Duration::from_millis(3200);
+
+/// How long after a promotion qualifying begins. A phone's router may close a few seconds after an OPTIONS was due, but the recovery of calls needs the
+/// processor first, and the reload for many AORs takes much of it.
+pub fn qualify_delay(aors: usize) -> Duration {
+    Duration::from_millis(1000 + aors.min(9000) as u64)
+}
 
 impl BuiltConfig {
     /// Has the Asterisk that has just begun to serve qualify its static contacts. Ends with that Asterisk.
@@ -32,7 +37,7 @@ impl BuiltConfig {
         if self.snapshot.contacts.unqualified_aors.is_empty() {
             return;
         }
-        sleep(QUALIFY_DELAY).await;
+        sleep(qualify_delay(self.snapshot.contacts.unqualified_aors.len())).await;
         let aors = self.read(pbx_asterisk_config::static_aors).await;
         while !aors.is_empty() {
             if let Err(AmiError::Lost { .. }) = booted.ami.action("Ping", &[]).await {
@@ -42,7 +47,7 @@ impl BuiltConfig {
                 return tracing::info!(aors = aors.len(), "static contacts are qualified");
             };
             tracing::warn!(%error, "static contacts are not qualified yet");
-            sleep(QUALIFY_DELAY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -79,7 +84,7 @@ impl BuiltConfig {
     }
 
     /// Reads the snapshot on a blocking thread: its files may be large.
-    async fn read<T: Default + Send + 'static>(
+    pub(crate) async fn read<T: Default + Send + 'static>(
         &self,
         read: fn(&Snapshot) -> Result<T, ConfigError>,
     ) -> T {
@@ -87,7 +92,7 @@ impl BuiltConfig {
         let found = spawn_blocking(move || read(&snapshot)).await;
         let found = found.expect("reading a snapshot does not panic");
         found.unwrap_or_else(|error| {
-            tracing::warn!(error = %chain(&error), "cannot read which AORs have static contacts");
+            tracing::warn!(error = %chain(&error), "cannot read the configuration in use");
             T::default()
         })
     }

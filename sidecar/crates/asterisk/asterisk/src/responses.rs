@@ -81,6 +81,10 @@ pub struct Registration<'a> {
     pub name: &'a str,
     /// Its state at the provider.
     pub state: RegistrationState,
+    /// For how long it asks the provider to keep a binding.
+    pub expiration: Option<std::time::Duration>,
+    /// The owner has set an interval at which Asterisk tries again after a refusal.
+    pub retries_refusals: bool,
 }
 
 /// A registration's state, as Asterisk reports it.
@@ -109,7 +113,15 @@ pub fn registrations(entries: &[Message]) -> Result<Vec<Registration<'_>>, Unkno
             Some("Rejected") => RegistrationState::Rejected,
             Some(other) => return Err(UnknownFormat::new(QUERY, other)),
         };
-        registrations.push(Registration { name, state });
+        let seconds = |name| entry.get(name).and_then(|it| it.parse::<u64>().ok());
+        registrations.push(Registration {
+            name,
+            state,
+            expiration: seconds("Expiration").map(std::time::Duration::from_secs),
+            retries_refusals: ["ForbiddenRetryInterval", "FatalRetryInterval"]
+                .into_iter()
+                .any(|it| seconds(it) > Some(0)),
+        });
     }
     Ok(registrations)
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pbx_asterisk_config::join_names;
+use pbx_crds::cluster::TrunkPolicy;
 use pbx_syntax::raw_text;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,8 +26,21 @@ const FIRST_POLL_DELAY: Duration = Duration::from_secs(3);
 const MAX_DELAY_FACTOR: u32 = 16;
 /// So many polls in the first delay see the second for which a trunk is Unregistered.
 const POLLS_PER_DELAY: u32 = 6;
+/// Providers block an address that is refused more often.
+const REFUSAL_RETRY: Duration = Duration::from_secs(61);
+/// Asterisk's default for `expiration`.
+const DEFAULT_EXPIRATION: Duration = Duration::from_hours(1);
 
 impl BuiltConfig {
+    /// A provider that takes one binding refuses a new active while the former one's lasts, and Asterisk takes that as final.
+    pub async fn retry_refused_trunks(&self, booted: &BootedAsterisk, trunks: TrunkPolicy) {
+        if (self.snapshot.has_registrations() || trunks == TrunkPolicy::Untouched)
+            && let Err(error) = retry_refused(&booted.ami, REFUSAL_RETRY).await
+        {
+            tracing::debug!(%error, "it is not known whether trunks are registered");
+        }
+    }
+
     /// Unregisters the active's trunks before a planned stop.
     pub async fn unregister_trunks(&self, booted: &BootedAsterisk) {
         if !self.snapshot.has_registrations() {
@@ -190,6 +204,40 @@ async fn register_with_retries(
     }
 }
 
+/// Ends for a trunk when it is registered, or was tried after its former binding must have expired.
+async fn retry_refused(ami: &Ami, interval: Duration) -> Result<(), QueryError> {
+    let (began, mut done) = (Instant::now(), BTreeSet::new());
+    loop {
+        sleep(interval).await;
+        let answer = ami.action("PJSIPShowRegistrationsOutbound", &[]).await?;
+        let (mut refused, mut is_any_open) = (Vec::new(), false);
+        for trunk in responses::registrations(&answer.entries)? {
+            if done.contains(trunk.name) {
+                continue;
+            }
+            if trunk.state == RegistrationState::Rejected && !trunk.retries_refusals {
+                refused.push(trunk.name.to_owned());
+            }
+            let has_expired = began.elapsed() > trunk.expiration.unwrap_or(DEFAULT_EXPIRATION);
+            if has_expired || trunk.state == RegistrationState::Registered {
+                done.insert(trunk.name.to_owned());
+            } else {
+                is_any_open = true;
+            }
+        }
+        if !refused.is_empty() {
+            tracing::info!(
+                ?refused,
+                "registering refused trunks again: their providers may have had the former active's binding"
+            );
+            send_for_each(ami, "PJSIPRegister", &refused).await?;
+        }
+        if !is_any_open {
+            return Ok(());
+        }
+    }
+}
+
 /// Sends `action` for every trunk. A trunk that Asterisk does not know, because it refused the section, is not an error.
 async fn send_for_each(ami: &Ami, action: &str, names: &[String]) -> Result<(), AmiError> {
     let send = |name: &String| {
@@ -240,7 +288,7 @@ mod tests {
     fn listed(status: &str) -> String {
         format!(
             "Response: Success\r\nEventList: start\r\nMessage: Following are Events for each Outbound registration\r\n\r\n\
-             Event: OutboundRegistrationDetail\r\nObjectType: registration\r\nObjectName: trunk\r\nStatus: {status}\r\nNextReg: 0\r\n\r\n\
+             Event: OutboundRegistrationDetail\r\nObjectType: registration\r\nObjectName: trunk\r\nStatus: {status}\r\nNextReg: 0\r\nExpiration: 1\r\n\r\n\
              Event: AuthDetail\r\nObjectType: auth\r\nObjectName: trunk-auth\r\n\r\n\
              Event: OutboundRegistrationDetailComplete\r\nEventList: Complete\r\nListItems: 1\r\n\r\n"
         )
@@ -303,5 +351,27 @@ mod tests {
     async fn a_trunk_that_is_unregistered_by_hand_afterwards_stays_so() {
         let states = &["Rejected", "Registered", "Unregistered"];
         assert_eq!(requests_for(states).await, 1);
+    }
+
+    #[tokio::test]
+    async fn a_refused_trunk_is_tried_until_it_is_registered_or_the_former_binding_has_expired() {
+        for (states, interval, requests) in [
+            (["Rejected", "Rejected", "Registered"], 10, 2),
+            (["Rejected"; 3], 1100, 1),
+            (["Unregistered", "Registered", "Rejected"], 10, 0),
+        ] {
+            let polls = AtomicUsize::new(0);
+            let manager = FakeManager::start(move |action| match action {
+                "PJSIPRegister" => acknowledged("Reregistration sent"),
+                _ => listed(states[polls.fetch_add(1, Ordering::Relaxed)]),
+            });
+            let ami = manager.connect(DEADLINE).await;
+            retry_refused(&ami, Duration::from_millis(interval))
+                .await
+                .unwrap();
+            let received = manager.received();
+            let sent = received.iter().filter(|it| *it == "PJSIPRegister");
+            assert_eq!(sent.count(), requests, "{states:?}");
+        }
     }
 }

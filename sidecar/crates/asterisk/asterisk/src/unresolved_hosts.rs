@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use pbx_asterisk_config::UnresolvedHost;
+use pbx_asterisk_config::{IDENTIFY_MODULE, UnresolvedHost};
 use pbx_crds::backoff::Backoff;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
 
 use crate::{AMI_TIMEOUT, BuiltConfig};
 
-const MODULE: &str = "res_pjsip_endpoint_identifier_ip.so";
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
 /// After this time Asterisk tries in any case: the name may have SRV records only.
 const MAX_PAUSE: Duration = Duration::from_mins(5);
@@ -33,7 +32,7 @@ pub async fn restore(config: BuiltConfig, mut missing: Vec<UnresolvedHost>) {
         while Instant::now() < deadline && !resolves_any(&missing).await {
             sleep(LOOKUP_INTERVAL).await;
         }
-        if let Err(error) = config.reload(&[MODULE]).await {
+        if let Err(error) = config.reload(&[IDENTIFY_MODULE]).await {
             tracing::warn!(%error, "cannot reload the identify objects: retrying");
         }
     }

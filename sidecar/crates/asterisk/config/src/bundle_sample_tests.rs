@@ -24,6 +24,7 @@ fn fields() {
                 iax_registrations: 2,
                 has_chan_sip: false,
                 has_ari_programs: false,
+                further_modules: Vec::new(),
             },
             active: [("active.conf".into(), b"c".into())].into(),
             standby: [("standby.conf".into(), b"d".into())].into(),

@@ -26,6 +26,7 @@
 //! `named_files.rs` (programs, sounds and certificates that they call for), `unexpanded_env.rs` (`ENV()` that stays text), [`requirements`] (what the sidecar uses of Asterisk), `error.rs`.
 //! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced), `secret_values.rs` (values from files).
 //! For the doors to the HTTP server: `acl.rs` (address rules), `http_access.rs` (where they apply), `private_http.rs` (if they shut out the sidecar).
+//! For a standby that waits: `load_time.rs` (what grows stale), `call_files.rs` and `unattended.rs` (what it must not do).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
 //! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`], `login_logs.rs`,
@@ -68,6 +69,7 @@ mod invalid_files;
 mod listeners;
 mod load_errors;
 mod load_report;
+mod load_time;
 mod log_channel;
 mod login_logs;
 mod manager;
@@ -103,6 +105,7 @@ mod transports;
 mod tree;
 mod trunks;
 mod trunks_static;
+mod unattended;
 mod unexpanded_env;
 mod unresolved_hosts;
 mod verified;
@@ -133,6 +136,7 @@ pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
 pub use listeners::{Listeners, Port};
 pub use load_errors::source_and_message;
 pub use load_report::LoadReport;
+pub use load_time::{DIALPLAN_MODULE, Expression, IDENTIFY_MODULE, LoadTime, NamedHost, Source};
 pub use log_channel::LogChannel;
 pub use login_logs::LOG_FOLDER;
 pub use manager::{Manager, ManagerUser, read_manager};
@@ -159,7 +163,7 @@ pub use takeover::{Takeover, take_over};
 use template::Template;
 pub use transports::{TlsOptions, Transport, can_bind};
 use tree::{OnUnresolved, Tree};
-pub use trunks::Trunks;
+pub use trunks::{IAX_MODULE, Trunks};
 pub use trunks_static::{StaticAors, static_aors};
 pub use unresolved_hosts::UnresolvedHost;
 pub use verified::{load_other_verified, record_verified};
@@ -375,6 +379,7 @@ fn build_from(
     let mut role_files = trunks::split_by_role(files, inputs.trunks, inputs.quick_registration)?;
     shared_tables::split(&mut role_files, inputs.trunks, &settings.config_dir)?;
     call_files::hold_back(&mut role_files.standby);
+    unattended::hold_back(&mut role_files.standby)?;
     warnings.extend(ari::hold_back(&mut role_files, inputs.trunks));
     warnings.extend(chan_sip::hold_back(&mut role_files, inputs.trunks));
     if inputs.managed.is_some() {

@@ -113,6 +113,8 @@ pub struct Snapshot {
     pub skips_trial: bool,
     /// The user's files; none for a snapshot received from a peer.
     pub sources: Option<KeptFiles>,
+    /// Over the user's files alone, whatever the release and the settings. Empty for a version of `asterisk.managedDir`, and where they are not known.
+    pub files_digest: String,
     /// The mailboxes' PINs, if Asterisk saves changed ones in the spool.
     pub configured_pins: Option<Arc<ConfiguredPins>>,
     /// Where voicemail messages are kept.
@@ -257,11 +259,12 @@ pub fn config_dir_of(out_dir: &Path) -> PathBuf {
 
 /// Removes unused snapshots, then writes both copies below `out_dir` unless they already exist.
 pub(super) fn write(
-    role_files: RoleFiles,
+    mut role_files: RoleFiles,
     analysis: Analysis,
     template: Option<&Template>,
     out_dir: &Path,
 ) -> Result<Snapshot, ConfigError> {
+    role_files.plan.further_modules = super::trunks::further_modules(&role_files.active);
     let of_content = hash_of(&role_files, out_dir);
     let (folder, hash) = match template.map(Template::hash) {
         None => (folder_name(&of_content), of_content),
@@ -308,6 +311,7 @@ pub(super) fn write(
         may_cut_off_phones: false,
         skips_trial: false,
         sources: None,
+        files_digest: String::new(),
         configured_pins: ConfiguredPins::read(&role_files.active).map(Arc::new),
         message_storage: MessageStorage::read(&role_files.active),
         checksums: Arc::new(Checksums::of(&role_files.active, &role_files.standby)),

@@ -1,12 +1,13 @@
 //! The user's files as they were written, packed, so that a person can put an earlier configuration back.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use sha2::{Digest as _, Sha256};
 use tar::{Builder, Header};
 
 use super::sources::Files;
@@ -50,17 +51,27 @@ pub fn build_with_sources(
             ..build_for(inputs, doors)?
         });
     }
-    let (hasher, read) = (RandomState::new(), || user_files(&inputs.user_dirs).ok());
-    let before = hasher.hash_one(read());
+    let read = || user_files(&inputs.user_dirs).ok();
+    let before = read().as_ref().map(digest);
     let mut snapshot = build_for(inputs, doors)?;
     let files = read();
-    if hasher.hash_one(&files) == before {
+    if files.as_ref().map(digest) == before {
+        snapshot.files_digest = before.unwrap_or_default();
         let packed = files.and_then(|files| archive(&files).ok());
         snapshot.sources = packed
             .filter(|packed| packed.len() <= MAX_BYTES)
             .map(|packed| KeptFiles::Packed(packed.into()));
     }
     Ok(snapshot)
+}
+
+fn digest(files: &Files) -> String {
+    let mut hasher = Sha256::new();
+    for (name, bytes) in files {
+        hasher.update(format!("{name}\0{}\0", bytes.len()));
+        hasher.update(bytes);
+    }
+    HEXLOWER.encode(&hasher.finalize())
 }
 
 fn archive(files: &Files) -> io::Result<Vec<u8>> {

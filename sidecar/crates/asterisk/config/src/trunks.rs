@@ -48,6 +48,24 @@ pub struct TrunkPlan {
     /// ari.conf has users or outbound websockets, which a standby's copy holds back. It is read from the files again too.
     #[serde(skip)]
     pub has_ari_programs: bool,
+    /// The modules that a promotion reloads after the trunks, if Asterisk has them. Also read from the files again.
+    #[serde(skip)]
+    pub further_modules: Vec<&'static str>,
+}
+
+/// The module that reads iax.conf.
+pub const IAX_MODULE: &str = "chan_iax2.so";
+
+/// For [`TrunkPlan::further_modules`]. A reload of `chan_iax2` takes the peers' addresses from AstDB and DNS, and qualifies them (`set_config`).
+pub(super) fn further_modules(active: &Files) -> Vec<&'static str> {
+    let iax = Tree::load(active, "iax.conf", OnUnresolved::Ignore).unwrap_or_default();
+    let has_peers = iax
+        .sections
+        .iter()
+        .any(|it| it.values("host").next().is_some());
+    let mut modules = Vec::from_iter(has_peers.then_some(IAX_MODULE));
+    modules.extend(super::unattended::modules(active));
+    modules
 }
 
 impl TrunkPlan {
@@ -63,7 +81,7 @@ impl TrunkPlan {
             modules.push("res_pjsip_outbound_publish.so");
         }
         if self.iax_registrations > 0 {
-            modules.push("chan_iax2.so");
+            modules.push(IAX_MODULE);
         }
         modules
     }

@@ -74,6 +74,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
         trunks: TrunkPlan {
             has_chan_sip: super::chan_sip::is_used(&files),
             has_ari_programs: super::ari::is_held_back(&standby),
+            further_modules: super::trunks::further_modules(&files),
             ..record.trunks
         },
         transports,
@@ -94,6 +95,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
         may_cut_off_phones: false,
         skips_trial: false,
         sources: None,
+        files_digest: String::new(),
         configured_pins: ConfiguredPins::read(&files).map(Arc::new),
         message_storage: MessageStorage::read(&files),
         checksums: Arc::new(Checksums::of(&files, &standby)),

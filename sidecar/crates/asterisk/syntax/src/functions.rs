@@ -18,6 +18,9 @@ const HARMLESS_READS: &[&str] = &[
     "STRREPLACE", "SYSINFO", "TOLOWER", "TOUPPER", "TRIM", "TRYLOCK", "TXTCIDNAME", "UNLOCK", "URIDECODE", "URIENCODE", "UUID", "VALID_EXTEN",
     "VARIABLE_EXISTS", "VERSION", "VMCOUNT", "VM_INFO",
 ];
+/// Those that are registered with `AST_CFE_READ` or `AST_CFE_BOTH`.
+#[rustfmt::skip]
+const PRIVILEGED_READS: &[&str] = &["DB_DELETE", "FILE", "FILE_COUNT_LINE", "FILE_FORMAT", "LOCK", "REALTIME_DESTROY", "SHELL", "STAT", "TRYLOCK", "UNLOCK"];
 /// What these read and write ends with the process.
 #[rustfmt::skip]
 const IN_MEMORY: &[&str] = &[
@@ -28,11 +31,20 @@ const IN_MEMORY: &[&str] = &[
 
 /// Whether a step's arguments, as the dialplan has them, call such a function.
 pub fn has_effect_when_evaluated(arguments: &str) -> bool {
+    called_by(arguments).any(|name| !is_among(HARMLESS_READS, name) && !is_among(IN_MEMORY, name))
+}
+
+/// Whether a text calls a function that gives AMI an empty value.
+pub fn needs_privileges(text: &str) -> bool {
+    called_by(text).any(|name| is_among(PRIVILEGED_READS, name))
+}
+
+fn called_by(text: &str) -> impl Iterator<Item = &str> {
     let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    arguments.split("${").skip(1).any(|expression| {
+    text.split("${").skip(1).filter_map(move |expression| {
         let after_name = expression.trim_start_matches(is_in_name);
         let name = &expression[..expression.len() - after_name.len()];
-        after_name.starts_with('(') && !is_among(HARMLESS_READS, name) && !is_among(IN_MEMORY, name)
+        after_name.starts_with('(').then_some(name)
     })
 }
 

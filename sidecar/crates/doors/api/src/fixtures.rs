@@ -79,6 +79,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         managed_dir: None,
         service_positions: std::collections::BTreeMap::new(),
         blocked_ports: Vec::new(),
+        surroundings: None,
         sounds: std::collections::BTreeMap::new(),
         data: None,
         timings: None,

@@ -10,9 +10,8 @@ pub const KEPT_FAMILY: &str = "/pbx-ha-kept";
 /// not even asked for them.
 pub const NEVER_READ: [&str; 2] = ["/registrar/", "/subscription_persistence/"];
 /// Node-specific keys: the node's identity, its connections and its local files.
-const NODE_LOCAL_PREFIXES: [&str; 7] = [
+const NODE_LOCAL_PREFIXES: [&str; 6] = [
     "/pbx/UUID",
-    "/IAX/Registry/",
     "/iax/provisioning/",
     "/dundi/",
     "/dahdi/registry/",
@@ -20,8 +19,13 @@ const NODE_LOCAL_PREFIXES: [&str; 7] = [
     "/STIR_SHAKEN/",
 ];
 
-/// Where `chan_sip` keeps the address of a phone that has registered.
-const CHAN_SIP_PREFIXES: [&str; 3] = ["/SIP/Registry/", "/SIP/RegistryPath/", "/SIP/PeerMethods/"];
+/// Where `chan_sip` and `chan_iax2` keep the address of a peer that has registered.
+const REGISTRY_PREFIXES: [&str; 4] = [
+    "/IAX/Registry/",
+    "/SIP/Registry/",
+    "/SIP/RegistryPath/",
+    "/SIP/PeerMethods/",
+];
 
 /// Hex length of a SHA-1. Cached media files have such keys in addition to `MediaCache`.
 const HASH_LENGTH: usize = 40;
@@ -38,7 +42,7 @@ pub fn is_replicated(key: &str) -> bool {
 
 /// Whether an old value is worthless, and might lead calls to another phone. Such a key is in no trash and no backup, and is never set aside.
 pub fn is_short_lived(key: &str) -> bool {
-    CHAN_SIP_PREFIXES
+    REGISTRY_PREFIXES
         .iter()
         .any(|family| key.starts_with(family))
 }
@@ -64,6 +68,7 @@ mod tests {
             "/CustomDevstate/lamp",
             "/blacklist/0123",
             "/SIP/Registry/100",
+            "/IAX/Registry/100",
         ] {
             assert!(is_replicated(key), "{key}");
         }
@@ -72,7 +77,6 @@ mod tests {
             "/registrar/contact/100;@5d",
             "/subscription_persistence/1",
             "/pbx/UUID",
-            "/IAX/Registry/100",
             "/dundi/cache/1",
             "/pbx-ha/astdb",
             "/pbx-ha-kept/CF/100",

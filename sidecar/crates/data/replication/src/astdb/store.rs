@@ -61,6 +61,7 @@ struct Session {
     /// Keys of which this Asterisk has loaded only a part.
     partly_loaded: BTreeSet<Key>,
     queue_members_lost: Arc<Notify>,
+    keys_written: watch::Sender<u64>,
     /// Keys of queues whose members this Asterisk may lack.
     lost_queues: BTreeSet<Key>,
     read_error: Option<ClientError>,
@@ -174,6 +175,7 @@ impl AstDbStore {
             was_read: false,
             partly_loaded: BTreeSet::new(),
             queue_members_lost: process.queue_members_lost,
+            keys_written: process.keys_written,
             lost_queues: BTreeSet::new(),
             read_error: None,
             write_error: None,
@@ -334,6 +336,9 @@ impl AstDbStore {
             .collect();
         session.is_fresh = false;
         let written = self.write_keys(index, session, &keys).await;
+        if !keys.is_empty() {
+            session.keys_written.send_modify(|count| *count += 1);
+        }
         if !matches!(written, Ok(true)) {
             // Any part of the batch may have been written, or Asterisk has what the index does not know.
             session.reader.position = ReadPosition::START;

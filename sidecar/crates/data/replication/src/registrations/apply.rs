@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  contact           in a standby's Asterisk                    after the promotion
-//!  reachable         present, not qualified by OPTIONS          present; qualified again after ten seconds, one AOR at a time
+//!  reachable         present, not qualified by OPTIONS          present; qualified again soon, one AOR at a time
 //!  unreachable       absent: it would be called                 present, once its AOR is qualified
 //!  connection-bound  absent: it would count towards             ended with its connection
 //!                    `max_contacts`, and lock the phone out
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_asterisk::qualify::{QUALIFY_DELAY, QUALIFY_INTERVAL};
+use pbx_asterisk::qualify::{QUALIFY_INTERVAL, qualify_delay};
 use pbx_core::BootTime;
 
 use super::backlog::Backlog;
@@ -81,7 +81,8 @@ impl Applier {
 
     /// This node serves, from now on.
     pub fn on_promoted(&mut self, now: BootTime) {
-        self.qualify = QualifyState::StartsAt(now.after(QUALIFY_DELAY));
+        let delay = qualify_delay(self.unqualified_aors.len());
+        self.qualify = QualifyState::StartsAt(now.after(delay));
     }
 
     /// Queues a registration that changed in the change log or in Asterisk.

@@ -166,7 +166,11 @@ pub(super) fn udp_address<'a>(
     lines: impl IntoIterator<Item = &'a str>,
 ) -> Result<Option<SocketAddr>, UnknownFormat> {
     let all = responses::transports(lines)?;
-    let Some(first) = all.iter().find(|transport| transport.kind == "udp") else {
+    // A transport with `protocol=flow` is listed as UDP at port 0.
+    let mut bound = all
+        .iter()
+        .filter(|transport| !transport.bind.ends_with(":0"));
+    let Some(first) = bound.find(|transport| transport.kind == "udp") else {
         return Ok(None);
     };
     let unknown = |_| UnknownFormat::new("pjsip show transports", first.bind);
@@ -258,6 +262,8 @@ mod tests {
         assert_eq!(udp_address(all), Ok(Some(loopback)));
         assert_eq!(udp_address([six]), Ok("[fd00::2]:5062".parse().ok()));
         assert_eq!(udp_address([TITLE, tcp]), Ok(None));
+        let flow = "Transport:  flow   udp      0      0  0.0.0.0:0";
+        assert_eq!(udp_address([flow, six]), udp_address([six]));
         assert_eq!(udp_address(["No objects found.", ""]), Ok(None));
     }
 

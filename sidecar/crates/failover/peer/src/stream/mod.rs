@@ -64,11 +64,15 @@ pub enum Service {
     ManagedDir,
     /// The listener's section `backups`.
     BackupSection,
+    /// What only the memory of the dialler's Asterisk holds, before a planned move.
+    Memory,
+    /// The listener's settings that all servers share.
+    Settings,
 }
 
 impl Service {
     /// All services.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::Report,
         Self::Action,
         Self::Heartbeat,
@@ -82,9 +86,11 @@ impl Service {
         Self::Http,
         Self::ManagedDir,
         Self::BackupSection,
+        Self::Memory,
+        Self::Settings,
     ];
     /// No service has a higher byte.
-    pub(super) const HIGHEST: u8 = 16;
+    pub(super) const HIGHEST: u8 = 18;
 
     /// The byte that a stream begins with. 8, 10 and 11 are retired, and get no new meaning.
     pub fn byte(self) -> u8 {
@@ -102,6 +108,8 @@ impl Service {
             Self::Http => 14,
             Self::ManagedDir => 15,
             Self::BackupSection => 16,
+            Self::Memory => 17,
+            Self::Settings => 18,
         }
     }
 

@@ -1,0 +1,64 @@
+//! Evaluates the dialplan's expressions in a running Asterisk, and reads and sets its global variables.
+
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
+
+use crate::ami_client::{Ami, AmiError};
+
+/// By name.
+pub type Globals = BTreeMap<String, String>;
+
+/// `None` if it does not fit into a line of AMI, or Asterisk lacks the function `EVAL`. It then answers with an empty value, which the `=` tells apart.
+pub async fn evaluate(ami: &Ami, text: &str) -> Result<Option<String>, AmiError> {
+    if !text.contains('$') {
+        return Ok(Some(text.to_owned()));
+    }
+    let value = get(ami, &format!("EVAL(={text})")).await?;
+    Ok(value.and_then(|it| Some(it.strip_prefix('=')?.to_owned())))
+}
+
+/// All that Asterisk has, except those for which `is_known` holds.
+///
+/// A value may be a caller's text with line breaks, which would look like further variables in the list. So each is asked for by its name.
+pub async fn read(ami: &Ami, is_known: impl Fn(&str, &str) -> bool) -> Result<Globals, AmiError> {
+    let lines = ami.command("dialplan show globals").await?;
+    let listed = lines
+        .iter()
+        .filter_map(|it| it.trim_start().split_once('='));
+    let wanted = listed.filter(|(name, value)| is_variable(name) && !is_known(name, value));
+    let values = wanted.map(|(name, _)| async move {
+        let value = get(ami, name).await?;
+        Ok::<_, AmiError>(value.map(|it| (name.to_owned(), it)))
+    });
+    Ok(try_join_all(values).await?.into_iter().flatten().collect())
+}
+
+/// A value that does not fit into a line of AMI is left out.
+pub async fn set(ami: &Ami, name: &str, value: &str) -> Result<(), AmiError> {
+    if !is_variable(name) {
+        return Ok(());
+    }
+    match ami
+        .action("Setvar", &[("Variable", name), ("Value", value)])
+        .await
+    {
+        Err(error @ (AmiError::Refused { .. } | AmiError::Protocol { .. })) => {
+            tracing::warn!(name, %error, "a global variable keeps its former value");
+            Ok(())
+        }
+        answer => answer.map(drop),
+    }
+}
+
+async fn get(ami: &Ami, variable: &str) -> Result<Option<String>, AmiError> {
+    match ami.action("Getvar", &[("Variable", variable)]).await {
+        Err(AmiError::Refused { .. } | AmiError::Protocol { .. }) => Ok(None),
+        answer => Ok(answer?.message.get("Value").map(str::to_owned)),
+    }
+}
+
+/// Asterisk takes any other name for a call of a function, or for a part of a value.
+fn is_variable(name: &str) -> bool {
+    !name.is_empty() && !name.contains(['(', ')', ':'])
+}
