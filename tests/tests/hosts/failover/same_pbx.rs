@@ -21,7 +21,7 @@ mod extended {
 [globals]
 NIGHT=${DB(office/night)}
 MENU=menu-${NIGHT}
-MAIN=${IF(${DB_EXISTS(office/main)}?${DB_RESULT}:500)}
+MAIN=${IF(${ISNULL(${DB(office/main)})}?500:${DB(office/main)})}
 GREETING=usual
 [default]
 include => mode-${DB(office/mode)}
@@ -56,7 +56,9 @@ exten => 602,1,Answer()
     const NUMBERS: [&str; 6] = ["100", "300", "50", "510", "601", "602"];
 
     fn files() -> Vec<(String, String)> {
-        let modules = format!("{ONE_VOICEMAIL}preload=func_db.so\npreload=func_logic.so\n");
+        let modules = format!(
+            "{ONE_VOICEMAIL}preload=func_db.so\npreload=func_logic.so\nnoload=pbx_ael.so\nnoload=pbx_lua.so\n"
+        );
         let files = [
             ("extensions.conf", DIALPLAN),
             ("iax.conf", IAX),
@@ -65,6 +67,13 @@ exten => 602,1,Answer()
             ("modules.conf", &modules),
         ];
         files.map(|(name, text)| (name.into(), text.into())).into()
+    }
+
+    /// The same on all hosts, so that a standby's trial counts for the active.
+    fn pjsip(bind: Ipv4Addr) -> (String, String) {
+        let text =
+            format!("[udp]\ntype=transport\nbind={bind}\n[anonymous]\ntype=endpoint\nallow=ulaw\n");
+        ("pjsip.conf".into(), text)
     }
 
     fn start(name: &str, files: Vec<(String, String)>) -> (BareHosts, usize) {
@@ -109,7 +118,7 @@ exten => 602,1,Answer()
         call.and_then(Call::hang_up).is_ok()
     }
 
-    /// Without what must differ: the order of globals, times of round trips, and times since a login.
+    /// Without what must differ: the order of globals, `DB_RESULT` that a load leaves among them, times of round trips, and times since a login.
     fn lists(console: impl Fn(&str) -> Result<String>) -> BTreeMap<&'static str, Vec<String>> {
         let list = |command| {
             let text = console(command).unwrap();
@@ -119,7 +128,10 @@ exten => 602,1,Answer()
                     .filter_map(|it| line.find(it));
                 line[..ends.min().unwrap_or(line.len())].to_owned()
             };
-            let mut lines: Vec<_> = text.lines().map(stable).collect();
+            let lines = text
+                .lines()
+                .filter(|it| !it.contains("DB_RESULT=") && !it.contains(" variable(s)"));
+            let mut lines: Vec<_> = lines.map(stable).collect();
             lines.sort();
             (command, lines)
         };
@@ -166,8 +178,7 @@ exten => 602,1,Answer()
         }
         hosts.wait_healthy(TIMEOUT).unwrap();
         let mut of_control = files();
-        let pjsip = "[udp]\ntype=transport\nbind=0.0.0.0\n[anonymous]\ntype=endpoint\nallow=ulaw\n";
-        of_control.push(("pjsip.conf".into(), pjsip.into()));
+        of_control.push(pjsip(Ipv4Addr::UNSPECIFIED));
         of_control.push(("iax.conf".into(), IAX.replace("198.18.65.200", "0.0.0.0")));
         let control = plain(
             &hosts,
@@ -218,7 +229,7 @@ exten => 602,1,Answer()
 
     #[test]
     fn a_planned_move_carries_globals_and_pauses_and_the_other_standby_forgets_them() {
-        let (hosts, first) = start("carried", files());
+        let (hosts, first) = start("carried", [files(), vec![pjsip(VIP)]].concat());
         for command in [
             "dialplan set global GREETING snow",
             "dialplan set global NIGHT by-hand",
@@ -255,17 +266,35 @@ exten => 602,1,Answer()
                 )
                 .unwrap();
             hosts
-                .write_file(
-                    at,
-                    "modules.conf",
-                    &format!("{}noload=app_echo.so\n", files()[4].1),
-                )
+                .write_file(at, "asterisk.conf", "[options]\nmaxcalls = 500\n")
                 .unwrap();
         }
         let next = wait_for_other(&hosts, second, TIMEOUT * 2).unwrap();
         for text in ["GREETING=edited", "NEW=a=b, c"] {
             wait_printed(&hosts, next, LISTS[2], text, Duration::ZERO);
         }
+    }
+
+    #[test]
+    fn a_reload_of_changed_files_keeps_what_the_dialplan_reads_from_astdb() {
+        let (hosts, active) = start("reread", [files(), vec![pjsip(VIP)]].concat());
+        for key in ["night 1", "mode holiday"] {
+            hosts
+                .console(active, &format!("database put office {key}"))
+                .unwrap();
+        }
+        for at in 0..3 {
+            hosts
+                .write_file(
+                    at,
+                    "extensions.conf",
+                    &DIALPLAN.replace("=usual", "=edited"),
+                )
+                .unwrap();
+        }
+        wait_printed(&hosts, active, LISTS[2], "GREETING=edited", TIMEOUT * 2);
+        wait_printed(&hosts, active, LISTS[1], "mode-holiday", SOON);
+        assert!(is_answered(&hosts, VIP, "100"));
     }
 
     #[test]

@@ -39,7 +39,7 @@ mod extended {
             ))
             .unwrap();
         office.wait(1, &format!("grep new {CUSTOM}/welcome.gsm"));
-        let role = "runuser -u asterisk -- pbxctl is-active 2>&1 || echo $?; asterisk -rx 'core show uptime' 2>&1 > /dev/null";
+        let role = "PATH=/usr/local/sbin:$PATH; runuser -u asterisk -- pbxctl is-active 2>&1 || echo $?; asterisk -rx 'core show uptime' 2>&1 > /dev/null";
         assert_eq!(first.run(role).unwrap(), "");
         assert!(
             second
@@ -50,7 +50,7 @@ mod extended {
 
         let asterisk = first.run("pgrep -x asterisk").unwrap();
         second.run("sed -i 's/^failover:/&\\n  mode: Manual/' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
-        let is_manual = "curl -s 127.0.0.1:8081/status -H \"Authorization: Bearer $(cat /etc/pbx-ha/token)\" | grep '\"manual\": *true'";
+        let is_manual = "pbxctl status | grep 'mode is Manual'";
         office.wait(0, is_manual);
         second.run("sed -i '/mode: Manual/d' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
         office.wait(0, &format!("pbxctl is-active; ! {is_manual}"));

@@ -1,7 +1,7 @@
 //! Has a new active's `chan_sip` make its peers, with their registrations from AstDB, and register its trunks (`config/src/chan_sip.rs`).
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -38,9 +38,7 @@ impl BuiltConfig {
 
     /// Returns how many peers have an address.
     async fn reload_chan_sip(&self) -> Result<usize, AmiError> {
-        // It passes over a file whose time is the same.
-        let file = pbx_support::fs::open(self.snapshot.config_dir.join("sip.conf"));
-        let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
+        self.snapshot.touch("sip.conf");
         let ami = self.connect_without_events(AMI_TIMEOUT).await?;
         ami.command("sip reload").await?;
         // A user of users.conf may be an IAX peer too, and had no host. Asterisk may lack that module.

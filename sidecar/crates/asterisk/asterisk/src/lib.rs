@@ -1,6 +1,6 @@
 //! This node's Asterisk: its interfaces ([`ami_client`], [`ari`], [`http_server`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]), counting and draining calls ([`drain`]), its last writes ([`flush`]) and trunk registrations around a planned move
-//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] and a [`backlog`], applying changed files ([`config_watch`], [`config_change`], [`trial`]), PINs changed by
+//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] (also at the `console.rs`) and a [`backlog`], applying changed files ([`config_watch`], [`config_change`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`missing_requirements`] says what it lacks, [`process`] tells of upgrades below it, [`local_files`] of what
 //! its node lacks. The [`upkeep`] keeps a standby's values current. A [`disk_thread`] reaches its files as its user. `pbx-asterisk-config` builds its files; the core decides which node serves; the guard owns the process.
@@ -21,6 +21,7 @@ pub mod call_files;
 mod chan_sip;
 pub mod config_change;
 pub mod config_watch;
+mod console;
 pub mod database;
 pub mod disk_thread;
 pub mod drain;
@@ -53,7 +54,8 @@ use ami_client::{Ami, AmiError, Events, Login, Pool, SequentialAmi, SharedEvents
 use ari::Ari;
 use config_change::ReloadOutcome;
 use pbx_asterisk_config::{
-    BuildInputs, ChangedFiles, HttpDoors, IAX_MODULE, OwnAddress, Replacements, Snapshot, Trunks,
+    BuildInputs, ChangedFiles, HttpDoors, IAX_MODULE, LoadTime, OwnAddress, Replacements, Snapshot,
+    Trunks,
 };
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
@@ -106,6 +108,7 @@ pub struct BuiltConfig {
     /// The files that Asterisk reads.
     pub snapshot: Snapshot,
     secret: String,
+    guard_socket: PathBuf,
 }
 
 /// One run of the Asterisk process.
@@ -188,6 +191,7 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, pbx_asterisk_config
     Ok(BuiltConfig {
         snapshot,
         secret: pbx_asterisk_config::ami_secret(&inputs.out_dir)?,
+        guard_socket: settings.asterisk.guard_socket.clone(),
     })
 }
 
@@ -201,6 +205,7 @@ pub fn configure_last_good(settings: &Settings) -> Option<BuiltConfig> {
     Some(BuiltConfig {
         snapshot: pbx_asterisk_config::build_for(&inputs, &settings.http_doors).ok()?,
         secret: pbx_asterisk_config::ami_secret(&inputs.out_dir).ok()?,
+        guard_socket: settings.asterisk.guard_socket.clone(),
     })
 }
 
@@ -255,6 +260,7 @@ pub fn unpack(
     Ok(BuiltConfig {
         snapshot: pbx_asterisk_config::unpack(bundle, &inputs, &settings.http_doors)?,
         secret: pbx_asterisk_config::ami_secret(&inputs.out_dir)?,
+        guard_socket: settings.asterisk.guard_socket.clone(),
     })
 }
 
@@ -267,6 +273,7 @@ pub fn load_other_verified(
     Some(BuiltConfig {
         snapshot: pbx_asterisk_config::load_other_verified(&asterisk.config_dir, built)?,
         secret: pbx_asterisk_config::ami_secret(&asterisk.config_dir).ok()?,
+        guard_socket: asterisk.guard_socket.clone(),
     })
 }
 
@@ -287,6 +294,7 @@ impl BuiltConfig {
         Some(Self {
             snapshot: snapshot.ok()?,
             secret: self.secret.clone(),
+            guard_socket: self.guard_socket.clone(),
         })
     }
 
@@ -304,6 +312,7 @@ impl BuiltConfig {
         Some(Self {
             snapshot: snapshot.ok()??,
             secret: self.secret.clone(),
+            guard_socket: self.guard_socket.clone(),
         })
     }
 
@@ -426,11 +435,16 @@ impl BuiltConfig {
             // Asterisk may lack any of them.
             _ => {}
         };
+        let has_iax_peers = trunks.further_modules.contains(&IAX_MODULE);
+        if has_iax_peers {
+            self.snapshot.touch("iax.conf");
+        }
         if !modules.is_empty() {
             reload(&modules).await;
         }
-        if trunks.further_modules.contains(&IAX_MODULE) {
+        if has_iax_peers {
             tokio::time::sleep(LATE_KEYS_TIME).await;
+            self.snapshot.touch("iax.conf");
             reload(&[IAX_MODULE]).await;
         }
     }
@@ -473,9 +487,16 @@ impl BuiltConfig {
             Ok(changed) => changed,
             Err(error) => return Some(ReloadOutcome::Refused(chain(&error))),
         };
+        let needs_console = self.read(LoadTime::read).await.needs_console;
         self.snapshot.log_channel().mark_load();
         let reload = self.run_reload(async |ami| {
-            ami.reload_all().await?;
+            if !needs_console {
+                ami.reload_all().await?;
+            } else if !self.reload_at_console(ami, "module reload").await? {
+                // This waits for the end of another reload.
+                ami.reload_all().await?;
+                self.reload_at_console(ami, "dialplan reload").await?;
+            }
             ami.load_stopped_modules(|module| changed.concern(module))
                 .await
         });

@@ -35,7 +35,7 @@ pub enum Source {
     Asterisk,
     /// Asterisk asks a database or a web server.
     Outside,
-    /// AMI may not call one of its functions, so only a reload evaluates it.
+    /// The same, or it runs a program, and AMI may not call one of its functions. So only a reload evaluates it.
     Reload,
 }
 
@@ -70,6 +70,8 @@ pub struct LoadTime {
     pub structure: Vec<Expression>,
     /// The modules whose files may have changed without a sign.
     pub modules_to_reread: BTreeSet<&'static str>,
+    /// A reload by AMI would leave some of its expressions empty, or that is not known.
+    pub needs_console: bool,
     /// Those of PJSIP. A promotion reloads `chan_iax2` in any case.
     pub hosts: BTreeSet<NamedHost>,
 }
@@ -123,9 +125,11 @@ impl LoadTime {
             }
         }
         let mut all = self.globals.iter().map(|(_, it)| it).chain(&self.structure);
-        if all.any(|it| it.source == Source::Reload) {
+        if all.clone().any(|it| it.source == Source::Reload) {
             self.modules_to_reread.insert(DIALPLAN_MODULE);
         }
+        self.needs_console = self.modules_to_reread.contains(DIALPLAN_MODULE)
+            || all.any(|it| needs_privileges(&it.text));
     }
 
     fn expression(&self, text: &str) -> Expression {
@@ -134,9 +138,10 @@ impl LoadTime {
             reference.ends_with('(')
                 || known.any(|(name, it)| name == reference && it.source > Source::Files)
         };
-        let source = if needs_privileges(text) {
+        let is_outside = has_effect_when_evaluated(text);
+        let source = if is_outside && needs_privileges(text) {
             Source::Reload
-        } else if has_effect_when_evaluated(text) {
+        } else if is_outside {
             Source::Outside
         } else if references(text).any(varies) {
             Source::Asterisk
@@ -247,7 +252,7 @@ mod tests {
             .map(|it| &*it.text)
             .collect::<Vec<_>>();
         assert_eq!(texts, ["${DB(a/mode)}", "${MAIN}", "10,${DB(h/10)}"]);
-        assert!(found.modules_to_reread.is_empty());
+        assert!(found.modules_to_reread.is_empty() && found.needs_console);
     }
 
     #[test]

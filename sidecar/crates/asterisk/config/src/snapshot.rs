@@ -137,6 +137,12 @@ pub(super) struct Analysis {
 }
 
 impl Snapshot {
+    /// Gives a file that Asterisk reads a new time: at a reload, most modules pass over one whose time is the same.
+    pub fn touch(&self, name: &str) {
+        let file = fs::open(self.config_dir.join(name));
+        let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
+    }
+
     /// A file that Asterisk refuses now, and did not with the files before.
     pub fn newly_invalid(&self, before: &Self) -> Option<&InvalidFile> {
         let was = |file: &&InvalidFile| {

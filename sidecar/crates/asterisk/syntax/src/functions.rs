@@ -20,7 +20,7 @@ const HARMLESS_READS: &[&str] = &[
 ];
 /// Those that are registered with `AST_CFE_READ` or `AST_CFE_BOTH`.
 #[rustfmt::skip]
-const PRIVILEGED_READS: &[&str] = &["DB_DELETE", "FILE", "FILE_COUNT_LINE", "FILE_FORMAT", "LOCK", "REALTIME_DESTROY", "SHELL", "STAT", "TRYLOCK", "UNLOCK"];
+const PRIVILEGED_READS: &[&str] = &["DB", "DB_DELETE", "FILE", "FILE_COUNT_LINE", "FILE_FORMAT", "LOCK", "PERIODIC_HOOK", "REALTIME_DESTROY", "SHELL", "STAT", "TRYLOCK", "UNLOCK"];
 /// What these read and write ends with the process.
 #[rustfmt::skip]
 const IN_MEMORY: &[&str] = &[

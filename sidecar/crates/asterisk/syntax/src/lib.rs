@@ -13,6 +13,7 @@
 //! | `File` and `Options` of `MixMonitor` | joins them with `Command`, and splits again (`manager_mixmonitor`) | [`arguments::escape`] |
 //! | `Command` of `MixMonitor` | expands variables, and gives it to a shell (`launch_monitor_thread`) | only the dialplan's own, by [`expand_command`] |
 //! | arguments of a repeated application, hangup handlers | reads them as it did the first time | none: they go back as they came |
+//! | lines of the user's `[globals]` and hints, to evaluate them | expands variables, but not their values | none: they go back as they came (`upkeep/globals.rs`) |
 //! | the sidecar's dialplan | expands variables, but not their values | foreign text stands only in variables |
 //! | targets of Goto and `GotoIf` | splits at `,` and `:`, and has no escape (`pbx_parseable_goto`) | `DialplanStep::target` refuses those |
 //! | dial strings | splits at `/` and `&` | `is_dial_safe` allows a list of characters; URI headers are percent-encoded |

@@ -2,12 +2,12 @@
 //! music that was added, and in a pod rotates its logs, for which there is no logrotate.
 
 mod lacks;
-mod root;
+pub(crate) mod root;
 pub mod sounds;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use pbx_asterisk_config::{NamedFiles, Snapshot};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
@@ -149,8 +149,7 @@ impl LocalFiles {
         }
         if self.has_other_music(&root) {
             // Asterisk drops a class that has no file, and reads its classes again only if their file has another time.
-            let file = pbx_support::fs::open(snapshot.config_dir.join("musiconhold.conf"));
-            let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
+            snapshot.touch("musiconhold.conf");
             self.commands.push(RELOAD_MUSIC);
         }
         self.commands.sort_unstable();

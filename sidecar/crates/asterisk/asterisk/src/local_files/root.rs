@@ -24,8 +24,13 @@ impl Root {
         )
     }
 
+    /// A descriptor that only names the file.
+    pub fn path_of(&self, path: &str) -> Result<OwnedFd> {
+        self.open(path, OFlags::PATH)
+    }
+
     pub fn stat(&self, path: &str) -> Result<Stat> {
-        rustix::fs::fstat(self.open(path, OFlags::PATH)?)
+        rustix::fs::fstat(self.path_of(path)?)
     }
 
     /// The first bytes of a file, as many as the kernel reads for `#!`. A pipe does not block it.

@@ -3,19 +3,58 @@
 use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
+use pbx_asterisk_config::{Expression, Source};
 
 use crate::ami_client::{Ami, AmiError};
 
 /// By name.
 pub type Globals = BTreeMap<String, String>;
 
-/// `None` if it does not fit into a line of AMI, or Asterisk lacks the function `EVAL`. It then answers with an empty value, which the `=` tells apart.
-pub async fn evaluate(ami: &Ami, text: &str) -> Result<Option<String>, AmiError> {
-    if !text.contains('$') {
-        return Ok(Some(text.to_owned()));
-    }
-    let value = get(ami, &format!("EVAL(={text})")).await?;
+/// The sidecar's own, which is there only while texts are evaluated.
+const CONTEXT: &str = "pbx-ha-values";
+
+/// The value of a text up to [`Source::Outside`]; `None` if it does not fit into a line of AMI, or Asterisk lacks a module for this. Call [`tidy`] afterwards.
+///
+/// AMI may not read `DB()`, but Asterisk evaluates a hint that is added as it does at a load. Meanwhile it locks the dialplan, so what may take long goes
+/// through `EVAL`. The `=` keeps blanks at the start, and tells an empty value from a missing function.
+pub async fn evaluate(ami: &Ami, expression: &Expression) -> Result<Option<String>, AmiError> {
+    let marked = format!("={}", expression.text);
+    let value = match expression.source {
+        _ if !marked.contains("${") => Some(marked),
+        Source::Outside => get(ami, &format!("EVAL({marked})")).await?,
+        _ => match as_hint(ami, &marked).await {
+            Err(AmiError::Refused { .. } | AmiError::Protocol { .. }) => None,
+            value => value?,
+        },
+    };
     Ok(value.and_then(|it| Some(it.strip_prefix('=')?.to_owned())))
+}
+
+async fn as_hint(ami: &Ami, text: &str) -> Result<Option<String>, AmiError> {
+    let place = [("Context", CONTEXT), ("Extension", "s")];
+    let hint = [
+        ("Priority", "hint"),
+        ("Application", text),
+        ("Replace", "yes"),
+    ];
+    ami.action("DialplanExtensionAdd", &[&place[..], &hint].concat())
+        .await?;
+    let listed = ami.action("ShowDialPlan", &place).await?.entries;
+    Ok(listed
+        .iter()
+        .find_map(|it| it.get("Application"))
+        .map(str::to_owned))
+}
+
+/// Removes what [`evaluate`] may have left in the dialplan.
+pub async fn tidy(ami: &Ami) -> Result<(), AmiError> {
+    match ami
+        .command(&format!("dialplan remove context {CONTEXT}"))
+        .await
+    {
+        Err(AmiError::Refused { .. }) => Ok(()),
+        answer => answer.map(drop),
+    }
 }
 
 /// All that Asterisk has, except those for which `is_known` holds.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use pbx_asterisk_config::NamedHost;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
@@ -82,8 +82,7 @@ async fn reload(config: &BuiltConfig, hosts: &[&NamedHost]) -> bool {
             name = host.name,
             "a name in Asterisk's files has other addresses"
         );
-        let file = pbx_support::fs::open(config.snapshot.config_dir.join(host.file));
-        let _ = file.and_then(|file| file.set_modified(SystemTime::now()));
+        config.snapshot.touch(host.file);
     }
     let modules: BTreeSet<_> = hosts.iter().map(|it| it.module).collect();
     let reloaded = config.reload(&Vec::from_iter(modules)).await;

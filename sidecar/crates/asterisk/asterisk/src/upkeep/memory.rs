@@ -51,11 +51,12 @@ impl Memory {
         for (name, it) in &files.globals {
             if it.source < Source::Outside
                 && globals.contains_key(name)
-                && globals::evaluate(ami, &it.text).await?.as_ref() == globals.get(name)
+                && globals::evaluate(ami, it).await?.as_ref() == globals.get(name)
             {
                 globals.remove(name);
             }
         }
+        globals::tidy(ami).await?;
         Ok(Self {
             dialplan_hash: files.dialplan_hash.clone(),
             globals,

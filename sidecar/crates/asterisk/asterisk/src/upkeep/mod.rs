@@ -11,7 +11,7 @@ mod values;
 
 use std::time::Duration;
 
-use pbx_asterisk_config::{LoadTime, Source, is_linked_to_standby};
+use pbx_asterisk_config::{DIALPLAN_MODULE, LoadTime, Source, is_linked_to_standby};
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -277,10 +277,12 @@ impl Run {
             return Ok(());
         }
         self.rereads_at = Instant::now() + OUTSIDE_INTERVAL;
-        let modules = Vec::from_iter(self.files.modules_to_reread.clone());
-        if modules.is_empty() {
-            return Ok(());
+        for module in &self.files.modules_to_reread {
+            match *module {
+                DIALPLAN_MODULE => values::reload_dialplan(&self.config).await?,
+                other => self.config.reload(&[other]).await?,
+            }
         }
-        self.config.reload(&modules).await
+        Ok(())
     }
 }

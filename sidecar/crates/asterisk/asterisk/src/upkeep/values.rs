@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_asterisk_config::{DIALPLAN_MODULE, LoadTime, Source};
+use pbx_asterisk_config::{LoadTime, Source};
 
 use super::globals::{self, Globals};
 use super::memory::Memory;
@@ -48,7 +48,7 @@ impl Values {
         };
         for (name, it) in files.globals.iter().filter(|(_, it)| is_due(it.source)) {
             if !carried.is_some_and(|it| it.has_global(name))
-                && let Some(value) = globals::evaluate(&ami, &it.text).await?
+                && let Some(value) = globals::evaluate(&ami, it).await?
                 && self.globals.get(name) != Some(&value)
             {
                 globals::set(&ami, name, &value).await?;
@@ -58,19 +58,19 @@ impl Values {
         self.structure.resize(files.structure.len(), None);
         let both = files.structure.iter().zip(&mut self.structure);
         for (it, known) in both.filter(|(it, _)| is_due(it.source)) {
-            if let Some(value) = globals::evaluate(&ami, &it.text).await? {
+            if let Some(value) = globals::evaluate(&ami, it).await? {
                 let known = known.replace(value.clone());
                 self.is_structure_stale |= known.map_or_else(&has_new_keys, |it| it != value);
             }
         }
-        Ok(())
+        globals::tidy(&ami).await
     }
 
     /// Reloads the dialplan. The globals keep their values, from which calls may take their routes.
     pub(super) async fn reload(&mut self, config: &BuiltConfig, ami: &Ami) -> Result<(), AmiError> {
         tracing::info!("reloading the dialplan, which has lines whose values have changed");
         let before = globals::read(ami, |_, _| false).await?;
-        config.reload(&[DIALPLAN_MODULE]).await?;
+        reload_dialplan(config).await?;
         self.is_structure_stale = false;
         let after = globals::read(ami, |_, _| false).await?;
         for (name, value) in before.iter().filter(|it| after.get(it.0) != Some(it.1)) {
@@ -78,4 +78,10 @@ impl Values {
         }
         Ok(())
     }
+}
+
+/// Asterisk evaluates every line again.
+pub(super) async fn reload_dialplan(config: &BuiltConfig) -> Result<(), AmiError> {
+    let reload = async |ami: &Ami| config.reload_at_console(ami, "dialplan reload").await;
+    config.run_reload(reload).await.map(drop)
 }
