@@ -38,7 +38,7 @@ pub async fn send(
             Some(join_all(standbys.map(|(seat, _)| send_to(&dialer, seat, &json))).await)
         };
         match timeout(CARRY_TIMEOUT, carry).await {
-            Ok(answers) if answers.iter().flatten().all(Option::is_some) => {}
+            Ok(answers) if answers.iter().flatten().all(|is_taken| *is_taken) => {}
             _ => tracing::warn!(
                 "a standby may lack the global variables and the pauses of queues' static members"
             ),
@@ -46,10 +46,13 @@ pub async fn send(
     }
 }
 
-async fn send_to(dialer: &Dialer, seat: usize, json: &[u8]) -> Option<()> {
-    let mut stream = dialer.open(seat, Service::Memory).await.ok()?;
-    write_message(&mut stream, json).await.ok()?;
-    read_message(&mut stream, 0).await.ok()?.map(drop)
+/// Returns whether that standby has answered.
+async fn send_to(dialer: &Dialer, seat: usize, json: &[u8]) -> bool {
+    let Ok(mut stream) = dialer.open(seat, Service::Memory).await else {
+        return false;
+    };
+    write_message(&mut stream, json).await.is_ok()
+        && matches!(read_message(&mut stream, 0).await, Ok(Some(_)))
 }
 
 /// A standby's end. Its answer is an empty message.

@@ -257,7 +257,12 @@ mod tests {
 
     #[test]
     fn a_file_from_a_program_is_read_again() {
-        let found = load_time("queues.conf", "[general]\n#exec /opt/queues\n");
+        let files = [
+            ("asterisk.conf", "[options]\nexecincludes = yes\n"),
+            ("queues.conf", "[general]\n#exec /opt/queues\n"),
+        ];
+        let files = files.map(|(name, text)| (name.into(), text.into()));
+        let found = LoadTime::of(&files.into()).unwrap();
         assert_eq!(found.modules_to_reread, ["app_queue.so"].into());
     }
 
