@@ -46,6 +46,11 @@ pub struct DoorsConfig {
 }
 
 impl DoorsConfig {
+    /// Whether the AMI hub has users beside those of manager.conf.
+    pub fn has_ami_users(&self) -> bool {
+        self.ami.as_ref().is_some_and(|it| it.users_file.is_some())
+    }
+
     /// Whether ARI is served: by its own door, or as a path of `webrtc`.
     pub fn has_ari(&self) -> bool {
         let mut paths = self.webrtc.iter().flat_map(|it| &it.paths);

@@ -402,6 +402,7 @@ fn reason_in_words(reason: &str) -> String {
         "Refused" => "A party refused the new Asterisk's INVITE",
         "Unreachable" => "A party's connection was lost, and it could not be called again",
         "HungUp" => "A party hung up during the pause",
+        "EndedAtOnce" => "The new Asterisk hung up as soon as a call was back",
         "LeaderLeft" => "A conference ended with its marked user",
         "OutsideEffect" => "A step with an outside effect may have begun, and was not run again",
         "NotResumable" => "A caller was in an application that cannot be started again",

@@ -153,6 +153,7 @@ impl ValidatedConfig {
             has_ari: self.file.doors.ari.is_some(),
             http_doors: pbx_asterisk_config::HttpDoors::of(&self.file.doors),
             recovers_calls: self.file.calls.recover,
+            has_hub_users: self.file.doors.has_ami_users(),
             values: self.values.clone(),
             own_address: pbx_asterisk_config::OwnAddress::of(&self.file, &self.values),
         }

@@ -67,6 +67,9 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
             .as_ref()
             .is_some_and(|config| config.doors.webrtc.is_some()),
         recovers_calls: server.as_ref().is_some_and(|config| config.calls.recover),
+        has_hub_users: server
+            .as_ref()
+            .is_some_and(|config| config.doors.has_ami_users()),
         has_voicemail_folder: true,
         is_in_pod: false,
         vips: vips

@@ -373,6 +373,7 @@ fn take_over(
         has_webrtc: false,
         has_ari: false,
         recovers_calls: plan.recovers_calls,
+        has_hub_users: false,
         has_voicemail_folder: true,
         is_in_pod: false,
         vips: plan.vips.iter().map(|vip| vip.ip).collect(),

@@ -280,6 +280,7 @@ mod tests {
             http_doors: crate::HttpDoors::default(),
             vips: Vec::new(),
             recovers_calls: false,
+            has_hub_users: false,
             values: crate::Values::default(),
             own_address: None,
         });

@@ -81,6 +81,10 @@ static EVENT_SESSION: LazyLock<SharedEvents> = LazyLock::new(SharedEvents::defau
 
 /// The settings from which Asterisk's configuration is built.
 #[derive(Clone, Debug)]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each is a setting of its own"
+)]
 pub struct Settings {
     /// The section `asterisk` of the sidecar's file.
     pub asterisk: AsteriskConfig,
@@ -96,6 +100,8 @@ pub struct Settings {
     pub vips: Vec<IpAddr>,
     /// `calls.recover`.
     pub recovers_calls: bool,
+    /// Whether the AMI hub has a file of users.
+    pub has_hub_users: bool,
     /// This node's values.
     pub values: Values,
     /// The address at which this node serves, where none floats.
@@ -171,6 +177,7 @@ fn build_inputs(settings: &Settings) -> BuildInputs {
         values: settings.values.clone(),
         own_address: settings.own_address,
         recovers_calls: settings.recovers_calls,
+        has_hub_users: settings.has_hub_users,
         // A pod with floating addresses mounts no spool into the sidecar, unless it has a volume. A server may get its folders later.
         has_voicemail_folder: !is_in_pod
             || asterisk

@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 use super::dialplan_effects::Effects;
 use super::error::ConfigError;
 use super::extconfig::RealtimeMappings;
+use super::lua::LuaExtensions;
 use super::parser::is_true;
 use super::sources::{self, Files};
 use super::template;
@@ -84,7 +85,9 @@ impl Dialplan {
         let mutes = steps
             .chain(others.map(Vec::as_slice))
             .any(|text| memchr::memmem::find(text, b"MUTEAUDIO").is_some());
-        let effects = Effects::of(&sections);
+        let [ael, lua] = OTHER_LANGUAGES
+            .map(|name| String::from_utf8_lossy(files.get(name).map_or(&[], Vec::as_slice)));
+        let effects = Effects::of(&sections, LuaExtensions::of(&lua, &ael, &sections));
         let names = sections.into_iter().map(|section| section.name);
         Ok(Self {
             hash: HEXLOWER.encode(&hasher.finalize()[..6]).into(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pbx_syntax::functions::has_effect_when_evaluated;
 
+use super::lua::LuaExtensions;
 use super::tree::Section;
 
 /// Whether the arguments of a step have an outside effect.
@@ -22,6 +23,8 @@ pub enum Effect {
 pub struct Effects {
     contexts: BTreeMap<String, Context>,
     may_begin_with_one: bool,
+    /// The extensions whose steps cannot be told apart.
+    pub lua: LuaExtensions,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -41,7 +44,7 @@ struct Step {
 }
 
 impl Effects {
-    pub(super) fn of(sections: &[Section]) -> Self {
+    pub(super) fn of(sections: &[Section], lua: LuaExtensions) -> Self {
         let mut contexts = BTreeMap::<_, Context>::new();
         for section in sections.iter().filter(|it| !it.is_template) {
             contexts
@@ -53,6 +56,7 @@ impl Effects {
         Self {
             may_begin_with_one: contexts.values().any(at_first_step),
             contexts,
+            lua,
         }
     }
 
@@ -148,7 +152,7 @@ impl Context {
 }
 
 /// As `ast_extension_match`, which ignores dashes. An extension with a global variable may be any.
-fn matches(pattern: &str, extension: &str) -> bool {
+pub(super) fn matches(pattern: &str, extension: &str) -> bool {
     let mut letters = extension.chars().filter(|it| *it != '-');
     if pattern.contains("${") {
         return true;

@@ -72,6 +72,7 @@ mod load_report;
 mod load_time;
 mod log_channel;
 mod login_logs;
+mod lua;
 mod manager;
 mod media_address;
 mod named_files;
@@ -207,6 +208,8 @@ pub struct BuildInputs {
     pub has_ari: bool,
     /// Whether calls are recovered, which needs more AMI events.
     pub recovers_calls: bool,
+    /// Whether the AMI hub has a file of users, who may want any event.
+    pub has_hub_users: bool,
     /// Whether the sidecar has the voicemail folder. Without it, nothing could remove a PIN that Asterisk saved there.
     pub has_voicemail_folder: bool,
     /// Whether this node is a pod. Only pods have a last good configuration after all nodes were lost, whatever their settings.
@@ -358,7 +361,11 @@ fn build_from(
     if let Some(address) = inputs.own_address.filter(|_| template.is_some()) {
         warnings.extend(media_address::overlay_own(&mut sources.files, address));
     }
-    events::overlay(&mut sources.files, inputs.recovers_calls);
+    events::overlay(
+        &mut sources.files,
+        inputs.recovers_calls,
+        inputs.has_hub_users,
+    );
     if inputs.has_voicemail_folder {
         voicemail::overlay(&mut sources.files);
     }

@@ -2,12 +2,13 @@
 //!
 //! The references are `pbx_load_config` in `pbx/pbx_config.c`, and for hints `ast_add_extension2_lockopt` in main/pbx.c.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pbx_syntax::functions::{has_effect_when_evaluated, needs_privileges};
 
 use super::dialplan::Dialplan;
+use super::dialplan_effects;
 use super::error::ConfigError;
 use super::extconfig::RealtimeMappings;
 use super::snapshot::{ACTIVE, Snapshot};
@@ -48,6 +49,32 @@ pub struct Expression {
     pub source: Source,
 }
 
+/// A hint of a pattern. Asterisk evaluates it once for each extension that is asked for, as the members of a queue are at its load.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct PatternHint {
+    pattern: String,
+    devices: Expression,
+}
+
+/// The hints of the contexts that have one of a pattern.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PatternHints(BTreeMap<String, Vec<PatternHint>>);
+
+impl PatternHints {
+    /// The sources of all of them.
+    pub fn sources(&self) -> impl Iterator<Item = Source> {
+        self.0.values().flatten().map(|it| it.devices.source)
+    }
+
+    /// The devices of this extension's hint, if it can only come from one pattern.
+    pub fn of(&self, context: &str, extension: &str) -> Option<&Expression> {
+        let hints = self.0.get(context)?.iter();
+        let mut found = hints.filter(|it| dialplan_effects::matches(&it.pattern, extension));
+        let only = found.next().filter(|_| found.next().is_none())?;
+        only.pattern.starts_with('_').then_some(&only.devices)
+    }
+}
+
 /// A name that Asterisk resolves when it loads a file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NamedHost {
@@ -68,6 +95,10 @@ pub struct LoadTime {
     pub globals: Vec<(String, Expression)>,
     /// The extensions, hints, includes, switches and `ignorepat` that may differ from one load to the next.
     pub structure: Vec<Expression>,
+    /// The hints that are evaluated later.
+    pub pattern_hints: PatternHints,
+    /// `[globals]` may have further lines, as from `#exec`.
+    pub has_unread_lines: bool,
     /// The modules whose files may have changed without a sign.
     pub modules_to_reread: BTreeSet<&'static str>,
     /// A reload by AMI would leave some of its expressions empty, or that is not known.
@@ -99,6 +130,7 @@ impl LoadTime {
                 found.modules_to_reread.insert(module);
             }
             if module == DIALPLAN_MODULE {
+                found.has_unread_lines = found.modules_to_reread.contains(module);
                 found.add_dialplan(&tree);
             }
         }
@@ -124,6 +156,22 @@ impl LoadTime {
                 self.structure.push(expression);
             }
         }
+        for context in contexts {
+            let hints = context.values("exten").filter_map(|value| {
+                let mut parts = value.splitn(3, ',').map(str::trim);
+                let (pattern, priority, devices) = (parts.next()?, parts.next()?, parts.next()?);
+                (priority == "hint").then(|| PatternHint {
+                    pattern: pattern.into(),
+                    devices: self.expression(devices),
+                })
+            });
+            let hints: Vec<_> = hints.collect();
+            let known = self.pattern_hints.0.entry(context.name.clone());
+            known.or_default().extend(hints);
+        }
+        let has_pattern =
+            |hints: &[PatternHint]| hints.iter().any(|it| it.pattern.starts_with('_'));
+        self.pattern_hints.0.retain(|_, it| has_pattern(it));
         let mut all = self.globals.iter().map(|(_, it)| it).chain(&self.structure);
         if all.clone().any(|it| it.source == Source::Reload) {
             self.modules_to_reread.insert(DIALPLAN_MODULE);
@@ -253,6 +301,8 @@ mod tests {
             .collect::<Vec<_>>();
         assert_eq!(texts, ["${DB(a/mode)}", "${MAIN}", "10,${DB(h/10)}"]);
         assert!(found.modules_to_reread.is_empty() && found.needs_console);
+        let hints = ["10", "21"].map(|it| found.pattern_hints.of("in", it).map(|it| &*it.text));
+        assert_eq!(hints, [None, Some("${DB(h/${EXTEN})}")]);
     }
 
     #[test]

@@ -195,6 +195,7 @@ mod tests {
             has_webrtc: false,
             has_ari: false,
             recovers_calls: false,
+            has_hub_users: false,
             has_voicemail_folder: true,
             is_in_pod: false,
             vips: Vec::new(),

@@ -66,6 +66,8 @@ pub enum CodecError {
 pub struct Message {
     /// Each line ends with LF. One allocation for all headers: a list of contacts has 10,000 messages of twenty.
     text: Box<str>,
+    /// Where each line ends. Each event of a call is searched a dozen times.
+    ends: Box<[u32]>,
     /// Whether it starts or ends a list.
     pub(super) list: Option<ListMark>,
 }
@@ -75,8 +77,13 @@ impl Message {
     pub(super) fn of(bytes: &[u8]) -> Self {
         // The check alone is much quicker.
         let text = str::from_utf8(bytes);
+        let text = text.map_or_else(|_| String::from_utf8_lossy(bytes).into(), Box::<str>::from);
+        let ends = memchr::memchr_iter(b'\n', text.as_bytes());
+        let mut all = Vec::with_capacity(ends.clone().count());
+        all.extend(ends.map_while(|it| u32::try_from(it).ok()));
         Self {
-            text: text.map_or_else(|_| String::from_utf8_lossy(bytes).into(), Box::from),
+            text,
+            ends: all.into(),
             list: None,
         }
     }
@@ -145,10 +152,10 @@ impl Message {
         value_of(self.lines().next()?, "Event")
     }
 
-    /// As `str::lines`, which is much slower on short lines. Each event of a call is searched a dozen times.
+    /// As `str::lines`, which is much slower on short lines.
     fn lines(&self) -> impl Iterator<Item = &str> {
         let (text, mut next) = (&*self.text, 0);
-        memchr::memchr_iter(b'\n', text.as_bytes()).map(move |end| {
+        self.ends.iter().map(|end| *end as usize).map(move |end| {
             let line = &text[std::mem::replace(&mut next, end + 1)..end];
             match line.as_bytes() {
                 [.., b'\r'] => &line[..line.len() - 1],

@@ -58,6 +58,7 @@ impl Fixture {
             trunks: Trunks::ActiveOnly,
             quick_registration: true,
             recovers_calls: false,
+            has_hub_users: false,
             has_webrtc: false,
             has_ari: false,
             has_voicemail_folder: true,
