@@ -23,6 +23,7 @@ NIGHT=${DB(office/night)}
 MENU=menu-${NIGHT}
 MAIN=${IF(${ISNULL(${DB(office/main)})}?500:${DB(office/main)})}
 GREETING=usual
+KEEP=${IF($[\"${KEEP}\" = \"\"]?day:${KEEP})}
 [default]
 include => mode-${DB(office/mode)}
 ignorepat => 9${DB(office/night)}
@@ -31,6 +32,7 @@ exten => 100,1,ExecIf($[\"${MENU}\" = \"menu-1\"]?Answer():Busy())
 exten => 5${DB(office/night)}0,1,Answer()
  same => n,Wait(9)
 exten => 200,hint,Custom:lamp${DB(office/night)}
+exten => _71X,hint,${DB(desk/${EXTEN})}
 exten => 300,1,ExecIf($[\"${GREETING}\" = \"snow\"]?Answer():Busy())
  same => n,Wait(9)
 [mode-]
@@ -44,8 +46,7 @@ exten => 602,1,Answer()
                        [carrier]\ntype=peer\nhost=198.18.65.4\nqualify=yes\nqualifyfreqnotok=600000\n";
     const CALENDAR: &str =
         "[boss]\ntype=ical\nurl=http://127.0.0.1:9/boss.ics\nchannel=Local/100@default\napp=Wait\n";
-    const QUEUES: &str =
-        "[general]\n[sales]\nmember => Local/1@default\nmember => Local/2@default\n";
+    const QUEUES: &str = "[general]\n[sales]\nmember => Local/1@default\nmember => Local/2@default\nmember => Local/710@default,0,Desk,hint:710@default\n";
     const LISTS: [&str; 5] = [
         "calendar show calendar boss",
         "dialplan show default",
@@ -165,9 +166,18 @@ exten => 602,1,Answer()
                 .console(first, &format!("database put office {key}"))
                 .unwrap();
         }
+        hosts
+            .console(first, "database put desk 710 Custom:desk")
+            .unwrap();
         let mut differences = Vec::new();
         for standby in (0..3).filter(|it| *it != first) {
-            wait_printed(&hosts, standby, "database show office", "holiday", TIMEOUT);
+            wait_printed(
+                &hosts,
+                standby,
+                "database show desk",
+                "Custom:desk",
+                TIMEOUT,
+            );
             if hosts
                 .console(standby, LISTS[0])
                 .unwrap()
@@ -228,11 +238,54 @@ exten => 602,1,Answer()
     }
 
     #[test]
+    fn a_move_carries_no_value_of_the_files_and_a_promotion_reads_other_folders_again() {
+        let dialplan = "[globals]\n#tryinclude /var/lib/asterisk/site.conf\nFORWARD=${DB(office/forward)}\n[default]\n";
+        let files = [
+            files(),
+            vec![pjsip(VIP), ("extensions.conf".into(), dialplan.into())],
+        ]
+        .concat();
+        let hosts = BareHosts::prepare_with(BareSettings {
+            has_vip: true,
+            files,
+            ..BareSettings::plain("sites", 3)
+        });
+        let hosts = hosts.unwrap();
+        let write_sites = |list: &str| {
+            for at in 0..3 {
+                let path = hosts.astdb(at).with_file_name("site.conf");
+                std::fs::write(path, format!("SITE=s{at}\nLIST={list}\n")).unwrap();
+            }
+        };
+        write_sites("old");
+        (0..3).for_each(|at| hosts.boot(at).unwrap());
+        let first = hosts.wait_healthy(TIMEOUT).unwrap();
+        write_sites("new");
+        for command in [
+            "database put office forward 555",
+            "dialplan set global OWN kept",
+        ] {
+            hosts.console(first, command).unwrap();
+        }
+        hosts.request_switchover(first, "any Immediate").unwrap();
+        let second = wait_for_other(&hosts, first, TIMEOUT).unwrap();
+        for text in [
+            "LIST=new",
+            &format!("SITE=s{second}"),
+            "FORWARD=555",
+            "OWN=kept",
+        ] {
+            wait_printed(&hosts, second, LISTS[2], text, TIMEOUT);
+        }
+    }
+
+    #[test]
     fn a_planned_move_carries_globals_and_pauses_and_the_other_standby_forgets_them() {
         let (hosts, first) = start("carried", [files(), vec![pjsip(VIP)]].concat());
         for command in [
             "dialplan set global GREETING snow",
             "dialplan set global NIGHT by-hand",
+            "dialplan set global KEEP night",
             "dialplan set global NEW \"a=b, c\"",
             "queue pause member Local/2@default queue sales reason lunch",
             "database put office main 777",
@@ -251,7 +304,7 @@ exten => 602,1,Answer()
             Ok(!hosts.console(third, LISTS[4])?.contains("paused"))
         })
         .unwrap();
-        for text in ["GREETING=snow", "NIGHT=by-hand", "NEW=a=b, c"] {
+        for text in ["GREETING=snow", "NIGHT=by-hand", "KEEP=night", "NEW=a=b, c"] {
             wait_printed(&hosts, second, LISTS[2], text, Duration::ZERO);
         }
         wait_printed(&hosts, second, LISTS[4], "paused:lunch", Duration::ZERO);

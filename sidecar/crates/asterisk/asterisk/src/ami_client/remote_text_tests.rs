@@ -67,6 +67,7 @@ fn form_of(action: &str) -> Form {
             "OutboundRegistrationDetail ActionID ObjectType ObjectName ClientUri Endpoint Status",
             "AuthDetail ActionID ObjectType ObjectName Username Password",
         ]),
+        "ExtensionStateList" => List(&["ExtensionStatus ActionID Exten Context Hint* Status StatusText"]),
         "ShowDialPlan" => List(&["ListDialplan ActionID Context Extension Priority Application AppData* Registrar"]),
         "SIPpeers" => List(&["PeerEntry ActionID Channeltype ObjectName IPport Status"]),
         "Getvar" => Headers("Variable Value*"),

@@ -22,28 +22,39 @@ pub async fn evaluate(ami: &Ami, expression: &Expression) -> Result<Option<Strin
     let value = match expression.source {
         _ if !marked.contains("${") => Some(marked),
         Source::Outside => get(ami, &format!("EVAL({marked})")).await?,
-        _ => match as_hint(ami, &marked).await {
-            Err(AmiError::Refused { .. } | AmiError::Protocol { .. }) => None,
-            value => value?,
-        },
+        _ => as_hint(ami, "s", &marked).await?,
     };
     Ok(value.and_then(|it| Some(it.strip_prefix('=')?.to_owned())))
 }
 
-async fn as_hint(ami: &Ami, text: &str) -> Result<Option<String>, AmiError> {
-    let place = [("Context", CONTEXT), ("Extension", "s")];
+/// The value of a text in the hint of this extension.
+pub async fn as_hint(ami: &Ami, extension: &str, text: &str) -> Result<Option<String>, AmiError> {
+    let place = [("Context", CONTEXT), ("Extension", extension)];
+    if !set_hint(ami, place, text).await? {
+        return Ok(None);
+    }
+    let listed = match ami.action("ShowDialPlan", &place).await {
+        Err(AmiError::Refused { .. }) => return Ok(None),
+        answer => answer?.entries,
+    };
+    let value = listed.iter().find_map(|it| it.get("Application"));
+    Ok(value.map(str::to_owned))
+}
+
+/// Returns whether Asterisk has taken it. Those who watch a former hint there go on watching.
+pub async fn set_hint(ami: &Ami, place: [(&str, &str); 2], text: &str) -> Result<bool, AmiError> {
     let hint = [
         ("Priority", "hint"),
         ("Application", text),
         ("Replace", "yes"),
     ];
-    ami.action("DialplanExtensionAdd", &[&place[..], &hint].concat())
-        .await?;
-    let listed = ami.action("ShowDialPlan", &place).await?.entries;
-    Ok(listed
-        .iter()
-        .find_map(|it| it.get("Application"))
-        .map(str::to_owned))
+    match ami
+        .action("DialplanExtensionAdd", &[&place[..], &hint].concat())
+        .await
+    {
+        Err(AmiError::Refused { .. } | AmiError::Protocol { .. }) => Ok(false),
+        answer => answer.map(|_| true),
+    }
 }
 
 /// Removes what [`evaluate`] may have left in the dialplan.

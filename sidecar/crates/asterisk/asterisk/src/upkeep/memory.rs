@@ -39,15 +39,15 @@ impl Memory {
         self.globals.contains_key(name)
     }
 
-    /// Leaves out the globals that are as the files make them: the successor's files may be newer, or have values of its own.
-    pub(super) async fn read(ami: &Ami, files: &LoadTime) -> Result<Self, AmiError> {
-        let is_of_files = |name: &str, value: &str| {
-            let mut lines = files.globals.iter();
-            lines.any(|(known, it)| {
-                known == name && (it.text == value || it.source == Source::Reload)
-            })
-        };
-        let mut globals = globals::read(ami, is_of_files).await?;
+    /// Leaves out the globals that are as the files have `loaded` them, or would now: the successor's files may be newer, or have values of its own.
+    pub(super) async fn read(
+        ami: &Ami,
+        files: &LoadTime,
+        loaded: &Globals,
+    ) -> Result<Self, AmiError> {
+        let is_loaded = |name: &str, value: &str| loaded.get(name).is_some_and(|it| it == value);
+        let mut globals = globals::read(ami, is_loaded).await?;
+        globals.retain(|name, value| !is_loaded(name, value));
         for (name, it) in &files.globals {
             if it.source < Source::Outside
                 && globals.contains_key(name)

@@ -1,10 +1,11 @@
 //! Makes a promoted Asterisk behave like one that was just started, though it may have loaded its files weeks ago.
 //!
-//! While it stands by, and in the first seconds of its service, the [`values`] of its dialplan follow AstDB and other sources, and the [`hosts`] in
+//! While it stands by, and in the first seconds of its service, the [`values`] and [`hints`] of its dialplan follow AstDB and other sources, and the [`hosts`] in
 //! its files follow DNS. A planned move also brings the [`memory`] of the former active. That is written before the promotion, so that the first call
 //! finds it, and is undone if none follows.
 
 mod globals;
+mod hints;
 mod hosts;
 mod memory;
 mod values;
@@ -138,7 +139,12 @@ impl Upkeep {
                     run.outside_at = Instant::now();
                 }
             }
-            _ => self.run = Some(Run::start(process, config, inputs.clone()).await),
+            run => {
+                let earlier = run.take().filter(|_| !has_started);
+                let values = earlier.map(|it| it.values.after_reload());
+                let values = values.unwrap_or_default();
+                *run = Some(Run::start(process, config, values, inputs.clone()).await);
+            }
         }
         may_reload
     }
@@ -157,6 +163,7 @@ impl Upkeep {
         let Some(run) = &mut self.run else {
             return Ok(expires_at.filter(|at| *at > now));
         };
+        run.values.read_globals(&run.config, &run.files).await?;
         // A sidecar that has restarted beside a serving Asterisk stands by for a moment.
         let stands_by = is_standby && is_linked_to_standby(&run.config.snapshot.config_dir);
         let settles_at = self.settles_at.filter(|_| self.role == Role::Promoted);
@@ -175,7 +182,7 @@ impl Upkeep {
         let has_settled = settles_at.is_some_and(|at| at <= now);
         let may_reload = may_reload && (stands_by || has_settled);
         run.refresh(carried.as_deref(), may_reload).await?;
-        if may_reload && stands_by && self.carried.is_none() {
+        if may_reload && (has_settled || (self.carried.is_none() && run.rereads_at <= now)) {
             run.reread().await?;
         }
         if has_settled {
@@ -193,7 +200,8 @@ impl Upkeep {
 
     async fn read(&self, answer: oneshot::Sender<Memory>) {
         let Some(run) = &self.run else { return };
-        match async { Memory::read(&run.ami().await?, &run.files).await }.await {
+        match async { Memory::read(&run.ami().await?, &run.files, &run.values.globals).await }.await
+        {
             Ok(memory) => drop(answer.send(memory)),
             Err(error) => {
                 tracing::warn!(%error, "the move takes no global variables and no pauses along");
@@ -226,6 +234,7 @@ impl Run {
     async fn start(
         process: AsteriskProcess,
         config: BuiltConfig,
+        values: Values,
         inputs: watch::Receiver<Inputs>,
     ) -> Self {
         let files = config.read(LoadTime::read).await;
@@ -236,7 +245,7 @@ impl Run {
             process,
             config,
             files,
-            values: Values::default(),
+            values,
             outside_at: Instant::now(),
             rereads_at: Instant::now() + OUTSIDE_INTERVAL,
             former: None,
@@ -266,20 +275,17 @@ impl Run {
                 .await?;
         }
         if may_reload && values.is_structure_stale {
-            let ami = config.connect_without_events(AMI_TIMEOUT).await?;
-            values.reload(config, &ami).await?;
+            tracing::info!("reloading the dialplan, which has lines whose values have changed");
+            values.reload(config, files).await?;
         }
         Ok(())
     }
 
     async fn reread(&mut self) -> Result<(), AmiError> {
-        if self.rereads_at > Instant::now() {
-            return Ok(());
-        }
         self.rereads_at = Instant::now() + OUTSIDE_INTERVAL;
         for module in &self.files.modules_to_reread {
             match *module {
-                DIALPLAN_MODULE => values::reload_dialplan(&self.config).await?,
+                DIALPLAN_MODULE => self.values.reload(&self.config, &self.files).await?,
                 other => self.config.reload(&[other]).await?,
             }
         }

@@ -1,13 +1,15 @@
 //! Brings what one Asterisk has evaluated of its dialplan up to date: globals by `Setvar`, and the rest by a reload.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_asterisk_config::{LoadTime, Source};
 
 use super::globals::{self, Globals};
+use super::hints;
 use super::memory::Memory;
-use crate::BuiltConfig;
 use crate::ami_client::{Ami, AmiError};
+use crate::{AMI_TIMEOUT, BuiltConfig};
 
 /// A database or a web server may be slow.
 const OUTSIDE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -15,7 +17,9 @@ const OUTSIDE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The values that the expressions had at the last look.
 #[derive(Default)]
 pub(super) struct Values {
-    globals: Globals,
+    /// The globals as the files have made them. One with another value was set at run time.
+    pub(super) globals: Globals,
+    has_read_globals: bool,
     /// By the place in [`LoadTime::structure`].
     structure: Vec<Option<String>>,
     /// Asterisk has loaded other extensions, hints or includes than it would load now.
@@ -23,6 +27,50 @@ pub(super) struct Values {
 }
 
 impl Values {
+    /// For new files in the same Asterisk, whose other globals are still those of its calls.
+    pub(super) fn after_reload(self) -> Self {
+        Self {
+            globals: self.globals,
+            ..Self::default()
+        }
+    }
+
+    /// Notes the globals of the load, once. After a restart of the sidecar, only a plain line still shows what a call has changed.
+    pub(super) async fn read_globals(
+        &mut self,
+        config: &BuiltConfig,
+        files: &LoadTime,
+    ) -> Result<(), AmiError> {
+        if self.has_read_globals {
+            return Ok(());
+        }
+        let lines: BTreeMap<_, _> = files
+            .globals
+            .iter()
+            .map(|(name, it)| (&**name, &it.text))
+            .collect();
+        let before = &self.globals;
+        let is_loaded = |name: &str| match lines.get(name) {
+            // A line that names itself keeps a call's value through a reload.
+            Some(text) if text.contains(&format!("${{{name}}}")) => !before.contains_key(name),
+            Some(text) => text.contains("${"),
+            None => files.has_unread_lines && (before.is_empty() || before.contains_key(name)),
+        };
+        let mut loaded = Globals::new();
+        if files.has_unread_lines || lines.keys().any(|it| is_loaded(it)) {
+            let ami = config.connect_without_events(AMI_TIMEOUT).await?;
+            loaded = globals::read(&ami, |name, _| !is_loaded(name)).await?;
+        }
+        let plain = files
+            .globals
+            .iter()
+            .filter(|(_, it)| !it.text.contains("${"));
+        loaded.extend(plain.map(|(name, it)| (name.clone(), it.text.clone())));
+        self.globals.extend(loaded);
+        self.has_read_globals = true;
+        Ok(())
+    }
+
     /// Evaluates the expressions up to `dearest`. `has_new_keys`: AstDB may have changed between the load and the first look.
     ///
     /// A global is set only when its expression gives another value than before, so one that a call has set stays.
@@ -40,7 +88,8 @@ impl Values {
             .iter()
             .map(|(_, it)| it)
             .chain(&files.structure);
-        let ami = match all.map(|it| it.source).filter(|it| is_due(*it)).max() {
+        let sources = all.map(|it| it.source).chain(files.pattern_hints.sources());
+        let ami = match sources.filter(|it| is_due(*it)).max() {
             None => return Ok(()),
             // It would hold up the session that all share.
             Some(Source::Outside) => config.connect_alone(OUTSIDE_TIMEOUT).await?,
@@ -63,25 +112,35 @@ impl Values {
                 self.is_structure_stale |= known.map_or_else(&has_new_keys, |it| it != value);
             }
         }
+        hints::refresh(&ami, files, is_due).await?;
         globals::tidy(&ami).await
     }
 
-    /// Reloads the dialplan. The globals keep their values, from which calls may take their routes.
-    pub(super) async fn reload(&mut self, config: &BuiltConfig, ami: &Ami) -> Result<(), AmiError> {
-        tracing::info!("reloading the dialplan, which has lines whose values have changed");
-        let before = globals::read(ami, |_, _| false).await?;
-        reload_dialplan(config).await?;
+    /// Has Asterisk evaluate every line again. The globals that were set at run time keep their values, from which calls may take their routes.
+    pub(super) async fn reload(
+        &mut self,
+        config: &BuiltConfig,
+        files: &LoadTime,
+    ) -> Result<(), AmiError> {
+        let ami = &config.connect_without_events(AMI_TIMEOUT).await?;
+        let (before, hints) = (
+            globals::read(ami, |_, _| false).await?,
+            hints::list(ami, files).await?,
+        );
+        let reload = async |ami: &Ami| config.reload_at_console(ami, "dialplan reload").await;
+        config.run_reload(reload).await?;
         self.is_structure_stale = false;
-        let after = globals::read(ami, |_, _| false).await?;
-        for (name, value) in before.iter().filter(|it| after.get(it.0) != Some(it.1)) {
-            globals::set(ami, name, value).await?;
+        for (name, loaded) in globals::read(ami, |_, _| false).await? {
+            let own = before
+                .get(&name)
+                .filter(|it| self.globals.get(&name) != Some(it));
+            match own {
+                Some(own) if *own == loaded => continue,
+                Some(own) => globals::set(ami, &name, own).await?,
+                None => {}
+            }
+            self.globals.insert(name, loaded);
         }
-        Ok(())
+        hints::restore(ami, &hints).await
     }
-}
-
-/// Asterisk evaluates every line again.
-pub(super) async fn reload_dialplan(config: &BuiltConfig) -> Result<(), AmiError> {
-    let reload = async |ami: &Ami| config.reload_at_console(ami, "dialplan reload").await;
-    config.run_reload(reload).await.map(drop)
 }

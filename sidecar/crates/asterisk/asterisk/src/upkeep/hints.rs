@@ -1,0 +1,71 @@
+//! The hints that Asterisk has made of patterns. Each keeps the devices of the moment in which it was first asked for, and a reload removes it.
+
+use pbx_asterisk_config::{LoadTime, Source};
+
+use super::globals;
+use crate::ami_client::{Ami, AmiError};
+
+/// One of them.
+pub(super) struct Hint {
+    context: String,
+    extension: String,
+    devices: String,
+}
+
+pub(super) async fn list(ami: &Ami, files: &LoadTime) -> Result<Vec<Hint>, AmiError> {
+    if files.pattern_hints.sources().next().is_none() {
+        return Ok(Vec::new());
+    }
+    let entries = match ami.action("ExtensionStateList", &[]).await {
+        // There is no hint at all.
+        Err(AmiError::Refused { .. }) => Vec::new(),
+        listed => listed?.entries,
+    };
+    let hints = entries.iter().filter_map(|entry| {
+        let [context, extension, devices] = ["Context", "Exten", "Hint"].map(|it| entry.get(it));
+        files.pattern_hints.of(context?, extension?)?;
+        Some(Hint {
+            context: context?.into(),
+            extension: extension?.into(),
+            devices: devices?.into(),
+        })
+    });
+    Ok(hints.collect())
+}
+
+/// Evaluates those again whose source `is_due`. Call [`globals::tidy`] afterwards.
+pub(super) async fn refresh(
+    ami: &Ami,
+    files: &LoadTime,
+    is_due: impl Fn(Source) -> bool,
+) -> Result<(), AmiError> {
+    if !files.pattern_hints.sources().any(&is_due) {
+        return Ok(());
+    }
+    for hint in list(ami, files).await? {
+        let line = files.pattern_hints.of(&hint.context, &hint.extension);
+        if let Some(line) = line.filter(|it| is_due(it.source))
+            && let Some(devices) =
+                globals::as_hint(ami, &hint.extension, &format!("={}", line.text)).await?
+            && devices.strip_prefix('=') != Some(&hint.devices)
+        {
+            globals::set_hint(ami, hint.place(), &line.text).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Has Asterisk make these again after a reload, so that queues go on hearing of their members.
+pub(super) async fn restore(ami: &Ami, hints: &[Hint]) -> Result<(), AmiError> {
+    for hint in hints {
+        let place = [("Context", &*hint.context), ("Exten", &hint.extension)];
+        ami.action("ExtensionState", &place).await?;
+    }
+    Ok(())
+}
+
+impl Hint {
+    fn place(&self) -> [(&str, &str); 2] {
+        [("Context", &self.context), ("Extension", &self.extension)]
+    }
+}
