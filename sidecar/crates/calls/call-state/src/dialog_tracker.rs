@@ -1,6 +1,6 @@
 //! From captured messages to legs: which INVITE or SUBSCRIBE began a dialog, what has changed in it since, when it ended.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use crate::address::{
@@ -15,7 +15,7 @@ use crate::message::{Message, StartLine};
 use crate::ringing::Ringing;
 use crate::sdp::{self, PayloadType};
 
-/// Limit on unanswered initial requests; the oldest is evicted.
+/// Limit on unanswered initial requests. The first by [`Rank`] is evicted.
 const MAX_PENDING_REQUESTS: usize = 4096;
 /// A subscription's `CSeq` grows with every NOTIFY. Peers are updated once per this many, which is less than [`CSEQ_STEP`].
 const NOTIFY_CSEQ_STEP: u32 = CSEQ_STEP / 2;
@@ -40,6 +40,7 @@ pub struct CapturedMessage {
 /// A request that may begin a dialog.
 #[derive(Debug)]
 struct InitialRequest {
+    rank: Rank,
     is_outgoing: bool,
     supports_replaces: bool,
     cseq: u32,
@@ -97,13 +98,17 @@ impl<'a> DialogSides<'a> {
 /// Whether the PBX has sent a request, and its Call-ID and caller's tag. A proxy may send the PBX's own request back to it (RFC 3261, 6, "Spiral").
 type RequestKey = (bool, String);
 
+/// Whether a request has had a provisional response, and its number. The PBX gives none to a request with a wrong password.
+type Rank = (bool, u64);
+
 /// Unanswered initial requests.
 #[derive(Debug, Default)]
 pub struct DialogTracker {
     /// Calls are taken over, so a ringing caller's INVITE is worth replicating.
     replays: bool,
     invites: BTreeMap<RequestKey, InitialRequest>,
-    order: VecDeque<RequestKey>,
+    order: BTreeMap<Rank, RequestKey>,
+    count: u64,
     pub(crate) devices: Devices,
 }
 
@@ -136,7 +141,11 @@ impl DialogTracker {
             (StartLine::Response(..200), "INVITE")
                 if is_active && self.is_pending(&request_key, cseq) =>
             {
-                let first = self.invites.get_mut(&request_key)?.ringing.take();
+                let invite = self.invites.get_mut(&request_key)?;
+                let first = invite.ringing.take();
+                self.order.remove(&invite.rank);
+                invite.rank.0 = true;
+                self.order.insert(invite.rank, request_key);
                 on_provisional(store, captured, call_id, first);
             }
             (StartLine::Request(_), "INVITE" | "SUBSCRIBE") if tag(to).is_none() => {
@@ -149,7 +158,7 @@ impl DialogTracker {
             (StartLine::Response(200..300), "INVITE" | "SUBSCRIBE")
                 if self.is_pending(&request_key, cseq) =>
             {
-                let invite = self.invites.remove(&request_key);
+                let invite = self.remove_pending(&request_key);
                 let mut leg = invite
                     .and_then(|invite| establish_dialog(&invite, captured, &sides, local_ips))?;
                 self.devices.identify(&mut leg);
@@ -161,7 +170,7 @@ impl DialogTracker {
             (StartLine::Response(300..), "INVITE" | "SUBSCRIBE")
                 if self.is_pending(&request_key, cseq) =>
             {
-                self.invites.remove(&request_key);
+                self.remove_pending(&request_key);
             }
             _ => return on_in_dialog(store, captured, &sides, (cseq, method), local_ips),
         }
@@ -229,15 +238,23 @@ impl DialogTracker {
         invite.is_some_and(|invite| invite.cseq == cseq)
     }
 
-    fn add_pending(&mut self, request_key: RequestKey, invite: InitialRequest) {
-        if self.invites.insert(request_key.clone(), invite).is_none() {
-            self.order.push_back(request_key);
+    fn add_pending(&mut self, request_key: RequestKey, mut invite: InitialRequest) {
+        self.remove_pending(&request_key);
+        if self.invites.len() >= MAX_PENDING_REQUESTS
+            && let Some((_, evicted)) = self.order.pop_first()
+        {
+            self.invites.remove(&evicted);
         }
-        // `order` also holds the keys of answered requests for a while.
-        while self.order.len() > MAX_PENDING_REQUESTS {
-            let oldest = self.order.pop_front();
-            self.invites.remove(&oldest.unwrap_or_default());
-        }
+        self.count += 1;
+        invite.rank = (false, self.count);
+        self.order.insert(invite.rank, request_key.clone());
+        self.invites.insert(request_key, invite);
+    }
+
+    fn remove_pending(&mut self, request_key: &RequestKey) -> Option<InitialRequest> {
+        let invite = self.invites.remove(request_key)?;
+        self.order.remove(&invite.rank);
+        Some(invite)
     }
 }
 
@@ -306,6 +323,7 @@ fn end_ringing(
 
 fn invite(captured: &CapturedMessage, cseq: u32, ringing: Option<Leg>) -> InitialRequest {
     InitialRequest {
+        rank: Rank::default(),
         ringing,
         user_agent: user_agent(captured),
         supports_replaces: supports_replaces(captured),

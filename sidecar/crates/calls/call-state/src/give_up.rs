@@ -22,6 +22,8 @@ pub enum Unrecoverable {
     NoAnswer,
     /// A party has answered it with an error.
     Refused,
+    /// The new PBX has hung up as soon as the call was back.
+    EndedAtOnce,
     /// A party has lost its connection, and there is no way to call it.
     Unreachable,
     /// Originate has put the party into a conference that it leaves with the last marked user, and none has come back.
@@ -59,6 +61,7 @@ impl Unrecoverable {
             Self::NotDialled => "NotDialled",
             Self::NoAnswer => "NoAnswer",
             Self::Refused => "Refused",
+            Self::EndedAtOnce => "EndedAtOnce",
             Self::Unreachable => "Unreachable",
             Self::LeaderLeft => "LeaderLeft",
             Self::OutsideEffect => "OutsideEffect",

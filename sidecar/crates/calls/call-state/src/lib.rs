@@ -37,6 +37,7 @@ pub mod fuzz;
 pub mod give_up;
 pub mod hep;
 pub mod identity;
+pub mod joined_recording;
 pub mod leg;
 pub mod leg_store;
 pub mod message;

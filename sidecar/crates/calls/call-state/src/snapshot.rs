@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::application::STASIS;
 use crate::chain::ChainChannel;
+use crate::joined_recording::JoinedRecording;
 
 /// Limit on a snapshot, by [`ChannelSnapshot::size`].
 pub const MAX_SNAPSHOT_BYTES: usize = 64 << 10;
@@ -178,12 +179,23 @@ pub struct Recording {
     /// The ID that its option `i` has put into a variable.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub id: Box<str>,
+    /// The Unix time of its start; zero if that is not known.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub began_at: u64,
     /// How often it was continued in another file.
     pub recoveries: u32,
     /// What the channel says is left out.
     pub is_read_muted: bool,
     /// What it hears is left out.
     pub is_write_muted: bool,
+}
+
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// A call in a queue, as `queue_log` knows it.
@@ -194,6 +206,9 @@ pub struct QueueCall {
     pub queue: Box<str>,
     /// The unique ID of the channel that entered it.
     pub id: Box<str>,
+    /// The caller's number then.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub caller: Box<str>,
     /// Its position then.
     pub position: u32,
     /// The Unix time of that.
@@ -237,7 +252,7 @@ pub struct QueueLogEntry {
     pub event: &'static str,
     /// The event's fields.
     pub message: String,
-    /// The headers of the `UserEvent` from which an AMI hub makes `app_queue`'s event.
+    /// The headers of the `UserEvent` from which an AMI hub makes `app_queue`'s event, if that has one.
     pub ami_event: Vec<Assignment>,
 }
 
@@ -367,7 +382,10 @@ impl Recording {
             (letter, None) => letter.into(),
         });
         let [old, new] = [&*first_file, &file].map(|path| path.rsplit('/').next().unwrap_or(path));
-        let command = self.command.replace(old, new);
+        let command = match JoinedRecording::of(self) {
+            Some(joined) => joined.before(&self.command),
+            None => self.command.replace(old, new),
+        };
         [escape(&file), escape(&options.collect::<String>()), command]
     }
 
@@ -376,17 +394,21 @@ impl Recording {
         options(&self.options).find(|(letter, _)| *letter == 'i')?.1
     }
 
-    /// The file that is being written.
+    /// The file that will have what is being recorded.
     pub(crate) fn present_file(&self) -> String {
-        match self.recoveries {
-            0 => unquote(&self.file),
-            _ => self.part_of(&unquote(&self.file)),
-        }
+        self.file_after(self.recoveries)
     }
 
-    /// The file after one more recovery.
+    /// The same after one more recovery.
     pub(crate) fn next_file(&self) -> String {
-        part_of(&unquote(&self.file), u64::from(self.recoveries) + 2)
+        self.file_after(self.recoveries + 1)
+    }
+
+    fn file_after(&self, recoveries: u32) -> String {
+        if recoveries == 0 || JoinedRecording::of(self).is_some() {
+            return unquote(&self.file);
+        }
+        part_of(&unquote(&self.file), u64::from(recoveries) + 1)
     }
 
     fn part_of(&self, file: &str) -> String {
@@ -403,6 +425,18 @@ pub(crate) fn part_of(file: &str, part: u64) -> String {
 }
 
 impl QueueCall {
+    /// The line by which the collector of call records knows the caller's next `ENTERQUEUE` (`pbx-replication`, `queue_calls.rs`).
+    pub fn interruption(&self) -> QueueLogEntry {
+        QueueLogEntry {
+            queue: self.queue.clone(),
+            id: "NONE".into(),
+            agent: "NONE".into(),
+            event: "PBXHA_WAITING",
+            message: format!("{}|{}|{}", self.id, self.entered_at, self.caller),
+            ami_event: Vec::new(),
+        }
+    }
+
     /// The line that `app_queue` writes for a call that ends at the Unix time `now`.
     pub fn end(&self, now: u64, is_by_caller: bool) -> QueueLogEntry {
         let position = self.position;
@@ -453,14 +487,14 @@ mod tests {
     #[test]
     fn a_recording_goes_on_in_files_named_after_the_first() {
         let recording = Recording {
-            file: "2026/a.b.wav".into(),
+            file: "/m/2026/a.b.wav".into(),
             options: "bpr(in.wav)i(ID)".into(),
             command: "lame /m/2026/a.b.wav".into(),
             recoveries: 1,
             ..Recording::default()
         };
         let expected = [
-            "2026/a.b.part2.wav",
+            "/m/2026/a.b.part2.wav",
             "br(in.part2.wav)i(ID)",
             "lame /m/2026/a.b.part2.wav",
         ];

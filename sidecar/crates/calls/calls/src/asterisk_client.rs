@@ -91,8 +91,8 @@ pub enum AsteriskEvent {
 pub enum AsteriskRequest {
     /// To take a call over.
     Dial(Box<Redial>),
-    /// To record conferences again: all members who could be reached are back.
-    RestoreConferences,
+    /// To record conferences again: all members who could be reached have been back for this long.
+    RestoreConferences(Duration),
     /// To name, for the INVITE with this Call-ID, the registrations of this endpoint.
     FindRegistrations(Box<str>, Box<str>),
     /// To give what is needed for the response to this challenge.
@@ -256,8 +256,8 @@ impl AsteriskClient<'_> {
     ) -> Result<(), AmiError> {
         let answer = match request {
             AsteriskRequest::Dial(redial) => return self.dial(ami, *redial).await,
-            AsteriskRequest::RestoreConferences => {
-                self.restore_at = Some(Instant::now() + ENTRY_DELAY);
+            AsteriskRequest::RestoreConferences(elapsed) => {
+                self.restore_at = Some(Instant::now() + ENTRY_DELAY.saturating_sub(elapsed));
                 return Ok(());
             }
             AsteriskRequest::SetQueuePriority(channel, queue, priority) => {

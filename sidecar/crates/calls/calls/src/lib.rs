@@ -766,7 +766,7 @@ impl CallTask {
             Step::SendOnWebsocket(address, request) => self.websockets.send(address, request),
             Step::ListCalls => drop(self.send_request(AsteriskRequest::ListCalls)),
             Step::RestoreConferences => {
-                self.send_request(AsteriskRequest::RestoreConferences);
+                self.send_request(AsteriskRequest::RestoreConferences(Duration::ZERO));
             }
             // The phone notices at its next keepalive instead.
             Step::ResetConnection(pair) => drop(self.sip_sender.reset_connection(pair)),
@@ -796,7 +796,7 @@ impl CallTask {
             Step::Lost(loss) => {
                 if loss.legs > 0 {
                     self.metrics.on_lost(loss, self.tracker.recovery_time());
-                    self.send_request(AsteriskRequest::RestoreConferences);
+                    self.send_request(AsteriskRequest::RestoreConferences(recovery::CONFIRM_DELAY));
                 }
                 if loss.is_promotion {
                     self.losses.send_replace(Some(loss));

@@ -9,6 +9,7 @@ use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk_config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::give_up::Unrecoverable;
+use pbx_call_state::joined_recording::{JoinedRecording, RECORDING_FILE, WHOLE_FILE};
 use pbx_call_state::redial::{Destination, Party, Redial};
 use pbx_call_state::snapshot::{QueueCall, Recording};
 use pbx_crds::calls::CallsSpec;
@@ -316,7 +317,17 @@ pub async fn record(
         ];
         is_accepted(ami.action("MixMonitorMute", &headers).await)
     };
-    let (started, muted) = futures::join!(ami.action("MixMonitor", &start), mute);
+    let whole = JoinedRecording::of(recording).map(|it| it.path());
+    let name_whole = async |variable| match &whole {
+        Some(path) => set_variable(ami, channel, variable, path).await,
+        None => Ok(()),
+    };
+    let (_, started, muted, _) = futures::join!(
+        name_whole(WHOLE_FILE),
+        ami.action("MixMonitor", &start),
+        mute,
+        name_whole(RECORDING_FILE)
+    );
     let response = started.as_ref().ok();
     let id = response
         .and_then(|it| it.message.get("MixMonitorID"))

@@ -247,8 +247,10 @@ async fn write_queue_log(ami: &Ami, entry: &QueueLogEntry) -> Result<(), AmiErro
         .iter()
         .map(|(name, value)| (&**name, &**value))
         .collect();
-    // The line is written, and must not be repeated for the event's sake.
-    let _ = ami.action("UserEvent", &event).await;
+    if !event.is_empty() {
+        // The line is written, and must not be repeated for the event's sake.
+        let _ = ami.action("UserEvent", &event).await;
+    }
     Ok(())
 }
 

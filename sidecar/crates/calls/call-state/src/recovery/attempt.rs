@@ -25,6 +25,8 @@ use crate::relay::{OutgoingMessage, RelayDialog, route_token};
 const DECLINED: [u16; 5] = [403, 480, 486, 600, 603];
 /// The PBX gives up an INVITE of its own before the sidecar does, so that its CANCEL is seen.
 const CANCEL_MARGIN: Duration = Duration::from_secs(2);
+/// For this long the callers of a queue are dialled one after the other, and then all at once.
+const IN_TURN_TIME: Duration = Duration::from_millis(500);
 /// For the PBX to free the ID of a channel that has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -35,8 +37,8 @@ pub(super) struct Attempt {
     deadline: BootTime,
     /// Until then the calls that follow all others wait for this one.
     pub(super) awaited_until: BootTime,
-    /// The queue whose agent is in this call, in lower case, and until when its callers wait.
-    pub(super) agent: Option<(String, BootTime)>,
+    /// The queue whose agent or caller is in this call, in lower case, and until when its further callers wait.
+    pub(super) queue: Option<(String, BootTime)>,
     /// The PBX has been late once. Other calls do not wait for this one: a single queue of the PBX may be blocked.
     is_late: bool,
     /// One for each leg of the call.
@@ -149,6 +151,11 @@ impl Recovery {
             .filter_map(|it| it.snapshot.as_ref()?.queue_call.as_ref())
             .find(|it| it.is_with_agent && !call.kind.is_deferred())
             .map(|it| (it.queue.to_lowercase(), now.after(AGENT_DEFERRAL_TIMEOUT)));
+        // A free agent gets the caller who enters first.
+        let in_turn = call.queue.clone().map(|queue| {
+            let until = self.in_turn_until.get_or_insert(now.after(IN_TURN_TIME));
+            (queue, *until)
+        });
         let awaited_until = if call.kind.is_deferred() {
             BootTime::default()
         } else {
@@ -159,7 +166,7 @@ impl Recovery {
             stage: Stage::Dialling(now),
             deadline: now,
             awaited_until,
-            agent,
+            queue: agent.or(in_turn),
             is_late: false,
             invites: parties.map(Invite::to).collect(),
             channel_id: redial.channel_id.clone(),
@@ -430,7 +437,7 @@ impl Recovery {
         }
         let call = self.end_attempt(now, store, at).call;
         if call.is_counted() {
-            (self.recovered, self.recovered_at) = (self.recovered + 1, now);
+            self.on_connected(now, &call);
         }
         self.connected += u32::from(call.was_unanswered);
         if let Kind::Fallback(reason) = call.kind {

@@ -3,12 +3,13 @@
 //! The PBX dials one phone of a call, and when that has answered the other: both by way of the [relay](crate::relay), so that neither rings.
 //!
 //! ```text
-//!  legs ── plan ──► searching ── search ──► ready or deferred ──► attempt ──► recovered or given up
+//!  legs ── plan ──► searching ── search ──► ready or deferred ──► attempt ──► outcome: recovered or given up
 //! ```
 
 mod attempt;
 mod conference;
 mod late_answer;
+mod outcome;
 mod plan;
 mod search;
 
@@ -24,6 +25,8 @@ use pbx_fence_requests::RELAY_PORT;
 
 use self::attempt::Attempt;
 use self::conference::LedConferences;
+pub use self::outcome::CONFIRM_DELAY;
+use self::outcome::Unconfirmed;
 use self::plan::{Call, Kind};
 use crate::application::{Application, CONFBRIDGE, PARK};
 use crate::connection::ProbeOutcome;
@@ -133,12 +136,16 @@ pub struct Recovery {
     deferred_at: BootTime,
     /// Until then the callers of queues also wait for the replays of other callers, who may be agents.
     pub(crate) awaits_replays_until: BootTime,
+    /// Until then each caller of a queue waits for the one ahead of it.
+    in_turn_until: Option<BootTime>,
     /// Callers who are back and not yet in their queues, and until when they are waited for.
     entering: BTreeMap<Arc<str>, BootTime>,
     /// The channel IDs given out so far: the PBX refuses a second channel with the same one.
     used_channel_ids: BTreeSet<Box<str>>,
     attempts: Vec<Attempt>,
     recovered: u32,
+    /// Those of them that have not lasted yet, the oldest first.
+    unconfirmed: Vec<Unconfirmed>,
     /// When the last party of such a call has answered.
     pub(crate) recovered_at: BootTime,
     /// Unanswered calls whose callee has answered in the gap, and that are connected.
@@ -518,6 +525,7 @@ impl Recovery {
 
     /// The next due action, if any.
     pub fn next(&mut self, now: BootTime, store: &mut LegStore) -> Option<Due> {
+        self.confirm_calls(now);
         self.end_failed_attempts(now, store);
         if now >= self.review_at {
             self.review(now, store);
@@ -554,13 +562,13 @@ impl Recovery {
             return None;
         }
         let busy_at = self.agents_busy_at();
-        let agents: Vec<_> = self
+        let queues: Vec<_> = self
             .attempts
             .iter()
-            .filter_map(|it| it.agent.as_ref())
+            .filter_map(|it| it.queue.as_ref())
             .collect();
         let times = self.deferred.iter().map(|call| {
-            let own = agents
+            let own = queues
                 .iter()
                 .filter(|(queue, _)| call.queue.as_ref() == Some(queue));
             let replays = call.queue.as_ref().map(|_| self.awaits_replays_until);
@@ -625,6 +633,7 @@ impl Recovery {
         attempts
             .chain(has_review.then_some(self.review_at))
             .chain(self.next_deferred().map(|(at, _)| at))
+            .chain(self.next_confirmation())
             .min()
     }
 

@@ -254,7 +254,16 @@ impl Recovery {
             }
         }
         if call.kind.is_deferred() {
-            self.deferred.push_back(call);
+            // The head of a queue comes here last, if an agent rang for it.
+            let priority = |call: &Call| {
+                let application = store.get(&call.legs[0])?.application.as_ref()?;
+                Some(std::cmp::Reverse(application.queue_priority))
+            };
+            let place = self
+                .deferred
+                .iter()
+                .rposition(|it| priority(it) <= priority(&call));
+            self.deferred.insert(place.map_or(0, |it| it + 1), call);
         } else {
             self.ready.push_back(call);
         }

@@ -162,6 +162,10 @@ impl Callers {
         self.review_at
     }
 
+    pub(super) fn legs(&self) -> impl Iterator<Item = &Leg> {
+        self.pending.iter().map(|it| &it.leg)
+    }
+
     fn has_any_outside_queues(&self) -> bool {
         self.pending.iter().any(|it| it.queue().is_none())
     }

@@ -115,6 +115,7 @@ impl Tracker {
 
     pub(super) fn on_captured(&mut self, now: BootTime, captured: &CapturedMessage) {
         let (is_active, ringing) = (self.role.is_active, self.store.ringing());
+        self.recovery.on_request(captured);
         let ended = self.dialogs.on_message(
             &mut self.store,
             captured,

@@ -30,7 +30,7 @@
 //! - Only the active sends to phones: another node may own their calls by now.
 //! - A phone is connected with no other party than the one that it talked to, and is never called anew.
 //! - Each leg of a dead PBX is recovered, or its phone is sent a BYE. Only a call with direct media is left alone, and only without recovery.
-//! - A takeover of calls ends with one [`Step::Lost`], which counts as recovered what the PBX has connected. With recovery, each call that is lost has a [`Step::Unrecoverable`] before it.
+//! - A takeover of calls ends with one [`Step::Lost`], which counts as recovered what the PBX has connected, and has not hung up at once. With recovery, each call that is lost has a [`Step::Unrecoverable`] before it.
 //! - No time of a call is in two records of [`Step::WriteCdrs`].
 //! - A new call is held for at most [`TURN_INVITES_TIME`](pbx_fence_requests::TURN_INVITES_TIME).
 //!

@@ -11,6 +11,7 @@ use super::{Step, Tracker};
 use crate::application::{DIAL, QUEUE};
 use crate::cdr::{Cdr, build_cdrs};
 use crate::leg::Leg;
+use crate::snapshot::QueueCall;
 
 /// Calls that ended with their PBX.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,8 +100,22 @@ impl Tracker {
         others.extend(known.into_iter().filter(is_open));
         self.watch_callees(now, &[&orphaned[..], &others].concat());
         self.queue_callers(now, &mut others);
+        self.note_waiting_callers(&orphaned, &others);
         self.tear_down(now, others);
         self.schedule_replication(now);
+    }
+
+    /// Tells `queue_log` of each caller who is about to enter its queue again.
+    fn note_waiting_callers(&mut self, answered: &[Arc<str>], ended: &[Arc<str>]) {
+        let ended: BTreeSet<_> = ended.iter().collect();
+        let back = answered.iter().filter(|name| !ended.contains(name));
+        let legs = back.filter_map(|name| self.store.get(name));
+        let legs = legs.filter(|leg| leg.ringing.is_none());
+        let calls = legs.chain(self.callers.legs()).filter_map(Leg::queue_call);
+        let mut waiting: Vec<_> = calls.filter(|it| it.agent.is_none()).collect();
+        waiting.sort_by_key(|it| it.entered_at);
+        let lines = waiting.into_iter().map(QueueCall::interruption);
+        self.steps.extend(lines.map(Step::WriteQueueLog));
     }
 
     /// Takes the calls whose phones all send their media to each other out of `lost` and the store; returns their number. They go on as they do after the
@@ -207,7 +222,7 @@ impl Tracker {
     }
 
     pub(super) fn report_loss(&mut self) {
-        if let Some(loss) = self.takeover.loss.take_if(|_| self.recovery.is_finished()) {
+        if let Some(loss) = self.takeover.loss.take_if(|_| self.recovery.is_confirmed()) {
             let recovered = self
                 .recovery
                 .take_recovered()

@@ -6,6 +6,7 @@ use pbx_asterisk::ami_client::Message;
 use pbx_asterisk_config::{Effect, Effects};
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK, QUEUE, STASIS};
+use pbx_call_state::joined_recording::RECORDING_FILE;
 use pbx_call_state::snapshot::{
     Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, Recording, TimeLimit,
 };
@@ -25,8 +26,6 @@ const MAX_LIST_LENGTH: usize = 8;
 const OUTGOING_LINE: &str = "(Outgoing Line)";
 /// Stands for an application that is not known.
 const UNKNOWN: &str = "?";
-/// The variable in which `MixMonitor` names its file, without escapes.
-const RECORDING_FILE: &str = "MIXMONITOR_FILENAME";
 
 /// How much of a channel's past is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -91,6 +90,8 @@ pub struct Channel {
     may_have_ended: bool,
     /// The arguments of its present step have had an effect.
     has_effect_in_arguments: bool,
+    /// Its present step is a function in Lua, which has more to do after the application. A queue is taken for its end.
+    is_in_lua: bool,
     /// By the last `Status`, it is at a step whose arguments have an effect, and which is not announced yet.
     evaluates_effect: bool,
     /// Another channel with its Call-ID. A proxy may have sent the call of one of them back as the other.
@@ -298,6 +299,9 @@ impl Channel {
         if !self.is_running && self.state.step.as_ref() == Some(step) {
             self.may_precede_effect = steps::may_precede_effect(effects, step);
             self.may_have_ended = steps::result_variable(step).is_none();
+            self.is_in_lua = step.priority == 1
+                && !step.runs(QUEUE)
+                && effects.lua.has(&step.context, &step.extension);
             self.has_effect_in_arguments =
                 steps::effect_of_arguments(effects, step) == Effect::Known;
         }
@@ -562,7 +566,7 @@ impl Channel {
     }
 
     /// The event names no file. A recording that AMI, a queue or a feature has started goes on without other options than that of its ID.
-    pub fn on_recording_start(&mut self) {
+    pub fn on_recording_start(&mut self, now: Duration) {
         let (id_variable, id) = self.recording_id.take().unwrap_or_default();
         if let Some(rest) = self.own_recording_starts.checked_sub(1) {
             self.own_recording_starts = rest;
@@ -575,7 +579,7 @@ impl Channel {
             let command = data
                 .get(file.len() + options.len() + 2..)
                 .unwrap_or_default();
-            // Each part has its own file.
+            // It is known only when the recording goes on.
             let value_of = |name: &str| {
                 self.variables
                     .visible(name)
@@ -597,6 +601,7 @@ impl Channel {
                 options: options.into(),
                 command: command.into(),
                 id,
+                began_at: now.as_secs(),
                 ..Recording::default()
             }),
             None => self.state.is_complete = false,
@@ -632,6 +637,7 @@ impl Channel {
         else {
             return;
         };
+        let caller = event.get("CallerIDNum").filter(|it| *it != "<unknown>");
         // A recovered caller enters again.
         if self.restored.is_none()
             || self
@@ -643,6 +649,7 @@ impl Channel {
             self.state.queue_call = Some(QueueCall {
                 queue: queue.into(),
                 id: id.into(),
+                caller: caller.unwrap_or_default().into(),
                 position: position.parse().unwrap_or_default(),
                 entered_at: now.as_secs(),
                 ..QueueCall::default()
@@ -765,7 +772,7 @@ impl Channel {
             }
             (None, None) => {
                 let step = match &self.state.step {
-                    Some(step) => self.is_at_step().then_some(step)?,
+                    Some(step) => (self.is_at_step() && !self.is_in_lua).then_some(step)?,
                     None => self.is_originated().then_some(&status.step)?,
                 };
                 let priority = self

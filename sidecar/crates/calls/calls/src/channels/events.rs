@@ -205,7 +205,7 @@ impl Channels {
             _ if !is_clean => channel.state.is_complete = false,
             "HangupHandlerPush" => channel.on_hangup_handler(event.get("Handler")),
             "HangupHandlerPop" => channel.on_hangup_handler(None),
-            "MixMonitorStart" => channel.on_recording_start(),
+            "MixMonitorStart" => channel.on_recording_start(now),
             "MixMonitorStop" => channel.on_recording_stop(),
             "MixMonitorMute" => channel.on_recording_mute(event),
             "QueueCallerJoin" => channel.on_queue_join(now, event),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::log_files::{self, FOLDERS, LogFile, QUEUE_LOG};
 use super::position::{HEAD_BYTES, Position, TAIL_BYTES};
+use super::queue_calls::QueueCalls;
 use super::segment::{self, hour_of};
 use crate::disk::{self, DiskError, create_dirs, inherit_owner, io_error_at};
 
@@ -40,6 +41,9 @@ struct Checkpoint {
     /// The files that were there at the first start are collected too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_from_start: bool,
+    /// As of `positions`.
+    #[serde(default, skip_serializing_if = "QueueCalls::is_empty")]
+    queue_calls: QueueCalls,
 }
 
 /// Device and inode.
@@ -203,6 +207,7 @@ impl Collector {
                 self.remember(entry.position);
             }
         }
+        self.checkpoint.queue_calls = copy.queue_calls;
         for position in copy.positions {
             let mut known = self.checkpoint.positions.iter();
             let known = known.find(|known| known.id == position.id);
@@ -348,16 +353,18 @@ impl Collector {
         position.advance(start + before.len() as u64, &head, before);
         position.time = written_at(file, now);
         let lines = unread[..complete].split_inclusive(|byte| *byte == b'\n');
-        let records = lines.filter(|line| file.kind != QUEUE_LOG || !is_process_event(line));
-        let records = records
-            .map(super::takeover::with_times)
-            .collect::<Vec<_>>()
-            .concat();
+        let mut queue_calls = self.checkpoint.queue_calls.clone();
+        let records = lines.filter_map(|line| match &*file.kind {
+            QUEUE_LOG => queue_calls.correct(line).filter(|it| !is_process_event(it)),
+            _ => Some(super::takeover::with_times(line)),
+        });
+        let records = records.collect::<Vec<_>>().concat();
         if !records.is_empty() {
             // A power cut must not leave Asterisk's file shorter than its position.
             handle.sync_data().map_err(&at_file)?;
             self.append(&position, &records, now)?;
         }
+        self.checkpoint.queue_calls = queue_calls;
         self.remember(position);
         Ok(end < length)
     }

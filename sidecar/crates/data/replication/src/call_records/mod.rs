@@ -13,6 +13,7 @@ mod collector;
 mod log_files;
 mod merged;
 mod position;
+mod queue_calls;
 mod reader;
 mod segment;
 mod takeover;

@@ -103,6 +103,23 @@ fn only_the_callers_of_its_own_queue_wait_longer_for_an_agent() {
 }
 
 #[test]
+fn the_head_of_a_queue_is_dialled_first_and_the_others_wait_for_it_briefly() {
+    let caller = |name: &str, since| Leg {
+        call_id: name.into(),
+        linkedid: Some(name.into()),
+        application: Application::example("Queue", "help")
+            .map(|it| Box::new(Application { since, ..it })),
+        ..legs_of_call().remove(0)
+    };
+    let (mut successor, first) =
+        promoted_with(vec![caller("a", 2), caller("b", 1), caller("c", 3)]);
+    assert_eq!(dialled(&first).len(), 1);
+    assert!(redial(&first).leg.starts_with("b "));
+    let counts = [514, 515].map(|ms| dialled(&steps(&mut successor, at(ms))).len());
+    assert_eq!(counts, [0, 2]);
+}
+
+#[test]
 fn media_are_direct_while_the_last_accepted_sdp_names_another_host() {
     let mut tracker = tracker(active(1));
     let (alice, pbx) = ("<sip:a@h>;tag=a", "<sip:5@h>;tag=p");

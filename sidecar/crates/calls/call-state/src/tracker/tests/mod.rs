@@ -681,12 +681,7 @@ fn recovered_call_keeps_its_dialogs_and_ends_by_bye() {
         assert!(answer.2.contains(line), "{line} is missing in {}", answer.2);
     }
     accept_reinvite(&mut successor, "192.0.2.22:5062", &second, "2");
-    let actions = steps(&mut successor, at(22));
-    let lost = actions.iter().find_map(|step| match step {
-        Step::Lost(loss) => Some((loss.calls, loss.recovered)),
-        _ => None,
-    });
-    assert_eq!(lost, Some((1, 1)), "{actions:?}");
+    assert_eq!(counts(&steps(&mut successor, at(22))), None);
 
     // Alice hangs up at the relay's own port, which release 0.1.0 has named.
     let bye = message(
@@ -697,7 +692,9 @@ fn recovered_call_keeps_its_dialogs_and_ends_by_bye() {
         "Via: SIP/2.0/UDP 192.0.2.21:5099;rport;branch=z9hG4bKx\r\nCSeq: 9 BYE",
     );
     successor.on_datagram(at(30), "192.0.2.21:5099".parse().unwrap(), bye.as_bytes());
-    let (_, to, text) = sent(&steps(&mut successor, at(30)));
+    let actions = steps(&mut successor, at(30));
+    assert_eq!(counts(&actions), Some((1, 1)), "{actions:?}");
+    let (_, to, text) = sent(&actions);
     assert!(
         to == PBX && text.starts_with("BYE sip:pbx@192.0.2.50:5060 SIP/2.0\r\n"),
         "{text}"
@@ -717,8 +714,37 @@ fn recovered_call_keeps_its_dialogs_and_ends_by_bye() {
     assert_eq!(successor.legs(), 1);
 }
 
-/// A tracker whose PBX has taken the call over, as Alice and Bob answered.
+/// The calls of a loss, and the recovered ones.
+fn counts(steps: &[Step]) -> Option<(u32, u32)> {
+    steps.iter().find_map(|step| match step {
+        Step::Lost(loss) => Some((loss.calls, loss.recovered)),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_call_that_the_pbx_ends_at_once_is_lost() {
+    assert_eq!(counts(&run(&mut connected(), at(600))), Some((1, 1)));
+    let mut successor = connected();
+    let bye = format!(
+        "BYE sip:x SIP/2.0\r\nVia: SIP/2.0/UDP {PBX};branch=z9hG4bK6\r\nFrom: <sip:pbx>;tag=n1\r\nTo: <sip:x>;tag=p1\r\nCall-ID: new1\r\nCSeq: 6 BYE\r\n\r\n"
+    );
+    successor.on_datagram(at(30), PBX.parse().unwrap(), bye.as_bytes());
+    let steps = steps(&mut successor, at(30));
+    assert_eq!(counts(&steps), Some((1, 0)), "{steps:?}");
+    assert!(steps.contains(&Step::Unrecoverable(Unrecoverable::EndedAtOnce)));
+}
+
+/// A tracker whose PBX has taken the call over, which has lasted.
 fn recovered() -> Tracker {
+    let mut successor = connected();
+    successor.recovery.confirm_calls(at(1000));
+    steps(&mut successor, at(22));
+    successor
+}
+
+/// The same just after Alice and Bob have answered.
+fn connected() -> Tracker {
     let mut successor = successor();
     successor.on_role_change(at(15), active(2));
     let [first, second] = dial_strings(&steps(&mut successor, at(15)));
@@ -1182,4 +1208,38 @@ fn coalesced_180_and_200_begin_a_leg() {
         ["SIP/2.0 180 Ringing", "SIP/2.0 200 OK"].map(|start| of(start, "<sip:bob@h>;tag=b"));
     over_tls(&mut tracker, BOB, false, &both.concat());
     assert_eq!(tracker.legs(), 1);
+}
+
+#[test]
+fn a_scanner_displaces_no_call_that_rings() {
+    for is_refused in [true, false] {
+        let mut tracker = tracker(active(1));
+        let (from, to) = ("<sip:alice@192.0.2.50>;tag=a", "<sip:500@192.0.2.50>");
+        let mut send = |start: &str, id: &str| {
+            let (is_request, more) = (start.starts_with("INVITE"), "CSeq: 7 INVITE");
+            let to = [to, if is_request { "" } else { ";tag=p" }].concat();
+            let (source, target) = if is_request {
+                (ALICE, PBX)
+            } else {
+                (PBX, ALICE)
+            };
+            capture(
+                &mut tracker,
+                source,
+                target,
+                &message(start, from, &to, id, more),
+            );
+        };
+        let invite = "INVITE sip:500@192.0.2.50 SIP/2.0";
+        send(invite, "call");
+        send("SIP/2.0 180 Ringing", "call");
+        for number in 0..5000 {
+            send(invite, &number.to_string());
+            if is_refused {
+                send("SIP/2.0 401 Unauthorized", &number.to_string());
+            }
+        }
+        send("SIP/2.0 200 OK", "call");
+        assert_eq!(tracker.legs(), 1);
+    }
 }

@@ -32,7 +32,9 @@ fn a_queue_gets_its_callers_after_the_conversations_and_under_their_ids() {
     successor.set_clock(101);
     assert_eq!(channel_ids(&first), ["x.1-pbxha"]);
     assert_eq!(successor.next_deadline(), Some(at(2015)));
-    let later = steps(&mut successor, at(2015));
+    let later = [2015, 2515]
+        .map(|ms| steps(&mut successor, at(ms)))
+        .concat();
     // Asterisk would refuse the second ID, and may have made one that begins with the third.
     assert_eq!(channel_ids(&later), ["99.20", "99.2-pbxha", "100.1-pbxha"]);
 }
