@@ -409,6 +409,10 @@ struct PeerConnector {
 }
 
 impl Connector for PeerConnector {
+    fn is_on_demand(&self) -> bool {
+        true
+    }
+
     fn suspend_limit(&self) -> Duration {
         self.suspend_limit
     }

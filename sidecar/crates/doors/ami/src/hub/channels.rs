@@ -1,4 +1,4 @@
-//! Tracks Asterisk's channels, so that the hub can send their Hangup events if Asterisk dies, and the Newchannel events that the next Asterisk
+//! Tracks Asterisk's channels, so that the hub can send their last events if Asterisk dies, and the Newchannel events that the next Asterisk
 //! raised before the hub had connected.
 
 use std::collections::HashMap;
@@ -20,6 +20,13 @@ const STATE_EVENTS: [&[u8]; 9] = [
     b"CoreShowChannel",
 ];
 
+/// The events by which a channel enters something and leaves it, and their header with the number of those who are in it.
+const PLACES: [[&str; 3]; 3] = [
+    ["QueueCallerJoin", "QueueCallerLeave", "Count"],
+    ["ConfbridgeJoin", "ConfbridgeLeave", "BridgeNumChannels"],
+    ["BridgeEnter", "BridgeLeave", "BridgeNumChannels"],
+];
+
 /// Channels by their unique identifiers.
 #[derive(Debug, Default)]
 pub(super) struct Channels {
@@ -32,8 +39,11 @@ pub(super) struct Channels {
 
 #[derive(Debug)]
 struct Channel {
-    /// The connection on which the channel was last seen.
+    /// The connections on which the channel was seen first and last.
+    first_generation: u64,
     generation: u64,
+    /// For each of [`PLACES`] that it is in, the event by which it leaves.
+    exits: [Option<Vec<u8>>; PLACES.len()],
     /// Its headers, from `Channel` to `Linkedid`.
     headers: Vec<u8>,
     /// Clients have had a Newchannel event of the hub's making, and Asterisk's own has not followed.
@@ -49,6 +59,32 @@ impl Channels {
 
     pub(super) fn is_empty(&self) -> bool {
         self.known.is_empty()
+    }
+
+    /// Whether a channel of an earlier connection is known.
+    pub(super) fn has_survivors(&self) -> bool {
+        let mut all = self.known.values();
+        all.any(|it| it.first_generation < self.generation)
+    }
+
+    /// Follows a known channel into its bridge, queue or conference.
+    pub(super) fn on_place(&mut self, event: &Message<'_>) {
+        let is_named = |names: &[&str; 3]| names[..2].iter().any(|it| it.as_bytes() == event.name);
+        if let Some(place) = PLACES.iter().position(is_named)
+            && let Some(known) = event.get("Uniqueid").and_then(|id| self.known.get_mut(id))
+        {
+            let [entry, exit, count] = PLACES[place];
+            known.exits[place] = (event.name == entry.as_bytes()).then(|| {
+                let mut bytes = format!("Event: {exit}\r\n").into_bytes();
+                for line in lines(event.bytes).skip(1).filter(|it| !it.is_empty()) {
+                    match value_of(line, count.as_bytes()) {
+                        Some(_) => bytes.extend(format!("{count}: 0\r\n").bytes()),
+                        None => bytes.extend([line, b"\r\n"].concat()),
+                    }
+                }
+                [&bytes[..], b"\r\n"].concat()
+            });
+        }
     }
 
     /// Updates the known channels from an event. Returns the Newchannel event of its channel, if clients have missed that.
@@ -96,6 +132,8 @@ impl Channels {
             known.headers.extend_from_slice(headers);
         } else if self.known.len() < CHANNELS_LIMIT {
             let channel = Channel {
+                first_generation: self.generation,
+                exits: Default::default(),
                 generation: self.generation,
                 headers: headers.to_vec(),
                 is_announced: false,
@@ -156,18 +194,19 @@ impl Channels {
     }
 }
 
-/// Builds Hangup events in the order of the unique IDs, which is the order of creation.
+/// Builds the last events of channels, in the order of the unique IDs, which is the order of creation.
 fn hangup_events(mut channels: Vec<(Vec<u8>, Channel)>) -> Vec<Vec<u8>> {
     channels.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-    let event = |(_, channel): (Vec<u8>, Channel)| {
-        [
+    let events = |(_, channel): (Vec<u8>, Channel)| {
+        let hangup = [
             b"Event: Hangup\r\nPrivilege: call,all\r\n".as_slice(),
             &channel.headers,
             b"Cause: 41\r\nCause-txt: Temporary failure\r\n\r\n",
-        ]
-        .concat()
+        ];
+        let exits = channel.exits.into_iter().flatten();
+        exits.chain([hangup.concat()])
     };
-    channels.into_iter().map(event).collect()
+    channels.into_iter().flat_map(events).collect()
 }
 
 /// The identifier of the channel that an event is about, and its headers.

@@ -157,7 +157,7 @@ impl Hub {
     }
 
     fn serve_front(&mut self, id: SessionId, now: Instant) -> Served {
-        let is_unavailable = self.is_hold_expired(now);
+        let (is_unavailable, holds_logins) = (self.is_hold_expired(now), self.holds_logins());
         let Some(session) = self.sessions.get_mut(id) else {
             return Served::Idle;
         };
@@ -191,6 +191,7 @@ impl Hub {
             {
                 return Served::Blocked;
             }
+            Disposition::Local(SessionAction::Login) if holds_logins => return Served::Waits,
             Disposition::Local(local) => self.answer_session_action(id, local, now),
             Disposition::Refuse(why) => self.refuse_front(id, &why),
             Disposition::Wait => return Served::Waits,
@@ -204,7 +205,10 @@ impl Hub {
                     count(&self.counters.merged_pings);
                 } else {
                     count(&self.counters.actions);
-                    self.upstream.send(&frame, Requester::Client(id), stage);
+                    let number = self.upstream.send(&frame, Requester::Client(id), stage);
+                    if stage == Stage::Response {
+                        self.open_calls.on_action(number, &frame);
+                    }
                 }
                 session.in_flight.awaits_originate = stage == Stage::OriginateAck;
                 self.on_forwarded(id);
@@ -266,10 +270,14 @@ impl Hub {
                     count(&self.counters.actions);
                     self.answers.insert(number, Vec::new());
                     let requester = Requester::Queue(number);
-                    match disposition {
-                        Disposition::Dedicated => self.dedicated.submit(&frame, requester),
-                        Disposition::Forward(stage) => self.upstream.send(&frame, requester, stage),
-                        _ => self.upstream.send(&frame, requester, Stage::Response),
+                    let stage = match disposition {
+                        Disposition::Forward(stage) => stage,
+                        _ => Stage::Response,
+                    };
+                    if matches!(disposition, Disposition::Dedicated) {
+                        self.dedicated.submit(&frame, requester);
+                    } else {
+                        self.upstream.send(&frame, requester, stage);
                     }
                     None
                 }

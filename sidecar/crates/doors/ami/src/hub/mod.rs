@@ -2,7 +2,7 @@
 //!
 //! Reading order: this file (inputs and outputs), `session.rs`, `sessions.rs`, `output.rs` (clients and their buffers), `upstream.rs` (the connection
 //! to Asterisk), `dispatch.rs` (scheduling and checking actions), `session_actions.rs` (actions that the hub answers itself), `routing.rs` (routing
-//! Asterisk's messages), `channels.rs` (Hangup events after a crash), `originate.rs` and `dedicated.rs` (synchronous Originates), `originated.rs`
+//! Asterisk's messages), `channels.rs`, `states.rs` and `open_calls.rs` (the events that a crash has left out), `rest.rs`, `originate.rs` and `dedicated.rs` (synchronous Originates), `originated.rs`
 //! (the channels of queued Originates), `dialplan_events.rs`, `failed_login.rs`.
 //!
 //! After each input the shell asks which clients have output ([`Hub::take_dirty`]), writes it, and reports how many bytes were written.
@@ -13,14 +13,17 @@ mod dialplan_events;
 mod dispatch;
 mod failed_login;
 pub mod mute;
+mod open_calls;
 mod originate;
 mod originated;
 mod output;
 mod recovery_events;
+mod rest;
 mod routing;
 mod session;
 mod session_actions;
 mod sessions;
+mod states;
 #[cfg(test)]
 mod tests;
 mod upstream;
@@ -35,13 +38,16 @@ use channels::Channels;
 use dedicated::DedicatedActions;
 pub use dedicated::{DedicatedAction, DedicatedOutcome};
 pub use failed_login::FailedLogin;
+use open_calls::OpenCalls;
 use originated::ExpectedChannels;
 pub use originated::OriginatedChannel;
 pub use output::OUTPUT_LIMIT_BYTES;
+use rest::Rest;
 pub use routing::first_header;
 pub use session::SessionId;
 use session::{Phase, Session, Urgency};
 use sessions::Sessions;
+use states::States;
 pub use upstream::{Account, Readiness};
 use upstream::{InFlight, Requester, Upstream};
 
@@ -151,6 +157,9 @@ pub struct Hub {
     answers: HashMap<u64, Vec<u8>>,
     dedicated: DedicatedActions,
     channels: Channels,
+    states: States,
+    open_calls: OpenCalls,
+    rest: Rest,
     expected: ExpectedChannels,
     /// Clients that can continue because an earlier action was answered or they have read their output.
     resumed: Vec<SessionId>,
@@ -176,6 +185,9 @@ impl Hub {
             answers: HashMap::new(),
             dedicated: DedicatedActions::default(),
             channels: Channels::default(),
+            states: States::default(),
+            open_calls: OpenCalls::default(),
+            rest: Rest::Awake,
             expected: ExpectedChannels::new(hub_id),
             resumed: Vec::new(),
             failed_logins: Vec::new(),
@@ -353,6 +365,7 @@ impl Hub {
     pub fn upstream_lost(&mut self, now: Instant) {
         let was_ready = self.upstream.is_ready() || self.upstream.is_paused();
         self.fatal_error = None;
+        self.open_calls.on_connection_lost();
         for in_flight in self.upstream.lost(now) {
             self.report_unknown(&in_flight);
         }
@@ -380,9 +393,9 @@ impl Hub {
         self.resume_clients(now);
     }
 
-    /// Asterisk has certainly ended: sends a Hangup event for each of its channels.
+    /// Asterisk has certainly ended: sends a Hangup event for each of its channels, and the outcomes of its Originates.
     pub fn asterisk_is_gone(&mut self) {
-        let ended = self.channels.take_all();
+        let ended = [self.channels.take_all(), self.open_calls.take_failures()].concat();
         self.broadcast_generated(&ended);
     }
 
@@ -441,6 +454,8 @@ impl Hub {
             self.fatal_error = Some(why);
         }
         self.tick_dialplan_events();
+        self.tick_states(now);
+        self.tick_rest(now);
         let mut due = Vec::new();
         for session in self.sessions.iter_mut() {
             if tick_session(session, &self.counters, now) {
@@ -452,7 +467,8 @@ impl Hub {
         }
         let unready = self.upstream.unready_since();
         let is_gone = |since| now.saturating_duration_since(since) > RECONNECT_GRACE;
-        if !self.channels.is_empty() && !self.upstream.is_paused() && unready.is_some_and(is_gone) {
+        let has_calls = !self.channels.is_empty() || !self.open_calls.is_empty();
+        if has_calls && !self.upstream.is_paused() && unready.is_some_and(is_gone) {
             self.asterisk_is_gone();
         }
         if self.is_hold_expired(now) {

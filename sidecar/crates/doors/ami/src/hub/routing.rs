@@ -6,6 +6,7 @@ use pbx_syntax::ami::message::{Kind, ListMark};
 use pbx_syntax::ami::{Message, MessageReader, lines, value_of};
 
 use super::recovery_events::RecoveryEvent;
+use super::rest::Rest;
 use super::session::{Phase, Session, SessionId, Urgency};
 use super::upstream::{HubAction, InFlight, Phase as UpstreamPhase, Requester, Stage};
 use super::{ANSWER_LIMIT_BYTES, Completion, Hub, count};
@@ -102,6 +103,17 @@ impl Hub {
                 }
                 self.on_response(message, number, id, requester, stage, now)?;
             }
+            (
+                Kind::Event,
+                Some((number, _, (Requester::Hub(HubAction::States(kind)), Stage::List))),
+            ) => {
+                let mut news = Vec::from_iter(self.states.on_entry(kind, message));
+                if message.list == Some(ListMark::End) {
+                    self.upstream.finish(number);
+                    news.extend(self.states.on_list_end(kind));
+                }
+                self.broadcast_generated(&news);
+            }
             (Kind::Event, Some((number, _, (Requester::Hub(_), Stage::List)))) => {
                 self.track_channel(message);
                 if message.list == Some(ListMark::End) {
@@ -120,27 +132,35 @@ impl Hub {
             {
                 self.on_originate_response(message, number, id, requester);
             }
-            (Kind::Event, _) => {
-                if message.name == b"FullyBooted" {
-                    self.on_fully_booted(message, now);
-                }
-                count(&self.counters.events);
-                self.drop_unwanted_dialplan_events(message);
-                self.track_channel(message);
-                self.expected.on_event(message);
-                if self.channels.take_duplicate(message) {
-                    return Ok(());
-                }
-                match RecoveryEvent::of(message).filter(|_| own.is_none()) {
-                    Some(event) => self.broadcast_generated_to(&[event.bytes], |session| {
-                        !event.is_of_queue || session.user().is_some_and(|it| it.end_queue_calls)
-                    }),
-                    None => self.broadcast(message, own.map(|(_, id)| id), |_| true),
-                }
-            }
+            (Kind::Event, _) => self.on_event(message, now),
             _ => count(&self.counters.stray),
         }
         Ok(())
+    }
+
+    /// An event for everybody.
+    fn on_event(&mut self, event: &Message<'_>, now: Instant) {
+        if event.name == b"FullyBooted" {
+            self.upstream.on_fully_booted(event, now);
+        }
+        count(&self.counters.events);
+        self.drop_unwanted_dialplan_events(event);
+        self.track_channel(event);
+        self.states.on_event(event);
+        self.expected.on_event(event);
+        if self.channels.take_duplicate(event) {
+            return;
+        }
+        let action = (event.action_id).and_then(|(id, ..)| self.upstream.parse_any_action_id(id));
+        if let Some((Some(number), _)) = action.filter(|_| event.name == b"OriginateResponse") {
+            self.open_calls.on_outcome(number);
+        }
+        match RecoveryEvent::of(event).filter(|_| action.is_none()) {
+            Some(event) => self.broadcast_generated_to(&[event.bytes], |session| {
+                !event.is_of_queue || session.user().is_some_and(|it| it.end_queue_calls)
+            }),
+            None => self.broadcast(event, action.map(|(_, id)| id), |_| true),
+        }
     }
 
     fn track_channel(&mut self, event: &Message<'_>) {
@@ -149,10 +169,7 @@ impl Hub {
         if let Some(missed) = self.channels.on_event(event) {
             self.broadcast_generated(&[missed]);
         }
-    }
-
-    fn on_fully_booted(&mut self, message: &Message<'_>, now: Instant) {
-        self.upstream.on_fully_booted(message, now);
+        self.channels.on_place(event);
     }
 
     fn on_response(
@@ -177,6 +194,7 @@ impl Hub {
                 self.finish(number, requester, is_success);
             }
             _ => {
+                self.open_calls.on_response(number, is_success);
                 self.deliver(message, requester, id);
                 for one in self.upstream.take_merged(number) {
                     self.deliver(message, Requester::Client(one.requester), &one.action_id);
@@ -212,14 +230,20 @@ impl Hub {
         }
         if self.upstream.is_ready() && !was_ready {
             count(&self.counters.connections);
+            let has_clients = self.sessions.iter_mut().any(|it| it.user().is_some());
+            self.states.on_ready(now, has_clients);
+            self.rest = Rest::Awake;
             self.announce("Connected");
         }
         Ok(())
     }
 
-    /// Sends Hangup events for the channels not seen since the hub reconnected.
+    /// Sends Hangup events for the channels not seen since the hub reconnected. If none is left, no earlier Originate can still be ringing.
     fn hang_up_gone_channels(&mut self) {
-        let gone = self.channels.take_gone();
+        let mut gone = self.channels.take_gone();
+        if !self.channels.has_survivors() {
+            gone.extend(self.open_calls.take_failures());
+        }
         self.broadcast_generated(&gone);
     }
 
@@ -326,7 +350,7 @@ impl Hub {
         self.mark_dirty(id);
     }
 
-    /// Sends an event to every client whose classes and filters allow it. `id` is the client's `ActionID`, if the hub sent the related action.
+    /// Sends an event to every client whose classes and filters allow it. `id` is the client's `ActionID`, if a hub sent the related action.
     fn broadcast(
         &mut self,
         message: &Message<'_>,

@@ -19,6 +19,8 @@ const UNANSWERED_LIMIT: usize = 1024;
 const UNWRITTEN_LIMIT_BYTES: usize = 256 << 10;
 /// Calls under way that were asked for without `Async`.
 const CALLS_LIMIT: usize = 10_000;
+/// A hub's ID is a random number of up to twelve digits.
+const MIN_HUB_ID_DIGITS: usize = 6;
 /// From the connection to the accepted login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A silent Asterisk is pinged after this long.
@@ -76,6 +78,8 @@ pub(super) enum HubAction {
     Permissions,
     /// Lists the current channels.
     Channels,
+    /// Lists the states of the kind with this index.
+    States(usize),
     /// Sets the event mask.
     Events,
     /// A keepalive ping.
@@ -366,7 +370,11 @@ impl Upstream {
             }
             HubAction::Permissions => return self.on_permissions(message),
             HubAction::Events if !is_success => self.has_dialplan_events = None,
-            HubAction::Channels | HubAction::Events | HubAction::Ping | HubAction::Mute => {}
+            HubAction::Channels
+            | HubAction::States(_)
+            | HubAction::Events
+            | HubAction::Ping
+            | HubAction::Mute => {}
         }
         Ok(())
     }
@@ -436,7 +444,7 @@ impl Upstream {
         self.send_hub_action(HubAction::Events, &action);
     }
 
-    fn send_hub_action(&mut self, own: HubAction, text: &str) {
+    pub(super) fn send_hub_action(&mut self, own: HubAction, text: &str) {
         let frame = Frame::parse(text.as_bytes()).expect("the hub's own actions are well-formed");
         self.send(&frame, Requester::Hub(own), Stage::Response);
     }
@@ -494,14 +502,16 @@ impl Upstream {
         in_flight.map_or_else(Vec::new, |in_flight| std::mem::take(&mut in_flight.merged))
     }
 
-    /// Writes an action under an identifier of the hub's own.
-    pub(super) fn send(&mut self, frame: &Frame<'_>, requester: Requester, stage: Stage) {
+    /// Writes an action under an identifier of the hub's own, and returns its number.
+    pub(super) fn send(&mut self, frame: &Frame<'_>, requester: Requester, stage: Stage) -> u64 {
+        let number = self.next_number;
         self.write(frame, requester, stage);
         if let Some(note) = super::mute::note(frame)
             && let Ok(note) = Frame::parse(&note)
         {
             self.write(&note, Requester::Hub(HubAction::Mute), Stage::Response);
         }
+        number
     }
 
     fn write(&mut self, frame: &Frame<'_>, requester: Requester, stage: Stage) {
@@ -548,6 +558,20 @@ impl Upstream {
         let dot = memchr::memchr(b'.', rest)?;
         let digits = std::str::from_utf8(&rest[..dot]).ok()?;
         Some((digits.parse().ok()?, &rest[dot + 1..]))
+    }
+
+    /// The same for an `ActionID` of any connection of any hub. The number is that of this hub's action, if it is one.
+    pub(super) fn parse_any_action_id<'a>(
+        &self,
+        echoed: &'a [u8],
+    ) -> Option<(Option<u64>, &'a [u8])> {
+        let mut parts = echoed.splitn(3, |byte| *byte == b'.');
+        let mut text = || std::str::from_utf8(parts.next()?).ok();
+        let ((hub, connection), number) = (text()?.split_once('-')?, text()?.parse().ok()?);
+        let is_number = |text: &str| text.parse::<u64>().is_ok();
+        let is_own = self.id_prefix.split('-').next() == Some(hub);
+        let is_of_hub = is_own || (is_number(hub) && hub.len() >= MIN_HUB_ID_DIGITS);
+        (is_of_hub && is_number(connection)).then_some((is_own.then_some(number), parts.next()?))
     }
 
     pub(super) fn in_flight(&self, number: u64) -> Option<(Requester, Stage)> {

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 pub use list::{Entry, ListFilter};
 pub use record::{NewAction, Record, State, parse_actions};
@@ -112,7 +112,7 @@ impl Queue {
         scheduler.skip_ids_below(store.first_unused()?);
         store.write(&unknown, &[])?;
         let (requests, inbox) = mpsc::channel(INBOX_CAPACITY);
-        let worker = Worker::new(scheduler, store.clone(), hub.submissions);
+        let worker = Worker::new(scheduler, store.clone(), hub.submissions, hub.has_queued);
         let weak_requests = requests.downgrade();
         let mut notifications = hub.notifications;
         spawn("ami-queue", move || worker.run(inbox))?;
@@ -241,10 +241,16 @@ struct Worker {
     /// Requests for a record, held back too: a state that a client was told must be in the listings, and outlast a restart.
     lookups: Vec<(u64, bool, Reply<Option<Record>>)>,
     submissions: mpsc::Sender<Submission>,
+    has_queued: watch::Sender<bool>,
 }
 
 impl Worker {
-    fn new(scheduler: Scheduler, store: Arc<Store>, submissions: mpsc::Sender<Submission>) -> Self {
+    fn new(
+        scheduler: Scheduler,
+        store: Arc<Store>,
+        submissions: mpsc::Sender<Submission>,
+        has_queued: watch::Sender<bool>,
+    ) -> Self {
         Self {
             scheduler,
             is_ready: false,
@@ -253,6 +259,7 @@ impl Worker {
             replies: Vec::new(),
             lookups: Vec::new(),
             submissions,
+            has_queued,
         }
     }
 
@@ -379,6 +386,7 @@ impl Worker {
     /// Writes the changes to disk; only then submits actions to the hub and answers waiting requests.
     fn commit(&mut self) -> Result<(), StoreError> {
         let changes = self.scheduler.take_changes(self.is_ready, now_ms());
+        self.has_queued.send_replace(self.scheduler.has_open());
         if !changes.records.is_empty() || !changes.expired.is_empty() {
             self.store.write(&changes.records, &changes.expired)?;
         }
@@ -427,7 +435,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::open(&folder.path().join("queue")).unwrap());
         let (submissions, _hub) = mpsc::channel(1);
-        let mut worker = Worker::new(Scheduler::default(), store.clone(), submissions);
+        let mut worker = Worker::new(
+            Scheduler::default(),
+            store.clone(),
+            submissions,
+            watch::Sender::new(false),
+        );
         let ping = NewAction::new(vec!["Action: Ping".into()], Classes::ALL).unwrap();
         let id = worker.accept(&[ping], None).unwrap().ids[0];
         worker.handle(Request::Hub(HubEvent::Ready(true)));

@@ -209,6 +209,10 @@ impl Scheduler {
         }
     }
 
+    pub(super) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// A record that has not ended.
     pub(super) fn open(&self, id: u64) -> Option<&Record> {
         self.open.get(&id)

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -22,6 +23,9 @@ const NO_ROUTE: &str = "no asterisk serves";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The initial and the longest pause between two attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// How often an [on-demand](Connector::is_on_demand) connection is checked for users.
+const USE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Bytes to and from Asterisk's manager.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -41,6 +45,11 @@ pub trait Connector: Send + Sync {
             io::ErrorKind::Unsupported,
             "ask the hub of the node that serves",
         ))))
+    }
+
+    /// Whether the hub connects only while it is in use.
+    fn is_on_demand(&self) -> bool {
+        false
     }
 
     /// How long this Asterisk may be suspended. For that long the hub keeps its connection while no Asterisk serves.
@@ -79,8 +88,12 @@ impl Connector for TcpConnector {
     }
 }
 
-/// Keeps the hub connected for as long as it is polled.
-pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
+/// Keeps the hub connected for as long as it is polled. `has_queued`: the queue has actions that have not ended.
+pub(super) async fn run(
+    shared: Rc<Shared>,
+    mut route: Route,
+    mut has_queued: watch::Receiver<bool>,
+) {
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     loop {
         let connector = route.latest_and_update();
@@ -92,8 +105,19 @@ pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
             continue;
         };
         let end = tokio::select! {
-            end = run_connection(&shared, &*connector) => end,
-            () = replaced(&shared, &mut route, &connector) => Ok(()),
+            end = run_connection(&shared, &*connector) => Some(end),
+            () = replaced(&shared, &mut route, &connector) => Some(Ok(())),
+            () = unused(&shared, &has_queued), if connector.is_on_demand() => None,
+        };
+        let Some(end) = end else {
+            shared.apply(Hub::rest);
+            tokio::select! {
+                () = wanted(&shared) => {}
+                Ok(_) = has_queued.wait_for(|it| *it) => {}
+                () = changed(&mut route) => {}
+            }
+            shared.apply(Hub::wake);
+            continue;
         };
         let was_ready = shared.hub.borrow().is_ready();
         let was_paused = shared.hub.borrow().is_paused();
@@ -121,6 +145,32 @@ pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
             () = changed(&mut route) => {}
         }
     }
+}
+
+/// Waits until the hub is ready, and nobody has used it for a while.
+async fn unused(shared: &Shared, has_queued: &watch::Receiver<bool>) {
+    let counters = shared.hub.borrow().counters();
+    let uses = || [&counters.accepted, &counters.actions].map(|it| it.load(Ordering::Relaxed));
+    loop {
+        let before = uses();
+        tokio::time::sleep(USE_INTERVAL).await;
+        let hub = shared.hub.borrow();
+        if uses() == before && hub.is_ready() && !hub.is_in_use() && !has_queued.latest() {
+            return;
+        }
+    }
+}
+
+async fn wanted(shared: &Shared) {
+    std::future::poll_fn(|cx| {
+        shared.register_link_waker(cx.waker());
+        if shared.hub.borrow().should_wake() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
 }
 
 /// Waits until the connection of `connector` is of no more use. A time without any route is waited out, since its Asterisk may only be suspended.

@@ -85,7 +85,9 @@ impl Shared {
                 waker.wake();
             }
         }
-        if (!hub.upstream_unsent().is_empty() || hub.upstream_fault().is_some())
+        if (!hub.upstream_unsent().is_empty()
+            || hub.upstream_fault().is_some()
+            || hub.should_wake())
             && let Some(waker) = self.link.borrow_mut().take()
         {
             waker.wake();

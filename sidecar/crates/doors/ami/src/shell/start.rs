@@ -46,6 +46,8 @@ pub struct Handle {
     pub counters: Arc<Counters>,
     /// Submits queued actions to the hub.
     pub submissions: mpsc::Sender<Submission>,
+    /// Whether the queue has actions that have not ended, for which the hub has to be connected.
+    pub has_queued: watch::Sender<bool>,
     /// The progress and outcomes of submitted actions.
     pub notifications: mpsc::UnboundedReceiver<HubEvent>,
     /// The hub's readiness.
@@ -67,9 +69,13 @@ pub fn start(settings: &Settings, route: Route) -> Result<Handle, StartError> {
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(StartError::Thread)?;
     let (control, orders) = changing::pair();
+    let (has_queued, has_queued_rx) = watch::channel(false);
     let run = move || {
         let shared = Rc::new(Shared::new(hub, outbox, readiness));
-        LocalSet::new().block_on(&runtime, serve(shared, (listeners, orders), inbox, route));
+        LocalSet::new().block_on(
+            &runtime,
+            serve(shared, (listeners, orders), (inbox, has_queued_rx), route),
+        );
     };
     std::thread::Builder::new()
         .name("ami".into())
@@ -78,6 +84,7 @@ pub fn start(settings: &Settings, route: Route) -> Result<Handle, StartError> {
     Ok(Handle {
         counters,
         submissions,
+        has_queued,
         notifications,
         readiness: readiness_rx,
         listeners: control,
@@ -103,7 +110,7 @@ fn listeners(settings: &Settings) -> Result<Vec<Listener>, BindError> {
 async fn serve(
     shared: Rc<Shared>,
     (listeners, orders): (Vec<Listener>, changing::Orders),
-    mut inbox: mpsc::Receiver<Submission>,
+    (mut inbox, has_queued): (mpsc::Receiver<Submission>, watch::Receiver<bool>),
     route: Route,
 ) {
     let permits = listen::permits();
@@ -117,7 +124,7 @@ async fn serve(
     }
     tokio::task::spawn_local(changing::run(shared.clone(), orders, permits));
     tokio::task::spawn_local(dedicated::run(shared.clone(), route.clone()));
-    tokio::task::spawn_local(link::run(shared.clone(), route));
+    tokio::task::spawn_local(link::run(shared.clone(), route, has_queued));
     let submissions = async {
         while let Some(submission) = inbox.recv().await {
             shared.apply(|hub, now| hub.submit(submission, now));

@@ -120,3 +120,52 @@ fn a_channel_that_is_listed_before_its_newchannel_is_announced_once() {
         assert_eq!(output.matches(&event).count(), 1, "{output}");
     }
 }
+
+#[test]
+fn a_dialer_learns_that_its_call_is_over_unless_its_asterisk_goes_on() {
+    for (survivors, failures) in [("", 1), ("ringing", 0)] {
+        let mut world = World::ready();
+        let desk = world.login("desk");
+        for name in ["open", "answered"] {
+            let originate = "Action: Originate\r\nChannel: PJSIP/1\r\nAsync: true";
+            world.send(desk, &format!("{originate}\r\nActionID: {name}"));
+            let id = world.next_id("Originate");
+            world.asterisk_sends(&format!("Response: Success\r\nActionID: {id}\r\n\r\n"));
+            if name == "answered" {
+                world.asterisk_sends(&format!(
+                    "Event: OriginateResponse\r\nPrivilege: call,all\r\nActionID: {id}\r\n\r\n"
+                ));
+            }
+        }
+        new_channel(&mut world, "ringing");
+        world.read(desk);
+        world.hub.upstream_lost(world.now);
+        world.log_in_upstream();
+        world.boot();
+        world.answer_startup_queries("all", survivors);
+        let output = world.read(desk);
+        let failure = "ActionID: open\r\nResponse: Failure\r\nChannel: PJSIP/1\r\n";
+        for text in ["Event: OriginateResponse", failure] {
+            assert_eq!(output.matches(text).count(), failures, "{output}");
+        }
+    }
+}
+
+#[test]
+fn a_lost_caller_leaves_its_queue_before_its_hangup() {
+    let mut world = World::ready();
+    let all = world.login("all");
+    new_channel(&mut world, "a");
+    let channel = headers("a");
+    for name in ["BridgeEnter", "BridgeLeave", "QueueCallerJoin"] {
+        world.asterisk_sends(&format!(
+            "Event: {name}\r\nPrivilege: agent,all\r\n{channel}\r\nCount: 3\r\n\r\n"
+        ));
+    }
+    world.read(all);
+    world.hub.asterisk_is_gone();
+    let expected = format!(
+        "Event: QueueCallerLeave\r\nPrivilege: agent,all\r\n{channel}\r\nCount: 0\r\n\r\nEvent: Hangup\r\n"
+    );
+    assert!(world.read(all).starts_with(&expected));
+}

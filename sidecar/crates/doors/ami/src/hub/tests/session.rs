@@ -71,3 +71,37 @@ fn a_filter_with_match_criteria_is_applied() {
         );
     }
 }
+
+#[test]
+fn an_event_has_the_action_id_of_another_hubs_client() {
+    let mut world = World::ready();
+    let desk = world.login("desk");
+    for (echoed, expected) in [("913193090153-1.5.a.1", "a.1"), ("17-1.5.a", "17-1.5.a")] {
+        let event = |id| format!("Event: X\r\nPrivilege: call,all\r\nActionID: {id}\r\n\r\n");
+        world.asterisk_sends(&event(echoed));
+        assert_eq!(world.read(desk), event(expected));
+    }
+}
+
+#[test]
+fn a_login_wakes_a_resting_hub_and_is_answered_once_no_event_can_be_missed() {
+    let mut world = World::ready();
+    world.hub.rest(world.now);
+    world.advance(HOLD_TIMEOUT * 3);
+    let client = world.open();
+    assert!(!world.hub.should_wake());
+    world.send(
+        client,
+        "Action: Login\r\nUsername: all\r\nSecret: all-secret",
+    );
+    assert!(world.hub.should_wake());
+    world.hub.wake(world.now);
+    world.log_in_upstream();
+    assert_eq!(world.read(client), "");
+    world.boot();
+    world.answer_startup_queries("all", "earlier");
+    assert_eq!(
+        world.read(client),
+        "Response: Success\r\nMessage: Authentication accepted\r\n\r\nEvent: FullyBooted\r\nPrivilege: system,all\r\n\r\n"
+    );
+}
