@@ -25,6 +25,7 @@ mod kubernetes;
 mod listeners;
 mod metrics;
 mod peer_streams;
+mod recordings;
 #[cfg(test)]
 mod sample_tests;
 mod shared_settings;

@@ -150,6 +150,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         metrics: metrics.backups.clone(),
     });
     let plan = config.vip_plan.as_ref();
+    crate::recordings::start(&config.file);
     let (calls_end, door_end) = pbx_calls::hub_link::pair();
     let ari = start_ari_door(&inputs.listeners, inputs.role.clone(), door_end);
     pbx_calls::start(pbx_calls::Inputs {

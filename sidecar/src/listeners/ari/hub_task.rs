@@ -1,7 +1,7 @@
 //! The one owner of the hub. Each Asterisk that serves gets a hub of its own, with its websockets, requests and relays.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,19 +13,17 @@ use pbx_api::OnDropped;
 use pbx_ari_state::hub::{Client, Effect, Hub, Now, RecordingParts, Settings, Ticket};
 use pbx_ari_state::request::Request;
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk_config::HTTP_PORT;
 use pbx_call_state::tracker::HubNotice;
 use pbx_calls::hub_link::{CONTEXT, FAIL_STASIS, FromDoor, LEAVE_STASIS, ToHub};
 use pbx_crds::calls::CallsSpec;
 use pbx_replication::recording_parts::Parts;
 use pbx_support::clock::unix_time;
-use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use tungstenite::protocol::WebSocketConfig;
 
 use super::Inputs;
+use super::registrations::Registrations;
 use super::rtp_relay::Relays;
 
 /// Senders wait when it is full.
@@ -49,6 +47,8 @@ enum Command {
     /// With the address of the request's bot, if it has one.
     Begin(Request, Option<SocketAddr>, oneshot::Sender<Pass>),
     Finish(u64, Box<Ticket>, (u16, Bytes), oneshot::Sender<Finished>),
+    /// A client has read the API's description.
+    ApiRead,
     Register(Vec<String>, oneshot::Sender<()>),
     /// With the client's address, and whether it wants all events.
     Attach(Vec<String>, (IpAddr, bool), oneshot::Sender<Subscription>),
@@ -69,6 +69,7 @@ enum Input {
 pub(super) struct HubHandle {
     commands: mpsc::Sender<Command>,
     calls: Arc<CallsSpec>,
+    registrations: Registrations,
 }
 
 /// A request that the hub has let pass.
@@ -100,6 +101,10 @@ impl HubHandle {
             Command::Begin(request, bot, reply)
         })
         .await
+    }
+
+    pub(super) async fn on_api_read(&self) {
+        let _ = self.commands.send(Command::ApiRead).await;
     }
 
     /// Returns whether Asterisk has registered them in time.
@@ -164,6 +169,7 @@ pub(super) fn start(inputs: Inputs) -> HubHandle {
     let handle = HubHandle {
         commands,
         calls: Arc::new(inputs.calls.clone()),
+        registrations: Registrations::start(),
     };
     tokio::spawn(run(inputs, handle.clone(), command_rx));
     handle
@@ -215,7 +221,7 @@ impl Command {
         match self {
             Self::Begin(.., reply) => !reply.is_closed(),
             Self::Register(_, reply) => !reply.is_closed(),
-            Self::Finish(..) | Self::Attach(..) => false,
+            Self::ApiRead | Self::Finish(..) | Self::Attach(..) => false,
         }
     }
 }
@@ -230,6 +236,7 @@ struct Session {
     on_dropped: OnDropped,
     floating_addresses: Vec<IpAddr>,
     recordings: PathBuf,
+    registrations: Registrations,
     inputs: mpsc::Sender<Input>,
     input_rx: mpsc::Receiver<Input>,
     tasks: JoinSet<()>,
@@ -260,6 +267,7 @@ impl Session {
             on_dropped: door.on_dropped.clone(),
             floating_addresses: door.floating_addresses.clone(),
             recordings: door.recordings.clone(),
+            registrations: handle.registrations.clone(),
             inputs,
             input_rx,
             tasks: JoinSet::new(),
@@ -341,6 +349,7 @@ impl Session {
                 )));
             }
             Command::Finish(..) => {}
+            Command::ApiRead => self.hub.on_api_read(now),
             Command::Register(names, reply) => {
                 let missing = names
                     .iter()
@@ -424,6 +433,7 @@ impl Session {
                 self.websockets.insert(application.clone(), keep);
                 self.tasks.spawn(follow(
                     self.process.clone(),
+                    self.registrations.clone(),
                     application,
                     is_kept,
                     self.inputs.clone(),
@@ -512,31 +522,17 @@ async fn join(folder: PathBuf, recording: RecordingParts, inputs: mpsc::Sender<I
 /// Registers the application until `is_kept` ends, or Asterisk closes the websocket.
 async fn follow(
     process: AsteriskProcess,
+    registrations: Registrations,
     application: String,
     mut is_kept: oneshot::Receiver<()>,
     inputs: mpsc::Sender<Input>,
 ) {
-    let open = async {
-        let ari = process.built_config.own_ari().map_err(anyhow::Error::msg)?;
-        let uri = ari.uri(
-            &Request::new("GET", &["events"])
-                .with("app", &application)
-                .target(),
-        );
-        let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, HTTP_PORT)).await?;
-        let config = WebSocketConfig::default().read_buffer_size(16 << 10);
-        let url = format!("ws://localhost:{HTTP_PORT}{uri}");
-        anyhow::Ok(
-            tokio_tungstenite::client_async_with_config(url, socket, Some(config))
-                .await?
-                .0,
-        )
-    };
+    let open = registrations.open(&process, &application);
     match timeout(REGISTER_TIMEOUT, open)
         .await
         .unwrap_or_else(|elapsed| Err(elapsed.into()))
     {
-        Ok(mut websocket) => {
+        Ok((mut websocket, _kept)) => {
             let _ = inputs.send(Input::Opened(application.clone())).await;
             let mut closes_at = None;
             loop {

@@ -1,9 +1,10 @@
 //! The door for ARI programs. Asterisk itself checks each request's user, and gets no request twice.
 //!
 //! For every application the door notes mutes, and mends what clients need of a proxy. With `calls.applications` each request also passes the hub
-//! (`pbx-ari-state`): [`hub_task`] runs it, [`websocket`] has its clients' events, and [`rtp_relay`] keeps the addresses of external media.
+//! (`pbx-ari-state`): [`hub_task`] runs it with its [`registrations`], [`websocket`] has its clients' events, and [`rtp_relay`] keeps the addresses of external media.
 
 mod hub_task;
+mod registrations;
 mod rtp_relay;
 mod websocket;
 
@@ -162,6 +163,9 @@ impl AriDoor {
         let mut request = self.parse(&head, &body);
         if request.path.first().is_some_and(|it| it == "api-docs") {
             let response = self.send(upstream, &head, body).await?;
+            if let Some(hub) = self.hub.as_ref().filter(|_| response.status().is_success()) {
+                hub.on_api_read().await;
+            }
             return with_base_path(&head, response).await;
         }
         let mut pass = None;

@@ -11,6 +11,8 @@ mod floating_address;
 mod flows;
 mod lag;
 mod local_channels;
+mod outcomes;
+mod panel;
 mod parties;
 mod recovery;
 mod remote_phones;

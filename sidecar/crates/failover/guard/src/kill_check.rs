@@ -39,7 +39,10 @@ impl StandIn {
     pub fn run(self) -> io::Result<()> {
         match self {
             Self::Parent => {
-                let child = spawn_with_pdeathsig(&[PROGRAM, MODE, Self::CHILD].map(Into::into))?;
+                let child = spawn_with_pdeathsig(
+                    &[PROGRAM, MODE, Self::CHILD].map(Into::into),
+                    std::process::Stdio::null(),
+                )?;
                 rustix::io::write(io::stdin(), &child.as_raw_pid().to_ne_bytes())?;
                 wait_for_close(io::stdin())
             }

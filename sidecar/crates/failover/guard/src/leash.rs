@@ -124,7 +124,7 @@ impl Leash {
                 effective_ns: deadline_ns,
             })?;
         }
-        match spawn_with_pdeathsig(command) {
+        match spawn_with_pdeathsig(command, std::process::Stdio::null()) {
             Ok(pid) => {
                 self.report(Report::Spawned {
                     pid: pid.as_raw_nonzero().get().cast_unsigned(),

@@ -5,7 +5,8 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::process::ExitCode;
+use std::os::fd::OwnedFd;
+use std::process::{ExitCode, Stdio};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
@@ -58,6 +59,7 @@ pub fn run(command: &[OsString]) -> Result<ExitCode, SidecarError> {
         state: State::Waiting { start_at_ns: 0 },
         backoff: Backoff::default(),
         is_terminating: false,
+        kept_sockets: crate::kept_sockets::open().ok(),
     };
     lock_memory();
     loop {
@@ -79,6 +81,7 @@ struct Supervisor<'a> {
     state: State,
     backoff: Backoff,
     is_terminating: bool,
+    kept_sockets: Option<OwnedFd>,
 }
 
 impl Supervisor<'_> {
@@ -144,7 +147,11 @@ impl Supervisor<'_> {
     }
 
     fn start(&mut self) -> Option<u8> {
-        match spawn_with_pdeathsig(self.command) {
+        let input = self
+            .kept_sockets
+            .as_ref()
+            .and_then(|it| it.try_clone().ok());
+        match spawn_with_pdeathsig(self.command, input.map_or_else(Stdio::null, Stdio::from)) {
             Ok(pid) => {
                 self.state = State::Running(pid);
                 None

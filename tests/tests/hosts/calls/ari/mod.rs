@@ -78,9 +78,8 @@ impl AriPbx {
     fn program(&self, application: &str) -> Program {
         let answer: ari::Handler = |client, event| {
             if event["type"] == "StasisStart" && event["args"][0] == "caller" {
-                client
-                    .ask(&format!("POST channels/{}/answer", subject(event)))
-                    .unwrap();
+                // A door that restarts takes no request.
+                drop(client.send(&format!("POST channels/{}/answer", subject(event))));
             }
         };
         Program::start(self.client_as(KEY), application, answer).unwrap()
@@ -378,6 +377,54 @@ mod extended {
         call.hang_up().unwrap();
         program.wait("StasisEnd", &id, 1).unwrap();
         assert_eq!(program.events_on("StasisStart", "").len(), 2);
+    }
+
+    #[test]
+    fn a_restart_of_the_sidecar_turns_no_caller_away() {
+        const CALLERS: u32 = 40;
+        let office = AriPbx::start("ariFlow", "applications: [desk]");
+        let program = office.program("desk");
+        let sidecar = office.hosts.sidecar(office.replicated()).unwrap();
+        let _calls = std::thread::scope(|scope| {
+            let callers = (0..CALLERS).map(|number| {
+                sleep(Duration::from_millis(40));
+                if number == 10 {
+                    // Events that the sidecar has read and not passed on end with it.
+                    program.wait("StasisStart", "", 10).unwrap();
+                    sidecar.signal(Signal::KILL).unwrap();
+                }
+                scope.spawn(|| office.call("600"))
+            });
+            let callers: Vec<_> = callers.collect();
+            program.wait("StasisStart", "", CALLERS as usize).unwrap();
+            // The program's answer may have met the restart.
+            for start in program.events_on("StasisStart", "") {
+                let answer = format!("POST channels/{}/answer", subject(&start));
+                program.client.ask(&answer).unwrap();
+            }
+            let calls = callers.into_iter().map(|it| it.join().unwrap());
+            calls.collect::<Vec<_>>()
+        });
+    }
+
+    #[test]
+    fn a_call_is_lost_to_a_program_that_starts_anew_and_does_not_ask_for_it() {
+        let office = AriPbx::start("ariAnew", "applications: [desk]");
+        let program = office.program("desk");
+        let mut calls = [office.call("600"), office.call("600")];
+        let known = subject(&program.wait("StasisStart", "", 1).unwrap()).to_owned();
+        let active = office.replicated();
+        drop(program);
+        office.hosts.kill_asterisk(active).unwrap();
+        for call in &mut calls {
+            call.wait_reinvite(SHORT_TIMEOUT).unwrap();
+        }
+        let successor = office.hosts.wait_recovered(active, 2).unwrap();
+        let client = office.client_as(KEY);
+        client.ask("GET api-docs/resources.json").unwrap();
+        let _program = office.program("desk");
+        client.ask(&format!("GET channels/{known}")).unwrap();
+        office.wait_outcomes(successor, |it| it.unrestored == 1);
     }
 
     #[test]

@@ -200,7 +200,8 @@ impl Hub {
         }
         let registration = self.applications.entry(application.into()).or_default();
         (registration.client, registration.attached_at) = (Some(client), Some(now.monotonic));
-        (registration.held_until, registration.fallback_at) = (None, None);
+        let is_after_takeover = registration.fallback_at.take().is_some();
+        registration.held_until = None;
         registration.record.owner = Some(client.address);
         registration.record.replaced.remove(&client.address);
         registration.absence.on_return();
@@ -212,6 +213,9 @@ impl Hub {
             && !std::mem::replace(&mut registration.record.has_all_events, true)
         {
             self.subscribe(application, ALL_SOURCES);
+        }
+        if is_after_takeover {
+            self.on_program_back(now, application);
         }
         self.remove_ended_records(application);
         for uri in self.unannounced(application) {

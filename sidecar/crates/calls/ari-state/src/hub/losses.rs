@@ -19,6 +19,10 @@ pub(super) const CLOSED_BY_BOT: &str = "a bot has closed its new connection";
 pub(super) const ENDED_BY_PROGRAM: &str =
     "the program has hung up when its bot lost the connection";
 
+const FORGOTTEN: &str = "the program has started anew, and has not asked for the call";
+
+/// A program connects within this time after it has read the API's description, and asks for its calls within this time after that.
+const START_TIME: Duration = Duration::from_secs(5);
 /// A bot that takes no second connection for a call closes it, or has the call ended, within this time.
 const REFUSAL_TIME: Duration = Duration::from_secs(3);
 
@@ -30,9 +34,17 @@ pub(super) struct Losses {
     reconnected: BTreeMap<String, Duration>,
     /// The phones of each recording that has gone on, by its URI.
     recorded: BTreeMap<String, Vec<String>>,
+    /// When a program has last read the API's description, as the libraries do that are made from it when they start.
+    api_read_at: Option<Duration>,
+    /// The phones of such a program that it has not named yet, and when they count as lost to it.
+    unclaimed: BTreeMap<String, Duration>,
 }
 
 impl Losses {
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.unclaimed.values().copied().min()
+    }
+
     pub(super) fn note_recording(&mut self, uri: &str, phones: Vec<String>) {
         self.recorded.insert(uri.into(), phones);
     }
@@ -44,10 +56,54 @@ impl Losses {
 
     pub(super) fn forget(&mut self, uri: &str) {
         self.reconnected.remove(uri);
+        self.unclaimed.remove(uri);
     }
 }
 
 impl Hub {
+    /// A client has read the API's description.
+    pub fn on_api_read(&mut self, now: Now) {
+        self.losses.api_read_at = Some(now.monotonic);
+    }
+
+    /// The application's program has connected for the first time since a takeover.
+    pub(super) fn on_program_back(&mut self, now: Now, application: &str) {
+        let api_read_at = self.losses.api_read_at;
+        if api_read_at.is_some_and(|at| now.monotonic <= at + START_TIME) {
+            let channels = self.channels_of(application);
+            let phones = channels.filter(|(_, it)| it.is_recovered && it.is_phone());
+            let phones: Vec<_> = phones.map(|(uri, _)| uri.clone()).collect();
+            let until = now.monotonic + START_TIME;
+            let phones = phones.into_iter().map(|uri| (uri, until));
+            self.losses.unclaimed.extend(phones);
+        }
+    }
+
+    /// A program knows the calls that it names or lists.
+    pub(super) fn note_claims(&mut self, request: &Request) {
+        if self.losses.unclaimed.is_empty() {
+            return;
+        }
+        if let ("GET", ["bridges" | "channels"] | ["applications", ..]) =
+            (&*request.method, &request.segments()[..])
+        {
+            self.losses.unclaimed.clear();
+        }
+        for uri in self.named_by(request) {
+            for phone in self.phones_with(&uri) {
+                self.losses.unclaimed.remove(&phone);
+            }
+        }
+    }
+
+    pub(super) fn report_unclaimed(&mut self, now: Now) {
+        let unclaimed = &mut self.losses.unclaimed;
+        let due = unclaimed.extract_if(.., |_, at| *at <= now.monotonic);
+        for (uri, _) in due.collect::<Vec<_>>() {
+            self.report(&uri, FORGOTTEN);
+        }
+    }
+
     /// The phones that a channel or a bridge serves: those in the bridge, and those that a snoop channel there listens to.
     pub(super) fn phones_with(&self, uri: &str) -> Vec<String> {
         let members = self

@@ -170,6 +170,7 @@ impl Hub {
         self.advance_applications(now);
         self.advance_restoration(now);
         self.poll_activities(now);
+        self.report_unclaimed(now);
         std::mem::take(&mut self.effects)
     }
 
@@ -180,6 +181,7 @@ impl Hub {
         let all = of_applications
             .chain(of_phases)
             .chain(self.lists_at)
+            .chain(self.losses.deadline())
             .chain(self.polls.due_at);
         all.filter(|at| *at > now.monotonic).min()
     }

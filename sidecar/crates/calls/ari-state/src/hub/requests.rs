@@ -70,6 +70,7 @@ impl Hub {
 
     /// The request [has to wait](Self::must_wait). An empty bridge that it names is made next.
     pub fn on_waiting(&mut self, request: &Request) {
+        self.note_claims(request);
         for uri in self.named_by(request) {
             if let Some(phase @ Phase::Deferred) = self.phases.get_mut(&uri) {
                 *phase = Phase::Unmade(None);
@@ -77,7 +78,7 @@ impl Hub {
         }
     }
 
-    fn named_by(&self, request: &Request) -> Vec<String> {
+    pub(super) fn named_by(&self, request: &Request) -> Vec<String> {
         let mut named = self.named_in_parameters(request);
         named.extend(self.target_of(request));
         // A bridge is shown with its members.
@@ -98,6 +99,7 @@ impl Hub {
 
     /// `relay` is open for a request that [needs one](Self::needs_relay). Every ticket has to come back to [`Self::finish`].
     pub fn begin(&mut self, now: Now, request: Request, relay: Option<Relay>) -> Ticket {
+        self.note_claims(&request);
         let ended_call = self.call_ended_for_media(now, &request);
         let mut real = self.for_asterisk(request.clone());
         if let Some(relay) = &relay {
