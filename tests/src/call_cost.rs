@@ -1,4 +1,4 @@
-//! What a call costs whose dialplan is as long as a GUI's, with pbx-ha and on a plain Asterisk. An operator's panel is logged in to both.
+//! What a call costs whose dialplan is as long as a GUI's, with pbx-ha and on a plain Asterisk. Unless stated, an operator's panel is logged in to both.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -46,7 +46,9 @@ pub enum Features {
     None,
     /// `calls.recover`.
     Recovery,
-    /// That, and the panel is a client of the AMI hub.
+    /// That, and nobody is logged in. The plain Asterisk has AMI off.
+    NoClient,
+    /// `calls.recover`, and the panel is a client of the AMI hub.
     AmiHub,
     /// `calls.recover`, and an ARI program gets each call and hands it back before its Dial.
     AriHub,
@@ -73,11 +75,19 @@ impl LongDialplan {
     /// `name` has at most 8 bytes.
     pub fn start(name: &str, features: Features) -> Result<Self> {
         let has_ari = features == Features::AriHub;
-        let panel = format!("[desk]\nsecret={SECRET}\nread=system,call\n");
+        let has_panel = features != Features::NoClient;
+        let panel = format!("[general]\nenabled=yes\n[desk]\nsecret={SECRET}\nread=system,call\n");
         let files = [
             ("extensions.conf", dialplan(has_ari)),
             ("phones.conf", phone_section("100", "")),
-            ("manager.conf", format!("[general]\nenabled=yes\n{panel}")),
+            (
+                "manager.conf",
+                if has_panel {
+                    panel
+                } else {
+                    "[general]\n".into()
+                },
+            ),
             ("ari.conf", ari::CONFIGURATION.into()),
         ];
         let hosts = BareHosts::start_with(BareSettings {
@@ -107,8 +117,10 @@ impl LongDialplan {
         } else {
             15038
         };
-        log_in_panel(hosts.host(active), port)?;
-        log_in_panel(plain_host, 5038)?;
+        if has_panel {
+            log_in_panel(hosts.host(active), port)?;
+            log_in_panel(plain_host, 5038)?;
+        }
         let programs = targets.iter().filter(|_| has_ari).map(|target| {
             let client = ari::Client::new(&callee.path(), *target.ip(), ari::KEY);
             Program::start(client, "desk", hand_back)

@@ -15,7 +15,7 @@ use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
-const FIGURES: [Definition; 48] = [
+const FIGURES: [Definition; 54] = [
     figure(
         "calls.one.back_ms",
         "one call, `kill -9` of the active's Asterisk → both phones have agreed to go on through the new one",
@@ -182,7 +182,13 @@ const FIGURES: [Definition; 48] = [
         "calls.dialplan.ratio",
         "… of the active's Asterisk and sidecar without recovery, divided by that",
         "×",
-        Goal::Median(1.5),
+        Goal::Median(1.2),
+    ),
+    figure(
+        "calls.dialplan.added_ms",
+        "… the time that this adds",
+        "ms",
+        Goal::None,
     ),
     figure(
         "calls.dialplan_recover.ratio",
@@ -191,15 +197,45 @@ const FIGURES: [Definition; 48] = [
         Goal::Median(2.5),
     ),
     figure(
+        "calls.dialplan_recover.added_ms",
+        "… the time that this adds",
+        "ms",
+        Goal::None,
+    ),
+    figure(
         "calls.dialplan_ami.ratio",
         "… with recovery, and that client at the AMI hub",
         "×",
         Goal::None,
     ),
     figure(
+        "calls.dialplan_ami.added_ms",
+        "… the time that this adds",
+        "ms",
+        Goal::None,
+    ),
+    figure(
         "calls.dialplan_ari.ratio",
         "… with recovery and the ARI hub; at both a program gets each call",
         "×",
+        Goal::None,
+    ),
+    figure(
+        "calls.dialplan_ari.added_ms",
+        "… the time that this adds",
+        "ms",
+        Goal::None,
+    ),
+    figure(
+        "calls.dialplan_no_client.ratio",
+        "… with recovery and no AMI client, divided by that of a plain Asterisk with AMI off",
+        "×",
+        Goal::None,
+    ),
+    figure(
+        "calls.dialplan_no_client.added_ms",
+        "… the time that this adds",
+        "ms",
         Goal::None,
     ),
     figure(
@@ -335,15 +371,15 @@ type Group = (&'static str, fn(&Arguments) -> usize, Run);
 enum Run {
     /// The runs of a group share their hosts.
     Udp(fn(&mut Recovery) -> Result<Values>),
-    /// The runs share a cluster with these features and a plain Asterisk. The ratio goes into this row.
-    Dialplan(Features, &'static str),
+    /// The runs share a cluster with these features and a plain Asterisk. The ratio and the difference go into these rows.
+    Dialplan(Features, [&'static str; 2]),
     /// Each run starts what it needs.
     Alone(fn() -> Result<Values>),
     /// Each run has hosts of its own, with this many phones.
     Tls(usize, fn(&TlsOffice, usize) -> Result<Values>),
 }
 
-const GROUPS: [Group; 21] = [
+const GROUPS: [Group; 22] = [
     ("one", |asked| asked.runs, Run::Udp(single_call)),
     ("baresip", |asked| asked.runs / 2, Run::Udp(baresip)),
     ("linphone", |asked| asked.runs / 2, Run::Udp(linphone)),
@@ -361,22 +397,48 @@ const GROUPS: [Group; 21] = [
     (
         "dialplan",
         |asked| 3 * asked.long,
-        Run::Dialplan(Features::None, "calls.dialplan.ratio"),
+        Run::Dialplan(
+            Features::None,
+            ["calls.dialplan.ratio", "calls.dialplan.added_ms"],
+        ),
     ),
     (
         "dialplan_recover",
         |asked| 3 * asked.long,
-        Run::Dialplan(Features::Recovery, "calls.dialplan_recover.ratio"),
+        Run::Dialplan(
+            Features::Recovery,
+            [
+                "calls.dialplan_recover.ratio",
+                "calls.dialplan_recover.added_ms",
+            ],
+        ),
     ),
     (
         "dialplan_ami",
         |asked| 3 * asked.long,
-        Run::Dialplan(Features::AmiHub, "calls.dialplan_ami.ratio"),
+        Run::Dialplan(
+            Features::AmiHub,
+            ["calls.dialplan_ami.ratio", "calls.dialplan_ami.added_ms"],
+        ),
     ),
     (
         "dialplan_ari",
         |asked| 3 * asked.long,
-        Run::Dialplan(Features::AriHub, "calls.dialplan_ari.ratio"),
+        Run::Dialplan(
+            Features::AriHub,
+            ["calls.dialplan_ari.ratio", "calls.dialplan_ari.added_ms"],
+        ),
+    ),
+    (
+        "dialplan_no_client",
+        |asked| 3 * asked.long,
+        Run::Dialplan(
+            Features::NoClient,
+            [
+                "calls.dialplan_no_client.ratio",
+                "calls.dialplan_no_client.added_ms",
+            ],
+        ),
     ),
     ("rate", |asked| asked.long, Run::Alone(rate)),
     ("overload", |asked| asked.long, Run::Alone(overload)),
@@ -399,7 +461,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
                 let mut recovery = Recovery::start_with(HOSTS, *name == "ari")?;
                 measured.repeat(&FIGURES, &prefix, runs, || measure(&mut recovery));
             }
-            Run::Dialplan(features, row) => {
+            Run::Dialplan(features, [ratio, added]) => {
                 let office = LongDialplan::start(HOSTS, features)?;
                 measured.repeat(&FIGURES, &prefix, runs, || {
                     let [active, plain] = office.processor_times()?.map(ms);
@@ -407,7 +469,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
                         (features == Features::None).then_some(("calls.dialplan.plain_ms", plain));
                     Ok(plain_ms
                         .into_iter()
-                        .chain([(row, active / plain)])
+                        .chain([(ratio, active / plain), (added, active - plain)])
                         .collect())
                 });
             }

@@ -110,9 +110,9 @@ pub(super) const FIGURES: [Definition; 19] = [
     ),
     figure(
         "e2e.sidecar_mib",
-        "resident memory of a sidecar",
+        "private memory of a sidecar",
         "MiB",
-        Goal::Max(16.0),
+        Goal::Max(8.0),
     ),
     figure(
         "e2e.sidecar_cpu",

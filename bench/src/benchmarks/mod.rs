@@ -21,6 +21,7 @@ mod measured;
 mod networks;
 mod output;
 mod state;
+mod waits;
 
 /// The benchmarks.
 #[derive(Subcommand)]
@@ -50,6 +51,8 @@ pub(crate) enum Command {
     Failover(failover::Arguments),
     /// One operator with a thousand clusters, on a real API server with simulated pods (needs root; 10 minutes)
     Fleet(fleet::Arguments),
+    /// What an owner waits for, with 30 and 10,000 phones: the first call, an edit, a rollout, and each verb of the plugin (needs root; 30 minutes)
+    Waits(waits::Arguments),
 }
 
 /// Runs one command.
@@ -66,6 +69,7 @@ pub(crate) fn run(command: Command) -> Result<()> {
         Command::Faults(arguments) => faults::run(&arguments),
         Command::Fleet(arguments) => fleet::run(&arguments),
         Command::Latency(arguments) => on_cluster(|| latency::run(&arguments)),
+        Command::Waits(arguments) => on_cluster(|| waits::run(&arguments)),
         Command::Failover(arguments) => failover::run(&arguments),
     }
 }

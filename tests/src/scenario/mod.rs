@@ -25,3 +25,4 @@ pub mod role_change;
 pub mod sip_port;
 pub mod steady;
 pub mod storage;
+pub mod waits;

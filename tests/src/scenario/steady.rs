@@ -20,7 +20,7 @@ pub const SETTLED: Duration = Duration::from_secs(75);
 pub struct Steady {
     /// Writes by the operator and sidecars, and by anyone to the PBX's objects, except the operator's leader election.
     pub writes: Vec<String>,
-    /// Memory of each sidecar at the end, in MiB.
+    /// Private memory of each sidecar at the end, in MiB.
     pub sidecar_mib: Vec<f64>,
     /// Processor seconds an hour of each sidecar.
     pub sidecar_cpu_s_per_hour: Vec<f64>,
@@ -44,7 +44,7 @@ pub fn observe(office: &TestCluster, length: Duration) -> Result<Steady> {
     }
     Ok(Steady {
         writes: writes_since(&audit, begin)?,
-        sidecar_mib: sidecars.iter().map(resident_mib).collect::<Result<_>>()?,
+        sidecar_mib: sidecars.iter().map(private_mib).collect::<Result<_>>()?,
         sidecar_cpu_s_per_hour: cpu,
     })
 }
@@ -100,8 +100,8 @@ pub fn cpu_seconds(process: &Process) -> Result<f64> {
     Ok(processor_time(process.pid)?.as_secs_f64())
 }
 
-fn resident_mib(process: &Process) -> Result<f64> {
-    let kib = process.memory_kib("VmRSS");
+fn private_mib(process: &Process) -> Result<f64> {
+    let kib = process.memory_kib("RssAnon");
     Ok(kib.context("the sidecar was restarted in the steady time")? / KIB_PER_MIB)
 }
 
