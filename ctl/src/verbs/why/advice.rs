@@ -169,7 +169,7 @@ fn for_exit(evidence: &Evidence) -> String {
     ) {
         (Some(signal), _) if is_crash(signal) => {
             format!(
-                "A crash is a fault of Asterisk or one of its modules: look for a core dump on the machine of {old} (coredumpctl), and for a newer Asterisk."
+                "A crash is a fault of Asterisk or one of its modules: look for a core dump on the machine of {old} (coredumpctl, or the file core in /var/lib/asterisk), and for a newer Asterisk."
             )
         }
         (Some("SIGKILL"), _) => format!(

@@ -8,6 +8,8 @@
 //! So a few of its threads are watched (`PIDFD_THREAD`, Linux 6.9): the first of them ends within a millisecond, and `/proc/PID/stat` then
 //! has the code that the whole process ends with. Where that is unavailable (an older kernel, an Asterisk that exits with code 0) the exit
 //! is detected by reaping as usual.
+//!
+//! While the kernel writes a core dump, no thread ends, for tenths of a second or more. So that file is also read at each renewal of the deadline.
 
 use std::fs;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -58,9 +60,12 @@ impl ExitWatch {
         self.threads.iter().map(AsFd::as_fd)
     }
 
-    /// Called when a watched thread exits. Returns whether the whole process is dying; if not, call `attach` again.
-    pub(crate) fn on_thread_ended(&mut self) -> bool {
+    /// Called when a watched thread exits. If the process lives on, call `attach` again.
+    pub(crate) fn detach(&mut self) {
         self.threads.clear();
+    }
+
+    pub(crate) fn is_dying(&self) -> bool {
         let process = self.process.as_raw_nonzero().get();
         fs::read_to_string(format!("/proc/{process}/stat")).is_ok_and(|stat| is_fatal(&stat))
     }

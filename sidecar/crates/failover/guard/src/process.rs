@@ -229,16 +229,13 @@ impl AsteriskProcess {
         }
     }
 
-    /// Called when a thread of Asterisk exits. Returns true, once, if the whole process is dying.
-    pub(crate) fn on_thread_ended(&mut self) -> bool {
-        let is_dying = self
-            .exit_watch
-            .as_mut()
-            .is_some_and(ExitWatch::on_thread_ended);
-        if is_dying {
-            self.exit_watch = None;
-        }
-        is_dying
+    pub(crate) fn on_thread_ended(&mut self) {
+        self.exit_watch.iter_mut().for_each(ExitWatch::detach);
+    }
+
+    /// Returns true, once, if the whole process is dying.
+    pub(crate) fn take_dying(&mut self) -> bool {
+        self.exit_watch.take_if(|it| it.is_dying()).is_some()
     }
 
     /// Forwards a deadline to the leash; false if it could not be sent.

@@ -5,12 +5,13 @@
 mod support;
 
 use std::fs;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use pbx_guard::boot_now_ns;
 use pbx_guard::protocol::{Command, Event, ExitKind, RunId};
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use support::{Guard, MS, Sidecar, TIMEOUT, kill, serialize_test};
 
 const STAND_IN_ENV: &str = "PBX_GUARD_TEST_PART=many_threads";
@@ -51,6 +52,30 @@ fn a_fatal_signal_is_reported_before_the_process_is_reaped() {
     );
     assert!(at_ns < gone_at_ns);
     guard.launch(&mut sidecar, None);
+}
+
+#[test]
+fn a_crash_is_reported_while_its_core_dump_is_written() {
+    let _alone = serialize_test();
+    let folder = tempfile::tempdir().unwrap();
+    let (_guard, mut sidecar, run, pid) = armed_stand_in_at(folder.path());
+    let (current, maximum) = (None, None);
+    prlimit(Some(pid), Resource::Core, Rlimit { current, maximum }).unwrap();
+    let status = format!("/proc/{}/status", pid.as_raw_nonzero());
+    let is_dumping = || {
+        fs::read_to_string(&status)
+            .unwrap()
+            .contains("CoreDumping:\t1")
+    };
+    kill(pid, Signal::ABORT);
+    while !is_dumping() {
+        thread::yield_now();
+    }
+    let deadline_ns = boot_now_ns() + 30_000 * MS;
+    sidecar.send(Command::Extend { run, deadline_ns });
+    while !matches!(sidecar.next(), Event::Dying { .. }) {}
+    assert!(is_dumping());
+    kill(pid, Signal::KILL);
 }
 
 #[test]
@@ -100,11 +125,17 @@ fn a_stopped_process_is_not_taken_for_a_dead_one() {
     assert!(matches!(sidecar.next(), Event::Exited { .. }));
 }
 
-/// A process of many threads and much memory, all of them there, with a deadline far away.
 fn armed_stand_in() -> (Guard, Sidecar, RunId, Pid) {
+    armed_stand_in_at(Path::new("."))
+}
+
+/// A process of many threads and much memory, all of them there, with a deadline far away.
+fn armed_stand_in_at(folder: &Path) -> (Guard, Sidecar, RunId, Pid) {
     let myself = std::env::current_exe().unwrap();
     let command = [
         "env",
+        "--chdir",
+        folder.to_str().unwrap(),
         STAND_IN_ENV,
         myself.to_str().unwrap(),
         "--ignored",

@@ -226,7 +226,10 @@ impl Guard {
     fn handle_processes(&mut self, ready: Ready) {
         if ready.thread {
             self.read_leash_reports();
-            self.on_thread_ended();
+            if let Some(process) = &mut self.process {
+                process.on_thread_ended();
+            }
+            self.report_if_dying();
         }
         let is_ending = self
             .process
@@ -290,11 +293,11 @@ impl Guard {
     }
 
     /// Reports at once if Asterisk is dying, so that a failover need not wait for the process teardown.
-    fn on_thread_ended(&mut self) {
+    fn report_if_dying(&mut self) {
         let Some(process) = &mut self.process else {
             return;
         };
-        if process.on_thread_ended() {
+        if process.take_dying() {
             let event = Event::Dying {
                 run: process.run(),
                 at_ns: boot_now_ns(),
@@ -435,6 +438,7 @@ impl Guard {
             }
             Command::Extend { run, deadline_ns } => {
                 self.on_arm(run, deadline_ns, false);
+                self.report_if_dying();
             }
             Command::Stop { run } => self.on_stop(run),
             Command::AskSuspension => {
