@@ -12,6 +12,9 @@ pub fn run(options: &Options) -> Result<Outcome> {
     let Cluster::Servers(server) = Cluster::one(options, None)? else {
         bail!("this is for a server: on Kubernetes read .status.active of kubectl get pbx");
     };
+    if server.config.vote_only {
+        return Ok(Outcome::Problem);
+    }
     let report = server.local_route(&server.node)?.status()?.report;
     Ok(if report.role == ReportedRole::Active {
         Outcome::Done

@@ -35,6 +35,7 @@ const STAGGER: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct SharedSettings {
     path: PathBuf,
+    file_path: PathBuf,
     file: Value,
     edits: Edits,
 }
@@ -50,8 +51,7 @@ pub fn path() -> Option<PathBuf> {
     reason = "Asterisk cannot change this path"
 )]
 pub fn apply(own: ValidatedConfig, file_path: &Path, environment: &Environment) -> ValidatedConfig {
-    let text = pbx_support::text::read(file_path).ok();
-    let file: Option<Value> = text.and_then(|it| serde_yaml::from_str(&it).ok());
+    let file = read_file(file_path);
     let Some((path, file)) = path().zip(file).filter(|_| !own.file.vote_only) else {
         return own;
     };
@@ -86,8 +86,17 @@ pub fn apply(own: ValidatedConfig, file_path: &Path, environment: &Environment) 
             }
         }
     }
-    config.shared_settings = Some(SharedSettings { path, file, edits });
+    config.shared_settings = Some(SharedSettings {
+        path,
+        file_path: file_path.into(),
+        file,
+        edits,
+    });
     config
+}
+
+fn read_file(path: &Path) -> Option<Value> {
+    serde_yaml::from_str(&pbx_support::text::read(path).ok()?).ok()
 }
 
 impl SharedSettings {
@@ -125,12 +134,46 @@ impl SharedSettings {
                 let (path, edits) = (self.path.clone(), self.edits.clone());
                 let is_saved = spawn_blocking(move || save(&path, &edits)).await;
                 if is_saved.is_ok_and(|it| it) && self.edits.apply(self.file.clone()) != running {
-                    return restart(view).await;
+                    return self.restart(view).await;
                 }
             }
             tokio::select! {
                 is_running = async { view.wait_for(|it| peers(it) != up).await.is_ok() } => if !is_running { return },
                 () = sleep(RETRY_DELAY), if !has_all => {}
+            }
+        }
+    }
+
+    /// Waits until a server serves and no move is under way. The guard starts the next sidecar within 50 ms; role and calls stay.
+    async fn restart(self, mut view: watch::Receiver<Arc<View>>) {
+        let is_calm = |view: &Arc<View>| {
+            let report = view
+                .active
+                .and_then(|seat| view.nodes[seat].report.as_ref());
+            report.is_some_and(|it| {
+                it.role == ReportedRole::Active
+                    && it.switchover.as_ref().is_none_or(|it| it.state.is_final())
+            })
+        };
+        let turn = u32::try_from(view.latest().own + 1).unwrap_or(1);
+        while view.wait_for(is_calm).await.is_ok() {
+            sleep(STAGGER * turn).await;
+            // The next sidecar would run an edit that nobody has asked for yet, or not start at all.
+            let path = self.file_path.clone();
+            let file = spawn_blocking(move || read_file(&path))
+                .await
+                .ok()
+                .flatten();
+            if file.as_ref() != Some(&self.file) {
+                tracing::warn!(
+                    "settings were edited on another server, and wait for the edit of this server's file: finish that, and run systemctl reload pbx-ha-sidecar"
+                );
+                sleep(RETRY_DELAY).await;
+            } else if is_calm(&view.latest()) {
+                tracing::info!(
+                    "settings were edited on another server: the sidecar starts again with them"
+                );
+                let _ = kill_process(getpid(), Signal::KILL);
             }
         }
     }
@@ -145,29 +188,6 @@ fn peers(view: &View) -> Vec<(usize, impl PartialEq + Send + Sync + use<>)> {
     with_asterisk
         .map(|(seat, it)| (seat, it.started_at.clone()))
         .collect()
-}
-
-/// Waits until a server serves and no move is under way. The guard starts the next sidecar within 50 ms; role and calls stay.
-async fn restart(mut view: watch::Receiver<Arc<View>>) {
-    let is_calm = |view: &Arc<View>| {
-        let report = view
-            .active
-            .and_then(|seat| view.nodes[seat].report.as_ref());
-        report.is_some_and(|it| {
-            it.role == ReportedRole::Active
-                && it.switchover.as_ref().is_none_or(|it| it.state.is_final())
-        })
-    };
-    let turn = u32::try_from(view.latest().own + 1).unwrap_or(1);
-    while view.wait_for(is_calm).await.is_ok() {
-        sleep(STAGGER * turn).await;
-        if is_calm(&view.latest()) {
-            tracing::info!(
-                "settings were edited on another server: the sidecar starts again with them"
-            );
-            let _ = kill_process(getpid(), Signal::KILL);
-        }
-    }
 }
 
 async fn serve(mut incoming: mpsc::Receiver<Incoming>, newest: watch::Receiver<Newest>) {

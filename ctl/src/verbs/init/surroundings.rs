@@ -31,6 +31,7 @@ const CARRIED: [(&str, &[&str]); 2] = [
             "Environment",
             "EnvironmentFile",
             "OOMScoreAdjust",
+            "RuntimeDirectory",
             "TasksMax",
             "UMask",
             "WorkingDirectory",
@@ -38,7 +39,7 @@ const CARRIED: [(&str, &[&str]); 2] = [
     ),
 ];
 /// How Asterisk is started and stopped, which the guard does now.
-const REPLACED: [&str; 12] = [
+const REPLACED: [&str; 11] = [
     "Description",
     "Documentation",
     "ExecReload",
@@ -47,7 +48,6 @@ const REPLACED: [&str; 12] = [
     "PIDFile",
     "Restart",
     "RestartSec",
-    "RuntimeDirectory",
     "Type",
     "User",
     "WantedBy",
@@ -72,10 +72,12 @@ impl Surroundings {
         let paths = output_of(&["systemctl", "show", "--value", properties, units::PLAIN])
             .unwrap_or_default();
         let mut drop_in = String::new();
-        // The others are a package's.
+        // The others are Asterisk's package's unit, and what holds for every service.
+        let is_own =
+            |path: &&str| path.starts_with("/etc/") || path.contains("/asterisk.service.d/");
         for path in paths
             .split_whitespace()
-            .filter(|it| it.starts_with("/etc/") && *it != units::REFUSAL)
+            .filter(|it| is_own(it) && *it != units::REFUSAL)
         {
             let text =
                 pbx_support::text::read(path).with_context(|| format!("cannot read {path}"))?;
@@ -123,12 +125,18 @@ impl Surroundings {
         })
     }
 
-    /// Gives them to this server. A file of variables that it has stays.
+    /// Gives them to this server.
     pub fn place(&self, asterisk: &AsteriskUser) -> Result<()> {
         for (path, text) in &self.environment_files {
-            if path.symlink_metadata().is_err() && asterisk.writable_part(path)?.is_none() {
-                files::write(path, Rights::new(0, 0o600), text.as_bytes())?;
+            let is_alike = || pbx_support::text::read(path).is_ok_and(|it| it == *text);
+            if asterisk.writable_part(path)?.is_some() || is_alike() {
+                continue;
             }
+            if path.symlink_metadata().is_ok() {
+                files::set_aside(path, |name| fs::rename(path, path.with_file_name(name)))
+                    .with_context(|| format!("cannot rename {}", path.display()))?;
+            }
+            files::write(path, Rights::new(0, 0o600), text.as_bytes())?;
         }
         if self.drop_in.is_empty() {
             fs::remove_file(DROP_IN).ok();
@@ -195,6 +203,10 @@ fn carry(text: &str) -> (String, Vec<String>) {
                 .unwrap_or(section);
             continue;
         };
+        // It would empty the list of pbx-ha's unit.
+        if name == "RuntimeDirectory" && value.is_empty() {
+            continue;
+        }
         let is_listed = CARRIED
             .iter()
             .any(|(of, names)| *of == section && names.contains(&name));

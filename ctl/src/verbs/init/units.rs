@@ -27,6 +27,8 @@ const REFUSAL_TEXT: &str = "\
 [Unit]
 Description=Asterisk without pbx-ha (see pbxctl status, and use the unit pbx-ha-asterisk)
 Requires=use-pbx-ha-asterisk-instead.service
+# An older systemd, such as 252, starts a unit that another only wants in spite of that.
+ConditionPathExists=!/etc/pbx-ha/sidecar.yaml
 ";
 /// It comes before [`ASTERISK_PROGRAM`] in root's PATH.
 const CONSOLE_LINK: &str = "/usr/local/sbin/asterisk";
@@ -72,7 +74,16 @@ pub fn is_console_open() -> bool {
     UnixStream::connect(CONSOLE).is_ok()
 }
 
+/// Refuses if other units would stop with it for good.
 pub fn ask_if_asterisk_runs(options: &Options, consequence: &str) -> Result<()> {
+    let properties = "--property=RequiredBy,RequisiteOf,BoundBy";
+    let units = output_of(&["systemctl", "show", "--value", properties, PLAIN]).unwrap_or_default();
+    let units: Vec<_> = units.split_whitespace().collect();
+    ensure!(
+        units.is_empty(),
+        "{} cannot run without {PLAIN}, which will stay stopped: by `systemctl edit --full` make its Requires=, Requisite= or BindsTo= a Wants=, and run this command again",
+        units.join(", ")
+    );
     if is_console_open() || is_active(PLAIN) {
         terminal::confirm(options, consequence)?;
     }

@@ -626,8 +626,7 @@ impl<C: ConfigVersion> ConfigState<C> {
         if let Some(hash) = self.change.overdue(now).or(alone)
             && self.problem.is_none()
         {
-            let others =
-                "see the problems of the other nodes, and on servers save the same files on each";
+            let others = "see the problems of the other nodes, and on servers without asterisk.managedDir save the same files on each";
             let why = if self.change.awaits_switchover() {
                 "it needs a restart of Asterisk, which follows a switchover and may wait for the last call; to apply it now, cancel the waiting switchover and ask for one".to_owned()
             } else if let Some(what) = self.restart_reason() {

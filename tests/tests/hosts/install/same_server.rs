@@ -1,16 +1,18 @@
 //! `init` and `join` leave the first server as it was and make the second like it, refused files stay refused, and leaving loses nothing.
 
 mod extended {
-    use crate::install::office::{PLAIN, PackagedServers, VIP};
+    use crate::install::office::{INIT, PLAIN, PackagedServers, VIP};
 
     const PAGE: &str = include_str!("../../../../docs/servers/upgrade.md");
     const CUSTOM: &str = "/usr/share/asterisk/sounds/custom";
-    const OFFICE: &str = r"mkdir /etc/systemd/system/asterisk.service.d; ln -sf /usr/share/zoneinfo/America/New_York /etc/localtime
-        printf '[Service]\nUMask=0027\nEnvironmentFile=/etc/crm\nNice=3\n' > /etc/systemd/system/asterisk.service.d/override.conf
-        echo CRM_KEY=abc | install -m 600 /dev/stdin /etc/crm; systemctl daemon-reload
+    const OFFICE: &str = r"mkdir -p /etc/systemd/system/asterisk.service.d /lib/systemd/system/asterisk.service.d; ln -sf /usr/share/zoneinfo/America/New_York /etc/localtime
+        printf '[Service]\nRuntimeDirectory=crm\nEnvironmentFile=/etc/crm\nNice=3\n' > /etc/systemd/system/asterisk.service.d/override.conf
+        printf '[Service]\nUMask=0027\n' > /lib/systemd/system/asterisk.service.d/local.conf
+        printf '[Unit]\nRequires=asterisk.service\n[Service]\nExecStart=sleep 999\n' > /etc/systemd/system/crm.service
+        echo CRM_KEY=abc | install -m 600 /dev/stdin /etc/crm; systemctl daemon-reload; systemctl start crm
         printf '[itsp]\ntype=endpoint\n[itsp]\ntype=identify\nendpoint=itsp\nmatch=itsp.example\n' >> /etc/asterisk/pjsip.conf
         echo old > /usr/share/asterisk/sounds/custom/welcome.gsm";
-    const IS_ALIKE: &str = r"pid=$(pgrep -x asterisk); grep 'Umask:.0027' /proc/$pid/status; grep 'core file size *unlimited' /proc/$pid/limits
+    const IS_ALIKE: &str = r"pid=$(pgrep -x asterisk); test -d /run/crm; grep 'Umask:.0027' /proc/$pid/status; grep 'core file size *unlimited' /proc/$pid/limits
         asterisk -rx 'dialplan eval function ENV(CRM_KEY)' | grep abc; asterisk -rx 'dialplan eval function STRFTIME(0,,%z)' | grep -- -0500";
 
     #[test]
@@ -23,6 +25,14 @@ mod extended {
                 .unwrap();
         }
         first.run(&format!("{PLAIN}; {OFFICE}")).unwrap();
+        second.run("echo CRM_KEY= > /etc/crm").unwrap();
+        let said = office.refusal(0, INIT);
+        assert!(said.contains("crm.service cannot run without"), "{said}");
+        first
+            .run(
+                "sed -i s/Requires/Wants/ /etc/systemd/system/crm.service; systemctl daemon-reload",
+            )
+            .unwrap();
         let said = office.form_cluster();
         assert!(
             said.contains("Nice of /etc/systemd/system/asterisk"),
@@ -55,6 +65,15 @@ mod extended {
         second.run("sed -i '/mode: Manual/d' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
         office.wait(0, &format!("pbxctl is-active; ! {is_manual}"));
         assert_eq!(first.run("pgrep -x asterisk").unwrap(), asterisk);
+
+        first
+            .run("echo 'health: [' >> /etc/pbx-ha/sidecar.yaml; systemctl is-active crm")
+            .unwrap();
+        second.run("sed -i 's/^failover:/&\\n  mode: Automatic/' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
+        office.wait(0, "journalctl -u pbx-ha-sidecar | grep 'wait for the edit'");
+        first
+            .run("sed -i '$d' /etc/pbx-ha/sidecar.yaml; pbxctl is-active")
+            .unwrap();
 
         second.run("ln -sf /usr/share/zoneinfo/Etc/UTC /etc/localtime; sed -i s/192.0.2.70/192.0.2.71/ /etc/hosts").unwrap();
         first
