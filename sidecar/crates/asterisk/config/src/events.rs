@@ -35,9 +35,14 @@ fn may_read_dialplan(files: &Files, manager: &Tree) -> bool {
     let users_conf = Tree::load(files, "users.conf", OnUnresolved::Ignore).unwrap_or_default();
     let mut has_manager = (users_conf.sections.iter()).flat_map(|it| it.values("hasmanager"));
     let is_in_database = |it: RealtimeMappings| it.mapping_for(MANAGER).is_some();
+    // The sidecar's own user includes the file with its secret.
+    let is_secret = |section: usize| manager.sections[section].name == AMI_USER;
     classes.any(|it| it.contains("dialplan") || it.split(',').any(|it| it.trim() == "all"))
         || has_manager.any(parser::is_true)
-        || !manager.unread.is_empty()
+        || !manager
+            .unread
+            .iter()
+            .all(|it| it.section.is_some_and(is_secret))
         || RealtimeMappings::read(files).map_or(true, is_in_database)
 }
 

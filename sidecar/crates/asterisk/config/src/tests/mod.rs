@@ -94,6 +94,17 @@ fn a_pod_refuses_a_password_from_the_environment_but_takes_a_configuration_that_
 }
 
 #[test]
+fn the_include_of_the_secret_does_not_count_as_a_reader_of_dialplan_events() {
+    let fixture = Fixture::new();
+    let inputs = BuildInputs {
+        recovers_calls: false,
+        ..fixture.inputs()
+    };
+    let manager = read(&build(&inputs).unwrap().path, "active/manager.conf");
+    assert!(manager.ends_with("= Newexten,VarSet\n"), "{manager}");
+}
+
+#[test]
 fn the_link_leads_to_the_standby_or_the_active_copy() {
     let fixture = Fixture::new();
     let snapshot = fixture.build();
