@@ -55,7 +55,7 @@ fn serve(spool: &Path, path: &Path) -> bool {
         Some(Ok(true)) | None => {}
         Some(Ok(false)) => tracing::warn!(
             request = request.trim(),
-            "a recording lacks a part that has not reached this node: the former active still has it"
+            "a recording stays in parts, and its command gets none: one comes only when the former active is back"
         ),
         Some(Err(error)) => {
             tracing::warn!(request = request.trim(), %error, "a recording stays in several files, which end with .part2 and so on");
@@ -71,7 +71,7 @@ fn join(spool: &Path, recording: &JoinedRecording) -> io::Result<bool> {
     let mut is_whole = true;
     for (names, format) in recording.parts() {
         is_whole &=
-            Parts::new(spool, &names, format, began_at.unwrap_or(UNIX_EPOCH))?.join(false)?;
+            Parts::new(spool, &names, format, began_at.unwrap_or(UNIX_EPOCH))?.join_if_whole()?;
     }
     Ok(is_whole)
 }
@@ -90,5 +90,14 @@ mod tests {
                 "{format}"
             );
         }
+    }
+
+    #[test]
+    fn a_later_part_does_not_take_the_name_of_one_that_has_not_arrived() {
+        let spool = tempfile::tempdir().unwrap();
+        fs::write(spool.path().join("a.part2.ulaw"), "b").unwrap();
+        let recording = JoinedRecording::parse("2 0 a.ulaw").unwrap();
+        assert!(!join(spool.path(), &recording).unwrap());
+        assert!(!spool.path().join("a.ulaw").exists());
     }
 }

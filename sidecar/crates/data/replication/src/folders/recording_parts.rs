@@ -116,7 +116,13 @@ impl Parts {
         self.join_within(is_appended, ARRIVAL_TIMEOUT)
     }
 
-    fn join_within(&self, is_appended: bool, timeout: Duration) -> io::Result<bool> {
+    /// Like [`Self::join`], but leaves the parts as they are if one is missing. That one keeps its name when its node returns.
+    pub fn join_if_whole(&self) -> io::Result<bool> {
+        Ok(self.wait(ARRIVAL_TIMEOUT)? && self.join_within(false, Duration::ZERO)?)
+    }
+
+    /// Returns whether all parts are here.
+    fn wait(&self, timeout: Duration) -> io::Result<bool> {
         let (began, is_whole) = (Instant::now(), || self.paths.iter().all(|it| self.has(it)));
         let is_written = || {
             self.paths
@@ -130,7 +136,11 @@ impl Parts {
         if is_written() {
             return Err(io::Error::other("Asterisk still writes its last part"));
         }
-        let is_whole = is_whole();
+        Ok(is_whole())
+    }
+
+    fn join_within(&self, is_appended: bool, timeout: Duration) -> io::Result<bool> {
+        let is_whole = self.wait(timeout)?;
         let Some(target) = self.paths.first() else {
             return Ok(true);
         };
