@@ -160,12 +160,12 @@ mod extended {
 
     /// Before 22.11, Asterisk wakes each session for each event.
     #[test]
-    fn the_active_keeps_one_session_for_actions_one_for_events_and_one_for_each_hub() {
+    fn the_active_keeps_one_session_for_actions_one_for_events_and_one_for_its_hub() {
         let (office, active) = start("sessions");
         let _call = office.call("100");
-        let waited = wait_until("five AMI sessions", 2 * TIMEOUT, || {
+        let waited = wait_until("three AMI sessions", 2 * TIMEOUT, || {
             let printed = office.hosts.console(active, "manager show connected")?;
-            Ok(printed.contains("\n5 users connected"))
+            Ok(printed.contains("\n3 users connected"))
         });
         waited.unwrap();
     }

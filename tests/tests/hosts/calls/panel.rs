@@ -17,7 +17,7 @@ mod extended {
     const FILES: [(&str, &str); 2] = [
         (
             "extensions.conf",
-            "[default]\nexten => 100,hint,PJSIP/100\nexten => 100,1,Dial(PJSIP/100)\nexten => 7,hint,Local/7@default\n\
+            "[default]\nexten => 100,hint,PJSIP/100\nexten => 100,1,Dial(PJSIP/100)\nexten => _X,hint,Local/${EXTEN}@default\n\
              exten => 7,1,Ringing()\n same => n,Wait(90)\nexten => 8,1,Answer()\n same => n,Queue(desk,r)\n",
         ),
         ("queues.conf", "[desk]\nringinuse=no\nmember => PJSIP/100\n"),
@@ -86,6 +86,8 @@ mod extended {
     /// It has placed a call that goes on ringing.
     fn panel(office: &RecoveringPbx, node: usize) -> Arc<Mutex<Picture>> {
         let mut client = log_in(office, node, "on");
+        let hint = [("Exten", "7"), ("Context", "default")];
+        client.request("ExtensionState", &hint).unwrap();
         let mut picture = Picture::listed(&mut client);
         picture.0.insert("dial click".into(), "open".into());
         let originate = "Action: Originate\r\nActionID: click\r\nChannel: Local/7@default/n\r\nApplication: Echo\r\nTimeout: 90000\r\nAsync: true\r\n\r\n";

@@ -107,12 +107,12 @@ impl Hub {
                 Kind::Event,
                 Some((number, _, (Requester::Hub(HubAction::States(kind)), Stage::List))),
             ) => {
-                let mut news = Vec::from_iter(self.states.on_entry(kind, message));
+                let news = self.states.on_entry(kind, message);
+                self.broadcast_generated(news.as_slice());
                 if message.list == Some(ListMark::End) {
                     self.upstream.finish(number);
-                    news.extend(self.states.on_list_end(kind));
+                    self.on_states_listed(kind);
                 }
-                self.broadcast_generated(&news);
             }
             (Kind::Event, Some((number, _, (Requester::Hub(_), Stage::List)))) => {
                 self.track_channel(message);
@@ -195,6 +195,7 @@ impl Hub {
             }
             _ => {
                 self.open_calls.on_response(number, is_success);
+                self.states.on_response(message);
                 self.deliver(message, requester, id);
                 for one in self.upstream.take_merged(number) {
                     self.deliver(message, Requester::Client(one.requester), &one.action_id);
@@ -224,6 +225,10 @@ impl Hub {
         self.upstream.finish(number);
         let was_ready = self.upstream.is_ready();
         self.upstream.on_hub_response(own, message, now)?;
+        if own == HubAction::Hint {
+            let news = self.states.on_hint(message);
+            self.broadcast_generated(news.as_slice());
+        }
         if own == HubAction::Channels {
             // Asterisk returned no list: channels not seen on this connection count as gone.
             self.hang_up_gone_channels();

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use pbx_syntax::ami::{Message, lines, value_of};
+use pbx_syntax::ami::{Frame, Message, lines, value_of};
 
 use super::Hub;
 use super::upstream::HubAction;
@@ -56,6 +56,7 @@ const KINDS: [Kind; 3] = [
     },
 ];
 const DEVICES: usize = 0;
+const HINTS: usize = 1;
 
 /// By its subject: a state, and the connection on which it was last seen.
 type Known = HashMap<Box<[u8]>, (Box<[u8]>, u64)>;
@@ -91,23 +92,27 @@ impl States {
         (self.remember(kind, &event) && self.are_outdated).then_some(event)
     }
 
-    /// Returns the events for the busy devices of which this Asterisk knows nothing.
-    pub(super) fn on_list_end(&mut self, kind: usize) -> Vec<Vec<u8>> {
-        let unseen = self.known[kind].extract_if(|_, (_, seen)| *seen < self.generation);
-        let is_idle = |state: &[u8]| [&b"NOT_INUSE"[..], b"UNKNOWN"].contains(&state);
-        let busy = unseen.filter(|(_, (state, _))| kind == DEVICES && !is_idle(state));
-        let start = b"Event: DeviceStateChange\r\nPrivilege: call,all\r\nDevice: ".as_slice();
-        busy.map(|(device, _)| [start, &device, b"\r\nState: UNKNOWN\r\n\r\n"].concat())
-            .collect()
+    /// A client's question makes a hint of a pattern, which is in no list before that.
+    pub(super) fn on_response(&mut self, response: &Message<'_>) {
+        let is_of_hint = response.get("Message") == Some(b"Extension Status");
+        let subject = || values_of(response.bytes, KINDS[HINTS].subject);
+        if is_of_hint && !self.known[HINTS].contains_key(&subject()) {
+            self.remember(HINTS, response.bytes);
+        }
+    }
+
+    /// Returns the event for the answer to the hub's own `ExtensionState`.
+    pub(super) fn on_hint(&mut self, response: &Message<'_>) -> Option<Vec<u8>> {
+        response.get("Status")?;
+        let event = KINDS[HINTS].event_of(response);
+        self.remember(HINTS, &event);
+        Some(event)
     }
 
     /// Returns whether the state is another than before.
     fn remember(&mut self, kind: usize, event: &[u8]) -> bool {
-        let [subject, state] = [KINDS[kind].subject, KINDS[kind].state].map(|names| {
-            let value = |name: &&str| lines(event).find_map(|it| value_of(it, name.as_bytes()));
-            let values: Vec<_> = names.iter().filter_map(value).collect();
-            Box::<[u8]>::from(values.join(&b'\n'))
-        });
+        let [subject, state] =
+            [KINDS[kind].subject, KINDS[kind].state].map(|names| values_of(event, names));
         let known = &mut self.known[kind];
         let is_news = known.get(&subject).is_none_or(|(it, _)| *it != state);
         if known.len() < STATES_LIMIT || known.contains_key(&subject) {
@@ -115,6 +120,13 @@ impl States {
         }
         is_news
     }
+}
+
+/// The values of these headers, in lines.
+fn values_of(message: &[u8], names: &[&str]) -> Box<[u8]> {
+    let value = |name: &&str| lines(message).find_map(|it| value_of(it, name.as_bytes()));
+    let values: Vec<_> = names.iter().filter_map(value).collect();
+    values.join(&b'\n').into()
 }
 
 impl Kind {
@@ -126,7 +138,9 @@ impl Kind {
             let mut renamed = self.renamed.iter();
             if let Some((new, value)) = renamed.find_map(|(old, new)| Some((new, value(old)?))) {
                 event.extend([new.as_bytes(), b": ", value, b"\r\n"].concat());
-            } else if ["Event", "Privilege", "ActionID"].map(value) == [None; 3] {
+            } else if ["Event", "Response", "Message", "Privilege", "ActionID"].map(value)
+                == [None; 5]
+            {
                 event.extend([line, b"\r\n"].concat());
             }
         }
@@ -136,6 +150,38 @@ impl Kind {
 }
 
 impl Hub {
+    /// Deals with what this Asterisk knows nothing of: such a device is not busy, and asking for such a hint makes it from its pattern.
+    pub(super) fn on_states_listed(&mut self, kind: usize) {
+        let States {
+            known, generation, ..
+        } = &mut self.states;
+        let unseen: Vec<_> = known[kind]
+            .extract_if(|_, (_, seen)| seen < generation)
+            .collect();
+        for (subject, (state, _)) in unseen {
+            let subject = String::from_utf8_lossy(&subject);
+            let subject: Vec<_> = subject.split(['\r', '\n']).collect();
+            match (kind, &subject[..]) {
+                (DEVICES, [device]) if ![&b"NOT_INUSE"[..], b"UNKNOWN"].contains(&&*state) => {
+                    let event = format!(
+                        "Event: DeviceStateChange\r\nPrivilege: call,all\r\nDevice: {device}\r\nState: UNKNOWN\r\n\r\n"
+                    );
+                    self.broadcast_generated(&[event.into_bytes()]);
+                }
+                (HINTS, [extension, context]) => {
+                    let action = format!(
+                        "Action: ExtensionState\r\nExten: {extension}\r\nContext: {context}\r\n\r\n"
+                    );
+                    // The names may be a caller's text.
+                    if Frame::parse(action.as_bytes()).is_ok() {
+                        self.upstream.send_hub_action(HubAction::Hint, &action);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// Lists the states once for each connection, when it has a client. The first lists show what later ones differ from.
     pub(super) fn tick_states(&mut self, now: Instant) {
         let is_due = |at: &mut Instant| *at <= now && self.sessions.count() > 0;

@@ -80,6 +80,8 @@ pub(super) enum HubAction {
     Channels,
     /// Lists the states of the kind with this index.
     States(usize),
+    /// Asks for the state of one hint.
+    Hint,
     /// Sets the event mask.
     Events,
     /// A keepalive ping.
@@ -372,6 +374,7 @@ impl Upstream {
             HubAction::Events if !is_success => self.has_dialplan_events = None,
             HubAction::Channels
             | HubAction::States(_)
+            | HubAction::Hint
             | HubAction::Events
             | HubAction::Ping
             | HubAction::Mute => {}
