@@ -189,6 +189,8 @@ fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(office
     assert!(waited.is_ok(), "{lines:?}");
     lines.sort();
     lines.dedup();
+    // By this line the collector knows the waiting caller again.
+    assert_eq!(lines.pop(), Some(("NONE".into(), "PBXHA_WAITING".into())));
     // By this line Asterisk has begun the wrap-up time of the recovered conversation.
     assert_eq!(lines.pop(), Some(("NONE".into(), "OUTCALL".into())));
     let events: Vec<&str> = lines.iter().map(|(_, event)| &**event).collect();
