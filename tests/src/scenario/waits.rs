@@ -72,7 +72,7 @@ impl<'a> SizedOffice<'a> {
     /// The number of the newest edit answers.
     fn dialplan(&self) -> String {
         let mut text = format!(
-            "[default]\nexten => {},1,Answer()\n same => n,Echo()\nexten => _XXXXX,1,Dial(PJSIP/${{EXTEN}})\n",
+            "[default]\nexten => {},1,Answer()\n same => n,Echo()\nexten => _[12]X.,1,Dial(PJSIP/${{EXTEN}})\n",
             self.edits
         );
         for it in self.numbers() {
