@@ -10,7 +10,7 @@ use super::error::ConfigError;
 use super::saved_change;
 use super::snapshot::{ACTIVE, Snapshot};
 use super::sources::{self, Files};
-use super::tree::{OnUnresolved, Tree};
+use super::tree::{OnUnresolved, Outline};
 
 const DIALPLAN: &str = "extensions.conf";
 /// Modules that are not named after a file that they need, beyond those in [`MODULES_BY_FILE`]. Some need it through a module that they depend on.
@@ -44,7 +44,7 @@ const FUNC_ODBC: &str = "func_odbc.conf";
 /// Whether `func_odbc` declines for its file. It then leaves `ODBC_FETCH` and `ODBCFinish` registered (`load_module` in `funcs/func_odbc.c`), so
 /// this Asterisk must never load it again.
 pub(super) fn func_odbc_declines(files: &Files) -> bool {
-    !files.contains_key(FUNC_ODBC) || Tree::load(files, FUNC_ODBC, OnUnresolved::Ignore).is_err()
+    !files.contains_key(FUNC_ODBC) || Outline::load(files, FUNC_ODBC, OnUnresolved::Ignore).is_err()
 }
 
 /// Adds an empty `func_odbc.conf` where there is none: the module then runs, and takes a later file by a reload.
@@ -94,14 +94,15 @@ impl ChangedFiles {
     fn of(old: &Files, new: &Files) -> Self {
         let differs = |name: &String| old.get(name) != new.get(name);
         let parts = |files, name| {
-            let tree = Tree::load(files, name, OnUnresolved::Ignore).ok()?;
-            Some(tree.lines.into_keys().collect::<Vec<_>>())
+            let tree = Outline::load(files, name, OnUnresolved::Ignore).ok()?;
+            Some(tree.files)
         };
         let changed = new.keys().filter(|name| {
-            differs(name) || {
-                let now = parts(new, name);
-                now.iter().flatten().any(differs) || now != parts(old, name)
-            }
+            differs(name)
+                || new[*name].contains(&b'#') && {
+                    let now = parts(new, name);
+                    now.iter().flatten().any(differs) || now != parts(old, name)
+                }
         });
         Self {
             names: changed.cloned().collect(),

@@ -13,7 +13,7 @@ use super::lua::LuaExtensions;
 use super::parser::is_true;
 use super::sources::{self, Files};
 use super::template;
-use super::tree::{OnUnresolved, Tree};
+use super::tree::{OnUnresolved, Outline};
 
 const EXTENSIONS: &str = "extensions.conf";
 const OTHER_LANGUAGES: [&str; 2] = ["extensions.ael", "extensions.lua"];
@@ -45,10 +45,10 @@ impl Dialplan {
 
     /// The names of the files that it consists of.
     pub(super) fn file_names(files: &Files) -> BTreeSet<String> {
-        let tree = Tree::load(files, EXTENSIONS, OnUnresolved::Ignore).unwrap_or_default();
+        let tree = Outline::load(files, EXTENSIONS, OnUnresolved::Ignore).unwrap_or_default();
         let others = OTHER_LANGUAGES.map(String::from).into_iter();
         let others = others.filter(|name| files.contains_key(name));
-        tree.lines.into_keys().chain(others).collect()
+        tree.files.into_iter().chain(others).collect()
     }
 
     /// Whether Asterisk certainly has no such context.
@@ -58,7 +58,7 @@ impl Dialplan {
     }
 
     fn of(files: &Files) -> Result<Self, ConfigError> {
-        let sections = Tree::load(files, EXTENSIONS, OnUnresolved::Ignore)?.sections;
+        let sections = Outline::load(files, EXTENSIONS, OnUnresolved::Ignore)?.sections;
         let mut hasher = Sha256::new();
         for section in &sections {
             hasher.update(format!("[{}]\n", section.name));

@@ -13,7 +13,7 @@ use super::overrides::SELF_ENDPOINT;
 use super::snapshot::Snapshot;
 use super::sources::{self, Files};
 use super::transports::host_of;
-use super::tree::{OnUnresolved, Section, Tree};
+use super::tree::{OnUnresolved, Outline, Section};
 
 /// The options by which a transport on a floating address advertises another address.
 const EXTERNAL: [&str; 2] = ["external_signaling_address", "external_media_address"];
@@ -25,7 +25,7 @@ pub fn drain_blocker(snapshot: &Snapshot, vips: &[IpAddr]) -> Result<Option<Stri
 }
 
 fn drain_blocker_in(files: &Files, vips: &[IpAddr]) -> Result<Option<String>, ConfigError> {
-    let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
+    let tree = Outline::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
     let of_kind = |kind: &'static str| {
         let sections = tree.sections.iter();
         sections.filter(move |section| !section.is_template && section.is_of_type(kind))

@@ -12,7 +12,7 @@ use super::error::ConfigError;
 use super::invalid_files::MODULE_CONFIG_FILES;
 use super::path_rewrite::rewrite_paths;
 use super::sources::{self, Files, Sources};
-use super::tree::{OnUnresolved, Tree};
+use super::tree::{OnUnresolved, Outline};
 
 /// The versions beside `version`, the newest first. Their folders are named `NUMBER-ID`.
 fn kept_versions(version: &Path) -> Vec<PathBuf> {
@@ -40,7 +40,7 @@ fn kept_versions(version: &Path) -> Vec<PathBuf> {
 
 /// The file with the first syntax error in `root` and its includes, and that error.
 fn first_error(files: &Files, root: &str) -> Option<(String, String)> {
-    match Tree::load(files, root, OnUnresolved::Ignore) {
+    match Outline::load(files, root, OnUnresolved::Ignore) {
         Err(ConfigError::Syntax {
             file,
             line,
@@ -64,7 +64,7 @@ pub(super) fn replace_invalid(sources: &mut Sources, version: &Path) -> Vec<Stri
             let earlier = kept_versions(version).into_iter().find_map(|folder| {
                 let mut earlier = sources::read(&folder, &[]).ok()?;
                 rewrite_paths(&mut earlier, version);
-                let is_right = Tree::load(&earlier.files, root, OnUnresolved::Ignore).is_ok();
+                let is_right = Outline::load(&earlier.files, root, OnUnresolved::Ignore).is_ok();
                 earlier.files.remove(&name).filter(|_| is_right)
             });
             let Some(earlier) = earlier else { break };

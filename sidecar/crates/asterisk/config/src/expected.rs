@@ -13,7 +13,7 @@ use super::parser::Text;
 use super::sample_filter;
 use super::snapshot::Snapshot;
 use super::sources::{self, Files};
-use super::tree::{OnUnresolved, Tree};
+use super::tree::{OnUnresolved, Outline};
 
 /// The objects that an Asterisk must have after it has read the new files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -99,7 +99,7 @@ fn contexts(files: &Files) -> Result<BTreeSet<(String, u64)>, ConfigError> {
             && !["general", "globals"].contains(&&*name.to_ascii_lowercase())
     };
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    let sections = Tree::load(files, FILE, OnUnresolved::Ignore)?
+    let sections = Outline::load(files, FILE, OnUnresolved::Ignore)?
         .sections
         .into_iter();
     let matching = sections.filter(|section| !section.is_template && is_context(&section.name));
@@ -117,7 +117,7 @@ fn endpoints(files: &Files) -> Result<BTreeMap<String, Content>, ConfigError> {
         if databases.mapping_for(file).is_some() {
             continue;
         }
-        let tree = Tree::load(files, file, OnUnresolved::Ignore)?;
+        let tree = Outline::load(files, file, OnUnresolved::Ignore)?;
         let matching = tree.sections.into_iter();
         let matching = matching.filter(|section| !section.is_template && section.is_of_type(kind));
         endpoints

@@ -3,7 +3,7 @@
 use pbx_syntax::raw_text;
 
 use super::registration_check;
-use super::tree::{LineKind, Section, Tree};
+use super::tree::{Outline, Section};
 
 /// The object types of pjsip.conf. Sorcery matches them case-sensitively.
 const TYPES: [&str; 16] = [
@@ -33,7 +33,7 @@ pub(super) fn realtime_warning(object: &str, source: &str) -> String {
 }
 
 /// Warnings for sections that Asterisk ignores because their type is slightly misspelt.
-pub(super) fn pjsip_warnings(pjsip: &Tree) -> Vec<String> {
+pub(super) fn pjsip_warnings(pjsip: &Outline) -> Vec<String> {
     let sections = pjsip.sections.iter().enumerate();
     let sections = sections.filter(|(_, section)| !section.is_template);
     let warnings = sections.filter_map(|(index, section)| {
@@ -41,9 +41,7 @@ pub(super) fn pjsip_warnings(pjsip: &Tree) -> Vec<String> {
         let mut types = TYPES.iter().filter(|known| **known != found);
         let right = types.find(|known| known.eq_ignore_ascii_case(bare(found)))?;
         let name = raw_text::to_lossy(&section.name);
-        let mut headers = pjsip.locations.iter().filter(|it| it.kind == LineKind::Header);
-        let header = headers.find(|header| header.section == Some(index))?;
-        let (file, line) = (&header.file, header.line + 1);
+        let (file, line) = &pjsip.headers[index];
         Some(format!(
             "{file}:{line}: Asterisk passes over [{name}], since it knows no type={found}: write type={right}"
         ))
@@ -85,7 +83,7 @@ mod tests {
 
     fn warnings(pjsip: &str) -> Vec<String> {
         let files = [("pjsip.conf".to_owned(), pjsip.as_bytes().to_vec())].into();
-        pjsip_warnings(&Tree::load(&files, "pjsip.conf", OnUnresolved::Ignore).unwrap())
+        pjsip_warnings(&Outline::load(&files, "pjsip.conf", OnUnresolved::Ignore).unwrap())
     }
 
     #[test]

@@ -9,7 +9,7 @@ use pbx_support::certificate::fault_of_pair;
 use super::extconfig::RealtimeMappings;
 use super::sources::Files;
 use super::transports::Transport;
-use super::tree::{OnUnresolved, Tree};
+use super::tree::{OnUnresolved, Outline};
 
 /// The files that Asterisk's own modules read with main/config.c, in releases 20 to 23. Other files may be included fragments or belong to another
 /// program. pjsip.conf is checked separately (`trunks.rs`, `transports.rs`).
@@ -120,7 +120,7 @@ pub(super) fn invalid(files: &Files) -> Vec<InvalidFile> {
         .iter()
         .filter(|name| mappings.mapping_for(name).is_none());
     let invalid = read.filter_map(|name| {
-        let error = Tree::load(files, name, OnUnresolved::Ignore).err()?;
+        let error = Outline::load(files, name, OnUnresolved::Ignore).err()?;
         Some(InvalidFile {
             name: (*name).to_owned(),
             why: error.to_string(),

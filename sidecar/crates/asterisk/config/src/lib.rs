@@ -163,7 +163,7 @@ pub use sources::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES}
 pub use takeover::{Takeover, take_over};
 use template::Template;
 pub use transports::{TlsOptions, Transport, can_bind};
-use tree::{OnUnresolved, Tree};
+use tree::{OnUnresolved, Outline};
 pub use trunks::{IAX_MODULE, Trunks};
 pub use trunks_static::{StaticAors, static_aors};
 pub use unresolved_hosts::UnresolvedHost;
@@ -460,7 +460,7 @@ fn read_pjsip(files: &sources::Files) -> Result<(Vec<Transport>, Vec<String>), C
             vec![ignored_settings::realtime_warning(object, source)],
         ));
     }
-    let pjsip = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
+    let pjsip = Outline::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
     Ok((
         transports::transports(&pjsip),
         ignored_settings::pjsip_warnings(&pjsip),
@@ -474,7 +474,7 @@ fn run_user(files: &sources::Files) -> Result<RunUser, ConfigError> {
     if !may_change {
         return Ok(RunUser::Sidecar);
     }
-    let asterisk = Tree::load(files, "asterisk.conf", OnUnresolved::Ignore)?;
+    let asterisk = Outline::load(files, "asterisk.conf", OnUnresolved::Ignore)?;
     Ok(run_user::run_user(&asterisk))
 }
 

@@ -7,7 +7,7 @@ use super::extconfig::RealtimeMappings;
 use super::sorcery::Stores;
 use super::sources::Files;
 use super::transports::Transport;
-use super::tree::{OnUnresolved, Section, Tree};
+use super::tree::{OnUnresolved, Outline, Section};
 use super::{ACCEPT_FILE, parser};
 
 /// A port at which Asterisk listens, or to which a Service leads.
@@ -136,7 +136,7 @@ impl Listeners {
 }
 
 fn has_section(files: &Files, file: &str, test: impl Fn(&Section) -> bool) -> bool {
-    let tree = Tree::load(files, file, OnUnresolved::Ignore).unwrap_or_default();
+    let tree = Outline::load(files, file, OnUnresolved::Ignore).unwrap_or_default();
     tree.sections.iter().any(|it| !it.is_template && test(it))
 }
 

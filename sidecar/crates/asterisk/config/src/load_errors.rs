@@ -13,7 +13,7 @@ use pbx_syntax::raw_text;
 use super::ignored_settings::unlogged_error;
 use super::secret_values::Mask;
 use super::sources::Files;
-use super::tree::{LineKind, OnUnresolved, Tree};
+use super::tree::{OnUnresolved, Outline};
 use super::unexpanded_env;
 
 /// Limit of a message in the status.
@@ -138,20 +138,14 @@ pub fn source_and_message(line: &str) -> Option<(&str, &str)> {
 }
 
 pub(super) fn unlogged_errors(files: &Files) -> Vec<LoadError> {
-    let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore).unwrap_or_default();
-    let headers = tree
-        .locations
-        .iter()
-        .filter(|it| it.kind == LineKind::Header);
+    let tree = Outline::load(files, "pjsip.conf", OnUnresolved::Ignore).unwrap_or_default();
     let mask = Mask::of(files);
-    // A section that is added to has several headers.
-    let mut seen = BTreeSet::new();
-    let errors = headers.filter_map(|header| {
-        let section = header.section.filter(|section| seen.insert(*section))?;
+    let sections = tree.sections.iter().zip(&tree.headers);
+    let errors = sections.filter_map(|(section, (file, line))| {
         Some(LoadError {
-            message: mask.apply(unlogged_error(&tree.sections[section])?),
-            file: Some(header.file.to_string()),
-            line: Some(header.line + 1),
+            message: mask.apply(unlogged_error(section)?),
+            file: Some(file.to_string()),
+            line: Some(*line),
             statement: String::new(),
         })
     });
@@ -181,7 +175,7 @@ fn listed_message(line: &str) -> Option<(&'static str, &str)> {
 struct Locator<'a> {
     files: &'a Files,
     lines: BTreeMap<String, Vec<&'a [u8]>>,
-    trees: BTreeMap<String, Tree>,
+    trees: BTreeMap<String, Outline>,
 }
 
 impl Locator<'_> {
@@ -240,17 +234,13 @@ impl Locator<'_> {
         let quoted = |label: &str| message.split_once(label)?.1.split('\'').next();
         let (root, kind) = (root?, quoted("of type '")?);
         let id = quoted("with id '").or_else(|| quoted("duplicate object: '"))?;
-        let load = || Tree::load(self.files, root, OnUnresolved::Ignore).unwrap_or_default();
+        let load = || Outline::load(self.files, root, OnUnresolved::Ignore).unwrap_or_default();
         let tree = self.trees.entry(root.to_owned()).or_insert_with(load);
         let section = tree.sections.iter().rposition(|section| {
             section.is_of_type(kind) && raw_text::to_lossy(&section.name) == id
-        });
-        let mut headers = tree
-            .locations
-            .iter()
-            .filter(|it| it.kind == LineKind::Header);
-        let header = headers.find(|header| header.section == section)?;
-        Some((header.file.to_string(), header.line + 1))
+        })?;
+        let (file, line) = &tree.headers[section];
+        Some((file.to_string(), *line))
     }
 
     fn statement(&mut self, file: &str, line: usize) -> Option<String> {

@@ -13,7 +13,7 @@ use super::error::ConfigError;
 use super::extconfig::RealtimeMappings;
 use super::snapshot::{ACTIVE, Snapshot};
 use super::sources::{self, Files};
-use super::tree::{OnUnresolved, Tree, matches};
+use super::tree::{OnUnresolved, Outline, matches};
 use super::trunks::WIZARD;
 
 /// The module that reads extensions.conf.
@@ -118,7 +118,7 @@ impl LoadTime {
     }
 
     fn of(files: &Files) -> Result<Self, ConfigError> {
-        let load = |file| Tree::load(files, file, OnUnresolved::Ignore);
+        let load = |file| Outline::load(files, file, OnUnresolved::Ignore);
         let mut found = Self {
             hosts: hosts(&load("pjsip.conf")?, &load("pjsip_wizard.conf")?),
             ..Self::default()
@@ -137,7 +137,7 @@ impl LoadTime {
         Ok(found)
     }
 
-    fn add_dialplan(&mut self, tree: &Tree) {
+    fn add_dialplan(&mut self, tree: &Outline) {
         let sections = tree.sections.iter().filter(|it| !it.is_template);
         let (globals, contexts): (Vec<_>, Vec<_>) =
             sections.partition(|it| it.name.eq_ignore_ascii_case("globals"));
@@ -227,7 +227,7 @@ fn evaluated_part(name: &str, value: &str) -> String {
     }
 }
 
-fn hosts(pjsip: &Tree, wizard: &Tree) -> BTreeSet<NamedHost> {
+fn hosts(pjsip: &Outline, wizard: &Outline) -> BTreeSet<NamedHost> {
     let mut hosts = BTreeSet::new();
     let mut add = |lists: &mut dyn Iterator<Item = &str>, file, module| {
         let names = lists.flat_map(|list| list.split(',')).filter_map(host_name);

@@ -69,14 +69,14 @@ impl LuaExtensions {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tree::{OnUnresolved, Tree};
+    use super::super::tree::{OnUnresolved, Outline};
     use super::*;
 
     #[test]
     fn an_extension_is_of_lua_unless_another_file_has_it() {
         let conf = "[in]\ninclude => from-desk\nexten => _2X,1,Wait(1)\n[plain]\n";
         let files = [("extensions.conf".into(), conf.into())].into();
-        let tree = Tree::load(&files, "extensions.conf", OnUnresolved::Ignore).unwrap();
+        let tree = Outline::load(&files, "extensions.conf", OnUnresolved::Ignore).unwrap();
         let lua =
             "-- plain = {}\nextensions = {[\"from-desk\"] = {}; demo={}}\nextensions.late = {}";
         let found = LuaExtensions::of(lua, "context demo {}", &tree.sections);

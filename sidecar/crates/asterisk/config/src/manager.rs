@@ -9,7 +9,7 @@ use pbx_syntax::raw_text::to_lossy;
 use super::error::ConfigError;
 use super::overrides::{AMI_PORT, AMI_USER};
 use super::sources::{self, Files, Sources};
-use super::tree::{OnUnresolved, Section, Tree};
+use super::tree::{OnUnresolved, Outline, Section};
 use super::{login_logs, parser, placeholders};
 
 const MANAGER: &str = "manager.conf";
@@ -62,14 +62,14 @@ pub fn read_manager(
 }
 
 pub(super) fn manager_of(files: &Files) -> Result<Manager, ConfigError> {
-    let tree = Tree::load(files, MANAGER, OnUnresolved::Ignore)?;
+    let tree = Outline::load(files, MANAGER, OnUnresolved::Ignore)?;
     Ok(Manager::of_tree(&tree, files))
 }
 
 impl Manager {
     /// From the files of a snapshot, without what `overrides.rs` has appended to them.
     pub(super) fn of_built(files: &Files) -> Self {
-        let mut tree = Tree::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
+        let mut tree = Outline::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
         tree.sections.retain(|it| &*it.name != AMI_USER);
         let is_general = |it: &&mut Section| it.name.eq_ignore_ascii_case("general");
         if let Some(general) = tree.sections.iter_mut().find(is_general) {
@@ -83,7 +83,7 @@ impl Manager {
         Self::of_tree(&tree, files)
     }
 
-    fn of_tree(tree: &Tree, files: &Files) -> Self {
+    fn of_tree(tree: &Outline, files: &Files) -> Self {
         let served = user_sections(tree).filter(|user| !has_named_acl(user));
         let host = rustix::system::uname();
         Self {
@@ -127,7 +127,7 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
 
 /// One for each user or address that the hub cannot serve.
 pub(super) fn warnings(files: &Files) -> Vec<String> {
-    let tree = Tree::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
+    let tree = Outline::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
     let Some(general) = enabled_general(&tree) else {
         return Vec::new();
     };
@@ -156,12 +156,12 @@ pub(super) fn warnings(files: &Files) -> Vec<String> {
     warnings
 }
 
-fn enabled_general(tree: &Tree) -> Option<&Section> {
+fn enabled_general(tree: &Outline) -> Option<&Section> {
     let is_enabled = |it: &&Section| it.values("enabled").last().is_some_and(parser::is_true);
     tree.section("general").filter(is_enabled)
 }
 
-fn user_sections(tree: &Tree) -> impl Iterator<Item = &Section> {
+fn user_sections(tree: &Outline) -> impl Iterator<Item = &Section> {
     let is_enabled = enabled_general(tree).is_some();
     let sections = tree.sections.iter();
     sections

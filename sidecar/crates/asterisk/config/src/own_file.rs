@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::parser;
 use super::sources::Files;
-use super::tree::{LineKind, OnUnresolved, Tree};
+use super::tree::{LineKind, OnUnresolved, Outline, Tree};
 
 /// Asterisk reads the same sections afterwards.
 pub(super) fn move_additions(files: &mut Files) {
@@ -27,7 +27,7 @@ pub(super) fn move_additions(files: &mut Files) {
             !changed.is_empty()
         };
         if exchange(files)
-            && !Tree::load(files, &root, OnUnresolved::Ignore)
+            && !Outline::load(files, &root, OnUnresolved::Ignore)
                 .is_ok_and(|it| it.sections == tree.sections)
         {
             exchange(files);

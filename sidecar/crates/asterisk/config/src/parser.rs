@@ -6,6 +6,7 @@
 //! is part of the value. Files are never rendered from what is parsed: the bytes of a line stay as
 //! they are, or the whole line is blanked. `tree.rs` resolves includes and inheritance.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -82,33 +83,36 @@ pub(super) struct Line {
 
 /// All lines of a file, in order and without gaps.
 pub(super) fn parse(text: &[u8]) -> Vec<Line> {
+    lines(text).collect()
+}
+
+/// The same, one by one.
+pub(super) fn lines(text: &[u8]) -> impl Iterator<Item = Line> {
     let mut depth = 0;
     let mut start = 0;
     let mut interned = HashSet::new();
-    text.split_inclusive(|&byte| byte == b'\n')
-        .map(|raw| {
-            let bytes = start..start + raw.len();
-            start = bytes.end;
-            let depth_before = depth;
-            let is_cut = raw.len() == LINE_LIMIT_BYTES && !raw.ends_with(b"\n");
-            let code = if is_cut || raw.len() > LINE_LIMIT_BYTES {
-                None
-            } else {
-                without_comments(raw, &mut depth)
-            };
-            let mut statement = code.map_or(Statement::Empty, |code| parse_statement(&code));
-            if let Statement::Variable { name, value, .. } = &mut statement {
-                intern(name, &mut interned);
-                intern(value, &mut interned);
-            }
-            Line {
-                bytes,
-                depth_before,
-                depth_after: depth,
-                statement,
-            }
-        })
-        .collect()
+    text.split_inclusive(|&byte| byte == b'\n').map(move |raw| {
+        let bytes = start..start + raw.len();
+        start = bytes.end;
+        let depth_before = depth;
+        let is_cut = raw.len() == LINE_LIMIT_BYTES && !raw.ends_with(b"\n");
+        let code = if is_cut || raw.len() > LINE_LIMIT_BYTES {
+            None
+        } else {
+            without_comments(raw, &mut depth)
+        };
+        let mut statement = code.map_or(Statement::Empty, |code| parse_statement(&code));
+        if let Statement::Variable { name, value, .. } = &mut statement {
+            intern(name, &mut interned);
+            intern(value, &mut interned);
+        }
+        Line {
+            bytes,
+            depth_before,
+            depth_after: depth,
+            statement,
+        }
+    })
 }
 
 /// The lines of `text` that are no comment and that Asterisk skips with a warning, each with its number and the remedy.
@@ -203,8 +207,11 @@ fn comment_marks(from: i32, to: i32) -> Vec<u8> {
 
 /// The code of a line, or nothing if it lies wholly inside a comment. `depth` is carried from line
 /// to line; it can go below zero, as it does in Asterisk.
-fn without_comments(line: &[u8], depth: &mut i32) -> Option<Vec<u8>> {
+fn without_comments<'a>(line: &'a [u8], depth: &mut i32) -> Option<Cow<'a, [u8]>> {
     let at = |index: usize| line.get(index).copied().unwrap_or(0);
+    if *depth == 0 && memchr::memchr(b';', line).is_none() {
+        return Some(line.into());
+    }
     let mut code = (*depth == 0).then(Vec::new);
     let mut copying = *depth == 0;
     // A marker cannot overlap bytes that were already consumed.
@@ -242,7 +249,7 @@ fn without_comments(line: &[u8], depth: &mut i32) -> Option<Vec<u8>> {
         }
         index += 1;
     }
-    code
+    code.map(Cow::Owned)
 }
 
 fn push(code: &mut Option<Vec<u8>>, copying: bool, byte: u8) {

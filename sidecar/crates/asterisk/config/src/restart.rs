@@ -26,7 +26,7 @@ use super::parser::{self, Text};
 use super::sample_filter;
 use super::snapshot::Snapshot;
 use super::sources::{self, Files};
-use super::tree::{LineKind, OnUnresolved, Section, Tree};
+use super::tree::{LineKind, OnUnresolved, Outline, Section, Tree};
 use super::trunks::blank_where;
 
 /// Files that Asterisk reads only at startup.
@@ -123,7 +123,7 @@ pub(super) fn restore_startup_only(old: &Files, new: &mut Files) -> Result<(), C
     if sections == startup_only_sections(new)? {
         return Ok(());
     }
-    let tree = load_pjsip(new)?;
+    let tree = Tree::load(new, "pjsip.conf", OnUnresolved::Ignore)?;
     blank_where(new, &tree, |line| {
         let has_other_sections = line.kind
             == LineKind::Include {
@@ -146,7 +146,7 @@ pub(super) fn restore_startup_only(old: &Files, new: &mut Files) -> Result<(), C
     Ok(())
 }
 
-fn reloaded_sections(pjsip: &Tree) -> impl Iterator<Item = (&String, &Vec<(Text, Text)>)> {
+fn reloaded_sections(pjsip: &Outline) -> impl Iterator<Item = (&String, &Vec<(Text, Text)>)> {
     let sections = pjsip.sections.iter();
     sections
         .filter(|it| !it.is_template && !is_startup_only(it))
@@ -155,15 +155,15 @@ fn reloaded_sections(pjsip: &Tree) -> impl Iterator<Item = (&String, &Vec<(Text,
 
 fn files_beside<'a>(
     files: &'a Files,
-    pjsip: &'a Tree,
+    pjsip: &'a Outline,
 ) -> impl Iterator<Item = (&'a String, &'a Vec<u8>)> {
     files
         .iter()
-        .filter(|(name, _)| !pjsip.lines.contains_key(*name))
+        .filter(|(name, _)| !pjsip.files.contains(*name))
 }
 
 /// Whether an endpoint or a trunk that works would now name a transport that only a restart opens.
-fn loses_transport(before: &Tree, now: &Tree) -> bool {
+fn loses_transport(before: &Outline, now: &Outline) -> bool {
     let of_transports = before
         .sections
         .iter()
@@ -186,8 +186,8 @@ fn loses_transport(before: &Tree, now: &Tree) -> bool {
         .any(|it| names.contains(&*it.name) && !lacking.contains(&*it.name))
 }
 
-fn load_pjsip(files: &Files) -> Result<Tree, ConfigError> {
-    Tree::load(files, "pjsip.conf", OnUnresolved::Ignore)
+fn load_pjsip(files: &Files) -> Result<Outline, ConfigError> {
+    Outline::load(files, "pjsip.conf", OnUnresolved::Ignore)
 }
 
 /// The names of the TLS transports' files that are a part of the configuration.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use pbx_support::fs::{self, chown};
 
-use super::tree::Tree;
+use super::tree::Outline;
 
 /// Parsed directly: the C library's lookup loads shared libraries, which crashes a static binary.
 const PASSWD_FILE: &str = "/etc/passwd";
@@ -30,7 +30,7 @@ pub(super) enum RunUser {
 }
 
 /// The user that Asterisk becomes by its asterisk.conf.
-pub(super) fn run_user(asterisk: &Tree) -> RunUser {
+pub(super) fn run_user(asterisk: &Outline) -> RunUser {
     let options = asterisk.section("options");
     let last = |name| options.and_then(|section| section.values(name).last());
     let named = |name| last(name).filter(|value| !value.is_empty());
@@ -89,7 +89,7 @@ mod tests {
     fn run_user_of(options: &str) -> RunUser {
         let text = format!("[options]\n{options}");
         let files = Files::from([("asterisk.conf".to_owned(), text.into_bytes())]);
-        run_user(&Tree::load(&files, "asterisk.conf", OnUnresolved::Fail).unwrap())
+        run_user(&Outline::load(&files, "asterisk.conf", OnUnresolved::Fail).unwrap())
     }
 
     #[test]

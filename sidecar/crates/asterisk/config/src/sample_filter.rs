@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use super::extconfig::RealtimeMappings;
 use super::parser::{self, Statement};
 use super::sources::{Files, Sources};
-use super::tree::{OnUnresolved, Section, Tree};
+use super::tree::{OnUnresolved, Outline, Section, Tree};
 
 /// The files whose mere presence makes a module listen on every address. Releases after 20 lack the last three.
 const LISTENERS: [(&str, &str); 7] = [
@@ -171,7 +171,7 @@ fn is_account(section: &Section) -> bool {
 fn is_requested(files: &Files, file: &str, module: &str) -> bool {
     let protocol = file.trim_end_matches(".conf");
     let sections = |name| {
-        let tree = Tree::load(files, name, OnUnresolved::Ignore);
+        let tree = Outline::load(files, name, OnUnresolved::Ignore);
         tree.unwrap_or_default().sections
     };
     let modules = sections("modules.conf");

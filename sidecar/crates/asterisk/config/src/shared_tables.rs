@@ -21,7 +21,7 @@ use super::extconfig::{EXTCONFIG, Mapping, RealtimeMappings};
 use super::queue_log::QUEUE_LOG;
 use super::sorcery::Stores;
 use super::sources::Files;
-use super::tree::{LineKind, OnUnresolved, Tree};
+use super::tree::{LineKind, OnUnresolved, Outline, Tree};
 use super::trunks::{RoleFiles, Trunks, append, blank_where, global_header, is_variable};
 
 const PHONE_OBJECTS: [&str; 3] = ["aor", "contact", "subscription_persistence"];
@@ -260,7 +260,7 @@ fn remove_registrar_aors(standby: &mut Files) -> Result<(), ConfigError> {
 }
 
 fn aor_count(files: &Files) -> usize {
-    let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore).unwrap_or_default();
+    let tree = Outline::load(files, "pjsip.conf", OnUnresolved::Ignore).unwrap_or_default();
     let sections = tree.sections.iter();
     sections.filter(|it| it.is_of_type("aor")).count()
 }

@@ -258,7 +258,7 @@ impl Takeover {
             }
         }
         let may_have_transports = ["sorcery.conf", "extconfig.conf"].iter().any(|root| {
-            let sections = load(&self.files, root).unwrap_or_default().sections;
+            let sections = &load(&self.files, root).unwrap_or_default().sections;
             let mut variables = sections.iter().flat_map(|section| &section.variables);
             variables.any(|(name, _)| ["transport", PJSIP].contains(&&**name))
         });

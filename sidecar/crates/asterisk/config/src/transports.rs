@@ -8,7 +8,7 @@ use pbx_syntax::raw_text;
 
 use super::media_address::opens_socket;
 use super::parser;
-use super::tree::{Section, Tree};
+use super::tree::{Outline, Section};
 
 /// A `type=transport` of pjsip.conf.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -85,7 +85,7 @@ fn option(section: &Section, name: &'static str) -> Option<String> {
 }
 
 /// The transports in the files. Those in a database are not known here.
-pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
+pub(super) fn transports(pjsip: &Outline) -> Vec<Transport> {
     let sections = pjsip.sections.iter();
     let of_transports =
         sections.filter(|section| !section.is_template && section.is_of_type("transport"));
@@ -106,7 +106,7 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
     transports.collect()
 }
 
-fn static_contacts(pjsip: &Tree) -> BTreeMap<String, Vec<String>> {
+fn static_contacts(pjsip: &Outline) -> BTreeMap<String, Vec<String>> {
     let list = |section: &Section, name| -> Vec<String> {
         section
             .values(name)
@@ -184,7 +184,7 @@ mod tests {
         let pjsip = "[base](!)\ntype=transport\nbind=192.0.2.1:5060\n[udp](base)\nprotocol=udp\n\
                      [six]\ntype = transport\nbind = [2001:db8::1]:5060\n[any]\ntype=transport\nbind=0.0.0.0\n[100]\ntype=endpoint\n";
         let files = [("pjsip.conf".to_owned(), pjsip.as_bytes().to_vec())].into();
-        let found = transports(&Tree::load(&files, "pjsip.conf", OnUnresolved::Ignore).unwrap());
+        let found = transports(&Outline::load(&files, "pjsip.conf", OnUnresolved::Ignore).unwrap());
         let found: Vec<_> = found
             .iter()
             .map(|one| (one.name.as_str(), one.address.map(|ip| ip.to_string())))
@@ -198,6 +198,6 @@ mod tests {
                 ("any", None)
             ]
         );
-        assert_eq!(transports(&Tree::default()), []);
+        assert_eq!(transports(&Outline::default()), []);
     }
 }

@@ -4,7 +4,9 @@
 //! section that was opened last anywhere, after it the including file goes on in its own; a section
 //! inherits what its base holds at that moment; `(+)` adds to the first section of the name.
 
-use std::collections::BTreeMap;
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::Arc;
 
 use pbx_syntax::raw_text;
@@ -121,21 +123,39 @@ pub(super) struct Unread {
     pub(super) argument: String,
 }
 
-/// A file with all that it includes.
+/// The sections of a file and of all that it includes. It takes a third of the memory of a [`Tree`], which matters for pjsip.conf and the dialplan.
 #[derive(Debug, Default)]
-pub(super) struct Tree {
+pub(super) struct Outline {
     /// In the order in which Asterisk knows them.
     pub(super) sections: Vec<Section>,
-    /// In reading order.
-    pub(super) locations: Vec<LineLocation>,
-    /// The lines of every file that was read.
-    pub(super) lines: BTreeMap<String, Arc<[Line]>>,
+    /// For each section, the file and the line (from 1) of its first header.
+    pub(super) headers: Vec<(Text, usize)>,
+    /// The names of the files that were read.
+    pub(super) files: BTreeSet<String>,
     /// In reading order.
     pub(super) unread: Vec<Unread>,
     /// The section that was opened last.
     current: Option<usize>,
     /// Lines read and variables inherited so far.
     statements: usize,
+}
+
+/// An [`Outline`] with the lines that it was read from.
+#[derive(Debug, Default)]
+pub(super) struct Tree {
+    outline: Outline,
+    /// In reading order.
+    pub(super) locations: Vec<LineLocation>,
+    /// The lines of every file that was read.
+    pub(super) lines: BTreeMap<String, Arc<Vec<Line>>>,
+}
+
+impl Deref for Tree {
+    type Target = Outline;
+
+    fn deref(&self) -> &Outline {
+        &self.outline
+    }
 }
 
 impl Tree {
@@ -145,17 +165,18 @@ impl Tree {
         root: &str,
         on_unresolved: OnUnresolved,
     ) -> Result<Self, ConfigError> {
-        let mut tree = Self::default();
-        if files.contains_key(root) {
-            let mut reader = Reader {
-                files,
-                root,
-                on_unresolved,
-                tree: &mut tree,
-            };
-            reader.file(root, 0, None)?;
-        }
-        Ok(tree)
+        Reader::read(files, root, on_unresolved, true)
+    }
+}
+
+impl Outline {
+    /// Like [`Tree::load`].
+    pub(super) fn load(
+        files: &Files,
+        root: &str,
+        on_unresolved: OnUnresolved,
+    ) -> Result<Self, ConfigError> {
+        Ok(Reader::read(files, root, on_unresolved, false)?.outline)
     }
 
     /// The section of this name that Asterisk reads where it expects one: the first that is not a template.
@@ -186,7 +207,7 @@ impl Tree {
         (Some(found) != new).then_some(found)
     }
 
-    fn open(&mut self, header: &Header) -> Result<usize, &'static str> {
+    fn open(&mut self, header: &Header, place: (Text, usize)) -> Result<usize, &'static str> {
         let section = if let Some(filter) = &header.addition {
             let found = self.find(&header.name, filter);
             found.ok_or(
@@ -201,6 +222,7 @@ impl Tree {
                 variables,
                 bases,
             });
+            self.headers.push(place);
             self.sections.len() - 1
         };
         self.sections[section].is_template |= header.is_template;
@@ -268,16 +290,36 @@ struct Reader<'a> {
     files: &'a Files,
     root: &'a str,
     on_unresolved: OnUnresolved,
-    tree: &'a mut Tree,
+    keeps_lines: bool,
+    tree: Tree,
 }
 
 impl Reader<'_> {
+    fn read(
+        files: &Files,
+        root: &str,
+        on_unresolved: OnUnresolved,
+        keeps_lines: bool,
+    ) -> Result<Tree, ConfigError> {
+        let mut reader = Reader {
+            files,
+            root,
+            on_unresolved,
+            keeps_lines,
+            tree: Tree::default(),
+        };
+        if files.contains_key(root) {
+            reader.file(root, 0, None)?;
+        }
+        Ok(reader.tree)
+    }
+
     /// Reads a file starting in `section`, and returns the section that is open at its end.
     fn file(
         &mut self,
         name: &str,
         depth: usize,
-        mut section: Option<usize>,
+        section: Option<usize>,
     ) -> Result<Option<usize>, ConfigError> {
         let text = &self.files[name];
         if text.contains(&0) {
@@ -285,15 +327,25 @@ impl Reader<'_> {
                 file: name.to_owned(),
             });
         }
-        let lines = self
-            .tree
-            .lines
-            .entry(name.to_owned())
-            .or_insert_with(|| parser::parse(text).into())
-            .clone();
+        // A file that is included a thousand times must not be parsed, nor its values be stored, as often.
+        if self.tree.outline.files.insert(name.to_owned()) && !self.keeps_lines {
+            return self.lines(name, depth, section, parser::lines(text));
+        }
+        let lines = self.tree.lines.entry(name.to_owned());
+        let lines = lines.or_insert_with(|| parser::parse(text).into()).clone();
+        self.lines(name, depth, section, lines.iter())
+    }
+
+    fn lines(
+        &mut self,
+        name: &str,
+        depth: usize,
+        mut section: Option<usize>,
+        lines: impl Iterator<Item = impl Borrow<Line>>,
+    ) -> Result<Option<usize>, ConfigError> {
         let file = Text::from(name);
-        for (index, line) in lines.iter().enumerate() {
-            self.tree.statements += 1;
+        for (index, line) in lines.enumerate() {
+            self.tree.outline.statements += 1;
             if depth > DEPTH_LIMIT || self.tree.statements > STATEMENTS_LIMIT {
                 return Err(ConfigError::IncludeLoop {
                     file: self.root.to_owned(),
@@ -301,16 +353,17 @@ impl Reader<'_> {
                 });
             }
             let place = |section: usize, kind| location(&file, index, Some(section), kind);
-            match &line.statement {
+            match &line.borrow().statement {
                 Statement::Empty => {}
                 Statement::Invalid(problem) => return Err(syntax_error(name, index, problem)),
                 Statement::Header(header) => {
                     let opened = self
                         .tree
-                        .open(header)
+                        .outline
+                        .open(header, (file.clone(), index + 1))
                         .map_err(|problem| syntax_error(name, index, problem))?;
                     section = Some(opened);
-                    self.tree.locations.push(place(opened, LineKind::Header));
+                    self.keep(place(opened, LineKind::Header));
                 }
                 Statement::Variable {
                     name: variable,
@@ -324,13 +377,13 @@ impl Reader<'_> {
                             "a variable stands before the first section (put a [section] above it)",
                         )
                     })?;
-                    let known = &mut self.tree.sections[section];
+                    let known = &mut self.tree.outline.sections[section];
                     if *is_appended {
                         known.append(variable, value);
                     } else {
                         known.variables.push((variable.clone(), value.clone()));
                     }
-                    self.tree.locations.push(place(section, LineKind::Variable));
+                    self.keep(place(section, LineKind::Variable));
                 }
                 Statement::Include {
                     name: included,
@@ -366,11 +419,18 @@ impl Reader<'_> {
         value.is_some_and(parser::is_true)
     }
 
+    fn keep(&mut self, location: LineLocation) {
+        if self.keeps_lines {
+            self.tree.locations.push(location);
+        }
+    }
+
     fn pass_over(&mut self, file: &str, line: usize, argument: &str) {
-        self.tree.unread.push(Unread {
+        let outline = &mut self.tree.outline;
+        outline.unread.push(Unread {
             file: file.to_owned(),
             line,
-            section: self.tree.current,
+            section: outline.current,
             argument: argument.to_owned(),
         });
     }

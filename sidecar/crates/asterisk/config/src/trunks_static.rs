@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::error::ConfigError;
 use super::snapshot::{ACTIVE, Snapshot};
 use super::sources::{self, Files};
-use super::tree::{OnUnresolved, Section, Tree, matches};
+use super::tree::{OnUnresolved, Outline, Section, matches};
 use super::trunks::WIZARD;
 
 /// AORs by name, each with one of its endpoints if it has any.
@@ -22,7 +22,7 @@ fn static_aors_in(files: &Files) -> Result<StaticAors, ConfigError> {
         let frequency = section.values(name).last();
         frequency.is_some_and(|value| value.trim() != "0")
     };
-    let pjsip = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
+    let pjsip = Outline::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
     let of_type = |kind: &'static str| {
         let sections = pjsip.sections.iter();
         sections.filter(move |section| !section.is_template && section.is_of_type(kind))
@@ -39,7 +39,7 @@ fn static_aors_in(files: &Files) -> Result<StaticAors, ConfigError> {
             }
         }
     }
-    let wizard = Tree::load(files, "pjsip_wizard.conf", OnUnresolved::Ignore)?;
+    let wizard = Outline::load(files, "pjsip_wizard.conf", OnUnresolved::Ignore)?;
     let trunks = wizard.sections.iter().filter(|section| {
         matches(section, WIZARD)
             && (has(section, "remote_hosts") || has(section, "aor/contact"))

@@ -2,6 +2,7 @@
 
 use super::parser::Text;
 use super::*;
+use crate::tree::Outline;
 use proptest::prelude::*;
 
 fn split(list: &[(&str, &str)]) -> Result<RoleFiles, ConfigError> {
@@ -267,7 +268,7 @@ proptest! {
         let files = Files::from([("pjsip.conf".to_owned(), pjsip.into_bytes()), ("x.conf".to_owned(), included.into_bytes())]);
         let Ok(split) = split_by_role(files.clone(), Trunks::ActiveOnly, false) else { return Ok(()) };
         let sections = |files: &Files| -> Vec<(String, Vec<(Text, Text)>)> {
-            let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Fail).unwrap();
+            let tree = Outline::load(files, "pjsip.conf", OnUnresolved::Fail).unwrap();
             tree.sections.into_iter().filter(|section| !section.is_template).map(|section| (section.name, section.variables)).collect()
         };
         let registers = |variables: &[(Text, Text)]| {

@@ -5,7 +5,7 @@ use pbx_testkit::config_reader::{ConfigReader, Section};
 use super::super::error::ConfigError;
 use super::super::parser;
 use super::super::sources;
-use super::super::tree::{OnUnresolved, Tree};
+use super::super::tree::{OnUnresolved, Outline};
 
 /// Number of cases; each is a file and a fragment that it may include.
 const FILES: u64 = 400;
@@ -136,7 +136,7 @@ fn files_of(seed: u64) -> [(String, Vec<u8>); 2] {
 
 /// None where the whole file is refused.
 fn read_here(files: &sources::Files, name: &str) -> Result<Option<Vec<Section>>, ConfigError> {
-    let tree = match Tree::load(files, name, OnUnresolved::Ignore) {
+    let tree = match Outline::load(files, name, OnUnresolved::Ignore) {
         Ok(tree) => tree,
         Err(error) if error.to_string().starts_with(name) => return Ok(None),
         Err(error) => return Err(error),
