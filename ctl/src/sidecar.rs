@@ -13,6 +13,7 @@ use ureq::unversioned::resolver::DefaultResolver;
 use ureq::{Agent, AsSendBody, Body};
 
 use crate::proof::{ProvenConnector, Unproven};
+use crate::terminal::with_progress;
 
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For all requests but [`Sidecar::transfer`].
@@ -199,7 +200,9 @@ impl Sidecar {
             .configure_request(request.body(body)?)
             .timeout_global(timeout)
             .build();
-        let response = match self.agent.run(request) {
+        let response = match with_progress(&format!("waiting for {}", self.node), || {
+            self.agent.run(request)
+        }) {
             Err(ureq::Error::Other(error)) if error.is::<Unproven>() => bail!("{error}"),
             ran => ran.with_context(|| format!("the sidecar of {} does not answer", self.node))?,
         };

@@ -1,17 +1,25 @@
 //! What people see: lines, tables, times, progress and questions. Colours and progress appear only on a terminal, and `NO_COLOR` is respected.
 
 use std::io::{IsTerminal as _, Write as _};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use console::{Alignment, measure_text_width, pad_str, style};
-use indicatif::ProgressBar;
+use indicatif::{ProgressBar, WeakProgressBar};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use crate::options::Options;
 
 const ESCAPE: char = '\u{1b}';
+/// A shorter wait shows no progress, which would only flicker.
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+
+/// The newest one.
+static SPINNER: Mutex<Option<WeakProgressBar>> = Mutex::new(None);
 
 /// Prints a line of the result. Foreign text in it has gone through [`plain`]; where that was forgotten, a terminal gets no more than colours.
 pub fn print(line: &str) {
@@ -125,7 +133,35 @@ pub fn counted(number: u64, noun: &str) -> String {
 pub fn spinner(message: &str) -> ProgressBar {
     let spinner = ProgressBar::new_spinner().with_message(plain(message));
     spinner.enable_steady_tick(Duration::from_millis(120));
+    *SPINNER.lock().unwrap_or_else(PoisonError::into_inner) = Some(spinner.downgrade());
     spinner
+}
+
+/// Runs `work`, which may wait for a machine. If that takes long, and no spinner turns yet, one shows `message`.
+pub fn with_progress<T>(message: &str, work: impl FnOnce() -> T) -> T {
+    if !std::io::stderr().is_terminal() {
+        return work();
+    }
+    let (running, ended) = mpsc::channel::<()>();
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            let mut own = None;
+            while ended.recv_timeout(PROGRESS_DELAY) == Err(RecvTimeoutError::Timeout) {
+                if !is_spinning() {
+                    own = Some(spinner(message));
+                }
+            }
+            drop(own);
+        });
+        let _running = running;
+        work()
+    })
+}
+
+fn is_spinning() -> bool {
+    let newest = SPINNER.lock().unwrap_or_else(PoisonError::into_inner);
+    let newest = newest.as_ref().and_then(WeakProgressBar::upgrade);
+    newest.is_some_and(|it| !it.is_finished())
 }
 
 /// Asks whether to go on in spite of `consequence`, and fails unless the answer is yes. Without a terminal only `--yes` goes on.

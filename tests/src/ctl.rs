@@ -70,6 +70,26 @@ pub fn pbxctl(hosts: &BareHosts, index: usize, words: &[&str]) -> Result<Ran> {
     Ran::of(pbxctl_command(hosts, index)?.args(words))
 }
 
+/// Runs `pbxctl VERB` on a terminal, at which somebody types `answer`.
+pub fn pbxctl_on_terminal(
+    hosts: &BareHosts,
+    index: usize,
+    verb: &str,
+    answer: &str,
+) -> Result<Ran> {
+    let inner = pbxctl_command(hosts, index)?;
+    let words = std::iter::once(inner.get_program()).chain(inner.get_args());
+    let words: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", "echo $1 | script -qec \"$0\" /dev/null"])
+        .args([format!("{} {verb}", words.join(" ")), answer.into()])
+        .envs(inner.get_envs().filter_map(|(name, it)| Some((name, it?))))
+        .env("TERM", "xterm")
+        .current_dir(hosts.folder(index));
+    Ran::of(&mut shell)
+}
+
 /// `kubectl pbx`: the real kubectl finds the plugin in `PATH`.
 pub fn plugin_command(cluster: &Cluster) -> Result<Command> {
     let kubectl = crate::tools::kubectl()?;

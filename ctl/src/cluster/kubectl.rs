@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use crate::options::KubectlFlags;
 
@@ -73,7 +74,7 @@ impl Kubectl {
     }
 
     /// Applies a JSON merge patch. It is no argument, where other users of this machine could read a key.
-    pub fn patch(&self, kind: &str, name: &str, patch: &serde_json::Value) -> Result<()> {
+    pub fn patch(&self, kind: &str, name: &str, patch: &Value) -> Result<()> {
         let words = [
             "patch",
             kind,
@@ -83,6 +84,21 @@ impl Kubectl {
             "--patch-file=/dev/stdin",
         ];
         self.run_with_input(&words, &patch.to_string()).map(drop)
+    }
+
+    /// Whether the user has each right, given as `ResourceAttributes`. `kubectl auth can-i` would take a process for each.
+    pub fn are_allowed(&self, rights: &[Value]) -> Result<Vec<bool>> {
+        let reviews = rights.iter().map(|right| {
+            json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": {"resourceAttributes": right}})
+        });
+        let list =
+            json!({"apiVersion": "v1", "kind": "List", "items": reviews.collect::<Vec<_>>()});
+        let output = r#"--output=jsonpath={.status.allowed}{"\n"}"#;
+        let words = ["create", "--filename=-", "--validate=false", output];
+        let text = self.run_with_input(&words, &list.to_string())?;
+        let answers: Vec<_> = text.lines().map(|line| line == "true").collect();
+        ensure!(answers.len() == rights.len(), "kubectl has answered {text}");
+        Ok(answers)
     }
 
     fn run_with_input(&self, words: &[&str], input: &str) -> Result<String> {

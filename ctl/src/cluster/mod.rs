@@ -9,7 +9,6 @@ pub mod server;
 pub mod supervisor;
 
 use std::process::Command;
-use std::thread;
 
 use anyhow::{Context, Result, bail, ensure};
 use pbx_crds::report::ReportedRole;
@@ -17,7 +16,9 @@ use pbx_crds::report::ReportedRole;
 use self::resource::Resource;
 use self::server::Server;
 use crate::options::{Options, Program};
+use crate::parallel::{at_once, both};
 use crate::sidecar::{Sidecar, Status};
+use crate::terminal;
 
 /// For a user who may not get at the cluster's token.
 pub fn read_token_of_environment() -> Option<String> {
@@ -111,9 +112,10 @@ impl Cluster {
     /// The sidecar of `node`, for reading: with a token that cannot act if the user has one, and the path is fit for it.
     pub fn sidecar(&self, node: &str) -> Result<Sidecar> {
         match self {
-            Self::Kubernetes(resource) => Ok(resource
-                .sidecar(node)?
-                .with_token(resource.reading_token()?)),
+            Self::Kubernetes(resource) => {
+                let (sidecar, token) = both(|| resource.sidecar(node), || resource.reading_token());
+                Ok(sidecar?.with_token(token?))
+            }
             Self::Servers(server) => server.sidecar(node),
         }
     }
@@ -122,7 +124,8 @@ impl Cluster {
     pub fn authorized(&self, node: &str) -> Result<Sidecar> {
         match self {
             Self::Kubernetes(resource) => {
-                Ok(resource.sidecar(node)?.with_token(Some(resource.token()?)))
+                let (sidecar, token) = both(|| resource.sidecar(node), || resource.token());
+                Ok(sidecar?.with_token(Some(token?)))
             }
             Self::Servers(server) => Ok(server
                 .local_route(node)?
@@ -133,15 +136,8 @@ impl Cluster {
     /// Runs `ask` with the name of each node, all at once.
     pub fn on_each_node<T: Send>(&self, ask: impl Fn(&str) -> T + Sync) -> Vec<(String, T)> {
         let nodes = self.nodes();
-        thread::scope(|scope| {
-            let threads: Vec<_> = nodes
-                .iter()
-                .map(|node| scope.spawn(|| (node.clone(), ask(node))))
-                .collect();
-            threads
-                .into_iter()
-                .map(|thread| thread.join().expect("asking a node does not panic"))
-                .collect()
+        terminal::with_progress("asking the nodes", || {
+            at_once(&nodes, |node| (node.clone(), ask(node)))
         })
     }
 

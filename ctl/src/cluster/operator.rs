@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::kubectl::is_forbidden;
 use super::resource::Resource;
+use crate::terminal::with_progress;
 
 /// The operator renews its Lease every 5 s, and stops working if that fails for this long.
 const RENEW_DEADLINE: Duration = Duration::from_secs(12);
@@ -32,6 +33,12 @@ pub enum Liveness {
 
 /// With `needs_renewal` this waits to see the Lease renewed: one that is recent by the clock may be the last before a power cut.
 pub fn liveness(resource: &Resource, needs_renewal: bool) -> Liveness {
+    with_progress("waiting for a sign of the operator", || {
+        watch(resource, needs_renewal)
+    })
+}
+
+fn watch(resource: &Resource, needs_renewal: bool) -> Liveness {
     let (namespace, name) = match find(resource) {
         Ok(operator) => operator,
         Err(error) => return not_known(&error),

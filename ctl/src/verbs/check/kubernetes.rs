@@ -1,53 +1,59 @@
 //! The checks on Kubernetes: its version, the operator and its way to the pods, and the user's rights.
 
-use std::process::Stdio;
-use std::thread;
-
 use anyhow::Result;
 use pbx_crds::Reason;
 use pbx_crds::names::{self, HTTP_PORT};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Finding;
 use crate::cluster::Cluster;
-use crate::cluster::kubectl::{is_forbidden, is_not_found, last_message};
+use crate::cluster::kubectl::{is_forbidden, is_not_found};
 use crate::cluster::operator::{self, Liveness};
 use crate::cluster::resource::is_about_data;
 use crate::cluster::resource::{KIND, Resource};
+use crate::parallel::at_once;
 
 /// As the chart's `kubeVersion`.
 const OLDEST_MINOR: u32 = 31;
 
 pub fn check(resource: &Resource) -> Vec<Finding> {
-    let mut findings = vec![version(resource).unwrap_or_else(|error| {
-        Finding::warning(
-            "versions",
-            format!("the version of Kubernetes is not known: {error:#}"),
-        )
-    })];
-    findings.push(operator_release(resource).unwrap_or_else(|error| {
-        let area = if is_forbidden(&error) {
-            "rights"
-        } else {
-            "versions"
-        };
-        Finding::warning(
-            area,
-            format!("the operator's release is not known: {error:#}"),
-        )
-    }));
-    match operator::liveness(resource, false) {
-        Liveness::Running => findings.extend(of_status(resource)),
-        Liveness::Away(why) => findings.push(Finding::failed("nodes", why)),
-        Liveness::Forbidden(why) => findings.push(Finding::warning("rights", why)),
-        Liveness::Unknown(why) => findings.push(Finding::warning("nodes", why)),
-    }
+    let parts: [fn(&Resource) -> Vec<Finding>; 6] = [
+        |resource| {
+            vec![version(resource).unwrap_or_else(|error| {
+                let message = format!("the version of Kubernetes is not known: {error:#}");
+                Finding::warning("versions", message)
+            })]
+        },
+        |resource| {
+            vec![operator_release(resource).unwrap_or_else(|error| {
+                let area = if is_forbidden(&error) {
+                    "rights"
+                } else {
+                    "versions"
+                };
+                let message = format!("the operator's release is not known: {error:#}");
+                Finding::warning(area, message)
+            })]
+        },
+        of_operator,
+        super::platforms::check,
+        missing_secrets,
+        rights,
+    ];
+    let findings = at_once(&parts, |part| part(resource));
+    findings.into_iter().flatten().collect()
+}
+
+fn of_operator(resource: &Resource) -> Vec<Finding> {
+    let mut findings = match operator::liveness(resource, false) {
+        Liveness::Running => of_status(resource),
+        Liveness::Away(why) => vec![Finding::failed("nodes", why)],
+        Liveness::Forbidden(why) => vec![Finding::warning("rights", why)],
+        Liveness::Unknown(why) => vec![Finding::warning("nodes", why)],
+    };
     findings.extend(super::open_port(
         resource.object["spec"]["doors"]["http"]["requireToken"] != false,
     ));
-    findings.extend(super::platforms::check(resource));
-    findings.extend(missing_secrets(resource));
-    findings.extend(rights(resource));
     findings
 }
 
@@ -161,68 +167,49 @@ fn of_status(resource: &Resource) -> Vec<Finding> {
 fn rights(resource: &Resource) -> Vec<Finding> {
     let heartbeat = names::heartbeat_secret(&resource.name);
     let token = resource.token_secret();
+    // The verb, the resource, its part or its name, and what needs that.
     let needs = [
+        ("create", "pods", "portforward", "", "nearly all commands"),
         (
-            "create pods --subresource=portforward".to_owned(),
-            "nearly all commands",
-        ),
-        (
-            format!("get secrets/{token}"),
+            "get",
+            "secrets",
+            "",
+            &*token,
             "actions, backup, restore and trash",
         ),
-        (
-            format!("patch {KIND}/{}", resource.name),
-            "pause and resume",
-        ),
-        (format!("patch secrets/{heartbeat}"), "rotate-key"),
-        ("create pods --subresource=exec".to_owned(), "console"),
-        ("get pods --subresource=log".to_owned(), "logs and report"),
-        ("list pods".to_owned(), "report"),
-        ("list events".to_owned(), "report"),
+        ("patch", KIND, "", &resource.name, "pause and resume"),
+        ("patch", "secrets", "", &heartbeat, "rotate-key"),
+        ("create", "pods", "exec", "", "console"),
+        ("get", "pods", "log", "", "logs and report"),
+        ("list", "pods", "", "", "report"),
+        ("list", "events", "", "", "report"),
     ];
-    let lacking: Vec<Finding> = thread::scope(|scope| {
-        let asks: Vec<_> = needs
-            .iter()
-            .map(|(right, verbs)| scope.spawn(move || lacking_right(resource, right, verbs)))
-            .collect();
-        asks.into_iter()
-            .filter_map(|ask| ask.join().expect("asking does not panic"))
-            .collect()
+    let questions = needs.map(|(verb, kind, part, name, _)| {
+        let (kind, group) = kind.split_once('.').unwrap_or((kind, ""));
+        json!({"verb": verb, "group": group, "resource": kind, "subresource": part, "name": name, "namespace": resource.namespace})
     });
-    if lacking.is_empty() {
-        return vec![Finding::ok(
-            "rights",
-            "you have the rights that all commands need",
-        )];
-    }
-    lacking
-}
-
-fn lacking_right(resource: &Resource, right: &str, verbs: &str) -> Option<Finding> {
-    let output = resource
-        .kubectl
-        .command(&["auth", "can-i"])
-        .args(right.split(' '))
-        .stdin(Stdio::null())
-        .output();
-    let right = right.replace(" --subresource=", "/");
-    let unknown = |why: &str| {
-        Finding::warning(
-            "rights",
-            format!("whether you may {right} is not known: {why}"),
-        )
-    };
-    Some(match output {
-        Ok(output) if output.status.success() => return None,
-        Ok(output) if output.stdout.starts_with(b"no") => {
-            Finding::warning("rights", format!("you may not {right}: needed for {verbs}")).fix(
-                format!(
-                    "add that to a Role of yours in the namespace {}",
-                    resource.namespace
-                ),
-            )
+    let answers = match resource.kubectl.are_allowed(&questions) {
+        Ok(answers) => answers,
+        Err(error) => {
+            let message = format!("your rights are not known: {error:#}");
+            return vec![Finding::warning("rights", message)];
         }
-        Ok(output) => unknown(last_message(&String::from_utf8_lossy(&output.stderr))),
-        Err(error) => unknown(&error.to_string()),
-    })
+    };
+    let refused = needs.iter().zip(answers).filter(|(_, may)| !may);
+    let mut findings: Vec<_> = refused
+        .map(|((verb, kind, part, name, verbs), _)| {
+            let what = format!("{kind}/{part}{name}");
+            let what = what.trim_end_matches('/');
+            let message = format!("you may not {verb} {what}: needed for {verbs}");
+            Finding::warning("rights", message).fix(format!(
+                "add that to a Role of yours in the namespace {}",
+                resource.namespace
+            ))
+        })
+        .collect();
+    if findings.is_empty() {
+        let message = "you have the rights that all commands need";
+        findings.push(Finding::ok("rights", message));
+    }
+    findings
 }

@@ -21,8 +21,8 @@ use serde::Serialize;
 
 use self::nodes::Probe;
 use super::history::{self, Statuses};
-use super::status::judge;
 use super::status::overview::State;
+use super::status::{judge, statuses_to_judge};
 use crate::cluster::Cluster;
 use crate::options::Options;
 use crate::sidecar::Refusal;
@@ -144,7 +144,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             resource.ensure_awake()?;
         }
         let spinner = terminal::spinner("checking");
-        let statuses = cluster.statuses();
+        let statuses = statuses_to_judge(&cluster);
         let state = judge(&cluster, &statuses).state;
         let findings = of_cluster(&cluster, &statuses);
         spinner.finish_and_clear();

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
@@ -11,6 +10,7 @@ use jiff::Timestamp;
 use super::line::Line;
 use crate::cluster::Cluster;
 use crate::cluster::kubectl::last_message;
+use crate::parallel::at_once;
 use crate::terminal;
 
 /// Of each log the newest are kept, since all must be in memory to be merged.
@@ -122,23 +122,23 @@ pub fn merge(
     window: Window,
 ) -> (Vec<Line>, Vec<String>) {
     let (mut lines, mut missing) = (Vec::new(), Vec::new());
-    thread::scope(|scope| {
-        let readers: Vec<_> = sources
-            .iter()
-            .map(|source| scope.spawn(move || source.read(cluster, window)))
-            .collect();
-        let mut failed_node = None;
-        for (source, reader) in sources.iter().zip(readers) {
-            match reader.join().expect("reading a log does not panic") {
-                Ok(read) => lines.extend(read),
-                Err(_) if failed_node == Some(source.node) => {}
-                Err(error) => {
-                    failed_node = Some(source.node);
-                    missing.push(format!("logs of {} are missing: {error:#}", source.node));
-                }
+    let read = || at_once(sources, |source| source.read(cluster, window));
+    let logs = match cluster {
+        Cluster::Kubernetes(_) => terminal::with_progress("reading the logs", read),
+        // A spinner would write over a question of ssh.
+        Cluster::Servers(_) => read(),
+    };
+    let mut failed_node = None;
+    for (source, log) in sources.iter().zip(logs) {
+        match log {
+            Ok(read) => lines.extend(read),
+            Err(_) if failed_node == Some(source.node) => {}
+            Err(error) => {
+                failed_node = Some(source.node);
+                missing.push(format!("logs of {} are missing: {error:#}", source.node));
             }
         }
-    });
+    }
     lines.sort_by_key(|line| line.time);
     (lines, missing)
 }

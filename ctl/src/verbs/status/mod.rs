@@ -17,6 +17,8 @@ use super::history::{Statuses, reached};
 use crate::action::Move;
 use crate::cluster::{Cluster, active_of, operator};
 use crate::options::{Options, Program};
+use crate::parallel::both;
+use crate::sidecar::Status;
 use crate::{Outcome, terminal};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -119,7 +121,7 @@ fn print(options: &Options, overviews: &[Overview]) -> Result<()> {
 fn gather(clusters: &[Cluster]) -> Vec<Overview> {
     let overview = |cluster: &Cluster| {
         let statuses = if clusters.len() == 1 {
-            cluster.statuses()
+            statuses_to_judge(cluster)
         } else {
             Vec::new()
         };
@@ -136,6 +138,18 @@ fn gather(clusters: &[Cluster]) -> Vec<Overview> {
         }
     };
     clusters.iter().map(overview).collect()
+}
+
+/// The nodes' statuses. Meanwhile the operator's Lease is read, which [`judge`] then finds.
+pub fn statuses_to_judge(cluster: &Cluster) -> Vec<(String, Result<Status>)> {
+    let Cluster::Kubernetes(resource) = cluster else {
+        return cluster.statuses();
+    };
+    both(
+        || cluster.statuses(),
+        || operator::liveness(resource, false),
+    )
+    .0
 }
 
 /// What is known of the cluster, for `status` and `check` alike. Calls are not counted.

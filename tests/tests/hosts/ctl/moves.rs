@@ -5,7 +5,7 @@ use pbx_crds::copies::why_behind;
 use pbx_tests::bare_hosts::{BareHosts, begin_calls, settings};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::ctl::{healthy, pbxctl};
+use pbx_tests::ctl::{healthy, pbxctl, pbxctl_on_terminal};
 use pbx_tests::progress::output_of;
 use serde_json::json;
 
@@ -168,6 +168,8 @@ fn pause_fence_and_a_dead_server_show_in_the_status_and_its_exit_code() {
         };
         wait_until("the dead server in the status", TIMEOUT, is_shown).unwrap();
     }
+    let waiting = pbxctl_on_terminal(&hosts, own, "status", "").unwrap();
+    waiting.assert(4, &["asking the nodes"]);
 }
 
 mod extended {

@@ -1,31 +1,16 @@
 //! Planned moves, and a successor that lacks data.
 
 use std::fs;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
 use pbx_tests::bare_hosts::{BareHosts, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::ctl::{Ran, pbxctl, pbxctl_command};
+use pbx_tests::ctl::{pbxctl, pbxctl_on_terminal};
 use pbx_tests::spool::{differing, spool};
 use pbx_tests::troubles;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
-
-/// Runs `pbxctl switchover` on a terminal, at which somebody types `answer`.
-fn ask_on_terminal(hosts: &BareHosts, host: usize, answer: &str) -> Ran {
-    let inner = pbxctl_command(hosts, host).unwrap();
-    let words = std::iter::once(inner.get_program()).chain(inner.get_args());
-    let words: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
-    let mut shell = Command::new("sh");
-    shell
-        .args(["-c", "echo $1 | script -qec \"$0\" /dev/null"])
-        .args([format!("{} switchover", words.join(" ")), answer.into()])
-        .envs(inner.get_envs().filter_map(|(name, it)| Some((name, it?))))
-        .current_dir(hosts.folder(host));
-    Ran::of(&mut shell).unwrap()
-}
 
 #[test]
 fn a_restart_for_changed_files_waits_for_a_successor_with_the_data() {
@@ -52,7 +37,9 @@ fn a_restart_for_changed_files_waits_for_a_successor_with_the_data() {
     .unwrap();
     let message = waiting(active).unwrap().message;
     assert!(message.contains("pbxctl switchover pbx-"), "{message}");
-    ask_on_terminal(&hosts, active, "n").assert(1, &["does not have all", "Go on?"]);
+    pbxctl_on_terminal(&hosts, active, "switchover", "n")
+        .unwrap()
+        .assert(1, &["does not have all", "Go on?"]);
     assert_eq!(hosts.actives(), [active]);
 
     heal().unwrap();

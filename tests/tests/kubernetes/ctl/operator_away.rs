@@ -38,6 +38,13 @@ mod extended {
         text.assert(4, &["office: unknown.", "OperatorAway", "MissingRight"]);
         json.assert(4, &[r#""state": "Unknown""#, r#""active": null"#]);
         check.assert(4, &["the operator does not run", "you lack the right"]);
+        check.assert(
+            4,
+            &[
+                "you may not create pods/portforward: ",
+                "you may not patch pbxclusters.pbxha.dev/office: ",
+            ],
+        );
         why.assert(0, &["may be missing"]);
         by_sidecars.assert(3, &["is active", "OperatorAway"]);
         healthy(|| run("status")).assert(0, &[]);
