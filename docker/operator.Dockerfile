@@ -1,5 +1,5 @@
 # The operator. Build from the repository's root: docker build -f docker/operator.Dockerfile -t REGISTRY/operator:0.6.0 .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo xtask licences > /copyright

@@ -22,12 +22,16 @@ jobs:
     timeout-minutes: 45
     env:
       # Clippy's warnings are errors, and each release adds some. This overrides the `stable` of rust-toolchain.toml.
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: mamba-org/setup-micromamba@v2
+      - name: Install the linters' languages
+        run: |
+          micromamba create --yes --prefix "$RUNNER_TEMP/languages" --channel conda-forge python=3.15 nodejs=26
+          echo "$RUNNER_TEMP/languages/bin" >> "$GITHUB_PATH"
       - uses: Swatinem/rust-cache@v2
       - run: cargo xtask ci
 
@@ -36,7 +40,7 @@ jobs:
     timeout-minutes: 180
     # The tests need root on Debian 12. They make network namespaces, and run containers in /tmp, which must not be an overlay.
     container:
-      image: rust:bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns=host --volume /tmp
     strategy:
       fail-fast: false
@@ -53,8 +57,9 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           mount --make-rshared /
-          apt-get update
-          apt-get install --yes --no-install-recommends default-jdk-headless maven npm python3-pip python3-venv
+          rustup target add aarch64-apple-darwin x86_64-pc-windows-msvc
+          micromamba create --yes --prefix /opt/languages --channel conda-forge python=3.15 nodejs=26 openjdk=25 maven=3.10
+          echo /opt/languages/bin >> "$GITHUB_PATH"
       - uses: Swatinem/rust-cache@v2
       - run: cargo xtask test --only ${{ matrix.stage }}
         if: env.IS_NIGHTLY != 'true'

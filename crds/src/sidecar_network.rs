@@ -86,10 +86,7 @@ pub struct FencedPorts {
 impl FencedPorts {
     /// As firewalld writes them: `5060/udp`, `10000-20001/udp`.
     pub fn to_firewalld(&self) -> String {
-        let end = self
-            .end_port
-            .map(|end| format!("-{end}"))
-            .unwrap_or_default();
+        let end = self.end_port.map_or_default(|end| format!("-{end}"));
         format!(
             "{}{end}/{}",
             self.port,

@@ -359,8 +359,7 @@ fn print_move(
     for poll in 0..RECOVERY_POLLS {
         let entries = cluster
             .active()
-            .map(|active| active.report.ledger.entries)
-            .unwrap_or_default();
+            .map_or_default(|active| active.report.ledger.entries);
         record = entries
             .into_values()
             .next_back()

@@ -102,9 +102,7 @@ mod tests {
 
     #[tokio::test]
     async fn call_answered_with_429_is_repeated_after_the_time_that_the_server_asks_for() {
-        rustls::crypto::ring::default_provider()
-            .install_default()
-            .ok();
+        pbx_pinned_tls::crypto_provider().install_default().ok();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let open_at = std::time::Instant::now() + Duration::from_secs(1);

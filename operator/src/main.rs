@@ -78,7 +78,7 @@ fn main() -> anyhow::Result<()> {
     }));
     let settings = Arc::new(Settings::parse());
     log_as_json();
-    rustls::crypto::ring::default_provider()
+    pbx_pinned_tls::crypto_provider()
         .install_default()
         .ok()
         .context("a TLS provider is installed already")?;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 use crate::images::debian::{self, Package};
@@ -174,7 +175,8 @@ pub fn image_root() -> Result<PathBuf> {
 /// A copy of `plain`, which stays as a server's Debian is.
 fn with_extras(plain: &Path) -> Result<PathBuf> {
     let inputs = Sha256::digest(format!("{}{EXTRAS}", plain.display()));
-    cached(&format!("image-root-{inputs:.8x}"), |scratch| {
+    let inputs = HEXLOWER.encode(&inputs[..4]);
+    cached(&format!("image-root-{inputs}"), |scratch| {
         let step = Step::begin(
             "Mail, music and certificates for Asterisk's image, once",
             "20 s",
@@ -227,7 +229,8 @@ fn foreign_rootfs(native: &Path, architecture: Architecture, scratch: &Path) -> 
 /// Gives a copy of `root` the image's documentation, with which Asterisk starts in a third of the time.
 pub(crate) fn shorten_documentation(root: &Path, copy: &Path) -> Result<()> {
     let inputs = Sha256::digest(format!("{}{DOCUMENTATION_LEFT}", root.display()));
-    let short = cached(&format!("documentation-{inputs:.8x}.xml"), |scratch| {
+    let inputs = HEXLOWER.encode(&inputs[..4]);
+    let short = cached(&format!("documentation-{inputs}.xml"), |scratch| {
         let file = scratch.join("short.xml");
         fs::write(&file, short_documentation(root, scratch)?)?;
         Ok(file)

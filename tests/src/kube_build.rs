@@ -75,7 +75,7 @@ pub fn pause() -> Result<PathBuf> {
         write(&source, include_str!("../assets/pause/pause.c"))?;
         output_of(
             Command::new("gcc")
-                .args(["-static", "-Os", "-s", "-o"])
+                .args([packages::C23, "-static", "-Os", "-s", "-o"])
                 .arg(&binary)
                 .arg(&source),
         )
@@ -144,7 +144,7 @@ fn build_coredns(step: &Step, folder: &Path) -> Result<()> {
         include_str!("../assets/coredns/main.go"),
     )?;
     let go_mod = format!(
-        "module coredns\n\ngo 1.25.0\n\nrequire github.com/coredns/coredns v{COREDNS_VERSION}\n"
+        "module coredns\n\ngo 1.27.0\n\nrequire github.com/coredns/coredns v{COREDNS_VERSION}\n"
     );
     write(&folder.join("go.mod"), &go_mod)?;
     step.run(go(folder).args(["mod", "tidy"]), &log)?;
@@ -184,7 +184,7 @@ fn kubernetes_go_mod(upstream: &str) -> Result<String> {
         "the go.mod of Kubernetes replaces no staging module"
     );
     Ok(format!(
-        "module kube\n\ngo 1.25.0\n\ngodebug default=go1.25\n\n\
+        "module kube\n\ngo 1.27.0\n\ngodebug default=go1.25\n\n\
          require k8s.io/kubernetes v{KUBERNETES_VERSION}\n\nreplace (\n{}\n)\n",
         replacements.join("\n")
     ))

@@ -51,7 +51,7 @@ impl TlsOffice {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(pem.as_bytes())?)?;
         let config =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+            ClientConfig::builder_with_provider(Arc::new(pbx_pinned_tls::crypto_provider()));
         let config = config
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);

@@ -90,9 +90,7 @@ impl Watcher {
     /// Watches the cluster `name` in `namespace`, which need not exist yet.
     pub fn start(cluster: &Cluster, namespace: &str, name: &str) -> Result<Self> {
         // Another test in this process may have installed the provider already.
-        rustls::crypto::ring::default_provider()
-            .install_default()
-            .ok();
+        pbx_pinned_tls::crypto_provider().install_default().ok();
         let kubeconfig = Kubeconfig::read_from(cluster.kubeconfig()).context("read kubeconfig")?;
         let shared = Arc::new(Shared::default());
         let (stop, stopped) = oneshot::channel();
@@ -283,7 +281,7 @@ fn record_cluster(view: &mut View, found: Option<PbxCluster>) -> Option<Change> 
 }
 
 fn record_slice(view: &mut View, found: Option<&EndpointSlice>) -> Option<Change> {
-    let traffic = found.map(traffic_of).unwrap_or_default();
+    let traffic = found.map_or_default(traffic_of);
     let is_new = view.traffic != traffic;
     view.traffic = traffic.clone();
     is_new.then_some(Change::Traffic(traffic))

@@ -169,7 +169,7 @@ fn limits(schema: &Value) -> Vec<String> {
         }
     });
     let pattern = schema["pattern"].as_str();
-    let of_items = schema.get("items").map(limits).unwrap_or_default();
+    let of_items = schema.get("items").map_or_default(limits);
     bounds
         .chain(pattern.map(|pattern| format!("`{pattern}`")))
         .chain(of_items.iter().map(|limit| format!("each {limit}")))

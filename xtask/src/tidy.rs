@@ -118,10 +118,10 @@ mod tests {
 
     #[test]
     fn missing_module_comment_and_leftover_marker_are_reported() {
-        assert!(violations_in("//! What it is.\nuse x;\n", false).is_empty());
+        assert_eq!(violations_in("//! What it is.\nuse x;\n", false), [""; 0]);
         assert_eq!(violations_in("use x;\n", false).len(), 1);
         assert_eq!(violations_in("//! It.\n// TODO\n", false).len(), 1);
-        assert!(violations_in("//! It.\n// TODO\n", true).is_empty());
+        assert_eq!(violations_in("//! It.\n// TODO\n", true), [""; 0]);
     }
 
     #[test]

@@ -26,6 +26,15 @@ use rustls::{
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
+/// The ciphers of all our TLS. They are ring's, which snow and the heartbeats need anyway.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; aws-lc would be a second library in C in every pod"
+)]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// The first byte that a client sends (RFC 8446, 5.1). No request of HTTP begins with it.
 pub const HANDSHAKE_RECORD: u8 = 22;
 
@@ -39,7 +48,7 @@ pub struct Key {
 impl Key {
     /// A new Ed25519 key. Fails if the system has no random source.
     pub fn generate() -> Result<Self, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let document = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
         let document = document.map_err(|_| Error::FailedToGetRandomBytes)?;
         let private = PrivatePkcs8KeyDer::from(document.as_ref().to_vec());

@@ -102,7 +102,7 @@ pub fn fault_of_pair(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
     {
         return Some("a block begins on the line on which another ends: add a line break there");
     }
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = pbx_pinned_tls::crypto_provider();
     let error = CertifiedKey::from_der(chain.ok()?, private_key.ok()?, &provider).err()?;
     (error == InconsistentKeys::KeyMismatch.into())
         .then_some("the key is not that of the first certificate: copy both again, and in a chain put your own certificate first")
@@ -115,7 +115,7 @@ impl Source {
             chain.map_err(|why| CertificateError::ReadChain(self.certificate.clone(), why))?;
         let key = PrivateKeyDer::from_pem_file(&self.key)
             .map_err(|why| CertificateError::ReadKey(self.key.clone(), why))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pbx_pinned_tls::crypto_provider());
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))

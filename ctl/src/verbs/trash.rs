@@ -114,10 +114,7 @@ impl Item {
             Some(bytes) => ("file", HumanBytes(bytes).to_string()),
             None => (
                 "key",
-                self.fields
-                    .get("value")
-                    .map(Value::to_string)
-                    .unwrap_or_default(),
+                self.fields.get("value").map_or_default(Value::to_string),
             ),
         };
         vec![

@@ -77,9 +77,7 @@ fn address_on_server(server: &Server) -> Result<String> {
 fn fragment(token: Result<String>) -> String {
     let own = token.ok().map(|token| read_token(token.as_bytes()));
     let token = read_token_of_environment().or(own);
-    token
-        .map(|token| format!("#token={token}"))
-        .unwrap_or_default()
+    token.map_or_default(|token| format!("#token={token}"))
 }
 
 fn announce(arguments: &Arguments, url: &str) {

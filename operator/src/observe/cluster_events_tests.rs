@@ -18,7 +18,7 @@ fn a_takeover_is_announced_once_with_its_cause() {
         action: "Epoch5".into(),
     };
     assert_eq!(announcements, [expected]);
-    assert!(new_changes(&status, &status).is_empty());
+    assert_eq!(new_changes(&status, &status), []);
 }
 
 #[test]
@@ -33,9 +33,9 @@ fn problem_is_reported_once_until_its_pod_is_ready() {
     pod.is_ready = false;
     pod.problem = Some(problem.clone());
     assert_eq!(announced.due_events(&observed, now()).len(), 1);
-    assert!(announced.due_events(&observed, now()).is_empty());
+    assert_eq!(announced.due_events(&observed, now()), []);
     pod_mut(&mut observed, "office-1").problem = None;
-    assert!(announced.due_events(&observed, now()).is_empty());
+    assert_eq!(announced.due_events(&observed, now()), []);
     pod_mut(&mut observed, "office-1").problem = Some(problem.clone());
     assert!(
         announced.due_events(&observed, now()).is_empty(),
@@ -44,7 +44,7 @@ fn problem_is_reported_once_until_its_pod_is_ready() {
     let pod = pod_mut(&mut observed, "office-1");
     pod.problem = None;
     pod.is_ready = true;
-    assert!(announced.due_events(&observed, now()).is_empty());
+    assert_eq!(announced.due_events(&observed, now()), []);
     pod_mut(&mut observed, "office-1").problem = Some(problem);
     assert_eq!(announced.due_events(&observed, now()).len(), 1);
 }
@@ -75,7 +75,7 @@ fn each_problem_of_data_is_announced_and_listed_and_changes_no_condition() {
     let reasons: Vec<_> = events.iter().map(|event| event.reason.as_str()).collect();
     assert_eq!(reasons, ["DataSkipped", "DataSkipped", "DataKeptAside"]);
     assert_eq!(events[1].message, "astdb on office-0: see there");
-    assert!(announced.due_events(&observed, now).is_empty());
+    assert_eq!(announced.due_events(&observed, now), []);
     let after = status(&observed);
     assert_eq!(after.nodes[0].data_problems, problems);
     assert_eq!(after.conditions, before.conditions);
@@ -93,7 +93,7 @@ fn a_restart_in_place_is_announced() {
     let (status, _) = status_of(&observed, now());
     let restarts = new_restarts(&observed.status, &status);
     assert_eq!(restarts, [("office-0".to_owned(), 2)]);
-    assert!(new_restarts(&status, &status).is_empty());
+    assert_eq!(new_restarts(&status, &status), []);
 }
 
 #[test]
@@ -221,8 +221,8 @@ fn lost_calls_are_announced_once_when_they_are_counted() {
             .message
             .starts_with("2 of 3 calls ended when office-1")
     );
-    assert!(new_lost_calls(&status(Some(2)), &status(Some(2))).is_empty());
-    assert!(new_lost_calls(&status(None), &status(Some(0))).is_empty());
+    assert_eq!(new_lost_calls(&status(Some(2)), &status(Some(2))), []);
+    assert_eq!(new_lost_calls(&status(None), &status(Some(0))), []);
 }
 
 fn crash() -> AsteriskExit {

@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn lines_are_put_together_over_frames() {
         let mut lines = Lines::default();
-        assert!(lines.push(b"{\"a\"").unwrap().is_empty());
+        assert_eq!(lines.push(b"{\"a\"").unwrap(), [] as [Vec<u8>; 0]);
         assert_eq!(
             lines.push(b":1}\n\n{}\n").unwrap(),
             [b"{\"a\":1}".to_vec(), Vec::new(), b"{}".to_vec()]

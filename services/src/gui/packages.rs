@@ -7,9 +7,7 @@ use crate::system::command;
 fn query(arguments: &[&str]) -> String {
     // It fails if any pattern matches nothing.
     let output = command("dpkg-query").args(arguments).output();
-    output
-        .map(|it| String::from_utf8_lossy(&it.stdout).into_owned())
-        .unwrap_or_default()
+    output.map_or_default(|it| String::from_utf8_lossy(&it.stdout).into_owned())
 }
 
 /// Those that match a pattern and are installed. Without patterns, all.

@@ -177,10 +177,7 @@ fn write_accounts(server: &mut Session, out: &mut impl Write) -> Result<()> {
 fn snapshot_position(server: &mut Session) -> Result<Gtids> {
     let mut status = |name: &str| -> Result<String> {
         let mut rows = server.texts(&format!("SHOW STATUS LIKE 'binlog_snapshot_{name}'"))?;
-        Ok(rows
-            .pop()
-            .map(|[_, value]| literal(&value))
-            .unwrap_or_default())
+        Ok(rows.pop().map_or_default(|[_, value]| literal(&value)))
     };
     let (file, offset) = (status("file")?, status("position")?);
     let mut rows = server.texts(&format!("SELECT BINLOG_GTID_POS({file}, {offset})"))?;

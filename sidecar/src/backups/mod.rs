@@ -14,6 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use axum::body::Body;
+use data_encoding::HEXLOWER;
 use pbx_api::View;
 use pbx_backup::store::listing::Listing;
 use pbx_backup::store::name::IDENTITY_LENGTH;
@@ -65,7 +66,7 @@ impl BackupSettings {
     /// As names and manifests have it.
     fn identity(&self, number: &str) -> String {
         let hash = Sha256::digest(format!("{number} {}", self.uid));
-        format!("{hash:x}")[..IDENTITY_LENGTH].to_owned()
+        HEXLOWER.encode(&hash)[..IDENTITY_LENGTH].to_owned()
     }
 }
 

@@ -55,5 +55,5 @@ fn backup_settings(resource: &PbxCluster) -> BackupSettings {
 /// The ledger recorded in the status of `resource`.
 pub fn ledger(resource: &PbxCluster) -> Ledger {
     let status = resource.status.as_ref();
-    status.map(Ledger::from_status).unwrap_or_default()
+    status.map_or_default(Ledger::from_status)
 }

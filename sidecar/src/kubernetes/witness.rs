@@ -265,8 +265,7 @@ fn content(record: &QuorumRecord) -> Option<LeaseContent> {
         seats.occupants[seat] = uid
             .as_deref()
             .map(parse_uid)
-            .map(|uid| uid.map(Occupant))
-            .unwrap_or_default();
+            .map_or_default(|uid| uid.map(Occupant));
     }
     seats.requested[..record.seats.requested.len()].copy_from_slice(&record.seats.requested);
     let holder = match &record.holder {

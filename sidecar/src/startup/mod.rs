@@ -196,7 +196,7 @@ fn traffic_at_start(config: &ValidatedConfig) -> Traffic {
 }
 
 fn install_tls_provider() -> anyhow::Result<()> {
-    let installed = rustls::crypto::ring::default_provider().install_default();
+    let installed = pbx_pinned_tls::crypto_provider().install_default();
     installed.map_err(|_| anyhow::anyhow!("another TLS provider is installed"))
 }
 

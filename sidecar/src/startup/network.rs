@@ -164,7 +164,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         own_seat: config.settings.seat.0.into(),
         record_dir: config.file.record_dir.clone(),
         seats: config.possible_peer_seats().collect(),
-        vips: plan.map(VipPlan::service_addresses).unwrap_or_default(),
+        vips: plan.map_or_default(VipPlan::service_addresses),
         has_own_address: plan.is_some_and(|plan| plan.addresses.is_empty()),
         udp_ports: service_ports(config, Protocol::Udp),
         tcp_ports: tcp_ports(config, inputs.host.subscribe()),
@@ -193,8 +193,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
 
 fn service_ports(config: &ValidatedConfig, protocol: Protocol) -> Vec<RangeInclusive<u16>> {
     let plan = config.vip_plan.as_ref();
-    plan.map(|it| it.service_ports(protocol))
-        .unwrap_or_default()
+    plan.map_or_default(|it| it.service_ports(protocol))
 }
 
 /// All at which clients connect to a floating address, with the one that manager.conf has at the time.
@@ -242,8 +241,7 @@ fn start_ari_door(
         calls: file.calls.clone(),
         floating_addresses: plan
             .filter(|it| !it.addresses.is_empty())
-            .map(VipPlan::service_addresses)
-            .unwrap_or_default(),
+            .map_or_default(VipPlan::service_addresses),
         recordings: file
             .asterisk
             .file_system()

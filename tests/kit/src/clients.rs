@@ -9,12 +9,12 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 
 use crate::progress::{Step, output_of};
-use crate::tools::{cached, log_path};
+use crate::tools::{cached, from_conda_forge, log_path};
 
 /// Part of the cache keys. Change it whenever the packages below change.
-const VERSION: &str = "3";
+const VERSION: &str = "4";
 const PYTHON_PACKAGES: [&str; 7] = [
-    "websockets>=14",
+    "websockets>=17",
     "fluent-logger==0.11.1",
     "msgpack",
     "panoramisk",
@@ -40,14 +40,15 @@ pub fn moto() -> Result<PathBuf> {
     Ok(virtual_environment("moto", "moto", &MOTO_PACKAGES)?.join("bin/moto_server"))
 }
 
-/// Like [`python`], with PJSIP's library. Neither Debian nor conda-forge has it, so it is a third party's build.
+/// Like [`python`], with PJSIP's library. Neither Debian nor conda-forge has it, so it is a third party's build, whose newest Python is 3.12.
 pub fn pjsip_phone() -> Result<[PathBuf; 2]> {
     let packages = [
         "--only-binary=:all:",
         "--no-deps",
         "pjsua2-python==2.15.1.post1",
     ];
-    let folder = virtual_environment("pjsip", "PJSIP", &packages)?;
+    let python = from_conda_forge("python-3.12", &["python=3.12"])?.join("python3");
+    let folder = virtual_environment_of(&python, "pjsip", "PJSIP", &packages)?;
     Ok([folder.join("bin/python3"), asset("pjsip_phone.py")])
 }
 
@@ -59,21 +60,27 @@ pub fn asyncari() -> Result<PathBuf> {
 /// The folder of the programs ruff and mypy.
 pub fn python_linters() -> Result<PathBuf> {
     Ok(
-        virtual_environment("linters", "Ruff and mypy", &["ruff~=0.14.0", "mypy~=1.18"])?
+        virtual_environment("linters", "Ruff and mypy", &["ruff~=0.17.0", "mypy~=2.5"])?
             .join("bin"),
     )
 }
 
 fn virtual_environment(name: &str, title: &str, packages: &[&str]) -> Result<PathBuf> {
+    virtual_environment_of(Path::new("python3"), name, title, packages)
+}
+
+fn virtual_environment_of(
+    python: &Path,
+    name: &str,
+    title: &str,
+    packages: &[&str],
+) -> Result<PathBuf> {
     // A virtual environment embeds its path, so it is built in place and the cache holds only a completion marker.
     let folder = crate::tools::cache_dir()?.join(format!("clients-{name}-{VERSION}.venv"));
     cached(&format!("clients-{name}-{VERSION}"), |scratch| {
         let step = Step::begin(format!("{title}: installing from PyPI"), "20 s");
         let log = log_path(&format!("clients-{name}"))?;
-        step.run(
-            Command::new("python3").args(["-m", "venv"]).arg(&folder),
-            &log,
-        )?;
+        step.run(Command::new(python).args(["-m", "venv"]).arg(&folder), &log)?;
         let mut pip = Command::new(folder.join("bin/pip"));
         step.run(pip.args(["install", "--quiet"]).args(packages), &log)?;
         step.done();

@@ -82,7 +82,7 @@ pub fn compile_c_client() -> Result<PathBuf> {
         let step = Step::begin("Heartbeat's C client", "2 s");
         let flags = output_of(Command::new("pkg-config").args(["--cflags", "--libs", "glib-2.0"]))?;
         let mut gcc = Command::new("gcc");
-        gcc.args(["-Wall", "-Werror", "-O1", "-o"])
+        gcc.args([crate::packages::C23, "-Wall", "-Werror", "-O1", "-o"])
             .arg(scratch.join("heartbeat_client"))
             .arg(asset("heartbeat_client.c"))
             .arg("-I/usr/include/heartbeat")

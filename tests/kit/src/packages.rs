@@ -35,6 +35,9 @@ pub const CLUSTER: PackageSet = PackageSet {
     ],
 };
 
+/// The standard of our C, by the name that Debian 12's GCC knows too.
+pub const C23: &str = "-std=gnu2x";
+
 /// Compiles the static pause container, and the C parts that Go links.
 pub const COMPILER: PackageSet = PackageSet {
     purpose: "building the cluster's binaries",
@@ -177,7 +180,7 @@ pub const FAKETIME: PackageSet = PackageSet {
     packages: &["libfaketime"],
 };
 
-const MIN_GO_VERSION: (u32, u32) = (1, 25);
+const MIN_GO_VERSION: (u32, u32) = (1, 27);
 
 /// Installs the missing packages of `sets`, if any, in one run of apt.
 pub fn ensure(sets: &[PackageSet]) -> Result<()> {
@@ -200,7 +203,7 @@ pub fn ensure(sets: &[PackageSet]) -> Result<()> {
 
 /// Checks that the installed Go can build Kubernetes.
 pub fn ensure_go() -> Result<()> {
-    let remedy = "Kubernetes and CoreDNS are built from their Go modules: install Go 1.25 or later \
+    let remedy = "Kubernetes and CoreDNS are built from their Go modules: install Go 1.27 or later \
                   (https://go.dev/dl) and put it first in PATH";
     let text = output_of(Command::new("go").arg("version")).context(remedy)?;
     match go_version(&text) {

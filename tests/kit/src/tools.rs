@@ -224,8 +224,9 @@ fn unpack_member(archive: &Path, suffix: &str, target: &Path) -> Result<()> {
         zip::ZipArchive::new(file).with_context(|| format!("read {}", archive.display()))?;
     let name = zip
         .file_names()
+        .flatten()
         .find(|name| name.ends_with(suffix))
-        .map(str::to_owned)
+        .map(String::from)
         .ok_or_else(|| anyhow!("{} holds no *{suffix}", archive.display()))?;
     let mut member = zip.by_name(&name).with_context(|| format!("read {name}"))?;
     let mut output =

@@ -106,7 +106,9 @@ fn compile(stand: &AmiHubFixture) -> Result<String> {
     let jars = format!("{}/*", clients::maven(JAVA.0)?.display());
     let classes = stand.folder.join("classes");
     let mut javac = Command::new("javac");
-    javac.args(["-cp", &jars, "-d"]).arg(&classes);
+    javac
+        .args(["--release=25", "-cp", &jars, "-d"])
+        .arg(&classes);
     for entry in fs::read_dir(clients::asset(JAVA.0)).context("list the sources in Java")? {
         let path = entry.context("list the sources in Java")?.path();
         if path

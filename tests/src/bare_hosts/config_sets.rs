@@ -102,7 +102,7 @@ pub fn boot_with(hosts: &BareHosts, index: usize, files: &Files, outcome: &str) 
     });
     waited.with_context(|| format!("wanted {outcome}, and it says {last:?}"))?;
     let problem = last.and_then(|report| report.problem);
-    let message = problem.map(|problem| problem.message).unwrap_or_default();
+    let message = problem.map_or_default(|problem| problem.message);
     ensure!(message.contains(words), "{message}");
     Ok(())
 }

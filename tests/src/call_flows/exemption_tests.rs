@@ -466,8 +466,8 @@ fn only_a_phone_that_rings_before_and_after_the_kill_is_called_again() {
     let rung = |flow| exemptions::phones_rung_for_caller_who_gave_up(&flow);
     let two_calls = [RINGS, Dial(3, Extension(4, Route::AnsweredFirst))];
     assert_eq!(rung(in_gap(&two_calls, HangUp(1))), [2]);
-    assert!(rung(in_gap(&two_calls, HangUp(3))).is_empty());
-    assert!(rung(flow(&two_calls, &[HangUp(1)])).is_empty());
+    assert_eq!(rung(in_gap(&two_calls, HangUp(3))), b"");
+    assert_eq!(rung(flow(&two_calls, &[HangUp(1)])), b"");
 }
 
 #[test]

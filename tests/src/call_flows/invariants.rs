@@ -102,7 +102,7 @@ impl Call<'_> {
     pub(super) fn counts_in(&self, second: i64) -> CallCounts {
         let steps = self.times.steps.iter().zip(&self.steps.counts);
         let mut past = steps.filter(|(time, _)| **time <= second);
-        past.next_back().map(|(_, it)| *it).unwrap_or_default()
+        past.next_back().map_or_default(|(_, it)| *it)
     }
 
     fn wrong_effects(&self) -> Vec<String> {

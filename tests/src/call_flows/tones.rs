@@ -43,16 +43,20 @@ pub(crate) fn has_tone(samples: &[i16], hertz: u16, frames: usize) -> bool {
 }
 
 /// By Goertzel's algorithm.
-fn filled_frames(samples: &[i16], hertz: u16) -> impl Iterator<Item = &[i16]> {
+fn filled_frames(samples: &[i16], hertz: u16) -> impl Iterator<Item = &[i16; FRAME_SAMPLES]> {
     let factor = 2.0 * radians_per_sample(hertz).cos();
-    let is_filled = move |frame: &&[i16]| {
+    let is_filled = move |frame: &&[i16; FRAME_SAMPLES]| {
         let (last, before) = frame.iter().fold((0.0, 0.0), |(last, before), sample| {
             (f32::from(*sample) + factor * last - before, last)
         });
         let power: f32 = last * last + before * before - factor * last * before;
         2.0 * power.sqrt() / f32::from(FRAME_SAMPLES as u16) > AMPLITUDE / 3.0
     };
-    samples.chunks_exact(FRAME_SAMPLES).filter(is_filled)
+    samples
+        .as_chunks::<FRAME_SAMPLES>()
+        .0
+        .iter()
+        .filter(is_filled)
 }
 
 /// A phone's tone as a WAV file.

@@ -266,8 +266,7 @@ impl Schedule {
         };
         let limit = settings
             .suspend_limit
-            .map(|limit| format!(" --suspend-limit {limit}"))
-            .unwrap_or_default();
+            .map_or_default(|limit| format!(" --suspend-limit {limit}"));
         let backups = if settings.makes_backups {
             " --backups"
         } else {

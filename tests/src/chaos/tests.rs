@@ -284,7 +284,7 @@ fn other_content_and_a_lost_extension_are_violations() {
                 sent: 1000,
                 acknowledged: Some(1000),
             }));
-        let after = found.map(|it| stored(&item, it)).unwrap_or_default();
+        let after = found.map_or_default(|it| stored(&item, it));
         history
             .cluster
             .compare(&stored(&item, "old"), &after, 60_000);

@@ -48,8 +48,7 @@ impl Usage {
                     .args(FOLDERS.map(|folder| path_of(&sidecar, folder)))
                     .output();
                 let text = printed
-                    .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
-                    .unwrap_or_default();
+                    .map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned());
                 sums[3] = text
                     .split_whitespace()
                     .filter_map(|word| word.parse::<u64>().ok())

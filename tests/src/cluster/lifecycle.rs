@@ -236,7 +236,7 @@ fn wait_until_usable(cluster: &Cluster) -> Result<()> {
         Ok(missing.is_none())
     });
     // kubectl's own error names the object that is missing.
-    waited.with_context(|| missing.map(|error| error.to_string()).unwrap_or_default())?;
+    waited.with_context(|| missing.map_or_default(|error| error.to_string()))?;
     objects.pop();
     cluster
         .kubectl(

@@ -59,9 +59,7 @@ pub fn run<T: Send>(
     // The namespace has no way out to fetch it.
     crate::tools::helm()?;
     // Another fixture of this process may have installed it.
-    rustls::crypto::ring::default_provider()
-        .install_default()
-        .ok();
+    pbx_pinned_tls::crypto_provider().install_default().ok();
     let mut limit = getrlimit(Limit::Nofile);
     limit.current = limit.maximum;
     setrlimit(Limit::Nofile, limit).context("raise the limit of open files")?;

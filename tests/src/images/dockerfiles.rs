@@ -17,7 +17,7 @@ const BUILDAH: PackageSet = PackageSet {
     purpose: "building the Dockerfiles",
     packages: &["buildah"],
 };
-const RUST_IMAGE: &str = "docker.io/library/rust:1.95-bookworm";
+const RUST_IMAGE: &str = "docker.io/library/rust:1.100-bookworm";
 /// Of the base image with Rust. An optimised build would take three times as long, and prove no more about the Dockerfiles.
 const RUST_ENVIRONMENT: [&str; 6] = [
     "PATH=/opt/rust/bin:/usr/sbin:/usr/bin:/sbin:/bin",

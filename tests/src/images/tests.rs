@@ -178,7 +178,7 @@ fn index_holds_each_architecture_with_its_blobs() {
         assert_eq!(entry["size"], blob(&entry["digest"]).len());
         let manifest = read(&entry["digest"]);
         assert_eq!(read(&manifest["config"]["digest"])["architecture"], name);
-        assert!(!blob(&manifest["layers"][0]["digest"]).is_empty());
+        assert_ne!(blob(&manifest["layers"][0]["digest"]), b"");
     }
     fs::remove_dir_all(folder).unwrap();
 }

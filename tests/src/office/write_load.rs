@@ -171,7 +171,7 @@ impl WriteLoad {
                     self.acknowledged += 1;
                     answers.fetch_add(1, Ordering::Relaxed);
                     let before = answered_at.replace(Instant::now());
-                    pause = pause.max(before.map(|at| at.elapsed()).unwrap_or_default());
+                    pause = pause.max(before.map_or_default(|at| at.elapsed()));
                 }
             }
         }

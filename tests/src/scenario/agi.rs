@@ -73,7 +73,7 @@ fn image() -> Result<Image> {
         fs::write(&source, include_str!("../../assets/agi/agi.c"))
             .context("write the AGI server")?;
         let mut compile = Command::new("gcc");
-        compile.args(["-static", "-Os", "-s", "-o"]);
+        compile.args([packages::C23, "-static", "-Os", "-s", "-o"]);
         output_of(compile.args([&program, &source])).context("compile the AGI server")?;
         let spec = ImageSpec {
             entrypoint: vec!["/agi".into()],

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use data_encoding::HEXLOWER;
 use pbx_tests::images::plugin_licences;
 use pbx_tests::progress::output_of;
 use pbx_tests::tools::make_executable;
@@ -96,7 +97,7 @@ pub(super) fn manifest(archives: &[Archive], download_url: Option<&str>) -> Resu
         platforms.push(json!({
             "selector": { "matchLabels": { "os": archive.system, "arch": archive.architecture } },
             "uri": format!("{base}{}", file.display()),
-            "sha256": format!("{:x}", Sha256::digest(bytes)),
+            "sha256": HEXLOWER.encode(&Sha256::digest(bytes)),
             "bin": format!("{PLUGIN}{}", suffix(archive.system)),
         }));
     }

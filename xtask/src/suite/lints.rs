@@ -86,16 +86,14 @@ fn check_dependencies() -> Result<()> {
 /// Type-checks `kubectl pbx` for macOS and Windows. Linking would need their SDKs.
 pub(super) fn check_plugin(tally: &mut Tally) {
     let title = "kubectl pbx for macOS and Windows";
-    if !is_installed("micromamba") {
-        return tally.skip(title, "install micromamba");
+    let installed = output_of(Command::new("rustup").args(["target", "list", "--installed"]));
+    if !installed.is_ok_and(|list| PLUGIN_TARGETS.iter().all(|target| list.contains(target))) {
+        let remedy = format!("rustup target add {}", PLUGIN_TARGETS.join(" "));
+        return tally.skip(title, &remedy);
     }
     tally.check(title, "seconds to 4 minutes", || {
-        let libraries = PLUGIN_TARGETS.map(|target| format!("rust-std-{target}=1.96"));
-        let rust = from_conda_forge("rust-1.96", &["rust=1.96", &libraries[0], &libraries[1]])?;
         let mut check = cargo_without_clippy();
-        check
-            .env("RUSTC", rust.join("rustc"))
-            .env("RUSTFLAGS", "--deny warnings");
+        check.env("RUSTFLAGS", "--deny warnings");
         check
             .args(["check", "--locked", "--package=pbx-ctl", "--target-dir"])
             .arg(target_folder()?.join("plugin"));
@@ -109,10 +107,10 @@ pub(super) fn check_plugin(tally: &mut Tally) {
 }
 
 fn check_page() -> Result<()> {
-    let folder = cached("typescript-5.9-eslint-9", |scratch| {
+    let folder = cached("typescript-7.1-eslint-10", |scratch| {
         let mut npm = Command::new("npm");
         npm.args(["install", "--silent", "--prefix"]).arg(scratch);
-        output_of(npm.args(["typescript@5.9", "eslint@9", "@eslint/js@9"]))?;
+        output_of(npm.args(["typescript@7.1", "eslint@10", "@eslint/js@10"]))?;
         Ok(scratch.to_owned())
     });
     let packages = folder.context("install tsc and ESLint: this needs Node.js and npm")?;

@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn each_missed_goal_is_named() {
-        assert!(misses(&seen(100.0), &USUAL).is_empty());
+        assert_eq!(misses(&seen(100.0), &USUAL), [""; 0]);
         assert_eq!(misses(&seen(1900.0), &USUAL), ["silence"]);
         let moved = FaultOutcome {
             moves: 1,

@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn nothing_measured_has_no_ratio() {
         let of = |values: &[f64]| figure("doors.x", "", "", Goal::None, values);
-        assert!(ratio(&of(&[]), &of(&[1.0])).is_empty());
+        assert_eq!(ratio(&of(&[]), &of(&[1.0])), [] as [f64; 0]);
         assert_eq!(ratio(&of(&[1.0]), &of(&[2.0])), [0.5]);
     }
 }

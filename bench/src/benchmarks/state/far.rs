@@ -228,7 +228,7 @@ impl Sites {
                     return Ok((result?, longest.as_secs_f64()));
                 }
                 thread::sleep(POLL_INTERVAL);
-                longest = longest.max(oldest.map(Instant::elapsed).unwrap_or_default());
+                longest = longest.max(oldest.map_or_default(Instant::elapsed));
                 ensure!(longest < WAIT_TIMEOUT, "a call record did not arrive");
             }
         })

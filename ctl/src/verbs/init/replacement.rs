@@ -238,8 +238,7 @@ fn file_for(text: &str, own: &str, node: &Node) -> Result<String> {
             .nodes
             .iter()
             .find(|it| it.name == name)
-            .map(addresses)
-            .unwrap_or_default()
+            .map_or_default(addresses)
     };
     let pairs: Vec<_> = of(own).into_iter().zip(of(&node.name)).collect();
     file.insert("node".into(), node.name.clone().into());

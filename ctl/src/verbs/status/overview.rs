@@ -109,8 +109,7 @@ impl Overview {
         let problems = facts.problems(&nodes);
         let mut ledger = facts
             .resource
-            .map(|(_, status)| Ledger::from_status(status))
-            .unwrap_or_default();
+            .map_or_default(|(_, status)| Ledger::from_status(status));
         for report in facts.reports() {
             ledger.merge(&report.ledger);
         }

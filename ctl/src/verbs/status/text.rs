@@ -57,8 +57,7 @@ pub fn screen(overview: &Overview, is_wide: bool, now: Timestamp) -> String {
             plain(&switchover.message),
             switchover
                 .calls_left
-                .map(|calls| format!(" ({} left)", counted(calls.into(), "call")))
-                .unwrap_or_default()
+                .map_or_default(|calls| format!(" ({} left)", counted(calls.into(), "call")))
         );
     }
     if let Some(backups) = &overview.backups {

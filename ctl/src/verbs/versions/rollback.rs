@@ -171,7 +171,7 @@ fn sources_of(config: &ConfigSource) -> impl Iterator<Item = Source> + use<> {
     config.layers().into_iter().map(|(_, it)| Source {
         is_secret: it.secret.is_some(),
         name: it.secret.or(it.config_map).unwrap_or_default(),
-        prefix: it.folder.map(|it| it + "/").unwrap_or_default(),
+        prefix: it.folder.map_or_default(|it| it + "/"),
         items: it.items,
         ..Source::default()
     })

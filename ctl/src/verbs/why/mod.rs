@@ -110,9 +110,7 @@ pub fn answer(cluster: &Cluster, statuses: &Statuses, epoch: Option<i64>) -> Res
 impl Answer {
     pub fn text(&self) -> String {
         let story = self.story.as_ref();
-        let mut text = story
-            .map(|story| story.text(&TimeZone::system()) + "\n")
-            .unwrap_or_default();
+        let mut text = story.map_or_default(|story| story.text(&TimeZone::system()) + "\n");
         for note in &self.notes {
             let _ = writeln!(text, "{note}");
         }

@@ -140,13 +140,11 @@ impl Teller<'_> {
         let sensors = evidence
             .sensors
             .as_ref()
-            .map(|names| format!(" (failing: {names})"))
-            .unwrap_or_default();
+            .map_or_default(|names| format!(" (failing: {names})"));
         let requester = evidence
             .requested_by
             .as_ref()
-            .map(|who| format!(" ({})", requester_in_words(who)))
-            .unwrap_or_default();
+            .map_or_default(|who| format!(" ({})", requester_in_words(who)));
         let text = match record.cause {
             Cause::Startup => {
                 "No node was active: the cluster was new, or all its nodes had been down.".into()
@@ -381,9 +379,7 @@ fn requester_in_words(who: &str) -> String {
 /// The core's causes have the names of the resource's.
 fn demotion_in_words(cause: pbx_core::Cause) -> String {
     let cause = serde_json::to_value(cause).and_then(serde_json::from_value);
-    cause
-        .map(|cause| format!(": {}", words_for(cause)))
-        .unwrap_or_default()
+    cause.map_or_default(|cause| format!(": {}", words_for(cause)))
 }
 
 /// Asterisk still serves while any other sensor fails.
@@ -549,12 +545,8 @@ impl Story {
                 "%H:%M:%S"
             };
             let day = time.as_ref().filter(|time| time.date() != moved_at.date());
-            let day = day
-                .map(|time| format!(" (on {})", time.date()))
-                .unwrap_or_default();
-            let time = time
-                .map(|time| time.strftime(format).to_string())
-                .unwrap_or_default();
+            let day = day.map_or_default(|time| format!(" (on {})", time.date()));
+            let time = time.map_or_default(|time| time.strftime(format).to_string());
             let _ = writeln!(text, "  {time:width$}  {}{day}", step.text);
         }
         let _ = writeln!(text, "\n{} {}", self.phones, self.calls);

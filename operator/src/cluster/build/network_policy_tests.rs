@@ -70,7 +70,7 @@ fn strangers_lose_the_ports_of_pbx_ha_and_no_other() {
             let tcp = closed(&policy, stranger, "TCP");
             assert_eq!(tcp, [5038, 6940, 8081, 8082, 65535], "{stranger:?}");
             assert_eq!(closed(&policy, stranger, "UDP"), [6940]);
-            assert!(closed(&policy, stranger, "SCTP").is_empty());
+            assert_eq!(closed(&policy, stranger, "SCTP"), [] as [i32; 0]);
         }
         assert_eq!(policy.policy_types.unwrap(), ["Ingress"]);
     }
@@ -79,8 +79,8 @@ fn strangers_lose_the_ports_of_pbx_ha_and_no_other() {
 #[test]
 fn peers_operator_and_clients_reach_what_they_need() {
     let policy = policy(CLIENTS);
-    assert!(closed(&policy, PEER, "TCP").is_empty());
-    assert!(closed(&policy, PEER, "UDP").is_empty());
+    assert_eq!(closed(&policy, PEER, "TCP"), [] as [i32; 0]);
+    assert_eq!(closed(&policy, PEER, "UDP"), [] as [i32; 0]);
     assert_eq!(closed(&policy, OPERATOR, "TCP"), [5038, 6940, 8082, 65535]);
     assert_eq!(closed(&policy, PROMETHEUS, "TCP"), [6940]);
 }

@@ -206,7 +206,7 @@ fn loss_of_all_pods_is_announced_once_and_shown_for_a_day_or_until_accepted() {
     let mut observed = observed();
     replace_all(&mut observed, Cause::Startup);
     assert_eq!(turn(&mut observed, 0).1, ["DataLost"]);
-    assert!(turn(&mut observed, 86_399).1.is_empty());
+    assert_eq!(turn(&mut observed, 86_399).1, [""; 0]);
     assert_eq!(observed.status.problem.as_deref(), Some("DataLost"));
     let mut accepted = observed.clone();
     accepted.data.accepted = Some(now().to_string());
@@ -239,7 +239,7 @@ fn new_pods_lose_nothing_with_their_volumes_unless_those_are_empty() {
     let mut kept = with_volumes(observed());
     replace_all(&mut kept, Cause::Startup);
     let mut emptied = kept.clone();
-    assert!(turn(&mut kept, 0).1.is_empty());
+    assert_eq!(turn(&mut kept, 0).1, [""; 0]);
     for node in emptied.reports.values_mut() {
         node.report.data = Some(DataReport::default());
     }
@@ -250,5 +250,5 @@ fn new_pods_lose_nothing_with_their_volumes_unless_those_are_empty() {
 fn pods_replaced_one_by_one_while_no_operator_ran_are_no_loss() {
     let mut observed = observed();
     replace_all(&mut observed, Cause::Switchover);
-    assert!(turn(&mut observed, 0).1.is_empty());
+    assert_eq!(turn(&mut observed, 0).1, [""; 0]);
 }

@@ -79,9 +79,9 @@ fn volumes_are_known_by_their_ids_and_not_before_their_pods_have_told_them() {
         for node in NODES {
             report_mut(&mut observed, node).report.data = None;
         }
-        assert!(turn(&mut observed, 60).1.is_empty());
+        assert_eq!(turn(&mut observed, 60).1, [""; 0]);
         set_id(&mut observed, "office-0", ids[0]);
-        assert!(turn(&mut observed, 61).1.is_empty());
+        assert_eq!(turn(&mut observed, 61).1, [""; 0]);
         set_id(&mut observed, "office-1", ids[1]);
         assert_eq!(
             turn(&mut observed, 62).1 == ["DataLost"],

@@ -44,7 +44,7 @@ pub fn boot_of(lease: &Lease, seat: u8, uid: &str) -> String {
 
 /// The machine, if the node shows this boot.
 pub fn machine_in(node: Option<&Node>, boot_id: &str) -> MachineStatus {
-    let shown = node.map(machine_of).unwrap_or_default();
+    let shown = node.map_or_default(machine_of);
     if shown.boot_id == boot_id {
         shown
     } else {
@@ -54,7 +54,7 @@ pub fn machine_in(node: Option<&Node>, boot_id: &str) -> MachineStatus {
 
 /// Whether the same machine now has a different boot ID.
 pub fn has_rebooted(machine: &MachineStatus, node: Option<&Node>) -> bool {
-    let shown = node.map(machine_of).unwrap_or_default();
+    let shown = node.map_or_default(machine_of);
     let is_same = shown.node_uid == machine.node_uid && shown.system_uuid == machine.system_uuid;
     let are_known = !machine.boot_id.is_empty() && !shown.boot_id.is_empty();
     are_known && is_same && shown.boot_id != machine.boot_id
@@ -65,12 +65,11 @@ fn machine_of(node: &Node) -> MachineStatus {
         .status
         .as_ref()
         .and_then(|status| status.node_info.as_ref());
-    info.map(|info| MachineStatus {
+    info.map_or_default(|info| MachineStatus {
         node_uid: node.uid().unwrap_or_default(),
         system_uuid: info.system_uuid.clone(),
         boot_id: info.boot_id.clone(),
     })
-    .unwrap_or_default()
 }
 
 #[cfg(test)]

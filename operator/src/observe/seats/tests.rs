@@ -28,7 +28,7 @@ fn the_copy_names_occupants_and_their_kubernetes_nodes() {
     let copy = copy(&record(&[&uid("office-0"), ""], &[false, false]), None);
     assert_eq!(copy.seats, [uid("office-0"), String::new()]);
     assert_eq!(copy.node_names, ["kube-0", ""]);
-    assert!(copy.requested.is_empty());
+    assert_eq!(copy.requested, b"");
 }
 
 #[test]
@@ -55,15 +55,13 @@ fn a_request_stays_until_its_occupant_is_gone() {
         copy(&record(&["u", ""], &[false, false]), Some(&old)).requested,
         [0]
     );
-    assert!(
-        copy(&record(&["v", ""], &[false, false]), Some(&old))
-            .requested
-            .is_empty()
+    assert_eq!(
+        copy(&record(&["v", ""], &[false, false]), Some(&old)).requested,
+        b""
     );
-    assert!(
-        copy(&record(&["", ""], &[false, false]), Some(&old))
-            .requested
-            .is_empty()
+    assert_eq!(
+        copy(&record(&["", ""], &[false, false]), Some(&old)).requested,
+        b""
     );
     assert_eq!(
         copy(&record(&["", "w"], &[false, true]), Some(&old)).requested,

@@ -283,8 +283,7 @@ impl LoadChecks {
     /// The errors that the current configuration has brought, if it came by a reload.
     pub(super) fn errors_of_reload(&self, configs: &ConfigState) -> Vec<String> {
         self.current_load(configs)
-            .map(|load| load.new_errors.clone())
-            .unwrap_or_default()
+            .map_or_default(|load| load.new_errors.clone())
     }
 
     fn current_load(&self, configs: &ConfigState) -> Option<&Load> {

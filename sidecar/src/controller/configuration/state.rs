@@ -603,7 +603,7 @@ impl<C: ConfigVersion> ConfigState<C> {
             return false;
         };
         let bad = self.current.replace(previous);
-        let hash = bad.as_ref().map(ConfigVersion::hash).unwrap_or_default();
+        let hash = bad.as_ref().map_or_default(ConfigVersion::hash);
         tracing::error!(hash, why, "the new configuration failed: rolling back");
         let why = format!(
             "{why}; see Asterisk's log on {}, and mend the files",

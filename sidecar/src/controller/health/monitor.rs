@@ -49,8 +49,7 @@ impl HealthState {
         let vips: Arc<[IpAddr]> = config
             .vip_plan
             .as_ref()
-            .map(|plan| plan.addresses.iter().map(|address| address.ip).collect())
-            .unwrap_or_default();
+            .map_or_default(|plan| plan.addresses.iter().map(|address| address.ip).collect());
         let context = SensorContext {
             vips,
             file_system: (!config.file.vote_only)

@@ -84,8 +84,7 @@ pub async fn to_seat(
         .latest()
         .nodes
         .get(seat)
-        .map(|node| node.name.clone())
-        .unwrap_or_default();
+        .map_or_default(|node| node.name.clone());
     if request.extensions().get::<Forwarded>().is_some() {
         return Err(refused(
             StatusCode::CONFLICT,

@@ -46,7 +46,7 @@ impl PeakClients {
 /// Watches the clients' semaphore, which has `total_permits` permits in total, until the process ends.
 pub async fn watch(permits: Arc<Semaphore>, total_permits: usize) {
     let mut tracker = PeakClients::default();
-    for poll in 1_u32.. {
+    for poll in 1..=u32::MAX {
         sleep_coalesced(POLL_INTERVAL).await;
         let clients = total_permits.saturating_sub(permits.available_permits());
         if tracker.should_trim(clients)

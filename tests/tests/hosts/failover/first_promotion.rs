@@ -38,7 +38,7 @@ mod extended {
             })
         };
         wait_until("all nodes to wait", TIMEOUT, || Ok((0..3).all(says_so))).unwrap();
-        assert!(hosts.actives().is_empty());
+        assert_eq!(hosts.actives(), [] as [usize; 0]);
     }
 
     #[test]

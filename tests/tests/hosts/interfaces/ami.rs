@@ -321,7 +321,7 @@ fn check_transaction_reports_channel(fixture: &AmiHubFixture) {
             .unwrap()
             .starts_with("Local/hold@default-")
     );
-    assert!(!record["uniqueid"].as_str().unwrap().is_empty());
+    assert_ne!(record["uniqueid"].as_str().unwrap(), "");
     let failed = transact::transact(
         fixture,
         r#"{"action": "Hangup", "headers": {"Channel": "none"}}"#,
@@ -459,7 +459,7 @@ fn check_hub_matches_asterisk(fixture: &AmiHubFixture) {
         assert_eq!(by_asterisk, by_the_hub);
     }
     for (by_asterisk, by_the_hub) in differential::events(fixture).unwrap() {
-        assert!(!by_asterisk.is_empty());
+        assert_ne!(by_asterisk, "");
         assert_eq!(by_asterisk, by_the_hub);
     }
 }

@@ -17,10 +17,7 @@ mod extended {
 
     fn wait_problem(hosts: &BareHosts, index: usize, reason: &Reason, words: &str) {
         wait_until(&format!("{reason} with {words:?}"), 2 * TIMEOUT, || {
-            let problems = hosts
-                .report(index)
-                .map(|it| it.problems)
-                .unwrap_or_default();
+            let problems = hosts.report(index).map_or_default(|it| it.problems);
             Ok(problems
                 .iter()
                 .any(|it| it.reason == *reason && it.message.contains(words)))

@@ -54,8 +54,7 @@ mod extended {
             message = hosts
                 .report(active)?
                 .switchover
-                .map(|it| it.message)
-                .unwrap_or_default();
+                .map_or_default(|it| it.message);
             Ok(message.contains(&format!("{end}. It waits for")))
         });
         waited.unwrap_or_else(|error| panic!("{error:#}: {message}"));

@@ -62,7 +62,7 @@ fn a_failover_and_a_restart_in_place_raise_their_alerts() {
     let fenced = format!(r#"pbxha_cluster_problem{{{own}, reason="Fenced"}} == 1"#);
     prometheus.wait_for(&fenced).unwrap();
     let rules = prometheus.rules().unwrap();
-    assert!(!rules.is_empty());
+    assert_ne!(rules, [] as [serde_json::Value; 0]);
     for rule in rules {
         assert_eq!(rule["health"], "ok", "{rule}");
         let query = rule["query"].as_str().unwrap();

@@ -74,7 +74,7 @@ pub fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, ConfigError> {
         ari_endpoint: snapshot.contacts.ari_endpoint.clone(),
         unqualified_aors: BTreeSet::clone(&snapshot.contacts.unqualified_aors),
     };
-    Ok(postcard::to_allocvec(&bundle).expect("files can be serialised"))
+    Ok(postcard::to_vec(&bundle).expect("files can be serialised"))
 }
 
 /// Unpacks a configuration, and writes this node's snapshot of it.

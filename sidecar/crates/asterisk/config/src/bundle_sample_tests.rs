@@ -31,7 +31,7 @@ fn fields() {
             ari_endpoint: ari.clone(),
             unqualified_aors: ["100".into()].into(),
         };
-        postcard::to_allocvec(&packed).unwrap()
+        postcard::to_vec(&packed).unwrap()
     });
 }
 

@@ -268,7 +268,7 @@ mod tests {
     fn address(general: &str) -> String {
         let of_user = manager_of(&files(general)).unwrap();
         assert_eq!(Manager::of_built(&built(files(general))), of_user);
-        of_user.address.map(|it| it.to_string()).unwrap_or_default()
+        of_user.address.map_or_default(|it| it.to_string())
     }
 
     #[test]

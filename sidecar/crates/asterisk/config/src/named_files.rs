@@ -85,9 +85,7 @@ impl NamedFiles {
     /// `exists`: whether Asterisk's file system has a path. Blocks.
     pub fn read(snapshot: &Snapshot, exists: impl Fn(&str) -> bool) -> Self {
         let files = sources::read_dir(&snapshot.path.join(ACTIVE));
-        files
-            .map(|files| Self::of(&files, exists))
-            .unwrap_or_default()
+        files.map_or_default(|files| Self::of(&files, exists))
     }
 
     fn of(files: &Files, exists: impl Fn(&str) -> bool) -> Self {

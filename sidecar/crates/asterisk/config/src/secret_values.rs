@@ -90,7 +90,7 @@ fn read(bytes: &[u8]) -> Result<String, String> {
 pub(super) fn note(files: &mut Files, used: BTreeSet<String>) {
     for value in used {
         let list = files.entry(LIST_FILE.into()).or_default();
-        list.extend(value.bytes().chain([b'\n']));
+        list.extend(value.bytes().chain(*b"\n"));
     }
 }
 

@@ -66,7 +66,7 @@ impl Template {
 
     /// Writes it into a snapshot's folder, which only the sidecar and Asterisk can enter.
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
-        let packed = postcard::to_allocvec(&self.packed).map_err(io::Error::other)?;
+        let packed = postcard::to_vec(&self.packed).map_err(io::Error::other)?;
         fs::write(folder.join(FILE), compress(&packed))?;
         let hash = self.dialplan_hash.as_ref();
         hash.map_or(Ok(()), |hash| {
@@ -117,6 +117,6 @@ fn hash_of(sources: &Sources) -> String {
 }
 
 fn hash_serialized(value: &impl Serialize) -> String {
-    let bytes = postcard::to_allocvec(value).expect("files can be serialised");
+    let bytes = postcard::to_vec(value).expect("files can be serialised");
     short_hash(&Sha256::digest(bytes))
 }

@@ -111,7 +111,7 @@ fn publishes_are_held_back_too() {
         "[p]\ntype=outbound-publish\nserver_uri=sip:p\n",
     )])
     .unwrap();
-    assert!(kept(&split.standby, "pjsip.conf").is_empty());
+    assert_eq!(kept(&split.standby, "pjsip.conf"), [""; 0]);
     assert_eq!(split.plan.publishes, ["p"]);
     assert_eq!(
         split.plan.modules_to_reload(),

@@ -172,7 +172,7 @@ impl Application {
                 return has_profile.then_some(application);
             };
             // `CONFBRIDGE(user,…)` counts only if the arguments name no user profile, and a template overwrites all options.
-            let profile = arguments.get_mut(2).map(std::mem::take).unwrap_or_default();
+            let profile = arguments.get_mut(2).map_or_default(std::mem::take);
             if profile.contains(['"', '\\'])
                 || (member.is_waiting && profile.is_empty() && !has_profile)
             {

@@ -448,7 +448,7 @@ fn establish_dialog(
 
 /// The SDP, if the PBX sent the message.
 fn pbx_sdp(captured: &CapturedMessage) -> Option<SentSdp> {
-    let body = Some(&captured.message.body).filter(|_| captured.is_outgoing)?;
+    let body = captured.is_outgoing.then_some(&captured.message.body)?;
     let (origin, media) = sdp::origin_and_media(body)?;
     let address = sdp::own_address(body);
     Some(SentSdp {

@@ -161,9 +161,7 @@ impl Party {
     /// connection to that address if it has one.
     pub(crate) fn replaced(leg: &Leg, address: SocketAddr, may_ring: bool) -> Option<Self> {
         let (connection, endpoint) = (leg.connection?, leg.endpoint.as_deref()?);
-        let contact_user = user(&leg.remote_target)
-            .map(|it| format!("{it}@"))
-            .unwrap_or_default();
+        let contact_user = user(&leg.remote_target).map_or_default(|it| format!("{it}@"));
         if !is_dial_safe(endpoint) || !is_dial_safe(&contact_user) {
             return None;
         }

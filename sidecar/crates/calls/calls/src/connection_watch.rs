@@ -97,7 +97,7 @@ mod tests {
             let client = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
             let watch = ConnectionWatch {
                 addresses: vec![Ipv4Addr::LOCALHOST.into()],
-                ports: watch::channel(vec![port..=port]).1,
+                ports: watch::channel(vec![RangeInclusive::new(port, port)]).1,
                 events: mpsc::channel(1).0,
             };
             assert_eq!(

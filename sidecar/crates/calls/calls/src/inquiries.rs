@@ -1,5 +1,6 @@
 //! What the tracker needs to know of Asterisk's endpoints and channels during a takeover.
 
+use data_encoding::HEXLOWER;
 use md5::{Digest as _, Md5};
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_call_state::admission::Challenge;
@@ -92,7 +93,7 @@ fn response(rows: &[Message], challenge: &Challenge) -> Option<String> {
                     .split(',')
                     .any(|it| Some(it.trim()) == row.get("ObjectName"))
         })?;
-    let hash = |parts: &[&[u8]]| format!("{:x}", Md5::digest(parts.join(&b':')));
+    let hash = |parts: &[&[u8]]| HEXLOWER.encode(&Md5::digest(parts.join(&b':')));
     let setting = |name| auth.get(name).filter(|it| !it.is_empty());
     let secret = match setting("Md5Cred") {
         Some(secret) => secret.to_owned(),

@@ -10,7 +10,7 @@ use pbx_call_state::connection::TlsPeer;
 use pbx_support::fs;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -66,7 +66,7 @@ impl TlsTransport {
             port: transport.port?.1,
             options: transport.tls.clone()?,
             key_pair: transport.key_pair.clone(),
-            provider: Arc::new(ring::default_provider()),
+            provider: Arc::new(pbx_pinned_tls::crypto_provider()),
         })
     }
 
@@ -336,7 +336,7 @@ mod tests {
                     ..options.clone()
                 },
                 key_pair: Some((pem.clone(), pem)),
-                provider: Arc::new(ring::default_provider()),
+                provider: Arc::new(pbx_pinned_tls::crypto_provider()),
             });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap())

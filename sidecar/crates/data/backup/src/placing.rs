@@ -8,6 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use digest_io::IoWrapper;
 use pbx_crds::error_chain::chain;
 use pbx_replication::for_backups::{
     DiskError, RawPath, Unflushed, check_free_space, create_dirs, inherit_owner, io_error_at,
@@ -222,9 +223,9 @@ impl ContentId {
         if let Ok(target) = fs::read_link(path) {
             return Ok(Self::of_link(&target));
         }
-        let mut hasher = Sha256::new();
+        let mut hasher = IoWrapper(Sha256::new());
         io::copy(&mut open(path)?, &mut hasher)?;
-        Ok(Self::File(hasher.finalize().into()))
+        Ok(Self::File(hasher.0.finalize().into()))
     }
 
     /// Of an entry of an archive.

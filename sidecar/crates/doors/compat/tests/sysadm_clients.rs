@@ -27,8 +27,8 @@ impl TextTransport for ServerEnd {
         self.from_client.recv().await
     }
 
-    async fn send(&mut self, text: &str) -> bool {
-        self.to_client.send(text.to_owned()).is_ok()
+    fn send(&mut self, text: &str) -> impl Future<Output = bool> {
+        std::future::ready(self.to_client.send(text.to_owned()).is_ok())
     }
 }
 

@@ -58,14 +58,12 @@ const PEER_CONDITION: PeerCondition = PeerCondition {
 };
 
 fn check<T: Debug + Serialize>(sample: &str, values: &[T]) {
-    assert_encodes(sample, values, |value| {
-        postcard::to_allocvec(value).unwrap()
-    });
+    assert_encodes(sample, values, |value| postcard::to_vec(value).unwrap());
 }
 
 /// Builds a type with private fields from a tuple of them.
 fn from_fields<T: DeserializeOwned>(fields: impl Serialize) -> T {
-    postcard::from_bytes(&postcard::to_allocvec(&fields).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_vec(&fields).unwrap()).unwrap()
 }
 
 fn ms(milliseconds: u64) -> Duration {

@@ -53,7 +53,7 @@ impl Signals {
         let mut pending = PendingSignals::default();
         let mut records = [0_u8; 8 * RECORD_SIZE];
         while let Ok(size) = rustix::io::read(&self.fd, &mut records) {
-            for record in records[..size].chunks_exact(RECORD_SIZE) {
+            for record in records[..size].as_chunks::<RECORD_SIZE>().0 {
                 match i32::from_ne_bytes([record[0], record[1], record[2], record[3]]) {
                     libc::SIGTERM => pending.terminate = Some(Signal::TERM),
                     libc::SIGINT => pending.terminate = Some(Signal::INT),

@@ -1,5 +1,7 @@
 //! The flight recorder's entries and their encoding: [postcard](https://postcard.jamesmunns.com/wire-format) with a length in front.
 
+use std::convert::Infallible;
+
 use pbx_core::{
     BootTime, CallId, Effect, Epoch, Force, Input, Node, Seat, Settings, Start, SuspensionState,
     Timing,
@@ -146,13 +148,15 @@ impl Default for Fnv {
 
 impl Flavor for Fnv {
     type Output = u32;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0 = (self.0 ^ u32::from(byte)).wrapping_mul(0x0100_0193);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<u32> {
+    fn finalize(self) -> Result<u32, Infallible> {
         Ok(self.0)
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! The digest finds damage, not forgery: any process that may write the folder is trusted.
 
+use std::convert::Infallible;
 #[cfg(not(target_os = "linux"))]
 use std::fs;
 use std::io;
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use pbx_core::BootTime;
 #[cfg(target_os = "linux")]
 use pbx_support::fs;
+use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
@@ -104,7 +106,7 @@ pub enum FlightError {
         /// The byte offset.
         at: usize,
         /// The decoding error.
-        source: postcard::Error,
+        source: DeserializerError<UnexpectedEnd, Infallible>,
     },
     /// Nothing to begin from.
     #[error("the flight does not begin with a start or a checkpoint of the core")]
@@ -206,7 +208,7 @@ impl<'a> Reader<'a> {
         }
         let cut = FlightError::Entry {
             at,
-            source: postcard::Error::DeserializeUnexpectedEnd,
+            source: DeserializerError::Decode(DecodeError::Pop(UnexpectedEnd)),
         };
         let Some((length, rest)) = rest.split_first_chunk::<LENGTH_BYTES>() else {
             return Err(cut);

@@ -7,14 +7,14 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use nix::net::if_::if_nametoindex;
 use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol,
-    AddressScope, CacheInfo,
+    AddressScope,
 };
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
-use rtnetlink::{AddressAddRequest, Handle, LinkBridge, LinkUnspec};
+use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkUnspec};
 use thiserror::Error;
 
 use super::plan::{OWN_LINK, Vip};
@@ -23,6 +23,7 @@ use super::{route, sysctl};
 /// Marks floating addresses as this program's (`IFA_PROTO`, which kernels before 5.18 ignore).
 const PROTOCOL: AddressAttribute = AddressAttribute::Protocol(AddressProtocol::Other(94));
 const FOREVER: u32 = u32::MAX;
+const DUMP_ATTEMPTS: u32 = 20;
 
 /// Why a link or address operation failed.
 #[derive(Debug, Error)]
@@ -133,7 +134,7 @@ impl Link {
 
 /// Reads a link.
 pub async fn read_link(handle: &Handle, interface: &str) -> Result<Link, AddressError> {
-    let mut found = handle.link().get().match_name(interface).execute();
+    let mut found = handle.link().dump().match_name(interface).execute();
     let Ok(Some(message)) = found.try_next().await else {
         return Err(AddressError::NoLink {
             interface: interface.into(),
@@ -173,12 +174,12 @@ pub async fn read_link(handle: &Handle, interface: &str) -> Result<Link, Address
 pub async fn ensure_own_link(handle: &Handle) -> Result<Link, AddressError> {
     let changed = match read_link(handle, OWN_LINK).await {
         Ok(link) if link.is_up => {
-            let down = LinkUnspec::new_with_index(link.index).down();
+            let down = LinkUnspec::new_with_ifindex(link.index).down();
             handle.link().set(down.build()).execute().await
         }
         // A bridge without ports: some kernels have no dummy links.
         Err(AddressError::NoLink { .. }) => {
-            let bridge = LinkBridge::new(OWN_LINK).down();
+            let bridge = LinkBridge::new(OWN_LINK);
             handle.link().add(bridge.build()).execute().await
         }
         found => return found,
@@ -191,7 +192,7 @@ pub async fn ensure_own_link(handle: &Handle) -> Result<Link, AddressError> {
 pub async fn remove_own_link(handle: &Handle) -> Result<(), AddressError> {
     let link = read_link(handle, OWN_LINK).await?;
     if link.addresses.iter().all(|(ip, _)| route::is_source(*ip)) {
-        let deleted = handle.link().del(link.index).execute().await;
+        let deleted = handle.link().del_ifindex(link.index).execute().await;
         deleted.map_err(|source| AddressError::OwnLink { source })?;
     }
     Ok(())
@@ -252,15 +253,14 @@ pub(crate) async fn fit_prefix(handle: &Handle, address: &Vip) -> Result<(), Add
 
 /// Puts the address on its link; one that is there already stays.
 pub async fn add(handle: &Handle, index: u32, address: &Vip) -> Result<(), AddressError> {
-    let mut request = handle.address().add(index, address.ip, address.prefix);
-    request.message_mut().attributes.push(PROTOCOL);
+    let message = message_for(index, address.ip, address.prefix).append_attribute(PROTOCOL);
     // With a wider scope, a link without an IPv4 address would borrow a routed one as the source of the host's own traffic.
     let scope = if address.is_routed {
         AddressScope::Host
     } else {
         AddressScope::Universe
     };
-    let added = add_deprecated(request, scope, FOREVER).await;
+    let added = add_deprecated(handle, message.scope(scope), FOREVER).await;
     added.map_err(|source| AddressError::Add {
         ip: address.ip,
         prefix: address.prefix,
@@ -276,30 +276,25 @@ pub(crate) async fn add_expiring(
     ip: IpAddr,
     seconds: u32,
 ) -> Result<(), rtnetlink::Error> {
-    add_deprecated(
-        handle.address().add(index, ip, 32),
-        AddressScope::Host,
-        seconds,
-    )
-    .await
+    let message = message_for(index, ip, 32).scope(AddressScope::Host);
+    add_deprecated(handle, message, seconds).await
+}
+
+fn message_for(index: u32, ip: IpAddr, prefix: u8) -> AddressMessageBuilder<IpAddr> {
+    AddressMessageBuilder::<IpAddr>::new()
+        .ifindex(index)
+        .address(ip, prefix)
 }
 
 async fn add_deprecated(
-    request: AddressAddRequest,
-    scope: AddressScope,
+    handle: &Handle,
+    message: AddressMessageBuilder<IpAddr>,
     valid_seconds: u32,
 ) -> Result<(), rtnetlink::Error> {
-    let mut request = request.replace();
-    request.message_mut().header.scope = scope;
-    let attributes = &mut request.message_mut().attributes;
-    attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Flags(_)));
-    attributes.push(AddressAttribute::Flags(
-        AddressFlags::Nodad | AddressFlags::Noprefixroute,
-    ));
-    let mut lifetimes = CacheInfo::default();
-    (lifetimes.ifa_preferred, lifetimes.ifa_valid) = (0, valid_seconds);
-    attributes.push(AddressAttribute::CacheInfo(lifetimes));
-    request.execute().await
+    let message = message
+        .flags(AddressFlags::NoDad | AddressFlags::NoPrefixRoute)
+        .lifetimes(0, valid_seconds);
+    handle.address().replace(message.build()).execute().await
 }
 
 /// Takes the address off its link, if it is there.
@@ -320,11 +315,12 @@ pub async fn remove(handle: &Handle, index: u32, ip: IpAddr) -> Result<(), Addre
 
 /// Removes the floating addresses that an earlier sidecar has added, and that are not among `vips` with their present links. The fence no longer covers them.
 pub(crate) async fn remove_stale(handle: &Handle, vips: &[Vip]) -> Result<(), AddressError> {
-    let all: Result<Vec<_>, _> = handle.address().get().execute().try_collect().await;
-    let all = all.map_err(|source| AddressError::Read {
-        interface: "this host".into(),
-        source,
-    })?;
+    let all = all_addresses(handle)
+        .await
+        .map_err(|source| AddressError::Read {
+            interface: "this host".into(),
+            source,
+        })?;
     for message in all.iter().filter(|it| it.attributes.contains(&PROTOCOL)) {
         let index = message.header.index;
         let is_wanted = |ip| {
@@ -343,13 +339,20 @@ async fn addresses_of(
     handle: &Handle,
     index: u32,
 ) -> Result<Vec<AddressMessage>, rtnetlink::Error> {
-    let request = handle
-        .address()
-        .get()
-        .set_link_index_filter(index)
-        .execute();
-    let messages: Vec<_> = request.collect().await;
-    messages.into_iter().collect()
+    let mut messages = all_addresses(handle).await?;
+    messages.retain(|message| message.header.index == index);
+    Ok(messages)
+}
+
+/// The kernel calls a list incomplete if an address changed meanwhile, as on a machine that starts pods.
+async fn all_addresses(handle: &Handle) -> Result<Vec<AddressMessage>, rtnetlink::Error> {
+    for _ in 0..DUMP_ATTEMPTS {
+        match handle.address().dump().execute().try_collect().await {
+            Err(rtnetlink::Error::IncompleteDump) => {}
+            listed => return listed,
+        }
+    }
+    Err(rtnetlink::Error::IncompleteDump)
 }
 
 pub(crate) fn parse_address(message: &AddressMessage) -> Option<(IpAddr, u8)> {
@@ -380,7 +383,7 @@ fn parse_dad_state(message: &AddressMessage) -> Option<(IpAddr, DadState)> {
         }
     })?;
     // A failed one is tentative as well.
-    if flags.contains(AddressFlags::Dadfailed) {
+    if flags.contains(AddressFlags::DadFailed) {
         Some((ip, DadState::Failed))
     } else if flags.contains(AddressFlags::Tentative) {
         Some((ip, DadState::Tentative))
@@ -452,7 +455,7 @@ mod tests {
         };
         let mut message = AddressMessage::default();
         message.header.prefix_len = 64;
-        let failed = AddressFlags::Dadfailed | AddressFlags::Tentative | AddressFlags::Permanent;
+        let failed = AddressFlags::DadFailed | AddressFlags::Tentative | AddressFlags::Permanent;
         message.attributes = vec![
             AddressAttribute::Address(ip),
             AddressAttribute::Flags(failed),

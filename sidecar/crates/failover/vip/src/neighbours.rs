@@ -26,7 +26,7 @@ pub(crate) fn follow_carriers(handle: Handle) -> std::io::Result<()> {
     spawn_local(async move {
         // By index, each link that has lost its carrier, with its task once the carrier is back.
         let mut links: BTreeMap<u32, Option<AbortHandle>> = BTreeMap::new();
-        while let Some((message, _)) = messages.next().await {
+        while let Some(Ok((message, _))) = messages.next().await {
             match message.payload {
                 NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => {
                     let index = link.header.index;
@@ -59,11 +59,11 @@ async fn ask_again(handle: Handle, link: u32) {
 }
 
 async fn delete_incomplete(handle: &Handle, link: u32) -> Result<(), rtnetlink::Error> {
-    let all: Vec<_> = handle.neighbours().get().execute().try_collect().await?;
+    let all: Vec<_> = handle.neighbour().dump().execute().try_collect().await?;
     for entry in all {
         if entry.header.ifindex == link && entry.header.state == NeighbourState::Incomplete {
             // It may have gone meanwhile.
-            let _ = handle.neighbours().del(entry).execute().await;
+            let _ = handle.neighbour().del(entry).execute().await;
         }
     }
     Ok(())

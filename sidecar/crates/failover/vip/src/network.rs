@@ -10,14 +10,13 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use futures::channel::mpsc::UnboundedReceiver;
 use futures::{FutureExt, StreamExt};
 use pbx_core::Epoch;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
-use rtnetlink::sys::SocketAddr;
+use rtnetlink::proto::NetlinkUnsolicitedStream;
 use rtnetlink::{Handle, MulticastGroup};
 use rustix::thread::{CapabilitySet, capabilities};
 use tokio::sync::{mpsc, watch};
@@ -196,7 +195,7 @@ struct AddressReconciler {
     changes: Option<Changes>,
 }
 
-type Changes = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>;
+type Changes = NetlinkUnsolicitedStream<RouteNetlinkMessage>;
 
 impl AddressReconciler {
     async fn run(mut self, mut inputs: Inputs) {
@@ -493,7 +492,9 @@ async fn next_change(changes: &mut Option<Changes>) {
     let Some(notifications) = changes else {
         return std::future::pending().await;
     };
-    let is_change = |(message, _): &(_, _)| std::future::ready(!is_renewal(message));
+    let is_change = |item: &Result<(_, _), _>| {
+        std::future::ready(!item.as_ref().is_ok_and(|(message, _)| is_renewal(message)))
+    };
     if notifications
         .by_ref()
         .filter(is_change)

@@ -5,6 +5,8 @@ use std::ops::RangeInclusive;
 
 use pbx_crds::cluster::Protocol;
 
+const ALL_PORTS: RangeInclusive<u16> = 1..=u16::MAX;
+
 /// The floating addresses and fenced ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VipPlan {
@@ -93,7 +95,7 @@ impl VipPlan {
     /// The ports at which this node serves: all of a floating address, or else the fenced ones.
     pub fn service_ports(&self, protocol: Protocol) -> Vec<RangeInclusive<u16>> {
         if !self.addresses.is_empty() {
-            return vec![1..=u16::MAX];
+            return vec![ALL_PORTS];
         }
         let fenced = self.ports.iter().filter(|it| it.protocol == protocol);
         fenced.map(|range| range.first..=range.last).collect()

@@ -84,7 +84,9 @@ impl Routes {
         thread::Builder::new().name("route".into()).spawn(move || {
             pbx_guard::schedule::raise_priority();
             // It ends with the last handle.
-            runtime.block_on(connection);
+            if let Err(error) = runtime.block_on(connection) {
+                tracing::error!(%error, "the kernel's routes cannot be changed any more");
+            }
         })?;
         Ok(Some(Self { table, task }))
     }
@@ -183,15 +185,14 @@ impl RouteTable {
                 address::add_expiring(&self.handle, link, source, self.lifetime_seconds)
                     .await
                     .map_err(io::Error::other)?;
-                let route = route.kind(RouteType::BlackHole).pref_source(source);
-                route.map_err(io::Error::other)?
+                route.kind(RouteType::BlackHole).pref_source(source)
             }
             // A blackhole, like a route to the loopback device, would lose its lifetime.
             IpAddr::V6(_) => route
                 .output_interface(if_nametoindex(address.interface.as_str())?)
                 .expires(self.lifetime_seconds),
         };
-        let request = self.handle.route().add(route.build()).replace();
+        let request = self.handle.route().replace(route.build());
         request.execute().await.map_err(io::Error::other)
     }
 
@@ -215,7 +216,7 @@ impl RouteTable {
             return true;
         };
         let is_missing = matches!(&error, rtnetlink::Error::NetlinkError(answer)
-            if answer.raw_code() == -Errno::SRCH.raw_os_error());
+            if answer.code == -Errno::SRCH.raw_os_error());
         if !is_missing {
             tracing::warn!(%ip, %error, "cannot delete a route: it expires in a few seconds");
         }
@@ -239,9 +240,7 @@ impl RouteTable {
 fn route_to(ip: IpAddr) -> RouteMessageBuilder<IpAddr> {
     let length = if ip.is_ipv4() { 32 } else { 128 };
     let route = RouteMessageBuilder::<IpAddr>::new().destination_prefix(ip, length);
-    route
-        .expect("the length is that of the address")
-        .protocol(PROTOCOL)
+    route.protocol(PROTOCOL)
 }
 
 #[cfg(test)]

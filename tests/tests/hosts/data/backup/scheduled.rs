@@ -383,7 +383,7 @@ mod extended {
             message.contains(&latest) && message.contains(&names[1]),
             "{message}"
         );
-        assert!(hosts.actives().is_empty());
+        assert_eq!(hosts.actives(), [] as [usize; 0]);
     }
 
     #[test]
@@ -742,7 +742,7 @@ mod extended {
             status.output.contains("NOT SERVING") && status.output.contains("AwaitingBackup"),
             "{status:?}"
         );
-        assert!(hosts.actives().is_empty());
+        assert_eq!(hosts.actives(), [] as [usize; 0]);
         store.move_to(&hosts.host(hosts.count()).path());
         store.start_again().unwrap();
         let active = assert_starts_with(&hosts, &audio);

@@ -147,7 +147,7 @@ impl Channels {
         if is_first && snapshot.extension.is_empty() {
             let dialled =
                 channels().filter_map(|it| Some((it.number, it.dialled_extension.as_ref()?)));
-            snapshot.extension = dialled.max().map(|(_, it)| it.clone()).unwrap_or_default();
+            snapshot.extension = dialled.max().map_or_default(|(_, it)| it.clone());
         }
         if is_first {
             let limits = channels().filter_map(|channel| channel.state.time_limit.clone());

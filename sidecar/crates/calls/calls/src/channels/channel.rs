@@ -610,7 +610,10 @@ impl Channel {
 
     /// The event does not say which one has stopped. In doubt none goes on: it may have been stopped for a caller's secret.
     pub fn on_recording_stop(&mut self) {
-        let id = Some(&*self.last_step.data).filter(|_| self.last_step.runs("StopMixMonitor"));
+        let id = self
+            .last_step
+            .runs("StopMixMonitor")
+            .then_some(&*self.last_step.data);
         let is_named = |it: &Recording| !it.id.is_empty() && id == Some(&it.id);
         match self.state.recordings.iter().position(is_named) {
             Some(at) => drop(self.state.recordings.remove(at)),

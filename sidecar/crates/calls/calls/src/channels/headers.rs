@@ -96,7 +96,7 @@ impl Status {
         let (caller_name, connected_name) = (name("CallerIDName"), name("ConnectedLineName"));
         let (number, connected) = (header("CallerIDNum"), header("ConnectedLineNum"));
         // The new channel begins with its endpoint's caller ID, which the dialplan may have emptied to withhold it.
-        let emptied = Some("").filter(|_| !header("Application").is_some_and(is_of_dialled));
+        let emptied = (!header("Application").is_some_and(is_of_dialled)).then_some("");
         let (number, caller_name) = (number.or(emptied), caller_name.as_deref().or(emptied));
         let has_caller = number.or(caller_name);
         let has_connected = connected.or(connected_name.as_deref());

@@ -537,7 +537,7 @@ impl<'a> Builder<'a> {
     fn dial_options(&self, partner: &mut Assignments) -> (String, Option<Box<str>>) {
         let now_ms = self.circumstances.now.as_millis() as u64;
         let limit = self.snapshot.time_limit.as_ref();
-        let mut text = limit.map(|limit| limit.option(now_ms)).unwrap_or_default();
+        let mut text = limit.map_or_default(|limit| limit.option(now_ms));
         if let Some(step) = self
             .snapshot
             .step

@@ -190,7 +190,7 @@ fn a_backup_is_overdue_at_the_next_slot_or_after_six_hours() {
 #[test]
 fn either_rule_keeps_an_archive() {
     let (store, names) = Memory::with(&["01T02:00", "02T02:00", "03T02:00", "04T02:00"]);
-    assert!(store.expired(None, None).is_empty());
+    assert_eq!(store.expired(None, None), [""; 0]);
     assert_eq!(store.expired(None, Some(2)), names[..2]);
     assert_eq!(store.expired(Some(3), None), names[..1]);
     assert_eq!(store.expired(Some(3), Some(1)), names[..1]);
@@ -226,7 +226,7 @@ fn an_archive_that_was_cut_short_is_no_backup() {
     assert_eq!(own.archives[1].condition, Condition::Damaged);
     assert_eq!(own.last_good().unwrap().name(), names[0]);
     assert_eq!(store.start().as_ref(), names.first());
-    assert!(store.expired(Some(1), Some(1)).is_empty());
+    assert_eq!(store.expired(Some(1), Some(1)), [""; 0]);
     assert_eq!(store.due(ORIGINAL, "02T02:05"), Some(at("02T02:05")));
 
     // 0.4.0 has no catalog.
@@ -250,7 +250,7 @@ fn a_wrong_clock_neither_stops_backups_nor_makes_one_expire() {
             entry(),
             false,
         );
-        assert!(store.expired(Some(3), None).is_empty());
+        assert_eq!(store.expired(Some(3), None), [""; 0]);
         assert_eq!(store.due(ORIGINAL, "04T02:00"), Some(at("04T02:00")));
         let newest = store.back_up(ORIGINAL, "04T02:00", FULL);
         assert_eq!(store.expired(Some(3), None), names[..1]);
@@ -487,11 +487,11 @@ fn clusters_of_one_name_at_one_time_are_a_choice_and_a_line_of_restores_is_none(
     };
     let restored = store.add("restored", [at("03T02:00"); 2], entry, true);
     assert_eq!(store.start().as_ref(), Some(&restored));
-    assert!(
+    assert_eq!(
         store
             .list()
-            .namesakes(&store.own("restored"), Timestamp::MAX)
-            .is_empty()
+            .namesakes(&store.own("restored"), Timestamp::MAX),
+        [] as [&Series; 0]
     );
     assert_eq!(
         store

@@ -313,7 +313,9 @@ impl Backend for S3 {
                 Some(Object {
                     name: object.key.strip_prefix(&self.prefix)?.to_owned(),
                     bytes: object.size?,
-                    modified: object.last_modified.as_ref().and_then(|it| it.parse().ok()),
+                    modified: object
+                        .last_modified
+                        .and_then(|it| jiff::Timestamp::from_millisecond(it.as_millisecond()).ok()),
                 })
             }));
             token = page.next_continuation_token;
@@ -450,6 +452,7 @@ impl Upload for ObjectUpload<'_> {
         let tags = self.tags.iter().map(String::as_str);
         let action = bucket.complete_multipart_upload(credentials, &self.key, &id, tags);
         let body = action.clone().body();
+        let body = body.map_err(|error| store.not_understood(&error))?;
         let call = Call {
             body: body.as_bytes(),
             timeout: TRANSFER_TIMEOUT,

@@ -46,7 +46,7 @@ impl GivenCertificates {
         let given: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(given.iter().cloned());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(pbx_pinned_tls::crypto_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
         let verifier = Verifier {
             given,
@@ -182,8 +182,7 @@ mod tests {
         let [own, other] = folders
             .each_ref()
             .map(|it| self_signed(it.path(), ip).unwrap());
-        let server =
-            ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let server = ServerConfig::builder_with_provider(pbx_pinned_tls::crypto_provider().into());
         let server = server
             .with_safe_default_protocol_versions()
             .unwrap()

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use pbx_asterisk::AsteriskProcess;
 use pbx_core::BootTime;
 use pbx_crds::error_chain::chain;
@@ -658,7 +659,7 @@ fn kept_key(key: &str, value: &str, is_first: bool, reader: &Reader) -> String {
     if is_first && reader.can_keep(&plain, value) {
         return plain;
     }
-    format!("{plain}~{:.8x}", Sha256::digest(value))
+    format!("{plain}~{}", HEXLOWER.encode(&Sha256::digest(value)[..4]))
 }
 
 /// Returns the marker, and the keys that were not written since they had changed.

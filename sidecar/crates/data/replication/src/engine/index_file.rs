@@ -1,11 +1,13 @@
 //! An index on disk (redb): each commit is one durable transaction. Header and entries are encoded with postcard.
 
+use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pbx_crds::error_chain::chain;
 use pbx_support::fs;
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd};
 use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use thiserror::Error;
@@ -30,7 +32,9 @@ enum IndexFileError {
     #[error(transparent)]
     Database(#[from] Box<redb::Error>),
     #[error("an entry is damaged")]
-    Encoding(#[from] postcard::Error),
+    Decoding(#[from] DeserializerError<UnexpectedEnd, Infallible>),
+    #[error("an entry cannot be encoded")]
+    Encoding(#[from] SerializerError<Infallible, Infallible>),
     #[error("a later release wrote it")]
     Format,
     #[error(transparent)]
@@ -158,7 +162,7 @@ impl IndexFile {
         let transaction = database.begin_write().map_err(database_error)?;
         {
             let mut header = transaction.open_table(HEADER).map_err(database_error)?;
-            let bytes = postcard::to_allocvec(&index.header)?;
+            let bytes = postcard::to_vec(&index.header)?;
             header.insert(FORMAT, &*bytes).map_err(database_error)?;
             let mut entries = transaction.open_table(ENTRIES).map_err(database_error)?;
             let is_new = self.committed.is_none();
@@ -166,7 +170,7 @@ impl IndexFile {
             let changed = index.uncommitted().take_while(|_| !is_new);
             for (key, entry) in all.map(|(key, entry)| (key, Some(entry))).chain(changed) {
                 let written = match entry {
-                    Some(entry) => entries.insert(&**key, &*postcard::to_allocvec(entry)?),
+                    Some(entry) => entries.insert(&**key, &*postcard::to_vec(entry)?),
                     None => entries.remove(&**key),
                 };
                 written.map_err(database_error)?;
@@ -194,7 +198,7 @@ fn open(path: &Path) -> Result<Database, IndexFileError> {
     let open = || {
         Database::builder()
             .set_cache_size(CACHE_BYTES)
-            .create_with_backend(FileBackend::new(fs::open_or_create(path)?)?)
+            .create_with_backend(FileBackend::new(fs::open_or_create(path)?))
     };
     for _ in 0..LOCK_ATTEMPTS {
         match open() {

@@ -99,7 +99,7 @@ pub async fn read(stream: &mut PeerStream) -> Result<Vec<u8>, PeerStreamError> {
 }
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(message).expect("a message has a known length")
+    postcard::to_vec(message).expect("a message has a known length")
 }
 
 /// Waits for the next message, however long; `None` at the stream's end.

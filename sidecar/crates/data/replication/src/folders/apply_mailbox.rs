@@ -121,7 +121,7 @@ impl FolderStore {
             return Err(ApplyError::Changed);
         }
         let wanted = change.entry.wanted().and_then(FileItem::message);
-        let present = found.map(FoundMessage::paths).unwrap_or_default();
+        let present = found.map_or_default(FoundMessage::paths);
         for file in &present {
             self.touch(mailbox.root, &path.join(file));
         }

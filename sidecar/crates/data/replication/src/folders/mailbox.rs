@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use digest_io::IoWrapper;
 use pbx_support::fs;
 use sha2::{Digest as _, Sha256};
 
@@ -159,12 +160,12 @@ impl Listing {
         for group in groups.into_values().filter(|group| group.len() > 1) {
             let mut by_audio: BTreeMap<_, Vec<&FoundMessage>> = BTreeMap::new();
             for found in group {
-                let mut hash = Sha256::new();
+                let mut hash = IoWrapper(Sha256::new());
                 for path in found.paths().iter().map(|file| mailbox.join(file)) {
                     let read = open(&path).and_then(|mut file| io::copy(&mut file, &mut hash));
                     read.map_err(io_error_at(&path))?;
                 }
-                by_audio.entry(hash.finalize()).or_default().push(found);
+                by_audio.entry(hash.0.finalize()).or_default().push(found);
             }
             if by_audio.len() > 1 {
                 alike.push(by_audio.into_values().flatten().collect());

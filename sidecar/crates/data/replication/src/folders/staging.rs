@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use pbx_core::BootTime;
 use pbx_support::clock::now;
 use pbx_support::fs::{self, File, OpenConfined as _};
@@ -132,7 +133,10 @@ impl FolderStore {
 }
 
 fn partial_name(key: &Key) -> String {
-    format!("{PARTIAL_PREFIX}{:.32x}", Sha256::digest(&**key))
+    format!(
+        "{PARTIAL_PREFIX}{}",
+        HEXLOWER.encode(&Sha256::digest(&**key)[..16])
+    )
 }
 
 fn unwritten(paths: &[PathBuf], length: u64) -> u64 {

@@ -295,6 +295,10 @@ impl Store for FolderStore {
         (self.schedule.is_requested, self.schedule.is_awaited) = (true, true);
     }
 
+    #[expect(
+        clippy::unused_async_trait_impl,
+        reason = "it must do nothing before it is polled"
+    )]
     async fn scan(&mut self, replica: &mut Replica<FileItem>) -> Scan {
         let running = self.asterisk.latest().map(|it| it.number);
         self.stale_locks.on_asterisk(SystemTime::now(), running);

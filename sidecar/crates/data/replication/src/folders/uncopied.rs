@@ -267,7 +267,7 @@ impl FolderStore {
             let layout = Arc::clone(layout);
             let search = move || {
                 let spool = layout.roots[call_files].path.parent();
-                spool.map(|spool| find(&layout, spool)).unwrap_or_default()
+                spool.map_or_default(|spool| find(&layout, spool))
             };
             findings.search = Builder::new().name("uncopied".into()).spawn(search).ok();
         }

@@ -71,9 +71,7 @@ impl Store {
     pub fn edits(&self, scan: &Scan, saves_edits: bool) -> Vec<String> {
         let differences = if saves_edits { changes } else { folder_changes };
         let newest = self.newest.as_ref();
-        newest
-            .map(|it| differences(&it.entries, &scan.entries))
-            .unwrap_or_default()
+        newest.map_or_default(|it| differences(&it.entries, &scan.entries))
     }
 
     /// Asterisk works with this version.

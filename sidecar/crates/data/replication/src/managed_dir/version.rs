@@ -88,9 +88,7 @@ impl Version {
             saved_at,
             no_trial: false,
             ancestors: lineage.take(MAX_ANCESTORS).cloned().collect(),
-            changed: parent
-                .map(|it| changes(&it.entries, &entries))
-                .unwrap_or_default(),
+            changed: parent.map_or_default(|it| changes(&it.entries, &entries)),
             entries,
         }
     }
@@ -227,7 +225,7 @@ mod tests {
         ] {
             let now = completed(linked(own), &[], &before, node);
             assert_eq!(!changes(&before, &now).is_empty(), is_edit, "{own:?}");
-            assert!(folder_changes(&before, &now).is_empty());
+            assert_eq!(folder_changes(&before, &now), [""; 0]);
         }
         assert!(completed(Entries::new(), &[], &before, "b").is_empty());
     }

@@ -47,9 +47,7 @@ fn item(value: &str, is_deleted: bool) -> Item<KeyValue> {
 
 #[track_caller]
 fn assert_sample<T: Debug + PartialEq + Serialize + DeserializeOwned>(sample: &str, values: &[T]) {
-    assert_encodes(sample, values, |value| {
-        postcard::to_allocvec(value).unwrap()
-    });
+    assert_encodes(sample, values, |value| postcard::to_vec(value).unwrap());
     let decode = |bytes: &Vec<u8>| postcard::from_bytes(bytes).unwrap();
     let decoded: Vec<T> = hex_lines(sample).iter().map(decode).collect();
     assert_eq!(decoded, values);
@@ -131,7 +129,7 @@ fn messages() {
         since_end: Duration::from_secs(2),
         cause: "polled".into(),
     });
-    let bytes = postcard::to_allocvec(&extended).unwrap();
+    let bytes = postcard::to_vec(&extended).unwrap();
     assert_eq!(postcard::from_bytes(&bytes), Ok(extended.clone()));
     let as_in_0_2_0 = (extended.summary, extended.batch);
     assert_eq!(postcard::from_bytes(&bytes), Ok(as_in_0_2_0));

@@ -126,7 +126,7 @@ impl Record {
         Self {
             id,
             state: State::New,
-            action: frame.map(|frame| text(frame.action)).unwrap_or_default(),
+            action: frame.map_or_default(|frame| text(frame.action)),
             lines: arrival.lines.clone(),
             write: arrival.write,
             user: arrival.user.clone(),

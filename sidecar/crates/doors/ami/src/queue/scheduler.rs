@@ -369,11 +369,9 @@ mod tests {
         }
         scheduler.take_changes(true, 0);
         scheduler.on_outcome(&done(1), 0);
-        assert!(
-            scheduler
-                .take_changes(true, RETENTION_MS)
-                .expired
-                .is_empty()
+        assert_eq!(
+            scheduler.take_changes(true, RETENTION_MS).expired,
+            [] as [u64; 0]
         );
         assert_eq!(scheduler.by_key(&keyed("a")), Some(1));
         assert_eq!(scheduler.take_changes(true, RETENTION_MS + 1).expired, [1]);
@@ -390,7 +388,7 @@ mod tests {
             scheduler.take_changes(true, 0);
             scheduler.on_outcome(&done(id), 0);
         }
-        assert!(!scheduler.take_changes(true, 1).expired.is_empty());
+        assert_ne!(scheduler.take_changes(true, 1).expired, [] as [u64; 0]);
         assert_eq!(
             scheduler.take_changes(true, RETENTION_MS + 2).expired.len(),
             RETAINED_LIMIT

@@ -170,7 +170,7 @@ impl Store {
 
 fn open(path: &Path) -> Result<Database, redb::Error> {
     let database =
-        Database::builder().create_with_backend(FileBackend::new(fs::open_or_create(path)?)?)?;
+        Database::builder().create_with_backend(FileBackend::new(fs::open_or_create(path)?))?;
     let transaction = database.begin_write()?;
     transaction.open_table(RECORDS)?;
     {

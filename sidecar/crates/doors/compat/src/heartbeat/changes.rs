@@ -117,7 +117,7 @@ mod tests {
         let mut view = fixtures::two_nodes();
         fixtures::set_links(&mut view, &[("office-1/eth0", LinkState::Up)]);
         let mut reported = ReportedState::of(&view, at(0x10));
-        assert!(reported.update(&view, at(0x11)).is_empty());
+        assert_eq!(reported.update(&view, at(0x11)), []);
         view.nodes[1].is_up = false;
         fixtures::set_links(&mut view, &[("office-1/eth0", LinkState::Down)]);
         assert_eq!(
@@ -136,7 +136,7 @@ mod tests {
                 "t=resource rsc_hold=none rtype=full isstable=1 src=office-1",
             ]
         );
-        assert!(reported.update(&view, at(0x14)).is_empty());
+        assert_eq!(reported.update(&view, at(0x14)), []);
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
                 "t=resource rsc_hold=all rtype=full isstable=1 src=office-1",
             ]
         );
-        assert!(reported.update(&view, at(0x13)).is_empty());
+        assert_eq!(reported.update(&view, at(0x13)), []);
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl Harness {
 
     fn connect(&mut self, client: u64, peer: Credentials) {
         let client = ClientId(client);
-        assert!(self.step(Input::Connected { client, peer }).is_empty());
+        assert_eq!(self.step(Input::Connected { client, peer }), [""; 0]);
     }
 
     fn send(&mut self, client: u64, message: &Message) -> Vec<String> {
@@ -171,7 +171,7 @@ fn a_client_that_does_not_begin_with_signon_is_closed() {
         body: b"GET /",
     });
     assert_eq!(lines, ["2 closed: not a message"]);
-    assert!(harness.ask(2, "nodelist", &[]).is_empty());
+    assert_eq!(harness.ask(2, "nodelist", &[]), [""; 0]);
 }
 
 #[test]
@@ -193,10 +193,9 @@ fn an_unknown_request_has_a_reply_too() {
     let badreq = "1<t=hbapi-resp reqtype=dance result=badreq info=EINVAL";
     assert_eq!(harness.ask(1, "dance", &[]), [badreq]);
     assert_eq!(harness.ask(1, "signon", &[]).len(), 1);
-    assert!(
-        harness
-            .ask(1, "set_sendqlen", &[("sendqlen", "5")])
-            .is_empty()
+    assert_eq!(
+        harness.ask(1, "set_sendqlen", &[("sendqlen", "5")]),
+        [""; 0]
     );
 }
 
@@ -300,7 +299,7 @@ fn a_message_goes_to_its_own_name_and_cannot_lie_about_its_sender() {
     assert_eq!(lines, [format!("office-1<{expected} dest=OFFICE-1")]);
     let lines = harness.send(1, &message.clone().with("dest", "office-0"));
     assert_eq!(lines, [format!("1<{expected} dest=office-0")]);
-    assert!(harness.send(1, &message.with("dest", "nobody")).is_empty());
+    assert_eq!(harness.send(1, &message.with("dest", "nobody")), [""; 0]);
 }
 
 #[test]
@@ -324,21 +323,19 @@ fn a_peers_message_gets_its_authenticated_source() {
         body: &body,
     });
     assert_eq!(lines, ["1<t=hello src=office-1 to_id=ipfail"]);
-    assert!(
-        harness
-            .step(Input::Peer {
-                from: "stranger",
-                body: &body
-            })
-            .is_empty()
+    assert_eq!(
+        harness.step(Input::Peer {
+            from: "stranger",
+            body: &body
+        }),
+        [""; 0]
     );
-    assert!(
-        harness
-            .step(Input::Peer {
-                from: "office-1",
-                body: b"x"
-            })
-            .is_empty()
+    assert_eq!(
+        harness.step(Input::Peer {
+            from: "office-1",
+            body: b"x"
+        }),
+        [""; 0]
     );
 }
 
@@ -459,7 +456,7 @@ fn a_node_that_was_never_seen_is_reported_dead_after_initdead() {
         harness.hub.until_deadline(harness.now),
         Some(Duration::from_secs(30))
     );
-    assert!(harness.step(Input::Deadline).is_empty());
+    assert_eq!(harness.step(Input::Deadline), [""; 0]);
     harness.now.wall = fixtures::at(harness.now.wall.as_second() + 30);
     let lines = harness.step(Input::Deadline);
     assert!(

@@ -113,7 +113,7 @@ fn a_stream_is_read_frame_by_frame() {
         rest = &rest[size..];
     }
     assert_eq!(seen, commands());
-    assert!(rest.is_empty());
+    assert_eq!(rest, b"");
 }
 
 #[test]

@@ -56,7 +56,7 @@ impl CdrEngine {
     async fn ping(&mut self, ami: &SequentialAmi) {
         if self.name.is_none() {
             let first = queues(ami).await.map(|it| it.into_iter().next());
-            self.name = first.map(|it| it.map(|it| it.name).unwrap_or_default());
+            self.name = first.map(|it| it.map_or_default(|it| it.name));
         }
         if let Some(name) = self.name.as_ref().filter(|it| !it.is_empty()) {
             let command = format!("core ping taskprocessor {name}");

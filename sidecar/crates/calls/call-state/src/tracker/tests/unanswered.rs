@@ -235,7 +235,7 @@ fn a_waiting_caller_follows_only_the_answered_callers_who_are_ahead() {
         .concat();
         assert_eq!(replays(&early).is_empty(), is_behind);
         let later = run(&mut tracker, at(9000));
-        assert!(!replays(&[early, later].concat()).is_empty());
+        assert_ne!(replays(&[early, later].concat()), [""; 0]);
     }
 }
 
@@ -275,7 +275,7 @@ fn a_waiting_caller_gives_an_agent_who_waits_in_another_queue_three_seconds() {
         run(&mut tracker, at(2900)),
     ];
     assert_eq!(replays(&early.concat()), [""; 0]);
-    assert!(!replays(&run(&mut tracker, at(3300))).is_empty());
+    assert_ne!(replays(&run(&mut tracker, at(3300))), [""; 0]);
 }
 
 #[test]

@@ -80,7 +80,7 @@ async fn standby_that_was_off_moves_although_the_deletions_are_listed_first() {
     let sent = pair.sent_bytes.get();
     pair.start(1).await;
     pair.sync_from(0).await;
-    assert!(pair.files(0) == pair.files(1));
+    assert_eq!(pair.files(0), pair.files(1));
     assert_eq!((pair.sent_bytes.get(), pair.trash(1).len()), (sent, 0));
 }
 

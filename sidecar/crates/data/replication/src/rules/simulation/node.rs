@@ -332,7 +332,7 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             return false;
         }
         let file = self.disk.index.take();
-        let mut entries = file.map(|file| file.entries).unwrap_or_default();
+        let mut entries = file.map_or_default(|file| file.entries);
         for (key, entry) in index.uncommitted() {
             match entry {
                 Some(entry) => entries.insert(key.clone(), entry.clone()),

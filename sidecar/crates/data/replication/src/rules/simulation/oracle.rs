@@ -42,15 +42,12 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             {
                 ledger.fail(Promise::NodesEndEqual, format!("{seat} is not current"));
             }
-            for item in 0..ITEMS {
+            for (item, place) in node.disk.data.places.iter().enumerate() {
                 let wanted = replica
                     .index
                     .get(&key(item))
                     .and_then(|entry| entry.wanted());
-                let (wanted, found) = (
-                    wanted.map(|value| value.0),
-                    node.disk.data.places[item].content,
-                );
+                let (wanted, found) = (wanted.map(|value| value.0), place.content);
                 if found != wanted {
                     let entry = own.index.get(&key(item));
                     let stays = self.kind == Kind::Files
