@@ -83,7 +83,10 @@ pub(super) struct Line {
 
 /// All lines of a file, in order and without gaps.
 pub(super) fn parse(text: &[u8]) -> Vec<Line> {
-    lines(text).collect()
+    // A vector that grows by doubling would take up to twice the room.
+    let mut all = Vec::with_capacity(text.split(|&byte| byte == b'\n').count());
+    all.extend(lines(text));
+    all
 }
 
 /// The same, one by one.

@@ -333,6 +333,9 @@ impl Reader<'_> {
         }
         let lines = self.tree.lines.entry(name.to_owned());
         let lines = lines.or_insert_with(|| parser::parse(text).into()).clone();
+        if self.keeps_lines {
+            self.tree.locations.reserve(lines.len());
+        }
         self.lines(name, depth, section, lines.iter())
     }
 
