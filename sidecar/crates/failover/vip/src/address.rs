@@ -18,12 +18,11 @@ use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkUnspec};
 use thiserror::Error;
 
 use super::plan::{OWN_LINK, Vip};
-use super::{route, sysctl};
+use super::{dump, route, sysctl};
 
 /// Marks floating addresses as this program's (`IFA_PROTO`, which kernels before 5.18 ignore).
 const PROTOCOL: AddressAttribute = AddressAttribute::Protocol(AddressProtocol::Other(94));
 const FOREVER: u32 = u32::MAX;
-const DUMP_ATTEMPTS: u32 = 20;
 
 /// Why a link or address operation failed.
 #[derive(Debug, Error)]
@@ -134,13 +133,13 @@ impl Link {
 
 /// Reads a link.
 pub async fn read_link(handle: &Handle, interface: &str) -> Result<Link, AddressError> {
-    let mut found = handle.link().dump().match_name(interface).execute();
-    let Ok(Some(message)) = found.try_next().await else {
-        return Err(AddressError::NoLink {
-            interface: interface.into(),
-        });
+    let missing = || AddressError::NoLink {
+        interface: interface.into(),
     };
-    let index = message.header.index;
+    // Unlike rtnetlink's `match_name`, this knows a link's alternative names.
+    let index = if_nametoindex(interface).map_err(|_| missing())?;
+    let mut found = handle.link().dump().match_ifindex(index).execute();
+    let message = found.try_next().await.ok().flatten().ok_or_else(missing)?;
     let mac = message
         .attributes
         .iter()
@@ -344,15 +343,8 @@ async fn addresses_of(
     Ok(messages)
 }
 
-/// The kernel calls a list incomplete if an address changed meanwhile, as on a machine that starts pods.
 async fn all_addresses(handle: &Handle) -> Result<Vec<AddressMessage>, rtnetlink::Error> {
-    for _ in 0..DUMP_ATTEMPTS {
-        match handle.address().dump().execute().try_collect().await {
-            Err(rtnetlink::Error::IncompleteDump) => {}
-            listed => return listed,
-        }
-    }
-    Err(rtnetlink::Error::IncompleteDump)
+    dump::whole(|| handle.address().dump().execute()).await
 }
 
 pub(crate) fn parse_address(message: &AddressMessage) -> Option<(IpAddr, u8)> {

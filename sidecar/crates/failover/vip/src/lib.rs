@@ -19,6 +19,7 @@ pub mod announce;
 pub mod claimants;
 pub mod conflict;
 pub mod defence;
+mod dump;
 pub mod fence;
 pub mod gate;
 pub mod metrics;

@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::StreamExt as _;
 use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::LinkFlags;
 use rtnetlink::packet_route::neighbour::NeighbourState;
 use rtnetlink::{Handle, MulticastGroup};
 use tokio::task::{AbortHandle, spawn_local};
+
+use crate::dump;
 
 /// A port may forward only some time after its carrier, so the entries are deleted again after each of these pauses.
 const PAUSES_MS: [u64; 7] = [25, 25, 50, 100, 100, 200, 500];
@@ -59,8 +61,7 @@ async fn ask_again(handle: Handle, link: u32) {
 }
 
 async fn delete_incomplete(handle: &Handle, link: u32) -> Result<(), rtnetlink::Error> {
-    let all: Vec<_> = handle.neighbour().dump().execute().try_collect().await?;
-    for entry in all {
+    for entry in dump::whole(|| handle.neighbour().dump().execute()).await? {
         if entry.header.ifindex == link && entry.header.state == NeighbourState::Incomplete {
             // It may have gone meanwhile.
             let _ = handle.neighbour().del(entry).execute().await;

@@ -84,6 +84,23 @@ fn once_ready(host: &Host, plan: VipPlan, work: impl AsyncFnOnce() + Send) {
 
 #[test]
 #[ignore = "needs root"]
+fn links_are_read_side_by_side_and_by_any_of_their_names_as_root() {
+    let lan = lan("nw", 76);
+    let host = &lan.hosts()[0];
+    ip(host, "link property add dev eth0 altname office");
+    with_network(host, VipPlan::default(), async |_, _| {
+        let (connection, handle, _) = rtnetlink::new_connection().unwrap();
+        spawn_local(connection);
+        let reads =
+            ["eth0", "office", "eth0", "eth0"].map(|name| address::read_link(&handle, name));
+        for link in futures::future::try_join_all(reads).await.unwrap() {
+            assert!(link.is_on_link([198, 18, 76, 50].into(), &[]));
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn deleted_address_is_restored_at_once_as_root() {
     let lan = lan("nt", 77);
     let host = &lan.hosts()[0];
