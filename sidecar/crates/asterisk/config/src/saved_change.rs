@@ -96,7 +96,7 @@ impl File {
 /// For each of `old`, its place in `new`.
 fn align<T: Eq + Ord + std::hash::Hash>(old: &[T], new: &[T]) -> Vec<Option<usize>> {
     let (mut places, deadline) = (vec![None; old.len()], Instant::now() + COMPARISON_LIMIT);
-    for operation in capture_diff_slices_deadline(Algorithm::Myers, old, new, Some(deadline)) {
+    for operation in capture_diff_slices_deadline(Algorithm::RawMyers, old, new, Some(deadline)) {
         if let DiffOp::Equal {
             old_index,
             new_index,
