@@ -43,7 +43,8 @@ pub(crate) fn is_benchmark() -> bool {
 /// The folder with the programs under test.
 pub fn folder() -> Result<PathBuf> {
     if is_benchmark() && std::env::var_os(VARIABLE).is_none() {
-        return build_programs(Profile::of_fixtures());
+        let built = build_programs(Profile::of_fixtures())?;
+        return link_plugin(&built).map(|()| built);
     }
     prebuilt("")
 }
@@ -96,5 +97,13 @@ fn copy(source: &Path, target: &Path) -> Result<()> {
     for name in NAMES {
         fs::copy(source.join(name), target.join(name)).with_context(|| format!("copy {name}"))?;
     }
-    std::os::unix::fs::symlink("pbxctl", target.join("kubectl-pbx")).context("link the plugin")
+    link_plugin(target)
+}
+
+fn link_plugin(folder: &Path) -> Result<()> {
+    let plugin = folder.join("kubectl-pbx");
+    if plugin.exists() {
+        return Ok(());
+    }
+    std::os::unix::fs::symlink("pbxctl", plugin).context("link the plugin")
 }

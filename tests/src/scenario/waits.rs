@@ -6,9 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::planned_moves::write_files;
 use super::pods::{pod_uids, wait_pods_replaced_within};
 use crate::call::Call;
 use crate::cluster::wait_until;
@@ -46,23 +45,34 @@ impl<'a> SizedOffice<'a> {
                 "[{it}](p)\nauth={it}\naors={it}\n[{it}](a)\nusername={it}\npassword={password:x}\n[{it}](r)"
             );
         }
-        let map = |name, data| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
         let config = json!({"configMap": CONFIG_MAP, "sources": [{"configMap": PHONES_MAP}]});
         let items = [
-            map(PHONES_MAP, json!({"phones.conf": text})),
-            map(
-                CONFIG_MAP,
-                json!({"pjsip.conf": PJSIP, "extensions.conf": office.dialplan()}),
-            ),
+            config_map(PHONES_MAP, &json!({"phones.conf": text})),
+            office.files(),
             json!({"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "metadata": {"name": NAME}, "spec": {"asterisk": {"config": config}}}),
         ];
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
         let began = Instant::now();
-        (cluster.cluster).apply_text(&["--server-side", "--namespace", NAMESPACE], &list)?;
+        office.send(&list)?;
         office.wait_answered()?;
         let waited = began.elapsed();
         cluster.wait_healthy()?;
         Ok((office, waited))
+    }
+
+    /// On the server's side, since kubectl's own annotation holds only 256 KiB.
+    fn send(&self, objects: &Value) -> Result<()> {
+        let options = ["--server-side", "--namespace", NAMESPACE];
+        (self.cluster.cluster)
+            .apply_text(&options, &objects.to_string())
+            .map(drop)
+    }
+
+    fn files(&self) -> Value {
+        config_map(
+            CONFIG_MAP,
+            &json!({"pjsip.conf": PJSIP, "extensions.conf": self.dialplan()}),
+        )
     }
 
     fn numbers(&self) -> std::ops::Range<usize> {
@@ -82,10 +92,10 @@ impl<'a> SizedOffice<'a> {
     }
 
     fn wait_answered(&self) -> Result<()> {
-        let (netns, client) = self.cluster.client()?;
         wait_until("an answered call", TIMEOUT, || {
-            let has_active = self.cluster.watcher.view().status.active.is_some();
             let call = || {
+                // It fails while no node is active.
+                let (netns, client) = self.cluster.client()?;
                 Call::begin(
                     &netns,
                     client,
@@ -93,7 +103,7 @@ impl<'a> SizedOffice<'a> {
                     &self.edits.to_string(),
                 )
             };
-            Ok(has_active && call().and_then(Call::hang_up).is_ok())
+            Ok(call().and_then(Call::hang_up).is_ok())
         })
     }
 
@@ -101,7 +111,7 @@ impl<'a> SizedOffice<'a> {
     pub fn edit(&mut self) -> Result<Duration> {
         self.edits += 1;
         let began = Instant::now();
-        write_files(self.cluster, &json!({"extensions.conf": self.dialplan()}))?;
+        self.send(&self.files())?;
         self.wait_answered()?;
         let waited = began.elapsed();
         self.cluster.wait_healthy().map(|_| waited)
@@ -143,6 +153,10 @@ impl<'a> SizedOffice<'a> {
         cluster.kubectl(&["delete", "configmap", PHONES_MAP, "--namespace", NAMESPACE])?;
         apply(cluster)
     }
+}
+
+fn config_map(name: &str, data: &Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data})
 }
 
 fn time_of(command: &mut Command) -> Result<Duration> {
