@@ -1,11 +1,12 @@
 //! The reloads that the sidecar asks for. One is waited for as long as it makes progress, and the sensors are patient meanwhile.
 //!
 //! The part of a reload that grows with the number of phones runs in the queues of PJSIP's qualifier, one for each AOR (`sip_options_synchronize_task`).
-//! Their counts of tasks are the measure of progress. Other modules show none.
+//! Their counts of tasks are the measure of progress. Other modules show none, so the dialplan gets time by the number of its hints.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use pbx_asterisk_config::Dialplan;
 use pbx_support::suspension::timeout;
 use tokio::time::sleep;
 
@@ -19,6 +20,8 @@ const MAX_RELOAD_TIME: Duration = Duration::from_mins(5);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// A reload is given up after so many intervals without progress.
 const MAX_IDLE_INTERVALS: u32 = 3;
+/// Asterisk's reload of the dialplan grows with the square of its hints: 10,000 took up to 33 s. This allows three times that.
+const TIME_PER_PAIR_OF_HINTS: Duration = Duration::from_micros(1);
 const QUALIFIER_QUEUES: &str = "core show taskprocessors like pjsip/options/";
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -66,8 +69,14 @@ impl Progress {
         };
     }
 
-    fn has_stalled(&self) -> bool {
-        self.idle_intervals >= MAX_IDLE_INTERVALS
+    fn idle_time(&self) -> Duration {
+        PROGRESS_INTERVAL * self.idle_intervals
+    }
+
+    fn has_stalled(&self, hints: usize) -> bool {
+        let pairs = u32::try_from(hints.saturating_mul(hints)).unwrap_or(u32::MAX);
+        let for_hints = (TIME_PER_PAIR_OF_HINTS * pairs).as_secs() / PROGRESS_INTERVAL.as_secs();
+        u64::from(self.idle_intervals) >= u64::from(MAX_IDLE_INTERVALS) + for_hints
     }
 }
 
@@ -82,17 +91,20 @@ impl BuiltConfig {
             deadline,
         };
         let work = async { reload(&self.connect_without_events(MAX_RELOAD_TIME).await?).await };
-        let idle_time = PROGRESS_INTERVAL * MAX_IDLE_INTERVALS;
         tokio::select! {
             result = timeout(MAX_RELOAD_TIME, work) => result.unwrap_or_else(|_| Err(timed_out("Reload", MAX_RELOAD_TIME))),
-            () = self.wait_for_stall() => Err(timed_out("Reload, nor make progress with it,", idle_time)),
+            idle_time = self.wait_for_stall() => Err(timed_out("Reload, nor make progress with it,", idle_time)),
         }
     }
 
-    async fn wait_for_stall(&self) {
-        let mut progress = Progress::default();
-        while !progress.has_stalled() {
+    /// Returns for how long there was no progress.
+    async fn wait_for_stall(&self) -> Duration {
+        let (mut progress, mut hints) = (Progress::default(), None);
+        while !progress.has_stalled(hints.unwrap_or(0)) {
             sleep(PROGRESS_INTERVAL).await;
+            if hints.is_none() {
+                hints = Some(self.read(|it| Dialplan::read(&it.config_dir)).await.hints);
+            }
             let list = async {
                 let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
                 ami.command(QUALIFIER_QUEUES).await
@@ -105,6 +117,7 @@ impl BuiltConfig {
             let queues = responses::task_processors(lines.iter().map(String::as_str));
             progress.on_queues(&queues.unwrap_or_default());
         }
+        progress.idle_time()
     }
 
     /// Returns once no queue is above its high-water mark. A reload of PJSIP leaves a task behind for each contact that was new to it.
@@ -145,19 +158,27 @@ mod tests {
     }
 
     /// The interval at which the reload is given up.
-    fn stalls_at(readings: &[TaskProcessor]) -> Option<usize> {
+    fn stalls_at(readings: &[TaskProcessor], hints: usize) -> Option<usize> {
         let mut progress = Progress::default();
         let at = readings.iter().position(|reading| {
             progress.on_queues(std::slice::from_ref(reading));
-            progress.has_stalled()
+            progress.has_stalled(hints)
         });
         at.map(|index| index + 1)
     }
 
     #[test]
     fn reload_without_progress_is_given_up_after_three_intervals() {
-        assert_eq!(stalls_at(&waiting(&[0; 5])), Some(3));
-        assert_eq!(stalls_at(&waiting(&[10, 20, 20, 20, 20, 20])), Some(5));
+        assert_eq!(stalls_at(&waiting(&[0; 5]), 30), Some(3));
+        assert_eq!(stalls_at(&waiting(&[10, 20, 20, 20, 20, 20]), 30), Some(5));
+    }
+
+    #[test]
+    fn reload_of_many_hints_gets_the_time_that_asterisk_needs() {
+        let idle = waiting(&[0; 20]);
+        assert_eq!(stalls_at(&idle, 3_000), Some(3));
+        assert_eq!(stalls_at(&idle, 10_000), Some(13));
+        assert_eq!(stalls_at(&idle, usize::MAX), None);
     }
 
     #[test]
@@ -165,6 +186,6 @@ mod tests {
         let mut slow = waiting(&[10, 10, 20, 20, 20]);
         let emptied = queue(21, 0);
         slow.push(emptied);
-        assert_eq!(stalls_at(&slow), None);
+        assert_eq!(stalls_at(&slow, 0), None);
     }
 }

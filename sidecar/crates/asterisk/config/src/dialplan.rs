@@ -29,6 +29,8 @@ pub struct Dialplan {
     pub mutes: bool,
     /// The steps whose arguments have an outside effect.
     pub effects: Effects,
+    /// How many hints extensions.conf has.
+    pub hints: usize,
     /// `None` if there may be others than those of extensions.conf.
     contexts: Option<BTreeSet<String>>,
 }
@@ -80,6 +82,10 @@ impl Dialplan {
             name.eq_ignore_ascii_case("extenpatternmatchnew") && is_true(value)
         });
         let steps = sections.iter().flat_map(|it| &it.variables);
+        let priorities = steps
+            .clone()
+            .filter_map(|(_, value)| value.split(',').nth(1));
+        let hints = priorities.filter(|it| it.trim() == "hint").count();
         let steps = steps.map(|(_, value)| value.as_bytes());
         let others = OTHER_LANGUAGES.iter().filter_map(|name| files.get(*name));
         let mutes = steps
@@ -94,6 +100,7 @@ impl Dialplan {
             has_new_matcher,
             mutes,
             effects,
+            hints,
             contexts: (!has_others).then(|| names.collect()),
         })
     }
@@ -109,6 +116,13 @@ pub(super) mod tests {
             ("more.conf", included),
         ];
         Dialplan::of(&files.map(|(name, text)| (name.into(), text.into())).into()).unwrap()
+    }
+
+    #[test]
+    fn hints_are_counted() {
+        let text =
+            "[in]\nexten => 1,hint,PJSIP/1\nexten => 2, hint ,PJSIP/2\nexten => 1,1,NoOp(a,hint)\n";
+        assert_eq!(dialplan(text).hints, 2);
     }
 
     #[test]
