@@ -218,6 +218,28 @@ mod extended {
         assert_ne!(after.config_hash, before.config_hash);
     }
 
+    /// The hints alone take that long on some machines. The pause of the active makes it so on all.
+    #[test]
+    fn reload_of_many_hints_may_take_more_than_half_a_minute() {
+        let hosts = BareHosts::start_with(settings("hints")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let before = hosts.report(active).unwrap();
+        let pid = hosts.asterisk(active).unwrap().pid;
+        let mut text =
+            format!("\n[globals]\nPAUSE=${{SHELL(test $PPID = {pid} && sleep 33)}}\n[lamps]");
+        for number in 0..7_000 {
+            write!(text, "\nexten => {number},hint,Custom:{number}").unwrap();
+        }
+        write_dialplan(&hosts, &text).unwrap();
+        wait_until("the end of the reload", Duration::from_mins(3), || {
+            let now = hosts.report(active)?;
+            Ok(now.config_hash != before.config_hash || now.problem.is_some())
+        })
+        .unwrap();
+        let after = hosts.report(active).unwrap();
+        assert_eq!((after.problem, after.epoch), (None, before.epoch));
+    }
+
     /// The files passed a standby's trial, so the next Asterisk to start uses them.
     #[test]
     fn crash_during_reload_does_not_reject_the_configuration() {
