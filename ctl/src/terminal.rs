@@ -1,6 +1,7 @@
 //! What people see: lines, tables, times, progress and questions. Colours and progress appear only on a terminal, and `NO_COLOR` is respected.
 
 use std::io::{IsTerminal as _, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -137,21 +138,28 @@ pub fn spinner(message: &str) -> ProgressBar {
     spinner
 }
 
-/// Runs `work`, which may wait for a machine. If that takes long, and no spinner turns yet, one shows `message`.
+/// Runs `work`, which may wait for a machine. If that takes long, and no spinner turns yet, one shows `message`. Of nested calls the outermost speaks.
 pub fn with_progress<T>(message: &str, work: impl FnOnce() -> T) -> T {
+    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
     if !std::io::stderr().is_terminal() {
         return work();
     }
+    let take_turn = || !IS_TAKEN.swap(true, Ordering::Relaxed);
+    let mut has_turn = take_turn();
     let (running, ended) = mpsc::channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
             let mut own = None;
             while ended.recv_timeout(PROGRESS_DELAY) == Err(RecvTimeoutError::Timeout) {
-                if !is_spinning() {
+                has_turn = has_turn || take_turn();
+                if has_turn && !is_spinning() {
                     own = Some(spinner(message));
                 }
             }
             drop(own);
+            if has_turn {
+                IS_TAKEN.store(false, Ordering::Relaxed);
+            }
         });
         let _running = running;
         work()
