@@ -58,7 +58,7 @@ pub struct SidecarConfig {
     #[serde(default)]
     #[schemars(with = "Section")]
     pub drills: DrillSpec,
-    /// [Backups by schedule](../backup.md#back-up-by-schedule), with [its own fields for files](backup.md#backups-by-schedule). A pod reads them from the resource.
+    /// [Backups by schedule](../backup.md#back-up-by-schedule), with [its own fields for files](../backup.md#backups-by-schedule). A pod reads them from the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Section>")]
     pub backups: Option<BackupsSpec>,
@@ -164,7 +164,7 @@ pub struct HeartbeatConfig {
     /// Default: `0.0.0.0:6940`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
-    /// The cluster's key: at least 32 random bytes, the same on all nodes. It is [changed](../heartbeat_key.md) through a second file, whose name has
+    /// The cluster's key: at least 32 random bytes, the same on all nodes. It is [changed](../secrets.md) through a second file, whose name has
     /// `-next` appended.
     pub key_file: PathBuf,
 }
@@ -204,23 +204,23 @@ pub struct AsteriskConfig {
     /// Where the sidecar builds the files that Asterisk reads. Asterisk is started with `current/asterisk.conf` below it.
     #[serde(default = "default_config_dir")]
     pub config_dir: PathBuf,
-    /// Whether [only the active registers](../trunks.md#only-the-active-registers) with providers.
+    /// Whether [only the active registers](../phones.md#only-the-active-registers) with providers.
     #[serde(default)]
     pub trunks: TrunkPolicy,
     /// Whether this Asterisk runs while the node stands by: [cold standbys](../configuration.md#cold-standbys).
     #[serde(default)]
     pub standby: StandbyMode,
-    /// Where the sidecar finds [voicemail](replication.md#voicemail), if it sees that folder at another path than Asterisk. With `/x/var/spool/asterisk/voicemail`,
+    /// Where the sidecar finds [voicemail](../replication.md#voicemail), if it sees that folder at another path than Asterisk. With `/x/var/spool/asterisk/voicemail`,
     /// it looks for all replicated folders below `/x`. Default: `/var/spool/asterisk/voicemail`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voicemail_dir: Option<PathBuf>,
-    /// Further folders to replicate, besides [recordings](replication.md#recordings-and-other-files): paths as Asterisk sees them, the same on all nodes.
+    /// Further folders to replicate, besides [recordings](../replication.md#recordings-and-other-files): paths as Asterisk sees them, the same on all nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copied_folders: Vec<PathBuf>,
-    /// The [rate](replication.md#order-and-rate) at which this node fetches files, and voicemail on top of that; 0: unlimited. Default: 32.
+    /// The [rate](../replication.md#order-and-rate) at which this node fetches files, and voicemail on top of that; 0: unlimited. Default: 32.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_megabits_per_second: Option<u32>,
-    /// How long this node keeps [what was deleted on the active](backup.md#the-trash); `0s`: not at all. Default: `24h`.
+    /// How long this node keeps [what was deleted on the active](../backup.md#the-trash); `0s`: not at all. Default: `24h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_retention: Option<ShortDuration>,
     /// For how many days the [call records](../call_records.md) of all nodes are kept; 0: none are collected. The same on all nodes. Default: for ever.

@@ -1,4 +1,4 @@
-//! Renders docs/reference/fields.md from the schema of `spec`, and the table of the sidecar's file. Leaves out the insides of Kubernetes' own types, and the status, which docs/reference/status.md explains.
+//! Renders docs/reference/fields.md from the schema of `spec`, and the table of the sidecar's file. Leaves out the insides of Kubernetes' own types, and the status, which docs/status.md explains.
 
 use serde_json::Value;
 

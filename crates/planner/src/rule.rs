@@ -1,4 +1,4 @@
-//! The rule of each kind of planned move. docs/reference/switchover.md has the same table in words.
+//! The rule of each kind of planned move. docs/switchover.md has the same table in words.
 
 use pbx_crds::switchover::SwitchoverStrategy::{self, Drain, Immediate, Move, WhenIdle};
 

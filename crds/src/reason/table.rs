@@ -19,13 +19,13 @@ reasons! {
         "an administrator has taken the node out of service",
         "when [the work is done](../switchover.md#maintenance), run `pbxctl unfence NODE` or `kubectl pbx unfence NODE`";
     DatabaseUnreachable: Asterisk, Outage, Private, Never, [],
-        "Asterisk gets nothing from [a database that calls use](database.md#the-sensor-database). The message has the connection, Asterisk's error, and why an active keeps the role",
+        "Asterisk gets nothing from [a database that calls use](../database.md#the-sensor-database). The message has the connection, Asterisk's error, and why an active keeps the role",
         "mend the database, the way to it, its login or the ODBC driver. If nothing needs it, remove its lines from your files";
     GuardMissing: Node, Fault, Public, Never, [AsteriskCannotRun],
         "the guard, which starts Asterisk, does not run, or did not answer at a takeover",
         "on a server start `pbx-ha-asterisk`; in a pod see the log of container `asterisk`. On a [server that only votes](standalone.md#a-third-server-that-only-votes), set `voteOnly`";
     AsteriskShuttingDown: Asterisk, Fault, Private, Never, [],
-        "Asterisk was told to stop or restart gracefully, and refuses new calls. The message says why an active [does not hand over](switchover.md#core-stop-gracefully-at-the-console)",
+        "Asterisk was told to stop or restart gracefully, and refuses new calls. The message says why an active [does not hand over](../switchover.md#core-stop-gracefully-at-the-console)",
         "`core abort shutdown` at its console; or a switchover with Immediate, which cuts the calls";
     FaultFollowsRole: Asterisk, Degraded, Public, Never, [],
         "Asterisk failed in the same way on two nodes within a minute, each time while it served. The role stays, until a minute has passed without that fault",
@@ -40,7 +40,7 @@ reasons! {
         "Asterisk lacks some of its transports, or a module that it ran before. The other transports work, but another node is preferred as the active",
         "as for [SipSilent](#common-reasons); remove a transport that nobody needs";
     AsteriskStalled: Asterisk, Outage, Private, Never, [],
-        "the active's Asterisk does not answer its probes or [sets up no call](health.md#asterisk-sets-up-no-call), but is not stopped, so that its calls go on. Either [no standby would do better](health.md#a-hang-that-all-nodes-share), or Asterisk is given time to recover or to [work off a backlog](health.md#asterisk-hangs-or-answers-no-phone)",
+        "the active's Asterisk does not answer its probes or [sets up no call](../health.md#asterisk-sets-up-no-call), but is not stopped, so that its calls go on. Either [no standby would do better](../health.md#a-hang-that-all-nodes-share), or Asterisk is given time to recover or to [work off a backlog](../health.md#asterisk-hangs-or-answers-no-phone)",
         "mend what the message names; or a switchover with Immediate";
     Forced: Node, Fault, Public, Never, [],
         "a person has told this server to [serve without a majority](../last_server.md)",
@@ -103,11 +103,11 @@ reasons! {
         "the new active [waits for its first packet](../networks.md#wait-for-the-traffic)",
         "wait";
     CannotWrite: Asterisk, Degraded, Private, Never, [Common],
-        "Asterisk [cannot write](health.md#asterisk-cannot-write) to its spool or to AstDB. The message says why an active keeps the role",
+        "Asterisk [cannot write](../health.md#asterisk-cannot-write) to its spool or to AstDB. The message says why an active keeps the role",
         "the message names the folder: free or repair its disk, or give it to Asterisk's user";
     HeartbeatKeyDiffers: Node, Fault, Public, Never, [],
         "another node is silent, and packets from its address cannot be decrypted with any of this node's keys",
-        "on Kubernetes it resolves itself within two minutes; on servers give all the [same key](../heartbeat_key.md)";
+        "on Kubernetes it resolves itself within two minutes; on servers give all the [same key](../secrets.md)";
     SeatTaken: Node, Fault, Public, Never, [],
         "a new pod waits for the seat of its predecessor, which may still run, and even serve",
         "if it lasts: start kubelet on the old pod's machine, or drain and reboot that, or confirm that it is off: [replace a machine](../kubernetes/maintenance.md#replace-a-machine)";
@@ -128,9 +128,9 @@ reasons! {
         "mend the line that the message names; it says what to write";
     ConfigRejected: Files, Fault, Private, Never, [Common, FilesRefused, FilesNotInUse],
         "changed files were refused and are not applied. Or this node started while its files were refused, and uses another node's last good configuration",
-        "the message has the file and line, the module or the endpoint. Mend that, or [accept the configuration](reload.md#errors-that-asterisk-only-logs)";
+        "the message has the file and line, the module or the endpoint. Mend that, or [accept the configuration](../reload.md#errors-that-asterisk-only-logs)";
     SwitchoverWaiting: Node, Fault, Public, Never, [],
-        "a move for changed files, or back to the preferred node, [waits for the successor's data](switchover.md#the-rule-of-each-move)",
+        "a move for changed files, or back to the preferred node, [waits for the successor's data](../switchover.md#the-rule-of-each-move)",
         "see `CopyBehind` of that standby, or run the message's command to go on anyway";
     ConfigWaiting: Files, Fault, Private, Never, [FilesNotInUse],
         "changed files have waited for two minutes: no standby has tried them, or another reload of Asterisk does not end. Or a server has just joined, and has no files yet",
@@ -143,30 +143,30 @@ reasons! {
         "the message has the command's error. Check the credentials, the connection to the cloud's API, the values that the command needs, and the container `commands`";
     PortsNotFenced: Asterisk, Fault, Public, Never, [],
         "the cluster has no floating address, and Asterisk uses a port that is not fenced, so a standby may answer there",
-        "add the message's entries to [`network.fence.ports`](configuration.md#values-of-a-node)";
+        "add the message's entries to [`network.fence.ports`](../configuration.md#values-of-a-node)";
     ScheduleInvalid: Node, Fault, Public, Never, [],
         "`drills.schedule` cannot be read; there are no drills",
         "write it in cron syntax, such as `0 3 * * 0`";
     CopyBehind: Node, Warning, Private, Never, [Common],
-        "a standby's [copy of the active's data](replication.md#replication-lag) is more than 30 s old",
+        "a standby's [copy of the active's data](../replication.md#replication-lag) is more than 30 s old",
         "the message names the cause: make room on the disk, open TCP 6940, finish the upgrade";
     CallsBehind: Asterisk, Warning, Public, Never, [],
-        "a standby [knows the calls](calls.md#when-the-standby-is-behind) as they were more than 3 s ago. If Asterisk's events were late, it stays for ten more seconds",
+        "a standby [knows the calls](../calls.md#when-the-standby-is-behind) as they were more than 3 s ago. If Asterisk's events were late, it stays for ten more seconds",
         "give the node that the message names more processor time. Open TCP 6940";
     DatabaseDegraded: Asterisk, Warning, Private, Never, [],
-        "a database fault that calls can do without: a database of call records or a database with a fallback does not answer; a table is missing; the database [refuses call records](database.md#refused-call-records); modules have not read their database yet; or a new active is [still reading the phones](database.md#after-a-promotion)",
+        "a database fault that calls can do without: a database of call records or a database with a fallback does not answer; a table is missing; the database [refuses call records](../database.md#refused-call-records); modules have not read their database yet; or a new active is [still reading the phones](../database.md#after-a-promotion)",
         "as for DatabaseUnreachable; afterwards [add the missing records](../database.md#call-records-during-an-outage)";
     TrunksDown: Asterisk, Warning, Private, InFile, [Common],
         "the PJSIP trunks that the message names have not been registered, or have not answered, for a minute. No failover or rollout waits for them",
         "check the account, the provider and the way to it; `pjsip show registrations` has their state. Or [acknowledge it](../status.md#acknowledge-a-warning)";
     CallRecordsFailed: Asterisk, Warning, Private, Never, [],
-        "new [call records](../call_records.md) are not collected, and stay in this node's own files. Or [the records of calls that a failover ended](call_records.md#records-of-a-failover) were not written",
+        "new [call records](../call_records.md) are not collected, and stay in this node's own files. Or [the records of calls that a failover ended](../call_records.md#records-of-a-failover) were not written",
         "if the message names a file, let the sidecar's user read it, or make room in the spool. Otherwise take the records from the sidecar's log";
     CallRecordsLarge: Asterisk, Warning, Private, Never, [],
         "the [call records](../call_records.md#how-long-they-are-kept) take more room than their disk has left",
         "enlarge it, or set `asterisk.callRecordRetentionDays`";
     PathRefused: Asterisk, Warning, Private, Never, [],
-        "in the last five minutes the sidecar refused a [link](replication.md#where-links-may-lead) or another path that leads out of Asterisk's folders, such as that of [a TLS key](../remote_phones.md#trunks-over-tls)",
+        "in the last five minutes the sidecar refused a [link](../replication.md#where-links-may-lead) or another path that leads out of Asterisk's folders, such as that of [a TLS key](../remote_phones.md#trunks-over-tls)",
         "the message names the path and the remedy. If no administrator made that link or path, treat this node's Asterisk as compromised";
     LinkTooSlow: Node, Warning, Public, InFile, [Timings],
         "a path is slower than the timings allow",
@@ -193,22 +193,22 @@ reasons! {
         "[a service](services.md) follows the role, but reports something to mend, such as a firewall that only another server has",
         "do what the message says, or [acknowledge it](../status.md#acknowledge-a-warning)";
     ConfigIgnored: Files, Warning, Private, InFile, [Common],
-        "the configuration is in use, but has one of these flaws: a setting has no effect; a setting [does not use the floating address](../floating_address.md#where-sip-and-rtp-leave-from); Asterisk [logs an error](reload.md#errors-that-asterisk-only-logs) in a file; the host of an `identify` did not resolve; no module provides an application that the dialplan calls; an [address rule](../ari.md#restrict-the-addresses) at a door admits only loopback, or cannot be read; the [AMI hub](../ami.md#on-servers) listens more or less widely than manager.conf says, or cannot have its port",
+        "the configuration is in use, but has one of these flaws: a setting has no effect; a setting [does not use the floating address](../floating_address.md#where-sip-and-rtp-leave-from); Asterisk [logs an error](../reload.md#errors-that-asterisk-only-logs) in a file; the host of an `identify` did not resolve; no module provides an application that the dialplan calls; an [address rule](../ari.md#restrict-the-addresses) at a door admits only loopback, or cannot be read; the [AMI hub](../ami.md#on-servers) listens more or less widely than manager.conf says, or cannot have its port",
         "mend the line that the message names; it has the correction or Asterisk's error. For a host that did not resolve, check DNS. Or [acknowledge it](../status.md#acknowledge-a-warning)";
     ConfigNotKept: Files, Warning, Private, Never, [],
         "the running configuration is too large for the Secret that keeps the last good one",
-        "keep sounds and other data on a [volume](configuration.md#environment-volumes-and-further-containers)";
+        "keep sounds and other data on a [volume](../configuration.md#environment-volumes-and-further-containers)";
     DataMissing: Data, Warning, Private, Never, [],
-        "some items are known to exist, but no reachable node has their content. Or [call files](../call_files.md#limits) were being copied at a crash. Files that were deleted after those items were written, such as the original of a converted recording, are [back from the trash](replication.md#converted-files)",
-        "start the absent nodes, repeat a [move that was cut off](replication.md#moved-files), look into [the trash](backup.md#the-trash), or [restore a backup](../backup.md). With all nodes up, see [an item that no node has](replication.md#an-item-that-no-node-has)";
+        "some items are known to exist, but no reachable node has their content. Or [call files](../call_files.md#limits) were being copied at a crash. Files that were deleted after those items were written, such as the original of a converted recording, are [back from the trash](../replication.md#converted-files)",
+        "start the absent nodes, repeat a [move that was cut off](../replication.md#moved-files), look into [the trash](../backup.md#the-trash), or [restore a backup](../backup.md). With all nodes up, see [an item that no node has](../replication.md#an-item-that-no-node-has)";
     DataMayBeOld: Data, Warning, Private, Never, [],
         "this node serves with data that may be incomplete: an absent node has newer data; this node took over with an outdated copy; it is still fetching files from another node; or it cannot store those files",
         "start the node that has the newer data, or open TCP 6940 to it. Its changes are then merged. Keep that node's disk until they are";
     DataReset: Data, Warning, Private, Never, [],
-        "a folder, AstDB or the index was found empty, replaced or [rolled back](snapshots.md), or a disk was mounted or unmounted",
-        "check that the disk is mounted; the node gets the data back from the others. Files that are on that disk but had been deleted in the cluster are now in [the trash](backup.md#the-trash)";
+        "a folder, AstDB or the index was found empty, replaced or [rolled back](../replication.md), or a disk was mounted or unmounted",
+        "check that the disk is mounted; the node gets the data back from the others. Files that are on that disk but had been deleted in the cluster are now in [the trash](../backup.md#the-trash)";
     DataSkipped: Data, Warning, Private, InFile, [],
-        "something is not replicated: too large, unreadable, past a [limit](replication.md), or [in no replicated folder](replication.md#what-is-in-no-replicated-folder)",
+        "something is not replicated: too large, unreadable, past a [limit](../replication.md), or [in no replicated folder](../replication.md#what-is-in-no-replicated-folder)",
         "make the change that the message names for that path, or [acknowledge it](../status.md#acknowledge-a-warning)";
     DataKeptAside: Data, Warning, Private, Never, [Common],
         "two nodes changed the same item, or a node had data without versions. The active's version is in use, and the other version was set aside. Or [a call file was set aside](../call_files.md#files-that-are-set-aside)",
@@ -220,7 +220,7 @@ reasons! {
         "a warning: the IPv6 [route](../networks/bgp.md) of a killed sidecar would stay long after it has expired",
         "set `net.ipv6.route.gc_interval=1` on the machine";
     AwaitingBackup: Backups, Fault, Private, Never, [AwaitsArchive],
-        "a new node does not serve, since it cannot get or choose the archive of [`startFrom`](backup.md#the-start-from-a-backup)",
+        "a new node does not serve, since it cannot get or choose the archive of [`startFrom`](../backup.md#the-start-from-a-backup)",
         "mend what the message names, or remove `startFrom` to start empty";
     RestoringBackup: Backups, Pending, Private, Never, [AwaitsArchive],
         "a new node restores the archive of `startFrom`, or waits for another node that restores it",
@@ -229,13 +229,13 @@ reasons! {
         "the destination lacks a backup that the schedule asked for some time ago",
         "if BackupFailed is reported too, mend that. Otherwise a backup takes longer than the schedule allows";
     BackupFailed: Backups, Warning, Private, Never, [Common, OwnCondition, UnsureRestore],
-        "the active's last attempt at a [backup](backup.md#backups-by-schedule), or at removing old ones, has failed. Or a standby cannot use the destination",
+        "the active's last attempt at a [backup](../backup.md#backups-by-schedule), or at removing old ones, has failed. Or a standby cannot use the destination",
         "mend the store, Secret or folder that the message names. The backup is tried again by itself";
     BackupDamaged: Backups, Warning, Private, InStore, [OwnCondition, UnsureRestore],
         "a stored archive has another size than was sent, or recordings could not be restored from one",
         "check the destination's disk; remove the archive, or acknowledge the warning";
     BackupShrunk: Backups, Warning, Private, InStore, [OwnCondition, UnsureRestore],
-        "the archives have lost most of their data, or the cluster has begun empty. [The last full one is kept](backup.md#after-a-loss-of-data)",
+        "the archives have lost most of their data, or the cluster has begun empty. [The last full one is kept](../backup.md#after-a-loss-of-data)",
         "restore what you need from it, and acknowledge the warning";
     BackupIncomplete: Backups, Warning, Private, Never, [OwnCondition, UnsureRestore],
         "the last backup lacks a service's data, files that could not be read, or a folder of `backups.include` that does not exist or is too large",
@@ -244,7 +244,7 @@ reasons! {
         "another cluster of this name stores archives in the same destination",
         "give one of them another destination or `s3.prefix`, and move its archives there";
     RestoringRecordings: Backups, Warning, Private, InStore, [OwnCondition],
-        "the cluster serves, and still restores the recordings of [`startFrom`](backup.md#the-start-from-a-backup)",
+        "the cluster serves, and still restores the recordings of [`startFrom`](../backup.md#the-start-from-a-backup)",
         "wait";
     StartedFromBackup: Backups, Warning, Private, Never, [OwnCondition],
         "the cluster has started from a backup within the last hour",
@@ -263,7 +263,7 @@ reasons! {
         "do not delete all pods: [follow the message](../storage.md#when-the-data-is-at-risk), one node at a time";
     OnlyCopy: Kubernetes, Warning, Public, Never, [OwnCondition, DataAtRisk],
         "a pod without a volume has data that the other pods cannot receive",
-        "mend the cause in the message, or [go on anyway](../rollouts.md#the-only-copy-of-the-data)";
+        "mend the cause in the message, or [go on anyway](../kubernetes/upgrade.md#the-only-copy-of-the-data)";
     DataNotCopied: Kubernetes, Warning, Private, Never, [OwnCondition],
         "a rollout replaces pods without volumes, and some of their data is never copied",
         "nothing if the nodes share it; otherwise give them [volumes](../storage.md)";
@@ -284,13 +284,13 @@ reasons! {
         "create it, or correct the name; nothing else is needed";
     ApprovalNeeded: Kubernetes, Fault, Public, Never, [HoldsRollout],
         "pods are to be replaced, and `rollout.approval` is Manual",
-        "run the message's command when the pods may be replaced: [holding a rollout](../rollouts.md#holding-a-rollout)";
+        "run the message's command when the pods may be replaced: [holding a rollout](../kubernetes/upgrade.md#holding-a-rollout)";
     RolloutPaused: Kubernetes, Fault, Public, Never, [HoldsRollout],
         "pods are to be replaced, and the cluster is paused",
-        "resume it when the pods may be replaced: [holding a rollout](../rollouts.md#holding-a-rollout)";
+        "resume it when the pods may be replaced: [holding a rollout](../kubernetes/upgrade.md#holding-a-rollout)";
     ContainerCrashLoop: Kubernetes, Fault, Public, Never, [],
         "a container other than Asterisk's exits repeatedly",
-        "read the container's log. If it is `seed`, the [pods' user](../platform.md#another-user-id-and-openshift) may not read a file of the image. If it is `sidecar`, with exit code 2, the timings are too short for 2 or 4 nodes ([rules](timings.md#rules))";
+        "read the container's log. If it is `seed`, the [pods' user](../platform.md#another-user-id-and-openshift) may not read a file of the image. If it is `sidecar`, with exit code 2, the timings are too short for 2 or 4 nodes ([rules](../timings.md#rules))";
     ContainerNotCreated: Kubernetes, Fault, Public, Never, [],
         "kubelet cannot make a container",
         "the message has kubelet's error, such as a Secret of `asterisk.env` that does not exist";
@@ -302,10 +302,10 @@ reasons! {
         "change the spec as the message says";
     LedByAnotherOperator: Kubernetes, Fault, Public, Never, [],
         "two operators see this cluster; this one leaves it alone",
-        "[move the operator](../day_two.md#move-the-operator), or give each its `watchNamespaces`";
+        "[move the operator](../kubernetes/maintenance.md#move-the-operator), or give each its `watchNamespaces`";
     MissingRight: Command, Fault, Public, Never, [],
         "the API server refuses you, which says nothing about the cluster",
-        "get [the right](cli.md#which-cluster) that the message names";
+        "get [the right](../cli.md#which-cluster) that the message names";
     NameTaken: Kubernetes, Fault, Public, Never, [],
         "an object of that name lacks the cluster's labels, or has another owner",
         "rename or delete it, or give the cluster another name";
@@ -328,10 +328,10 @@ reasons! {
         "a standby is ready, but the loss of one machine would still stop the service",
         "give the pods another machine, then delete the pod that the message names, once another pod has all data";
     OperatorAway: Command, Fault, Public, Never, [],
-        "the operator does not run, so [its status does not count](cli.md#status)",
+        "the operator does not run, so [its status does not count](../cli.md#status)",
         "start the operator; failovers do not need it";
     OperatorUnknown: Command, Fault, Public, Never, [],
-        "the operator's Lease cannot be read, so [its status does not count](cli.md#status)",
+        "the operator's Lease cannot be read, so [its status does not count](../cli.md#status)",
         "see whether the operator runs; failovers do not need it";
     PodRefused: Kubernetes, Fault, Public, Never, [],
         "a quota, a limit range, Pod Security, an admission policy or a missing PriorityClass keeps a pod from being made",
@@ -340,19 +340,19 @@ reasons! {
         "a pod answers on TCP 8081, but not with [its sidecar's key](../../SECURITY.md#operator-and-sidecars), or not with a report that the operator can parse; the status shows what the other nodes know",
         "upgrade the operator to the sidecar's release; check that the sidecar reaches the API server, and that no proxy or other program answers on that port";
     Hibernating: Kubernetes, Pending, Public, Never, [],
-        "[`spec.hibernate`](../day_two.md#stop-a-cluster-for-the-night) stops the pods",
+        "[`spec.hibernate`](../kubernetes/maintenance.md#stop-a-cluster-for-the-night) stops the pods",
         "set it to false";
     Hibernated: Kubernetes, Fault, Public, Never, [],
-        "[`spec.hibernate`](../day_two.md#stop-a-cluster-for-the-night) has stopped the pods",
+        "[`spec.hibernate`](../kubernetes/maintenance.md#stop-a-cluster-for-the-night) has stopped the pods",
         "set it to false";
     HibernationRefused: Kubernetes, Fault, Public, Never, [],
         "`spec.hibernate` would lose data that is on no volume, or on one whose claim is deleted; the pods keep running",
         "give the cluster volumes, or accept the loss as the message says";
     RestoreUnconfirmed: Kubernetes, Fault, Public, Never, [],
         "a cluster in mode Host was restored or copied, and the original may still hold the floating addresses",
-        "stop the original, then run the message's command: [restore a namespace](backup.md#restore-a-namespace-with-velero-or-another-tool)";
+        "stop the original, then run the message's command: [restore a namespace](../backup.md#restore-a-namespace-with-velero-or-another-tool)";
     RolloutStuck: Kubernetes, Fault, Public, Never, [],
-        "a new pod is not ready after two minutes; or the `check` of `network.commands` fails in it; or the active has not handed over for five minutes; or an old pod has [the only copy of the data](../rollouts.md#the-only-copy-of-the-data). The active keeps serving",
+        "a new pod is not ready after two minutes; or the `check` of `network.commands` fails in it; or the active has not handed over for five minutes; or an old pod has [the only copy of the data](../kubernetes/upgrade.md#the-only-copy-of-the-data). The active keeps serving",
         "correct the spec or roll the chart back: a pod that never became ready is then replaced at once. For the other causes, follow the message";
     LoadBalancerPending: Kubernetes, Fault, Public, Never, [],
         "no load balancer has given the Service an address, or with `keepService` the floating one, so phones cannot reach it",
@@ -365,7 +365,7 @@ reasons! {
         "ask for another one, or follow the steps for [fixed addresses](../load_balancers.md#fixed-addresses-and-ports)";
     SecretMissing: Kubernetes, Fault, Public, Never, [OwnCondition],
         "a Secret that the pods mount does not exist. Running pods go on, and no new one starts",
-        "create it, or correct its name. The one with the token or the heartbeat key can be [made anew](../day_two.md#rotate-secrets)";
+        "create it, or correct its name. The one with the token or the heartbeat key can be [made anew](../secrets.md#rotate-secrets)";
     SidecarUnreachable: Kubernetes, Fault, Public, Never, [BlockedPath],
         "the operator does not reach TCP 8081 of a running pod",
         "open the port to the operator's namespace, for example with [`network.policy`](../platform.md#networkpolicy)";
@@ -377,7 +377,7 @@ reasons! {
         "wait";
     UpgradeStopped: Kubernetes, Fault, Public, Never, [],
         "an upgrade of pbx-ha is stuck at the cluster that the message names",
-        "[mend that cluster, or leave it out](../rollouts.md#upgrade-many-clusters)";
+        "[mend that cluster, or leave it out](../kubernetes/upgrade.md#upgrade-many-clusters)";
     VolumeFixed: Kubernetes, Fault, Public, Never, [Stalls],
         "a claim is not as `spec.asterisk.storage` asks, and Kubernetes does not change that; all else is applied",
         "read the message. To get a new claim, [move the node](../storage.md#move-a-node-to-another-volume), unless its claim has the only copy";

@@ -47,7 +47,7 @@ pub fn managed_server(cluster: &Cluster) -> Result<&Server> {
     match cluster {
         Cluster::Servers(server) if server.config.asterisk.managed_dir.is_some() => Ok(server),
         Cluster::Servers(server) => bail!(
-            "{} has no asterisk.managedDir: run this on the active server, or see editing.md of the manual",
+            "{} has no asterisk.managedDir: run this on the active server, or see servers/configuration.md of the manual",
             server.path.display()
         ),
         Cluster::Kubernetes(_) => bail!("this is for servers without Kubernetes"),

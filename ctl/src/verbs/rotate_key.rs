@@ -1,4 +1,4 @@
-//! `rotate-key`: the three steps of `docs/heartbeat_key.md`. Run again, it goes on with a rotation that was interrupted.
+//! `rotate-key`: the three steps of `docs/secrets.md`. Run again, it goes on with a rotation that was interrupted.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -89,7 +89,7 @@ fn on_servers(cluster: &Cluster, server: &Server, new_key: &[u8]) -> Result<()> 
         let _ = child.stdin.take().expect("it is piped").write_all(input);
         ensure!(
             child.wait()?.success(),
-            "cannot write {path} on {node}: this needs root's ssh to every server; docs/heartbeat_key.md has the steps by hand"
+            "cannot write {path} on {node}: this needs root's ssh to every server; docs/secrets.md has the steps by hand"
         );
         anyhow::Ok(())
     };

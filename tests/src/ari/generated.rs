@@ -421,7 +421,7 @@ fn essence(value: &Value) -> Value {
     Value::Object(kept.collect())
 }
 
-/// The differences that docs/reference/ari.md states.
+/// The differences that docs/ari.md states.
 fn may_differ(event: &Value) -> bool {
     let variable = event["variable"].as_str().unwrap_or_default();
     ["BRIDGEPEER", "BRIDGEPVTCALLID", "RTPAUDIOQOS"]
@@ -551,7 +551,7 @@ fn agree(control: Result<Vec<String>>, killed: Result<Vec<String>>) -> Result<()
         let at = killed.iter().position(|other| other == line);
         at.map(|at| killed.remove(at)).is_none()
     });
-    // As docs/reference/ari.md states. One that is missing counts.
+    // As docs/ari.md states. One that is missing counts.
     killed.retain(|line| !line.starts_with("\"BridgeDestroyed\""));
     ensure!(
         control.is_empty() && killed.is_empty(),

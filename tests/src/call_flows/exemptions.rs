@@ -1,4 +1,4 @@
-//! Every way in which a call with a kill may break an invariant, and the moments at which the generator puts no kill. docs/reference/calls.md says
+//! Every way in which a call with a kill may break an invariant, and the moments at which the generator puts no kill. docs/calls.md says
 //! what a user notices of them. An exemption sees one call, and no other.
 
 use super::call_steps::CallSteps;

@@ -1,4 +1,4 @@
-//! The example of `docs/networks/google.md` behind a passthrough load balancer: packets for all ports arrive unchanged at a routed address, health checks go to that same address, and any
+//! The example of `docs/networks/clouds.md` behind a passthrough load balancer: packets for all ports arrive unchanged at a routed address, health checks go to that same address, and any
 //! backend may send from it. keepalived on the router checks each node's health URL, and keeps a route to those that pass.
 
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! The first example of docs/networks/aws.md on three servers behind the [`Cloud`]: no floating address, and commands that move the public one.
+//! The first example of docs/networks/clouds.md on three servers behind the [`Cloud`]: no floating address, and commands that move the public one.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use crate::cluster::wait_until;
 use crate::netns::run_in;
 
 /// For the context `default`. A caller gets 486 once Asterisk has set the key, or has deleted one that it had set itself. Another node's key
-/// comes back if it is deleted before the first reading after a promotion (docs/reference/switchover.md).
+/// comes back if it is deleted before the first reading after a promotion (docs/switchover.md).
 pub const EXTENSIONS: &str = "exten => _sX.,1,Set(DB(load/${EXTEN:1})=${ENTITYID})\n same => n,Hangup(17)\n\
                               exten => _dX.,1,Hangup(${IF($[\"${DB_DELETE(load/${EXTEN:1})}\"=\"${ENTITYID}\"]?17:38)})\n";
 /// A phone registers again, with another contact, after this many rounds.

@@ -232,7 +232,7 @@ impl Servers {
         broadcast_neighbour(&self.lan, SocketAddrV4::new(VIP, SIP_PORT))
     }
 
-    /// By the steps of docs/servers/backup.md.
+    /// By the steps of docs/backup.md.
     fn set_backups(&mut self) -> Result<()> {
         let mut backups = self.network.start_store()?;
         backups["s3"]["credentialsFile"] = "/etc/pbx-ha/s3".into();

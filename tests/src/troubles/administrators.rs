@@ -116,7 +116,7 @@ fn back_up(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     }))
 }
 
-/// The servers have no ssh, so there it is done by hand, as in `docs/heartbeat_key.md`.
+/// The servers have no ssh, so there it is done by hand, as in `docs/secrets.md`.
 #[allow(clippy::unnecessary_wraps, reason = "as every trouble")]
 fn rotate_key(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     let Ok(servers) = only::<Servers>(site) else {

@@ -18,7 +18,7 @@ use crate::cluster::{Cluster, Process};
 use crate::site::{Heal, Pods, Site, kubectl, on_kubernetes, only};
 use crate::test_cluster::{NAME, NAMESPACE, OPERATOR_NAMESPACE};
 
-/// What docs/reference/backup.md asks for before etcd is restored.
+/// What docs/backup.md asks for before etcd is restored.
 const LONGEST_HOLD: Duration = Duration::from_millis(15_200);
 
 #[rustfmt::skip]
@@ -183,7 +183,7 @@ fn delete_lease(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     }))
 }
 
-/// Healed by the step of `docs/heartbeat_key.md`. It is over once the active takes the new token.
+/// Healed by the step of `docs/secrets.md`. It is over once the active takes the new token.
 fn delete_secret(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     drop(delete(site, "secret", &names::heartbeat_secret(NAME))?);
     let mut is_replaced = false;

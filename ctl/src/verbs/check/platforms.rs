@@ -1,4 +1,4 @@
-//! The traps of other people's clusters that the API shows: docs/reference/platforms.md. What the user may not read is not checked.
+//! The traps of other people's clusters that the API shows: docs/platform.md. What the user may not read is not checked.
 
 use serde_json::Value;
 
@@ -88,7 +88,7 @@ impl Platform {
             (
                 has_group("cilium.io") && network["policy"].is_object(),
                 "older releases of Cilium ignore the port ranges of network.policy, and so block RTP",
-                "see docs/reference/platforms.md for the release that is needed",
+                "see docs/platform.md for the release that is needed",
             ),
             (
                 has_node("/status/nodeInfo/kubeletVersion", "k3s")

@@ -23,7 +23,7 @@ use crate::options::Options;
 use crate::secrets::{KEY, TOKEN};
 use crate::{Outcome, terminal};
 
-/// Longer than the nodes wait with their first bids (docs/reference/replication.md), and than Asterisk's start.
+/// Longer than the nodes wait with their first bids (docs/replication.md), and than Asterisk's start.
 const ACTIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]

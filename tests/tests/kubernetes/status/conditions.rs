@@ -159,7 +159,7 @@ fn operator_restarts(cluster: &Cluster) -> String {
     cluster.kubectl(&list).unwrap()
 }
 
-/// Uses the commands in `docs/heartbeat_key.md`.
+/// Uses the commands in `docs/secrets.md`.
 #[test]
 fn heartbeat_secret_rotates_without_failover() {
     let cluster = &test_cluster().cluster;

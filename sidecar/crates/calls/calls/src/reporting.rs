@@ -154,7 +154,7 @@ impl MetricsReporter {
         tracing::warn!(
             endpoint = &*party.endpoint,
             model = party.user_agent.as_deref(),
-            "a party of a recovered call is not heard, and has to call again: see docs/reference/calls.md"
+            "a party of a recovered call is not heard, and has to call again: see docs/calls.md"
         );
         self.metrics.one_way.inc();
         self.add_outcome(promotion, |it| it.add_one_way(party.user_agent.as_deref()));
@@ -163,7 +163,7 @@ impl MetricsReporter {
     pub fn on_unrestored(&self, promotion: Option<u64>, reason: &str) {
         tracing::warn!(
             reason,
-            "a recovered call is lost to its ARI program: see docs/reference/ari.md"
+            "a recovered call is lost to its ARI program: see docs/ari.md"
         );
         count_reason(&self.metrics.left_applications, "NotRestored");
         self.add_outcome(promotion, |it| it.add_unrestored(reason));
@@ -218,7 +218,7 @@ impl MetricsReporter {
         let reason = reason.name();
         tracing::warn!(
             reason,
-            "a call is ended because it cannot be recovered: see docs/reference/calls.md#lost-calls"
+            "a call is ended because it cannot be recovered: see docs/calls.md#lost-calls"
         );
         count_reason(&self.metrics.unrecoverable, reason);
         self.add_outcome(promotion, |it| it.add_loss_reason(reason));
@@ -228,7 +228,7 @@ impl MetricsReporter {
         let reason = reason.name();
         tracing::warn!(
             reason,
-            "a caller is in the fallback context instead of where it was: see docs/reference/calls.md#lost-calls"
+            "a caller is in the fallback context instead of where it was: see docs/calls.md#lost-calls"
         );
         self.add_outcome(promotion, |it| it.add_fallback(reason));
     }
@@ -237,7 +237,7 @@ impl MetricsReporter {
         let reason = reason.name();
         tracing::warn!(
             reason,
-            "a party of an unanswered call is released: see docs/reference/calls.md#ringing-calls"
+            "a party of an unanswered call is released: see docs/calls.md#ringing-calls"
         );
         self.add_outcome(promotion, |it| it.add_unanswered_reason(reason));
     }

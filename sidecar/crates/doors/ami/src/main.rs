@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_example_of_the_manual_is_a_valid_file() {
-        let page = include_str!("../../../../../docs/reference/ami.md");
+        let page = include_str!("../../../../../docs/ami.md");
         let example = page
             .split("\n\n")
             .find(|block| block.starts_with("    asterisk: {address"));

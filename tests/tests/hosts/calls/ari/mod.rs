@@ -606,7 +606,7 @@ mod extended {
             }
         }
         assert!(described.len() > 60, "{described:?}");
-        let manual = include_str!("../../../../../docs/reference/ari.md");
+        let manual = include_str!("../../../../../docs/ari.md");
         for (method, path, treatment) in OPERATIONS {
             let name = format!("{method} {path}");
             assert!(

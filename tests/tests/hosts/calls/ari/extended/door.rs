@@ -1,4 +1,4 @@
-//! Without a failover, the door answers as Asterisk's own port does. docs/reference/ari.md lists what differs.
+//! Without a failover, the door answers as Asterisk's own port does. docs/ari.md lists what differs.
 
 use std::io::Write as _;
 
