@@ -9,6 +9,10 @@
 //!
 //! Root runs no statement of a dump, and opens no table or view of an account: MariaDB calls a view's functions with the rights of whoever opens it.
 //! `SHOW CREATE` opens it, and so does `information_schema` for a table's columns or size, though not for its name, type or engine.
+//!
+//! Replication has no such protection, since a standby runs `CREATE`, `ALTER` and `DROP` as text with all rights. Two ways to misuse that are known
+//! with 10.11. With `SET STATEMENT sql_mode`, the standby parses as SQL what was a string on the active. And the standby calls a view's deterministic
+//! functions when it makes the view, so one with `SQL SECURITY INVOKER` gets all rights.
 
 mod accounts;
 mod ambiguity;
