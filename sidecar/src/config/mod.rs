@@ -333,7 +333,8 @@ fn check(
         &file,
         values.get(ADDRESS).and_then(|it| it.parse().ok()),
         &mut problems,
-    );
+    )
+    .map(pbx_vip::address::with_primary_names);
     let has_slice = file
         .kubernetes
         .as_ref()

@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use futures::TryStreamExt;
-use nix::net::if_::if_nametoindex;
+use nix::net::if_::{if_indextoname, if_nametoindex};
 use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol,
     AddressScope,
@@ -17,7 +17,7 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkUnspec};
 use thiserror::Error;
 
-use super::plan::{OWN_LINK, Vip};
+use super::plan::{OWN_LINK, Vip, VipPlan};
 use super::{dump, route, sysctl};
 
 /// Marks floating addresses as this program's (`IFA_PROTO`, which kernels before 5.18 ignore).
@@ -129,6 +129,16 @@ impl Link {
         own.into_iter()
             .any(|(found, prefix)| is_same_network(*found, ip, *prefix))
     }
+}
+
+/// Replaces a link's alternative name, such as `enp0s18` for `ens18`. The fence's `iifname`, `getifaddrs` and the sysctls know only the primary one.
+pub fn with_primary_names(mut plan: VipPlan) -> VipPlan {
+    for address in &mut plan.addresses {
+        if let Ok(name) = if_nametoindex(address.interface.as_str()).and_then(if_indextoname) {
+            address.interface = name.to_string_lossy().into_owned();
+        }
+    }
+    plan
 }
 
 /// Reads a link.

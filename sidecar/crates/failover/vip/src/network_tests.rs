@@ -101,6 +101,21 @@ fn links_are_read_side_by_side_and_by_any_of_their_names_as_root() {
 
 #[test]
 #[ignore = "needs root"]
+fn address_on_a_link_with_its_alternative_name_is_ready_as_root() {
+    let lan = lan("na", 75);
+    let host = &lan.hosts()[0];
+    ip(host, "link property add dev eth0 altname office");
+    let mut plan = plan([198, 18, 75, 50].into(), 24);
+    plan.addresses[0].interface = "office".into();
+    let plan = run_in(&host.path(), || address::with_primary_names(plan)).unwrap();
+    with_network(host, plan, async |_, mut events| {
+        let ready = async { while events.recv().await != Some(VipEvent::Ready) {} };
+        tokio::time::timeout(TIMEOUT, ready).await.unwrap();
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn deleted_address_is_restored_at_once_as_root() {
     let lan = lan("nt", 77);
     let host = &lan.hosts()[0];
