@@ -103,7 +103,8 @@ impl BuiltConfig {
         while !progress.has_stalled(hints.unwrap_or(0)) {
             sleep(PROGRESS_INTERVAL).await;
             if hints.is_none() {
-                hints = Some(self.read(|it| Dialplan::read(&it.config_dir)).await.hints);
+                let dialplan = self.read(|it| Dialplan::read(&it.config_dir)).await;
+                hints = Some(dialplan.effects.hints());
             }
             let list = async {
                 let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;

@@ -29,8 +29,6 @@ pub struct Dialplan {
     pub mutes: bool,
     /// The steps whose arguments have an outside effect.
     pub effects: Effects,
-    /// How many hints extensions.conf has.
-    pub hints: usize,
     /// `None` if there may be others than those of extensions.conf.
     contexts: Option<BTreeSet<String>>,
 }
@@ -82,10 +80,6 @@ impl Dialplan {
             name.eq_ignore_ascii_case("extenpatternmatchnew") && is_true(value)
         });
         let steps = sections.iter().flat_map(|it| &it.variables);
-        let priorities = steps
-            .clone()
-            .filter_map(|(_, value)| value.split(',').nth(1));
-        let hints = priorities.filter(|it| it.trim() == "hint").count();
         let steps = steps.map(|(_, value)| value.as_bytes());
         let others = OTHER_LANGUAGES.iter().filter_map(|name| files.get(*name));
         let mutes = steps
@@ -100,7 +94,6 @@ impl Dialplan {
             has_new_matcher,
             mutes,
             effects,
-            hints,
             contexts: (!has_others).then(|| names.collect()),
         })
     }
@@ -120,9 +113,8 @@ pub(super) mod tests {
 
     #[test]
     fn hints_are_counted() {
-        let text =
-            "[in]\nexten => 1,hint,PJSIP/1\nexten => 2, hint ,PJSIP/2\nexten => 1,1,NoOp(a,hint)\n";
-        assert_eq!(dialplan(text).hints, 2);
+        let text = "[in]\nexten => 1,hint,PJSIP/1\nexten => 2, hint ,PJSIP/2\nexten => 3,1,NoOp(a,hint)\n same => hint,PJSIP/3\n";
+        assert_eq!(dialplan(text).effects.hints(), 3);
     }
 
     #[test]

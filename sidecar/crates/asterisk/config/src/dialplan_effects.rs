@@ -32,6 +32,7 @@ struct Context {
     steps: Vec<Step>,
     includes: Vec<String>,
     has_switch: bool,
+    hints: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -86,6 +87,11 @@ impl Effects {
     pub fn may_begin_with_one(&self) -> bool {
         self.may_begin_with_one
     }
+
+    /// How many hints extensions.conf has.
+    pub fn hints(&self) -> usize {
+        self.contexts.values().map(|it| it.hints).sum()
+    }
 }
 
 impl Context {
@@ -110,7 +116,10 @@ impl Context {
                 }
             };
             priority = match given.split('(').next().unwrap_or(given).trim() {
-                "hint" => continue,
+                "hint" => {
+                    self.hints += 1;
+                    continue;
+                }
                 "n" | "next" => priority.map(|it| it.saturating_add(1)),
                 "s" | "same" => priority,
                 number => number.parse().ok(),
