@@ -1,7 +1,7 @@
 //! `pbxctl`, which is `kubectl pbx` when its file is named `kubectl-pbx`: shows a cluster and acts on it.
 //!
 //! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`proof`] (who gets the token), [`action`]
-//! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`parallel`], [`archive_file`], [`asterisk_user`], [`firewall`].
+//! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`parallel`], [`archive_file`], [`asterisk_user`], [`firewall`], [`random`].
 //! For root on a server: `program`, `asterisk_access` (what Asterisk's user can read and change), `sidecar_access` (what the sidecar cannot read), `secrets` (their files).
 //! The sidecars decide; nothing here is needed for a failover.
 //!
@@ -23,6 +23,7 @@ mod parallel;
 #[cfg(target_os = "linux")]
 mod program;
 mod proof;
+mod random;
 mod relative_path;
 #[cfg(target_os = "linux")]
 mod secrets;

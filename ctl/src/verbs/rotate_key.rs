@@ -5,12 +5,11 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use pbx_crds::names;
 use pbx_crds::report::Report;
-use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Value, json};
 
 use crate::action::Done;
@@ -18,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::cluster::resource::Resource;
 use crate::cluster::server::Server;
 use crate::options::Options;
-use crate::{Outcome, terminal};
+use crate::{Outcome, random, terminal};
 
 /// kubelet may take two minutes to bring a changed Secret to a pod.
 const TIMEOUT: Duration = Duration::from_mins(5);
@@ -33,10 +32,7 @@ pub fn run(options: &Options) -> Result<Outcome> {
     for (node, status) in cluster.statuses() {
         status.with_context(|| format!("every node must take part; bring {node} back first"))?;
     }
-    let mut key = [0; 32];
-    SystemRandom::new()
-        .fill(&mut key)
-        .map_err(|_| anyhow!("the system has no random numbers"))?;
+    let key = random::secret()?.into_bytes();
     match &cluster {
         Cluster::Kubernetes(resource) => on_kubernetes(&cluster, resource, &key)?,
         Cluster::Servers(server) => on_servers(&cluster, server, &key)?,

@@ -28,7 +28,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use base64::Engine as _;
 use clap::Args;
 use pbx_asterisk_config::{BuildInputs, Replacements, Snapshot, Takeover, Trunks};
 use pbx_crds::names::HEARTBEAT_PORT;
@@ -39,7 +38,6 @@ use pbx_crds::report::Problem;
 use pbx_crds::sidecar_config::{FencedPorts, SidecarConfig};
 use pbx_crds::status::AsteriskState;
 use pbx_crds::timing;
-use ring::rand::SystemRandom;
 
 pub use self::install::NOTE;
 use self::join_file::{Contents, Manifest};
@@ -142,8 +140,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             node: own.name.clone(),
             first: own.name.clone(),
             plan: plan.clone(),
-            key: random_text()?,
-            token: random_text()?,
+            key: crate::random::secret()?,
+            token: crate::random::secret()?,
             named_paths: outside.named,
             settings: None,
             surroundings,
@@ -414,11 +412,4 @@ fn take_over(
     let [of_active, _] = snapshot.copies();
     let ports = pbx_asterisk_config::ports_in(&of_active).unwrap_or_default();
     Ok((takeover, snapshot, ports))
-}
-
-/// 32 random bytes.
-fn random_text() -> Result<String> {
-    let random = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
-    let bytes = random.map_err(|_| anyhow!("the system has no random source"))?;
-    Ok(base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes.expose()))
 }

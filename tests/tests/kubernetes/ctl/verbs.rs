@@ -132,7 +132,11 @@ mod extended {
             run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"].clone(),
         );
         run(&["rotate-key"]).assert(0, &[]);
-        assert!(key() != old_key && key().len() == 44);
+        assert_ne!(key(), old_key);
+        // As text, or `join-file` could not carry a server's key.
+        let text = data_encoding::BASE64.decode(key().as_bytes()).unwrap();
+        let random = data_encoding::BASE64URL_NOPAD.decode(&text).unwrap();
+        assert_eq!(random.len(), 32);
         assert_eq!(
             run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"],
             epoch
