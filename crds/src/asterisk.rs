@@ -157,6 +157,8 @@ impl AsteriskSpec {
 
 /// How strictly the pods are spread over zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+// kube would put this description in the place of an optional field's own.
+#[schemars(description = "")]
 pub enum ZoneSpread {
     /// Where that is possible.
     Preferred,

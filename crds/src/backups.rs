@@ -161,6 +161,8 @@ impl std::fmt::Debug for S3Files {
 
 /// Where the bucket's name stands in a URL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+// kube would put this description in the place of an optional field's own.
+#[schemars(description = "")]
 pub enum Addressing {
     /// In the path.
     #[default]

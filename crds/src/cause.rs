@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
+// kube would put this description in the place of an optional field's own.
+#[schemars(description = "")]
 pub enum Cause {
     /// Nobody was active: the first start, or after all nodes were down.
     Startup,

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 )]
 pub struct DoorsSpec {
     /// Name of a Secret with the entry `token`. Clients have to show it for actions, and SysAdm's clients for everything. Read again when it
-    /// changes. Default: actions and backups take the token that the operator has made, in the Secret NAME-heartbeat, and SysAdm needs none.
+    /// changes. Default: the token that the operator has made, in the Secret NAME-heartbeat; with http.requireToken false SysAdm needs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub token_secret: Option<String>,

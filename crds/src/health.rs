@@ -166,6 +166,8 @@ impl SensorKind {
     Deserialize,
     JsonSchema,
 )]
+// kube would put this description in the place of an optional field's own.
+#[schemars(description = "")]
 pub enum HealthLevel {
     /// Nothing to say.
     #[default]

@@ -9,7 +9,7 @@ use crate::switchover::SwitchoverStrategy;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutSpec {
-    /// How the role leaves the active before its pod is replaced. Drain and WhenIdle wait for up to failover.switchover.timeout. Default: one
+    /// How the role leaves the active before its pod is replaced: see failover.switchover.strategy. Drain and WhenIdle wait for up to failover.switchover.timeout. Default: one
     /// that cuts no call; the rollout waits for that, for up to the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<SwitchoverStrategy>,
@@ -37,6 +37,8 @@ pub enum Approval {
 
 /// How far a rollout has come that the operator's own upgrade has caused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+// kube would put this description in the place of an optional field's own.
+#[schemars(description = "")]
 pub enum UpgradeState {
     /// Not begun, or held.
     Waiting,

@@ -36,8 +36,8 @@ pub struct ServiceSpec {
     #[schemars(length(min = 1, max = 20))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub ports: Vec<PortSpec>,
-    /// Local keeps the phones' source addresses, which Asterisk may identify them by; Cluster hides them behind the node's.
-    /// Default with NodePort and LoadBalancer: Local.
+    /// Local: traffic from outside comes through the active pod's machine alone, and Asterisk sees the phones' own addresses. Cluster: through any
+    /// machine, which hides them. Default with NodePort and LoadBalancer: Local.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_traffic_policy: Option<TrafficPolicy>,
     /// A fixed address inside the cluster, of the range that Kubernetes has for Services. Kubernetes does not change the address of a Service
@@ -104,9 +104,10 @@ pub enum ServiceType {
     LoadBalancer,
 }
 
-/// Local: traffic from outside comes through the active pod's machine alone, and Asterisk sees the phones' own addresses. Cluster: through any
-/// machine, which hides them. Default with NodePort and LoadBalancer: Local.
+/// Through which machines traffic from outside comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+// kube would put this description in the place of an optional field's own.
+#[schemars(description = "")]
 pub enum TrafficPolicy {
     /// Only through the node of the active pod; source addresses are kept.
     Local,

@@ -117,7 +117,7 @@ pub struct NodeStatus {
     pub name: String,
     /// active serves; standby is alive and does not; dead does not answer, or its Asterisk cannot run.
     pub state: NodeState,
-    /// The state in one word: Serving, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, Suspended, ShuttingDown, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.
+    /// The state in one word: Serving, NoSip, Stalled, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, Suspended, ShuttingDown, Leaving, Hibernated, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.
     pub detail: String,
     /// Since when it is in this state.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -43,9 +43,10 @@ impl Default for SwitchoverSpec {
     }
 }
 
-/// Immediate: the role moves at once, and calls end. Drain: it moves at once, and calls go on for a time. WhenIdle: it moves when the last
-/// call has ended. Move: it moves at once, and takes the calls along.
+/// What a planned move does with calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+// kube would put this description in the place of an optional field's own.
+#[schemars(description = "")]
 pub enum SwitchoverStrategy {
     /// Moves at once: the calls of the old active end.
     #[default]
@@ -78,7 +79,7 @@ pub struct DrillSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 9, max = 100))]
     pub schedule: Option<String>,
-    /// The handling of calls in a drill. Default: one that cuts no call. The drill waits for that, and gives up after failover.switchover.timeout.
+    /// The handling of calls in a drill: see failover.switchover.strategy. Immediate ends them. Default: one that cuts no call. The drill waits for that, and gives up after failover.switchover.timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<SwitchoverStrategy>,
 }
@@ -97,7 +98,7 @@ pub struct HookSpec {
     )]
     pub name: String,
     /// The events that it is told of.
-    #[schemars(length(min = 1, max = 8))]
+    #[schemars(length(min = 1, max = 32))]
     pub events: Vec<HookEvent>,
     /// The address that the event is sent to, as JSON by POST. Any status of 2xx is a success.
     #[serde(default, skip_serializing_if = "Option::is_none")]

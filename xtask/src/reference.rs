@@ -7,7 +7,7 @@ const INTRODUCTION: &str = "\
 # PbxCluster reference
 
 Every field of `spec` in a `PbxCluster` (`pbxha.dev/v1alpha1`, short name `pbx`). `kubectl explain pbx.spec` shows the same descriptions.
-[Status](status.md#fields) has the fields of `status`, and [servers without Kubernetes](standalone.md#fields) have a file of their own.
+[Status](../status.md#fields) has the fields of `status`, and [servers without Kubernetes](standalone.md#fields) have a file of their own.
 
 A *duration* is written like `800ms`, `30s` or `1h30m`. A required field is required only where its parent is set. Where the column *default* is
 empty, the description says what holds without the field.

@@ -143,7 +143,7 @@ reasons! {
         "the message has the command's error. Check the credentials, the connection to the cloud's API, the values that the command needs, and the container `commands`";
     PortsNotFenced: Asterisk, Fault, Public, Never, [],
         "the cluster has no floating address, and Asterisk uses a port that is not fenced, so a standby may answer there",
-        "add the message's entries to [`network.fence.ports`](../configuration.md#values-of-a-node)";
+        "add the message's entries to [`network.fence.ports`](../networks.md#where-asterisk-listens)";
     ScheduleInvalid: Node, Fault, Public, Never, [],
         "`drills.schedule` cannot be read; there are no drills",
         "write it in cron syntax, such as `0 3 * * 0`";
@@ -205,10 +205,10 @@ reasons! {
         "this node serves with data that may be incomplete: an absent node has newer data; this node took over with an outdated copy; it is still fetching files from another node; or it cannot store those files",
         "start the node that has the newer data, or open TCP 6940 to it. Its changes are then merged. Keep that node's disk until they are";
     DataReset: Data, Warning, Private, Never, [],
-        "a folder, AstDB or the index was found empty, replaced or [rolled back](../replication.md), or a disk was mounted or unmounted",
+        "a folder, AstDB or the index was found empty, replaced or [rolled back](../replication.md#snapshots-and-mounted-disks), or a disk was mounted or unmounted",
         "check that the disk is mounted; the node gets the data back from the others. Files that are on that disk but had been deleted in the cluster are now in [the trash](../backup.md#the-trash)";
     DataSkipped: Data, Warning, Private, InFile, [],
-        "something is not replicated: too large, unreadable, past a [limit](../replication.md), or [in no replicated folder](../replication.md#what-is-in-no-replicated-folder)",
+        "something is not replicated: too large, unreadable, past a [limit](../replication.md#limits), or [in no replicated folder](../replication.md#what-is-in-no-replicated-folder)",
         "make the change that the message names for that path, or [acknowledge it](../status.md#acknowledge-a-warning)";
     DataKeptAside: Data, Warning, Private, Never, [Common],
         "two nodes changed the same item, or a node had data without versions. The active's version is in use, and the other version was set aside. Or [a call file was set aside](../call_files.md#files-that-are-set-aside)",
@@ -365,7 +365,7 @@ reasons! {
         "ask for another one, or follow the steps for [fixed addresses](../load_balancers.md#fixed-addresses-and-ports)";
     SecretMissing: Kubernetes, Fault, Public, Never, [OwnCondition],
         "a Secret that the pods mount does not exist. Running pods go on, and no new one starts",
-        "create it, or correct its name. The one with the token or the heartbeat key can be [made anew](../secrets.md#rotate-secrets)";
+        "create it, or correct its name. The one with the token or the heartbeat key can be [made anew](../secrets.md#a-key-that-was-replaced-outright)";
     SidecarUnreachable: Kubernetes, Fault, Public, Never, [BlockedPath],
         "the operator does not reach TCP 8081 of a running pod",
         "open the port to the operator's namespace, for example with [`network.policy`](../platform.md#networkpolicy)";

@@ -3023,7 +3023,9 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                   zones:
-                    description: How strictly the pods are spread over zones.
+                    description: |-
+                      Spreads the pods evenly over zones (topology.kubernetes.io/zone). Preferred: where that is possible. Required: over two zones or more, or
+                      a pod waits. Default: as the scheduler likes.
                     enum:
                     - Preferred
                     - Required
@@ -3102,7 +3104,7 @@ spec:
                     nullable: true
                     properties:
                       addressing:
-                        description: Where the bucket's name stands in a URL.
+                        description: 'Path: the bucket follows the endpoint in the URL. VirtualHost: it precedes the endpoint''s host name. Default: Path.'
                         enum:
                         - Path
                         - VirtualHost
@@ -3424,7 +3426,7 @@ spec:
                   tokenSecret:
                     description: |-
                       Name of a Secret with the entry `token`. Clients have to show it for actions, and SysAdm's clients for everything. Read again when it
-                      changes. Default: actions and backups take the token that the operator has made, in the Secret NAME-heartbeat, and SysAdm needs none.
+                      changes. Default: the token that the operator has made, in the Secret NAME-heartbeat; with http.requireToken false SysAdm needs none.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -3490,9 +3492,7 @@ spec:
                     nullable: true
                     type: string
                   strategy:
-                    description: |-
-                      Immediate: the role moves at once, and calls end. Drain: it moves at once, and calls go on for a time. WhenIdle: it moves when the last
-                      call has ended. Move: it moves at once, and takes the calls along.
+                    description: 'The handling of calls in a drill: see failover.switchover.strategy. Immediate ends them. Default: one that cuts no call. The drill waits for that, and gives up after failover.switchover.timeout.'
                     enum:
                     - Immediate
                     - Drain
@@ -3779,7 +3779,7 @@ spec:
                         - RedundancyBack
                         - CallsLost
                         type: string
-                      maxItems: 8
+                      maxItems: 32
                       minItems: 1
                       type: array
                     name:
@@ -4542,8 +4542,8 @@ spec:
                     type: string
                   strategy:
                     description: |-
-                      Immediate: the role moves at once, and calls end. Drain: it moves at once, and calls go on for a time. WhenIdle: it moves when the last
-                      call has ended. Move: it moves at once, and takes the calls along.
+                      How the role leaves the active before its pod is replaced: see failover.switchover.strategy. Drain and WhenIdle wait for up to failover.switchover.timeout. Default: one
+                      that cuts no call; the rollout waits for that, for up to the same time.
                     enum:
                     - Immediate
                     - Drain
@@ -4953,7 +4953,7 @@ spec:
                 - epoch
                 x-kubernetes-list-type: map
               health:
-                description: How well a node is. Higher is worse.
+                description: Level of the active node's health.
                 enum:
                 - Good
                 - Warning
@@ -4962,7 +4962,7 @@ spec:
                 nullable: true
                 type: string
               lastCause:
-                description: Why a node became, or ceased to be, active.
+                description: Why the active changed last.
                 enum:
                 - Startup
                 - AsteriskExited
@@ -5150,7 +5150,7 @@ spec:
                       - reason
                       x-kubernetes-list-type: map
                     detail:
-                      description: 'The state in one word: Serving, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, Suspended, ShuttingDown, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.'
+                      description: 'The state in one word: Serving, NoSip, Stalled, Ready, Cold, Copying, AwaitingDatabase, Draining, Starting, Quarantined, Restarting, Suspended, ShuttingDown, Leaving, Hibernated, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.'
                       type: string
                     epoch:
                       description: The highest epoch that it has seen.
@@ -5178,7 +5178,7 @@ spec:
                       - level
                       type: object
                     lastCause:
-                      description: Why a node became, or ceased to be, active.
+                      description: Why it became, or ceased to be, active last.
                       enum:
                       - Startup
                       - AsteriskExited
@@ -5387,7 +5387,7 @@ spec:
                 - strategy
                 type: object
               upgrade:
-                description: How far a rollout has come that the operator's own upgrade has caused.
+                description: 'Only while an upgrade of pbx-ha has pods to replace: Waiting, Rolling, or Stuck, which keeps further clusters from beginning.'
                 enum:
                 - Waiting
                 - Rolling

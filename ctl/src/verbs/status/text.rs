@@ -99,7 +99,7 @@ pub fn screen(overview: &Overview, is_wide: bool, now: Timestamp) -> String {
     if !overview.problems.is_empty() {
         let _ = writeln!(
             text,
-            "\n{} (docs/troubleshooting.md has more on each)",
+            "\n{} (docs/reference/reasons.md has more on each)",
             style("Problems").bold()
         );
     }

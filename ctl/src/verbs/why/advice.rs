@@ -32,7 +32,10 @@ pub fn advice(evidence: &Evidence) -> Vec<String> {
         .iter()
         .any(|it| !it.loss_reasons.is_empty() || !it.fallback_reasons.is_empty())
     {
-        lines.push("calls.md of the manual says under \"Lost calls\" what to look at for each reason.".into());
+        lines.push(
+            "calls.md of the manual says under \"Lost calls\" what to look at for each reason."
+                .into(),
+        );
     } else if record.calls_lost > Some(0) && record.calls_recovered == Some(0) {
         lines.push(if record.planned {
             "To keep calls in a planned move, choose the strategy Drain, WhenIdle or Move.".into()
