@@ -57,8 +57,8 @@ pub(super) enum Goal {
     None,
     /// The median is at most this, and at most half of the peer's.
     HalfOfPeer(f64),
-    /// The maximum is at most this with deadtime 300 ms; with the shortest deadtime, at most the peer's median plus 10 ms.
-    Detected(f64),
+    /// The maximum is at most the deadtime plus 30 ms; with the shortest deadtime, at most the peer's median plus 10 ms.
+    Detected,
 }
 
 pub(super) const SYSTEMS: [System; 9] = [
@@ -142,16 +142,11 @@ pub(super) const FIGURES: [Figure; 15] = [
         Goal::HalfOfPeer(10.0),
         Some(true),
     ),
-    figure(
-        "failover.crash",
-        Fault::Crash,
-        Goal::Detected(330.0),
-        Some(true),
-    ),
+    figure("failover.crash", Fault::Crash, Goal::Detected, Some(true)),
     figure(
         "failover.partition",
         Fault::Partition,
-        Goal::Detected(330.0),
+        Goal::Detected,
         Some(true),
     ),
     figure(
@@ -225,11 +220,12 @@ impl Figure {
 }
 
 impl System {
-    /// Whether the figure's fault applies to this system. The control cannot fail over, three systems are measured only for their
-    /// cost, and heartbeat does not monitor its service.
+    /// Whether the figure's fault applies to this system. The control cannot fail over, two systems are measured only for their
+    /// cost, the default timings for the faults that have a goal, and heartbeat does not monitor its service.
     pub(super) fn applies_to(&self, figure: &Figure) -> bool {
         match self.name {
-            CONTROL | COST_PEER | DEFAULTS => figure.fault == Fault::None,
+            CONTROL | COST_PEER => figure.fault == Fault::None,
+            DEFAULTS => figure.fault == Fault::None || !matches!(figure.goal, Goal::None),
             BEATS => false,
             HEARTBEAT => figure.fault != Fault::Kill,
             _ => true,

@@ -208,7 +208,7 @@ fn needs_peer(goal: Goal, system: &str) -> bool {
     match goal {
         Goal::None => false,
         Goal::HalfOfPeer(_) => true,
-        Goal::Detected(_) => system == SHORTEST,
+        Goal::Detected => system == SHORTEST,
     }
 }
 
@@ -216,8 +216,9 @@ fn limit_ms(goal: Goal, system: &str, peer: Option<f64>) -> Option<f64> {
     match goal {
         Goal::None => None,
         Goal::HalfOfPeer(most) => Some(peer.map_or(most, |peer| most.min(peer / 2.0))),
-        Goal::Detected(_) if system == SHORTEST => peer.map(|peer| peer + ALLOWANCE_MS),
-        Goal::Detected(most) => Some(most),
+        Goal::Detected if system == SHORTEST => peer.map(|peer| peer + ALLOWANCE_MS),
+        Goal::Detected if system == DEFAULTS => Some(830.0),
+        Goal::Detected => Some(330.0),
     }
 }
 
