@@ -1,7 +1,6 @@
 //! `cargo xtask check-release`: all runs that a release needs, each once for a commit. contributing/releasing.md says what follows from a failure.
 
 use std::fs::{self, File};
-use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -14,8 +13,8 @@ use pbx_tests::tools::cargo;
 
 use crate::suite;
 
-/// Each line has a commit, a run's name, `passed` or `failed`, the seconds and the command, separated by tabs. It is committed, so that the runs can be
-/// shared among machines.
+/// Each line has a commit, a run's name, `passed` or `failed`, the seconds and the command, separated by tabs. It has the newest result of each run, and is
+/// committed, so that the runs can be shared among machines.
 const RESULTS: &str = "contributing/release-checks.tsv";
 /// Git's pathspecs for all that a result depends on. A known fault can be written into the manual without a new run.
 const CODE: [&str; 4] = ["--", ".", ":!*.md", ":!contributing/release-checks.tsv"];
@@ -170,15 +169,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
             && (runs.is_empty() || runs.iter().any(|end| run.name.ends_with(end)))
     };
     for run in runs.iter().filter(is_wanted) {
-        if first_result(&results(), &commit, &run.name).is_none() {
+        if result_of(&results(), &commit, &run.name).is_none() {
             let line = run.execute(&commit)?;
-            append(&path, &line).with_context(|| format!("write {}", path.display()))?;
+            record(&path, &line).with_context(|| format!("write {}", path.display()))?;
         }
     }
     println!("The results of {commit}, from {RESULTS}:");
     let (results, mut has_passed) = (results(), true);
     for run in &runs {
-        let result = first_result(&results, &commit, &run.name);
+        let result = result_of(&results, &commit, &run.name);
         println!("{:<26}{}", run.name, result.unwrap_or("not run"));
         has_passed &= result.is_some_and(|it| it.starts_with("passed"));
     }
@@ -190,7 +189,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
 }
 
 /// A line's fields after the run's name.
-fn first_result<'a>(results: &'a str, commit: &str, name: &str) -> Option<&'a str> {
+fn result_of<'a>(results: &'a str, commit: &str, name: &str) -> Option<&'a str> {
     let start = format!("{commit}\t{name}\t");
     results.lines().find_map(|line| line.strip_prefix(&start))
 }
@@ -215,9 +214,18 @@ fn clean_commit() -> Result<String> {
         .to_owned())
 }
 
-fn append(path: &Path, line: &str) -> std::io::Result<()> {
-    let mut file = File::options().create(true).append(true).open(path)?;
-    file.write_all(line.as_bytes())
+fn record(path: &Path, line: &str) -> std::io::Result<()> {
+    let file = File::options().create(true).append(true).open(path)?;
+    file.lock()?;
+    fs::write(path, with_result(&fs::read_to_string(path)?, line))
+}
+
+/// `line` replaces the result of the same run.
+fn with_result(results: &str, line: &str) -> String {
+    let name = line.split('\t').nth(1);
+    let lines = results.split_inclusive('\n');
+    let others = lines.filter(|it| it.split('\t').nth(1) != name);
+    others.chain([line]).collect()
 }
 
 #[cfg(test)]
@@ -225,10 +233,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_result_of_the_same_commit_and_run_counts() {
-        let results = "old\tflows-1\tpassed\nnew\tflows-10\tpassed\nnew\tflows-1\tfailed\nnew\tflows-1\tpassed\n";
-        assert_eq!(first_result(results, "new", "flows-1"), Some("failed"));
-        assert_eq!(first_result(results, "new", "model"), None);
+    fn a_result_counts_for_its_commit_and_replaces_that_of_the_same_run() {
+        let old = "old\tflows-1\tpassed\nold\tflows-10\tpassed\n";
+        let results = with_result(old, "new\tflows-1\tfailed\n");
+        assert_eq!(results, "old\tflows-10\tpassed\nnew\tflows-1\tfailed\n");
+        assert_eq!(result_of(&results, "new", "flows-1"), Some("failed"));
+        assert_eq!(result_of(&results, "new", "flows-10"), None);
     }
 
     #[test]
