@@ -18,7 +18,10 @@ pub fn commands_of(program: &str) -> Result<Vec<String>> {
     pages.sort_by(|left, right| left.file_name().cmp(&right.file_name()));
     let text: Result<String, _> = pages.iter().map(fs::read_to_string).collect();
     let mut commands = commands_in(&text.context("read the manual")?);
-    commands.retain(|line| line.starts_with(&format!("{program} ")));
+    let start = format!("{program} ");
+    // A token is piped in, which keeps it out of the list of processes.
+    let is_piped = |line: &str| line.starts_with("echo ") && line.contains(&format!(" {start}"));
+    commands.retain(|line| line.starts_with(&start) || is_piped(line));
     ensure!(commands.len() >= 5, "too few commands: {commands:#?}");
     Ok(commands)
 }

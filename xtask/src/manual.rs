@@ -16,9 +16,9 @@ use crate::citations::links;
 const VERSION: &str = "0.5.2";
 /// The parts of the table of contents, and the folders of their pages. Other pages come last.
 const PARTS: [(&str, &[&str]); 5] = [
-    ("Servers", &["docs/servers"]),
     ("Kubernetes", &["docs/kubernetes"]),
-    ("Concepts and recipes", &["docs", "docs/networks"]),
+    ("Servers", &["docs/servers"]),
+    ("Subjects", &["docs", "docs/networks"]),
     ("Reference", &["docs/reference"]),
     ("Benchmarks", &["bench/results"]),
 ];
@@ -83,7 +83,7 @@ fn targets(page: &Path, text: &str) -> Vec<PathBuf> {
     paths.map(resolve).collect()
 }
 
-/// mdBook's table of contents. A part's pages stand in the order in which its README.md links to them.
+/// mdBook's table of contents. A part's pages stand in the order in which its README.md, or else that of the manual, links to them.
 fn summary(pages: &BTreeMap<PathBuf, String>) -> String {
     let mut left: Vec<&PathBuf> = pages.keys().collect();
     let entry = |page: &Path| {
@@ -101,7 +101,10 @@ fn summary(pages: &BTreeMap<PathBuf, String>) -> String {
         };
         let mut part: Vec<_> = left.extract_if(.., is_in).collect();
         let index = Path::new(folders.first().unwrap_or(&"")).join("README.md");
-        let order = pages.get(&index).map(|text| targets(&index, text));
+        let indexes = [index.as_path(), Path::new(FRONT_PAGES[1])].into_iter();
+        let order: Vec<_> = indexes
+            .filter_map(|it| Some(targets(it, pages.get(it)?)))
+            .collect();
         let place = |page: &PathBuf| order.iter().flatten().position(|it| it == page);
         part.sort_by_key(|page| (**page != index, place(page).unwrap_or(usize::MAX)));
         writeln!(text, "- [{title}]()").ok();
@@ -121,14 +124,14 @@ mod tests {
         let pages = [
             ("README.md", "# Front"),
             ("SECURITY.md", "# Security"),
-            ("docs/servers/README.md", "# Path\n[z](../servers/z.md#top)"),
+            ("docs/README.md", "# Manual\n[z](../docs/servers/z.md#top)"),
             ("docs/servers/a.md", "# A"),
             ("docs/servers/z.md", "# Z"),
         ];
         let text = summary(&pages.map(|(name, text)| (name.into(), text.into())).into());
         let titles = text.split(['[', ']']).skip(1).step_by(2);
         let titles = titles.collect::<Vec<_>>().join(",");
-        assert!(titles.starts_with("Front,Servers,Path,Z,A,Kubernetes,"));
+        assert!(titles.starts_with("Front,Manual,Kubernetes,Servers,Z,A,Subjects,"));
         assert!(titles.ends_with("The project,Security"), "{titles}");
     }
 }

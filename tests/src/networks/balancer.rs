@@ -31,7 +31,7 @@ pub struct Balancer(Daemon);
 
 /// The recipe's configuration, with `restartInPlace` or without.
 pub fn settings(name: &str, restarts_in_place: bool) -> Result<SitesSettings> {
-    let mut settings = SitesSettings::of_recipe(name, "google.md")?;
+    let mut settings = SitesSettings::of_recipe(name, "clouds.md", "## Google Cloud")?;
     let chosen = format!("restartInPlace: {restarts_in_place}");
     settings.sections = settings.sections.replace("restartInPlace: true", &chosen);
     Ok(settings)

@@ -46,7 +46,7 @@ pub struct Move {
 impl ElasticIp {
     /// `name` (at most 7 bytes) must be unique to the test. Unlike the recipe, a dead Asterisk moves the role.
     pub fn start(name: &str, cli: Cli) -> Result<Self> {
-        let settings = SitesSettings::of_recipe(name, "aws.md")?;
+        let settings = SitesSettings::of_recipe(name, "clouds.md", "## AWS")?;
         let recipe: Value = serde_yaml::from_str(&settings.sections)?;
         let home = TempDir::new().context("create a folder")?;
         let mut cloud = None;

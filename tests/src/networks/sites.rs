@@ -66,11 +66,12 @@ impl SitesSettings {
         }
     }
 
-    /// The first example of a page in `docs/networks`: its `ConfigMap`'s pjsip.conf, and the sections of its `PbxCluster` that servers have too.
-    pub fn of_recipe(name: &str, page: &str) -> Result<Self> {
+    /// The first example below `heading` of a page in `docs/networks`: its `ConfigMap`'s pjsip.conf, and the sections of its `PbxCluster` that servers have too.
+    pub fn of_recipe(name: &str, page: &str, heading: &str) -> Result<Self> {
         let path = pbx_testkit::repository().join("docs/networks").join(page);
         let text = std::fs::read_to_string(path).with_context(|| format!("read {page}"))?;
-        let example = text.split("```yaml\n").nth(1);
+        let section = text.split_once(heading).map(|(_, rest)| rest);
+        let example = section.and_then(|it| it.split("```yaml\n").nth(1));
         let example = example.and_then(|rest| rest.split("```").next()?.split_once("---\n"));
         let (files, cluster) = example.with_context(|| format!("{page} has no whole example"))?;
         let files: Value = serde_yaml::from_str(files)?;

@@ -41,7 +41,7 @@ impl TwoSites {
         packages::ensure(&[packages::NAME_SERVER])?;
         let sites = Sites::start(&SitesSettings {
             has_voter: true,
-            ..SitesSettings::of_recipe(name, "two_sites.md")?
+            ..SitesSettings::of_recipe(name, "two_sites.md", "# Two sites")?
         })?;
         let router = sites.router();
         router.nft(

@@ -38,7 +38,7 @@ fn the_curl_commands_of_the_manual_work() {
             shell
                 .args(["-c", &format!("{CURL}{line}")])
                 .current_dir(&folder)
-                .env("TOKEN", TOKEN),
+                .envs([("TOKEN", TOKEN), ("READ_TOKEN", TOKEN)]),
         )
         .unwrap();
         let answer: serde_json::Value = serde_json::from_str(&answer).unwrap_or_default();
