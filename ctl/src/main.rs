@@ -24,6 +24,8 @@ mod parallel;
 mod program;
 mod proof;
 mod random;
+#[cfg(test)]
+mod reference_page;
 mod relative_path;
 #[cfg(target_os = "linux")]
 mod secrets;

@@ -84,15 +84,19 @@ impl Metrics {
         let failovers = Family::default();
         let switchovers = Family::default();
         let mut registry = Registry::with_prefix("pbxha");
-        registry.register("operator_leader", "1 while it leads", leader.clone());
+        registry.register(
+            "operator_leader",
+            "1 while this operator leads",
+            leader.clone(),
+        );
         registry.register(
             "operator_reconciles",
-            "Runs of the reconciler",
+            "Reconciliations of a cluster",
             reconciles.clone(),
         );
         registry.register(
             "operator_reconcile_errors",
-            "Runs that failed, by reason",
+            "Reconciliations that failed",
             reconcile_errors.clone(),
         );
         registry.register(
@@ -107,22 +111,22 @@ impl Metrics {
         );
         registry.register(
             "cluster_problem",
-            "1 for each problem of the cluster or of a node",
+            "1 for each problem of the cluster or of a node, except acknowledged warnings and work that ends by itself",
             problems.clone(),
         );
         registry.register(
             "cluster_data_lost",
-            "1 while the status says that the cluster serves without the data that it had",
+            "1 while the cluster has the condition DataLost",
             data_lost.clone(),
         );
         registry.register(
             "cluster_data_at_risk",
-            "1 while a claim is deleted, or the data is on one pod only or on a node that does not run",
+            "1 while the cluster has the condition ClaimDeleted, DataAway or OnlyCopy",
             data_at_risk.clone(),
         );
         registry.register(
             "cluster_asterisk_restarts",
-            "Restarts of the active's Asterisk in place, which end its calls, seen by this operator",
+            "Restarts of the active's Asterisk in place, seen by this operator",
             restarts.clone(),
         );
         registry.register(
@@ -269,17 +273,39 @@ fn node_labels(key: &ClusterKey, node: String) -> NodeLabels {
 
 #[cfg(test)]
 mod tests {
+    use pbx_testkit::generated;
+
     use super::*;
 
-    #[test]
-    fn the_names_are_as_documented() {
-        let metrics = Metrics::new();
-        metrics.reconciles.inc();
-        metrics.reconcile_failed("InvalidSpec");
-        let key = ClusterKey {
+    fn office() -> ClusterKey {
+        ClusterKey {
             namespace: "default".into(),
             name: "office".into(),
-        };
+        }
+    }
+
+    #[test]
+    fn the_reference_page_is_fresh() {
+        let (metrics, key) = (Metrics::new(), office());
+        metrics.reconcile_failed("InvalidSpec");
+        let mut change = crate::testing::change(2, Some("office-0"), "office-1");
+        for planned in [false, true] {
+            change.planned = planned;
+            metrics.count_role_change(&key, &change);
+        }
+        metrics.count_restarts(&key, "office-0", 1);
+        let nodes = ["office-0".to_owned()].into_iter();
+        metrics.set_cluster_gauges(&key, nodes, &PbxClusterStatus::default());
+        metrics.set_problems(&key, [Reason::BackupOverdue].into());
+        let table = generated::metrics_table(&metrics.text().unwrap(), &metrics.registry).unwrap();
+        generated::check("docs/reference/metrics.md", "operator/src", &table).unwrap();
+    }
+
+    #[test]
+    fn counters_count_errors_and_failovers_but_no_first_start() {
+        let (metrics, key) = (Metrics::new(), office());
+        metrics.reconciles.inc();
+        metrics.reconcile_failed("InvalidSpec");
         metrics.count_role_change(
             &key,
             &crate::testing::change(2, Some("office-0"), "office-1"),

@@ -1,28 +1,51 @@
-//! Files generated from the Rust types: the chart's CRD and the manual's reference. `--check` fails when one is stale.
+//! Files generated from the code: the chart's CRD and the manual's reference. `--check` fails when one is stale.
 
 use std::fs;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use kube::CustomResourceExt;
 use kube::core::schema::StructuralSchemaRewriter;
 use pbx_crds::PbxCluster;
 use pbx_crds::sidecar_config::SidecarConfig;
+use pbx_testkit::generated;
 use pbx_tests::test_cluster::repository;
+use pbx_tests::tools::cargo;
 use schemars::generate::SchemaSettings;
 
 use crate::samples::spec_schema;
-use crate::{generated_part, reasons, reference};
+use crate::suite::WORKSPACE;
+use crate::{reasons, reference};
+
+/// The name of the unit tests that render the programs' verbs and metrics.
+const TESTS_OF_PROGRAMS: &str = "the_reference_page_is_fresh";
 
 /// Writes the generated files; with `check`, only says whether they are fresh.
 pub fn run(check: bool) -> anyhow::Result<()> {
+    of_types(check)?;
+    let mut tests = cargo();
+    tests.args(["test", "--quiet"]).args(WORKSPACE);
+    tests.args(["--bin=pbxctl", "--bin=pbx-operator", "--bin=pbx-sidecar"]);
+    tests.envs((!check).then_some((generated::WRITE_VARIABLE, "1")));
+    let status = tests
+        .arg(TESTS_OF_PROGRAMS)
+        .status()
+        .context("start cargo")?;
+    ensure!(status.success(), "the verbs or the metrics: see above");
+    Ok(())
+}
+
+/// The files that need no build of the programs.
+pub fn of_types(check: bool) -> anyhow::Result<()> {
+    let with_part =
+        |page, part: &str| anyhow::Ok((page, generated::with_part(page, "crds/src", part)?));
     let files = [
         (
             "charts/pbx-ha/templates/crds/pbxclusters.yaml",
             crd_template()?,
         ),
         ("docs/reference/fields.md", reference::page(&spec_schema()?)),
-        generated_part::put("docs/reference/reasons.md", &reasons::tables())?,
-        generated_part::put(
+        with_part("docs/reference/reasons.md", &reasons::tables())?,
+        with_part(
             "docs/reference/standalone.md",
             &reference::table(&sidecar_file_schema()),
         )?,
@@ -73,6 +96,6 @@ mod tests {
 
     #[test]
     fn the_crd_and_the_reference_are_fresh() {
-        run(true).unwrap();
+        of_types(true).unwrap();
     }
 }

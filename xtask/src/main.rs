@@ -15,7 +15,6 @@ mod cluster;
 mod demo;
 mod dist;
 mod generate;
-mod generated_part;
 mod manual;
 mod reasons;
 mod reference;
@@ -69,7 +68,7 @@ enum Command {
     Fuzz(ForwardedArgs),
     /// Run a benchmark
     Bench(ForwardedArgs),
-    /// Write the generated files: the chart's CRD and docs/reference/fields.md
+    /// Write the generated files: the chart's CRD, and the manual's fields, reasons, metrics and verbs
     Generate {
         /// Only check that the files are up to date
         #[arg(long)]

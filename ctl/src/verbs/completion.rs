@@ -10,6 +10,7 @@ const COMPLETER: &str = "kubectl_complete-pbx";
 
 #[derive(Args)]
 pub struct Arguments {
+    /// The shell that will load them
     shell: Shell,
 }
 

@@ -47,7 +47,11 @@ impl Collector for AmiHubMetrics {
 
 fn counter_table(hub: &Counters) -> [(&'static str, &'static str, &AtomicU64); 10] {
     [
-        ("ami_accepted", "Clients of the AMI hub ever", &hub.accepted),
+        (
+            "ami_accepted",
+            "Clients that the AMI hub has accepted",
+            &hub.accepted,
+        ),
         (
             "ami_refused",
             "Clients of the AMI hub refused: too many, or a wrong login",
@@ -61,7 +65,7 @@ fn counter_table(hub: &Counters) -> [(&'static str, &'static str, &AtomicU64); 1
         ("ami_actions", "Actions forwarded to Asterisk", &hub.actions),
         (
             "ami_pings_joined",
-            "Pings answered by the answer to another that waited with them",
+            "Pings that shared the answer to another",
             &hub.merged_pings,
         ),
         (

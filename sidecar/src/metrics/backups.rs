@@ -20,12 +20,12 @@ impl BackupMetrics {
             last_success: register(
                 registry,
                 "backup_last_success_timestamp_seconds",
-                "When the newest good backup was completed",
+                "On the active, when the newest good backup was completed; 0 while it knows none, and on other nodes",
             ),
             failed: register(
                 registry,
                 "backup_failed",
-                "1 while the last backup has failed or is incomplete, or the archives have another fault",
+                "1 during BackupFailed, BackupIncomplete, BackupDamaged, BackupShrunk or BackupNamesake",
             ),
             overdue: register(registry, "backup_overdue", "1 while a backup is overdue"),
         }

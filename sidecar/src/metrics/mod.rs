@@ -46,7 +46,7 @@ pub struct Metrics {
     pub role_changes: Family<Reason, Gauge>,
     /// Starts of Asterisk.
     pub asterisk_starts: Counter,
-    /// Restarts of the active's Asterisk in place: each ends its calls.
+    /// Restarts of the active's Asterisk in place.
     pub asterisk_restarts: Counter,
     /// 1 while this node's Asterisk is suspended.
     pub suspended: Gauge,
@@ -102,6 +102,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// All at zero; `peers` are all nodes that may ever come, by seat (none for the own), `links` the names of the links.
+    #[expect(clippy::too_many_lines, reason = "one entry for each metric")]
     pub fn new(peers: &[Option<&str>], links: &[Option<&str>]) -> Self {
         let mut registry = Registry::with_prefix("pbxha");
         let ami_hub = AmiHubMetrics::default();
@@ -114,8 +115,16 @@ impl Metrics {
             backups: BackupMetrics::new(metrics_registry),
             fence: FenceMetrics::new(metrics_registry),
             active: register(metrics_registry, "active", "1 while this node serves"),
-            answering: register(metrics_registry, "answering", "1 while it answers phones"),
-            paused: register(metrics_registry, "paused", "1 during maintenance"),
+            answering: register(
+                metrics_registry,
+                "answering",
+                "1 while this node serves, and knows of nothing that keeps phones from an answer",
+            ),
+            paused: register(
+                metrics_registry,
+                "paused",
+                "1 while this node is paused for maintenance",
+            ),
             epoch: register(metrics_registry, "epoch", "Highest epoch seen"),
             role_changes: register(
                 metrics_registry,
@@ -126,16 +135,28 @@ impl Metrics {
             asterisk_restarts: register(
                 metrics_registry,
                 "asterisk_restarts",
-                "Restarts that end calls",
+                "Restarts of the active's Asterisk in place",
             ),
             suspended: register(
                 metrics_registry,
                 "suspended",
                 "1 while Asterisk is suspended",
             ),
-            without_quorum: register(metrics_registry, "without_quorum", "1 while serving alone"),
-            suspensions: register(metrics_registry, "suspensions", "Suspensions, by outcome"),
-            suspended_seconds: register(metrics_registry, "suspended_seconds", "Their length"),
+            without_quorum: register(
+                metrics_registry,
+                "without_quorum",
+                "1 while this node is forced, or serves by onQuorumLoss: Continue",
+            ),
+            suspensions: register(
+                metrics_registry,
+                "suspensions",
+                "Suspensions that have ended, by outcome",
+            ),
+            suspended_seconds: register(
+                metrics_registry,
+                "suspended_seconds",
+                "Total length of the suspensions that have ended",
+            ),
             redundant: register(
                 metrics_registry,
                 "redundant",
@@ -146,8 +167,16 @@ impl Metrics {
                 "data_problems",
                 "Kinds of this node's data that have a problem, by reason",
             ),
-            problems: register(metrics_registry, "problem", "1 for each problem"),
-            api_calls: register(metrics_registry, "api_calls", "API calls, by outcome"),
+            problems: register(
+                metrics_registry,
+                "problem",
+                "1 for each problem of this node",
+            ),
+            api_calls: register(
+                metrics_registry,
+                "api_calls",
+                "API calls for the Lease: Answered, Failed",
+            ),
             address_conflicts: register(
                 metrics_registry,
                 "address_conflicts",
@@ -156,18 +185,22 @@ impl Metrics {
             address_commands: register(
                 metrics_registry,
                 "address_commands",
-                "Commands, by outcome",
+                "Runs of check and take: Here, Elsewhere, CheckFailed, TakeAccepted, TakeFailed",
             ),
-            address_elsewhere: register(metrics_registry, "address_elsewhere", "1 while not taken"),
+            address_elsewhere: register(
+                metrics_registry,
+                "address_elsewhere",
+                "1 during AddressElsewhere",
+            ),
             address_check_failing: register(
                 metrics_registry,
                 "address_check_failing",
-                "1 while check fails",
+                "1 during CommandFailed",
             ),
             actions: register(
                 metrics_registry,
                 "actions",
-                "Actions asked for by HTTP, by what came of it",
+                "Actions asked for by HTTP: Begun, or the reason of the refusal",
             ),
             clients_dropped: register(
                 metrics_registry,
@@ -177,21 +210,29 @@ impl Metrics {
             peer_streams_refused: register(
                 metrics_registry,
                 "channel_refused",
-                "TCP connections to the heartbeat port that came to nothing, by reason",
+                "TCP connections to the heartbeat port that were refused or failed",
             ),
             queue_full: register(
                 metrics_registry,
                 "queue_full",
-                "Messages between the threads that found the queue full",
+                "Messages inside the sidecar that found their queue full. It should stay 0",
             ),
             suppressed: register(
                 metrics_registry,
                 "moves_suppressed",
                 "Moves that were not made, by reason",
             ),
-            hooks: register(metrics_registry, "hooks", "What became of telling hooks"),
+            hooks: register(
+                metrics_registry,
+                "hooks",
+                "Calls of hooks: Told, QueueFull, StartFailed, CommandFailed, TimedOut, PostFailed",
+            ),
             health: HealthMetrics::new(metrics_registry),
-            calls_left: register(metrics_registry, "calls_left", "Calls that a move awaits"),
+            calls_left: register(
+                metrics_registry,
+                "calls_left",
+                "Calls that a planned move waits for",
+            ),
             calls: CallMetrics::new(metrics_registry),
             ledger_digest: Arc::default(),
             last_step_at_ns: Arc::default(),

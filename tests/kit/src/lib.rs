@@ -7,6 +7,7 @@ pub mod ami_client;
 pub mod certificate;
 pub mod clients;
 pub mod config_reader;
+pub mod generated;
 pub mod linux_ha;
 pub mod netns;
 pub mod packages;

@@ -29,7 +29,9 @@ pub(super) fn run(tally: &mut Tally) {
     } else {
         tally.skip(title, "install cargo-deny, or micromamba");
     }
-    tally.check("Generated files are fresh", "1 s", || generate::run(true));
+    tally.check("Generated files are fresh", "1 s", || {
+        generate::of_types(true)
+    });
     let title = "Helm: lint and template";
     let has_pip = output_of(Command::new("python3").args(["-m", "pip", "--version"])).is_ok();
     if has_pip || rustix::process::geteuid().is_root() {

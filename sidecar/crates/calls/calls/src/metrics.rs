@@ -99,22 +99,22 @@ impl CallMetrics {
             revision: register(
                 metrics_registry,
                 "calls_revision",
-                "Changes of the active's calls that this node has; -1 if unknown",
+                "Grows with each change of the active's calls. A standby with the active's number knows all calls; -1 if unknown",
             ),
             lost: register(
                 metrics_registry,
                 "calls_lost",
-                "Calls that ended with their Asterisk",
+                "Answered calls that ended with their Asterisk",
             ),
             recovered: register(
                 metrics_registry,
                 "calls_recovered",
-                "Calls whose Asterisk died, and that went on through this node's",
+                "Answered calls that went on after a takeover",
             ),
             unanswered_recovered: register(
                 metrics_registry,
                 "calls_unanswered_recovered",
-                "Unanswered calls whose Asterisk died, and that went on through this node's",
+                "Unanswered calls that went on after a takeover",
             ),
             unanswered_lost: register(
                 metrics_registry,
@@ -139,7 +139,7 @@ impl CallMetrics {
             ended_legs: register(
                 metrics_registry,
                 "calls_ended_legs",
-                "Legs of such calls: whether the phone has answered that it knows",
+                "Legs of lost calls: Answered the BYE, Silent, or Connection (not over UDP)",
             ),
             unrecoverable: register(
                 metrics_registry,
@@ -149,7 +149,7 @@ impl CallMetrics {
             left_applications: register(
                 metrics_registry,
                 "calls_left_application",
-                "Calls that could not be restored for their ARI application, and phones whose program did not return",
+                "Calls that were lost to their ARI programs (NotRestored), and phones whose program did not return (ProgramAbsent)",
             ),
             records_waiting: register(
                 metrics_registry,
@@ -160,12 +160,12 @@ impl CallMetrics {
             records_dropped: register(
                 metrics_registry,
                 "takeover_records_dropped",
-                "Such records that were given up, and are only in the sidecar's log",
+                "CDRs and lines of queue_log that were given up, and are only in the sidecar's log: Refused, QueueFull",
             ),
             refused: register(
                 metrics_registry,
                 "calls_refused",
-                "Messages at the relay, legs from other nodes, and events of Asterisk that could not be used",
+                "Input that could not be used: Malformed or UnknownCall at the relay, Tls for its handshakes, State from another node, LineBreak in a value of AMI",
             ),
         }
     }

@@ -16,7 +16,8 @@ pub struct ReplicationMetrics {
     pub(crate) files: KindMetrics,
     /// Bytes of contents that were sent to peers.
     pub(crate) files_sent_bytes: Counter,
-    pub(crate) trash: TrashMetrics,
+    /// The size of the trash, and what it could not keep.
+    pub trash: TrashMetrics,
 }
 
 impl ReplicationMetrics {
@@ -32,7 +33,7 @@ impl ReplicationMetrics {
                 lag: register(
                     metrics_registry,
                     "phones_lag_seconds",
-                    "For how long a registration has waited for a peer, or for this node's Asterisk",
+                    "How long a registration has waited to reach another node, or this node's Asterisk",
                 ),
             },
             astdb: KindMetrics {
@@ -44,7 +45,7 @@ impl ReplicationMetrics {
                 lag: register(
                     metrics_registry,
                     "astdb_lag_seconds",
-                    "For how long a key has waited for a peer, or for this node's Asterisk",
+                    "How long a key has waited to reach another node, or this node's Asterisk",
                 ),
             },
             voicemail: KindMetrics {
@@ -56,7 +57,7 @@ impl ReplicationMetrics {
                 lag: register(
                     metrics_registry,
                     "voicemail_lag_seconds",
-                    "For how long a peer has lacked a change of a mailbox",
+                    "Age of a change of a mailbox that a connected node lacks; on a standby, that its own disk lacks",
                 ),
             },
             files: KindMetrics {
@@ -68,13 +69,13 @@ impl ReplicationMetrics {
                 lag: register(
                     metrics_registry,
                     "files_lag_seconds",
-                    "For how long a peer has lacked a change of a copied file",
+                    "Age of a change of a file that a connected node lacks; on a standby, that its own disk lacks",
                 ),
             },
             files_sent_bytes: register(
                 metrics_registry,
                 "files_sent_bytes",
-                "Bytes of copied files that were sent to peers, as they were sent",
+                "Bytes of files sent, to all nodes together",
             ),
             trash: TrashMetrics::new(metrics_registry),
         }

@@ -45,12 +45,12 @@ impl HealthMetrics {
             sensor_failing: register(
                 metrics_registry,
                 "sensor_failing",
-                "1 of a sensor that is not well",
+                "1 for a sensor that is unhealthy",
             ),
             sensor_unreadable: register(
                 metrics_registry,
                 "sensor_unreadable",
-                "1 of a sensor that sees nothing: Asterisk answers it in a form that is not known",
+                "1 for a sensor that does not understand Asterisk's answer",
             ),
             sensor_values: register(
                 metrics_registry,

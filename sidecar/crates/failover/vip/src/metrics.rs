@@ -16,7 +16,7 @@ impl FenceMetrics {
     /// Registers the metrics.
     pub fn new(metrics_registry: &mut Registry) -> Self {
         let help =
-            "Refreshes of the fence around the floating addresses, and what went wrong with it";
+            "Events of the fence around the floating addresses: Refreshed, Late, Broken, Mended";
         Self {
             events: register(metrics_registry, "fence", help),
         }

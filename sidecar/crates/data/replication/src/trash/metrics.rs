@@ -11,7 +11,7 @@ pub struct TrashMetrics {
     pub(super) files: Gauge,
     pub(super) keys: Gauge,
     pub(super) bytes: Gauge,
-    pub(super) dropped: Family<Reason, Counter>,
+    pub dropped: Family<Reason, Counter>,
 }
 
 impl TrashMetrics {

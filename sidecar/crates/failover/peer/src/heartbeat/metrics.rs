@@ -46,12 +46,12 @@ impl HeartbeatMetrics {
             duplicates: register(
                 metrics_registry,
                 "heartbeat_copies",
-                "Those that came by another link",
+                "Heartbeats that had already come over another link, or with another key",
             ),
             dropped: register(
                 metrics_registry,
                 "heartbeat_dropped",
-                "Datagrams dropped, by reason",
+                "Heartbeats dropped: Malformed, Replayed, SecondMachine, WrongKey, BadPayload, NotSent",
             ),
             links: register_links(metrics_registry, peers, links),
         }
