@@ -165,7 +165,7 @@ fn dry_run(
     let lacks = lacks.map(|it| format!("Not in it: {}", plain(it.as_str().unwrap_or_default())));
     let counts = backup::describe_counts(&checked["counts"]);
     let lines = [format!(
-        "{name} would restore: {counts}. Nothing was changed."
+        "{name} would restore. It holds {counts}. Nothing was changed."
     )];
     let lines: Vec<_> = lines.into_iter().chain(lacks).collect();
     options.print(&checked, || lines.join("\n"))?;
@@ -238,7 +238,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let response = response.with_context(failed)?;
     let mut report: Value = sidecar.parse(&route, &sidecar.read(response)?)?;
     spinner.finish_and_clear();
-    let mut last_line = "Asterisk's configuration files are not applied; they are in the archive's folder `configuration`.".to_owned();
+    let mut last_line = String::new();
     if let Some((database, parts)) = begun {
         database
             .finish(parts)
@@ -250,7 +250,9 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             "The database and Asterisk's files are restored and applied. The former ones are in the newest archive of {SAVED_IN}."
         );
     }
-    options.print(&report, || describe(&report) + &last_line)?;
+    options.print(&report, || {
+        (describe(&report) + &last_line).trim_end().to_owned()
+    })?;
     Ok(if download.replaces_damaged {
         Outcome::Problem
     } else {

@@ -59,7 +59,7 @@ pub async fn save(
         Ok(Archive {
             manifest, chunks, ..
         }) => {
-            tracing::info!(%from, ?manifest, "audit: a backup by HTTP");
+            tracing::info!(%from, created_at = %manifest.created_at, "audit: a backup by HTTP");
             count_reason(&shared.metrics.actions, "Backup");
             let body = Body::from_stream(chunks.into_stream());
             (archive_headers(&manifest), body).into_response()

@@ -354,7 +354,7 @@ impl Backups {
         let restored = result.unwrap_or_default();
         if restored < fresh {
             let reason = if result.is_some() {
-                "their phones have registered since"
+                "their phones are registered already, or have to connect again"
             } else {
                 "this node has not read Asterisk's registrations yet, or copies none: restore again in a moment, or let the phones register again"
             };

@@ -267,7 +267,7 @@ impl StagedArchive {
         let (skipped, report) = (&self.skipped, &mut self.report);
         if skipped.configuration > 0 {
             let what = format!("configuration ({} files)", skipped.configuration);
-            let why = "Asterisk's files are yours: put them into your ConfigMap, or into managedDir or userDirs on servers";
+            let why = "take the files that you need from the archive's folder `configuration`";
             report.add_part(what, why, Some(Part::Configuration));
         }
         for (what, files, why) in [
