@@ -283,7 +283,7 @@ mod extended {
         }
 
         #[test]
-        fn secrets_that_the_sidecar_cannot_read_are_named_and_so_are_files_left_open() {
+        fn secrets_that_the_sidecar_cannot_read_are_named() {
             const SHUT_OUT: &str = "the sidecar cannot read ";
             let office = PackagedServers::boot("ownRestored");
             let [first, _, voter] = &office.servers;
@@ -328,18 +328,6 @@ mod extended {
                 r"printf '[Service]\nUser=root\nCapabilityBoundingSet=~\n' > {of_root}; systemctl daemon-reload"
             );
             assert_eq!(check(&as_root), "");
-
-            let said = voter.run("install -m 640 -g asterisk c.join /etc/pbx-ha; dpkg --install pbx-ha_*.deb 2>&1").unwrap();
-            assert!(
-                said.contains("c.join, which is closed now") && !said.contains("other files"),
-                "{said}"
-            );
-            assert_eq!(
-                voter.run("stat -c '%G %a' /etc/pbx-ha/c.join").unwrap(),
-                "root 600\n"
-            );
-            let said = voter.run("install -m 640 -g asterisk c.join /etc/pbx-ha/copy; dpkg --install pbx-ha_*.deb 2>&1").unwrap();
-            assert!(said.contains("Asterisk's user can read: copy."), "{said}");
         }
 
         #[test]

@@ -42,11 +42,11 @@ mod extended {
         );
 
         for (wrong, message) in [
-            (r"\t", "line 5 has a tab"),
-            (r"\xc2\xa0 ", "line 5 has a no-break space"),
+            (r"\t", "line 6 has a tab"),
+            (r"\xc2\xa0 ", "line 6 has a no-break space"),
         ] {
             let check = format!(
-                "sed '5s/^  /{wrong}/' /etc/pbx-ha/sidecar.yaml > wrong.yaml; pbx-sidecar check --config wrong.yaml"
+                "sed '6s/^  /{wrong}/' /etc/pbx-ha/sidecar.yaml > wrong.yaml; pbx-sidecar check --config wrong.yaml"
             );
             assert!(office.refusal(2, &check).contains(message));
         }
