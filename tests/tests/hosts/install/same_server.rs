@@ -62,7 +62,11 @@ mod extended {
         second.run("sed -i 's/^failover:/&\\n  mode: Manual/' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
         let is_manual = "pbxctl status | grep 'mode is Manual'";
         office.wait(0, is_manual);
+        let starts = "journalctl -u pbx-ha-sidecar | grep -c 'core starts'";
+        let before = first.run(starts).unwrap();
         second.run("sed -i '/mode: Manual/d' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
+        // Between two sidecars the status lacks the mode too, and the next one has yet to read its file.
+        office.wait(0, &format!("test $({starts}) -gt {before}"));
         office.wait(0, &format!("pbxctl is-active; ! {is_manual}"));
         assert_eq!(first.run("pgrep -x asterisk").unwrap(), asterisk);
 
