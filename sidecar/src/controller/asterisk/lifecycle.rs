@@ -52,6 +52,7 @@ pub(crate) struct AsteriskLifecycle {
     booted: Option<BootedAsterisk>,
     boot_task: Option<AbortHandle>,
     was_booted: bool,
+    has_exited: bool,
     /// Set during a crash loop.
     crash_loop: Option<Problem>,
     /// Registers trunks again: after an abandoned move, and those that are refused.
@@ -83,6 +84,7 @@ impl AsteriskLifecycle {
             booted: None,
             boot_task: None,
             was_booted: false,
+            has_exited: false,
             crash_loop: None,
             trunks_task: None,
             may_lack_trunks: false,
@@ -123,9 +125,9 @@ impl AsteriskLifecycle {
         self.crash_loop.as_ref()
     }
 
-    /// Whether Asterisk has fully booted here at least once and is not in a crash loop.
-    pub(crate) fn is_viable(&self) -> bool {
-        self.was_booted && self.crash_loop.is_none()
+    /// Whether Asterisk is in a crash loop, or has ended without ever booting. One that awaits its first start does not fail: that start is a trial's baseline.
+    pub(crate) fn fails_to_start(&self) -> bool {
+        self.crash_loop.is_some() || self.has_exited && !self.was_booted
     }
 
     /// Asterisk is fully booted.
@@ -149,6 +151,7 @@ impl AsteriskLifecycle {
 
     /// `quick_exits` counts Asterisk's consecutive exits within seconds of a start.
     pub(crate) fn on_exited(&mut self, node: &str, quick_exits: u32, exit: Option<&AsteriskExit>) {
+        self.has_exited = true;
         let exit = exit.filter(|_| quick_exits >= CRASH_LOOP_EXITS);
         self.crash_loop = exit.map(|exit| Problem {
             reason: Reason::AsteriskCrashLoop,

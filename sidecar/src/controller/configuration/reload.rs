@@ -144,7 +144,7 @@ impl Controller {
                 && !is_trial_check_pending
                 && !self.asterisk.load_checks.is_pending(),
             is_stopped: phase == Phase::Stopped
-                && (self.asterisk.supervisor.is_cold() || !self.asterisk.is_viable()),
+                && (self.asterisk.supervisor.is_cold() || self.asterisk.fails_to_start()),
             is_blocked: !is_active
                 && (self.asterisk.supervisor.is_blocked() || !self.traffic.vips.is_ready()),
             is_start_pending: !is_cold && matches!(phase, Phase::Stopped | Phase::StartRequested),
@@ -240,7 +240,16 @@ impl Controller {
             self.apply_config_action(Some(ConfigAction::Reload));
             self.on_config_built(pbx_asterisk::configure(&settings));
         }
+        self.rebuild_if_gone();
         has_changes
+    }
+
+    /// Any snapshot that is written takes the room of the user's newest files, also one that is then of no use.
+    fn rebuild_if_gone(&mut self) {
+        if self.asterisk.config.is_candidate_gone() {
+            let settings = self.context.config.asterisk_settings();
+            self.on_config_built(pbx_asterisk::configure(&settings));
+        }
     }
 
     /// Announces the configuration that this standby runs successfully; the active and the other standbys wait for that. The active announces nothing.
@@ -385,7 +394,10 @@ impl Controller {
                     .insert(load, self.asterisk.config.previous());
             }
             LoadEvent::HostsResolved => self.asterisk.load_checks.forget_unresolved_hosts(),
-            LoadEvent::OfPeers(config) => self.on_config_of_peers(config.map(|config| *config)),
+            LoadEvent::OfPeers(config) => {
+                self.on_config_of_peers(config.map(|config| *config));
+                self.rebuild_if_gone();
+            }
         }
     }
 

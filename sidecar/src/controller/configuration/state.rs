@@ -26,6 +26,8 @@ pub(crate) trait ConfigVersion: Clone {
     fn is_accepted(&self) -> bool;
     /// Whether its owner wants each node to reload it at once.
     fn skips_trial(&self) -> bool;
+    /// Whether it is still on disk. One that is not in use makes room for the next that is written.
+    fn exists(&self) -> bool;
     /// Why Asterisk would refuse a file of this configuration that it accepts in `running`.
     fn new_parse_error(&self, running: &Self) -> Option<String>;
     /// Why it would cut off phones that get through with `running`.
@@ -45,6 +47,10 @@ impl ConfigVersion for BuiltConfig {
 
     fn skips_trial(&self) -> bool {
         self.snapshot.skips_trial
+    }
+
+    fn exists(&self) -> bool {
+        self.snapshot.path.exists()
     }
 
     fn new_parse_error(&self, running: &Self) -> Option<String> {
@@ -215,6 +221,13 @@ impl<C: ConfigVersion> ConfigState<C> {
     pub(super) fn candidate_hash(&self) -> Option<&str> {
         let (candidate, current) = self.candidate.as_ref().zip(self.current.as_ref())?;
         Some(candidate.hash()).filter(|hash| *hash != current.hash())
+    }
+
+    /// Whether the changed files that wait have to be built again.
+    pub(super) fn is_candidate_gone(&self) -> bool {
+        let queued = self.queued.as_ref().and_then(|it| it.as_ref().ok());
+        let candidate = self.candidate_hash().and(self.candidate.as_ref());
+        queued.or(candidate).is_some_and(|it| !it.exists())
     }
 
     /// Whether changed files wait, or are being tried or reloaded.
@@ -449,6 +462,8 @@ impl<C: ConfigVersion> ConfigState<C> {
             Some(Err(problem)) => self.problem = Some(problem),
             None => {}
         }
+        // Asterisk would read the former files, and pass the trial with those.
+        state.is_busy |= self.previous.is_none() && self.is_candidate_gone();
         if self.has_nothing_to_apply() {
             self.judged_files.clone_from(&self.read_files);
         }
@@ -661,13 +676,13 @@ mod tests {
     const STANDBY: ChangeInputs = ChangeInputs::STANDBY;
     const ACTIVE: ChangeInputs = ChangeInputs::ACTIVE;
 
-    /// A configuration by its name; `!` at the end: a file is refused, `^`: it needs a start, `+`: it is accepted, `*`: without a trial.
+    /// A configuration by its name; `!` at the end: a file is refused, `^`: it needs a start, `+`: it is accepted, `*`: without a trial, `?`: its folder is gone.
     #[derive(Clone, Debug, PartialEq, Eq)]
     struct FakeConfig(&'static str);
 
     impl ConfigVersion for FakeConfig {
         fn hash(&self) -> &str {
-            self.0.trim_end_matches(['+', '*'])
+            self.0.trim_end_matches(['+', '*', '?'])
         }
 
         fn is_accepted(&self) -> bool {
@@ -676,6 +691,10 @@ mod tests {
 
         fn skips_trial(&self) -> bool {
             self.0.starts_with("gui") || self.0.ends_with('*')
+        }
+
+        fn exists(&self) -> bool {
+            !self.0.ends_with('?')
         }
 
         fn new_parse_error(&self, _running: &Self) -> Option<String> {
@@ -750,6 +769,21 @@ mod tests {
                 Some(ConfigAction::Reload)
             );
             assert_eq!(configs.current(), Some(&FakeConfig("newer")));
+        }
+    }
+
+    #[test]
+    fn files_whose_snapshot_is_gone_wait_until_they_are_built_again() {
+        for (gone, again, action) in [
+            ("new?", "new", ConfigAction::StartTrial),
+            ("gui?", "gui", ConfigAction::Reload),
+        ] {
+            let mut configs = with_old();
+            configs.on_built(NOW, FakeConfig(gone));
+            assert_eq!(configs.on_tick(at(1), STANDBY, None), None);
+            assert!(configs.is_candidate_gone());
+            configs.on_built(at(2), FakeConfig(again));
+            assert_eq!(configs.on_tick(at(3), STANDBY, None), Some(action));
         }
     }
 
