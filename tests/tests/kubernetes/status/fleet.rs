@@ -38,7 +38,10 @@ mod extended {
             fleet.restart_operator()?;
             let restart = fleet.settle()?;
             assert_eq!(restart.writes, NOTHING);
-            assert_eq!(restart.reads, ["get configmaps"; CLUSTERS as usize]);
+            // Neither is cached whole: a cluster's ConfigMap, and the claims of its two nodes.
+            let files = ["get configmaps"; CLUSTERS as usize];
+            let claims = ["get persistentvolumeclaims"; 2 * CLUSTERS as usize];
+            assert_eq!(restart.reads, [&files[..], &claims].concat());
 
             // The second change follows the operator's own write, whose event starts no reconcile.
             for _ in 0..2 {
