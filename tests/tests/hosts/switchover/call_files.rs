@@ -45,7 +45,8 @@ fn a_planned_move_drops_none_of_the_calls_that_fall_due_meanwhile() {
     sleep(Duration::from_millis(600));
     hosts.request_switchover(first, "any").unwrap();
     wait_for_other(&hosts, first, TIMEOUT).unwrap();
-    wait_for("the last call", || sleeper.calls(&names[7]) == 1);
+    // A file that was held is more than a second late, so the next one can come first.
+    wait_for("all calls", || names.iter().all(|it| sleeper.calls(it) > 0));
     let calls: Vec<_> = names.iter().map(|name| sleeper.calls(name)).collect();
     assert_eq!(calls, [1; 8]);
 }
