@@ -61,7 +61,7 @@ mod extended {
         let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
         let example = include_str!("../../../../examples/office.yaml").replace(
             "\nspec:\n",
-            "\nspec:\n  network: {service: {type: LoadBalancer}}\n",
+            "\nspec:\n  network: {service: {type: NodePort}}\n",
         );
         cluster
             .apply_text(&["--namespace", NAMESPACE], &example)

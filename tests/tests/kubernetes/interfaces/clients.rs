@@ -27,6 +27,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {name: desk-asterisk}
 data:
+  pjsip.conf: "[udp]\ntype=transport\nbind=0.0.0.0:5060\n"
   extensions.conf: "[default]\nexten => hold,1,Answer()\n same => n,Wait(600)\n"
 ---
 apiVersion: pbxha.dev/v1alpha1

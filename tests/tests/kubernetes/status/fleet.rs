@@ -36,7 +36,8 @@ mod extended {
             assert_eq!(idle.reads, NOTHING);
 
             fleet.restart_operator()?;
-            let restart = fleet.settle()?;
+            let mut restart = fleet.settle()?;
+            restart.reads.sort();
             assert_eq!(restart.writes, NOTHING);
             // Neither is cached whole: a cluster's ConfigMap, and the claims of its two nodes.
             let files = ["get configmaps"; CLUSTERS as usize];
