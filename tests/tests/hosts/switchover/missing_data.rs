@@ -95,7 +95,7 @@ mod extended {
         // The second only votes for the first, as a server does that has yet to join.
         hosts.boot(0).unwrap();
         hosts.boot(1).unwrap();
-        hosts.stop_guard(1).unwrap();
+        hosts.kill_guard(1).unwrap();
         wait_until("the first to serve", TIMEOUT, || {
             Ok(hosts.report(0).is_ok_and(|it| it.detail == "Serving"))
         })
