@@ -1,13 +1,13 @@
 """pyst2, as its documentation has it: an answer, a long list, a command, a call with its events."""
 import contextlib
-import signal
+import faulthandler
 import sys
 import time
 
 from asterisk.manager import Manager, ManagerException
 
 host, port, user, secret = sys.argv[1:]
-signal.alarm(40)
+faulthandler.dump_traceback_later(40, exit=True)
 manager = Manager()
 events = []
 manager.register_event("*", lambda event, _: events.append(event))
