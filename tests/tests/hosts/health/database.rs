@@ -141,6 +141,20 @@ mod extended {
         .unwrap()
     }
 
+    /// A flood leaves seconds of requests behind, and a BYE would wait among them. The status must be clean once they are answered.
+    fn wait_worked_off(pbx: &RealtimePbx, active: usize) {
+        wait_until("the end of the backlog", WAIT_TIMEOUT, || {
+            let list = "core show taskprocessors like pjsip/distributor";
+            let list = pbx.hosts.console(active, list)?;
+            let queues = list.lines().filter(|it| it.starts_with("pjsip/"));
+            let waiting: Vec<_> = queues.map(|it| it.split_whitespace().nth(2)).collect();
+            assert!(!waiting.is_empty(), "{list}");
+            Ok(waiting.iter().all(|it| *it == Some("0"))
+                && pbx.hosts.report(active)?.problem.is_none())
+        })
+        .unwrap();
+    }
+
     #[test]
     fn flood_of_requests_moves_no_role_and_a_call_survives_a_crash_during_it() {
         let pbx = start_slow("dbFlood");
@@ -164,6 +178,7 @@ mod extended {
             call.wait_reinvite(WAIT_TIMEOUT).unwrap();
             successor
         });
+        wait_worked_off(&pbx, successor);
         assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), successor);
         pbx.hosts.wait_recovered(active, 1).unwrap();
         assert_goes_on(call);
@@ -178,6 +193,7 @@ mod extended {
         let asterisk = pbx.hosts.asterisk(active).unwrap().pid;
         pbx.keep_requests_waiting(200, Duration::from_secs(150))
             .unwrap();
+        wait_worked_off(&pbx, active);
         assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
         assert_eq!(pbx.hosts.asterisk(active).unwrap().pid, asterisk);
         assert_goes_on(call);
@@ -255,6 +271,7 @@ mod extended {
             sleep(Duration::from_secs(2));
             unlock().unwrap();
         });
+        wait_worked_off(&pbx, active);
         assert_eq!(pbx.hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
         assert_eq!(pbx.hosts.asterisk(active).unwrap().pid, asterisk);
         assert_goes_on(call);
