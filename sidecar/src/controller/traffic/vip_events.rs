@@ -314,9 +314,9 @@ impl Vips {
         }
     }
 
-    /// A claim seen by the active comes from outside the cluster, because the fence silences the other nodes.
+    /// A claim that a serving node sees comes from outside the cluster, because the fence silences the other nodes. A suspended one sees its successor's.
     fn on_address_conflict(&mut self, context: &Context, claim: Claim) {
-        let (Some(_), Some(vip)) = (context.active_epoch, &mut self.state) else {
+        let Some(vip) = self.state.as_mut().filter(|it| it.network.is_serving()) else {
             return;
         };
         context.metrics.address_conflicts.inc();

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use pbx_crds::cluster::FailoverSpec;
-use pbx_tests::bare_hosts::{VIP, VIP6, check_file};
+use pbx_tests::bare_hosts::{BareHosts, VIP, VIP6, check_file, wait_for_other};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::failover::pbx_ha::PbxHa;
 use pbx_tests::failover::{Fault, HaSystem, Run, clients, measure};
@@ -32,7 +32,14 @@ fn inject_fault(system: &mut PbxHa, fault: Fault) -> Run {
     let run = measure(system, fault).unwrap();
     println!("{fault:?}: {run:?}");
     assert_eq!(run.by_two, 0, "two nodes answered under {fault:?}: {run:?}");
+    assert_no_conflict(system.hosts());
     run
+}
+
+/// The counter raises a critical alert, and a successor's announcements are no reason for one.
+fn assert_no_conflict(hosts: &BareHosts) {
+    let none = ["pbxha_address_conflicts_total 0"];
+    hosts.wait_metrics(&none, SHORT_TIMEOUT).unwrap();
 }
 
 #[test]
@@ -221,6 +228,22 @@ mod extended {
             let run = inject_fault(&mut system, Fault::Rules);
             assert!(!run.has_moved && run.gap_ms < MAX_KILL_GAP_MS, "{run:?}");
         }
+    }
+
+    #[test]
+    fn suspended_node_does_not_take_its_successor_for_a_foreign_machine() {
+        let mut system = start("flHeir");
+        system.wait_healthy().unwrap();
+        let hosts = system.hosts();
+        let active = hosts.actives()[0];
+        let block = "add table inet test; add chain inet test input { type filter hook input priority 0; udp dport 6940 drop; }";
+        output_of(hosts.host(active).command("nft").arg(block)).unwrap();
+        wait_for_other(hosts, active, WAIT_TIMEOUT).unwrap();
+        std::thread::sleep(ANNOUNCEMENT_TIME);
+        let problem = hosts.report(active).unwrap().problem.unwrap();
+        assert_eq!(problem.reason, "Suspended");
+        assert!(!problem.message.contains("claim"), "{problem:?}");
+        assert_no_conflict(hosts);
     }
 
     #[test]
