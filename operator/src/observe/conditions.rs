@@ -328,7 +328,7 @@ fn progressing(observed: &Observed, status: &PbxClusterStatus, rollout: &Rollout
                 .is_some_and(|it| it.reason.has(Mark::FilesNotInUse));
             if let Some(node) = node_with_former_files(observed).filter(|_| !is_stopped) {
                 let message = format!(
-                    "{node} does not run the changed files yet: a standby tries them first"
+                    "{node} does not run the changed files yet: a standby tries them first, and a change that needs a restart then waits for calls that a move would cut"
                 );
                 return verdict("Progressing", true, &Reason::Applying, message);
             }
