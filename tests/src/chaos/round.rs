@@ -423,9 +423,10 @@ fn whole(site: &dyn OfficeSite, status: Status) -> Result<Status> {
             trunk = pods.pbx.serving_address()?.into();
         }
     }
-    // A rollout that waits for calls is a change under way. It is awaited once they have ended.
+    // A rollout or an edit that waits for calls is a change under way. It is awaited once they have ended.
+    let is_changing = status.has("Rolling") || status.has("Applying");
     ensure!(
-        (status.ready || status.has("Rolling")) && status.says_healthy(),
+        (status.ready || is_changing) && status.says_healthy(),
         "the status is {}",
         status.text()
     );

@@ -49,8 +49,9 @@ impl Status {
     /// A notice from an earlier round must not excuse the status from noticing the next trouble.
     pub(super) fn says_healthy(&self) -> bool {
         // A change that needs a restart, or a rollout, may wait for a moment without calls, which this office never has.
-        let is_waiting =
-            |reason| matches!(reason, "ConfigPending" | "Rolling") && self.switchover.is_some();
+        let is_waiting = |reason| {
+            matches!(reason, "ConfigPending" | "Applying" | "Rolling") && self.switchover.is_some()
+        };
         let mut reasons = self.problems.iter().map(|problem| problem.reason.as_str());
         matches!(&*self.state, "Healthy" | "Degraded")
             && reasons.all(|reason| NOTICES.contains(&reason) || is_waiting(reason))
