@@ -1,6 +1,8 @@
 //! The cluster of this server, known from its sidecar's file. The other servers are reached through this one's sidecar, on its encrypted streams.
 
 use std::fs;
+#[cfg(not(target_os = "linux"))]
+use std::fs::read_to_string as read_text;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -9,6 +11,8 @@ use std::process::Command;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use pbx_api::token::{LOCAL_TOKEN_FILE, read_token};
 use pbx_crds::sidecar_config::SidecarConfig;
+#[cfg(target_os = "linux")]
+use pbx_support::text::read as read_text;
 
 use crate::options::Options;
 use crate::sidecar::{Refusal, Sidecar};
@@ -32,7 +36,7 @@ impl Server {
             .clone()
             .unwrap_or_else(|| DEFAULT_FILE.into());
         let shown = path.display();
-        let text = match pbx_support::text::read(&path) {
+        let text = match read_text(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 bail!(
                     "there is no {shown}: set this server up with pbxctl init, or name the file with --config; for Kubernetes use kubectl pbx"
