@@ -14,7 +14,7 @@ use pbx_pinned_tls::Key;
 use pbx_recorder::writer::{FlightWriter, NodeIdentity, RecorderHandle};
 use pbx_vip::announce::Announcers;
 use pbx_vip::fence::{Fence, FenceCallbacks, FenceEvent};
-use pbx_vip::gate::FenceGate;
+use pbx_vip::gate::{FenceGate, RequestedDeadline};
 use pbx_vip::network::VipNetwork;
 use pbx_vip::route::RouteInputs;
 use tokio::runtime::{Builder, LocalOptions, Runtime};
@@ -60,7 +60,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let keys = core_channels.keys.subscribe();
     let announcers = Announcers::default();
     let (gate, fence_watch) = fence(&config, &timings, &metrics, &to_core, announcers.clone())?;
-    let serving = gate.serving();
+    let (serving, deadline) = (gate.serving(), gate.requested_deadline());
     spawn_core(&config, &timings, &records, &metrics, core_channels, gate)?;
     let history = History::open(records, config.node.clone());
     let (report, report_rx) =
@@ -163,7 +163,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         tokio::task::spawn_local(flight_writer);
         let objects = objects(&config, trust).await?;
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-        let vip = start_vips(&config, fence_watch, announcers, serving)?;
+        let vip = start_vips(&config, fence_watch, announcers, serving, deadline)?;
         let (controller, task_events) =
             Controller::start(config, objects, vip, channels, jobs, metrics, history);
         Box::pin(controller.run(task_events, terminate)).await;
@@ -336,6 +336,7 @@ fn start_vips(
     fence: FenceWatch,
     announcers: Announcers,
     serving: watch::Receiver<Option<pbx_core::Epoch>>,
+    deadline: RequestedDeadline,
 ) -> anyhow::Result<Option<VipState>> {
     let Some(plan) = config.vip_plan.clone() else {
         return Ok(None);
@@ -346,7 +347,7 @@ fn start_vips(
     };
     let (network, events) = VipNetwork::start(plan, fence.state, announcers, routes)
         .context("cannot open a netlink socket of the network")?;
-    Ok(Some(VipState::new(network, events, fence.loads)))
+    Ok(Some(VipState::new(network, events, fence.loads, deadline)))
 }
 
 /// A runtime for one thread.

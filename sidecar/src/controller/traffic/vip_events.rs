@@ -12,6 +12,7 @@ use pbx_support::clock::coalescing_timer::sleep;
 use pbx_vip::claimants::{Claimants, format_mac};
 use pbx_vip::conflict::Claim;
 use pbx_vip::defence::ReannounceReason;
+use pbx_vip::gate::RequestedDeadline;
 use pbx_vip::network::{VipEvent, VipNetwork};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
@@ -42,6 +43,7 @@ pub struct VipState {
     events: mpsc::Receiver<VipEvent>,
     /// How often the fence was loaded.
     fence_loads: watch::Receiver<u32>,
+    deadline: RequestedDeadline,
     is_ready: bool,
     problem: Option<Problem>,
     /// Set while phones could not reach this node: when it may next ask for a handover.
@@ -63,11 +65,13 @@ impl VipState {
         network: VipNetwork,
         events: mpsc::Receiver<VipEvent>,
         fence_loads: watch::Receiver<u32>,
+        deadline: RequestedDeadline,
     ) -> Self {
         Self {
             network,
             events,
             fence_loads,
+            deadline,
             is_ready: false,
             problem: None,
             hand_over_at: None,
@@ -314,9 +318,10 @@ impl Vips {
         }
     }
 
-    /// A claim that a serving node sees comes from outside the cluster, because the fence silences the other nodes. A suspended one sees its successor's.
+    /// While this node may serve, the fence silences the others. Once it is suspended, or has stood still beyond its deadline, the claim is its successor's.
     fn on_address_conflict(&mut self, context: &Context, claim: Claim) {
-        let Some(vip) = self.state.as_mut().filter(|it| it.network.is_serving()) else {
+        let may_serve = |vip: &&mut VipState| context.is_active() && vip.deadline.is_after(now());
+        let Some(vip) = self.state.as_mut().filter(may_serve) else {
             return;
         };
         context.metrics.address_conflicts.inc();

@@ -1,12 +1,36 @@
 //! Joins leash and fence for the core: a deadline is confirmed only when the leash is armed and the fence is open, or known to be broken. Also announces the
 //! addresses at a promotion, and again when neighbours may have learned a wrong mapping, and tells the routes the role.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use pbx_core::{BootTime, Effect, Epoch, GuardEvent, Holder, Notice, Role, SuspensionEnd, View};
 use tokio::sync::watch;
 
 use super::announce::Announcers;
 use super::defence::{Defence, DefenceStep, QuorumEvidence, ReannounceReason};
 use super::fence::{Fence, FenceEvent};
+
+/// The latest deadline that the core ordered for the current run. Other threads can read it, also before the core has noticed that it has passed.
+#[derive(Clone, Debug, Default)]
+pub struct RequestedDeadline(Arc<AtomicU64>);
+
+impl RequestedDeadline {
+    /// Whether this node may serve at `now`, so that no other can.
+    pub fn is_after(&self, now: BootTime) -> bool {
+        self.get().is_some_and(|deadline| now < deadline)
+    }
+
+    fn get(&self) -> Option<BootTime> {
+        let nanoseconds = self.0.load(Ordering::Relaxed);
+        (nanoseconds != 0).then_some(BootTime(nanoseconds))
+    }
+
+    fn set(&self, deadline: Option<BootTime>) {
+        let nanoseconds = deadline.unwrap_or_default().0;
+        self.0.store(nanoseconds, Ordering::Relaxed);
+    }
+}
 
 /// Opens the fence for each deadline, once the leash has confirmed a first one, and combines both confirmations. Without a fence, guard events pass unchanged.
 #[derive(Default)]
@@ -15,8 +39,7 @@ pub struct FenceGate {
     announcers: Announcers,
     /// The epoch that this node serves under.
     serving: watch::Sender<Option<Epoch>>,
-    /// The latest deadline that the core ordered for the current run.
-    requested_deadline: Option<BootTime>,
+    requested_deadline: RequestedDeadline,
     confirmations: Confirmations,
     /// The fence opens before a suspended Asterisk goes on: behind it, the first things that Asterisk sends would fail.
     is_resuming: bool,
@@ -40,15 +63,21 @@ impl FenceGate {
         self.serving.subscribe()
     }
 
+    /// For the controller, which tells a conflict from a successor by it.
+    pub fn requested_deadline(&self) -> RequestedDeadline {
+        self.requested_deadline.clone()
+    }
+
     /// Call before carrying out the effect. Returns a confirmation for the core once both fence and guard have confirmed a later deadline.
     pub fn on_effect(&mut self, effect: &Effect) -> Option<GuardEvent> {
         match effect {
             Effect::Arm { deadline } | Effect::RestartInPlace { deadline } => {
-                self.requested_deadline = Some(*deadline);
+                self.requested_deadline.set(Some(*deadline));
                 return self.open();
             }
             Effect::Resume { deadline } => {
-                (self.requested_deadline, self.is_resuming) = (Some(*deadline), true);
+                self.requested_deadline.set(Some(*deadline));
+                self.is_resuming = true;
                 return self.open();
             }
             Effect::Stop => self.close(),
@@ -166,7 +195,7 @@ impl FenceGate {
         if self.confirmations.leash.is_none() && !self.is_resuming {
             return None;
         }
-        let (fence, requested_deadline) = (self.fence.as_mut()?, self.requested_deadline?);
+        let (fence, requested_deadline) = (self.fence.as_mut()?, self.requested_deadline.get()?);
         let is_open = fence.open(requested_deadline, self.confirmations.fence.is_none());
         // A node with a broken fence does not bid, but it may have won just before. Unconfirmed, it would keep the votes for ever, and neither
         // serve nor hand over. The leash alone ends its service in time.
@@ -177,8 +206,8 @@ impl FenceGate {
         if let Some(fence) = &mut self.fence {
             fence.close();
         }
-        (self.requested_deadline, self.confirmations) = (None, Confirmations::default());
-        self.is_resuming = false;
+        self.requested_deadline.set(None);
+        (self.confirmations, self.is_resuming) = (Confirmations::default(), false);
     }
 }
 
@@ -231,6 +260,18 @@ mod tests {
         GuardEvent::Armed {
             deadline: BootTime(at),
         }
+    }
+
+    #[test]
+    fn deadline_passes_by_the_clock_alone_and_ends_with_a_stop() {
+        let mut gate = FenceGate::default();
+        let requested = gate.requested_deadline();
+        assert!(!requested.is_after(BootTime(1)));
+        let deadline = BootTime(800);
+        gate.on_effect(&Effect::Arm { deadline });
+        assert!(requested.is_after(BootTime(799)) && !requested.is_after(deadline));
+        gate.on_effect(&Effect::Stop);
+        assert!(!requested.is_after(BootTime(1)));
     }
 
     #[test]

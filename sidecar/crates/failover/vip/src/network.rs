@@ -123,16 +123,12 @@ impl VipNetwork {
         Ok((network, inbox))
     }
 
-    /// Whether this node is active, and its Asterisk is not suspended.
-    pub fn is_serving(&self) -> bool {
-        self.inputs.serving.latest().is_some()
-    }
-
     /// Whether this node does not serve, and has no fence to keep it from answering.
     pub fn is_unfenced_standby(&self) -> bool {
+        let Inputs { fence, serving } = &self.inputs;
         // In this order: a restarted sidecar tells its role before the state of its fence.
-        let is_broken = matches!(self.inputs.fence.latest(), Some(FenceEvent::Broken { .. }));
-        is_broken && !self.is_serving()
+        let is_broken = matches!(fence.latest(), Some(FenceEvent::Broken { .. }));
+        is_broken && serving.latest().is_none()
     }
 
     /// Announces the addresses at once, and repeats that a few times at growing intervals.
