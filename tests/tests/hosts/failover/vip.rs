@@ -12,7 +12,7 @@ use pbx_tests::neighbours::{claim, wait_answered, who_has};
 use pbx_tests::netns::{HOST_LINK, Host};
 use pbx_tests::packages;
 use pbx_tests::progress::output_of;
-use pbx_tests::troubles::freeze::Freezer;
+use pbx_tests::troubles::{self, freeze::Freezer};
 
 use crate::SHORT_TIMEOUT;
 
@@ -236,8 +236,7 @@ mod extended {
         system.wait_healthy().unwrap();
         let hosts = system.hosts();
         let active = hosts.actives()[0];
-        let block = "add table inet test; add chain inet test input { type filter hook input priority 0; udp dport 6940 drop; }";
-        output_of(hosts.host(active).command("nft").arg(block)).unwrap();
+        let _blocked = troubles::begin("block-heartbeats", hosts, active).unwrap();
         wait_for_other(hosts, active, WAIT_TIMEOUT).unwrap();
         std::thread::sleep(ANNOUNCEMENT_TIME);
         let problem = hosts.report(active).unwrap().problem.unwrap();
