@@ -278,10 +278,9 @@ impl Hub {
             it.snapshot = without_variables(snapshot);
             event.application.clone_into(&mut it.application);
         });
-        // Asterisk keeps the application subscribed if the channel leaves Stasis with the bridge, which no event tells from a `removeChannel`.
-        if !has_entered {
-            self.set_subscribed(event.application, &uri, true);
-        }
+        // Asterisk keeps the application subscribed if a member leaves Stasis with the bridge, which no event tells from a `removeChannel`.
+        // It does not for one that has only just entered, as each has after a takeover.
+        self.set_subscribed(event.application, &uri, true);
         let ends_music = !has_entered && text(snapshot, "bridge_type") == "holding";
         self.update(event.channel, |it| {
             if has_entered {

@@ -201,13 +201,24 @@ fn a_party_whose_mute_fails_enters_no_bridge() {
         let mut new = old.successor(&["a"]);
         new.caller_returns();
         let sent = new.answer(refused);
-        assert_eq!(sent[1], "POST channels/a-pbxha/mute?direction=in");
+        assert_eq!(sent[2], "POST channels/a-pbxha/mute?direction=in");
         assert_eq!(
             sent.iter().any(|it| it.contains("addChannel")),
             has_entered,
             "{sent:?}"
         );
     }
+}
+
+#[test]
+fn the_application_follows_a_recovered_bridge_before_its_members_enter() {
+    let mut old = Fixture::with_caller();
+    old.enter_bridge(&["a"]);
+    let mut new = old.successor(&["a"]);
+    assert_eq!(
+        new.answer("nothing")[1..],
+        ["POST applications/desk/subscription?eventSource=bridge%3Ab"]
+    );
 }
 
 #[test]
