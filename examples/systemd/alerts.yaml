@@ -4,8 +4,8 @@ groups:
   interval: 15s
   rules:
   - alert: PbxNobodyServes
-    # By `up`, which has series also while no server answers. A sidecar before 0.5.0 only says that it is active.
-    expr: count by (cluster) (up{job="pbx-ha-nodes"}) unless on (cluster) (pbxha_answering == 1 or (pbxha_active == 1 unless pbxha_answering))
+    # By `up`, which has series also while no server answers.
+    expr: count by (cluster) (up{job="pbx-ha-nodes"}) unless on (cluster) pbxha_answering == 1
     for: 45s
     labels: {severity: critical}
     annotations:

@@ -7,7 +7,7 @@ groups:
   - alert: PbxNobodyServes
     # Each cluster that a leading operator knows. Without one, each whose sidecars were just seen, or for which this alert is already raised: only
     # an operator can tell that a cluster was deleted or hibernated.
-    # Unless a sidecar answers phones. One before 0.5.0 only says that it is active. For one that is not scraped, the operator's word counts, unless it last said that it is active and answers nobody.
+    # Unless a sidecar answers phones. For one that is not scraped, the operator's word counts, unless it last said that it is active and answers nobody.
     expr: >-
       count by (namespace, cluster) (
         pbxha_cluster_active
@@ -15,7 +15,6 @@ groups:
       )
       unless on (namespace, cluster) (
         pbxha_answering == 1
-        or (pbxha_active == 1 unless pbxha_answering)
         or (pbxha_cluster_active == 1 unless on (namespace, cluster, node) (last_over_time(pbxha_answering[1d]) == 0 and last_over_time(pbxha_active[1d]) == 1))
       )
     for: 45s
@@ -118,7 +117,9 @@ groups:
       description: "Another node may serve too. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
       runbook: docs/last_server.md#when-the-others-return
   - alert: PbxAddressClaimed
-    expr: increase(pbxha_address_conflicts_total[10m]) > 0
+    # The problem stays for minutes after a claim, unless that came from a standby whose rules were being restored.
+    expr: pbxha_problem{reason="AddressConflict"} == 1
+    for: 15s
     labels: {severity: critical}
     annotations:
       summary: "Another machine claims a floating address of {{ $labels.node }}."

@@ -36,7 +36,7 @@ fn inject_fault(system: &mut PbxHa, fault: Fault) -> Run {
     run
 }
 
-/// The counter raises a critical alert, and a successor's announcements are no reason for one.
+/// A conflict raises a critical alert, and a successor's announcements are no reason for one.
 fn assert_no_conflict(hosts: &BareHosts) {
     let none = ["pbxha_address_conflicts_total 0"];
     hosts.wait_metrics(&none, SHORT_TIMEOUT).unwrap();
@@ -80,8 +80,10 @@ fn flushed_nftables_rules_are_restored_and_vip_conflict_is_reported() {
     wait_until("the address conflict to be reported", SHORT_TIMEOUT, || {
         // For some seconds after its boot a peer says that its fence was missing, which explains a new claimant away.
         output_of(&mut arping).ok();
+        let alerted = r#"pbxha_problem{reason="AddressConflict"}"#;
         let problem = hosts.report(active)?.problem;
-        Ok(problem.is_some_and(|problem| problem.reason == "AddressConflict"))
+        Ok(problem.is_some_and(|it| it.reason == "AddressConflict")
+            && hosts.metric(active, alerted).is_ok())
     })
     .unwrap();
 }

@@ -8,6 +8,7 @@ tests:
   - {series: 'pbxha_operator_leader{instance="o"}', values: 1x9 0x200}
   - {series: 'pbxha_cluster_active{namespace="n", cluster="c"}', values: 1x9 stale}
   - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x9 0x100 1x50}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x9 0x100 1x50}
   promql_expr_test:
   - {eval_time: 4m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
   - {eval_time: 7m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
@@ -19,6 +20,7 @@ tests:
   - {series: 'pbxha_operator_leader{instance="o"}', values: 1x9 stale}
   - {series: 'pbxha_cluster_active{namespace="n", cluster="c"}', values: 1x9 stale}
   - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x9 stale}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x9 stale}
   promql_expr_test:
   - {eval_time: 7m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
   - {eval_time: 3h, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
@@ -28,6 +30,7 @@ tests:
   - {series: 'pbxha_operator_leader{instance="o"}', values: 1x9 0x50}
   - {series: 'pbxha_cluster_active{namespace="n", cluster="c"}', values: 1x9 stale}
   - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale 1x30}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale 1x30}
   promql_expr_test:
   - {eval_time: 7m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
   - {eval_time: 10m15s, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
@@ -38,6 +41,7 @@ tests:
   - {series: 'pbxha_operator_leader{instance="o"}', values: 1x60}
   - {series: 'pbxha_cluster_active{namespace="n", cluster="c"}', values: 1x9 stale}
   - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x9 0 stale}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x9 0 stale}
   promql_expr_test:
   - {eval_time: 7m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
   - {eval_time: 20m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
@@ -113,3 +117,13 @@ tests:
   - {eval_time: 4m, expr: 'count(ALERTS{alertname="PbxProblem", alertstate="firing"})', exp_samples: []}
   - {eval_time: 7m, expr: 'count by (reason) (ALERTS{alertname="PbxProblem", alertstate="firing"})', exp_samples: [{labels: '{reason="ConfigRejected"}', value: 1}]}
   - {eval_time: 12m, expr: 'count(ALERTS{alertname="PbxProblem", alertstate="firing"})', exp_samples: []}
+- name: a standby claims the address while its rules are restored, and later a foreign machine does
+  interval: 15s
+  input_series:
+  - {series: 'pbxha_address_conflicts_total{cluster="c", node="a"}', values: 0x3 1x35 2x40}
+  - {series: 'pbxha_problem{cluster="c", node="a", reason="AddressConflict"}', values: _x4 1 stale _x34 1x19 stale}
+  promql_expr_test:
+  - {eval_time: 1m, expr: 'count(ALERTS{alertname="PbxAddressClaimed", alertstate="firing"})', exp_samples: []}
+  - {eval_time: 3m, expr: 'count(ALERTS{alertname="PbxAddressClaimed", alertstate="firing"})', exp_samples: []}
+  - {eval_time: 12m, expr: 'count(ALERTS{alertname="PbxAddressClaimed", alertstate="firing"})', exp_samples: [{value: 1}]}
+  - {eval_time: 17m, expr: 'count(ALERTS{alertname="PbxAddressClaimed", alertstate="firing"})', exp_samples: []}
