@@ -278,11 +278,12 @@ impl Call {
         Ok(message)
     }
 
-    /// Accepts re-INVITEs until the other side ends the call. Hangs up and fails if nothing comes for `limit`.
-    pub fn wait_end(mut self, limit: Duration) -> Result<()> {
+    /// Accepts re-INVITEs until the other side ends the call, and returns its BYE. Hangs up and fails if nothing comes for `limit`.
+    pub fn wait_end(mut self, limit: Duration) -> Result<String> {
         while let Ok((message, from)) = self.wait_for("INVITE or BYE", limit) {
             if message.starts_with("BYE ") {
-                return self.agree(&message, from, "");
+                self.agree(&message, from, "")?;
+                return Ok(message);
             }
             self.accept(&message, from)?;
         }

@@ -145,7 +145,8 @@ fn leave_messages(desk: &Host, pbx: SocketAddrV4, is_over: &AtomicBool) -> Vec<W
             ..Caller::default()
         };
         let call = Call::begin_with_audio_as(caller, &desk.path(), desk.address, pbx, "700");
-        let is_done = call.and_then(|call| call.wait_end(MESSAGE_LIMIT)).is_ok();
+        let bye = call.and_then(|call| call.wait_end(MESSAGE_LIMIT));
+        let is_done = bye.is_ok_and(|it| it.contains("\r\nReason: Q.850;cause=31"));
         writes.extend(
             [Kind::Message, Kind::Recording, Kind::CallRecord].map(|kind| Write {
                 item: Item::new(kind, &sent),
