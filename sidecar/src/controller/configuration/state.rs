@@ -643,7 +643,7 @@ impl<C: ConfigVersion> ConfigState<C> {
         {
             let others = "see the problems of the other nodes, and on servers without asterisk.managedDir save the same files on each";
             let why = if self.change.awaits_switchover() {
-                "it needs a restart of Asterisk, which follows a switchover and may wait for the last call; to apply it now, cancel the waiting switchover and ask for one".to_owned()
+                "it needs a restart of Asterisk, which follows a switchover and may wait for the last call; to apply it now, run switchover --cancel and then switchover, by kubectl pbx or pbxctl, which says what becomes of the calls".to_owned()
             } else if let Some(what) = self.restart_reason() {
                 format!(
                     "{what} needs a restart, and no standby runs it yet; {others}; to apply your other changes without a trial, take that one back first"
