@@ -66,7 +66,7 @@ pub async fn run<E>(
         known: None,
         needs_reload: false,
     };
-    let mut reported = None;
+    let (mut reported, mut has_failed) = (None, false);
     loop {
         let current = inputs.latest_and_update();
         let process = asterisk.latest_and_update();
@@ -75,8 +75,10 @@ pub async fn run<E>(
             Some(current) => follower.apply(current, process).await.err(),
             None => None,
         };
-        // An Asterisk that ended meanwhile explains the failure.
-        if failure != reported && matches!(asterisk.has_changed(), Ok(false)) {
+        // An Asterisk that is ending explains a failure, and its end is known only later. So the retry decides.
+        let is_first_failure = !has_failed && failure.is_some();
+        has_failed = failure.is_some();
+        if failure != reported && !is_first_failure && matches!(asterisk.has_changed(), Ok(false)) {
             reported.clone_from(&failure);
             let problem = failure.clone().map(|message| Problem {
                 reason: Reason::PinNotApplied,
@@ -87,7 +89,7 @@ pub async fn run<E>(
         tokio::select! {
             changed = inputs.changed() => if changed.is_err() { return },
             changed = asterisk.changed() => if changed.is_err() { return },
-            () = follower.wait(failure.is_some()), if is_used => {}
+            () = follower.wait(has_failed), if is_used => {}
         }
     }
 }
@@ -320,5 +322,27 @@ mod tests {
         assert_eq!(pins, ["2468"]);
         assert!(result.unwrap_err().contains("default/100/secret.conf"));
         assert_eq!(fs::read_to_string(&target).unwrap(), CHANGED);
+    }
+
+    #[tokio::test]
+    async fn a_failure_is_reported_once_its_retry_has_failed_too() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(folder.path().join("default/100").join(SECRET_CONF)).unwrap();
+        let text = b"[general]\npasswordlocation=spooldir\n[default]\n100 => 1\n";
+        let files = [(VOICEMAIL_CONF.to_owned(), text.to_vec())].into();
+        let inputs = watch::Sender::new(Some(PinInputs {
+            configured: Arc::new(ConfiguredPins::read(&files).unwrap()),
+            may_write: false,
+            managed_dir: None,
+        }));
+        let (asterisk, (sender, mut problems)) = (watch::Sender::new(None), mpsc::channel(1));
+        let (inputs, asterisk) = (inputs.subscribe(), asterisk.subscribe());
+        let started_at = std::time::Instant::now();
+        let problem = tokio::select! {
+            () = run(folder.path().into(), inputs, asterisk, sender, |it| it) => None,
+            problem = problems.recv() => problem.flatten(),
+        };
+        assert_eq!(problem.unwrap().reason, Reason::PinNotApplied);
+        assert!(started_at.elapsed() >= RETRY_INTERVAL / 2);
     }
 }
