@@ -1,10 +1,11 @@
 //! Calls through the Service outlive their Asterisk and their pod.
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::netns::HOST_LINK;
 use pbx_tests::test_cluster::{NAME, SIP_PORT, create_namespace, is_healthy, remove_namespace};
 use pbx_tests::watcher::Watcher;
 use rustix::process::Signal;
@@ -101,11 +102,21 @@ mod extended {
             .find(|node| **node != active.node)
             .unwrap();
         let machine = (cluster.netns_of_node(other), cluster.address_of(other));
+        let [a, b, c, _] = machine.1.octets();
+        let outside = (machine.0.clone(), Ipv4Addr::new(a, b, c, 201));
+        let second_address = format!("{}/24 dev {HOST_LINK}", outside.1);
+        let host = other.host();
+        host.ip(&format!("addr replace {second_address}")).unwrap();
         let mut calls = [
             ("from a pod", &pod, service),
             (
                 "from a node, whose source port kube-proxy changes",
                 &machine,
+                service,
+            ),
+            (
+                "from outside, whose address kube-proxy changes too",
+                &outside,
                 service,
             ),
             (
@@ -154,6 +165,7 @@ mod extended {
         for (route, call) in calls {
             call.hang_up().expect(route);
         }
+        host.ip(&format!("addr del {second_address}")).unwrap();
         remove_namespace(cluster, NAMESPACE).unwrap();
     }
 }

@@ -28,6 +28,7 @@ use self::conference::LedConferences;
 pub use self::outcome::CONFIRM_DELAY;
 use self::outcome::Unconfirmed;
 use self::plan::{Call, Kind};
+use crate::address::socket_address;
 use crate::application::{Application, CONFBRIDGE, PARK};
 use crate::connection::ProbeOutcome;
 use crate::external_address::ExternalAddresses;
@@ -204,6 +205,17 @@ impl Recovery {
     /// Where the relay of a leg is: at the address that its phone knows, or at one of the same family.
     pub fn relay_of(&self, leg: &Leg) -> Option<SocketAddr> {
         self.relay_near(leg.local_address, leg.next_hop)
+    }
+
+    /// The address that a phone names for itself, where that is a second way to it from a pod. kube-proxy masquerades a phone that is outside
+    /// the pods' network, and the address that the dead PBX has seen then leads nowhere from another pod.
+    pub fn advertised_hop(&self, leg: &Leg) -> Option<SocketAddr> {
+        let advertised =
+            socket_address(leg.next_uri()).filter(|_| !self.is_fenced && leg.is_udp)?;
+        let (ip, seen) = (advertised.ip(), leg.next_hop.ip());
+        let is_remote = !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())
+            && !self.is_relay_ip(advertised);
+        (is_remote && ip != seen && ip.is_ipv4() == seen.is_ipv4()).then_some(advertised)
     }
 
     /// The relay at the IP address of `local`, or else one in the address family of `remote`.

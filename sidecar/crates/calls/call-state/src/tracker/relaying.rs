@@ -286,6 +286,13 @@ impl Tracker {
         let Some(mut leg) = self.leg_of_phone(&captured.message).cloned() else {
             return;
         };
+        let advertised = self.recovery.advertised_hop(&leg);
+        if let Some(hop) = advertised.filter(|it| it.ip() == captured.remote.ip())
+            && leg.relay_dialog.is_some()
+        {
+            leg.next_hop = hop;
+            self.store.upsert(leg.clone(), true);
+        }
         // Without a relay dialog the response is to a request of the dead PBX.
         let Some(relayed) = self.recovery.relayed(&leg) else {
             return;
@@ -400,6 +407,15 @@ impl Tracker {
                 message: outgoing.message.clone(),
             },
         );
+        // A phone that gets both takes one for a retransmission. The address that answers is used from then on.
+        let is_reinvite = message.is_request("INVITE") && self.recovery.is_pending(&leg.name());
+        if let Some(to) = self.recovery.advertised_hop(&leg).filter(|_| is_reinvite) {
+            let copy = OutgoingMessage {
+                to,
+                ..outgoing.clone()
+            };
+            self.steps.push_back(Step::Send(Box::new(copy)));
+        }
         let outgoing = self.replace_if_needed(now, &leg, (pbx, message), outgoing);
         self.steps.extend(outgoing.map(Box::new).map(Step::Send));
         self.send_after_ack(message);

@@ -1,6 +1,7 @@
 //! The old dialog looks as before to the phone: addresses, port, sequence numbers, routes, payload types.
 
 use super::*;
+use crate::relay::OutgoingMessage;
 
 const PUBLIC: &str = "203.0.113.7";
 
@@ -76,6 +77,69 @@ fn behind_nat_the_reinvite_names_the_public_address() {
         invite.contains(&format!("c=IN IP4 {PUBLIC}\r\n")),
         "{invite}"
     );
+}
+
+/// Alice's leg, whose Contact is `contact`, at a new pod. Returns the requests that one from its PBX gives.
+fn at_new_pod(contact: &str) -> impl FnMut(Option<(&str, &str)>, &str) -> Vec<OutgoingMessage> {
+    let mut legs = answered(None, "Contact: <sip:192.0.2.50>");
+    legs[0].remote_target = format!("sip:alice@{contact}").into();
+    let mut pod = Tracker::at_pod_address(PBX.parse::<SocketAddr>().unwrap().ip());
+    let batch = Batch {
+        legs,
+        ..Batch::default()
+    };
+    pod.on_batch(at(0), batch);
+    pod.on_role_change(at(15), active(2));
+    run(&mut pod, at(30));
+    move |response, method| {
+        if let Some((from, text)) = response {
+            pod.on_datagram(at(40), from.parse().unwrap(), text.as_bytes());
+            steps(&mut pod, at(40));
+        }
+        let tag = if method == "INVITE" { "" } else { ";tag=p1" };
+        let request = format!(
+            "{method} sip:x SIP/2.0\r\nVia: SIP/2.0/UDP {PBX};branch=z9hG4bK{method}\r\nRoute: <sip:p1@{RELAY};lr>\r\n\
+             From: <sip:pbx>;tag=n\r\nTo: <sip:x>{tag}\r\nCall-ID: new\r\nCSeq: 5 {method}\r\nContact: <sip:pbx@{PBX}>\r\n\r\n"
+        );
+        pod.on_datagram(at(40), PBX.parse().unwrap(), request.as_bytes());
+        let sent = steps(&mut pod, at(40)).into_iter();
+        sent.filter_map(|step| match step {
+            Step::Send(it) => Some(*it),
+            _ => None,
+        })
+        .collect()
+    }
+}
+
+fn destinations(sent: &[OutgoingMessage]) -> Vec<String> {
+    sent.iter().map(|it| it.to.to_string()).collect()
+}
+
+#[test]
+fn a_pod_also_asks_at_the_contact_of_a_masqueraded_phone_and_keeps_the_address_that_answers() {
+    const CONTACT: &str = "198.51.100.7:5100";
+    for answering in [CONTACT, ALICE] {
+        let mut relay = at_new_pod(CONTACT);
+        let invites = relay(None, "INVITE");
+        assert_eq!(destinations(&invites), [CONTACT, ALICE]);
+        let ok = invites[0].message.response(200, "OK").text();
+        let acks = relay(Some((answering, &ok)), "ACK");
+        assert_eq!(destinations(&acks), [answering]);
+    }
+}
+
+#[test]
+fn a_pod_asks_at_no_contact_that_is_not_another_machines() {
+    for contact in [
+        "127.0.0.1:15060",
+        "0.0.0.0",
+        "224.0.0.1",
+        PBX,
+        "[2001:db8::1]",
+    ] {
+        let invites = at_new_pod(contact)(None, "INVITE");
+        assert_eq!(destinations(&invites), [ALICE], "{contact}");
+    }
 }
 
 #[test]
