@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
@@ -34,6 +34,7 @@ pub struct Resource {
     /// Untyped, since a newer release's spec has fields that this one refuses.
     pub object: Value,
     pub status: PbxClusterStatus,
+    pub(super) read_at: Instant,
     /// With the resource's namespace.
     pub kubectl: Kubectl,
     forwards: Mutex<HashMap<String, PortForward>>,
@@ -109,6 +110,7 @@ impl Resource {
         let (name, namespace) = (metadata("name"), metadata("namespace"));
         Ok(Self {
             status: status_of(&object)?,
+            read_at: Instant::now(),
             kubectl: kubectl.in_namespace(&namespace),
             name,
             namespace,
@@ -122,7 +124,7 @@ impl Resource {
     /// Reads the resource again.
     pub fn refresh(&mut self) -> Result<()> {
         self.object = self.kubectl.json(&["get", KIND, &self.name])?;
-        self.status = status_of(&self.object)?;
+        (self.status, self.read_at) = (status_of(&self.object)?, Instant::now());
         if self.missing_token().is_some() {
             self.reading_token = OnceLock::new();
         }
