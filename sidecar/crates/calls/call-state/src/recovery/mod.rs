@@ -215,7 +215,11 @@ impl Recovery {
         let (ip, seen) = (advertised.ip(), leg.next_hop.ip());
         let is_remote = !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())
             && !self.is_relay_ip(advertised);
-        (is_remote && ip != seen && ip.is_ipv4() == seen.is_ipv4()).then_some(advertised)
+        // On this side of the phone's NAT, its private address is another device's.
+        let is_private = |ip| matches!(ip, IpAddr::V4(ip) if ip.is_private());
+        let is_behind_nat = is_private(ip) && !is_private(seen);
+        let is_other = ip != seen && ip.is_ipv4() == seen.is_ipv4();
+        (is_remote && is_other && !is_behind_nat).then_some(advertised)
     }
 
     /// The relay at the IP address of `local`, or else one in the address family of `remote`.

@@ -290,8 +290,15 @@ impl Tracker {
         if let Some(hop) = advertised.filter(|it| it.ip() == captured.remote.ip())
             && leg.relay_dialog.is_some()
         {
-            leg.next_hop = hop;
-            self.store.upsert(leg.clone(), true);
+            match status {
+                200..300 => {
+                    leg.next_hop = hop;
+                    self.store.upsert(leg.clone(), true);
+                }
+                491 | 500 => {}
+                // Another device may have that address, and must not end the call.
+                _ => return,
+            }
         }
         // Without a relay dialog the response is to a request of the dead PBX.
         let Some(relayed) = self.recovery.relayed(&leg) else {
@@ -407,7 +414,7 @@ impl Tracker {
                 message: outgoing.message.clone(),
             },
         );
-        // A phone that gets both takes one for a retransmission. The address that answers is used from then on.
+        // A phone that gets both takes one for a retransmission. The address that accepts is used from then on.
         let is_reinvite = message.is_request("INVITE") && self.recovery.is_pending(&leg.name());
         if let Some(to) = self.recovery.advertised_hop(&leg).filter(|_| is_reinvite) {
             let copy = OutgoingMessage {

@@ -129,11 +129,21 @@ fn a_pod_also_asks_at_the_contact_of_a_masqueraded_phone_and_keeps_the_address_t
 }
 
 #[test]
-fn a_pod_asks_at_no_contact_that_is_not_another_machines() {
+fn a_refusal_from_the_contacts_address_does_not_end_the_call() {
+    const CONTACT: &str = "198.51.100.7:5100";
+    let mut relay = at_new_pod(CONTACT);
+    let refusal = relay(None, "INVITE")[0].message.response(481, "No").text();
+    let repeated = relay(Some((CONTACT, &refusal)), "INVITE");
+    assert_eq!(destinations(&repeated), [CONTACT, ALICE]);
+}
+
+#[test]
+fn a_pod_asks_at_no_contact_that_cannot_be_the_phones() {
     for contact in [
         "127.0.0.1:15060",
         "0.0.0.0",
         "224.0.0.1",
+        "192.168.1.20",
         PBX,
         "[2001:db8::1]",
     ] {
