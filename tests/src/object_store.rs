@@ -84,8 +84,8 @@ impl ObjectStore {
         let log = self.folder.path().join("log");
         let output = File::options().create(true).append(true).open(&log);
         let mut server = command_in(&self.namespace, "unshare");
-        // Its parts talk through sockets in /tmp that are named by their ports alone.
-        let script = r#"mount --bind . /tmp && exec "$@""#;
+        // Its parts talk through sockets in /tmp that are named by their ports alone. The mount may hide the program, so that is opened first.
+        let script = r#"exec 3< "$1" && shift && mount --bind . /tmp && exec /proc/self/fd/3 "$@""#;
         server.args(["--mount", "sh", "-c", script, "sh"]);
         server.arg(programs()?.join("weed")).arg("server");
         server.args(["-dir=/tmp", "-ip=127.0.0.1", "-master.telemetry=false"]);
