@@ -79,103 +79,6 @@ fn hibernate(office: &TestCluster, is_on: bool, type_: &str, reason: &str) {
         .unwrap();
 }
 
-#[test]
-fn volumes_enabled_while_serving_keep_data_when_all_pods_are_lost_or_hibernate() {
-    let office = ephemeral_cluster();
-    let volumes = Volumes::provide(office).unwrap();
-    let standby = office.standbys().unwrap().remove(0);
-    leave_messages(office);
-    hibernate(office, true, "Progressing", "HibernationRefused");
-    hibernate(office, false, "Ready", "AllNodesReady");
-    let found = change(
-        office,
-        &json!({"size": "1Gi", "storageClassName": CLASS, "ephemeral": null}),
-    )
-    .unwrap();
-    println!("turned on: {found:?}");
-    assert_eq!(found.to, standby, "the standby is replaced first");
-    assert_eq!(
-        messages(office, &found.to),
-        LONG_MESSAGES,
-        "voicemail went with its pod"
-    );
-
-    let active = office.active().unwrap();
-    let forward = console(office, &active, "database put CF 100 200").unwrap();
-    assert!(forward.contains("success"), "{forward}");
-    let spool = folder_of(office, &active, SPOOL).unwrap();
-    write_file(&spool, MESSAGE, "[message]\n").unwrap();
-    for pod in PODS {
-        // The rest of the spool is not replicated.
-        write_file(&folder_of(office, pod, SPOOL).unwrap(), OWN_FILE, pod).unwrap();
-    }
-    wait_until(
-        "both nodes to have what was saved",
-        REPLICATION_TIMEOUT,
-        || {
-            let has_all = |pod: &&str| {
-                is_forwarded(office, pod) && read_spool_file(office, pod, MESSAGE).is_some()
-            };
-            Ok(PODS.iter().all(has_all))
-        },
-    )
-    .unwrap();
-
-    delete_all(office).unwrap();
-    let failovers = office.wait_healthy().unwrap().status.counts.failovers;
-    hibernate(office, true, "Available", "Hibernated");
-    let left = [
-        "get",
-        "pods,endpointslices",
-        "--namespace=pbx",
-        "--output=jsonpath={.items[*].status.podIP}{.items[*].endpoints[*]}",
-    ];
-    wait_until("no pod and no endpoint", REPORT_TIMEOUT, || {
-        Ok(office.cluster.kubectl(&left)?.trim().is_empty())
-    })
-    .unwrap();
-    for verb in ["status", "check", "console", "logs", "backup"] {
-        let ran = kubectl_pbx(&office.cluster, "pbx", &[verb]).unwrap();
-        assert!(
-            format!("{ran:?}").contains(" hibernated."),
-            "{verb}: {ran:?}"
-        );
-    }
-    hibernate(office, false, "Ready", "AllNodesReady");
-    let status = office.wait_healthy().unwrap().status;
-    assert_eq!((status.counts.failovers, status.problem), (failovers, None));
-    for pod in PODS {
-        assert!(is_forwarded(office, pod), "{pod} has lost a call forward");
-        assert_eq!(
-            read_spool_file(office, pod, MESSAGE).as_deref(),
-            Some("[message]\n")
-        );
-        assert_eq!(read_spool_file(office, pod, OWN_FILE).as_deref(), Some(pod));
-    }
-
-    // These volumes cannot grow: the status reports that, and nothing else changes.
-    let old = pod_uids(office);
-    set_storage(office, &json!({"size": "2Gi"})).unwrap();
-    let reported =
-        office
-            .watcher
-            .wait_until("the claim that does not grow", REPORT_TIMEOUT, |view| {
-                condition_message(view, "Progressing", "VolumeNotGrown").is_some()
-            });
-    println!(
-        "{:?}",
-        condition_message(&reported.unwrap(), "Progressing", "VolumeNotGrown")
-    );
-    set_storage(office, &json!({"size": "1Gi"})).unwrap();
-    office.wait_healthy().unwrap();
-    assert_eq!(pod_uids(office), old, "a pod was replaced");
-    drop(volumes);
-    assert!(
-        read_spool_file(office, PODS[0], OWN_FILE).is_none(),
-        "it is off again"
-    );
-}
-
 const HOST_MODE_NAMESPACE: &str = "pbx-host";
 const VIP: &str = "198.18.0.201";
 
@@ -188,6 +91,103 @@ fn host_mode_spool(cluster: &Cluster, pod: &str) -> anyhow::Result<(PathBuf, Str
 
 mod extended {
     use super::*;
+
+    #[test]
+    fn volumes_enabled_while_serving_keep_data_when_all_pods_are_lost_or_hibernate() {
+        let office = ephemeral_cluster();
+        let volumes = Volumes::provide(office).unwrap();
+        let standby = office.standbys().unwrap().remove(0);
+        leave_messages(office);
+        hibernate(office, true, "Progressing", "HibernationRefused");
+        hibernate(office, false, "Ready", "AllNodesReady");
+        let found = change(
+            office,
+            &json!({"size": "1Gi", "storageClassName": CLASS, "ephemeral": null}),
+        )
+        .unwrap();
+        println!("turned on: {found:?}");
+        assert_eq!(found.to, standby, "the standby is replaced first");
+        assert_eq!(
+            messages(office, &found.to),
+            LONG_MESSAGES,
+            "voicemail went with its pod"
+        );
+
+        let active = office.active().unwrap();
+        let forward = console(office, &active, "database put CF 100 200").unwrap();
+        assert!(forward.contains("success"), "{forward}");
+        let spool = folder_of(office, &active, SPOOL).unwrap();
+        write_file(&spool, MESSAGE, "[message]\n").unwrap();
+        for pod in PODS {
+            // The rest of the spool is not replicated.
+            write_file(&folder_of(office, pod, SPOOL).unwrap(), OWN_FILE, pod).unwrap();
+        }
+        wait_until(
+            "both nodes to have what was saved",
+            REPLICATION_TIMEOUT,
+            || {
+                let has_all = |pod: &&str| {
+                    is_forwarded(office, pod) && read_spool_file(office, pod, MESSAGE).is_some()
+                };
+                Ok(PODS.iter().all(has_all))
+            },
+        )
+        .unwrap();
+
+        delete_all(office).unwrap();
+        let failovers = office.wait_healthy().unwrap().status.counts.failovers;
+        hibernate(office, true, "Available", "Hibernated");
+        let left = [
+            "get",
+            "pods,endpointslices",
+            "--namespace=pbx",
+            "--output=jsonpath={.items[*].status.podIP}{.items[*].endpoints[*]}",
+        ];
+        wait_until("no pod and no endpoint", REPORT_TIMEOUT, || {
+            Ok(office.cluster.kubectl(&left)?.trim().is_empty())
+        })
+        .unwrap();
+        for verb in ["status", "check", "console", "logs", "backup"] {
+            let ran = kubectl_pbx(&office.cluster, "pbx", &[verb]).unwrap();
+            assert!(
+                format!("{ran:?}").contains(" hibernated."),
+                "{verb}: {ran:?}"
+            );
+        }
+        hibernate(office, false, "Ready", "AllNodesReady");
+        let status = office.wait_healthy().unwrap().status;
+        assert_eq!((status.counts.failovers, status.problem), (failovers, None));
+        for pod in PODS {
+            assert!(is_forwarded(office, pod), "{pod} has lost a call forward");
+            assert_eq!(
+                read_spool_file(office, pod, MESSAGE).as_deref(),
+                Some("[message]\n")
+            );
+            assert_eq!(read_spool_file(office, pod, OWN_FILE).as_deref(), Some(pod));
+        }
+
+        // These volumes cannot grow: the status reports that, and nothing else changes.
+        let old = pod_uids(office);
+        set_storage(office, &json!({"size": "2Gi"})).unwrap();
+        let reported =
+            office
+                .watcher
+                .wait_until("the claim that does not grow", REPORT_TIMEOUT, |view| {
+                    condition_message(view, "Progressing", "VolumeNotGrown").is_some()
+                });
+        println!(
+            "{:?}",
+            condition_message(&reported.unwrap(), "Progressing", "VolumeNotGrown")
+        );
+        set_storage(office, &json!({"size": "1Gi"})).unwrap();
+        office.wait_healthy().unwrap();
+        assert_eq!(pod_uids(office), old, "a pod was replaced");
+        drop(volumes);
+        assert!(
+            read_spool_file(office, PODS[0], OWN_FILE).is_none(),
+            "it is off again"
+        );
+    }
 
     #[test]
     fn unbound_claim_is_reported_and_the_active_keeps_serving() {
