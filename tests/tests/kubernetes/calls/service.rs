@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use pbx_tests::call::Call;
-use pbx_tests::cluster::wait_until;
+use pbx_tests::cluster::{Cluster, wait_until};
 use pbx_tests::netns::HOST_LINK;
 use pbx_tests::test_cluster::{NAME, SIP_PORT, create_namespace, is_healthy, remove_namespace};
 use pbx_tests::watcher::Watcher;
@@ -54,6 +54,25 @@ mod extended {
             .unwrap();
     }
 
+    /// The Service's address, and its node port on this machine.
+    fn targets(cluster: &Cluster, machine: Ipv4Addr) -> (SocketAddrV4, SocketAddrV4) {
+        let service = cluster
+            .kubectl(&[
+                "--namespace",
+                NAMESPACE,
+                "get",
+                "service",
+                NAME,
+                "--output=jsonpath={.spec.clusterIP} {.spec.ports[0].nodePort}",
+            ])
+            .unwrap();
+        let (service, node_port) = service.split_once(' ').unwrap();
+        (
+            SocketAddrV4::new(service.parse().unwrap(), SIP_PORT),
+            SocketAddrV4::new(machine, node_port.parse().unwrap()),
+        )
+    }
+
     #[test]
     fn calls_through_the_service_survive_failover() {
         let cluster = &test_cluster().cluster;
@@ -78,20 +97,7 @@ mod extended {
                 .unwrap()
         };
         let active = cluster.running_pod(NAMESPACE, &wait_healthy()).unwrap();
-        let service = cluster
-            .kubectl(&[
-                "--namespace",
-                NAMESPACE,
-                "get",
-                "service",
-                NAME,
-                "--output=jsonpath={.spec.clusterIP} {.spec.ports[0].nodePort}",
-            ])
-            .unwrap();
-        let (service, node_port) = service.split_once(' ').unwrap();
-        let service = SocketAddrV4::new(service.parse().unwrap(), SIP_PORT);
-        let node_port =
-            SocketAddrV4::new(cluster.address_of(active.node), node_port.parse().unwrap());
+        let (service, node_port) = targets(cluster, cluster.address_of(active.node));
         let pod = (
             test_cluster().active_pod().unwrap().network_namespace(),
             test_cluster().serving_address().unwrap(),

@@ -213,8 +213,8 @@ impl Recovery {
         let advertised =
             socket_address(leg.next_uri()).filter(|_| !self.is_fenced && leg.is_udp)?;
         let (ip, seen) = (advertised.ip(), leg.next_hop.ip());
-        let is_remote = !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())
-            && !self.is_relay_ip(advertised);
+        let is_special = ip.is_loopback() || ip.is_unspecified() || ip.is_multicast();
+        let is_remote = !is_special && !self.is_relay_ip(advertised);
         // On this side of the phone's NAT, its private address is another device's.
         let is_private = |ip| matches!(ip, IpAddr::V4(ip) if ip.is_private());
         let is_behind_nat = is_private(ip) && !is_private(seen);
