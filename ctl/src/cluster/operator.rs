@@ -73,12 +73,6 @@ fn watch(resource: &Resource, needs_renewal: bool) -> Liveness {
             (Ok(lease), _) if !watches(lease, &resource.namespace) => {
                 return away("no longer watches this namespace");
             }
-            _ if needs_renewal && watched.has_new_holder_since(resource.read_at) => {
-                return Liveness::Unknown(
-                    "another operator has just taken over, so the status may be old: ask again"
-                        .into(),
-                );
-            }
             (_, Some(true)) => return Liveness::Running,
             (_, Some(false)) => return away("does not run"),
             (_, None) => sleep(READ_INTERVAL),
@@ -107,8 +101,6 @@ struct WatchedLease {
     read_at: Instant,
     unchanged_since: Instant,
     was_renewed: bool,
-    /// When a reading last showed a new holder.
-    taken_at: Option<Instant>,
 }
 
 impl WatchedLease {
@@ -118,32 +110,22 @@ impl WatchedLease {
             read_at: now,
             unchanged_since: now,
             was_renewed: false,
-            taken_at: None,
         }
     }
 
     fn update(&mut self, lease: Result<Value, Liveness>, now: Instant) {
         let (before, holder) = (self.renewed_at(), self.holder().map(str::to_owned));
         (self.lease, self.read_at) = (lease, now);
-        if self
-            .holder()
-            .is_some_and(|it| Some(it) != holder.as_deref())
-        {
-            self.taken_at = Some(now);
-        }
         if self.renewed_at() != before {
-            (self.unchanged_since, self.was_renewed) = (now, before.is_some());
+            // A successor needs some seconds to learn the state of the nodes, so only its first renewal counts.
+            let is_renewal = before.is_some() && self.holder() == holder.as_deref();
+            (self.unchanged_since, self.was_renewed) = (now, is_renewal);
         }
     }
 
     fn holder(&self) -> Option<&str> {
         let holder = self.lease.as_ref().ok()?["spec"]["holderIdentity"].as_str();
         holder.filter(|it| !it.is_empty())
-    }
-
-    /// A successor does not vouch for a status that was read before it led.
-    fn has_new_holder_since(&self, moment: Instant) -> bool {
-        self.taken_at.is_some_and(|at| moment < at)
     }
 
     /// `None` without a holder.
@@ -224,14 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_vouches_only_for_a_status_that_is_read_after_it_was_seen() {
+    fn a_successor_counts_from_its_first_renewal() {
         let start = Instant::now();
         let mut watched = WatchedLease::new(Ok(lease("a", 100)), start);
-        watched.update(Ok(lease("a", 105)), start + READ_INTERVAL);
-        assert!(!watched.has_new_holder_since(start));
-        watched.update(Ok(lease("b", 160)), start + READ_INTERVAL * 2);
-        assert!(watched.has_new_holder_since(start));
-        assert!(!watched.has_new_holder_since(start + READ_INTERVAL * 3));
+        watched.update(Ok(lease("b", 160)), start);
+        assert_eq!(watched.is_held(None), None);
+        watched.update(Ok(lease("b", 165)), start);
+        assert_eq!(watched.is_held(None), Some(true));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
@@ -34,7 +34,6 @@ pub struct Resource {
     /// Untyped, since a newer release's spec has fields that this one refuses.
     pub object: Value,
     pub status: PbxClusterStatus,
-    pub(super) read_at: Instant,
     /// With the resource's namespace.
     pub kubectl: Kubectl,
     forwards: Mutex<HashMap<String, PortForward>>,
@@ -110,7 +109,6 @@ impl Resource {
         let (name, namespace) = (metadata("name"), metadata("namespace"));
         Ok(Self {
             status: status_of(&object)?,
-            read_at: Instant::now(),
             kubectl: kubectl.in_namespace(&namespace),
             name,
             namespace,
@@ -121,10 +119,16 @@ impl Resource {
         })
     }
 
+    /// The object and its status as they are now.
+    pub fn latest(&self) -> Result<(Value, PbxClusterStatus)> {
+        let object = self.kubectl.json(&["get", KIND, &self.name])?;
+        let status = status_of(&object)?;
+        Ok((object, status))
+    }
+
     /// Reads the resource again.
     pub fn refresh(&mut self) -> Result<()> {
-        self.object = self.kubectl.json(&["get", KIND, &self.name])?;
-        (self.status, self.read_at) = (status_of(&self.object)?, Instant::now());
+        (self.object, self.status) = self.latest()?;
         if self.missing_token().is_some() {
             self.reading_token = OnceLock::new();
         }
