@@ -331,7 +331,7 @@ reasons! {
         "the operator does not run, so [its status does not count](../cli.md#status)",
         "start the operator; failovers do not need it";
     OperatorUnknown: Command, Fault, Public, Never, [],
-        "the operator's Lease cannot be read or has just changed hands, so [its status does not count](../cli.md#status)",
+        "the operator's Lease cannot be read, so [its status does not count](../cli.md#status)",
         "see whether the operator runs; failovers do not need it";
     PodRefused: Kubernetes, Fault, Public, Never, [],
         "a quota, a limit range, Pod Security, an admission policy or a missing PriorityClass keeps a pod from being made",
