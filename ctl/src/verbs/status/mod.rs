@@ -159,18 +159,17 @@ pub fn judge(cluster: &Cluster, statuses: &Statuses) -> Overview {
         Cluster::Servers(_) => None,
     };
     let is_only_source = reached(statuses).next().is_none();
-    let mut operator = resource.map(|resource| operator::liveness(resource, is_only_source));
+    let operator = resource.map(|resource| operator::liveness(resource, is_only_source));
     // The waits for the nodes and the operator take seconds, in which a new operator may have corrected the status.
-    let latest =
+    let trusted =
         resource.filter(|_| is_only_source && operator == Some(operator::Liveness::Running));
-    let latest = latest.and_then(|resource| {
-        let on_error = |error: &anyhow::Error| {
-            operator = Some(operator::Liveness::Unknown(format!(
-                "the status cannot be read again: {error:#}"
-            )));
-        };
-        resource.latest().inspect_err(on_error).ok()
-    });
+    let (operator, latest) = match trusted.map(|resource| resource.latest()).transpose() {
+        Ok(latest) => (operator, latest),
+        Err(error) => {
+            let why = format!("the status cannot be read again: {error:#}");
+            (Some(operator::Liveness::Unknown(why)), None)
+        }
+    };
     let latest = latest.as_ref().map(|(object, status)| (object, status));
     let mut overview = Overview::of(&Facts {
         cluster: cluster.name(),
