@@ -109,7 +109,7 @@ mod extended {
             .unwrap();
         let machine = (cluster.netns_of_node(other), cluster.address_of(other));
         let [a, b, c, _] = machine.1.octets();
-        let outside = (machine.0.clone(), Ipv4Addr::new(a, b, c, 201));
+        let outside = (machine.0.clone(), Ipv4Addr::new(a, b, c, 220));
         let second_address = format!("{}/24 dev {HOST_LINK}", outside.1);
         let host = other.host();
         host.ip(&format!("addr replace {second_address}")).unwrap();
