@@ -10,7 +10,7 @@ use super::restoration::Phase;
 use super::{Effect, Hub, Now, id_of, losses};
 use crate::mute::MuteChange;
 use crate::operations::{Action, Treatment};
-use crate::record::{Activity, BRIDGE, CHANNEL, Relay, Resource, text};
+use crate::record::{BRIDGE, CHANNEL, Relay, Resource, text};
 use crate::request::Request;
 
 /// Functions that set a property of the channel. Asterisk raises no event when ARI writes to one, so the channel's snapshot lacks it.
@@ -81,22 +81,12 @@ impl Hub {
     pub(super) fn named_by(&self, request: &Request) -> Vec<String> {
         let mut named = self.named_in_parameters(request);
         named.extend(self.target_of(request));
-        let bridge = self.bridge_needed_whole(request);
-        named.extend(bridge.into_iter().flat_map(Resource::members));
-        named
-    }
-
-    /// The bridge all of whose members the request needs.
-    fn bridge_needed_whole(&self, request: &Request) -> Option<&Resource> {
-        let bridge = |id: &str| self.resources.get(&format!("{BRIDGE}{id}"));
-        match (&*request.method, &request.segments()[..]) {
-            ("GET", ["bridges", id]) => bridge(id),
-            // Asterisk ends a bridge's playbacks and recordings when its last member leaves, who may only be the first to be back.
-            ("POST", ["bridges", id, "removeChannel"]) => {
-                bridge(id).filter(|it| it.activities.iter().any(Activity::has_events))
-            }
-            _ => None,
+        // A bridge is shown with its members.
+        if let ("GET", ["bridges", id]) = (&*request.method, &request.segments()[..]) {
+            let bridge = self.resources.get(&format!("{BRIDGE}{id}"));
+            named.extend(bridge.into_iter().flat_map(Resource::members));
         }
+        named
     }
 
     /// Whether the request makes a channel whose RTP should pass a relay.

@@ -318,24 +318,6 @@ fn a_bridge_is_not_shown_before_its_last_member_is_back() {
 }
 
 #[test]
-fn no_member_is_removed_from_a_bridge_that_plays_before_the_last_is_back() {
-    let mut old = Fixture::with_caller();
-    old.event(&json!({"type": "StasisStart", "channel": channel("c", "PJSIP/2-02")}));
-    old.enter_bridge(&["a", "c"]);
-    let mut new = old.successor(&["a", "c"]);
-    new.attach();
-    new.caller_returns();
-    new.answer("nothing");
-    let removal = Request::parse("POST", "bridges/b/removeChannel?channel=a", "", b"");
-    assert!(!new.hub.must_wait(&removal));
-    new.request("POST bridges/b/play/p?media=tone:440", &json!({"id": "p"}));
-    assert!(new.hub.must_wait(&removal));
-    new.hub.on_dialled(new.now, "c", false);
-    new.answer("nothing");
-    assert!(!new.hub.must_wait(&removal));
-}
-
-#[test]
 fn a_phone_that_rang_is_called_again_unless_its_program_hangs_it_up() {
     let mut old = Fixture::with_caller();
     let mut ringing = channel("x", "PJSIP/2-02");
