@@ -65,7 +65,33 @@ impl Hub {
             _ => false,
         };
         let named = self.named_by(request);
-        lists_absent || named.iter().any(|uri| self.phases.contains_key(uri))
+        lists_absent
+            || named.iter().any(|uri| self.phases.contains_key(uri))
+            || self.ends_activities_early(request, &named)
+    }
+
+    /// Asterisk ends a bridge's playbacks and recordings when its last member leaves, who may only be the first to be back.
+    /// A hangup is not held for that: the party would stay connected.
+    fn ends_activities_early(&self, request: &Request, named: &[String]) -> bool {
+        let departures = [Action::RemoveChannel, Action::AddChannel, Action::Continue];
+        if !departures.into_iter().any(|it| request.is(it)) {
+            return false;
+        }
+        let channels = named.iter().filter_map(|it| self.resources.get(it));
+        channels
+            .filter_map(|it| Some(format!("{BRIDGE}{}", it.bridge.as_ref()?)))
+            // The activities of a bridge that is not restored yet have not begun.
+            .filter(|uri| !self.phases.contains_key(uri))
+            .filter_map(|uri| self.resources.get(&uri))
+            .any(|bridge| {
+                let mut activities = bridge.activities.iter();
+                let (away, back): (Vec<_>, Vec<_>) = (bridge.members())
+                    .filter(|it| !named.contains(it) && self.resources.contains_key(it))
+                    .partition(|it| self.phases.contains_key(it));
+                activities.any(|it| it.has_events() && !it.is_stopped)
+                    && back.is_empty()
+                    && !away.is_empty()
+            })
     }
 
     /// The request [has to wait](Self::must_wait). An empty bridge that it names is made next.

@@ -317,6 +317,56 @@ fn a_bridge_is_not_shown_before_its_last_member_is_back() {
     assert!(new.hub.must_wait(&Request::new("GET", &["bridges", "b"])));
 }
 
+/// The bridge `b` is back with `a`, while its other members are still being dialled.
+fn bridge_with_first_member_back(others: &[&str]) -> Fixture {
+    let mut old = Fixture::with_caller();
+    for id in others {
+        old.event(
+            &json!({"type": "StasisStart", "channel": channel(id, &format!("PJSIP/{id}-02"))}),
+        );
+    }
+    let members = [&["a"], others].concat();
+    old.enter_bridge(&members);
+    let mut new = old.successor(&members);
+    new.attach();
+    new.caller_returns();
+    new.answer("nothing");
+    new
+}
+
+fn waits(fixture: &Fixture, target: &str) -> bool {
+    fixture
+        .hub
+        .must_wait(&Request::parse("POST", target, "", b""))
+}
+
+#[test]
+fn the_only_member_that_is_back_stays_in_a_bridge_that_plays() {
+    let departures = [
+        "bridges/b/removeChannel?channel=a",
+        "bridges/other/addChannel?channel=a",
+        "channels/a/continue",
+    ];
+    let mut new = bridge_with_first_member_back(&["c"]);
+    assert_eq!(departures.map(|it| waits(&new, it)), [false; 3]);
+    new.request("POST bridges/b/play/p?media=tone:440", &json!({"id": "p"}));
+    assert_eq!(departures.map(|it| waits(&new, it)), [true; 3]);
+    assert!(!waits(&new, "channels/a/mute"));
+    new.hub.on_dialled(new.now, "c", false);
+    new.answer("nothing");
+    assert_eq!(departures.map(|it| waits(&new, it)), [false; 3]);
+}
+
+#[test]
+fn a_member_leaves_at_once_if_another_keeps_the_playback_going() {
+    let mut new = bridge_with_first_member_back(&["c", "d"]);
+    new.event(&json!({"type": "StasisStart", "args": [RECOVERED_ARGUMENT], "channel": channel("c-pbxha", "PJSIP/c-00")}));
+    new.answer("nothing");
+    new.request("POST bridges/b/play/p?media=tone:440", &json!({"id": "p"}));
+    assert!(!waits(&new, "bridges/b/removeChannel?channel=a"));
+    assert!(waits(&new, "bridges/b/removeChannel?channel=a,c"));
+}
+
 #[test]
 fn a_phone_that_rang_is_called_again_unless_its_program_hangs_it_up() {
     let mut old = Fixture::with_caller();
