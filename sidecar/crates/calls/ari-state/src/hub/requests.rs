@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::applications::{subscription, subscription_key};
 use super::events::{NORMAL_CLEARING, without_variables};
-use super::restoration::Phase;
+use super::restoration::{MEMBERS_FOR_ACTIVITIES, Phase};
 use super::{Effect, Hub, Now, id_of, losses};
 use crate::mute::MuteChange;
 use crate::operations::{Action, Treatment};
@@ -67,31 +67,16 @@ impl Hub {
         let named = self.named_by(request);
         lists_absent
             || named.iter().any(|uri| self.phases.contains_key(uri))
-            || self.ends_activities_early(request, &named)
+            || self.begins_activity_early(request)
     }
 
-    /// Asterisk ends a bridge's playbacks and recordings when its last member leaves, who may only be the first to be back.
-    /// A hangup is not held for that: the party would stay connected.
-    fn ends_activities_early(&self, request: &Request, named: &[String]) -> bool {
-        let departures = [Action::RemoveChannel, Action::AddChannel, Action::Continue];
-        if !departures.into_iter().any(|it| request.is(it)) {
-            return false;
-        }
-        let channels = named.iter().filter_map(|it| self.resources.get(it));
-        channels
-            .filter_map(|it| Some(format!("{BRIDGE}{}", it.bridge.as_ref()?)))
-            // The activities of a bridge that is not restored yet have not begun.
-            .filter(|uri| !self.phases.contains_key(uri))
-            .filter_map(|uri| self.resources.get(&uri))
-            .any(|bridge| {
-                let mut activities = bridge.activities.iter();
-                let (away, back): (Vec<_>, Vec<_>) = (bridge.members())
-                    .filter(|it| !named.contains(it) && self.resources.contains_key(it))
-                    .partition(|it| self.phases.contains_key(it));
-                activities.any(|it| it.has_events() && !it.is_stopped)
-                    && back.is_empty()
-                    && !away.is_empty()
-            })
+    /// A bridge's new playback or recording waits for its members as a restored one does. Asterisk would end it when the first one back leaves.
+    fn begins_activity_early(&self, request: &Request) -> bool {
+        let bridge = self
+            .target_of(request)
+            .and_then(|it| self.resources.get(&it));
+        (request.is(Action::Play) || request.is(Action::Record))
+            && bridge.is_some_and(|it| self.awaits_members(it, MEMBERS_FOR_ACTIVITIES))
     }
 
     /// The request [has to wait](Self::must_wait). An empty bridge that it names is made next.

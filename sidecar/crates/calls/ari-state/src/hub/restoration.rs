@@ -30,6 +30,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 const RING_DELAY: Duration = Duration::from_secs(1);
 /// Nobody knows when the old Asterisk has stopped playing. To repeat a second is better than to skip one.
 const PLAYBACK_OVERLAP_MS: u64 = 1000;
+/// How many members a bridge's playbacks and recordings [wait for](Phase::Empty), if it has so many.
+pub(super) const MEMBERS_FOR_ACTIVITIES: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -296,15 +298,25 @@ impl Hub {
                     .is_some_and(Phase::is_absent)
             }
             Phase::Empty => {
-                let members = resource
-                    .members()
-                    .filter(|it| self.resources.contains_key(it));
-                let (away, back): (Vec<_>, Vec<_>) = members.partition(is_pending);
                 let has_activities = resource.activities.iter().any(Activity::has_events);
-                away.is_empty() || back.len() > usize::from(has_activities)
+                let enough = if has_activities {
+                    MEMBERS_FOR_ACTIVITIES
+                } else {
+                    1
+                };
+                !self.awaits_members(resource, enough)
             }
             Phase::Deferred | Phase::Making | Phase::Restoring => false,
         }
+    }
+
+    /// Whether fewer than `enough` of the bridge's members are back, and more may come.
+    pub(super) fn awaits_members(&self, bridge: &Resource, enough: usize) -> bool {
+        let (away, back): (Vec<_>, Vec<_>) = bridge
+            .members()
+            .filter(|it| self.resources.contains_key(it))
+            .partition(|it| self.phases.contains_key(it));
+        !away.is_empty() && back.len() < enough
     }
 
     /// Takes the step that it [may take](Self::may_advance).

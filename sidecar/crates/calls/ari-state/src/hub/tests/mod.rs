@@ -341,30 +341,21 @@ fn waits(fixture: &Fixture, target: &str) -> bool {
 }
 
 #[test]
-fn the_only_member_that_is_back_stays_in_a_bridge_that_plays() {
-    let departures = [
-        "bridges/b/removeChannel?channel=a",
-        "bridges/other/addChannel?channel=a",
-        "channels/a/continue",
-    ];
+fn a_bridges_new_playback_or_recording_waits_until_a_second_member_is_back_or_lost() {
+    let activities = ["bridges/b/play?media=tone:440", "bridges/b/record?name=r"];
     let mut new = bridge_with_first_member_back(&["c"]);
-    assert_eq!(departures.map(|it| waits(&new, it)), [false; 3]);
-    new.request("POST bridges/b/play/p?media=tone:440", &json!({"id": "p"}));
-    assert_eq!(departures.map(|it| waits(&new, it)), [true; 3]);
-    assert!(!waits(&new, "channels/a/mute"));
+    assert_eq!(activities.map(|it| waits(&new, it)), [true; 2]);
+    assert!(!waits(&new, "channels/a/play?media=tone:440"));
+    assert!(!waits(&new, "bridges/b/removeChannel?channel=a"));
     new.hub.on_dialled(new.now, "c", false);
     new.answer("nothing");
-    assert_eq!(departures.map(|it| waits(&new, it)), [false; 3]);
-}
+    assert_eq!(activities.map(|it| waits(&new, it)), [false; 2]);
 
-#[test]
-fn a_member_leaves_at_once_if_another_keeps_the_playback_going() {
     let mut new = bridge_with_first_member_back(&["c", "d"]);
+    assert_eq!(activities.map(|it| waits(&new, it)), [true; 2]);
     new.event(&json!({"type": "StasisStart", "args": [RECOVERED_ARGUMENT], "channel": channel("c-pbxha", "PJSIP/c-00")}));
     new.answer("nothing");
-    new.request("POST bridges/b/play/p?media=tone:440", &json!({"id": "p"}));
-    assert!(!waits(&new, "bridges/b/removeChannel?channel=a"));
-    assert!(waits(&new, "bridges/b/removeChannel?channel=a,c"));
+    assert_eq!(activities.map(|it| waits(&new, it)), [false; 2]);
 }
 
 #[test]
