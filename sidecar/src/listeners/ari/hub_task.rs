@@ -182,10 +182,10 @@ async fn run(mut inputs: Inputs, handle: HubHandle, mut commands: mpsc::Receiver
         let mut wait = IDLE_TIMEOUT;
         if let Some(session) = &mut session {
             session.advance().await;
-            waiting = waiting
-                .into_iter()
-                .filter_map(|it| session.on_command(it))
-                .collect();
+            for command in std::mem::take(&mut waiting) {
+                let held = session.on_command(command, &waiting);
+                waiting.extend(held);
+            }
             wait = session.advance().await;
         } else {
             waiting.retain(Command::is_awaited);
@@ -209,7 +209,11 @@ async fn run(mut inputs: Inputs, handle: HubHandle, mut commands: mpsc::Receiver
             Some(input) = input => if let Some(session) = &mut session {
                 session.on_input(input);
             },
-            Some(command) = commands.recv() => waiting.push(command),
+            Some(command) = commands.recv() => match command {
+                // Requests may wait for it.
+                Command::Finish(..) => waiting.insert(0, command),
+                _ => waiting.push(command),
+            },
             () = sleep(wait) => {}
         }
     }
@@ -321,12 +325,18 @@ impl Session {
         }
     }
 
-    /// Returns the command if it has to wait.
-    fn on_command(&mut self, command: Command) -> Option<Command> {
+    /// Returns the command if it has to wait. The `earlier` ones do.
+    fn on_command(&mut self, command: Command, earlier: &[Command]) -> Option<Command> {
         let now = self.now();
+        let follows_earlier = |request: &Request| {
+            let mut earlier = earlier.iter();
+            earlier.any(|it| matches!(it, Command::Begin(it, ..) if request.must_follow(it)))
+        };
         match command {
             Command::Begin(.., ref reply) if reply.is_closed() => {}
-            Command::Begin(ref request, ..) if self.hub.must_wait(request) => {
+            Command::Begin(ref request, ..)
+                if self.hub.must_wait(request) || follows_earlier(request) =>
+            {
                 self.hub.on_waiting(request);
                 return Some(command);
             }

@@ -165,6 +165,26 @@ impl Request {
         self.treatment() == Treatment::Restored(action)
     }
 
+    pub(crate) fn begins_activity(&self) -> bool {
+        self.is(Action::Play) || self.is(Action::Record)
+    }
+
+    /// Whether it needs the response to `earlier`, because it names the playback or recording which that begins, or begins the next one there.
+    /// Requests that have waited pass at one moment. Asterisk would take them in any order, and fails a bridge's first playbacks if they come together.
+    pub fn must_follow(&self, earlier: &Self) -> bool {
+        let is_related = match (&self.segments()[..], &earlier.segments()[..]) {
+            (["playbacks", id, ..], [_, _, "play", begun]) => id == begun,
+            (["playbacks", id, ..], [_, _, "play"]) => {
+                earlier.get("playbackId").as_deref() == Some(id)
+            }
+            (["recordings", "live", name, ..], [_, _, "record"]) => {
+                earlier.get("name").as_deref() == Some(name)
+            }
+            _ => self.path.get(..2) == earlier.path.get(..2) && self.begins_activity(),
+        };
+        is_related && earlier.begins_activity()
+    }
+
     /// A parameter that is not empty. The entries of a list are joined by commas, as in a query.
     pub fn get(&self, name: &str) -> Option<String> {
         let value = if let Some(value) = self.body.get(name) {

@@ -126,6 +126,8 @@ pub struct Hub {
     /// The last events by type and URI. One may overtake the response that names its subject.
     recent: VecDeque<(String, String)>,
     event_count: usize,
+    /// The requests for playbacks and recordings that have no response yet.
+    beginning: Vec<Request>,
     /// The `external_host` for which each relay stands.
     relayed_hosts: BTreeMap<SocketAddr, String>,
     tasks: BTreeMap<u64, Task>,
@@ -155,6 +157,7 @@ impl Hub {
             repeated: BTreeSet::new(),
             recent: VecDeque::new(),
             event_count: 0,
+            beginning: Vec::new(),
             relayed_hosts: BTreeMap::new(),
             tasks: BTreeMap::new(),
             task_count: 0,

@@ -42,9 +42,10 @@ pub struct Ticket {
 }
 
 impl Hub {
-    /// Whether the request concerns something that is not restored yet. It has not been sent, so it is not repeated afterwards.
+    /// Whether the request concerns something that is not restored yet, or [follows](Request::must_follow) one that is under way.
+    /// It has not been sent, so it is not repeated afterwards.
     pub fn must_wait(&self, request: &Request) -> bool {
-        if self.awaits_joining(request) {
+        if self.awaits_joining(request) || self.beginning.iter().any(|it| request.must_follow(it)) {
             return true;
         }
         if self.phases.is_empty() || self.unmade_channel_to_end(request).is_some() {
@@ -75,7 +76,7 @@ impl Hub {
         let bridge = self
             .target_of(request)
             .and_then(|it| self.resources.get(&it));
-        (request.is(Action::Play) || request.is(Action::Record))
+        request.begins_activity()
             && bridge.is_some_and(|it| self.awaits_members(it, MEMBERS_FOR_ACTIVITIES))
     }
 
@@ -111,6 +112,9 @@ impl Hub {
     /// `relay` is open for a request that [needs one](Self::needs_relay). Every ticket has to come back to [`Self::finish`].
     pub fn begin(&mut self, now: Now, request: Request, relay: Option<Relay>) -> Ticket {
         self.note_claims(&request);
+        if request.begins_activity() {
+            self.beginning.push(request.clone());
+        }
         let ended_call = self.call_ended_for_media(now, &request);
         let mut real = self.for_asterisk(request.clone());
         if let Some(relay) = &relay {
@@ -138,6 +142,7 @@ impl Hub {
         mut ticket: Ticket,
         (status, body): (u16, &[u8]),
     ) -> (u16, Option<String>) {
+        self.beginning.retain(|it| *it != ticket.request);
         let mut json = serde_json::from_slice(body).unwrap_or(Value::Null);
         // Asterisk checks the user's rights before it looks for the channel.
         if let Some(uri) = self

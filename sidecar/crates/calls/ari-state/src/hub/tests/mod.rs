@@ -359,6 +359,35 @@ fn a_bridges_new_playback_or_recording_waits_until_a_second_member_is_back_or_lo
 }
 
 #[test]
+fn a_playback_or_recording_has_begun_before_it_is_stopped_and_before_the_next_one() {
+    let mut fixture = Fixture::with_caller();
+    for (first, own, other) in [
+        (
+            "bridges/b/play/p",
+            "playbacks/p/control",
+            "playbacks/q/control",
+        ),
+        (
+            "channels/a/play?playbackId=p",
+            "playbacks/p/control",
+            "playbacks/q/control",
+        ),
+        (
+            "bridges/b/record?name=r",
+            "recordings/live/r/stop",
+            "recordings/live/s/stop",
+        ),
+        ("bridges/b/play", "bridges/b/play", "bridges/other/play"),
+        ("channels/a/play", "channels/a/record", "channels/a/mute"),
+    ] {
+        let ticket = fixture.begin(&format!("POST {first}"));
+        assert!(waits(&fixture, own) && !waits(&fixture, other), "{first}");
+        fixture.finish(ticket, 0, &Value::Null);
+        assert!(!waits(&fixture, own), "{first}");
+    }
+}
+
+#[test]
 fn a_phone_that_rang_is_called_again_unless_its_program_hangs_it_up() {
     let mut old = Fixture::with_caller();
     let mut ringing = channel("x", "PJSIP/2-02");
