@@ -58,7 +58,10 @@ pub(super) fn work(
             };
             let write = Write::of(item.clone(), action == "DBPut", || {
                 let response = request(&mut client, pbx, action, headers);
-                response.is_ok_and(|text| text.starts_with("Response: Success"))
+                // `VoicemailRemove` tells of a failure only in its message.
+                response.is_ok_and(|text| {
+                    text.starts_with("Response: Success") && !text.contains("remove failed")
+                })
             });
             // One that was not acknowledged may still take effect after its successor.
             own.extend((turn == 0 && write.acknowledged.is_some()).then_some(item));

@@ -113,6 +113,7 @@ impl Starter<'_> {
             seat: self.settings.seat,
             // A suspended Asterisk has deleted nothing, however long the sidecar was away.
             was_serving: role.is_active && !role.is_suspended,
+            is_writing: self.is_writing.clone(),
             asterisk: self.asterisk.clone(),
             configuration: self.configuration.clone(),
             contents,

@@ -149,7 +149,8 @@ impl FolderStore {
                 None => {}
             }
         }
-        for (mailbox, changes) in mailboxes {
+        for (mailbox, mut changes) in mailboxes {
+            changes.sort_by_key(|change| Some(change.entry.wanted()?.message()?.rank));
             self.write_mailbox(&mut replica.index, &mailbox, &changes, is_writing);
         }
     }

@@ -1,7 +1,8 @@
 //! Writes pending messages into a mailbox.
 //!
 //! Where Asterisk serves, its own lock is taken, a message is appended to its folder, and none is renumbered: somebody may be listening to them. A standby
-//! numbers each folder from 0 in the order of the ranks, as the active's Asterisk does.
+//! numbers each folder from 0 in the order of the ranks, as the active's Asterisk does. It takes no lock, so it must not go on once it is promoted:
+//! by then a number may belong to another message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -23,6 +24,7 @@ use crate::rules::Index;
 use crate::voicemail::mwi::MwiRefresh;
 
 impl FolderStore {
+    /// `changes` are in the order of their ranks.
     pub(super) fn write_mailbox(
         &mut self,
         index: &mut Index<FileItem>,
@@ -57,15 +59,10 @@ impl FolderStore {
         };
         let identified = listing.identify(&self.layout, mailbox, index).into_iter();
         let present: BTreeMap<_, _> = identified.map(|one| (one.key, one.found)).collect();
-        let mut changes: Vec<&Change> = changes.iter().collect();
-        changes.sort_by_key(|change| {
-            change
-                .entry
-                .wanted()
-                .and_then(FileItem::message)
-                .map(|message| message.rank)
-        });
-        for change in changes {
+        for (done, change) in changes.iter().enumerate() {
+            if !is_writing && self.is_writing_now() {
+                return self.write_mailbox(index, mailbox, &changes[done..], true);
+            }
             let result = self.write_message(mailbox, change, present.get(&change.key), &mut writer);
             self.on_result(index, change, result);
         }
@@ -73,7 +70,7 @@ impl FolderStore {
             if let Err(error) = self.renumber(index, mailbox, &names) {
                 tracing::debug!(%error, "cannot renumber a mailbox");
             }
-            for folder in &folders {
+            for folder in folders.iter().take_while(|_| !self.is_writing_now()) {
                 self.remove_empty(folder);
             }
         }
@@ -150,8 +147,8 @@ impl FolderStore {
         Ok(writer.put(wanted, number, &sources, |to| self.touch(mailbox.root, to))?)
     }
 
-    /// Numbers these folders of a standby's mailbox.
-    fn renumber(
+    /// Numbers these folders of a standby's mailbox, until it is promoted. Asterisk closes the gaps that are left when it opens a folder.
+    pub(super) fn renumber(
         &mut self,
         index: &Index<FileItem>,
         mailbox: &Folder,
@@ -165,6 +162,7 @@ impl FolderStore {
             .iter()
             .filter(|orphan| folders.contains(&*orphan.message.folder))
             .filter(|orphan| self.is_message(index, mailbox, orphan))
+            .take_while(|_| !self.is_writing_now())
         {
             let files = orphan.paths().into_iter();
             self.trash.discard_files(
@@ -184,11 +182,14 @@ impl FolderStore {
                 .enumerate()
                 .map(|(at, one)| (one.found.number, at))
                 .collect();
+            let count = u32::try_from(folder.len()).unwrap_or(u32::MAX);
             for (number, at) in (0..).zip(0..folder.len()) {
+                if self.is_writing_now() {
+                    return Ok(());
+                }
                 if let Some(other) = taken.get(&number).copied().filter(|other| *other != at) {
-                    let free = (number..=MAX_NUMBER)
-                        .rev()
-                        .find(|free| !taken.contains_key(free));
+                    // It may stay there, and Asterisk would not find it at the highest number (`resequence_mailbox`).
+                    let free = (count..=MAX_NUMBER).find(|free| !taken.contains_key(free));
                     self.rename_message(
                         mailbox,
                         &mut folder[other],

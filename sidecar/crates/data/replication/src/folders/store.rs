@@ -54,6 +54,8 @@ pub struct FolderInputs {
     pub seat: usize,
     /// Asterisk has served throughout the restart of this sidecar.
     pub was_serving: bool,
+    /// Whether this node's Asterisk serves or drains.
+    pub is_writing: watch::Receiver<bool>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// The configuration that it runs well with, which follows a reload.
@@ -97,6 +99,7 @@ pub struct FolderStore {
     pub(super) fetches_as_active: u64,
     pub(super) trash: Trash,
     pub(super) mwi: Option<mpsc::Sender<MwiRefresh>>,
+    is_writing: watch::Receiver<bool>,
     asterisk: watch::Receiver<Option<AsteriskProcess>>,
     configuration: watch::Receiver<Option<Arc<Snapshot>>>,
     pub(super) stale_locks: StaleLocks,
@@ -158,6 +161,7 @@ impl FolderStore {
             fetches_as_active: 0,
             trash: inputs.trash,
             mwi: inputs.mwi,
+            is_writing: inputs.is_writing,
             asterisk: inputs.asterisk,
             configuration: inputs.configuration,
             stale_locks: StaleLocks::since(SystemTime::now() - Duration::from_nanos(now().0)),
@@ -192,6 +196,11 @@ impl FolderStore {
             let folder = self.layout.roots[root].name.display();
             tracing::info!(%folder, seat, "folder is shared with a peer: not replicating");
         }
+    }
+
+    /// The replica learns of a promotion only between two steps, and one step can take seconds on a slow disk.
+    pub(super) fn is_writing_now(&self) -> bool {
+        self.is_writing.latest()
     }
 
     /// `None` while no Asterisk runs.

@@ -129,6 +129,7 @@ impl Pair {
             layout,
             seat,
             was_serving,
+            is_writing: sidecar.is_writing.subscribe(),
             asterisk: watch::channel(None).1,
             configuration: watch::channel(None).1,
             contents,
@@ -193,6 +194,23 @@ impl Pair {
             node.replica.index.is_active() && !node.replica.needs_scan()
         })
         .await;
+    }
+
+    /// Runs `step` on a standby whose Asterisk has begun to serve, before its replica knows that.
+    pub async fn promote_during(
+        &self,
+        seat: usize,
+        step: impl FnOnce(&mut Node<FolderStore>) + Send + 'static,
+    ) {
+        let Sidecar {
+            is_writing, jobs, ..
+        } = self.sidecar(seat);
+        let is_writing = is_writing.clone();
+        let job = move |node: &mut Node<FolderStore>| {
+            is_writing.send_replace(true);
+            step(node);
+        };
+        jobs.run(job).await.unwrap();
     }
 
     pub async fn end_drain(&self, seat: usize) {

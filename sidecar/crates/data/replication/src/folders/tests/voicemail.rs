@@ -131,6 +131,57 @@ async fn deletion_beats_a_move_and_renumbering_undoes_no_move() {
 }
 
 #[tokio::test]
+async fn standby_that_is_promoted_while_it_writes_takes_the_lock_and_renumbers_nothing() {
+    let mut pair = Pair::serving(VOICEMAIL).await;
+    pair.leave(0, INBOX_0, "deleted");
+    pair.leave(0, INBOX_1, "stays");
+    pair.sync_from(0).await;
+    pair.kill(0).await;
+    let lock = pair.path(1, "default/100/INBOX/.lock");
+    let text = pair.path(1, &format!("{INBOX_0}.txt"));
+    pair.promote_during(1, move |node| {
+        let index = &mut node.replica.index;
+        let mut messages = index.with_prefix(b"");
+        let first = messages.find(|(_, it)| it.item.value.message().is_some_and(|it| it.rank == 0));
+        let key = first.unwrap().0.clone();
+        drop(messages);
+        index.write(&key, None);
+        fs::write(&lock, "").unwrap();
+        let asterisk = std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(100));
+            assert!(text.exists(), "deleted under Asterisk's lock");
+            fs::remove_file(lock).unwrap();
+        });
+        node.store.apply_some(&mut node.replica);
+        asterisk.join().unwrap();
+    })
+    .await;
+    assert_eq!(pair.files(1), files_of(INBOX_1, "stays").into());
+}
+
+#[tokio::test]
+async fn standby_that_is_promoted_after_its_last_change_renumbers_nothing() {
+    let mut pair = Pair::serving(VOICEMAIL).await;
+    pair.leave(0, INBOX_0, "one");
+    pair.sync_from(0).await;
+    pair.kill(0).await;
+    let copy = |name: &str, ending| pair.path(1, &format!("{name}.{ending}"));
+    let renames = ["wav", "txt"].map(|it| (copy(INBOX_0, it), copy(INBOX_2, it)));
+    pair.promote_during(1, move |node| {
+        for (from, to) in renames {
+            fs::rename(from, to).unwrap();
+        }
+        let index = &node.replica.index;
+        let key = index.with_prefix(b"").next().unwrap().0;
+        let mailbox = node.store.layout().place(key).unwrap().0;
+        let folders = [&b"INBOX"[..]].into();
+        node.store.renumber(index, &mailbox, &folders).unwrap();
+    })
+    .await;
+    assert_eq!(pair.files(1), files_of(INBOX_2, "one").into());
+}
+
+#[tokio::test]
 async fn messages_with_equal_texts_stay_two() {
     let pair = Pair::serving(VOICEMAIL).await;
     pair.leave(0, INBOX_0, "forwarded");
