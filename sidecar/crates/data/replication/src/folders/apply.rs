@@ -316,10 +316,10 @@ impl FolderStore {
         Ok(())
     }
 
-    /// Removes a folder and those above it while they are empty, since the active may have removed them.
+    /// Removes a folder and those above it while they are empty, since the active may have removed them. A promoted Asterisk may be about to use them.
     pub(super) fn remove_empty(&self, folder: &Folder) {
         let folders = std::iter::successors(Some(folder.clone()), Folder::parent);
-        let mut folders = folders.filter(|folder| folder.depth() > 0);
+        let mut folders = folders.filter(|folder| folder.depth() > 0 && !self.is_writing_now());
         let _ = folders.try_for_each(|folder| fs::remove_dir(self.layout.path(&folder)));
     }
 }

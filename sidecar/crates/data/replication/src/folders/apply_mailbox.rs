@@ -1,8 +1,10 @@
 //! Writes pending messages into a mailbox.
 //!
 //! Where Asterisk serves, its own lock is taken, a message is appended to its folder, and none is renumbered: somebody may be listening to them. A standby
-//! numbers each folder from 0 in the order of the ranks, as the active's Asterisk does. It takes no lock, so it must not go on once it is promoted:
-//! by then a number may belong to another message.
+//! numbers each folder from 0 in the order of the ranks, as the active's Asterisk does.
+//!
+//! A standby may be promoted at any moment, and a number may then come to belong to another message. So it holds the lock too while it changes files, and
+//! gives way after the present message. It reads without the lock, which can take longer than Asterisk waits for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -21,6 +23,7 @@ use super::schedule::Task;
 use super::store::FolderStore;
 use crate::disk::{DiskError, io_error_at};
 use crate::rules::Index;
+use crate::voicemail::lock::FolderLock;
 use crate::voicemail::mwi::MwiRefresh;
 
 impl FolderStore {
@@ -44,7 +47,7 @@ impl FolderStore {
             .iter()
             .map(|name| mailbox.join(OsStr::from_bytes(name)))
             .collect();
-        let (mut writer, listing) = match self.open_mailbox(mailbox, &folders, is_writing) {
+        let (mut writer, listing, locks) = match self.open_mailbox(mailbox, &folders, is_writing) {
             Ok(opened) => opened,
             Err(error) => {
                 for change in changes {
@@ -61,16 +64,18 @@ impl FolderStore {
         let present: BTreeMap<_, _> = identified.map(|one| (one.key, one.found)).collect();
         for (done, change) in changes.iter().enumerate() {
             if !is_writing && self.is_writing_now() {
+                drop(locks);
                 return self.write_mailbox(index, mailbox, &changes[done..], true);
             }
             let result = self.write_message(mailbox, change, present.get(&change.key), &mut writer);
             self.on_result(index, change, result);
         }
+        drop(locks);
         if !is_writing {
             if let Err(error) = self.renumber(index, mailbox, &names) {
                 tracing::debug!(%error, "cannot renumber a mailbox");
             }
-            for folder in folders.iter().take_while(|_| !self.is_writing_now()) {
+            for folder in &folders {
                 self.remove_empty(folder);
             }
         }
@@ -90,11 +95,13 @@ impl FolderStore {
         &self,
         mailbox: &Folder,
         folders: &[Folder],
-        locks: bool,
-    ) -> Result<(MailboxWriter, Listing), ApplyError> {
-        let writer = MailboxWriter::open(&self.layout, mailbox, folders, locks)?;
+        is_writing: bool,
+    ) -> Result<(MailboxWriter, Listing, Vec<FolderLock>), ApplyError> {
+        let writer = MailboxWriter::open(&self.layout, mailbox, folders, is_writing)?;
         let listing = Listing::read(&self.layout.path(mailbox)).map_err(ScanError::from)?;
-        Ok((writer, listing))
+        let unlocked = folders.iter().filter(|_| !is_writing);
+        let locks = lock_all(unlocked.map(|folder| self.layout.path(folder)))?;
+        Ok((writer, listing, locks))
     }
 
     fn write_message(
@@ -156,6 +163,7 @@ impl FolderStore {
     ) -> Result<(), DiskError> {
         let (path, name) = (self.layout.path(mailbox), self.layout.name(mailbox));
         let listing = Listing::read(&path)?;
+        let _locks = lock_all(folders.iter().map(|it| path.join(OsStr::from_bytes(it))))?;
         // Their audio would become part of the message that gets their number.
         for orphan in listing
             .orphans
@@ -231,4 +239,10 @@ impl FolderStore {
         taken.insert(number, at);
         Ok(())
     }
+}
+
+fn lock_all(folders: impl Iterator<Item = PathBuf>) -> Result<Vec<FolderLock>, DiskError> {
+    folders
+        .map(|folder| FolderLock::acquire(&folder).map_err(io_error_at(&folder)))
+        .collect()
 }

@@ -144,6 +144,8 @@ impl FolderStore {
             recent: RecentVersions::default(),
             sent_bytes: inputs.sent_bytes,
         };
+        // Without a serving Asterisk, an earlier lock is that of a killed sidecar.
+        let live_for = if inputs.was_serving { now().0 } else { 0 };
         Self {
             roots: layout.roots.iter().map(root).collect(),
             seat: inputs.seat,
@@ -164,7 +166,7 @@ impl FolderStore {
             is_writing: inputs.is_writing,
             asterisk: inputs.asterisk,
             configuration: inputs.configuration,
-            stale_locks: StaleLocks::since(SystemTime::now() - Duration::from_nanos(now().0)),
+            stale_locks: StaleLocks::since(SystemTime::now() - Duration::from_nanos(live_for)),
             looked_for_cut_messages: None,
             skipped: BTreeMap::new(),
             failure: None,

@@ -182,6 +182,34 @@ async fn standby_that_is_promoted_after_its_last_change_renumbers_nothing() {
 }
 
 #[tokio::test]
+async fn standby_writes_under_the_lock_and_removes_one_that_its_killed_sidecar_has_left() {
+    let mut pair = Pair::serving(VOICEMAIL).await;
+    let lock = "default/100/INBOX/.lock";
+    pair.kill(1).await;
+    pair.write(1, lock, "");
+    pair.start(1).await;
+    pair.leave(0, INBOX_0, "one");
+    pair.expect_messages(&[(INBOX_0, "one")]).await;
+
+    pair.write(1, lock, "");
+    pair.leave(0, INBOX_1, "two");
+    let waiting = pair.path(1, "default/100/INBOX/.lock-pbx-ha");
+    let text = pair.path(1, &format!("{INBOX_1}.txt"));
+    let attempt = async {
+        while !waiting.exists() && !text.exists() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), attempt)
+        .await
+        .unwrap();
+    assert!(!text.exists());
+    fs::remove_file(pair.path(1, lock)).unwrap();
+    pair.expect_messages(&[(INBOX_0, "one"), (INBOX_1, "two")])
+        .await;
+}
+
+#[tokio::test]
 async fn messages_with_equal_texts_stay_two() {
     let pair = Pair::serving(VOICEMAIL).await;
     pair.leave(0, INBOX_0, "forwarded");
