@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use pbx_guard::writers::has_writer;
 use pbx_support::fs;
 
-use super::item::FileItem;
+use super::item::{FileItem, Stamp};
 use super::layout::{Folder, Leaf};
 use super::mailbox::{FoundMessage, Identified, Listing, message_paths};
 use super::scan::{ScanError, check_limit, is_gone};
@@ -17,6 +17,7 @@ use super::schedule::Task;
 use super::store::FolderStore;
 use crate::disk::{io_error_at, open};
 use crate::rules::{Entry, Index, Key, Origin};
+use crate::voicemail::lock::FolderLock;
 
 impl FolderStore {
     fn list_mailbox(
@@ -170,11 +171,17 @@ fn finish_renumbering(
     else {
         return Ok(false);
     };
-    for (from, to) in found
-        .paths()
-        .iter()
-        .zip(message_paths(&found.message, number))
-    {
+    let folder = mailbox.join(OsStr::from_bytes(&found.message.folder));
+    let _lock = FolderLock::acquire(&folder).map_err(io_error_at(&folder))?;
+    // Asterisk closes gaps whenever it opens a folder, and may have done so since the listing.
+    let is_in_place = |(file, (_, stamp)): (&PathBuf, &(_, Stamp))| {
+        fs::symlink_metadata(mailbox.join(file)).is_ok_and(|it| Stamp::of(&it) == *stamp)
+    };
+    let paths = found.paths();
+    if !paths.iter().zip(&found.message.files).all(is_in_place) {
+        return Err(ScanError::Unsettled);
+    }
+    for (from, to) in paths.iter().zip(message_paths(&found.message, number)) {
         let from = mailbox.join(from);
         fs::rename(&from, mailbox.join(to)).map_err(io_error_at(&from))?;
     }
