@@ -6,16 +6,23 @@ groups:
   rules:
   - alert: PbxNobodyServes
     # Each cluster that a leading operator knows. Without one, each whose sidecars were just seen, or for which this alert is already raised: only
-    # an operator can tell that a cluster was deleted or hibernated.
-    # Unless a sidecar answers phones. For one that is not scraped, the operator's word counts, unless it last said that it is active and answers nobody.
+    # an operator can tell that a cluster was deleted or hibernated. One that has just started does not know its clusters yet.
+    # Unless a sidecar answers phones. For one that is not scraped, the operator's word counts, with two exceptions: the sidecar last said that it is
+    # active and answers nobody, or it has just gone along with its standbys. Kubernetes takes a minute to notice lost machines.
     expr: >-
       count by (namespace, cluster) (
         pbxha_cluster_active
-        or ((last_over_time(pbxha_active{namespace!=""}[3m]) or ALERTS{alertname="PbxNobodyServes", namespace!=""}) unless on () pbxha_operator_leader == 1)
+        or (
+          (last_over_time(pbxha_active{namespace!=""}[3m]) or ALERTS{alertname="PbxNobodyServes", namespace!=""})
+          unless on () (pbxha_operator_leader == 1 and pbxha_operator_leader offset 30s == 1 unless resets(pbxha_operator_reconciles_total[40s]) > 0)
+        )
       )
       unless on (namespace, cluster) (
         pbxha_answering == 1
-        or (pbxha_cluster_active == 1 unless on (namespace, cluster, node) (last_over_time(pbxha_answering[1d]) == 0 and last_over_time(pbxha_active[1d]) == 1))
+        or (pbxha_cluster_active == 1 unless on (namespace, cluster, node) (
+          (last_over_time(pbxha_answering[1d]) == 0 and last_over_time(pbxha_active[1d]) == 1)
+          or (last_over_time(pbxha_active[3m]) and on (namespace, cluster) pbxha_cluster_redundant == 0)
+        ))
       )
     for: 45s
     labels: {severity: critical}

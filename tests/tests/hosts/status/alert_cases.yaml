@@ -45,6 +45,63 @@ tests:
   promql_expr_test:
   - {eval_time: 7m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
   - {eval_time: 20m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
+- name: all machines are lost, and a new operator leads before it tells of the cluster
+  interval: 15s
+  input_series:
+  - {series: 'pbxha_operator_leader{instance="o"}', values: 1x19 stale}
+  - {series: 'pbxha_cluster_active{instance="o", namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  - {series: 'pbxha_operator_leader{instance="p"}', values: _x23 1x9 stale _x5 1x20}
+  - {series: 'pbxha_cluster_active{instance="p", namespace="n", cluster="c", node="c-0"}', values: _x24 0x8 stale _x6 0x19}
+  - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  promql_expr_test:
+  - {eval_time: 5m45s, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
+  - {eval_time: 6m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
+  - {eval_time: 9m45s, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
+  - {eval_time: 10m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
+- name: the operator restarts between two scrapes of an outage
+  interval: 15s
+  input_series:
+  - {series: 'pbxha_operator_leader{instance="o"}', values: 1x40}
+  - {series: 'pbxha_operator_reconciles_total{instance="o"}', values: 9x21 1x18}
+  - {series: 'pbxha_cluster_active{instance="o", namespace="n", cluster="c", node="c-0"}', values: 1x19 0 0 stale 0x17}
+  - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  promql_expr_test:
+  - {eval_time: 5m45s, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
+- name: the operator outlasts all nodes, and takes kubelet's word for the active during another minute
+  interval: 15s
+  input_series:
+  - {series: 'pbxha_operator_leader{instance="o"}', values: 1x40}
+  - {series: 'pbxha_cluster_active{namespace="n", cluster="c", node="c-0"}', values: 1x23 0x16}
+  - {series: 'pbxha_cluster_redundant{namespace="n", cluster="c"}', values: 1x20 0x19}
+  - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  promql_expr_test:
+  - {eval_time: 6m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
+  - {eval_time: 9m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: [{value: 1}]}
+- name: a healthy cluster is no longer scraped
+  interval: 15s
+  input_series:
+  - {series: 'pbxha_operator_leader{instance="o"}', values: 1x40}
+  - {series: 'pbxha_cluster_active{namespace="n", cluster="c", node="c-0"}', values: 1x40}
+  - {series: 'pbxha_cluster_redundant{namespace="n", cluster="c"}', values: 1x40}
+  - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  promql_expr_test:
+  - {eval_time: 6m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
+  - {eval_time: 7m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
+- name: the cluster is deleted just as a new operator begins
+  interval: 15s
+  input_series:
+  - {series: 'pbxha_operator_leader{instance="o"}', values: 1x19 stale}
+  - {series: 'pbxha_cluster_active{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  - {series: 'pbxha_operator_leader{instance="p"}', values: _x20 1x20}
+  - {series: 'pbxha_active{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  - {series: 'pbxha_answering{namespace="n", cluster="c", node="c-0"}', values: 1x19 stale}
+  promql_expr_test:
+  - {eval_time: 5m45s, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
+  - {eval_time: 6m, expr: 'count(ALERTS{alertname="PbxNobodyServes", alertstate="firing"})', exp_samples: []}
 - name: an old failover is seen again after failed scrapes
   interval: 30s
   input_series:
