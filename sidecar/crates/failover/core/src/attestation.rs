@@ -107,7 +107,7 @@ impl Node {
             })
         };
         let has_restarted = evidence.votes[seat].is_some_and(|(it, _)| it != ack.incarnation);
-        // A plain vote answers a beat from before the suspension, or comes from an earlier release.
+        // A plain vote answers a beat from before the suspension.
         match since.map(is_unbroken) {
             Some(false) if !has_restarted => evidence.forget_voter(ack.from),
             is_unbroken => evidence.is_attested[seat] = is_unbroken == Some(true),

@@ -70,7 +70,7 @@ impl TimingChange {
         self.range
     }
 
-    /// Takes a peer's configured timings; release 0.1.0 reports none. Shorter ones need nothing: that peer counts by them.
+    /// Takes a peer's configured timings, if it tells any. Shorter ones need nothing: that peer counts by them.
     pub fn on_report(&mut self, seat: Seat, from: Occupant, reported: Option<Timing>) {
         self.agreed_by[usize::from(seat.0)] = (reported == Some(self.configured)).then_some(from);
         if let Some(reported) = reported.filter(|_| holds(Rule::TimingRange)) {

@@ -272,27 +272,19 @@ fn r17_asterisk_is_killed_when_its_node_hears_of_another_active() {
 }
 
 #[test]
-fn r18_rebooted_voters_and_those_of_an_earlier_release_attest_nothing() {
-    for is_earlier in [false, true] {
-        let mut world = World::new(3, 1);
-        world.seat_of_earlier_release = is_earlier.then_some(Seat(1));
-        let (mut world, active) = settled(world);
-        assert_eq!(world.pods[active].seat, Seat(0));
-        world.crash(world.pod_in(2));
-        // R19 waits for no voter that was lost before the outage.
-        world.run_for(3_000);
-        if is_earlier {
-            all_links_down(&mut world, 3_000, 0);
-        } else {
-            world.inject(Fault::Crash {
-                seat: 1,
-                for_ns: 2 * SECOND,
-            });
-        }
-        world.run_for(6_000);
-        assert_eq!(ends(&world), [SuspensionEnd::Doubt]);
-        assert!(world.active().is_some());
-    }
+fn r18_rebooted_voters_attest_nothing() {
+    let (mut world, active) = settled(World::new(3, 1));
+    assert_eq!(world.pods[active].seat, Seat(0));
+    world.crash(world.pod_in(2));
+    // R19 waits for no voter that was lost before the outage.
+    world.run_for(3_000);
+    world.inject(Fault::Crash {
+        seat: 1,
+        for_ns: 2 * SECOND,
+    });
+    world.run_for(6_000);
+    assert_eq!(ends(&world), [SuspensionEnd::Doubt]);
+    assert!(world.active().is_some());
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::score::LateAnswer;
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// From then on the standbys probe this often.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// A sidecar of an earlier release never replies.
+/// A standby that has not replied by then counts as one that cannot tell.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// A lock that ends just then frees the standby's query and the active's together. The active's next SIP probe comes within this time.
 const LOCK_MARGIN: Duration = Duration::from_millis(400);

@@ -108,21 +108,14 @@ fn is_successor_certain(world: &World, pods: &[usize], drill: Drill) -> bool {
     let is_valid = world.timing.problems(world.wanted_nodes).is_empty();
     is_valid
         && pods.iter().all(|index| {
-            let pod = &world.pods[*index];
-            let view = world.node(*index).view(pod.clock.local(world.now));
-            // A voter of 0.5.0 bids at once after a handover, and with four nodes or more it can win. It may also still lend its vote to a successor that was overtaken.
-            let follows_rules = !pod.is_of_0_5 || pods.len() < 4 && view.active.is_some();
             // Until a change of timings has ended, the votes for a silent node expire at different times (R16).
-            let range = pod.timings.range();
-            follows_rules && (drill != Drill::MachineStops || range.shortest == range.longest)
+            let range = world.pods[*index].timings.range();
+            drill != Drill::MachineStops || range.shortest == range.longest
         })
 }
 
 /// R13 2c: the old pod's own word must do.
 fn replace_by_force(world: &mut World, old: usize) -> Result<(), Failure> {
-    if world.pods[old].is_of_0_5 {
-        return Ok(());
-    }
     let seat = world.pods[old].seat.0;
     world.pods[old].is_end_unproven = true;
     let fault = Fault::DeleteByForce {

@@ -62,12 +62,7 @@ fn a_pod_without_its_seat_ends_no_change_of_timings_3377041900145843() {
 /// An overtaken beat of a former active came just before its last one, which then did not seem late. The new active gave way.
 #[test]
 fn an_overtaken_beat_makes_no_later_one_punctual_5120270105131028() {
-    let without_0_5 = |nodes, seed| {
-        let mut world = random_world(nodes, seed);
-        world.first_pods_of_0_5.fill(false);
-        world
-    };
-    let result = run_world(without_0_5, 2, 5_120_270_105_131_028, false);
+    let result = run_world(random_world, 2, 5_120_270_105_131_028, false);
     assert!(result.is_ok(), "{result:?}");
 }
 
@@ -77,12 +72,14 @@ fn a_struck_pod_in_a_recreated_lease_is_counted_again() {
     let seed = 857_567_498_019_517;
     let result = run_world(random_world, 2, seed, false);
     assert!(result.is_ok(), "{result:?}");
-    let of_0_5 = |nodes, seed| {
+    let without_the_rule = |nodes, seed| {
         let mut world = random_world(nodes, seed);
-        world.first_pods_of_0_5.fill(true);
+        for node in world.pods.iter_mut().filter_map(|pod| pod.node.as_mut()) {
+            node.follow_rules_of_0_5();
+        }
         world
     };
-    let before = run_world(of_0_5, 2, seed, false);
+    let before = run_world(without_the_rule, 2, seed, false);
     let is_renewed = matches!(before, Err(Failure::WritesInSteadyState { .. }));
     assert!(
         is_renewed,

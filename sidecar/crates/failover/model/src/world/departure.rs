@@ -30,12 +30,6 @@ impl World {
         }
     }
 
-    pub(super) fn depart(&mut self, pod: usize) {
-        if !self.pods[pod].is_of_0_5 {
-            self.command(pod, Command::Depart);
-        }
-    }
-
     /// The pod's boot, with its word if it has departed.
     pub(super) fn boot_of(&self, pod: usize) -> Boot {
         let p = &self.pods[pod];
@@ -45,7 +39,7 @@ impl World {
         });
         Boot {
             id: p.boot,
-            has_left: has_left && !p.is_of_0_5,
+            has_left,
         }
     }
 

@@ -15,8 +15,11 @@ pub const FAULTS_END: u64 = 25 * SECOND;
 /// A world with noise and random faults.
 pub fn random_world(nodes: u8, seed: u64) -> World {
     let mut world = random_world_without_suspension(nodes, seed).with_suspension(seed);
+    // The seeds that tests name were found with these draws, and make other worlds without them.
     if seed % 19 < 3 {
-        world.first_pods_of_0_5 = std::array::from_fn(|_| world.random.chance(50));
+        for _ in 0..MAX_NODES {
+            world.random.chance(50);
+        }
     }
     if seed % 23 < 6 {
         world.delete_by_force_at_random();
@@ -80,15 +83,12 @@ pub fn same_quorum_size(nodes: u8) -> u8 {
 }
 
 impl World {
-    /// In twelve worlds of thirteen: a limit, faults that end all majorities, and at times a node of an earlier release.
+    /// In twelve worlds of thirteen: a limit, and faults that end all majorities.
     fn with_suspension(mut self, seed: u64) -> Self {
         if seed % 13 == 12 {
             return self;
         }
         self.suspend_limit = Duration::from_secs(self.random.pick(&[2, 60, 60]));
-        if seed % 13 == 11 {
-            self.seat_of_earlier_release = Some(Seat(1));
-        }
         for _ in 0..self.random.between(0, 4) {
             let at = self.random.between(2 * SECOND, FAULTS_END - 4 * SECOND);
             let for_ns = self.random.between(20 * MS, 4 * SECOND);

@@ -32,8 +32,8 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use pbx_core::{
-    BootTime, Condition, Effect, Epoch, Incarnation, Input, MAX_NODES, Node, Notice, Occupant,
-    OnQuorumLoss, Seat, Seats, Settings, Start, Timing, TimingChange, TimingRange,
+    BootTime, Command, Condition, Effect, Epoch, Incarnation, Input, MAX_NODES, Node, Notice,
+    Occupant, OnQuorumLoss, Seat, Seats, Settings, Start, Timing, TimingChange, TimingRange,
 };
 
 use pbx_driver::{Driver, found_at_start};
@@ -89,10 +89,6 @@ pub struct World {
     pub on_quorum_loss: OnQuorumLoss,
     /// How long a suspended Asterisk is kept; zero: none is suspended.
     pub suspend_limit: Duration,
-    /// The pods in this seat run a release that knows no suspension.
-    pub seat_of_earlier_release: Option<Seat>,
-    /// By seat: the first pod runs the release 0.5.0, and its replacement is the upgrade.
-    pub first_pods_of_0_5: [bool; MAX_NODES],
     /// The operator empties a seat as soon as it has the occupant's word (R13 dropped).
     pub vacates_early: bool,
     /// A pod gives its word when it begins to leave, though it still votes (R13 dropped).
@@ -188,8 +184,6 @@ impl World {
             preferred_seat: None,
             on_quorum_loss: OnQuorumLoss::Demote,
             suspend_limit: Duration::from_mins(1),
-            seat_of_earlier_release: None,
-            first_pods_of_0_5: [false; MAX_NODES],
             vacates_early: false,
             gives_word_early: false,
             stale_resumption: None,
@@ -365,8 +359,6 @@ impl World {
             condition: Condition::default(),
             dead_since: None,
             is_end_unproven: false,
-            is_of_0_5: self.first_pods_of_0_5[usize::from(seat)]
-                && self.pods.iter().all(|pod| pod.seat != Seat(seat)),
             is_evicted: false,
             paused_until: 0,
             leash_paused_until: 0,
@@ -396,14 +388,6 @@ impl World {
         TimingRange::of(self.timing, self.previous_timings.iter().copied())
     }
 
-    pub(super) fn suspend_limit_of(&self, pod: usize) -> Duration {
-        if self.seat_of_earlier_release == Some(self.pods[pod].seat) {
-            Duration::ZERO
-        } else {
-            self.suspend_limit
-        }
-    }
-
     /// The guard starts the sidecar again.
     pub fn start_sidecar(&mut self, pod: usize, keeps_record: bool) {
         // The wall clock may be behind that of the former incarnation.
@@ -413,7 +397,7 @@ impl World {
             self.now
         };
         let first = self.guard_state(pod);
-        let suspend_limit = self.suspend_limit_of(pod);
+        let suspend_limit = self.suspend_limit;
         let p = &mut self.pods[pod];
         if p.dead_since.is_some() || p.is_evicted {
             return;
@@ -452,9 +436,6 @@ impl World {
         }
         let mut effects = Vec::new();
         let node = p.node.insert(Node::new(settings, start, &mut effects));
-        if p.is_of_0_5 {
-            node.follow_rules_of_0_5();
-        }
         let range = p.timings.poll(start.now, None);
         let is_suspending = !suspend_limit.is_zero();
         p.inputs
@@ -546,7 +527,7 @@ impl World {
                 }
             }
             Event::NewLease => self.new_lease(),
-            Event::Depart { pod } => self.depart(pod),
+            Event::Depart { pod } => self.command(pod, Command::Depart),
             Event::WriteWord { pod, generation } => self.write_word(pod, generation),
             Event::EndPod { pod } => self.end_pod(pod),
             Event::Fault(fault) => self.inject(fault),

@@ -42,8 +42,6 @@ pub struct Pod {
     pub dead_since: Option<u64>,
     /// Neither kubelet nor an administrator will tell the operator of its death.
     pub is_end_unproven: bool,
-    /// It runs the release 0.5.0.
-    pub is_of_0_5: bool,
     /// Its machine is off, and its object will be gone by the time that it boots: nothing of it is started again.
     pub is_evicted: bool,
     /// Its processes stand still until then.

@@ -1,8 +1,7 @@
 //! The sidecar's shell in the world: carries out the effects of its node and the orders of its driver.
 
 use pbx_core::{
-    ApiAnswer, ApiCall, Body, CallId, Command, Condition, Effect, Holder, Input, Message, Notice,
-    Seats,
+    ApiAnswer, ApiCall, CallId, Command, Condition, Effect, Holder, Input, Message, Notice, Seats,
 };
 use pbx_driver::{GuardNote, Order};
 use pbx_guard::protocol::{Command as GuardCommand, Event as GuardEvent};
@@ -194,7 +193,7 @@ impl World {
         let range = timings.poll(local, node.seats());
         self.pods[pod].timings = timings;
         if let Some(range) = range {
-            let (limit, mut orders) = (self.suspend_limit_of(pod), Vec::new());
+            let (limit, mut orders) = (self.suspend_limit, Vec::new());
             let lead = range.shortest.stop_lead();
             self.pods[pod]
                 .driver
@@ -216,7 +215,7 @@ impl World {
         }
         let view = node.view(p.clock.local(self.now));
         let is_recreated = lease.content.holder == Holder::Created;
-        let is_newer = !self.suspend_limit_of(pod).is_zero()
+        let is_newer = !self.suspend_limit.is_zero()
             && view
                 .known_lease_version
                 .is_some_and(|known| known < lease.version);
@@ -336,14 +335,7 @@ impl World {
         } else {
             self.random.between(low, high) * 1_000
         };
-        // An earlier release ignores the flag that tells these apart on the wire.
-        let is_earlier = self.seat_of_earlier_release == Some(message.to);
-        let body = match message.body {
-            Body::SuspendedHello if is_earlier => Body::Hello,
-            Body::SuspendedBeat if is_earlier => Body::Beat { is_active: false },
-            body => body,
-        };
-        let message = Message { body, ..*message };
+        let message = *message;
         let event = Event::Deliver { pod, message };
         self.schedule(self.now + delay, event);
         if is_noisy && self.random.chance(2) {

@@ -47,7 +47,7 @@ pub enum CodecError {
 const KIND_LEDGER: u8 = 100;
 const FLAG_READY: u8 = 1;
 const FLAG_API: u8 = 2;
-/// On a hello or a candidate's beat. Releases before 0.4.0 ignore it, and so answer with a plain ack.
+/// On a hello or a candidate's beat.
 const FLAG_SUSPENDED: u8 = 4;
 
 /// Appends a message of the core to `out`.
