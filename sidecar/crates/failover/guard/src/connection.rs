@@ -52,8 +52,6 @@ pub(crate) struct Connection {
     unsent: Vec<u8>,
     /// Whether the sidecar has sent Hello. It gets no events before that.
     has_hello: bool,
-    /// Whether it has asked for `NotSuspended`, at which an earlier release would close the connection.
-    pub(crate) wants_obstacles: bool,
 }
 
 impl Connection {
@@ -64,7 +62,6 @@ impl Connection {
             received: Vec::new(),
             unsent: Vec::new(),
             has_hello: false,
-            wants_obstacles: false,
         })
     }
 

@@ -38,7 +38,7 @@ pub(crate) fn send(listener: &UnixListener, asterisk_pid: u32) -> io::Result<()>
     Ok(())
 }
 
-/// Asks the guard at `guard_socket`; blocks. Fails while no Asterisk runs, and with a guard of an earlier release.
+/// Asks the guard at `guard_socket`; blocks. Fails while no Asterisk runs.
 pub fn receive(guard_socket: &Path) -> io::Result<OwnedFd> {
     let guard = UnixStream::connect(socket_of(guard_socket))?;
     guard.set_read_timeout(Some(TIMEOUT))?;

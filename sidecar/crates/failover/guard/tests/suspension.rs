@@ -254,12 +254,12 @@ fn the_end_of_a_suspended_asterisk_is_reported() {
 }
 
 #[test]
-fn a_sidecar_of_an_earlier_release_gets_no_new_event_and_no_suspended_asterisk() {
+fn a_sidecar_that_asks_for_no_suspension_gets_no_suspended_asterisk() {
     let _alone = serialize_test();
     let running = Running::suspended(true, 60_000 * MS);
-    let mut earlier = running.guard.connect_with_hello();
+    let mut plain = running.guard.connect_with_hello();
     let (run, deadline_ns) = (running.run, boot_now_ns() + 10_000 * MS);
-    earlier.send(Command::Arm { run, deadline_ns });
-    assert_eq!(earlier.next(), Event::ArmRefused { run, deadline_ns });
+    plain.send(Command::Arm { run, deadline_ns });
+    assert_eq!(plain.next(), Event::ArmRefused { run, deadline_ns });
     assert!(died_at_ns(running.pid, TIMEOUT).is_some());
 }

@@ -265,13 +265,7 @@ impl Guard {
             "Asterisk could not be suspended",
             &[("run", &run.0), ("reason", &format!("{obstacle:?}"))],
         );
-        if self
-            .connection
-            .as_ref()
-            .is_some_and(|it| it.wants_obstacles)
-        {
-            self.emit(Event::NotSuspended { run, obstacle });
-        }
+        self.emit(Event::NotSuspended { run, obstacle });
     }
 
     /// Asterisk's programs stand while it does.
@@ -446,11 +440,7 @@ impl Guard {
                 self.emit(Event::CanSuspend);
                 self.report_suspension();
             }
-            Command::AskObstacles => {
-                if let Some(connection) = &mut self.connection {
-                    connection.wants_obstacles = true;
-                }
-            }
+            Command::AskObstacles => {}
             Command::SetSuspension(policy) => self.policy = Some(policy),
             Command::Resume { run, deadline_ns } => self.on_resume(run, deadline_ns),
         }

@@ -65,10 +65,9 @@ pub enum Command {
     },
     /// Kills Asterisk if it runs, and ends the guard itself once it is gone.
     Exit,
-    /// Asks whether this guard knows the two commands below, and lets it send [`Event::Suspended`] on this connection. A guard before 0.4.0 closes the
-    /// connection at an unknown tag, so this is sent as an [`Command::Arm`] of [`NO_RUN`]. That guard refuses it; a later one answers [`Event::CanSuspend`].
+    /// Lets the guard send [`Event::Suspended`] on this connection; answered by [`Event::CanSuspend`]. It is sent as an [`Command::Arm`] of [`NO_RUN`].
     AskSuspension,
-    /// Lets the guard send [`Event::NotSuspended`] on this connection. It is sent as an [`Command::Arm`] of [`NO_RUN`] too, which a guard before 0.5.0 refuses.
+    /// A guard of 0.6.0 sends [`Event::NotSuspended`] only after this; a later one ignores it. It is sent as an [`Command::Arm`] of [`NO_RUN`] too.
     AskObstacles,
     /// Applies to the deadlines that follow on this connection.
     SetSuspension(SuspendPolicy),
@@ -171,7 +170,7 @@ pub enum Event {
         obstacle: Obstacle,
     },
     /// Answers [`Command::Hello`] in the place of [`Event::State`]: this guard could not end Asterisk, so it takes no order but [`Command::Exit`].
-    /// It is sent as an [`Event::ArmRefused`] of [`NO_RUN`]. A sidecar before 0.6.0 ignores that, and goes on as without a guard.
+    /// It is sent as an [`Event::ArmRefused`] of [`NO_RUN`].
     CannotKill(RefusedSignal),
 }
 
@@ -193,7 +192,7 @@ impl RefusedSignal {
         }
     }
 
-    /// Far from the deadlines of the commands that ask by [`NO_RUN`], which an earlier guard's refusal repeats.
+    /// It stands in the place of the refusal's deadline.
     fn code(self) -> u64 {
         match self {
             Self::Kill => u64::MAX,
