@@ -112,7 +112,7 @@ impl Part {
             Self::ChaosKubernetes => one("chaos --on kubernetes --troubles 40"),
             Self::Flows => batches("ten_generated_flows"),
             Self::Programs => batches("generated_programs"),
-            Self::Upgrade => one("test --all --only hosts,kubernetes --filter release_0_5"),
+            Self::Upgrade => one("test --all --only hosts,kubernetes --filter release_0_6"),
         }
     }
 }

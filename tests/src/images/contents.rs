@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::Architecture;
 use super::debian::{COMMON_LICENCES, Package};
-use super::project::{CTL_PACKAGE, PACKAGES, SERVICE_PACKAGE};
+use super::project::{CTL_PACKAGE, PACKAGES};
 use crate::progress::output_of;
 use crate::test_cluster::repository;
 use crate::tools::cargo;
@@ -59,10 +59,7 @@ impl Crate {
 impl Contents {
     /// Asks Cargo and dpkg.
     pub fn of_programs(architecture: Architecture) -> Result<Self> {
-        let crates = linked_crates(
-            architecture.target(),
-            &[&PACKAGES[..], &[CTL_PACKAGE, SERVICE_PACKAGE]].concat(),
-        )?;
+        let crates = linked_crates(architecture.target(), &PACKAGES)?;
         let glibc = if architecture == Architecture::NATIVE {
             "libc6-dev".to_owned()
         } else {

@@ -14,11 +14,15 @@ use crate::progress::{Step, output_of};
 use crate::tools::cargo;
 
 /// Always compiled together: another selection has other features, and compiles the dependencies again.
-pub(super) const PACKAGES: [&str; 4] = ["pbx-operator", "pbx-sidecar", "pbx-guard", "pbx-ami"];
-/// Earlier releases lack it.
+pub(super) const PACKAGES: [&str; 6] = [
+    "pbx-operator",
+    "pbx-sidecar",
+    "pbx-guard",
+    "pbx-ami",
+    CTL_PACKAGE,
+    "pbx-service",
+];
 pub(super) const CTL_PACKAGE: &str = "pbx-ctl";
-/// Earlier releases lack it.
-pub(super) const SERVICE_PACKAGE: &str = "pbx-service";
 /// Without it, glibc asks the network for names that /etc/hosts has.
 const NSSWITCH: &[u8] = b"passwd: files\ngroup: files\nhosts: files dns\n";
 const PASSWD: &[u8] =
@@ -110,7 +114,6 @@ pub fn build_programs_for(architecture: Architecture, profile: Profile) -> Resul
         "4 to 15 minutes, seconds when little changed",
     );
     let mut command = static_build(architecture, profile, &target);
-    command.args(["--package", CTL_PACKAGE, "--package", SERVICE_PACKAGE]);
     step.run(&mut command, &target.join("images").join("compile.log"))?;
     step.done();
     Ok(target.join(architecture.target()).join(profile.name()))

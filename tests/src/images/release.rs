@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::project::{CTL_PACKAGE, SERVICE_PACKAGE, static_build, target_folder};
+use super::project::{static_build, target_folder};
 use super::{Architecture, Profile};
 use crate::progress::{Step, output_of};
 use crate::test_cluster::repository;
@@ -28,15 +28,15 @@ const PROGRAMS: [&str; 6] = [
 pub enum Release {
     /// The working tree.
     Present,
-    /// Version 0.5.0.
-    V0_5,
+    /// Version 0.6.0.
+    V0_6,
 }
 
 impl Release {
     fn commit(self) -> Option<&'static str> {
         match self {
             Self::Present => None,
-            Self::V0_5 => Some("78ee25d3"),
+            Self::V0_6 => Some("73aca5c8"),
         }
     }
 
@@ -63,7 +63,7 @@ pub fn build_release(release: Release) -> Result<PathBuf> {
     match release {
         Release::Present => crate::programs::folder(),
         // It only stands beside the programs that are measured.
-        Release::V0_5 => build_in(release, Profile::Local),
+        Release::V0_6 => build_in(release, Profile::Local),
     }
 }
 
@@ -85,7 +85,6 @@ fn build_in(release: Release, profile: Profile) -> Result<PathBuf> {
             .env("CARGO_INCREMENTAL", "0")
             .args(["--locked", "--config"])
             .arg(repository().join(".cargo/config.toml"));
-        cargo.args(["--package", CTL_PACKAGE, "--package", SERVICE_PACKAGE]);
         for program in PROGRAMS {
             cargo.args(["--bin", program]);
         }

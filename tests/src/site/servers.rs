@@ -200,10 +200,8 @@ impl Servers {
         } else {
             "--no-call-recovery"
         };
-        // The programs of a release before 0.5.0 lack the flag, and always have these timings.
-        let timings = "$(pbxctl init --help | grep -o -m 1 -e --short-timings)";
         self.all[0].run(&format!(
-            "pbxctl init --yes {timings} {recovery} --vip {VIP} {members}"
+            "pbxctl init --yes --short-timings {recovery} --vip {VIP} {members}"
         ))?;
         let join = |node: usize| format!("pbxctl join {}.join", self.name(node));
         // The first of five to join finds no majority yet. It says so by 4, and is run again later (docs/servers/install.md).

@@ -314,9 +314,9 @@ impl Run<'_> {
         }
         // Not by its path: Cargo may have replaced the file since this process began.
         fs::copy("/proc/self/exe", folder.join(programs::XTASK)).context("copy xtask")?;
-        let mixed = self.end_to_end_tests("mixed versions", "test(release_0_5)");
+        let mixed = self.end_to_end_tests("mixed versions", "test(release_0_6)");
         if self.nextest.count(&mixed)? > 0 {
-            build_release(Release::V0_5)?;
+            build_release(Release::V0_6)?;
         }
         let metallb = self.end_to_end_tests("MetalLB", "test(/::metallb::/)");
         if self.nextest.count(&metallb)? > 0 {

@@ -157,9 +157,9 @@ pub(super) const FAULTS: [Fault; 17] = [
     },
     Fault {
         name: "upgrade",
-        what: "upgrade from 0.5.0, host by host: the standbys, then a planned move, then the old active",
+        what: "upgrade from 0.6.0, host by host: the standbys, then a planned move, then the old active",
         steps: plan::Steps::Hosts(Steps {
-            prepare: Some(|settings| settings.release = Release::V0_5),
+            prepare: Some(|settings| settings.release = Release::V0_6),
             ..Steps::new(upgrade_hosts, BRIEF_FAULT)
         }),
         goal: Goal {

@@ -239,7 +239,7 @@ pub(crate) struct Arguments {
     /// Runs of each group
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// Measure release 0.5.0, for comparison
+    /// Measure release 0.6.0, for comparison
     #[arg(long, conflicts_with = "docs")]
     previous_release: bool,
     /// Divide the data of the groups with a distant standby by this, for a trial
@@ -250,7 +250,7 @@ pub(crate) struct Arguments {
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     if arguments.previous_release {
-        hosts::RELEASE.get_or_init(|| Release::V0_5);
+        hosts::RELEASE.get_or_init(|| Release::V0_6);
     }
     far::DIVISOR.get_or_init(|| arguments.divide.map_or(1, Into::into));
     let mut measured = Measured::default();

@@ -216,8 +216,8 @@ mod extended {
     use super::*;
 
     #[test]
-    fn ringing_call_moves_from_release_0_5_and_to_it() {
-        let (release, names) = (Release::V0_5, ["ringOld5", "ringNew5"]);
+    fn ringing_call_moves_from_release_0_6_and_to_it() {
+        let (release, names) = (Release::V0_6, ["ringOld6", "ringNew6"]);
         for (name, upgraded) in names.into_iter().zip([vec![1, 2], vec![0]]) {
             let hosts = BareHosts::start_with(BareSettings {
                 release,

@@ -169,15 +169,6 @@ mod extended {
         office.wait_rules(active);
         old_nft("list ruleset").expect("the fence's sets crash no old nft");
 
-        // A set as release 0.2.0 declared it keeps its elements, and so an open fence stays open.
-        old_nft("flush ruleset; table inet pbxha_office { set lease { type mark; flags dynamic, timeout; elements = { 7 timeout 1h }; }; }").unwrap();
-        office.wait_rules(active);
-        assert!(
-            office
-                .new_nft(active, "list set inet pbxha_office lease")
-                .contains("0x00000007")
-        );
-
         for index in [active, server] {
             office.new_nft(index, FIREWALL_RELOAD);
             office.wait_rules(index);

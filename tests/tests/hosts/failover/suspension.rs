@@ -298,11 +298,11 @@ mod extended {
         use super::*;
 
         #[test]
-        fn calls_go_on_with_voters_of_release_0_5_and_on_an_active_of_it() {
+        fn calls_go_on_with_voters_of_release_0_6_and_on_an_active_of_it() {
             let hosts = BareHosts::start_with(BareSettings {
-                release: Release::V0_5,
+                release: Release::V0_6,
                 upgraded: vec![0],
-                ..settings("susp05")
+                ..settings("susp06")
             })
             .unwrap();
             hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
@@ -319,7 +319,7 @@ mod extended {
                 .unwrap();
                 hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
                 if active == 1 {
-                    // Otherwise the other node of 0.5.0 would make the majority.
+                    // Otherwise the other node of 0.6.0 would make the majority.
                     hosts.upgrade(2).unwrap();
                     hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
                 }

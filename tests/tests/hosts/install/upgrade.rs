@@ -34,8 +34,8 @@ mod extended {
     }
 
     #[test]
-    fn gui_of_release_0_5_works_through_the_upgrade_and_gets_its_settings_back() {
-        let office = start("guiUp5", Release::V0_5);
+    fn gui_of_release_0_6_works_through_the_upgrade_and_gets_its_settings_back() {
+        let office = start("guiUp6", Release::V0_6);
         let [first, second, _] = &office.servers;
         office.wait_status(PROTECTION);
         first.run("pbxctl acknowledge ServiceWarning").unwrap();

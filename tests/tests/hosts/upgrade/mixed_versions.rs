@@ -1,4 +1,4 @@
-//! Release 0.5.0 and the working tree in one cluster, as during a rolling upgrade and its rollback.
+//! Release 0.6.0 and the working tree in one cluster, as during a rolling upgrade and its rollback.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -40,27 +40,27 @@ exten => _70X,1,Answer()
 mod extended {
     use super::*;
 
-    mod release_0_5 {
+    mod release_0_6 {
         use super::*;
 
         #[test]
         fn data_and_a_call_move_from_it_and_back() {
-            move_data_and_a_call("mixed5");
+            move_data_and_a_call("mixed6");
         }
 
         #[test]
         fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
-            upgrade_twice("rolling5");
+            upgrade_twice("rolling6");
         }
 
         #[test]
         fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
-            upgrade_and_roll_back("rollcol5", StandbyMode::Cold);
+            upgrade_and_roll_back("rollcol6", StandbyMode::Cold);
         }
 
         #[test]
         fn call_files_and_stored_backups_move_from_it_and_back() {
-            move_call_files_and_backups("stored5");
+            move_call_files_and_backups("stored6");
         }
     }
 }
@@ -68,7 +68,7 @@ mod extended {
 fn move_data_and_a_call(name: &str) {
     let phones = phone_section("100", "") + &phone_section("101", "");
     let hosts = BareHosts::start_with(BareSettings {
-        release: Release::V0_5,
+        release: Release::V0_6,
         upgraded: vec![NEW],
         calls: CallsSpec {
             recover: true,
@@ -128,7 +128,7 @@ fn move_data_and_a_call(name: &str) {
 fn move_call_files_and_backups(name: &str) {
     let store = tempfile::tempdir().unwrap();
     let hosts = BareHosts::start_with(BareSettings {
-        release: Release::V0_5,
+        release: Release::V0_6,
         upgraded: vec![NEW],
         calls: CallsSpec {
             recover: true,
@@ -196,11 +196,11 @@ fn upgrade_twice(name: &str) {
     assert_eq!(Data::inodes(&hosts), inodes, "a content was sent again");
 }
 
-/// Ends with the active on 0.5.0 again. Also returns [`Data::inodes`] from before the upgrade.
+/// Ends with the active on 0.6.0 again. Also returns [`Data::inodes`] from before the upgrade.
 fn upgrade_and_roll_back(name: &str, standby: StandbyMode) -> (BareHosts, Data, Vec<(u64, i64)>) {
     let hosts = BareHosts::start_with(BareSettings {
         standby,
-        release: Release::V0_5,
+        release: Release::V0_6,
         upgraded: vec![2],
         calls: CallsSpec {
             recover: true,

@@ -63,75 +63,86 @@ fn upgrade_with_the_default_strategy_cuts_no_call() {
 mod extended {
     use pbx_tests::images::{Architecture, Release, build_release, images_for, images_of};
     use pbx_tests::programs;
-    use std::net::SocketAddrV4;
-
-    use pbx_crds::switchover::SwitchoverState;
     use pbx_tests::scenario::storage::{console, folder_of, write_file};
-    use pbx_tests::test_cluster::{NAMESPACE, SIP_PORT};
+    use pbx_tests::test_cluster::{NAMESPACE, repository};
 
     use super::*;
 
+    const SPOOL: &str = "/var/spool/asterisk";
     const MESSAGE: &str = "voicemail/default/100/INBOX/msg0000.txt";
 
-    #[test]
-    fn upgrade_from_release_0_5_and_the_way_back_cut_no_call_and_keep_the_data() {
-        upgrade_and_go_back(Release::V0_5, "0.5.0");
-    }
-
-    /// Where the old or the new pods recover no calls.
-    fn roll_during_a_call<T>(office: &TestCluster, begin: impl FnOnce() -> T) {
-        let (pods, active) = (pod_uids(office), office.active_pod().unwrap());
-        let (namespace, client) = office.client().unwrap();
-        // The pod's address is the call's Contact, to which a phone sends its BYE.
-        let contact = SocketAddrV4::new(office.serving_address().unwrap(), SIP_PORT);
-        let call = Call::begin(&namespace, client, contact, "100").unwrap();
-        let _upgrade = begin();
-        let draining = office.watcher.wait_until("a drain", WAIT_TIMEOUT, |view| {
-            let state = view.status.switchover.as_ref().map(|one| one.state);
-            state == Some(SwitchoverState::Draining)
-                && view
-                    .status
-                    .active
-                    .as_ref()
-                    .is_some_and(|name| *name != active.name)
-        });
-        assert_eq!(
-            draining.unwrap().status.upgrade,
-            Some(UpgradeState::Rolling)
-        );
-        call.hang_up().unwrap();
+    fn roll_during_a_call(office: &TestCluster, begin: impl FnOnce()) {
+        let (pods, (namespace, client)) = (pod_uids(office), office.client().unwrap());
+        let mut call =
+            Call::begin_with_audio(&namespace, client, office.service().unwrap(), "100").unwrap();
+        begin();
+        call.wait_reinvite(WAIT_TIMEOUT).unwrap();
         wait_pods_replaced(office, &pods).unwrap();
         assert_eq!(office.wait_healthy().unwrap().status.upgrade, None);
+        call.hang_up().unwrap();
     }
 
-    /// The upgrade has given it none, and says how it gets them.
-    fn get_volumes_by_the_patch(office: &TestCluster) {
+    /// Applies the manifest, and gives the new cluster a key and a message.
+    fn start_with_data(cluster: &Cluster, manifest: &str) -> TestCluster {
+        cluster
+            .apply_text(&["--namespace", NAMESPACE], manifest)
+            .unwrap();
+        let office = TestCluster::watch(Cluster::attach().unwrap()).unwrap();
+        office.wait_healthy().unwrap();
+        let active = office.active().unwrap();
+        console(&office, &active, "database put CF 100 200").unwrap();
+        let spool = folder_of(&office, &active, SPOOL).unwrap();
+        write_file(&spool, MESSAGE, "[message]\n").unwrap();
+        office
+    }
+
+    fn assert_has_the_data(office: &TestCluster) {
+        let active = office.active().unwrap();
+        let spool = folder_of(office, &active, SPOOL).unwrap();
+        assert!(spool.join(MESSAGE).exists());
+        let key = console(office, &active, "database get CF 100");
+        assert!(key.unwrap().contains("Value: 200"));
+        assert_eq!(office.wait_healthy().unwrap().status.counts.failovers, 0);
+    }
+
+    /// Such is a cluster that was made before 0.6.0.
+    #[test]
+    fn cluster_without_volumes_and_without_a_choice_gets_them_by_the_patch_in_its_warning() {
+        let cluster = &test_cluster().cluster;
+        let _restore = Upgrade(cluster);
+        remove(cluster).unwrap();
+        let example = std::fs::read_to_string(repository().join("examples/office.yaml")).unwrap();
+        let ephemeral = "\n  asterisk:\n    storage: {ephemeral: true}\n";
+        let office = &start_with_data(cluster, &example.replace("\n  asterisk:\n", ephemeral));
+        let no_choice = r#"{"spec": {"asterisk": {"storage": null}}}"#;
+        office.patch("pbxcluster", NAME, no_choice).unwrap();
+        let warned = office
+            .watcher
+            .wait_until("the warning", WAIT_TIMEOUT, |view| {
+                view.status.problem.as_deref() == Some("NoVolumes")
+            });
+        let status = warned.unwrap().status;
         let claims = || {
             let own = "--selector=pbxha.dev/cluster=office";
             let get = ["get", "pvc", "--namespace", NAMESPACE, own, "--output=name"];
             office.cluster.kubectl(&get)
         };
         assert_eq!(claims().unwrap(), "");
-        let status = office.wait_healthy().unwrap().status;
-        assert_eq!(status.problem.as_deref(), Some("NoVolumes"));
         let warning = status.conditions.iter().find(|it| it.type_ == "NoVolumes");
         let command = warning.unwrap().message.split_once("kubectl ").unwrap().1;
         let command = command.split_once("'. ").unwrap().0.replace('\'', "");
-        let (pods, (namespace, client)) = (pod_uids(office), office.client().unwrap());
-        let mut call =
-            Call::begin_with_audio(&namespace, client, office.service().unwrap(), "100").unwrap();
-        office
-            .cluster
-            .kubectl(&command.split(' ').collect::<Vec<_>>())
-            .unwrap();
-        call.wait_reinvite(WAIT_TIMEOUT).unwrap();
-        wait_pods_replaced(office, &pods).unwrap();
+        roll_during_a_call(office, || {
+            let words: Vec<_> = command.split(' ').collect();
+            office.cluster.kubectl(&words).unwrap();
+        });
         assert_eq!(office.wait_healthy().unwrap().status.problem, None);
         assert_eq!(claims().unwrap().lines().count(), 2);
-        call.hang_up().unwrap();
+        assert_has_the_data(office);
     }
 
-    fn upgrade_and_go_back(release: Release, version: &str) {
+    #[test]
+    fn upgrade_from_release_0_6_and_the_way_back_cut_no_call_and_keep_the_data() {
+        let (release, version) = (Release::V0_6, "0.6.0");
         let (office, archives) = (test_cluster(), tempfile::tempdir().unwrap());
         let cluster = &office.cluster;
         let programs = build_release(release).unwrap();
@@ -156,30 +167,15 @@ mod extended {
         remove(cluster).unwrap();
         install_old();
         let example = std::fs::read_to_string(sources.join("examples/office.yaml")).unwrap();
-        cluster
-            .apply_text(&["--namespace", NAMESPACE], &example)
-            .unwrap();
-        let office = &TestCluster::watch(Cluster::attach().unwrap()).unwrap();
-        office.wait_healthy().unwrap();
-        console(office, &office.active().unwrap(), "database put CF 100 200").unwrap();
-        let mailbox =
-            || folder_of(office, &office.active().unwrap(), "/var/spool/asterisk").unwrap();
-        write_file(&mailbox(), MESSAGE, "[message]\n").unwrap();
+        let office = &start_with_data(cluster, &example);
         let assert_runs = |version: &str| {
-            assert!(mailbox().join(MESSAGE).exists());
             let images = "--output=jsonpath={.items[*].spec.initContainers[0].image}";
             let images = cluster.kubectl(&["get", "pods", "--namespace", NAMESPACE, images]);
             assert_eq!(images.unwrap().matches(version).count(), 2);
-            let key = console(office, &office.active().unwrap(), "database get CF 100");
-            assert!(key.unwrap().contains("Value: 200"));
-            assert_eq!(office.wait_healthy().unwrap().status.counts.failovers, 0);
+            assert_has_the_data(office);
         };
         roll_during_a_call(office, || install_chart(cluster).unwrap());
         assert_runs(env!("CARGO_PKG_VERSION"));
-        if version == "0.5.0" {
-            get_volumes_by_the_patch(office);
-            assert_runs(env!("CARGO_PKG_VERSION"));
-        }
         roll_during_a_call(office, install_old);
         assert_runs(version);
     }
