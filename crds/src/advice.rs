@@ -170,7 +170,7 @@ mod tests {
                 serde_json::from_str(include_str!("samples/0.4.0/report.json")).unwrap();
             (report.role, report.ready) = (ReportedRole::Standby, false);
             report.config_hash = has_files.then(String::new);
-            report.problem = Some(Problem::new(reason, String::new()));
+            report.problems = vec![Problem::new(reason, String::new())];
             report.state()
         };
         assert_eq!(state(Reason::GuardMissing, true), NodeState::Dead);

@@ -51,7 +51,7 @@ pub struct DataHolder {
 pub struct DataReport {
     /// Its indexes have recorded at least one change.
     pub has_items: bool,
-    /// Drawn when its indexes were made: an emptied or new volume has another, a restored snapshot the same. A sidecar of an earlier version does not tell.
+    /// Drawn when its indexes were made: an emptied or new volume has another, a restored snapshot the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Of the active: the connected peers all of whose changes it has stored.

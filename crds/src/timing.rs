@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ShortDuration;
 use crate::cluster::FailoverSpec;
 
-/// Begins a line of the sidecar's file. It is a comment, since release 0.1.0 refuses a field that it does not know.
+/// Begins a line of the sidecar's file. It is a comment, and so no field that users would set.
 const PREVIOUS_PREFIX: &str = "# previous timings: ";
 
 /// The timings that all nodes of a cluster share, except while they are changed.

@@ -242,10 +242,7 @@ impl Move<'_> {
 
 /// The warning of a successor that lacks data.
 fn missing_data(forecast: &Forecast) -> Option<String> {
-    let what = match &forecast.missing[..] {
-        [] => "data".to_owned(),
-        kinds => kinds.join(", "),
-    };
+    let what = forecast.missing.join(", ");
     let to = forecast.to.as_deref().unwrap_or("it");
     forecast.may_lack_data.then(|| {
         format!("The successor's data may be outdated: {to} does not have all of the active's {what}. It would serve without that. Keys and files are replicated afterwards")

@@ -46,7 +46,7 @@ impl ProvenConnector {
         let random = generate::<[u8; 32]>(&SystemRandom::new());
         let random = random.map_err(|_| io::Error::other("the system has no random source"))?;
         let challenge = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(random.expose());
-        // No answer to HEAD has a body, not even an earlier release's refusal.
+        // No answer to HEAD has a body.
         let request = format!(
             "HEAD {PROOF_PATH} HTTP/1.1\r\nhost: {}\r\n{CHALLENGE_HEADER}: {challenge}\r\n\r\n",
             ends[1]

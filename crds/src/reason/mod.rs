@@ -268,7 +268,7 @@ impl JsonSchema for Reason {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{Problem, Report};
+    use crate::report::Report;
 
     fn report() -> Report {
         serde_json::from_str(include_str!("../samples/0.4.0/report.json")).unwrap()
@@ -284,19 +284,6 @@ mod tests {
         assert_eq!(shown[0], report.problems[0]);
         assert_eq!(shown[1].reason, "MailboxFull");
         assert!(!shown[1].message.contains("100"), "{shown:?}");
-    }
-
-    #[test]
-    fn report_with_one_problem_has_that_and_those_of_its_data() {
-        let mut report = report();
-        let of_data = r#"[{"name":"files","reason":"DataSkipped","message":"a"},{"name":"astdb","reason":"DataReset","message":"b"}]"#;
-        report.data_problems = serde_json::from_str(of_data).unwrap();
-        report.asterisk.missing.clear();
-        let expected: Vec<Problem> = (report.data_problems.iter())
-            .map(|it| it.to_problem(&report.node))
-            .collect();
-        report.problem = Some(expected[0].clone());
-        assert_eq!(report.all_problems(), expected);
     }
 
     #[test]

@@ -39,13 +39,9 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     }
     let (statuses, mut lines) = (cluster.statuses(), String::new());
     for report in reached(&statuses).map(|it| &it.report) {
-        for problem in report
-            .all_problems()
-            .into_iter()
-            .filter(|it| it.reason == *reason)
-        {
-            if !Acknowledged::parse(&lines).covers(&problem) {
-                lines = lines + &line_of(&problem) + "\n";
+        for problem in report.problems.iter().filter(|it| it.reason == *reason) {
+            if !Acknowledged::parse(&lines).covers(problem) {
+                lines = lines + &line_of(problem) + "\n";
             }
         }
     }

@@ -68,7 +68,7 @@ fn each_problem_of_data_is_announced_and_listed_and_changes_no_condition() {
         message: "see there".into(),
     });
     let report = &mut report_mut(&mut observed, "office-0").report;
-    report.problem = Some(problems[0].to_problem("office-0"));
+    report.problems = Vec::from_iter(problems.iter().map(|it| it.to_problem("office-0")));
     report.data_problems = problems.to_vec();
     let mut announced = ReportedProblems::default();
     let events = announced.due_events(&observed, now);
@@ -129,7 +129,7 @@ fn a_configuration_is_announced_once_the_active_answers_by_it() {
 }
 
 #[test]
-fn a_sidecar_of_an_earlier_version_changes_no_configuration() {
+fn an_active_that_tells_no_hash_changes_no_configuration() {
     let mut observed = observed();
     observed.status.config_hash = Some("old".into());
     take_over(&mut observed);
@@ -302,17 +302,16 @@ fn what_asterisk_lacks_is_announced_once_beside_another_problem() {
     let mut observed = observed();
     let report = &mut report_mut(&mut observed, "office-1").report;
     report.asterisk.missing = vec!["res_hep.so does not run".into()];
-    report.problem = report.asterisk.problem("office-1");
+    report.problems = Vec::from_iter(report.asterisk.problem("office-1"));
     assert_eq!(
         ReportedProblems::default()
             .due_events(&observed, now())
             .len(),
         1
     );
-    report_mut(&mut observed, "office-1").report.problem = Some(Problem {
-        reason: pbx_crds::Reason::ConfigIgnored,
-        message: String::new(),
-    });
+    let ignored = Problem::new(pbx_crds::Reason::ConfigIgnored, String::new());
+    let report = &mut report_mut(&mut observed, "office-1").report;
+    report.problems.insert(0, ignored);
     let due = ReportedProblems::default().due_events(&observed, now());
     let reasons: Vec<_> = due.iter().map(|event| &*event.reason).collect();
     assert_eq!(reasons, ["ConfigIgnored", "AsteriskIncomplete"]);

@@ -105,7 +105,7 @@ fn refused_files_are_not_ready_and_warnings_only_show_in_the_column() {
         ("CallRecordsFailed", "Current"),
     ] {
         let mut observed = observed();
-        report_mut(&mut observed, "office-1").report.problem = Some(a_problem(reason));
+        report_mut(&mut observed, "office-1").report.problems = vec![a_problem(reason)];
         assert_eq!(judged(&observed), format!("{result} {reason}"));
     }
     let mut observed = observed();
@@ -127,7 +127,7 @@ fn line(observed: &Observed) -> String {
 fn the_line_is_never_empty_and_counts_the_active() {
     let mut observed = observed();
     assert_eq!(line(&observed), "Healthy 2/2");
-    report_mut(&mut observed, "office-0").report.problem = Some(a_problem("TrunksDown"));
+    report_mut(&mut observed, "office-0").report.problems = vec![a_problem("TrunksDown")];
     assert_eq!(line(&observed), "TrunksDown 2/2");
     assert_eq!(judged(&observed), "Current TrunksDown");
     assert_eq!(line(&without_machines_for(5)), "Unschedulable 0/2");

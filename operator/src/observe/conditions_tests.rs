@@ -80,10 +80,10 @@ fn a_standbys_own_problem_is_the_reason_before_there_is_proof() {
     let mut observed = observed();
     let report = &mut report_mut(&mut observed, "office-1").report;
     report.ready = false;
-    report.problem = Some(Problem {
+    report.problems = vec![Problem {
         reason: pbx_crds::Reason::HeartbeatsBlocked,
         message: "office-1 does not hear office-0".into(),
-    });
+    }];
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition_state(&status, "Redundant"),
@@ -153,10 +153,10 @@ fn failing_commands_cost_redundancy_and_an_address_elsewhere_availability() {
         ("office-1", "CommandFailed", ["True", "False"]),
     ] {
         let mut observed = observed();
-        report_mut(&mut observed, node).report.problem = Some(Problem {
+        report_mut(&mut observed, node).report.problems = vec![Problem {
             reason: pbx_crds::Reason::named(reason),
             message: "refused".into(),
-        });
+        }];
         let (status, _) = status_of(&observed, now());
         let found = ["Available", "Redundant"].map(|type_| condition_state(&status, type_).0);
         assert_eq!(found, expected, "{node} {reason}");
@@ -195,10 +195,10 @@ fn an_active_that_answers_nobody_is_not_available() {
     let mut observed = observed();
     let report = &mut report_mut(&mut observed, "office-0").report;
     report.detail = "NoSip".into();
-    report.problem = Some(Problem {
+    report.problems = vec![Problem {
         reason: pbx_crds::Reason::SipSilent,
         message: "Asterisk on office-0 answers no SIP".into(),
-    });
+    }];
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition_state(&status, "Available"),
@@ -207,10 +207,10 @@ fn an_active_that_answers_nobody_is_not_available() {
 
     let report = &mut report_mut(&mut observed, "office-0").report;
     report.detail = "Serving".into();
-    report.problem = Some(Problem {
+    report.problems = vec![Problem {
         reason: pbx_crds::Reason::SipMissing,
         message: "Asterisk on office-0 does not answer at the transports tls".into(),
-    });
+    }];
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition_state(&status, "Available"),

@@ -61,8 +61,7 @@ impl Rotation {
             Self::WaitsFor(names) => {
                 let names: Vec<&str> = names.iter().map(String::as_str).collect();
                 format!(
-                    "both keys count until these use key-next of Secret {secret}: {}; kubelet brings it within two minutes, and a \
-                     sidecar of an earlier version has to be replaced first",
+                    "both keys count until these use key-next of Secret {secret}: {}; kubelet brings it within two minutes",
                     names.join(", ")
                 )
             }

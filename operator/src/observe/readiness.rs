@@ -2,7 +2,7 @@
 
 use pbx_crds::Reason;
 use pbx_crds::reason::Subject;
-use pbx_crds::report::{Problem, Report, ReportedRole};
+use pbx_crds::report::{Problem, ReportedRole};
 
 use super::network_paths;
 use crate::facts::Observed;
@@ -12,7 +12,7 @@ use crate::facts::Observed;
 pub fn node_problems(observed: &Observed, name: &str) -> Vec<Problem> {
     let (pod, _) = observed.node(name);
     let of_pod = pod.and_then(|pod| pod.problem.clone());
-    let reported = observed.connected(name).map(Report::all_problems);
+    let reported = observed.connected(name).map(|it| it.problems.clone());
     let mut problems = Vec::from_iter(of_pod);
     problems
         .extend((reported.into_iter().flatten()).filter(|it| !it.reason.is_about(Subject::Data)));

@@ -94,7 +94,7 @@ fn slow_link_is_reported_without_losing_redundancy() {
         reason: pbx_crds::Reason::LinkTooSlow,
         message: "link office-0 of office-1 is slow".into(),
     };
-    report_mut(&mut observed, "office-1").report.problem = Some(slow.clone());
+    report_mut(&mut observed, "office-1").report.problems = vec![slow.clone()];
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition(&status, "Redundant"),
@@ -120,10 +120,10 @@ fn slow_link_is_reported_without_losing_redundancy() {
 #[test]
 fn ignored_config_is_reported_but_is_no_reason_for_an_unready_standby() {
     let mut observed = observed();
-    report_mut(&mut observed, "office-1").report.problem = Some(Problem {
+    report_mut(&mut observed, "office-1").report.problems = vec![Problem {
         reason: pbx_crds::Reason::ConfigIgnored,
         message: "astmoddir of asterisk.conf is not taken over".into(),
-    });
+    }];
     let (status, _) = status_of(&observed, now());
     assert_eq!(condition(&status, "Redundant").0, "True");
     assert_eq!(

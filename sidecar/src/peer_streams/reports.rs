@@ -142,7 +142,7 @@ async fn receive_stream(
                     has_failing_commands: has(Reason::CommandFailed),
                     lacks_address: has(Reason::AddressElsewhere),
                     lacking: lacking.cloned().collect(),
-                    is_indexing: report.release.is_some() && report.data.is_none(),
+                    is_indexing: report.data.is_none(),
                     has_other_release: report.release.as_deref() != Some(RELEASE),
                     sounds: report.sounds.clone(),
                 };

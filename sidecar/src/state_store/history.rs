@@ -3,7 +3,7 @@
 //! A ledger is larger than a datagram, so it travels in parts, each a small ledger of its own; merging is idempotent, so that
 //! parts may be lost, doubled and reordered. Peers notice a difference by the digest in every beat.
 //!
-//! How an Asterisk ended is known only to its own node, which adds it to the successor's entry. The digest leaves it out, as that of 0.5.0
+//! How an Asterisk ended is known only to its own node, which adds it to the successor's entry. The digest leaves it out, as that of 0.6.0
 //! does: so that entry is sent unasked. The same holds for the outcomes of calls. That a node was forced follows its entry in the same way.
 
 use std::time::Duration;

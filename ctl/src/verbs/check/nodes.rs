@@ -123,7 +123,7 @@ fn roles(statuses: &Statuses) -> Vec<Finding> {
 fn problems(report: &Report) -> Vec<Finding> {
     let node = &report.node;
     // These two get findings of their own below.
-    let mut reported = report.all_problems();
+    let mut reported = report.problems.clone();
     reported.retain(|it| !matches!(it.reason, Reason::CopyBehind | Reason::AsteriskIncomplete));
     let problem = reported.into_iter().map(|problem| {
         let (result, area) = match &problem.reason {
@@ -355,8 +355,8 @@ mod tests {
     #[test]
     fn heartbeats_lost_one_way_fail_for_that_way() {
         let statuses = [
-            status("a", "links: [{name: b, state: Down}]"),
-            status("b", "links: [{name: a, state: Up}]"),
+            status("a", "peers: [{name: b, heard: false, ready: false}]"),
+            status("b", "peers: [{name: a, heard: true, ready: true}]"),
         ];
         assert_eq!(
             not_ok(&check(&statuses, &[])),
@@ -368,12 +368,17 @@ mod tests {
 
     #[test]
     fn files_that_differ_warn_and_refused_ones_fail() {
-        let refused = "problem: {reason: ConfigInvalid, message: why}";
+        let refused = "problems: [{reason: ConfigInvalid, message: why}]";
         let statuses = [
-            status("a", "configHash: one, links: [{name: b, state: Up}]"),
+            status(
+                "a",
+                "configHash: one, peers: [{name: b, heard: true, ready: true}]",
+            ),
             status(
                 "b",
-                &format!("configHash: two, links: [{{name: a, state: Up}}], {refused}"),
+                &format!(
+                    "configHash: two, peers: [{{name: a, heard: true, ready: true}}], {refused}"
+                ),
             ),
         ];
         let found = not_ok(&check(&statuses, &[]));

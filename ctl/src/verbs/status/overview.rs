@@ -420,7 +420,7 @@ impl Facts<'_> {
         );
         for report in self.reports() {
             // A fenced node runs no Asterisk, which explains all else.
-            let all = report.all_problems().into_iter();
+            let all = report.problems.iter().cloned();
             reported.extend(all.filter(|it| {
                 !report.fenced || matches!(it.reason.row().subject, Subject::Data | Subject::Files)
             }));

@@ -340,7 +340,7 @@ fn no_move(cluster: &Cluster, ledger: &Ledger) -> String {
 
 /// A voter's file has no `network`, so the nodes' problems count too.
 fn waits_for_traffic(cluster: &Cluster, statuses: &Statuses) -> bool {
-    let mut problems = history::reached(statuses).flat_map(|status| status.report.all_problems());
+    let mut problems = history::reached(statuses).flat_map(|status| &status.report.problems);
     if problems.any(|problem| {
         problem.reason == Reason::TrafficPending || problem.reason.has(Mark::NoTraffic)
     }) {

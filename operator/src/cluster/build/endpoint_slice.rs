@@ -3,6 +3,7 @@
 //! written them, because the numbers follow the Asterisk that listens.
 
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
+use kube::ResourceExt as _;
 use pbx_crds::cluster::PortSpec;
 use pbx_crds::names;
 
@@ -29,11 +30,11 @@ pub fn build(cluster: &ValidatedCluster) -> EndpointSlice {
     }
 }
 
-/// The ports of `desired`, with the numbers of the `live` slice if a sidecar manages them.
+/// The ports of `desired`, with the numbers of the `live` slice once a sidecar has written it.
 pub fn merge_ports(desired: &EndpointSlice, live: &EndpointSlice) -> Vec<EndpointPort> {
     let live_ports = live.ports.as_deref();
     let live_ports = live_ports
-        .filter(|_| are_ports_sidecar_managed(live))
+        .filter(|_| live.annotations().contains_key(names::EPOCH_ANNOTATION))
         .unwrap_or_default();
     let desired = desired.ports.iter().flatten();
     desired
@@ -44,13 +45,6 @@ pub fn merge_ports(desired: &EndpointSlice, live: &EndpointSlice) -> Vec<Endpoin
             live_ports.iter().find(is_same).unwrap_or(port).clone()
         })
         .collect()
-}
-
-/// Whether the sidecar that last wrote the slice manages its ports. Older sidecars write only the epoch annotation.
-fn are_ports_sidecar_managed(live: &EndpointSlice) -> bool {
-    let annotation = |name: &str| live.metadata.annotations.as_ref()?.get(name);
-    let written = annotation(names::PORTS_ANNOTATION);
-    written.is_some() && written == annotation(names::EPOCH_ANNOTATION)
 }
 
 fn port(port: &PortSpec) -> EndpointPort {
@@ -73,20 +67,17 @@ mod tests {
         )))
     }
 
-    fn written(ports: &str, epoch: &str, ports_epoch: Option<&str>) -> EndpointSlice {
+    fn written(ports: &str) -> EndpointSlice {
         let mut slice = slice(ports);
         let annotations = slice.metadata.annotations.get_or_insert_default();
-        annotations.insert(names::EPOCH_ANNOTATION.into(), epoch.into());
-        if let Some(epoch) = ports_epoch {
-            annotations.insert(names::PORTS_ANNOTATION.into(), epoch.into());
-        }
+        annotations.insert(names::EPOCH_ANNOTATION.into(), "7".into());
         slice
     }
 
     #[test]
     fn a_changed_port_waits_for_the_sidecar_whose_asterisk_listens_on_it() {
         let live = "[{name: sip, port: 5060}, {name: gone, port: 9}]";
-        let live = written(live, "7", Some("7"));
+        let live = written(live);
         let desired = slice(
             "[{name: sip, port: 5060, targetPort: 5070}, {name: sips, port: 5061, protocol: TCP}]",
         );
@@ -97,17 +88,15 @@ mod tests {
 
     #[test]
     fn a_port_of_another_protocol_is_another_port() {
-        let live = written("[{name: sip, port: 5060}]", "7", Some("7"));
+        let live = written("[{name: sip, port: 5060}]");
         let desired = slice("[{name: sip, port: 5070, protocol: TCP}]");
         assert_eq!(Some(merge_ports(&desired, &live)), desired.ports);
     }
 
     #[test]
-    fn sidecars_of_a_release_that_leaves_the_ports_to_the_operator_get_them_at_once() {
+    fn a_slice_that_no_sidecar_has_written_gets_its_ports_at_once() {
         let desired = slice("[{name: sip, port: 5070}]");
-        for ports_epoch in [None, Some("6")] {
-            let live = written("[{name: sip, port: 5060}]", "7", ports_epoch);
-            assert_eq!(Some(merge_ports(&desired, &live)), desired.ports);
-        }
+        let live = slice("[{name: sip, port: 5060}]");
+        assert_eq!(Some(merge_ports(&desired, &live)), desired.ports);
     }
 }

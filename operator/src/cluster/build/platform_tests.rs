@@ -25,10 +25,7 @@ fn pods_get_the_users_metadata_and_keep_their_own() {
     assert_eq!(labels["team"], "voice");
     assert_eq!(labels["pbxha.dev/cluster"], "office");
     let keys: Vec<_> = annotations.keys().collect();
-    assert_eq!(
-        keys,
-        ["a", "pbxha.dev/config-hash", "pbxha.dev/reports-over-tls"]
-    );
+    assert_eq!(keys, ["a", "pbxha.dev/config-hash"]);
 }
 
 #[test]

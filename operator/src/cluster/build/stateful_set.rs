@@ -18,8 +18,7 @@ pub fn build(cluster: &ValidatedCluster, config_hash: &str) -> StatefulSet {
     )];
     let annotations = annotations
         .into_iter()
-        .chain(pod::address_commands::annotation(cluster))
-        .chain([(names::REPORTS_OVER_TLS_ANNOTATION.into(), "true".into())]);
+        .chain(pod::address_commands::annotation(cluster));
     let replicas = if cluster.is_hibernated {
         0
     } else {

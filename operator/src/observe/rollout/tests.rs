@@ -43,10 +43,10 @@ fn the_active_goes_last() {
 #[test]
 fn the_active_stays_while_the_commands_of_a_new_standby_fail() {
     let mut observed = outdated();
-    report_mut(&mut observed, "office-1").report.problem = Some(Problem {
+    report_mut(&mut observed, "office-1").report.problems = vec![Problem {
         reason: pbx_crds::Reason::CommandFailed,
         message: "check failed".into(),
-    });
+    }];
     assert_eq!(replaced(&step(&observed)), Some("office-1"));
     pod_mut(&mut observed, "office-1").revision = Some("r2".into());
     assert!(matches!(step(&observed), Rollout::Stuck { .. }));

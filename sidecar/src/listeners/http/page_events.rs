@@ -151,7 +151,7 @@ fn node<'a>(view: &'a View, at: usize, reader: Reader, command: &str) -> Node<'a
 }
 
 fn problems_of(view: &View, report: &Report, command: &str) -> Vec<Problem> {
-    let (name, mut problems) = (&report.node, report.all_problems());
+    let (name, mut problems) = (&report.node, report.problems.clone());
     problems.retain(|it| it.reason != Reason::Fenced);
     problems.extend(report.backups.iter().flat_map(|it| it.problems.clone()));
     if report.is_in_service() {

@@ -2,7 +2,7 @@
 //! which Asterisk reads, to one of them.
 //!
 //! The folder's name begins with the link's, since AMI's actions on files take only a file whose real path begins with the text of `astetcdir`
-//! (`is_restricted_file` in main/manager.c). Nothing else beside the snapshots may have such a name. Release 0.1.0 named the folder `<hash>`.
+//! (`is_restricted_file` in main/manager.c). Nothing else beside the snapshots may have such a name.
 //! Files with placeholders give a folder whose hash is this node's own (`template.rs`).
 //!
 //! A snapshot is written under a temporary name and then renamed, so it is never seen incomplete. With `asterisk.managedDir` Asterisk may modify files in place
@@ -518,6 +518,6 @@ fn linked_folder(out_dir: &Path, link: &str) -> Option<String> {
 }
 
 fn is_snapshot(name: &str) -> bool {
-    let name = name.strip_prefix(FOLDER_PREFIX).unwrap_or(name);
+    let name = name.strip_prefix(FOLDER_PREFIX).unwrap_or_default();
     name.len() == HASH_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

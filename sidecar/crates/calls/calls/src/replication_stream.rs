@@ -1,6 +1,5 @@
 //! The stream that replicates calls from the active to a peer, one JSON message per batch. The receiver greets with the legs that it already knows, marking
-//! the last batch; a peer of an older release hangs up, and is retried periodically. A batch that asks for it is acknowledged with one byte once
-//! applied; an older release does not acknowledge it if the calls are to move.
+//! the last batch. A batch that asks for it is acknowledged with one byte once applied.
 
 use std::time::Duration;
 

@@ -95,7 +95,7 @@ pub(crate) struct Findings {
     pub has_versions: bool,
     /// Drawn when the index was made.
     pub index_id: u64,
-    /// Seats whose position is not known: off, or of 0.1.0. Not a connected server that only votes.
+    /// Seats whose position is not known, as when they are off. Not a connected server that only votes.
     pub unheard: Vec<usize>,
     /// Connected seats with data, not the active, that have changes which this node lacks while it has none that they lack.
     pub ahead: Vec<usize>,

@@ -20,7 +20,7 @@ pub struct Forecast {
     /// The successor has old data, or replication does not reach it.
     #[serde(default)]
     pub may_lack_data: bool,
-    /// The kinds of data that it lacks; a sidecar of an earlier version does not tell.
+    /// The kinds of data that it lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
     /// The active's calls.

@@ -239,23 +239,6 @@ fn a_large_configuration_is_built_within_the_memory_of_the_sidecar() {
 }
 
 #[test]
-fn a_snapshot_of_the_first_release_stays_while_it_is_in_use() {
-    let fixture = Fixture::new();
-    let snapshot = fixture.build();
-    let old = fixture.path("out").join(&snapshot.hash);
-    fs::rename(&snapshot.path, &old).unwrap();
-    let target = Path::new(&snapshot.hash).join("active");
-    std::os::unix::fs::symlink(target, &snapshot.config_dir).unwrap();
-    for number in 0..3 {
-        assert!(old.exists());
-        let next = fixture.build();
-        assert_eq!(old.exists(), number < 2);
-        activate(&next, true).unwrap();
-        fixture.write("user/extensions.conf", format!("[default{number}]\n"));
-    }
-}
-
-#[test]
 fn leftovers_of_an_interrupted_build_are_removed() {
     let fixture = Fixture::new();
     let snapshot = fixture.build();

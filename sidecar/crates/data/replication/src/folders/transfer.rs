@@ -64,7 +64,7 @@ pub enum Outcome {
     Different,
 }
 
-/// The fetcher's first message, in the shape that release 0.5.0 sends and expects.
+/// The fetcher's first message, in the shape that release 0.6.0 sends and expects.
 fn greeting() -> Vec<u8> {
     let key = Key::from(&b"parts-1"[..]);
     encode(&vec![(key, FileItem::Link(Box::default()), false)])

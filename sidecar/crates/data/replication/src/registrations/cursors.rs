@@ -39,7 +39,7 @@ pub struct Batch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "notCopied")]
     pub disabled_reason: Option<String>,
-    /// With the beginning of a list: what the active has missed. An active of 0.1.0 names none, and so gets no offer.
+    /// With the beginning of a list: what the active has missed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gap: Option<Gap>,
     /// From a standby to the active; such a batch has nothing else.

@@ -12,7 +12,7 @@ use super::version::Position;
 pub struct Message<V> {
     pub summary: Summary,
     pub batch: Option<Batch<V>>,
-    /// Release 0.2.0 ends its messages before this field, and ignores it in those that it gets.
+    /// A message without it ends before this field.
     #[serde(
         skip_serializing_if = "Option::is_none",
         deserialize_with = "if_present"
