@@ -35,6 +35,11 @@ fn reports() {
         include_str!("samples/0.5.0/report-standby.json"),
         include_str!("samples/0.5.0/report-forced.json"),
         include_str!("samples/0.5.0/report-without-active.json"),
+        include_str!("samples/0.6.0/report.json"),
+        include_str!("samples/0.6.0/report-standby.json"),
+        include_str!("samples/0.6.0/report-forced.json"),
+        include_str!("samples/0.6.0/report-with-backups.json"),
+        include_str!("samples/0.6.0/report-new-fields.json"),
     ] {
         let mut status: serde_json::Map<String, serde_json::Value> =
             serde_json::from_str(sample).unwrap();
@@ -98,7 +103,7 @@ fn crd_serves_every_released_field_and_value() {
             list(&version.name, &schema["openAPIV3Schema"], &mut lines);
         }
     }
-    assert_has_lines(include_str!("samples/0.5.0/crd.txt"), &lines);
+    assert_has_lines(include_str!("samples/0.6.0/crd.txt"), &lines);
 }
 
 #[test]
@@ -112,6 +117,7 @@ fn sidecar_configuration() {
         include_str!("samples/0.3.0/sidecar.yaml"),
         include_str!("samples/0.4.0/sidecar.yaml"),
         include_str!("samples/0.5.0/sidecar.yaml"),
+        include_str!("samples/0.6.0/sidecar.yaml"),
     ] {
         let of_server: SidecarConfig = serde_yaml::from_str(sample).unwrap();
         assert_eq!(of_server.nodes.len(), 3);
@@ -120,6 +126,7 @@ fn sidecar_configuration() {
         include_str!("samples/0.3.0/sidecar-with-services.yaml"),
         include_str!("samples/0.4.0/sidecar-by-operator.yaml"),
         include_str!("samples/0.5.0/sidecar-by-operator.yaml"),
+        include_str!("samples/0.6.0/sidecar-by-operator.yaml"),
     ] {
         assert_round_trip::<SidecarConfig>(&as_json(sample));
     }
@@ -166,6 +173,12 @@ fn names_of_objects_and_annotations() {
         format!("last good key: {}", last_good::CONFIGURATION),
         format!("last good key: {}", last_good::HASH),
         format!("last good key: {}", last_good::KEPT_AT),
+        format!("last good key: {}", last_good::FILES),
+        format!(
+            "after the boot of a pod that has left:{}",
+            names::BOOT_LEFT_SUFFIX
+        ),
     ];
     assert_has_lines(include_str!("samples/0.1.0/constants.txt"), &constants);
+    assert_has_lines(include_str!("samples/0.6.0/constants.txt"), &constants);
 }

@@ -1,8 +1,8 @@
 //! The flags and metrics of released operators, and their hash of the sidecars' file.
 
 use clap::CommandFactory as _;
-use pbx_crds::PbxClusterStatus;
 use pbx_crds::status::FailoverRecord;
+use pbx_crds::{PbxClusterStatus, Reason};
 use pbx_testkit::samples::{assert_has_lines, metric_series};
 
 use crate::cluster::build::config_map::{file_hash, sidecar_yaml};
@@ -47,10 +47,12 @@ fn metrics_and_their_labels() {
         ["office-0".into()].into_iter(),
         &PbxClusterStatus::default(),
     );
+    metrics.set_problems(&key, [Reason::BackupOverdue].into());
     let series = metric_series(&metrics.text().unwrap());
     assert_has_lines(include_str!("samples/0.1.0/metrics.txt"), &series);
     assert_has_lines(include_str!("samples/0.4.0/metrics.txt"), &series);
     assert_has_lines(include_str!("samples/0.5.0/metrics.txt"), &series);
+    assert_has_lines(include_str!("samples/0.6.0/metrics.txt"), &series);
 }
 
 /// The hash is in the pods' template. Another order of fields, or a new field that is written with its default, would replace every pod even where its
@@ -58,15 +60,9 @@ fn metrics_and_their_labels() {
 #[test]
 fn the_same_spec_gives_the_sidecars_file_the_same_hash() {
     let samples: Vec<serde_yaml::Value> =
-        serde_yaml::from_str(include_str!("samples/0.5.0/file-hashes.yaml")).unwrap();
+        serde_yaml::from_str(include_str!("samples/0.6.0/file-hashes.yaml")).unwrap();
     for sample in samples {
-        // What were the defaults of 0.5.0.
-        let mut spec = sample["spec"].clone();
-        spec["doors"]["http"]["requireToken"] = false.into();
-        if spec["calls"].is_null() {
-            spec["calls"]["recover"] = false.into();
-        }
-        let cluster = testing::validated(&serde_yaml::to_string(&spec).unwrap());
+        let cluster = testing::validated(&serde_yaml::to_string(&sample["spec"]).unwrap());
         let (hash, file) = (file_hash(&cluster), sidecar_yaml(&cluster));
         assert_eq!(sample["hash"], hash, "{file}");
     }

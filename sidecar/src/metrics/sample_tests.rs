@@ -61,6 +61,7 @@ fn series() {
     let series = metric_series(&with_all_series().text());
     assert_has_lines(include_str!("samples/0.1.0/series.txt"), &series);
     assert_has_lines(include_str!("samples/0.5.0/series.txt"), &series);
+    assert_has_lines(include_str!("samples/0.6.0/series.txt"), &series);
 }
 
 #[test]

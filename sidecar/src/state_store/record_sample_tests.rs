@@ -8,7 +8,7 @@ use pbx_crds::suspension::SuspensionOutcome;
 use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
 use super::super::history::History;
-use super::{RecordStore, Stored};
+use super::{Forced, RecordStore, Stored};
 
 const RECORD: &str = include_str!("samples/0.1.0/record.json");
 const LEDGER: &str = include_str!("samples/0.1.0/ledger.json");
@@ -33,6 +33,10 @@ fn fields() {
     assert_round_trip::<Stored<Ledger>>(include_str!("samples/0.5.0/ledger.json"));
     assert_round_trip::<Stored<u64>>(include_str!("samples/0.5.0/session.json"));
     assert_round_trip::<Stored<bool>>(include_str!("samples/0.5.0/forced.json"));
+    assert_round_trip::<Stored<Record>>(include_str!("samples/0.6.0/record.json"));
+    assert_round_trip::<Stored<Ledger>>(include_str!("samples/0.6.0/ledger.json"));
+    assert_round_trip::<Stored<u64>>(include_str!("samples/0.6.0/session.json"));
+    assert_round_trip::<Stored<Forced>>(include_str!("samples/0.6.0/forced.json"));
 }
 
 #[test]

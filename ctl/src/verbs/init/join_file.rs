@@ -267,6 +267,12 @@ mod tests {
     }
 
     #[test]
+    fn manifest_keeps_the_surroundings() {
+        let sample = include_str!("samples/0.6.0/cluster.json");
+        pbx_testkit::samples::assert_round_trip::<Manifest>(sample);
+    }
+
+    #[test]
     fn a_voter_gets_no_passwords_and_a_truncated_file_is_refused() {
         let contents = Contents {
             manifest: serde_json::from_str(SAMPLE).unwrap(),

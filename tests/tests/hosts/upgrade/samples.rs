@@ -1,4 +1,4 @@
-//! The programs of the working tree on what releases 0.2.0 to 0.5.0 wrote, and 0.5.0 printed. Formats that one crate can read alone have their samples there.
+//! The programs of the working tree on what releases 0.2.0 to 0.6.0 wrote, and 0.6.0 printed. Formats that one crate can read alone have their samples there.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -46,6 +46,11 @@ const V0_5: Samples = Samples {
     written: "2027-01-04",
     message_bytes: 17_964,
 };
+const V0_6: Samples = Samples {
+    version: "0.6.0",
+    written: "2027-01-09",
+    message_bytes: 17_964,
+};
 
 impl Samples {
     fn path(&self, name: &str) -> PathBuf {
@@ -73,10 +78,15 @@ mod extended {
     }
 
     #[test]
-    fn disk_and_backup_of_0_5_open_whole_and_all_metrics_are_still_there() {
-        let (hosts, active) = open_disk_and_backup("disk05", &V0_5);
+    fn disk_and_backup_of_0_5_open_whole() {
+        open_disk_and_backup("disk05", &V0_5);
+    }
+
+    #[test]
+    fn disk_and_backup_of_0_6_open_whole_and_all_metrics_are_still_there() {
+        let (hosts, active) = open_disk_and_backup("disk06", &V0_6);
         let standby = (active + 1) % hosts.count();
-        assert_has_metrics(&hosts, standby, &V0_5.path("metrics-standby.txt"));
+        assert_has_metrics(&hosts, standby, &V0_6.path("metrics-standby.txt"));
     }
 
     #[test]
@@ -87,6 +97,11 @@ mod extended {
     #[test]
     fn new_cluster_starts_from_an_encrypted_archive_of_0_5_and_lists_the_store() {
         start_from_the_store("start05", &V0_5);
+    }
+
+    #[test]
+    fn new_cluster_starts_from_an_encrypted_archive_of_0_6_and_lists_the_store() {
+        start_from_the_store("start06", &V0_6);
     }
 
     fn start_from_the_store(name: &str, release: &Samples) {
@@ -146,7 +161,7 @@ mod extended {
             assert_serializes(&expected.to_string(), found);
         }
         // The sample's cluster also had a floating address, with metrics of its own.
-        let released = fs::read_to_string(V0_5.path("metrics-with-backups.txt")).unwrap();
+        let released = fs::read_to_string(V0_6.path("metrics-with-backups.txt")).unwrap();
         let mut released = metric_series(&released);
         released.retain(|series| series.contains("pbxha_backup"));
         let series = metric_series(&hosts.metrics(active).unwrap());
@@ -208,7 +223,7 @@ fn open_disk_and_backup(name: &str, samples: &Samples) -> (BareHosts, usize) {
     assert!(spool(&hosts, active).join("monitor/call.wav").exists());
     assert_eq!(hosts.new_messages(active).unwrap(), "1");
 
-    assert_has_metrics(&hosts, active, &V0_5.path("metrics-active.txt"));
+    assert_has_metrics(&hosts, active, &V0_6.path("metrics-active.txt"));
     (hosts, active)
 }
 
@@ -250,10 +265,10 @@ fn hosts_with_the_disk(name: &str, samples: &Samples, today: &str) -> BareHosts 
 #[test]
 fn all_commands_flags_and_variables_are_still_there() {
     let folder = programs::folder().unwrap();
-    let released = fs::read_to_string(V0_5.path("help.txt")).unwrap();
+    let released = fs::read_to_string(V0_6.path("help.txt")).unwrap();
     let is_name = |word: &&str| word.starts_with('-') || word.ends_with("=]");
     let commands: Vec<&str> = released.split("\n$ ").skip(1).collect();
-    assert_eq!(commands.len(), 36);
+    assert_eq!(commands.len(), 38);
     for command in commands {
         let (line, printed) = command.split_once('\n').unwrap();
         let mut words = line.split(' ');

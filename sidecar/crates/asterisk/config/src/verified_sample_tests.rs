@@ -19,6 +19,7 @@ fn file() {
         (include_str!("samples/0.3.0/proven.json"), "08f29ea370aa"),
         (include_str!("samples/0.4.0/proven.json"), "08f29ea370aa"),
         (include_str!("samples/0.5.0/proven.json"), "08f29ea370aa"),
+        (include_str!("samples/0.6.0/proven.json"), "d3bda6a7afc2"),
     ] {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("proven.json"), sample).unwrap();

@@ -11,6 +11,7 @@ fn replication_messages() {
     assert_round_trip::<Batch>(include_str!("samples/0.2.0/stream.jsonl"));
     assert_round_trip::<Batch>(include_str!("samples/0.4.0/stream.jsonl"));
     assert_round_trip::<Batch>(include_str!("samples/0.5.0/stream.jsonl"));
+    assert_round_trip::<Batch>(include_str!("samples/0.6.0/stream.jsonl"));
 }
 
 #[test]

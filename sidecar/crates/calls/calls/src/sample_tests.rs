@@ -18,6 +18,8 @@ fn journal() {
         WITH_ARI,
         include_str!("samples/0.5.0/calls-1.jsonl"),
         include_str!("samples/0.5.0/calls-1-with-ari.jsonl"),
+        include_str!("samples/0.6.0/calls-1.jsonl"),
+        include_str!("samples/0.6.0/calls-1-with-ari.jsonl"),
     ] {
         let folder = tempfile::tempdir().unwrap();
         assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);
@@ -49,12 +51,16 @@ fn journal_gives_back_the_records_of_the_ari_hub_and_the_mute() {
 
 #[test]
 fn journal_gives_back_the_local_channels_of_a_call() {
-    let sample = include_str!("samples/0.5.0/calls-1-with-local.jsonl");
-    assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("calls-1.jsonl"), sample).unwrap();
-    let batches = Journal::new(folder.path()).read(BootTime(1));
-    let legs = batches.iter().flat_map(|batch| &batch.legs);
-    let mut snapshots = legs.filter_map(|leg| leg.snapshot.as_ref());
-    assert!(snapshots.any(|snapshot| !snapshot.chain.is_empty()));
+    for sample in [
+        include_str!("samples/0.5.0/calls-1-with-local.jsonl"),
+        include_str!("samples/0.6.0/calls-1-with-local.jsonl"),
+    ] {
+        assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("calls-1.jsonl"), sample).unwrap();
+        let batches = Journal::new(folder.path()).read(BootTime(1));
+        let legs = batches.iter().flat_map(|batch| &batch.legs);
+        let mut snapshots = legs.filter_map(|leg| leg.snapshot.as_ref());
+        assert!(snapshots.any(|snapshot| !snapshot.chain.is_empty()));
+    }
 }

@@ -102,6 +102,9 @@ fn restore_report() {
         ..report
     };
     assert_serializes(include_str!("samples/0.5.0/restore-report.json"), &report);
+    let mut report = report;
+    report.archive.left_out = vec!["monitor".into()];
+    assert_serializes(include_str!("samples/0.6.0/restore-report.json"), &report);
 }
 
 #[test]

@@ -85,6 +85,7 @@ mod tests {
         for sample in [
             include_str!("samples/0.4.0/forecast.json"),
             include_str!("samples/0.5.0/forecast.json"),
+            include_str!("samples/0.6.0/forecast.json"),
         ] {
             pbx_testkit::samples::assert_round_trip::<super::Forecast>(sample);
         }

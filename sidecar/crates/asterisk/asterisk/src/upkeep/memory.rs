@@ -137,3 +137,13 @@ async fn static_members(ami: &Ami) -> Result<BTreeSet<Member>, AmiError> {
         .filter(|it| it.get("Membership") == Some("static"));
     Ok(members.filter_map(Member::of).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn memory_of_a_released_version() {
+        let sample = include_str!("samples/0.6.0/memory.json");
+        let memory: super::Memory = serde_json::from_str(sample).unwrap();
+        assert_eq!(serde_json::to_string(&memory).unwrap(), sample.trim_end());
+    }
+}

@@ -41,21 +41,27 @@ fn archives_are_listed_by_their_names_and_open() {
     assert_open(&spec("0.4.0"), "410d2f3f782f1252", times);
     let times = ["2027-01-04T23:11:47Z", "2027-01-04T23:11:53Z"];
     assert_open(&spec("0.5.0"), "a8d0c7f9bc8b827e", times);
+    let times = ["2027-01-09T14:16:21Z", "2027-01-09T14:16:28Z"];
+    assert_open(&spec("0.6.0"), "fa6d1506da88f753", times);
 }
 
 #[test]
 fn archives_have_their_entries_of_the_newest_catalog() {
-    let listing = Store::open(&spec("0.5.0")).unwrap().list().unwrap();
-    let archives = listing.archives();
-    let entries = archives.iter().map(|it| it.entry.as_ref().unwrap());
-    let keys: Vec<_> = entries.map(|entry| entry.contents.keys).collect();
-    assert_eq!(keys, [1, 2]);
+    for release in ["0.5.0", "0.6.0"] {
+        let listing = Store::open(&spec(release)).unwrap().list().unwrap();
+        let archives = listing.archives();
+        let entries = archives.iter().map(|it| it.entry.as_ref().unwrap());
+        let keys: Vec<_> = entries.map(|entry| entry.contents.keys).collect();
+        assert_eq!(keys, [1, 2]);
+    }
 }
 
 #[test]
 fn fields_of_a_catalog() {
     assert_round_trip::<Catalog>(include_str!("samples/0.5.0/catalog-with-kept.json"));
+    assert_round_trip::<Catalog>(include_str!("samples/0.6.0/catalog-with-kept.json"));
     assert_round_trip::<Catalog>(include_str!("samples/0.5.0/catalog-every-field.json"));
+    assert_round_trip::<Catalog>(include_str!("samples/0.6.0/catalog-every-field.json"));
 }
 
 fn assert_open(spec: &BackupsSpec, identity: &str, times: [&str; 2]) {

@@ -23,6 +23,7 @@ struct Release(&'static str, u64);
 
 const V0_4: Release = Release("0.4.0", 1_798_887_750);
 const V0_5: Release = Release("0.5.0", 1_799_104_320);
+const V0_6: Release = Release("0.6.0", 1_799_504_196);
 
 impl Release {
     fn now(self) -> SystemTime {
@@ -51,6 +52,7 @@ fn unpack(release: Release, name: &str) -> (TempDir, Folders, [CallFile; 3]) {
 fn upgraded_active_knows_its_copies_and_places_no_call_twice() {
     assert_active_knows_its_copies(V0_4, "pbx-b");
     assert_active_knows_its_copies(V0_5, "pbx-a");
+    assert_active_knows_its_copies(V0_6, "pbx-a");
 }
 
 fn assert_active_knows_its_copies(release: Release, node: &str) {
@@ -71,7 +73,7 @@ fn assert_active_knows_its_copies(release: Release, node: &str) {
 
 #[test]
 fn promoted_standby_places_the_waiting_calls_and_not_the_one_in_doubt() {
-    for release in [V0_4, V0_5] {
+    for release in [V0_4, V0_5, V0_6] {
         let (_spool, _, files) = unpack(release, "standby");
         assert_eq!(
             files.map(|file| context(Phase::Serving)

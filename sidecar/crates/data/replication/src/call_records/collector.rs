@@ -573,3 +573,12 @@ fn written_at(file: &LogFile, now: Timestamp) -> Timestamp {
     let modified = Timestamp::from_nanosecond(disk::modified_ns(&file.metadata).into());
     modified.map_or(now, |modified| modified.min(now))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn checkpoint_with_interrupted_queue_calls() {
+        let sample = include_str!("samples/0.6.0/positions.v1");
+        pbx_testkit::samples::assert_round_trip::<super::Checkpoint>(sample);
+    }
+}

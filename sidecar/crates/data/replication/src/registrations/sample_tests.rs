@@ -21,3 +21,9 @@ fn last_batch_of_a_former_active() {
     let batch: super::cursors::Batch = serde_json::from_str(sample).unwrap();
     assert_eq!(batch.unchanged.len(), 1);
 }
+
+#[test]
+fn offer_with_the_changes_of_phones() {
+    let sample = include_str!("samples/0.6.0/stream.json");
+    pbx_testkit::samples::assert_round_trip::<super::cursors::Batch>(sample);
+}

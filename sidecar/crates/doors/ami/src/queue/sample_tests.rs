@@ -37,6 +37,10 @@ fn queue_file() {
         include_bytes!("samples/0.5.0/ami-queue.redb.gz"),
         include_str!("samples/0.5.0/ami-queue-listed.json"),
     );
+    assert_lists(
+        include_bytes!("samples/0.6.0/ami-queue.redb.gz"),
+        include_str!("samples/0.6.0/ami-queue-listed.json"),
+    );
 }
 
 fn assert_lists(compressed: &[u8], expected: &str) {

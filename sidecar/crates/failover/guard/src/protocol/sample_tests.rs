@@ -2,7 +2,7 @@
 
 use pbx_testkit::samples::{assert_encodes, hex_lines};
 
-use super::{Command, Event, ExitKind, NO_RUN, Obstacle, RefusedSignal, RunId, StartRefusal};
+use super::{Command, Event, ExitKind, Obstacle, RefusedSignal, RunId, StartRefusal};
 use crate::deadline::SuspendPolicy;
 
 const RUN: RunId = RunId(0x0102);
@@ -124,24 +124,10 @@ fn obstacles_to_a_suspension() {
     assert_events(include_str!("samples/0.5.0/events.hex"), &events);
 }
 
-/// An earlier sidecar closes the connection at an unknown tag, and takes deadline 0 for a guard that cannot suspend.
 #[test]
-fn cannot_kill_is_a_refusal_of_no_run_to_an_earlier_sidecar() {
-    let frames = |event: Event| {
-        let mut frame = Vec::new();
-        event.encode(&mut frame);
-        frame
-    };
-    for (signal, deadline_ns) in [
-        (RefusedSignal::Kill, u64::MAX),
-        (RefusedSignal::ParentDeath, u64::MAX - 1),
-    ] {
-        let run = NO_RUN;
-        assert_eq!(
-            frames(Event::CannotKill(signal)),
-            frames(Event::ArmRefused { run, deadline_ns })
-        );
-    }
+fn refused_signals() {
+    let events = [RefusedSignal::Kill, RefusedSignal::ParentDeath].map(Event::CannotKill);
+    assert_events(include_str!("samples/0.6.0/events.hex"), &events);
 }
 
 fn assert_events(sample: &str, events: &[Event]) {

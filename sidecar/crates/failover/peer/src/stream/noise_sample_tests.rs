@@ -21,9 +21,23 @@ fn service_numbers() {
         Service::Configuration,
         Service::Calls,
     ];
-    assert_encodes(sample, &services, |service| vec![service.byte()]);
+    assert_numbers(sample, &services);
+    let services = [
+        Service::Data,
+        Service::Restore,
+        Service::Http,
+        Service::ManagedDir,
+        Service::BackupSection,
+        Service::Memory,
+        Service::Settings,
+    ];
+    assert_numbers(include_str!("samples/0.6.0/services.hex"), &services);
+}
+
+fn assert_numbers(sample: &str, services: &[Service]) {
+    assert_encodes(sample, services, |service| vec![service.byte()]);
     for (line, service) in hex_lines(sample).iter().zip(services) {
-        assert_eq!(Service::from_byte(line[0]), Some(service));
+        assert_eq!(Service::from_byte(line[0]), Some(*service));
     }
 }
 
