@@ -1,4 +1,4 @@
-# The operator. Build from the repository's root: docker build -f docker/operator.Dockerfile -t REGISTRY/operator:0.6.0 .
+# The operator. Build from the repository's root: docker build -f docker/operator.Dockerfile -t REGISTRY/operator:0.7.0 .
 FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .

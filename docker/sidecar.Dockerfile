@@ -1,4 +1,4 @@
-# Sidecar and guard. Build from the repository's root: docker build -f docker/sidecar.Dockerfile -t REGISTRY/sidecar:0.6.0 .
+# Sidecar and guard. Build from the repository's root: docker build -f docker/sidecar.Dockerfile -t REGISTRY/sidecar:0.7.0 .
 FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .

@@ -39,7 +39,7 @@ const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 /// An image's content and settings.
 #[derive(Clone, Debug)]
 pub struct ImageSpec {
-    /// The image's full name, such as `localhost/pbx-ha/sidecar:0.6.0`.
+    /// The image's full name, such as `localhost/pbx-ha/sidecar:0.7.0`.
     pub reference: String,
     /// The processor that its programs need.
     pub architecture: Architecture,

@@ -73,7 +73,7 @@ mod extended {
     #[test]
     fn the_chart_is_taken_with_a_version_of_flux_and_as_a_dependency() {
         let (cluster, folder) = (&test_cluster().cluster, tempfile::tempdir().unwrap());
-        let (path, version) = (folder.path().to_str().unwrap(), "0.6.0+4fda46fd8c4e");
+        let (path, version) = (folder.path().to_str().unwrap(), "0.7.0+4fda46fd8c4e");
         let umbrella = format!(
             "{{apiVersion: v2, name: all, version: 1.0.0, dependencies: [{{name: pbx-ha, version: '{version}', condition: pbx-ha.enabled}}]}}"
         );

@@ -69,7 +69,7 @@ fn cl_status_gets_an_answer_to_every_question() {
         (
             &["hbparameter", "-p", "hbversion"],
             0,
-            "3.0.6 (pbx-ha 0.6.0)",
+            "3.0.6 (pbx-ha 0.7.0)",
         ),
         (&["hbparameter", "-p", "nope"], 1, ""),
     ];

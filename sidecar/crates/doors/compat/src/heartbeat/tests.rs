@@ -117,7 +117,7 @@ fn a_casual_client_is_greeted_with_the_timing_in_hex() {
         lines,
         [
             "1<t=hbapi-resp reqtype=signon deadtime=320 keepalive=64 node=office-0 \
-          hbversion=3.0.6 (pbx-ha 0.6.0) pacemaker=off logfacility=-1 result=OK"
+          hbversion=3.0.6 (pbx-ha 0.7.0) pacemaker=off logfacility=-1 result=OK"
         ]
     );
 }
