@@ -2,7 +2,7 @@
 
 use pbx_crds::Reason;
 use pbx_crds::reason::Subject;
-use pbx_crds::report::{Problem, ReportedRole};
+use pbx_crds::report::{Problem, Report, ReportedRole};
 
 use super::network_paths;
 use crate::facts::Observed;
