@@ -1,8 +1,8 @@
 # Specs, each with the hash of its sidecars' file.
-- hash: "9a1a89b16765e63546f562cc30be2625"
+- hash: "8b11d8054f9686dc6e6dafb3e30bbca0"
   spec:
     asterisk: {config: {configMap: office}}
-- hash: "db134be5bc5fe711fda98174de8e343a"
+- hash: "11e8d56743167aad6b8459be18dc25f1"
   spec:
     nodes: 3
     asterisk:
@@ -16,7 +16,7 @@
     failover: {keepalive: 250ms, warntime: 1s, deadtime: 3s}
     nodeValues: [{subnet: 192.0.2.0/24, values: {SITE: north}}]
     doors: {ami: {enabled: true}, webrtc: {enabled: true}, sysadm: {enabled: true}, droonga: {enabled: true}}
-- hash: "8f2c0db3a8205388baa95f7432996809"
+- hash: "59be334408e0ce762e2e97f24c5079ef"
   spec:
     nodes: 2
     asterisk:
