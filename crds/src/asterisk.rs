@@ -70,7 +70,7 @@ pub struct AsteriskSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tolerations: Vec<Toleration>,
     /// Placement rules. In addition to them the pods prefer different machines, or need them with network.mode Host. To replace that rule,
-    /// write a podAntiAffinity that selects the pods themselves, or an empty one (`{}`).
+    /// write a podAntiAffinity that selects the pods themselves, or an empty one (`{}`). They also avoid control planes, unless you write a preferred nodeAffinity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
     /// How the pods spread over racks or other domains. Each constraint needs a labelSelector, such as pbxha.dev/cluster: office.

@@ -38,8 +38,14 @@ pub fn boot(pod_uid: &str, boot_id: &str) -> String {
     format!("{pod_uid} {boot_id}")
 }
 
-/// Follows [`boot`] once the pod will not vote again in that boot. A pod that is gone, and has left, is as good as dead.
+/// Follows [`boot`] once the pod's sidecar will not vote again. A pod that is gone, and has left, is as good as dead.
 pub const BOOT_LEFT_SUFFIX: &str = " left";
+
+/// Annotation of the Lease for one seat: the UID of its pod, a space, and the [session](crate::report::Report::session) of the sidecar that wrote
+/// last. What an earlier session has said of its leaving is void.
+pub fn session_annotation(seat: u8) -> String {
+    format!("pbxha.dev/session-{seat}")
+}
 
 /// Annotation of the detour Lease for one seat: the UID of its pod, a space, and the fingerprint of its sidecar's TLS key.
 pub fn tls_key_annotation(seat: u8) -> String {

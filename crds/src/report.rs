@@ -103,9 +103,12 @@ pub struct Report {
     pub key_rotation: Option<KeyRotation>,
     /// Its pod was told to end.
     pub terminating: bool,
-    /// It has given up its vote for good.
+    /// This sidecar has given up its vote for good.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub departed: bool,
+    /// Higher with each start of the sidecar. Left out if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<u64>,
     /// Maintenance: the role does not move. A sidecar of an earlier version does not tell.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,

@@ -73,6 +73,10 @@ pub struct PbxClusterStatus {
     /// The planned move that is under way, or the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,
+    /// Nodes that get the role only in a failover or on request: a rollout is about to replace them, or their machine is being deleted or is
+    /// excluded from load balancers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub avoided: Vec<String>,
     /// Only while an upgrade of pbx-ha has pods to replace: Waiting, Rolling, or Stuck, which keeps further clusters from beginning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeState>,
@@ -86,7 +90,7 @@ pub struct PbxClusterStatus {
     /// Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
     /// HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
     /// DataLost, DataAway, ClaimDeleted, OnlyCopy and DataNotCopied: warnings about the data, only while they are True. Likewise BackupOverdue,
-    /// BackupFailed, and the other warnings of `status.backups`, and SecretMissing.
+    /// BackupFailed, and the other warnings of `status.backups`, SecretMissing and MachineAvoided.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

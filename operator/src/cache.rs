@@ -1,12 +1,12 @@
 //! The clusters' objects as the watches last showed them, by kind and name.
 //!
-//! An object is kept as JSON and parsed for each read, which takes a fraction of the memory of its Rust type. Of a pod or a claim only the facts are kept.
+//! An object is kept as JSON and parsed for each read, which takes a fraction of the memory of its Rust type. Of a pod, a claim or a Node only the facts are kept.
 //! kube's `Store` does neither, and cannot tell this operator's own writes from those of others.
 //!
 //! Only the watches change what is cached. An object that is absent here may exist: a foreign one has no label, and a new one is yet to arrive.
 
 use std::any::TypeId;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::cluster_key::ClusterKey;
 use crate::facts::PodFacts;
 use crate::facts::claims::{ClaimFacts, Claims};
+use crate::facts::machines::MachineFacts;
 use crate::observe::seats::departure;
 
 /// An observer copies kubelet's word into the Lease, which may have to wait for an outage of the API server.
@@ -31,6 +32,8 @@ pub struct Caches {
     objects: Mutex<HashMap<TypeId, Cache<Box<str>>>>,
     pods: Mutex<Cache<Option<CachedPod>>>,
     claims: Mutex<Cache<Option<ClaimFacts>>>,
+    /// Without the ordinary ones, of which there may be thousands.
+    machines: Mutex<Cache<MachineFacts>>,
     /// By UID, when kubelet confirmed a pod's end. The StatefulSet deletes such a pod before any observer has had its turn.
     ended_pods: Mutex<HashMap<String, Instant>>,
 }
@@ -137,6 +140,29 @@ impl Caches {
         };
         let all = || (0..names::MAX_NODES).filter_map(of_seat).collect();
         Claims(claims.is_listed.then(all))
+    }
+
+    /// Returns whether `event` has changed the facts of a Node. Most events are only its status.
+    pub fn on_machine_event<K: ResourceExt>(&self, event: &Event<K>) -> bool {
+        let mut machines = lock(&self.machines);
+        let (Event::Apply(node) | Event::InitApply(node) | Event::Delete(node)) = event else {
+            machines.on_event(event, MachineFacts::of);
+            return matches!(event, Event::InitDone);
+        };
+        let path = path("", &node.name_any());
+        let before = machines.entries.remove(&path).map(|(facts, _)| facts);
+        if MachineFacts::of(node) != MachineFacts::default() {
+            machines.on_event(event, MachineFacts::of);
+        }
+        machines.get(&path) != before.as_ref()
+    }
+
+    /// The machines that are not ordinary, by name.
+    pub fn machines(&self) -> BTreeMap<String, MachineFacts> {
+        let machines = lock(&self.machines);
+        let all = machines.entries.iter();
+        all.map(|(path, (facts, _))| (path.trim_start_matches('/').to_owned(), *facts))
+            .collect()
     }
 
     /// `None` if the kind is not watched.

@@ -12,7 +12,9 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Node, PersistentVolumeClaim, Pod, Service, ServiceAccount,
+};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -104,6 +106,7 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
         scope.pods(),
         scope.leases(),
         scope.claims(),
+        scope.machines(),
         scope.user_config_maps(),
         scope.read_back::<NetworkPolicy>(),
         scope.owned::<StatefulSet>(),
@@ -144,33 +147,36 @@ impl Scope {
         writer: reflector::store::Writer<PbxCluster>,
     ) -> impl Stream<Item = Result<PbxCluster, watcher::Error>> + Send + use<> {
         let (context, clusters) = (Arc::clone(&self.context), self.clusters.clone());
-        self.watch::<PbxCluster>(watcher::Config::default().page_size(PAGE_SIZE))
-            .map(|event| {
-                Ok(event.modify(|cluster| drop(cluster.annotations_mut().remove(LAST_APPLIED))))
-            })
-            .reflect(writer)
-            .inspect(move |event| {
-                let keys = match event {
-                    Ok(Event::Apply(one) | Event::Delete(one)) => vec![ClusterKey::of(one)],
-                    Ok(Event::InitDone) => context.observers.keys(),
-                    _ => Vec::new(),
-                };
-                for key in keys {
-                    if let Some(uid) = context.observers.follow(&key) {
-                        context.forget_cluster(&key, &uid);
-                    }
+        self.watch(
+            self.api::<PbxCluster>(),
+            watcher::Config::default().page_size(PAGE_SIZE),
+        )
+        .map(|event| {
+            Ok(event.modify(|cluster| drop(cluster.annotations_mut().remove(LAST_APPLIED))))
+        })
+        .reflect(writer)
+        .inspect(move |event| {
+            let keys = match event {
+                Ok(Event::Apply(one) | Event::Delete(one)) => vec![ClusterKey::of(one)],
+                Ok(Event::InitDone) => context.observers.keys(),
+                _ => Vec::new(),
+            };
+            for key in keys {
+                if let Some(uid) = context.observers.follow(&key) {
+                    context.forget_cluster(&key, &uid);
                 }
-            })
-            // A listed cluster reaches the store only with the last page, and an earlier reconcile would not find it.
-            .flat_map(move |event| {
-                let changed = match event {
-                    Ok(Event::Apply(one)) => vec![Arc::new(one)],
-                    Ok(Event::InitDone) => clusters.state(),
-                    _ => Vec::new(),
-                };
-                stream::iter(changed).map(|one| Ok(Arc::unwrap_or_clone(one)))
-            })
-            .predicate_filter(reconciled_fields, PredicateConfig::default())
+            }
+        })
+        // A listed cluster reaches the store only with the last page, and an earlier reconcile would not find it.
+        .flat_map(move |event| {
+            let changed = match event {
+                Ok(Event::Apply(one)) => vec![Arc::new(one)],
+                Ok(Event::InitDone) => clusters.state(),
+                _ => Vec::new(),
+            };
+            stream::iter(changed).map(|one| Ok(Arc::unwrap_or_clone(one)))
+        })
+        .predicate_filter(reconciled_fields, PredicateConfig::default())
     }
 
     /// A kind that reconciles write. A change by anybody else starts a reconcile.
@@ -237,6 +243,22 @@ impl Scope {
         })
     }
 
+    /// Labels and deletions of Nodes concern only the observers, and are rare enough to wake all of them.
+    fn machines(&self) -> Triggers {
+        let context = Arc::clone(&self.context);
+        let api = Api::<PartialObjectMeta<Node>>::all(context.client.clone());
+        let events = self.watch(api, watcher::Config::default().page_size(PAGE_SIZE));
+        let no_reconciles = events.filter_map(move |event| {
+            if context.caches.on_machine_event(&event) {
+                for key in context.observers.keys() {
+                    context.observers.wake(&key);
+                }
+            }
+            std::future::ready(None)
+        });
+        no_reconciles.boxed()
+    }
+
     /// The user's ConfigMaps have no label of ours, so the metadata of all is watched, and none is kept.
     fn user_config_maps(&self) -> Triggers {
         let all = watcher::Config::default().page_size(PAGE_SIZE);
@@ -283,7 +305,7 @@ impl Scope {
         on_event: impl Fn(&Context, &Event<K>) -> Vec<ClusterKey> + Send + 'static,
     ) -> Triggers {
         let context = Arc::clone(&self.context);
-        self.watch::<K>(config)
+        self.watch(self.api::<K>(), config)
             .flat_map(move |event| {
                 let mut keys = on_event(&context, &event);
                 if matches!(event, Event::InitDone) {
@@ -302,8 +324,9 @@ impl Scope {
     ///
     /// Errors are hidden from the controller, which would pause all its watches for up to 30 s per error: an outage that failed a dozen watches was
     /// seen to stop it for minutes. Each watch has its own backoff instead.
-    fn watch<K: Watched>(
+    fn watch<K: Resource + Clone + Debug + DeserializeOwned + Send + 'static>(
         &self,
+        api: Api<K>,
         config: watcher::Config,
     ) -> impl Stream<Item = Event<K>> + Send + use<K> {
         let unlisted = self.context.unlisted_kinds.clone();
@@ -318,7 +341,7 @@ impl Scope {
         ]
         .iter()
         .all(|observed| *observed != TypeId::of::<K>());
-        watcher(self.api::<K>(), config)
+        watcher(api, config)
             .backoff(WatchRetry::default())
             .modify(|object| object.meta_mut().managed_fields = None)
             .filter_map(move |event| {

@@ -18,6 +18,7 @@ use crate::cluster::config_maps::ConfigFound;
 use crate::cluster::dereference::Dereferenced;
 use crate::cluster::validate::{ValidatedCluster, validate};
 use crate::facts::data::DataFacts;
+use crate::facts::machines::Machines;
 use crate::facts::rollout::RolloutFacts;
 use crate::facts::{NodeReport, ObjectsState, Observed, PodFacts, TemplateFacts, TrafficFacts};
 use crate::observe::status::status_of;
@@ -113,6 +114,7 @@ pub fn observed() -> Observed {
         },
         rollout: RolloutFacts::default(),
         data: DataFacts::default(),
+        machines: Machines::default(),
         operator: "default/pbx-ha-operator".into(),
         refused: None,
         missing_secret: None,
@@ -148,6 +150,7 @@ pub fn pod(name: &str) -> PodFacts {
         scheduled_at: Some(ago(3600)),
         owner: None,
         role_label: None,
+        not_disrupted: Vec::new(),
         user_hash: None,
         own_claim: None,
         problem: None,
@@ -207,6 +210,7 @@ pub fn report(name: &str) -> NodeReport {
         timings: None,
         terminating: false,
         departed: false,
+        session: None,
         paused: false,
         manual: false,
         files: None,
@@ -236,6 +240,14 @@ pub fn pod_mut<'a>(observed: &'a mut Observed, name: &str) -> &'a mut PodFacts {
         .pods
         .get_mut(name)
         .expect("the healthy cluster has this pod")
+}
+
+/// Adds office-2, a standby like office-1.
+pub fn add_third_node(observed: &mut Observed) {
+    let name = "office-2";
+    observed.nodes = 3;
+    observed.pods.insert(name.into(), pod(name));
+    observed.reports.insert(uid(name), report(name));
 }
 
 /// office-0 is cut off or dead, and office-1 sees it silent.

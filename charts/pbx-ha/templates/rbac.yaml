@@ -102,7 +102,7 @@ rules:
     resources: [secrets]
     verbs: [create, update]
 ---
-# Whether the Kubernetes node of a lost pod is certainly gone, and whether another operator, wherever it is, works.
+# Whether the Kubernetes node of a lost pod is certainly gone, which nodes the role must leave, and whether another operator, wherever it is, works.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -112,7 +112,7 @@ metadata:
 rules:
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [get]
+    verbs: [get, list, watch]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get]

@@ -40,6 +40,8 @@ pub struct Standby {
     pub is_ready: bool,
     /// Its health is Critical or worse.
     pub is_sick: bool,
+    /// Its pod is about to be deleted, or its machine gets no traffic.
+    pub is_avoided: bool,
     /// As far as is known, it could take the address (`network.commands`).
     pub can_take_address: bool,
     /// It runs another release than the active.

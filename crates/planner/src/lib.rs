@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - An edit, a failback, a drill or a rollout cuts no call before its timeout, unless a strategy was chosen for it.
+//! - None of them goes to an avoided standby.
 
 pub mod facts;
 pub mod objection;
@@ -74,8 +75,7 @@ pub fn plan(wish: &Wish, settings: &Settings, facts: &Facts) -> Plan {
     let is_wanted = |it: &&Standby| wish.among.is_empty() || wish.among.contains(&it.seat);
     let ready = facts.standbys.iter().filter(|it| it.is_ready);
     let ready: Vec<&Standby> = ready.filter(is_wanted).collect();
-    let with_data = ready.iter().find(|it| rule.awaited(it).is_empty());
-    let successor = with_data.or(ready.first()).copied();
+    let successor = successor(wish.trigger, &rule, &ready);
     let is_best = wish.among.is_empty() && successor == ready.first().copied();
     let (strategy, at_timeout) = if rule.on_calls == OnCalls::FollowsStrategy {
         let strategy = strategy(wish.trigger, &rule, settings, facts);
@@ -94,6 +94,15 @@ pub fn plan(wish: &Wish, settings: &Settings, facts: &Facts) -> Plan {
         on_calls: rule.on_calls,
         at_timeout,
     }
+}
+
+/// The best of `ready`. An avoided one comes last, unless the move may go there and the others are sick or lack data.
+fn successor<'a>(trigger: Trigger, rule: &Rule, ready: &[&'a Standby]) -> Option<&'a Standby> {
+    let is_fit = |it: &Standby| !it.is_avoided && !it.is_sick && it.missing.is_empty();
+    let has_other = ready.iter().any(|it| is_fit(it));
+    let is_passed_over = |it: &Standby| it.is_avoided && (has_other || trigger.skips_avoided());
+    let candidates = ready.iter().copied();
+    candidates.min_by_key(|it| (is_passed_over(it), !rule.awaited(it).is_empty()))
 }
 
 /// The first of the rule's strategies that cuts no call and loses no record of one, and the one that cuts the fewest.
@@ -201,6 +210,10 @@ fn check_successor(
     ready: &[&Standby],
 ) -> Result<(), Objection> {
     let successor = successor.ok_or(Objection::NoSuccessor)?;
+    if successor.is_avoided && trigger.skips_avoided() {
+        let node = successor.name.clone();
+        return Err(Objection::SuccessorAvoided { node });
+    }
     // A node that ends hands over in any case.
     if trigger != Trigger::PodEnd && ready.iter().all(|it| !it.can_take_address) {
         return Err(Objection::CannotTakeAddress);

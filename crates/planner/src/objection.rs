@@ -32,6 +32,11 @@ pub enum Objection {
         /// The kinds of data.
         what: String,
     },
+    /// The move would go to a standby that is avoided.
+    SuccessorAvoided {
+        /// That standby.
+        node: String,
+    },
     /// Drain would lose the calls when the floating addresses move.
     CannotDrain(String),
     /// Move needs call recovery, which is off.
@@ -51,8 +56,17 @@ impl Objection {
             Self::StandbyNotReady => "StandbyNotReady",
             Self::NodeSick => "NodeSick",
             Self::LacksData { .. } => SUCCESSOR_LACKS_DATA,
+            Self::SuccessorAvoided { .. } => "SuccessorAvoided",
             Self::CannotDrain(_) => "CannotDrain",
             Self::CannotMoveCalls | Self::CallsOutdated => "CannotTakeCalls",
+        }
+    }
+
+    /// The ready standby to which a person could still move the role.
+    pub fn awaited_node(&self) -> Option<&str> {
+        match self {
+            Self::LacksData { node, .. } | Self::SuccessorAvoided { node } => Some(node),
+            _ => None,
         }
     }
 
@@ -60,7 +74,11 @@ impl Objection {
     pub fn skips_drill(&self) -> bool {
         matches!(
             self,
-            Self::Paused | Self::Busy | Self::StandbyNotReady | Self::NodeSick
+            Self::Paused
+                | Self::Busy
+                | Self::StandbyNotReady
+                | Self::NodeSick
+                | Self::SuccessorAvoided { .. }
         )
     }
 }
@@ -83,6 +101,12 @@ impl Display for Objection {
             Self::NodeSick => "the active's health is Critical or worse: see its sensors",
             Self::LacksData { node, what } => {
                 return write!(formatter, "{node} does not have all of the active's {what}");
+            }
+            Self::SuccessorAvoided { node } => {
+                return write!(
+                    formatter,
+                    "{node} is about to be replaced, or its machine is being deleted or is excluded from load balancers"
+                );
             }
             Self::CannotDrain(why) => {
                 return write!(

@@ -19,7 +19,7 @@ pub enum Trigger {
     Drill,
     /// The preferred node is back.
     Failback,
-    /// The operator is to replace the active's pod.
+    /// The operator is to replace the active's pod, or takes the role off its machine.
     Rollout,
     /// Changed files need a restart of Asterisk.
     ChangedFiles,
@@ -33,6 +33,16 @@ pub enum Trigger {
     GracefulStop,
     /// The active's pod or service ends.
     PodEnd,
+}
+
+impl Trigger {
+    /// Whether the role stays rather than go to an avoided standby. Such a standby is still better than a fault, and a person may choose it.
+    pub(crate) fn skips_avoided(self) -> bool {
+        matches!(
+            self,
+            Self::Drill | Self::Failback | Self::Rollout | Self::ChangedFiles
+        )
+    }
 }
 
 /// What the owner has set.

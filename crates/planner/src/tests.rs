@@ -71,6 +71,32 @@ fn a_move_that_nobody_asked_for_waits_for_the_data() {
 }
 
 #[test]
+fn only_a_request_or_a_fault_moves_to_an_avoided_standby_and_prefers_another() {
+    let avoided = Standby {
+        is_avoided: true,
+        ..standby(1, &[])
+    };
+    let to = |trigger, other: &[&str]| {
+        let facts = facts(&[avoided.clone(), standby(2, other)]);
+        let plan = plan(&Wish::of(trigger), &settings(), &facts);
+        (plan.to, plan.objection.is_none())
+    };
+    let alone = facts(std::slice::from_ref(&avoided));
+    for trigger in WAITING.into_iter().chain([Trigger::Drill]) {
+        let node = "pbx-1".into();
+        let expected = Some(Objection::SuccessorAvoided { node });
+        assert_eq!(objection(trigger, &alone), expected, "{trigger:?}");
+        assert_eq!(to(trigger, &[]), (Some(2), true), "{trigger:?}");
+        assert_eq!(to(trigger, &["files"]), (Some(2), false), "{trigger:?}");
+    }
+    for trigger in GOING_ON.into_iter().chain([Trigger::WriteFault]) {
+        assert_eq!(objection(trigger, &alone), None, "{trigger:?}");
+        assert_eq!(to(trigger, &[]), (Some(2), true), "{trigger:?}");
+        assert_eq!(to(trigger, &["files"]), (None, true), "{trigger:?}");
+    }
+}
+
+#[test]
 fn another_release_excuses_only_what_the_sidecars_copy() {
     let of = |missing: &[&str]| {
         facts(&[Standby {

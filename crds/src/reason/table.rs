@@ -130,8 +130,8 @@ reasons! {
         "changed files were refused and are not applied. Or this node started while its files were refused, and uses another node's last good configuration",
         "the message has the file and line, the module or the endpoint. Mend that, or [accept the configuration](../reload.md#errors-that-asterisk-only-logs)";
     SwitchoverWaiting: Node, Fault, Public, Never, [],
-        "a move for changed files, or back to the preferred node, [waits for the successor's data](../switchover.md#the-rule-of-each-move)",
-        "see `CopyBehind` of that standby, or run the message's command to go on anyway";
+        "a move for changed files, or back to the preferred node, [waits for the successor's data, or avoids that node](../switchover.md#the-rule-of-each-move)",
+        "see `CopyBehind` of that standby or its machine, or run the message's command to go on anyway";
     ConfigWaiting: Files, Fault, Private, Never, [FilesNotInUse],
         "changed files have waited for two minutes: no standby has tried them, or another reload of Asterisk does not end. Or a server has just joined, and has no files yet",
         "wait, if the server has just joined. Otherwise bring back a standby, or [apply it without a trial](../reload.md#when-no-standby-runs); if a reload hangs, ask for a [switchover](../switchover.md)";
@@ -325,8 +325,11 @@ reasons! {
         "pods of a deleted cluster of this name have not ended yet",
         "wait; if their machine is lost, [say so](../kubernetes/maintenance.md#replace-a-machine)";
     OneMachine: Kubernetes, Fault, Public, Never, [],
-        "a standby is ready, but the loss of one machine would still stop the service",
-        "give the pods another machine, then delete the pod that the message names, once another pod has all data";
+        "a standby is ready, but the loss of one machine would still stop the service: it has most of the pods, or a pod and the only API server, or the load balancer excludes the standbys' machines",
+        "follow the message; see [which machines the pods need](../kubernetes/maintenance.md#which-machines-the-pods-need)";
+    MachineAvoided: Kubernetes, Fault, Public, Never, [OwnCondition],
+        "the active's machine is being deleted or is excluded from load balancers, and [the role has not left it](../kubernetes/maintenance.md#machines-that-the-role-leaves) yet",
+        "the message says what the move waits for, and how to move at once";
     OperatorAway: Command, Fault, Public, Never, [],
         "the operator does not run, so [its status does not count](../cli.md#status)",
         "start the operator; failovers do not need it";
@@ -352,7 +355,7 @@ reasons! {
         "a cluster in mode Host was restored or copied, and the original may still hold the floating addresses",
         "stop the original, then run the message's command: [restore a namespace](../backup.md#restore-a-namespace-with-velero-or-another-tool)";
     RolloutStuck: Kubernetes, Fault, Public, Never, [],
-        "a new pod is not ready after two minutes; or the `check` of `network.commands` fails in it; or the active has not handed over for five minutes; or an old pod has [the only copy of the data](../kubernetes/upgrade.md#the-only-copy-of-the-data). The active keeps serving",
+        "a new pod is not ready after two minutes; or the `check` of `network.commands` fails in it; or the active has not handed over for five minutes; or an old pod has [the only copy of the data](../kubernetes/upgrade.md#the-only-copy-of-the-data), or is not ready and may not be replaced. The active keeps serving",
         "correct the spec or roll the chart back: a pod that never became ready is then replaced at once. For the other causes, follow the message";
     LoadBalancerPending: Kubernetes, Fault, Public, Never, [],
         "no load balancer has given the Service an address, or with `keepService` the floating one, so phones cannot reach it",

@@ -3,6 +3,7 @@
 pub mod claims;
 pub mod data;
 pub mod hibernation;
+pub mod machines;
 mod pod;
 pub mod rollout;
 pub mod template_record;
@@ -20,7 +21,8 @@ use pbx_crds::report::{Problem, Report};
 use pbx_crds::{PbxClusterStatus, names};
 
 use self::data::DataFacts;
-pub use self::pod::PodFacts;
+use self::machines::Machines;
+pub use self::pod::{NOT_DISRUPTED, PodFacts};
 use self::rollout::RolloutFacts;
 
 /// Everything that the status is made from.
@@ -46,6 +48,7 @@ pub struct Observed {
     pub template: TemplateFacts,
     pub rollout: RolloutFacts,
     pub data: DataFacts,
+    pub machines: Machines,
     /// Namespace and Lease of this operator.
     pub operator: String,
     /// Why Kubernetes does not make a pod that is missing.
@@ -160,6 +163,12 @@ impl Observed {
         self.pods
             .keys()
             .filter_map(|name| Some((name.as_str(), self.connected(name)?)))
+    }
+
+    /// Whether calls may still be on `node`, though another is the active: it is handing over, or drains.
+    pub fn may_have_calls(&self, node: &str) -> bool {
+        let switchover = self.connected(node).and_then(|it| it.switchover.as_ref());
+        switchover.is_some_and(|it| !it.state.is_final())
     }
 
     /// The node that the traffic goes to.

@@ -9,6 +9,12 @@ use pbx_crds::network::address_of_pod;
 use pbx_crds::report::Problem;
 use pbx_crds::storage::VOLUME;
 
+/// By these, Karpenter and the Cluster Autoscaler leave a pod's machine alone. They would otherwise drain it at any time of day.
+pub const NOT_DISRUPTED: [(&str, &str); 2] = [
+    ("karpenter.sh/do-not-disrupt", "true"),
+    ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
+];
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct PodFacts {
@@ -31,6 +37,8 @@ pub struct PodFacts {
     /// UID of its StatefulSet; `None` while it is an orphan.
     pub owner: Option<String>,
     pub role_label: Option<String>,
+    /// The keys of [`NOT_DISRUPTED`] that it has.
+    pub not_disrupted: Vec<&'static str>,
     /// The hash of the user's ConfigMap that it is marked with.
     pub user_hash: Option<String>,
     /// The claim on which it keeps Asterisk's data.
@@ -71,6 +79,9 @@ impl PodFacts {
                 .first()
                 .map(|owner| owner.uid.clone()),
             role_label: pod.labels().get(names::ROLE_LABEL).cloned(),
+            not_disrupted: (NOT_DISRUPTED.into_iter().map(|(key, _)| key))
+                .filter(|key| pod.annotations().contains_key(*key))
+                .collect(),
             user_hash: pod
                 .annotations()
                 .get(names::USER_CONFIG_ANNOTATION)

@@ -1,5 +1,8 @@
 //! What the spec, the annotations and the other clusters say about a rollout. Pure.
 
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 use pbx_crds::cluster::PbxClusterSpec;
 use pbx_crds::network::NetworkMode;
@@ -22,6 +25,8 @@ pub struct RolloutFacts {
     /// The switchover annotation.
     pub request: Option<String>,
     pub turn: Turn,
+    /// By UID, since when this operator has seen an old pod neither ready nor active.
+    pub unready_since: BTreeMap<String, Timestamp>,
 }
 
 impl RolloutFacts {

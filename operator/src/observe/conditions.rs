@@ -14,7 +14,7 @@ use pbx_crds::{PbxClusterStatus, names};
 use super::key_rotation::{self, Rotation};
 use super::readiness::{failing_commands, find_problem, node_problem, ready_standbys};
 use super::rollout::Rollout;
-use super::{backups, data, network_paths, placement, seats};
+use super::{backups, data, machine_move, network_paths, placement, seats};
 use crate::facts::Observed;
 
 #[path = "conditions_summary.rs"]
@@ -50,6 +50,7 @@ pub fn conditions_of(
         .map(|it| (it.reason, it.message));
     let warnings = of_secret
         .into_iter()
+        .chain(machine_move::warning(observed, status, now))
         .chain(data::warnings(observed, status, now))
         .chain(backups::warnings(status));
     verdicts
@@ -225,7 +226,9 @@ fn redundant(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
         .collect();
     let ready = ready_standbys(observed, status.active.as_deref(), status.epoch);
     if status.active.is_some() && ready > 0 {
-        if let Some(message) = placement::single_point_of_failure(observed) {
+        if let Some(message) =
+            placement::single_point_of_failure(observed, status.active.as_deref())
+        {
             return verdict("Redundant", false, &Reason::OneMachine, message);
         }
         let successors = standbys

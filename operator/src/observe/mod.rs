@@ -2,7 +2,7 @@
 //! keeps the seat map in the status. It waits for no reconcile.
 //!
 //! - `active`: which node is active; [`network_paths`]: which paths are blocked.
-//! - [`status`], [`conditions`], [`placement`], `readiness`, `key_rotation`, [`rollout`], [`cluster_events`]: what follows from the [facts](crate::facts) (all pure).
+//! - [`status`], [`conditions`], [`placement`], `machine_move`, `readiness`, `key_rotation`, [`rollout`], [`cluster_events`]: what follows from the [facts](crate::facts) (all pure).
 //! - [`data`]: which pods have the data, and so must stay; `backups`: what the sidecars report of theirs.
 //! - [`seats`]: the seat map of the witness Lease.
 //! - [`pod_refusal`]: why Kubernetes does not create a pod; [`missing_pods`]: the pod that the operator creates instead.
@@ -20,6 +20,7 @@ mod context;
 pub mod data;
 mod http_stream;
 mod key_rotation;
+mod machine_move;
 pub mod missing_pods;
 pub mod missing_secrets;
 pub mod network_paths;

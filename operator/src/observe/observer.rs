@@ -42,6 +42,7 @@ use crate::cache::lock;
 use crate::cluster_key::ClusterKey;
 use crate::concurrency::{PermitRequest, Work};
 use crate::facts::data::DataFacts;
+use crate::facts::machines::Machines;
 use crate::facts::rollout::RolloutFacts;
 use crate::facts::{NodeReport, Observed, PodFacts, TemplateFacts, TrafficFacts, is_slice_written};
 
@@ -165,7 +166,7 @@ impl Observer {
                 self.paths.on_alive(&uid, now);
                 let stream = self.report_streams.get(&uid);
                 if report.departed && stream.is_some_and(|it| it.is_pod_gone) {
-                    self.seats.on_departed(&uid);
+                    self.seats.on_departed(&uid, report.session);
                 }
                 let node_report = NodeReport {
                     report: *report,
@@ -254,7 +255,7 @@ impl Observer {
             return None;
         }
         retry |= self.label_pods(&cluster, &observed, &status).await;
-        retry |= self.roll(&rollout).await;
+        retry |= self.roll(&rollout, now).await;
         let rollout_recheck_at = self
             .rollouts
             .sync(&cluster, &observed, &status, &rollout)
@@ -359,6 +360,7 @@ impl Observer {
         let template = set.map_or_else(TemplateFacts::default, |set| TemplateFacts::of(&set));
         let slice = slice.filter(|_| is_slice_written(&cluster.spec.network, &template, &pods));
         let data = DataFacts::with_claims(cluster, caches.claims(&self.key), pods.values());
+        let machines = Machines::of(&cluster.spec, caches.machines(), pods.values());
         let mut reports = self.reports.clone();
         reports.retain(|uid, _| pods.values().any(|pod| pod.uid == *uid));
         Observed {
@@ -373,6 +375,7 @@ impl Observer {
             template,
             rollout: RolloutFacts::of(cluster),
             data,
+            machines,
             operator: self.context.operator.clone(),
             refused: self.refusals.found(),
             missing_secret: self.secrets.problem(&self.key, None),
@@ -390,8 +393,8 @@ impl Observer {
         self.report_streams.retain(|uid, stream| {
             stream.is_pod_gone = !is_present(uid);
             let heard = self.reports.get(uid).filter(|it| it.is_connected);
-            if stream.is_pod_gone && heard.is_some_and(|it| it.report.departed) {
-                self.seats.on_departed(uid);
+            if let Some(last) = heard.filter(|it| stream.is_pod_gone && it.report.departed) {
+                self.seats.on_departed(uid, last.report.session);
             }
             !stream.is_pod_gone || heard.is_some()
         });
@@ -485,15 +488,19 @@ impl Observer {
     ) -> bool {
         let mut has_failed = false;
         for pod in observed.pods.values().filter(|pod| !pod.is_terminating) {
-            let role = if status.active.as_ref() == Some(&pod.name) {
-                "active"
-            } else {
-                "standby"
-            };
+            let is_active = status.active.as_ref() == Some(&pod.name);
+            let role = if is_active { "active" } else { "standby" };
+            let has_calls = is_active || observed.may_have_calls(&pod.name);
             let hash = observed.objects.user_hash.as_deref();
             if let Err(error) = self
                 .writer
-                .mark_pod(pod, role, hash, &cluster.spec.asterisk.pod_metadata)
+                .mark_pod(
+                    pod,
+                    role,
+                    has_calls,
+                    hash,
+                    &cluster.spec.asterisk.pod_metadata,
+                )
                 .await
             {
                 tracing::warn!(pod = %pod.name, namespace = %self.key.namespace, reason = error.reason(), error = %chain(&error), "pod not labelled");
@@ -503,10 +510,13 @@ impl Observer {
         has_failed
     }
 
-    async fn roll(&mut self, rollout: &Rollout) -> bool {
+    async fn roll(&mut self, rollout: &Rollout, now: Timestamp) -> bool {
         let Rollout::Replace { pod, uid, message } = rollout else {
             return false;
         };
+        if !self.rollouts.may_delete(uid, now) {
+            return false;
+        }
         match self.writer.delete_pod(pod, uid).await {
             Ok(()) => {
                 tracing::info!(%pod, namespace = %self.key.namespace, why = %message, "pod replaced");

@@ -1,6 +1,8 @@
 //! The status of a cluster from what is observed. Pure: the same observation and moment give the same status, and a
 //! steady observation gives an equal one, which is not written (I4).
 
+use std::collections::BTreeSet;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pbx_crds::advice::SILENT;
@@ -14,7 +16,7 @@ use super::active::{active_of, is_silent_to_peers};
 use super::conditions::{self, summary};
 use super::readiness::{is_successor, ready_standbys};
 use super::rollout::{self, Rollout};
-use super::{backups, cluster_events, data};
+use super::{backups, cluster_events, data, machine_move};
 use crate::facts::{Observed, PodFacts};
 
 /// The status at `now`, and how far a new template has come.
@@ -49,6 +51,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
             .or_else(|| old.config_hash.clone()),
         health: serving.and_then(|report| Some(report.known_health()?.level)),
         switchover: switchover(observed),
+        avoided: Vec::new(),
         upgrade: None,
         operator: Some(observed.operator.clone()),
         data: data::status_of(observed, active_name.as_deref(), now),
@@ -62,11 +65,21 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         active: active_name,
     };
     let rollout = rollout::decide(observed, status.active.as_deref(), now);
+    status.avoided = avoided(observed, &rollout);
     status.upgrade = rollout::hold::upgrade_state(observed, &rollout);
     status.conditions = conditions::conditions_of(observed, &status, &rollout, now);
     status.problem = summary::problem(observed, &status);
     status.summary = Some(summary::word(observed, &status));
     (status, rollout)
+}
+
+/// The sidecars read this, and begin no move of their own to these nodes.
+fn avoided(observed: &Observed, rollout: &Rollout) -> Vec<String> {
+    let pods = observed.node_pods();
+    let by_machine = pods.filter(|pod| machine_move::is_avoided(observed, pod));
+    let all = rollout::pods_to_replace(observed, rollout).chain(by_machine);
+    let names: BTreeSet<&String> = all.map(|pod| &pod.name).collect();
+    names.into_iter().cloned().collect()
 }
 
 /// Where no address floats, phones reach the active's machine.

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::status_patch::{StatusError, StatusPatcher};
 use crate::cache::version_of;
 use crate::cluster_key::ClusterKey;
-use crate::facts::PodFacts;
+use crate::facts::{NOT_DISRUPTED, PodFacts};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -71,14 +71,8 @@ pub struct Writer {
     marked: HashMap<String, Mark>,
 }
 
-/// By these, Karpenter and the Cluster Autoscaler leave a pod's machine alone. They would otherwise drain it at any time of day.
-const NOT_DISRUPTED: [(&str, &str); 2] = [
-    ("karpenter.sh/do-not-disrupt", "true"),
-    ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
-];
-
-/// A pod's role label, and the hash of the user's files.
-type Mark = (&'static str, Option<String>);
+/// A pod's role label, whether it has calls, and the hash of the user's files.
+type Mark = (&'static str, bool, Option<String>);
 
 impl Writer {
     pub fn new(client: Client, key: ClusterKey, status: StatusPatcher) -> Self {
@@ -124,30 +118,36 @@ impl Writer {
     }
 
     /// Updates the pod's role label and its hash of the user's files, if they differ. A changed hash makes kubelet refresh the mounted files.
-    /// With the role go the annotations for autoscalers, except those that the owner sets in `users`.
+    /// A pod that `has_calls` gets the annotations for autoscalers, except those that the owner sets in `users`.
     pub async fn mark_pod(
         &mut self,
         pod: &PodFacts,
         role: &'static str,
+        has_calls: bool,
         user_hash: Option<&str>,
         users: &MetadataSpec,
     ) -> Result<(), WriteError> {
         let hash = user_hash.or(pod.user_hash.as_deref());
-        if pod.role_label.as_deref() == Some(role) && pod.user_hash.as_deref() == hash {
+        let own = NOT_DISRUPTED.iter();
+        let own = own.filter(|(key, _)| !users.annotations.contains_key(*key));
+        let is_annotated =
+            (own.clone()).all(|(key, _)| pod.not_disrupted.contains(key) == has_calls);
+        if is_annotated
+            && pod.role_label.as_deref() == Some(role)
+            && pod.user_hash.as_deref() == hash
+        {
             self.marked.remove(&pod.uid);
             return Ok(());
         }
-        let mark = (role, hash.map(str::to_owned));
+        let mark = (role, has_calls, hash.map(str::to_owned));
         if self.marked.get(&pod.uid) == Some(&mark) {
             return Ok(());
         }
         let mut patch = json!({
             "metadata": {"uid": pod.uid, "labels": {names::ROLE_LABEL: role}}
         });
-        for (key, value) in NOT_DISRUPTED {
-            if !users.annotations.contains_key(key) {
-                patch["metadata"]["annotations"][key] = json!((role == "active").then_some(value));
-            }
+        for (key, value) in own {
+            patch["metadata"]["annotations"][key] = json!(has_calls.then_some(value));
         }
         if let Some(hash) = hash {
             patch["metadata"]["annotations"][names::USER_CONFIG_ANNOTATION] = json!(hash);

@@ -193,10 +193,7 @@ impl Controller {
         if let GuardNote::Suspension(support) = note {
             return self.suspension.on_support(support);
         }
-        // A pod that has left has given its seat away.
-        if self.context.config.settings.fixed_seats.is_some() {
-            self.shutdown.on_guard();
-        }
+        self.shutdown.on_guard();
         self.diagnosis.refused_signal = None;
         if let GuardNote::CannotKill(signal) = note {
             tracing::error!(

@@ -20,6 +20,8 @@ pub(crate) struct Settings {
     hooks: Hooks,
     pub(super) manual_requests: ManualRequests,
     pub(super) drills: Drills,
+    /// The nodes in the resource's `status.avoided`.
+    pub(super) avoided: Vec<String>,
 }
 
 impl Settings {
@@ -30,6 +32,7 @@ impl Settings {
             may_adopt_pause,
             manual_requests: ManualRequests::default(),
             drills: Drills::default(),
+            avoided: Vec::new(),
         }
     }
 

@@ -24,7 +24,7 @@ use pbx_peer::stream::StreamKey;
 use pbx_recorder::entry::Mark;
 use pbx_recorder::{Recorder, RingDump};
 use pbx_support::clock::boot_timer::BootTimer;
-use pbx_support::clock::{coalescing_timer, now, unix_time};
+use pbx_support::clock::{coalescing_timer, now};
 use pbx_support::role::RoleState;
 use pbx_vip::defence::ReannounceReason;
 use pbx_vip::fence::FenceEvent;
@@ -192,6 +192,7 @@ impl Daemon {
         config: &ValidatedConfig,
         timings: &TimingChange,
         records: RecordStore,
+        session: u64,
         metrics: Metrics,
         channels: Channels,
         gate: FenceGate,
@@ -201,14 +202,13 @@ impl Daemon {
             ..config.settings
         };
         coalescing_timer::set_beat_interval(settings.timing.keepalive);
-        let started_us = records.begin_session(unix_time().as_micros() as u64);
         let network = Network::bind(
             &config.links,
             &config.keys,
             &config.settings,
             metrics.heartbeat.clone(),
             metrics.ledger_digest.clone(),
-            started_us,
+            session,
             channels.keys.clone(),
         )?;
         let mut link = GuardLink::new(
@@ -222,13 +222,11 @@ impl Daemon {
         let start = Start {
             now: now(),
             incarnation: config::new_incarnation(),
-            record: record.filter(|record| {
-                // Without an API server the seats are fixed, so a node that left may rejoin after its quarantine.
-                !record.has_left || settings.fixed_seats.is_none()
-            }),
+            // R13: a node that has left joins as a newcomer, after a quarantine.
+            record: record.filter(|record| !record.has_left),
             guard: initial_state.map_or(FoundAtStart::Nothing, |event| found_at_start(&event)),
         };
-        // A server that was stopped and is now alone would begin at epoch 1, below its own history and below any rival (R15).
+        // A node that was stopped and is now alone would begin at epoch 1, below its own history and below any rival (R15).
         let left_at = record.filter(|_| start.record.is_none());
         let seen = left_at.map(|it| Input::Command(Command::SeenEpoch(it.highest_epoch)));
         work.inputs.extend(seen);

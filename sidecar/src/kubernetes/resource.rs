@@ -24,6 +24,8 @@ pub struct DesiredState {
     pub config_map_folders: Vec<String>,
     /// With what the backups need of the status.
     pub backups: BackupSettings,
+    /// The nodes that the operator wants no role moved to.
+    pub avoided: Vec<String>,
 }
 
 /// The settings that `resource` asks for.
@@ -36,6 +38,10 @@ pub fn desired_state(resource: &PbxCluster) -> DesiredState {
             .collect(),
         ports: ports::desired(&resource.spec.network.service_ports()),
         backups: backup_settings(resource),
+        avoided: resource
+            .status
+            .as_ref()
+            .map_or_default(|it| it.avoided.clone()),
     }
 }
 

@@ -31,6 +31,10 @@ pub struct Voter {
     /// The pod's UID.
     pub occupant: Occupant,
     pub boot_id: String,
+    /// As in this sidecar's reports.
+    pub session: u64,
+    /// The core goes on from the record of a sidecar that had not left.
+    pub is_resumed: bool,
     /// The core has departed, and its record says so.
     pub has_departed: Arc<AtomicBool>,
 }
@@ -83,7 +87,7 @@ impl WitnessLease {
         self.answer_of(result)
     }
 
-    /// R13 2c: adds to the boot ID that this pod never votes again, so that the operator can empty the seat if the pod is killed before it has done so
+    /// R13 2c: adds to the boot ID that this sidecar never votes again, so that the operator can empty the seat if the pod is killed before it has done so
     /// itself. Only the first call writes.
     pub fn record_departure(&self) {
         if self.voter.has_departed.swap(true, Ordering::Relaxed) {
@@ -169,8 +173,8 @@ impl WitnessLease {
         }
     }
 
-    /// R13 2c: if the Lease has an earlier boot ID for this pod, the operator may consider the pod dead. So the current boot ID is written before the
-    /// core sees a seat map that names this pod.
+    /// R13 2c: if the Lease has an earlier boot ID for this pod, or its word that it has left, the operator may consider the pod dead. So the current
+    /// boot ID is written before the core sees a seat map that names this pod.
     async fn record_boot_id(&self, lease: Lease) -> Result<Lease, KubeError> {
         let Some(patch) = self.voter.boot_id_patch(&lease) else {
             return Ok(lease);
@@ -212,21 +216,31 @@ impl Voter {
         (names::boot_annotation(self.seat.0), value)
     }
 
+    /// Name and value of the session annotation for this pod's seat.
+    fn session(&self) -> (String, String) {
+        let value = format!("{} {}", format_uid(self.occupant.0), self.session);
+        (names::session_annotation(self.seat.0), value)
+    }
+
     fn has_seat_in(&self, seats: &Seats) -> bool {
         seats.occupants.get(usize::from(self.seat.0)) == Some(&Some(self.occupant))
     }
 
     /// The patch, if any, that must record the boot ID in `lease` before this pod may vote.
+    ///
+    /// A sidecar without a record always writes once. Its predecessor in this pod may have left, and that one's word or its write of an empty seat
+    /// may still be on the way. Both rest on an earlier version of the Lease, and fail after this write.
     fn boot_id_patch(&self, lease: &Lease) -> Option<serde_json::Value> {
         let read = view(lease).filter(|read| self.has_seat_in(&read.content.seats))?;
-        let (name, value) = self.boot();
-        let is_recorded = lease.metadata.annotations.as_ref()?.get(&name) == Some(&value);
+        let annotations = lease.metadata.annotations.as_ref()?;
+        let has = |(name, value): (String, String)| annotations.get(&name) == Some(&value);
+        let is_recorded = has(self.boot()) && (self.is_resumed || has(self.session()));
         (!is_recorded).then(|| {
             json!({
                 "metadata": {
                     "uid": format_uid(read.uid),
                     "resourceVersion": read.version.to_string(),
-                    "annotations": { name: value },
+                    "annotations": BTreeMap::from([self.boot(), self.session()]),
                 },
             })
         })
@@ -334,7 +348,7 @@ fn patch(cluster: &str, voter: &Voter, write: &LeaseWrite, now: Timestamp) -> se
     };
     let mut annotations = BTreeMap::from([(names::LEASE_ANNOTATION.to_owned(), text)]);
     if voter.has_seat_in(&write.content.seats) {
-        annotations.extend([voter.boot()]);
+        annotations.extend([voter.boot(), voter.session()]);
     }
     json!({
         "metadata": {
@@ -377,6 +391,8 @@ mod tests {
             seat: Seat(seat),
             occupant: Occupant(occupant),
             boot_id: "boot".into(),
+            session: 2,
+            is_resumed: true,
             has_departed: Arc::default(),
         }
     }
@@ -416,6 +432,26 @@ mod tests {
         seated.has_departed.store(true, Ordering::Relaxed);
         assert!(seated.boot_id_patch(&lease(Some("boot"))).is_some());
         assert_eq!(seated.boot_id_patch(&lease(Some("boot left"))), None);
+    }
+
+    #[test]
+    fn a_sidecar_without_a_record_writes_its_session_before_it_votes() {
+        let returning = Voter {
+            is_resumed: false,
+            ..voter(5, 0)
+        };
+        let of_session = |session: u64| {
+            let mut lease = lease(Some("boot"));
+            let value = format!("{} {session}", format_uid(5));
+            let annotations = lease.metadata.annotations.as_mut().unwrap();
+            annotations.insert(names::session_annotation(0), value);
+            lease
+        };
+        let patch = returning.boot_id_patch(&of_session(1)).unwrap();
+        let written = &patch["metadata"]["annotations"][names::session_annotation(0)];
+        assert_eq!(*written, format!("{} 2", format_uid(5)));
+        assert_eq!(returning.boot_id_patch(&of_session(2)), None);
+        assert_eq!(voter(5, 0).boot_id_patch(&of_session(1)), None);
     }
 
     #[test]

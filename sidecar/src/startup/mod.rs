@@ -9,9 +9,11 @@ use std::sync::atomic::AtomicU64;
 use anyhow::Context;
 use pbx_calls::Traffic;
 use pbx_core::TimingChange;
+use pbx_crds::report::Report;
 use pbx_peer::heartbeat::network::stream_keys;
 use pbx_pinned_tls::Key;
 use pbx_recorder::writer::{FlightWriter, NodeIdentity, RecorderHandle};
+use pbx_support::clock::unix_time;
 use pbx_vip::announce::Announcers;
 use pbx_vip::fence::{Fence, FenceCallbacks, FenceEvent};
 use pbx_vip::gate::{FenceGate, RequestedDeadline};
@@ -47,6 +49,8 @@ const REQUESTS: usize = 16;
 pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     install_tls_provider()?;
     let records = RecordStore::open(&config.file.record_dir)?;
+    let session = records.begin_session(unix_time().as_micros() as u64);
+    let voter = voter(&config, &records, session);
     let timings = timing_change(&config, &records)?;
     let metrics = metrics(&config);
     let (to_core, inbox) = mpsc::channel(QUEUE);
@@ -61,10 +65,20 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let announcers = Announcers::default();
     let (gate, fence_watch) = fence(&config, &timings, &metrics, &to_core, announcers.clone())?;
     let (serving, deadline) = (gate.serving(), gate.requested_deadline());
-    spawn_core(&config, &timings, &records, &metrics, core_channels, gate)?;
+    spawn_core(
+        &config,
+        &timings,
+        &records,
+        session,
+        &metrics,
+        core_channels,
+        gate,
+    )?;
     let history = History::open(records, config.node.clone());
-    let (report, report_rx) =
-        watch::channel(Arc::new(controller::initial_report(&config, &history)));
+    let (report, report_rx) = watch::channel(Arc::new(Report {
+        session: Some(session),
+        ..controller::initial_report(&config, &history)
+    }));
     let recorder = flight_recorder(&config, to_core.clone());
     let flight_writer = FlightWriter::new(recorder.clone()).run(snapshots);
     let (in_use_tx, in_use) = watch::channel(None);
@@ -161,7 +175,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let jobs = Jobs::new(requests, job_updates, next_job_id);
     controller_runtime()?.block_on(async move {
         tokio::task::spawn_local(flight_writer);
-        let objects = objects(&config, trust).await?;
+        let objects = objects(&config, voter, trust).await?;
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         let vip = start_vips(&config, fence_watch, announcers, serving, deadline)?;
         let (controller, task_events) =
@@ -256,6 +270,7 @@ fn spawn_core(
     config: &Arc<ValidatedConfig>,
     timings: &TimingChange,
     records: &RecordStore,
+    session: u64,
     metrics: &Metrics,
     channels: daemon::Channels,
     gate: FenceGate,
@@ -268,7 +283,8 @@ fn spawn_core(
         let result = runtime().and_then(|runtime| {
             runtime.block_on(async {
                 let daemon =
-                    Daemon::start(&config, &timings, records, metrics, channels, gate).await?;
+                    Daemon::start(&config, &timings, records, session, metrics, channels, gate)
+                        .await?;
                 Box::pin(daemon.run()).await;
                 Ok(())
             })
@@ -358,8 +374,23 @@ pub fn runtime() -> anyhow::Result<Runtime> {
         .context("cannot make a runtime")
 }
 
+/// Reads the record, so it comes before the core's start.
+fn voter(config: &ValidatedConfig, records: &RecordStore, session: u64) -> Voter {
+    let occupant = config.settings.occupant;
+    let record = records.read_record();
+    Voter {
+        seat: config.settings.seat,
+        occupant,
+        boot_id: record::boot_id(),
+        session,
+        is_resumed: record.is_some_and(|it| it.occupant == occupant && !it.has_left),
+        has_departed: Arc::default(),
+    }
+}
+
 async fn objects(
     config: &ValidatedConfig,
+    voter: Voter,
     operator_trust: Arc<OperatorTrust>,
 ) -> anyhow::Result<Option<KubeObjects>> {
     let Some(kubernetes) = &config.file.kubernetes else {
@@ -373,12 +404,7 @@ async fn objects(
         &kubernetes.namespace,
         &config.file.cluster,
         &kubernetes.lease,
-        Voter {
-            seat: config.settings.seat,
-            occupant: config.settings.occupant,
-            boot_id: record::boot_id(),
-            has_departed: std::sync::Arc::default(),
-        },
+        voter,
         deadline,
     );
     let traffic = kubernetes

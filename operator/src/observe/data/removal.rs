@@ -172,6 +172,18 @@ pub fn of_former_active(
     objection(observed, pod, &cause, is_lasting)
 }
 
+/// Why `pod`, a standby that is not ready, may not be replaced: it may have been the active, and still have changes of its own.
+pub fn of_unmerged(observed: &Observed, active: &str, pod: &PodFacts) -> Option<Objection> {
+    let own = observed.connected(&pod.name)?.data.as_ref()?;
+    let of_active = observed.connected(active).and_then(|it| it.data.as_ref());
+    let is_merged = of_active.is_some_and(|it| it.merged.contains(&pod.name));
+    if is_merged || !own.has_items || observed.data.outlives(pod) {
+        return None;
+    }
+    let cause = format!("{active} has not confirmed its last changes, which needs TCP 6940");
+    objection(observed, pod, &cause, false)
+}
+
 /// From when on the successor of this node knows what it still lacks.
 pub fn last_scan_ends_at(report: &Report) -> Option<Timestamp> {
     let switchover = report.switchover.as_ref()?;

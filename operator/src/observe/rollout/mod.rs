@@ -2,13 +2,15 @@
 //!
 //! Standby first, one at a time, and only while a standby could take over; the active last, once the others have its data and it has handed over
 //! ([`switchover`]). The owner and, in an upgrade of pbx-ha, the other clusters ([`queue`]) can [`hold`] that. One exception: a pod that never became
-//! ready may go unless the cluster is paused, since that is how a broken configuration is repaired. No pod goes with the only copy of the data ([`removal`]).
+//! ready may go unless the cluster is paused, since that is how a broken configuration is repaired. An old pod that stays [`unready`] goes too.
+//! No pod goes with the only copy of the data ([`removal`]).
 
 pub mod hold;
 pub mod queue;
 pub mod reconciler;
 mod step;
 mod switchover;
+mod unready;
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::copies::{CopyLevel, names_at};
@@ -36,7 +38,7 @@ pub fn decide(observed: &Observed, active: Option<&str>, now: Timestamp) -> Roll
     if is_repair && !observed.rollout.is_paused {
         return step;
     }
-    let by_queue = || hold::by_queue(observed).filter(|_| step.is_action());
+    let by_queue = || hold::by_queue(observed).filter(|_| needs_turn(observed, &step));
     hold::by_owner(observed).or_else(by_queue).unwrap_or(step)
 }
 
@@ -45,7 +47,26 @@ fn wants_turn(observed: &Observed, now: Timestamp) -> bool {
     !observed.data.is_hibernated
         && hold::by_queue(observed).is_some()
         && hold::by_owner(observed).is_none()
-        && next_step(observed, observed.status.active.as_deref(), now).is_action()
+        && needs_turn(
+            observed,
+            &next_step(observed, observed.status.active.as_deref(), now),
+        )
+}
+
+/// A pod that is not ready may be so for a reason that its replacement has too, which must not stop the upgrade of the other clusters.
+fn needs_turn(observed: &Observed, step: &Rollout) -> bool {
+    let is_unready = matches!(step, Rollout::Replace { uid, .. }
+        if observed.rollout.unready_since.contains_key(uid));
+    step.is_action() && !is_unready
+}
+
+/// The pods that this rollout is about to delete. A rollout that is held or stuck deletes none.
+pub fn pods_to_replace<'a>(
+    observed: &'a Observed,
+    rollout: &Rollout,
+) -> impl Iterator<Item = &'a PodFacts> + use<'a> {
+    let is_stopped = matches!(rollout, Rollout::Held { .. } | Rollout::Stuck { .. });
+    observed.old_pods().filter(move |_| !is_stopped)
 }
 
 /// The next step if nothing holds it.
@@ -68,6 +89,12 @@ fn next_step(observed: &Observed, active: Option<&str>, now: Timestamp) -> Rollo
         .filter(|pod| pod.was_never_ready && active != Some(&pod.name));
     let why = "it never became ready with its old configuration";
     if let Some(step) = replace_first(observed, active, never_ready.copied(), why, now) {
+        return step;
+    }
+    // The new pods may need its replacement's vote to become ready.
+    let voteless = old.iter().filter(|pod| unready::has_no_vote(observed, pod));
+    let step = unready::step(observed, active, voteless.copied(), now);
+    if let Some(step) = step.filter(Rollout::is_action) {
         return step;
     }
     if let Some(pod) = new.iter().find(|pod| !is_ready_or_active(observed, pod)) {
@@ -97,7 +124,8 @@ fn next_step(observed: &Observed, active: Option<&str>, now: Timestamp) -> Rollo
     }
     match active {
         Some(active) => step_of_old_pod(observed, &new, &old, active, now),
-        None => rolling("waiting for a node to become active".into()),
+        None => unready::step(observed, None, old.into_iter(), now)
+            .unwrap_or_else(|| rolling("waiting for a node to become active".into())),
     }
 }
 
@@ -121,8 +149,8 @@ fn step_of_old_pod(
             return replace(last, "it has handed over");
         }
     }
-    if let Some(pod) = old.iter().find(|pod| !is_ready_or_active(observed, pod)) {
-        return rolling(format!("waiting for {} to be ready", pod.name));
+    if let Some(step) = unready::step(observed, Some(active), old.iter().copied(), now) {
+        return step;
     }
     let standbys = old.iter().rev().filter(|pod| pod.name != active);
     let why = "its configuration is an old one";

@@ -1,9 +1,10 @@
-//! The state and the calls of one cluster's rollout: its turn in an upgrade, and its requests for a switchover. The observer deletes the pods.
+//! The state and the calls of one cluster's rollout: its turn in an upgrade, its clocks, and the operator's requests for a switchover. The observer deletes the pods.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kube::{Client, ResourceExt as _};
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
@@ -13,14 +14,17 @@ use pbx_crds::{PbxCluster, PbxClusterStatus};
 use tokio::time::Instant;
 
 use super::queue::{Grant, UpgradeQueue};
-use super::{Rollout, hold, switchover, wants_turn};
+use super::{Rollout, hold, is_ready_or_active, switchover, wants_turn};
 use crate::annotate::annotate;
 use crate::cache::version_of;
-use crate::facts::Observed;
 use crate::facts::rollout::Turn;
+use crate::facts::{Observed, PodFacts};
+use crate::observe::machine_move;
 
 /// How often an unfinished rollout looks at the clock and at the other clusters. That takes no call.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a pod is in the stored `status.avoided` before it is deleted. By then the active has seen that, and has reported any move that it began before.
+const NOTICE_TIME: SignedDuration = SignedDuration::from_secs(2);
 
 pub struct RolloutReconciler {
     client: Client,
@@ -30,7 +34,12 @@ pub struct RolloutReconciler {
     written: Option<(u64, String)>,
     /// Why the API server forbids requests.
     forbidden: Option<Problem>,
+    unready_since: Since,
+    avoided_since: Since,
 }
+
+/// By pod UID.
+type Since = BTreeMap<String, Timestamp>;
 
 impl RolloutReconciler {
     pub fn new(client: Client, queue: Arc<UpgradeQueue>) -> Self {
@@ -40,6 +49,8 @@ impl RolloutReconciler {
             grant: None,
             written: None,
             forbidden: None,
+            unready_since: Since::new(),
+            avoided_since: Since::new(),
         }
     }
 
@@ -53,6 +64,15 @@ impl RolloutReconciler {
         if observed.objects.problem.is_none() {
             observed.objects.problem.clone_from(&self.forbidden);
         }
+        let unready = (observed.old_pods()).filter(|pod| !is_ready_or_active(observed, pod));
+        follow(&mut self.unready_since, unready, now);
+        observed
+            .rollout
+            .unready_since
+            .clone_from(&self.unready_since);
+        let avoided =
+            (observed.node_pods()).filter(|pod| observed.status.avoided.contains(&pod.name));
+        follow(&mut self.avoided_since, avoided, now);
         if self.grant.is_none() && wants_turn(observed, now) {
             match self.queue.ask(&cluster.uid().unwrap_or_default()) {
                 Ok(grant) => self.grant = Some(grant),
@@ -62,6 +82,12 @@ impl RolloutReconciler {
         if self.grant.is_some() {
             observed.rollout.turn = Turn::Granted;
         }
+    }
+
+    /// Whether no planned move can be on its way to this pod.
+    pub fn may_delete(&self, uid: &str, now: Timestamp) -> bool {
+        let since = self.avoided_since.get(uid);
+        since.is_some_and(|since| now >= *since + NOTICE_TIME)
     }
 
     /// Runs one turn; returns when the next is due if no event comes first.
@@ -77,15 +103,21 @@ impl RolloutReconciler {
         }
         let request = match rollout {
             Rollout::Switchover { request, .. } => Some(request.clone()),
-            _ => switchover::cancellation(observed, rollout),
+            _ => switchover::cancellation(observed, rollout)
+                .or_else(|| machine_move::request(observed, status, rollout, Timestamp::now())),
         };
         self.forbidden = None;
         if let Some(request) = request {
             self.request(cluster, request).await;
         }
+        if matches!(rollout, Rollout::Replace { .. }) {
+            return Some(Instant::now() + NOTICE_TIME.unsigned_abs() / 4);
+        }
         let is_rolling = observed.old_pods().next().is_some() && hold::by_owner(observed).is_none();
-        (is_rolling || hold::is_under_way(status.upgrade))
-            .then(|| Instant::now() + RECHECK_INTERVAL)
+        (is_rolling
+            || hold::is_under_way(status.upgrade)
+            || machine_move::is_wanted(observed, status))
+        .then(|| Instant::now() + RECHECK_INTERVAL)
     }
 
     async fn request(&mut self, cluster: &PbxCluster, request: String) {
@@ -103,7 +135,7 @@ impl RolloutReconciler {
                     self.forbidden = Some(Problem {
                         reason: Reason::ObjectNotWritten,
                         message: format!(
-                            "the rollout may not ask for a switchover: upgrade the operator's chart too ({})",
+                            "the operator may not ask for a switchover: upgrade the operator's chart too ({})",
                             status.message
                         ),
                     });
@@ -111,4 +143,10 @@ impl RolloutReconciler {
             }
         }
     }
+}
+
+/// Keeps the times of `pods`, and drops all others.
+fn follow<'a>(since: &mut Since, pods: impl Iterator<Item = &'a PodFacts>, now: Timestamp) {
+    let with_time = |pod: &PodFacts| (pod.uid.clone(), since.get(&pod.uid).copied().unwrap_or(now));
+    *since = pods.map(with_time).collect();
 }

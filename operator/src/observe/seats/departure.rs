@@ -2,6 +2,8 @@
 //!
 //! Either stands in the Lease, after the pod's boot ID. The pod writes it there if it can. A pod that was deleted by force has no valid token, so
 //! the operator copies the word from its report, as it does kubelet's from the pod's status.
+//!
+//! A pod's own word binds one sidecar. Kubelet may start another in the same pod, which writes its session into the Lease before it votes.
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -32,6 +34,17 @@ pub fn is_end_confirmed(pod: &Pod) -> bool {
 /// Whether the Lease says that this pod has left its seat.
 pub fn has_left(lease: &Lease, seat: u8, uid: &str) -> bool {
     lease.annotations().get(&names::boot_annotation(seat)) == Some(&word(lease, seat, uid))
+}
+
+/// The session of this pod's sidecar that has written the Lease last.
+pub fn session_of(lease: &Lease, seat: u8, uid: &str) -> Option<u64> {
+    let written = lease.annotations().get(&names::session_annotation(seat))?;
+    written.strip_prefix(uid)?.strip_prefix(' ')?.parse().ok()
+}
+
+/// Whether a report of `session` still speaks for the pod: no later sidecar has written the Lease.
+pub fn is_last_session(lease: &Lease, seat: u8, uid: &str, session: Option<u64>) -> bool {
+    session >= session_of(lease, seat, uid)
 }
 
 /// The Lease with that word.
@@ -71,6 +84,18 @@ mod tests {
             let pod = serde_yaml::from_str(&text).unwrap();
             assert_eq!(is_end_confirmed(&pod), is_confirmed, "{text}");
         }
+    }
+
+    #[test]
+    fn a_report_is_void_once_a_later_sidecar_of_its_pod_has_written() {
+        let mut lease = Lease::default();
+        assert!(is_last_session(&lease, 1, "a", None));
+        let annotations = lease.annotations_mut();
+        annotations.insert(names::session_annotation(1), "a 20".into());
+        for (session, is_last) in [(9, false), (20, true), (100, true)] {
+            assert_eq!(is_last_session(&lease, 1, "a", Some(session)), is_last);
+        }
+        assert!(is_last_session(&lease, 1, "b", Some(9)), "another pod");
     }
 
     #[test]

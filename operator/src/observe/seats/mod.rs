@@ -6,7 +6,7 @@
 //! rebooted ([`reboot`]). In case the Lease is lost midway, the request is written first to the status, then to the Lease; the seat is emptied Tq later. The holder and its hold are preserved, and
 //! each write is conditional on the version read.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -158,15 +158,18 @@ pub enum SeatError {
     Timeout,
 }
 
+/// The boot ID and the session with which an occupant has last voted.
+type LastVoter = (String, Option<u64>);
+
 /// Reconciles the seats of one cluster.
 pub struct SeatReconciler {
     client: Client,
     key: ClusterKey,
     status: StatusPatcher,
-    /// By occupant UID: the boot in which the occupant voted, and since when it has been known to be dead.
-    dead_since: HashMap<String, (String, Instant)>,
-    /// The UIDs of pods that have reported their departure after their object was gone.
-    departed: HashSet<String>,
+    /// By occupant UID: the boot and session in which the occupant voted, and since when it has been known to be dead.
+    dead_since: HashMap<String, (LastVoter, Instant)>,
+    /// By UID, the sessions that have reported their departure while their pod's object was gone.
+    departed: HashMap<String, Option<u64>>,
     caches: Arc<Caches>,
     machines: reboot::BootIdLookups,
     /// The version of the Lease that was seen last, and since when.
@@ -185,16 +188,16 @@ impl SeatReconciler {
             client,
             key,
             dead_since: HashMap::new(),
-            departed: HashSet::new(),
+            departed: HashMap::new(),
             caches,
             machines: reboot::BootIdLookups::default(),
             watched: None,
         }
     }
 
-    /// A pod whose object is gone reports that it has departed. Kubelet never starts it again, so that is final.
-    pub fn on_departed(&mut self, uid: &str) {
-        self.departed.insert(uid.to_owned());
+    /// A pod whose object is gone reports that its sidecar has departed.
+    pub fn on_departed(&mut self, uid: &str, session: Option<u64>) {
+        self.departed.insert(uid.to_owned(), session);
     }
 
     /// Runs one turn; returns when the next is due if no event comes first.
@@ -262,7 +265,7 @@ impl SeatReconciler {
         let occupants = &record.seats.occupants;
         let is_seated = |uid: &String| occupants.iter().flatten().any(|occupant| occupant == uid);
         self.dead_since.retain(|uid, _| is_seated(uid));
-        self.departed.retain(is_seated);
+        self.departed.retain(|uid, _| is_seated(uid));
         for (seat, uid) in occupants.iter().enumerate() {
             let Some(uid) = uid else { continue };
             if observed.pods.values().any(|pod| pod.uid == *uid) {
@@ -272,12 +275,16 @@ impl SeatReconciler {
             let node = now.node_names.get(seat).cloned().unwrap_or_default();
             let machine = now.machines.get(seat).cloned().unwrap_or_default();
             let has_left = departure::has_left(lease, seat as u8, uid);
-            if !has_left && (self.departed.contains(uid) || self.caches.has_pod_ended(uid)) {
+            let has_reported = (self.departed.get(uid)).is_some_and(|session| {
+                departure::is_last_session(lease, seat as u8, uid, *session)
+            });
+            if !has_left && (has_reported || self.caches.has_pod_ended(uid)) {
                 let with_word = departure::with_word(lease, seat as u8, uid);
                 return self.write_lease(&with_word, record).await.map(|()| false);
             }
             if has_left || (!node.is_empty() && self.is_certainly_dead(&node, &machine).await?) {
-                let since = self.dead_for(uid, machine.boot_id);
+                let session = departure::session_of(lease, seat as u8, uid);
+                let since = self.dead_for(uid, (machine.boot_id, session));
                 // A node that has not got new timings yet counts the dead occupant's vote by its own (R16).
                 let reported = observed
                     .reports
@@ -366,9 +373,9 @@ impl SeatReconciler {
         Ok(is_settled)
     }
 
-    /// How long the occupant that voted in this boot has been known to be dead.
-    fn dead_for(&mut self, uid: &str, boot_id: String) -> Duration {
-        let new = (boot_id, Instant::now());
+    /// How long the occupant has been known to be dead. A later boot or session may have voted, so the time begins anew.
+    fn dead_for(&mut self, uid: &str, voter: LastVoter) -> Duration {
+        let new = (voter, Instant::now());
         let known = self.dead_since.entry(uid.to_owned());
         let known = known.or_insert_with(|| new.clone());
         if known.0 != new.0 {

@@ -216,10 +216,9 @@ impl Controller {
             }
             Some(ConfigAction::Switchover { hash, what }) => {
                 let objection = self.plan(&Wish::of(Trigger::ChangedFiles)).objection;
-                let may_wait_long = matches!(
-                    objection,
-                    Some(Objection::Busy | Objection::LacksData { .. })
-                );
+                let may_wait_long = objection
+                    .as_ref()
+                    .is_some_and(|it| *it == Objection::Busy || it.awaited_node().is_some());
                 let is_reloading = may_wait_long && self.reload_part();
                 if !is_reloading && objection != Some(Objection::Busy) {
                     self.switch_over_for_config(hash, what);

@@ -102,7 +102,7 @@ impl Controller {
         plan
     }
 
-    /// The problem of a move for changed files, or back to the preferred node, whose successor lacks data.
+    /// The problem of a move for changed files, or back to the preferred node, whose successor lacks data or is avoided.
     pub(crate) fn waiting_move_problem(&self) -> Option<Problem> {
         let context = &self.context;
         context.active_epoch?;
@@ -120,9 +120,7 @@ impl Controller {
         let mut moves = of_config.into_iter().chain(of_failback);
         moves.find_map(|(request, objection)| {
             let objection = objection?;
-            let Objection::LacksData { node, .. } = &objection else {
-                return None;
-            };
+            let node = objection.awaited_node()?;
             let (who, strategy) = (&request.requested_by, request.strategy.as_str());
             Some(Problem {
                 reason: Reason::SwitchoverWaiting,
@@ -226,9 +224,11 @@ impl Controller {
                 is_of_service: false,
             });
         }
+        let name = context.config.name_of(Seat(seat as u8));
         Standby {
             seat,
-            name: context.config.name_of(Seat(seat as u8)),
+            is_avoided: self.settings.avoided.contains(&name),
+            name,
             is_ready: view.is_peer_ready[seat],
             is_sick: view.peer_ranks[seat] >= HealthLevel::Critical as u8,
             can_take_address: self.traffic.address.can_peer_take(context, seat),

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! In a pod the guard requests the shutdown, because its container stops before the sidecar's. On a server SIGTERM may come first.
-//! There it may also never come: `systemctl start` cancels the sidecar's stop that a `systemctl stop` of Asterisk's unit has queued. A new guard
-//! then ends this process in its place, and the next one takes part again.
+//! It may also never come: only Asterisk's container is stopped, or `systemctl start` cancels the sidecar's stop that a `systemctl stop` of Asterisk's
+//! unit has queued. A new guard then ends this process in its place, and the next one takes part again.
 //!
 //! Beside the last two stages the node delivers its last changes to the active, if there is one, once its own Asterisk can write no more.
 
@@ -104,7 +104,7 @@ impl Shutdown {
         }
     }
 
-    /// A guard is connected, on a node whose seat outlasts its leaving.
+    /// A guard is connected.
     pub(crate) fn on_guard(&mut self) {
         if self.guard == Guard::Gone {
             self.guard = Guard::Replaced;

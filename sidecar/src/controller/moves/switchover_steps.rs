@@ -116,10 +116,13 @@ impl Controller {
         let wish = pending.wish(&self.context, &self.asterisk.config);
         let has_verifier = !wish.among.is_empty();
         let (request, objection) = self.plan_request(wish, &pending.requester());
-        let lacks_data = matches!(objection, Some(Objection::LacksData { .. }));
-        if pending.waits(now(), has_verifier, lacks_data) {
+        let is_awaited = objection
+            .as_ref()
+            .and_then(Objection::awaited_node)
+            .is_some();
+        if pending.waits(now(), has_verifier, is_awaited) {
             self.successor_wait.config_move = Some(pending);
-        } else if !lacks_data {
+        } else if !is_awaited {
             // A refused switchover is retried later.
             let _ = self.begin_or_refuse(request, objection.map(Into::into));
         }
@@ -214,6 +217,7 @@ impl Controller {
         let ends_move = |objection: &&Objection| match objection {
             Objection::LacksData { .. } => is_awaited,
             Objection::NoSuccessor => is_unasked,
+            Objection::SuccessorAvoided { .. } => true,
             _ => false,
         };
         if let Some(objection) = plan.objection.as_ref().filter(ends_move) {
@@ -357,7 +361,7 @@ impl Controller {
         }
     }
 
-    /// Whether a SIGTERM is for the sidecar's container alone. At a pod's end kubelet stops the guard first, and a pod that has left never votes again.
+    /// Whether a SIGTERM is for the sidecar's container alone. At a pod's end kubelet stops the guard first, and leaving would stop Asterisk.
     pub(crate) fn is_container_restart(&self) -> bool {
         self.context.config.resource_namespace().is_some()
             && self.asterisk.supervisor.has_guard()

@@ -214,6 +214,7 @@ impl Controller {
                 desired.live_settings,
             );
         }
+        self.settings.avoided = desired.avoided;
         let backup_settings = &self.context.channels.data.backup_settings;
         backup_settings.send_replace(Some(desired.backups));
         self.traffic.endpoints.on_ports(Some(desired.ports));

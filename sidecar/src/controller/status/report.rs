@@ -153,6 +153,7 @@ pub fn build_report(
             .map(|awaited| key_rotation(config, awaited)),
         terminating: inputs.is_terminating,
         departed: inputs.view.has_departed,
+        session: previous.and_then(|previous| previous.session),
         paused: inputs.is_paused,
         manual: inputs.is_manual,
         files: inputs.files.clone(),

@@ -1,10 +1,10 @@
-//! Where the pods may run: what the user asks for, and apart from each other.
+//! Where the pods may run: what the user asks for, apart from each other, and away from the API server.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, PodAntiAffinity,
-    TopologySpreadConstraint, WeightedPodAffinityTerm,
+    PreferredSchedulingTerm, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::{Selector, SelectorExt as _};
@@ -14,6 +14,7 @@ use pbx_crds::names;
 use super::ValidatedCluster;
 use crate::cluster::build::stateful_set;
 use crate::cluster::validate::ZONE_LABEL;
+use crate::facts::machines::CONTROL_PLANE_LABEL;
 
 /// The user's affinity plus our anti-affinity. A user's rule about other pods or about machines does not replace ours.
 pub fn affinity(cluster: &ValidatedCluster) -> Affinity {
@@ -26,10 +27,37 @@ pub fn affinity(cluster: &ValidatedCluster) -> Affinity {
             cluster,
         )),
     };
+    avoid_control_plane(&mut affinity);
     if !cluster.architectures.is_empty() {
         require_architecture(&mut affinity, &cluster.architectures);
     }
     affinity
+}
+
+/// A machine that has a pod and the only API server takes two votes of three along. The user's own preferences for machines replace this one.
+///
+/// The scheduler scales each kind of score to its best machine, so a single term would count as much as the anti-affinity, and could put two pods on
+/// one machine. A second term that all machines match halves the difference.
+fn avoid_control_plane(affinity: &mut Affinity) {
+    let term = |key: &str, operator: &str| PreferredSchedulingTerm {
+        weight: 50,
+        preference: NodeSelectorTerm {
+            match_expressions: Some(vec![NodeSelectorRequirement {
+                key: key.into(),
+                operator: operator.into(),
+                values: None,
+            }]),
+            match_fields: None,
+        },
+    };
+    let of_nodes = affinity.node_affinity.get_or_insert_default();
+    let preferred = &mut of_nodes.preferred_during_scheduling_ignored_during_execution;
+    preferred.get_or_insert_with(|| {
+        vec![
+            term(CONTROL_PLANE_LABEL, "DoesNotExist"),
+            term("kubernetes.io/hostname", "Exists"),
+        ]
+    });
 }
 
 /// One term is enough for a machine to match, so each gets the requirement.
@@ -155,6 +183,17 @@ mod tests {
         assert_eq!(preferred(&about("{app: database}")), (2, true));
         assert_eq!(preferred(&about("{pbxha.dev/cluster: office}")), (1, false));
         assert_eq!(preferred("{podAntiAffinity: {}}"), (0, false));
+    }
+
+    #[test]
+    fn control_plane_is_avoided_unless_the_user_prefers_machines() {
+        let users = "{nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, preference: {}}]}}";
+        for (text, is_avoided) in [("{}", true), (users, false)] {
+            let mut affinity = serde_yaml::from_str(text).unwrap();
+            super::avoid_control_plane(&mut affinity);
+            let text = serde_yaml::to_string(&affinity).unwrap();
+            assert_eq!(text.contains("control-plane"), is_avoided, "{text}");
+        }
     }
 
     #[test]

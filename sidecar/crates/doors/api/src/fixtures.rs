@@ -85,6 +85,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         timings: None,
         terminating: false,
         departed: false,
+        session: None,
         paused: false,
         manual: false,
         files: None,
