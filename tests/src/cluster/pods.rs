@@ -6,6 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use pbx_testkit::process::rustix_pid;
+use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 use super::layout::{Layout, NodeId};
@@ -60,6 +62,11 @@ impl RunningPod {
             .iter()
             .find(|container| container.name == name);
         found.with_context(|| format!("pod {} runs no container {name}", self.name))
+    }
+
+    /// Kills the sandbox. Kubelet then stops the containers, and starts them in a new one: with another address, and the same UID and volumes.
+    pub fn kill_sandbox(&self) -> Result<()> {
+        kill_process(rustix_pid(self.sandbox_pid)?, Signal::KILL).context("kill the sandbox")
     }
 
     /// Processes of this program, such as `asterisk`; fails when there is none.

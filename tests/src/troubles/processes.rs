@@ -11,8 +11,9 @@ use pbx_testkit::process::rustix_pid;
 use rustix::process::{Signal, kill_process};
 
 use super::Trait::{
-    DeniesMemory, EndsAsterisk, EndsSidecar, HangsAsterisk, Instant, OnActive, OnAll, OnKubernetes,
-    OnPlain, OutlastsLimit, StopsCopies, StopsLeash, StopsNode, StopsRecords, StopsVote,
+    DeniesMemory, EndsAsterisk, EndsSidecar, HangsAsterisk, Instant, LosesRecord, OnActive, OnAll,
+    OnKubernetes, OnPlain, OutlastsLimit, Planned, StopsCopies, StopsLeash, StopsNode,
+    StopsRecords, StopsVote,
 };
 use super::deadlock::BlockedThreads;
 use super::freeze::stop;
@@ -21,7 +22,7 @@ use super::{Trouble, by_dropping, on_all};
 use crate::cluster::{Process, wait_until};
 use crate::progress::output_of;
 use crate::site::Program::{self, All, Asterisk, Guard, Sidecar};
-use crate::site::{Heal, Site, console};
+use crate::site::{Heal, Site, console, on_kubernetes};
 
 /// A starved process runs for one part of the time in this many.
 const PARTS: u32 = 10;
@@ -31,6 +32,8 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("kill-asterisk", &[OnPlain, Instant, EndsAsterisk], |site, node| kill(site, node, Asterisk)),
     Trouble::new("kill-sidecar", &[Instant, EndsSidecar], |site, node| kill(site, node, Sidecar)),
     Trouble::new("restart-sidecar-container", &[OnKubernetes, Instant, StopsNode, StopsVote, EndsSidecar], restart_sidecar_container),
+    Trouble::new("restart-asterisk-container", &[OnKubernetes, Instant, Planned, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], restart_asterisk_container),
+    Trouble::new("restart-containers", &[OnKubernetes, Instant, Planned, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], restart_containers),
     Trouble::new("kill-guard", &[Instant, StopsNode, EndsAsterisk], |site, node| kill(site, node, Guard)),
     Trouble::new("kill-all", &[OnPlain, Instant, StopsNode, StopsVote, EndsAsterisk], |site, node| kill(site, node, All)),
     Trouble::new("freeze-asterisk", &[OnPlain, HangsAsterisk], |site, node| freeze(site, node, Asterisk)),
@@ -74,6 +77,24 @@ fn restart_sidecar_container(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
         Ok(!fs::exists(&path)?)
     })?;
     Ok(by_dropping(()))
+}
+
+/// As `crictl stop` does, or `kill 1` in the container.
+fn restart_asterisk_container(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let pod = on_kubernetes(site)?.pod_at(node)?;
+    kill_process(
+        rustix_pid(pod.container("asterisk")?.init_pid)?,
+        Signal::TERM,
+    )?;
+    Ok(by_dropping(()))
+}
+
+/// As after some updates of the container runtime.
+fn restart_containers(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    on_kubernetes(site)?
+        .pod_at(node)?
+        .kill_sandbox()
+        .map(by_dropping)
 }
 
 fn send<'a>(

@@ -6,5 +6,6 @@ mod freezes;
 mod host_network;
 mod lease;
 mod outages;
+mod restarts_in_place;
 mod scaling;
 mod sizes;

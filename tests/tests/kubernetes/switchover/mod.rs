@@ -2,3 +2,4 @@
 
 mod annotation;
 mod last_writes;
+mod machines;

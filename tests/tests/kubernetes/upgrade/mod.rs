@@ -1,4 +1,5 @@
 //! Upgrades of a running cluster.
 
 mod image;
+mod old_pods;
 mod rollout;
