@@ -101,7 +101,7 @@ spec:
                   affinity:
                     description: |-
                       Placement rules. In addition to them the pods prefer different machines, or need them with network.mode Host. To replace that rule,
-                      write a podAntiAffinity that selects the pods themselves, or an empty one (`{}`).
+                      write a podAntiAffinity that selects the pods themselves, or an empty one (`{}`). They also avoid control planes, unless you write a preferred nodeAffinity.
                     nullable: true
                     properties:
                       nodeAffinity:
@@ -4582,6 +4582,13 @@ spec:
                 description: 'Where phones reach the cluster: its floating address, or that of its Service. Of a NodePort, only the port.'
                 nullable: true
                 type: string
+              avoided:
+                description: |-
+                  Nodes that get the role only in a failover or on request: a rollout is about to replace them, or their machine is being deleted or is
+                  excluded from load balancers.
+                items:
+                  type: string
+                type: array
               backups:
                 description: The last good backup and the problems of backups, while spec.backups is set.
                 nullable: true
@@ -4623,7 +4630,7 @@ spec:
                   Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
                   HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
                   DataLost, DataAway, ClaimDeleted, OnlyCopy and DataNotCopied: warnings about the data, only while they are True. Likewise BackupOverdue,
-                  BackupFailed, and the other warnings of `status.backups`, and SecretMissing.
+                  BackupFailed, and the other warnings of `status.backups`, SecretMissing and MachineAvoided.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
