@@ -836,6 +836,7 @@ impl CallTask {
             Step::Unrecoverable(reason) => self
                 .metrics
                 .on_unrecoverable(self.tracker.promotion(), reason),
+            Step::Undialable(call) => tracing::warn!(call, "a call cannot be dialled again"),
             Step::InFallback(reason) => self.metrics.on_fallback(self.tracker.promotion(), reason),
             Step::Unconnected(reason) => self
                 .metrics

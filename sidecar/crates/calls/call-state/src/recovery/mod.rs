@@ -67,6 +67,8 @@ pub enum Due {
     Dial(Box<Redial>),
     /// These phones are not taken over. Without a reason they are the rest of a call for which one has been given.
     GiveUp(Vec<Arc<str>>, Option<Unrecoverable>),
+    /// What was known of a call whose phones were found, and that cannot be dialled all the same.
+    Undialable(String),
     /// A caller has arrived in the fallback context, for this reason.
     InFallback(Unrecoverable),
     /// Send a message to the PBX.
@@ -490,6 +492,12 @@ impl Recovery {
         self.waiting.get(name) == Some(&true)
     }
 
+    /// Whether the leg with this Call-ID is dialled for its wait, or is in it.
+    pub(crate) fn has_wait_channel(&self, call_id: &str) -> bool {
+        let mut names = self.waiting.keys();
+        names.any(|name| name.split(' ').next() == Some(call_id))
+    }
+
     /// Whether there is nothing left to take over.
     pub fn is_finished(&self) -> bool {
         self.is_settled() && self.searching.is_empty() && self.attempts.is_empty()
@@ -559,7 +567,11 @@ impl Recovery {
                 None if call.legs.iter().any(|name| store.get(name).is_none()) => {
                     self.give_up(store, call.legs, Some(Unrecoverable::HungUp));
                 }
-                None => self.give_up(store, call.legs, Some(Unrecoverable::StateUnknown)),
+                None => {
+                    self.due
+                        .push_back(Due::Undialable(self.describe(store, &call)));
+                    self.give_up(store, call.legs, Some(Unrecoverable::StateUnknown));
+                }
             }
         }
         self.due.pop_front()

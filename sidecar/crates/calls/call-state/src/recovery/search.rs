@@ -159,6 +159,25 @@ impl Recovery {
         address.map_or(Reachability::Pending, Reachability::Direct)
     }
 
+    /// All that decides whether a call can be dialled, for the log. Variables and arguments may be secret.
+    pub(super) fn describe(&self, store: &LegStore, call: &Call) -> String {
+        let legs = call.legs.iter().filter_map(|name| store.get(name));
+        let legs = legs.map(|leg| {
+            format!(
+                "Call-ID {:?}, call {:?}, endpoint {:?}, application {:?}, hung up: {}, waits: {}, {:?}, {:?}",
+                leg.call_id,
+                leg.linkedid,
+                leg.endpoint,
+                leg.application.as_ref().map(|it| &it.name),
+                leg.has_hung_up,
+                self.has_wait_channel(&leg.call_id),
+                self.reachability(leg, call.kind),
+                leg.connection,
+            )
+        });
+        format!("{:?}: {}", call.kind, legs.collect::<Vec<_>>().join("; "))
+    }
+
     /// Dials the calls whose phones are found, and gives up those that cannot go on.
     pub(super) fn review(&mut self, now: BootTime, store: &mut LegStore) {
         self.review_at = now.after(REVIEW_INTERVAL);

@@ -283,7 +283,10 @@ impl Tracker {
     /// Assigns the leg with this Call-ID to a call.
     pub fn on_channel_update(&mut self, now: BootTime, call_id: &str, update: &ChannelUpdate) {
         let old = self.old_call_id(call_id).to_owned();
-        self.store.apply_update(&old, update);
+        // That channel only plays a tone, and the leg has to keep the state from which its call is dialled.
+        if !self.recovery.has_wait_channel(&old) {
+            self.store.apply_update(&old, update);
+        }
         if update.dialled_by.is_none() {
             self.lag.on_reported(call_id);
         }
@@ -358,6 +361,7 @@ impl Tracker {
                     name_next_parts(&mut redial, self.role.epoch);
                     return Some(Step::Dial(redial));
                 }
+                recovery::Due::Undialable(call) => self.steps.push_back(Step::Undialable(call)),
                 recovery::Due::InFallback(reason) => self.steps.push_back(Step::InFallback(reason)),
                 recovery::Due::GiveUp(names, reason) => {
                     self.steps.extend(reason.map(Step::Unrecoverable));

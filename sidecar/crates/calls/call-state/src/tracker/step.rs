@@ -95,6 +95,8 @@ pub enum Step {
     Lost(CallLoss),
     /// Report why a call is ended instead of recovered.
     Unrecoverable(Unrecoverable),
+    /// Log what was known of a call that is about to end as [`Unrecoverable::StateUnknown`], although its recovery had begun.
+    Undialable(String),
     /// Report why a caller is in the fallback context.
     InFallback(Unrecoverable),
     /// Report why an unanswered caller is refused, or a phone that has answered in the gap is released.

@@ -106,8 +106,13 @@ impl Channels {
         match kind {
             "Newchannel" => {
                 self.count += 1;
-                self.remove(now, name);
                 let unique_id = event.get("Uniqueid").unwrap_or_default();
+                // A list can overtake this event. The channel that it has found begins anew, and neither its leg nor its call in a queue has ended.
+                let is_same = |it: &&mut Channel| [unique_id, ""].contains(&&*it.unique_id);
+                if let Some(found) = self.by_name.get_mut(name).filter(is_same) {
+                    (found.call_id, found.state.queue_call) = (None, None);
+                }
+                self.remove(now, name);
                 self.by_name
                     .insert(name.into(), Channel::new(self.count, unique_id));
                 // A replay of its INVITE would go back to the first step.

@@ -755,3 +755,21 @@ fn a_callback_into_a_queue_has_its_outside_number_and_one_last_line() {
     assert_eq!(&*customer.outbound_call.as_ref().unwrap().to, "5550100");
     assert!(connect_and_optimize(&mut pbx, one).is_completed);
 }
+
+/// The list and the events come on different connections.
+#[test]
+fn a_channel_that_the_list_has_found_does_not_end_with_its_first_event() {
+    let mut talking = through_local("PJSIP/bob");
+    let known = talking.updates().remove(ALICE).unwrap();
+    let mut pbx = Pbx::new(&[]);
+    let row = format!("Event: CoreShowChannel\r\n{}\r\n", pbx.headers(ALICE));
+    pbx.channels
+        .on_lists(Duration::ZERO, &[], &read_messages(&row));
+    pbx.channels.on_answer(ALICE, None, Some(ALICE.into()));
+    assert_eq!(pbx.channels.missed(), [(ALICE.into(), ALICE.into())]);
+    pbx.channels.on_known(ALICE, known);
+    pbx.updates();
+    pbx.event("Newchannel", ALICE, "");
+    pbx.set(ALICE, &[(SEED, "1")]);
+    assert_eq!(pbx.updates(), BTreeMap::new());
+}

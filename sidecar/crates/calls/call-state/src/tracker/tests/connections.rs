@@ -1,6 +1,7 @@
 //! Which device gets a call back, what is reset and when, and faxes.
 
 use super::*;
+use crate::connection::ProbeOutcome;
 
 /// Alice's phone registers with these further headers.
 pub(super) fn register(tracker: &mut Tracker, from: &str, more: &str) -> Vec<Step> {
@@ -192,4 +193,51 @@ fn connections_that_only_a_cut_off_predecessor_knew_are_reset_when_it_returns() 
     let mut resets = steps(&mut successor, at(7300));
     resets.retain(|it| matches!(it, Step::ResetConnection(_)));
     assert_eq!(resets, [Step::ResetConnection(pair(2))]);
+}
+
+/// Bob talks to Alice, whose connection is lost. He is in his wait when `meanwhile` happens. Returns the steps at her registration.
+fn after_wait(meanwhile: impl FnOnce(&mut Tracker)) -> Vec<Step> {
+    let mut legs = legs_of_call();
+    legs[0] = Leg {
+        application: None,
+        ..lost_tls_call().store.get("1 p").unwrap().clone()
+    };
+    let (mut tracker, _) = promoted_with(legs);
+    tracker.on_probed(at(16), ALICE.parse().unwrap(), ProbeOutcome::Closed);
+    let wait = steps(&mut tracker, at(1015)).into_iter();
+    let wait: Vec<_> = wait.filter(|it| matches!(it, Step::Dial(_))).collect();
+    assert_eq!(redial(&wait).destination, Destination::Wait);
+    accept_reinvite(&mut tracker, BOB, &redial(&wait).first.dial_string, "1");
+    steps(&mut tracker, at(1020));
+    assert!(tracker.recovery.is_waiting("1-out q1"));
+    meanwhile(&mut tracker);
+    let registered = register(&mut tracker, "192.0.2.21:1", "");
+    [registered, steps(&mut tracker, at(2100))].concat()
+}
+
+#[test]
+fn the_channel_in_which_a_party_waits_does_not_change_its_call() {
+    let ended = ChannelUpdate {
+        linkedid: "new1".into(),
+        has_hung_up: true,
+        ..ChannelUpdate::default()
+    };
+    let expected = after_wait(|_| {});
+    assert!(is_dialled(&expected), "{expected:?}");
+    for update in [ended, bridged("y.1", "bob")] {
+        let found = after_wait(|it| it.on_channel_update(at(1020), "new1", &update));
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
+fn a_call_that_cannot_be_dialled_after_its_wait_is_described() {
+    let steps = after_wait(|it| it.store.update(&"1-out q1".into(), |it| it.endpoint = None));
+    let described = steps.iter().find_map(|step| match step {
+        Step::Undialable(call) => Some(call),
+        _ => None,
+    });
+    let bob = r#"Call-ID "1-out", call Some("x.1"), endpoint None"#;
+    assert!(described.is_some_and(|it| it.contains(bob)), "{steps:?}");
+    assert!(steps.contains(&Step::Unrecoverable(Unrecoverable::StateUnknown)));
 }
