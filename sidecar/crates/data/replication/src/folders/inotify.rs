@@ -31,6 +31,8 @@ pub enum Event {
     File(Folder, OsString, FileEvent),
     /// A folder has come, gone or changed its rights.
     Folder(Folder),
+    /// A folder was renamed from or to this place. Its files raise no events for that.
+    FolderMoved(Folder),
     /// Events were lost.
     Overflow,
 }
@@ -107,15 +109,19 @@ impl Inotify {
             if flags.contains(ReadFlags::IGNORED) {
                 self.folders.remove(&event.wd());
             }
+            let moves = ReadFlags::MOVED_FROM | ReadFlags::MOVED_TO | ReadFlags::MOVE_SELF;
+            let of_folder = if flags.intersects(moves) {
+                Event::FolderMoved
+            } else {
+                Event::Folder
+            };
             events.push(
                 match event
                     .file_name()
                     .map(|name| OsStr::from_bytes(name.to_bytes()))
                 {
                     Some(name) if is_reserved(name) => continue,
-                    Some(name) if flags.contains(ReadFlags::ISDIR) => {
-                        Event::Folder(folder.join(name))
-                    }
+                    Some(name) if flags.contains(ReadFlags::ISDIR) => of_folder(folder.join(name)),
                     Some(name) => {
                         let what = match flags {
                             ReadFlags::CREATE => FileEvent::Created,
@@ -125,7 +131,7 @@ impl Inotify {
                         };
                         Event::File(folder, name.to_owned(), what)
                     }
-                    None => Event::Folder(folder),
+                    None => of_folder(folder),
                 },
             );
         }

@@ -57,8 +57,7 @@ impl FolderStore {
         let stored = index
             .with_prefix(&prefix)
             .filter(|(key, entry)| entry.stored().is_some() && !present.contains(key));
-        let gone: Vec<(Key, Option<FileItem>)> =
-            stored.map(|(key, _)| (key.clone(), None)).collect();
+        let gone: Vec<Key> = stored.map(|(key, _)| key.clone()).collect();
         // A draining Asterisk's order is of no account: it would be argued with the active's for ever.
         let keeps_order = index.is_active() || origin < Origin::Service;
         let found = ranked(&identified, index, keeps_order);
@@ -121,23 +120,44 @@ impl FolderStore {
                 Err(error) => result = Err(error),
             }
         }
-        for (key, found) in gone {
-            let Some(origin) = self.origin_of(index, &task, (&key, None), origin) else {
-                continue;
-            };
-            let stored = index
-                .get(&key)
-                .and_then(Entry::stored)
-                .and_then(FileItem::message);
-            let folder = stored.map(|message| path.join(OsStr::from_bytes(&message.folder)));
-            self.touch(mailbox.root, &folder.unwrap_or_default());
-            index.observe(&key, found, origin);
-        }
+        self.observe_gone(index, mailbox, &gone, origin);
         if result.is_err() {
             // The other messages are known now, and one that stays unreadable must not undo their deletions.
             self.schedule.retry(task, origin.max(self.schedule.present));
         }
         result
+    }
+
+    /// Takes in that these messages are no longer in the mailbox.
+    fn observe_gone(
+        &mut self,
+        index: &mut Index<FileItem>,
+        mailbox: &Folder,
+        gone: &[Key],
+        origin: Origin,
+    ) {
+        let is_first_scan = !gone.is_empty()
+            && matches!(origin, Origin::Damage | Origin::Unwatched)
+            && self.is_writing_now()
+            && self.is_watched(mailbox.root);
+        if is_first_scan {
+            // The listing may be seconds younger than the events that were read.
+            self.read_events(index);
+        }
+        let task = Task::Mailbox(mailbox.clone());
+        for key in gone {
+            let Some(mut origin) = self.origin_of(index, &task, (key, None), origin) else {
+                continue;
+            };
+            let stored = index.get(key).and_then(Entry::stored);
+            let name = stored.and_then(FileItem::message_folder);
+            let folder = mailbox.join(name.unwrap_or_default());
+            if is_first_scan && self.removals.is_by_asterisk(&folder) {
+                origin = Origin::Service;
+            }
+            self.touch(mailbox.root, &self.layout.path(&folder));
+            index.observe(key, None, origin);
+        }
     }
 }
 

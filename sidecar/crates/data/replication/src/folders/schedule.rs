@@ -225,6 +225,9 @@ impl FolderStore {
             is_open, retries, ..
         } = &mut self.schedule;
         is_open.retain(|task, _| retries.contains_key(task));
+        if retries.keys().all(|task| matches!(task, Task::File(..))) {
+            self.removals.on_scanned();
+        }
         self.schedule.is_awaited = false;
         if self.schedule.background.is_empty() {
             self.schedule.end_poll();
@@ -285,8 +288,10 @@ impl FolderStore {
             && index.is_active();
         // The timers may end a tenth early.
         let is_due = |at: BootTime, interval: Duration| now.after(interval / 8) >= at;
-        if is_promoted {
-            // On a shared volume, the previous active's locks are here too.
+        let may_be_shared =
+            self.roots.iter().any(|root| root.is_shared) || !self.schedule.polled.is_empty();
+        if is_promoted && may_be_shared {
+            // The previous active's locks are there too. On any other volume a lock is that of this node's Asterisk, which serves already.
             self.stale_locks.on_death(SystemTime::now());
         }
         if is_requested || is_due(self.schedule.volume_check_at, VOLUME_CHECK_INTERVAL) {
@@ -299,11 +304,7 @@ impl FolderStore {
             .is_some_and(|since| now >= since.after(DEBOUNCE_DELAY));
         if has_events || is_requested {
             self.schedule.events_since = None;
-            let events = self.inotify.as_mut().map(Inotify::drain);
-            events
-                .into_iter()
-                .flatten()
-                .for_each(|event| self.on_event(index, event));
+            self.read_events(index);
         }
         if is_requested || is_due(self.schedule.retry_at, RETRY_INTERVAL) {
             self.schedule.retry_at = now.after(RETRY_INTERVAL);
@@ -355,6 +356,21 @@ impl FolderStore {
         }
     }
 
+    pub(super) fn read_events(&mut self, index: &Index<FileItem>) {
+        let events = self.inotify.as_mut().map(Inotify::drain);
+        for event in events.into_iter().flatten() {
+            if self.layout.is_voicemail {
+                self.removals.on_event(&event);
+            }
+            self.on_event(index, event);
+        }
+    }
+
+    /// Whether events tell of all that has changed in a root since its last scan.
+    pub(super) fn is_watched(&self, root: usize) -> bool {
+        self.roots[root].max_origin == Origin::Service && !self.schedule.polled.contains_key(&root)
+    }
+
     fn on_event(&mut self, index: &Index<FileItem>, event: Event) {
         if let Event::File(folder, name, what) = &event {
             if !self.layout.has_files_of(folder) {
@@ -367,7 +383,7 @@ impl FolderStore {
                 (0..self.roots.len())
                     .for_each(|root| self.schedule.push(Task::Folder(Folder::root(root))));
             }
-            Event::Folder(folder) => {
+            Event::Folder(folder) | Event::FolderMoved(folder) => {
                 if let Some(mailbox) = self.mailbox_of(&folder) {
                     self.schedule.push(Task::Mailbox(mailbox));
                 }

@@ -25,6 +25,7 @@ use super::layout::{Folder, Layout, Leaf, parse};
 use super::past::Past;
 use super::pending::Pending;
 use super::plain_messages::PlainMessages;
+use super::removals::Removals;
 use super::schedule::Schedule;
 use super::staging::Staging;
 use super::stale_locks::StaleLocks;
@@ -103,6 +104,7 @@ pub struct FolderStore {
     asterisk: watch::Receiver<Option<AsteriskProcess>>,
     configuration: watch::Receiver<Option<Arc<Snapshot>>>,
     pub(super) stale_locks: StaleLocks,
+    pub(super) removals: Removals,
     /// Whether Asterisk ran, and whether its writes counted, when this node last looked for messages that a kill has cut off.
     looked_for_cut_messages: Option<(bool, bool)>,
     /// Paths that are not replicated, with a message each.
@@ -167,6 +169,7 @@ impl FolderStore {
             asterisk: inputs.asterisk,
             configuration: inputs.configuration,
             stale_locks: StaleLocks::since(SystemTime::now() - Duration::from_nanos(live_for)),
+            removals: Removals::default(),
             looked_for_cut_messages: None,
             skipped: BTreeMap::new(),
             failure: None,

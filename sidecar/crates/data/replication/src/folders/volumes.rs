@@ -336,6 +336,7 @@ impl FolderStore {
     /// Has a root scanned in full. What differs counts for `limit` at most, and for less if the markers say so.
     fn reset_root(&mut self, index: &Index<FileItem>, root: usize, cause: Cause, limit: Origin) {
         self.create_root(root);
+        self.removals.on_gap();
         let (path, before) = (
             &self.layout.roots[root].path,
             self.roots[root].volumes.as_ref(),

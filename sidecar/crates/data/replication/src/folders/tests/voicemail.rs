@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::pair::{Pair, VOICEMAIL};
@@ -302,6 +303,64 @@ async fn message_keeps_its_audio_if_asterisk_dies_while_renumbering() {
         .await;
     fs::rename(audio(INBOX_1), audio(INBOX_0)).unwrap();
     pair.expect_messages(&[(INBOX_0, "three")]).await;
+}
+
+/// Node 1 has two messages, and has not read its mailbox since its promotion when `change` has ended.
+async fn change_at_promotion(change: fn(&Path)) -> Pair {
+    let mut pair = Pair::serving(VOICEMAIL).await;
+    let messages = [(INBOX_0, "one"), (INBOX_1, "two")];
+    for (name, text) in messages {
+        pair.leave(0, name, text);
+    }
+    pair.expect_messages(&messages).await;
+    let inbox = pair.path(1, "default/100/INBOX");
+    pair.promote_during(1, move |_| change(&inbox)).await;
+    pair.promote(1).await;
+    pair.end_drain(0).await;
+    pair
+}
+
+/// As `close_mailbox` does.
+const DELETE_FIRST: &str = "mv msg0001.wav msg0000.wav; mv msg0001.txt msg0000.txt";
+
+#[tokio::test]
+async fn message_that_asterisk_deletes_before_the_first_scan_of_a_new_active_stays_deleted() {
+    let pair = change_at_promotion(|inbox| {
+        super::shell(inbox, &format!("touch .lock; {DELETE_FIRST}; rm .lock"));
+    })
+    .await;
+    pair.expect_messages(&[(INBOX_0, "two")]).await;
+    assert_eq!(pair.trash(0), ["one", "sound of one"]);
+}
+
+#[tokio::test]
+async fn damage_before_a_promotion_is_repaired_although_asterisk_has_used_the_mailbox() {
+    let removed = change_at_promotion(|inbox| {
+        let script = format!("rm msg0000.*; touch .lock; {DELETE_FIRST}; rm .lock");
+        super::shell(inbox, &script);
+    });
+    let moved = change_at_promotion(|inbox| {
+        let script = format!("touch .lock; {DELETE_FIRST}; rm .lock; mv ../INBOX ../../../../away");
+        super::shell(inbox, &script);
+    });
+    for pair in <[Pair; 2]>::from(tokio::join!(removed, moved)) {
+        pair.wait(1, |node| node.replica.index.counts().stored == 2)
+            .await;
+        pair.sync_from(1).await;
+        assert_eq!([pair.files(0).len(), pair.files(1).len()], [4, 4]);
+        assert_eq!(pair.trash(0), [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn lock_that_asterisk_takes_before_the_replica_knows_of_the_promotion_is_not_stale() {
+    let pair = change_at_promotion(|inbox| {
+        super::shell(inbox, &format!("touch .lock; {DELETE_FIRST}"));
+    })
+    .await;
+    pair.sync_from(1).await;
+    fs::remove_file(pair.path(1, "default/100/INBOX/.lock")).expect("the lock is still there");
+    pair.expect_messages(&[(INBOX_0, "two")]).await;
 }
 
 /// Renumbering changes no item, so nothing tells node 1 that it may ask again.
