@@ -384,15 +384,19 @@ fn mount_root(home: &Path, disk: &Path, rootfs: &Path) -> Result<()> {
     ] {
         make_folder(&root.join(folder))?;
     }
+    // A standby's filter is loaded from there.
+    let mut proc = Command::new("mount");
+    output_of(proc.args(["-t", "proc", "proc"]).arg(root.join("proc")))?;
     let mut bind = Command::new("mount");
     bind.arg("--bind").arg(home.join("config")).arg(&bound);
     output_of(&mut bind).map(drop)
 }
 
 /// A host's mount points, in unmount order.
-pub(super) fn mounts(home: &Path) -> [PathBuf; 4] {
+pub(super) fn mounts(home: &Path) -> [PathBuf; 5] {
     let root = home.join("root");
     [
+        root.join("proc"),
         bound_config(&root),
         root,
         home.join(SMALL_DISK),

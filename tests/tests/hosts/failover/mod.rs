@@ -9,6 +9,7 @@ mod quorum;
 mod refused_signals;
 mod same_pbx;
 mod short_troubles;
+mod standby;
 mod suspension;
 mod timings;
 mod vip;

@@ -15,7 +15,11 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn three_hosts_fail_over_on_asterisk_crash_and_on_partition() {
-    let hosts = BareHosts::start("bare", 3).unwrap();
+    let hosts = BareHosts::start_with(BareSettings {
+        clients: 2,
+        ..BareSettings::plain("bare", 3)
+    })
+    .unwrap();
     let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.kill_asterisk(first).unwrap();
     wait_until("another active", SHORT_TIMEOUT, || {
@@ -25,6 +29,9 @@ fn three_hosts_fail_over_on_asterisk_crash_and_on_partition() {
     .unwrap();
     let second = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_ne!(second, first);
+    // A provider may still have the former active's address.
+    let refused = hosts.dial(first, "100").unwrap_err();
+    assert!(refused.to_string().contains("got 503"), "{refused}");
 
     let old = hosts.asterisk(second).unwrap();
     hosts.host(second).cut().unwrap();

@@ -1,12 +1,14 @@
 //! Role changes for each cause: one active afterwards, exact counts, and never two nodes answering.
 //! `cargo xtask bench e2e` holds each to its time limit.
 
+use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use pbx_crds::Cause;
+use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::scenario::{kills, nodes, pods};
-use pbx_tests::test_cluster::{NAME, NAMESPACE};
+use pbx_tests::test_cluster::{NAME, NAMESPACE, SIP_PORT};
 
 use crate::support::test_cluster;
 
@@ -16,9 +18,15 @@ fn last_cause() -> Option<Cause> {
 
 #[test]
 fn killed_asterisk_is_replaced_by_the_standby() {
+    let office = test_cluster();
     for _ in 0..2 {
-        kills::kill_asterisk(test_cluster()).unwrap();
+        let old_binding = SocketAddrV4::new(office.serving_address().unwrap(), SIP_PORT);
+        kills::kill_asterisk(office).unwrap();
         assert_eq!(last_cause(), Some(Cause::AsteriskExited));
+        office.wait_healthy().unwrap();
+        let (namespace, provider) = office.client().unwrap();
+        let refused = Call::begin(&namespace, provider, old_binding, "100").unwrap_err();
+        assert!(refused.to_string().contains("got 503"), "{refused}");
     }
 }
 

@@ -26,7 +26,7 @@ pub enum Reaped {
     NoChild,
 }
 
-/// Executes `command` (the program first) with default signals and this standard input; the
+/// Executes `command` (the program first) with default signals, this standard input and this further variable; the
 /// kernel kills it when the calling thread ends, however it ends, unless a security module [refuses that](crate::kill_check). Returns once it is executed.
 ///
 /// A program with set-user-ID or file capabilities, or one that changes its user itself, loses that
@@ -35,11 +35,15 @@ pub enum Reaped {
     unsafe_code,
     reason = "only code between fork and exec can set what exec keeps"
 )]
-pub fn spawn_with_pdeathsig(command: &[OsString], input: Stdio) -> io::Result<Pid> {
+pub fn spawn_with_pdeathsig(
+    command: &[OsString],
+    input: Stdio,
+    variable: Option<(&str, OsString)>,
+) -> io::Result<Pid> {
     let (program, arguments) = command.split_first().ok_or(Errno::NOENT)?;
     let parent = getpid();
     let mut spawn = Command::new(program);
-    spawn.args(arguments).stdin(input);
+    spawn.args(arguments).stdin(input).envs(variable);
     // SAFETY: between fork and exec the closure makes system calls only: it neither allocates nor
     // locks, and this program has one thread.
     unsafe {

@@ -42,6 +42,7 @@ impl StandIn {
                 let child = spawn_with_pdeathsig(
                     &[PROGRAM, MODE, Self::CHILD].map(Into::into),
                     std::process::Stdio::null(),
+                    None,
                 )?;
                 rustix::io::write(io::stdin(), &child.as_raw_pid().to_ne_bytes())?;
                 wait_for_close(io::stdin())

@@ -7,6 +7,8 @@
 //!
 //! Shortly before the deadline the leash tries to suspend Asterisk (R17). Only when the kernel has confirmed that all threads stand does it move
 //! the timer, to the limit. So a leash that does not run in time changes nothing: the kernel kills at the deadline.
+//!
+//! Until its first deadline Asterisk is a standby's, and gets no new request: see [`crate::standby_filter`].
 
 use std::ffi::OsString;
 use std::io;
@@ -19,10 +21,12 @@ use thiserror::Error;
 use crate::child::{exit_kind, next_change, spawn_with_pdeathsig};
 use crate::deadline::{Deadline, SuspendPolicy, Verdict};
 use crate::leash_link::{Order, Received, Report, receive_packet, send_packet};
+use crate::log::{Level, log_error};
 use crate::memory::lock_memory;
 use crate::protocol::{ExitKind, Obstacle};
 use crate::schedule::raise_priority;
 use crate::signals::Signals;
+use crate::standby_filter::StandbyFilter;
 use crate::thread_stop::{Method, ThreadStop};
 use crate::timer::KillTimer;
 use crate::{boot_now_ns, timespec_until};
@@ -78,8 +82,7 @@ impl LeashError {
 
 /// Runs the leash until Asterisk ends (or the kernel ends the leash).
 pub fn run(command: &[OsString]) -> Result<(), LeashError> {
-    // The name shown by `ps`. A failure is harmless.
-    let _ = rustix::thread::set_name(c"pbx-leash");
+    take_name();
     raise_priority();
     // If the guard died before this, its end of the socket is closed, which `serve` sees.
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(|e| LeashError::Tie(e.into()))?;
@@ -92,11 +95,17 @@ pub fn run(command: &[OsString]) -> Result<(), LeashError> {
         policy: SuspendPolicy::default(),
         suspension: None,
         obstacle: None,
+        filter: None,
     };
     match leash.launch(command)? {
         Some(asterisk) => leash.serve(asterisk, &signals),
         None => Ok(()),
     }
+}
+
+/// The name that `ps` shows. Where it cannot be set, neither can the one that closes the standby's filter.
+fn take_name() {
+    let _ = rustix::thread::set_name(c"pbx-leash");
 }
 
 struct Leash {
@@ -108,13 +117,21 @@ struct Leash {
     suspension: Option<(u64, Method)>,
     /// What was last reported to keep the threads from stopping before the present deadline.
     obstacle: Option<Obstacle>,
+    /// Of an Asterisk that was started without a deadline.
+    filter: Option<StandbyFilter>,
 }
 
 impl Leash {
     /// Waits for the order to launch and carries it out; `None`: the launch failed and was reported to the guard.
     fn launch(&mut self, command: &[OsString]) -> Result<Option<Pid>, LeashError> {
         let deadline_ns = self.wait_for_launch()?;
-        if deadline_ns != 0 {
+        if deadline_ns == 0 {
+            // A standby that answers is better than none.
+            let message = "cannot keep requests from the standby's Asterisk: allow the guard to call memfd_create";
+            let report =
+                |error: &io::Error| log_error(Level::Error, message, "StandbyFilter", error);
+            self.filter = StandbyFilter::new().inspect_err(report).ok();
+        } else {
             if self.deadline.check(deadline_ns, boot_now_ns()) == Verdict::Passed {
                 self.report(Report::LaunchTooLate)?;
                 return Ok(None);
@@ -124,7 +141,8 @@ impl Leash {
                 effective_ns: deadline_ns,
             })?;
         }
-        match spawn_with_pdeathsig(command, std::process::Stdio::null()) {
+        let preload = self.filter.as_ref().map(StandbyFilter::variable);
+        match spawn_with_pdeathsig(command, std::process::Stdio::null(), preload) {
             Ok(pid) => {
                 self.report(Report::Spawned {
                     pid: pid.as_raw_nonzero().get().cast_unsigned(),
@@ -307,6 +325,10 @@ impl Leash {
 
     fn set_timer(&mut self, deadline_ns: u64) -> Result<(), LeashError> {
         self.timer.set(deadline_ns).map_err(LeashError::SetTimer)?;
+        if self.deadline == Deadline::UNARMED {
+            // That opens the filter, before the deadline is confirmed and the promotion moves any traffic.
+            take_name();
+        }
         self.deadline.raise(deadline_ns);
         self.obstacle = None;
         Ok(())

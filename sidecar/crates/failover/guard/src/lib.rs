@@ -3,7 +3,7 @@
 //! Reading order: [`protocol`] has the messages between sidecar and guard, `connection` their socket; [`deadline`] and [`backoff`] are the rules
 //! about time, without system calls; [`kill_check`] proves that Asterisk can be ended; [`pbx`] is the loop that carries out the sidecar's orders; `process` is one run of Asterisk as the guard sees
 //! it, `exit_detection` its end as early as the kernel shows it; [`leash`] is the process that the kernel kills at the deadline, with its `timer`,
-//! its `thread_stop` with `pending_call`, which suspends Asterisk just before, and its `leash_link` to the guard; [`sidecar`] keeps the sidecar running, with its [`kept_sockets`]; [`install`] and [`seed`] are what init containers do; [`schedule`] gives
+//! its `thread_stop` with `pending_call`, which suspends Asterisk just before, its [`standby_filter`], and its `leash_link` to the guard; [`sidecar`] keeps the sidecar running, with its [`kept_sockets`]; [`install`] and [`seed`] are what init containers do; [`schedule`] gives
 //! deadline-critical threads CPU priority; [`root_folder`] shows the sidecar Asterisk's files.
 //! The rest is support: [`arguments`], [`log`], [`child`], `signals`, [`memory`], [`writers`].
 //!
@@ -36,6 +36,7 @@ pub mod schedule;
 pub mod seed;
 pub mod sidecar;
 mod signals;
+pub mod standby_filter;
 mod thread_stop;
 mod timer;
 pub mod writers;

@@ -151,7 +151,11 @@ impl Supervisor<'_> {
             .kept_sockets
             .as_ref()
             .and_then(|it| it.try_clone().ok());
-        match spawn_with_pdeathsig(self.command, input.map_or_else(Stdio::null, Stdio::from)) {
+        match spawn_with_pdeathsig(
+            self.command,
+            input.map_or_else(Stdio::null, Stdio::from),
+            None,
+        ) {
             Ok(pid) => {
                 self.state = State::Running(pid);
                 None

@@ -9,6 +9,7 @@ pub mod dependencies;
 mod disk;
 mod ping;
 mod sip;
+mod standby_filter;
 mod writable;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use pbx_support::clock::sliced_timeout::SlicedTimeout;
 use self::ami_sensors::ProbeState;
 use self::call_setup::CallSetupProbe;
 use self::database::DatabaseProbe;
+use self::standby_filter::FilterCheck;
 use super::node_state::SensorContext;
 use super::score::{Reading, Verdict};
 use super::sensors::Sensor;
@@ -34,6 +36,7 @@ pub struct Probe {
     state: ProbeState,
     databases: DatabaseProbe,
     call_setup: CallSetupProbe,
+    filter_check: FilterCheck,
     disk_thread: Option<DiskThread<()>>,
 }
 
@@ -45,6 +48,7 @@ impl Probe {
             state: ProbeState::default(),
             databases: DatabaseProbe::default(),
             call_setup: CallSetupProbe::default(),
+            filter_check: FilterCheck::default(),
             disk_thread: None,
         }
     }
@@ -89,6 +93,7 @@ impl Probe {
             sensor,
             state,
             databases,
+            filter_check,
             disk_thread,
             ..
         } = self;
@@ -117,6 +122,14 @@ impl Probe {
             }
         };
         let in_time = SlicedTimeout::wait(limit, read).await;
+        if sensor.kind == SensorKind::SipOptions {
+            let is_good = in_time
+                .as_ref()
+                .is_some_and(|it| it.verdict == Verdict::Good);
+            let target = state.sip.and_then(|(_, target)| target).filter(|_| is_good);
+            let standby = context.asterisk.as_ref().filter(|_| !context.is_active);
+            filter_check.step(standby.map(|process| (process.number, target)));
+        }
         let socket = state.sip_socket.as_ref();
         let late_answer = socket.and_then(|it| it.take_late_answer());
         in_time.unwrap_or_else(|| {

@@ -1,5 +1,6 @@
 //! A SIP OPTIONS to this node's own Asterisk, over UDP: any final answer will do. It passes through the threads and task
-//! processors that phones' requests pass through, so it finds what a Ping does not.
+//! processors that phones' requests pass through, so it finds what a Ping does not. On a standby it has the mark for which the guard's filter
+//! lets it pass. On the active it has none, and so finds a filter that still refuses.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use pbx_asterisk::responses::{QueryError, UnknownFormat};
 use pbx_asterisk::{reloads, responses};
 use pbx_asterisk_config::{SELF_DOMAIN, SELF_ENDPOINT};
 use pbx_core::BootTime;
+use pbx_guard::standby_filter::{PROBE_HEADER, REFUSAL_HEADER};
 use pbx_support::clock::{coalescing_timer, now};
 
 use super::super::node_state::SensorContext;
@@ -41,7 +43,7 @@ const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(250);
 /// Any overload is tolerated for this long after an Asterisk begins to serve. Taking over 1,000 calls overloads it for ten seconds on two
 /// processors, and a further failover would bring the same load to the next node.
 const TAKEOVER_GRACE: Duration = Duration::from_secs(30);
-const MAX_RESPONSE_BYTES: usize = 4096;
+pub(super) const MAX_RESPONSE_BYTES: usize = 4096;
 
 /// Probes once; the caller applies the timeout.
 pub(super) async fn read(
@@ -70,14 +72,7 @@ pub(super) async fn read(
         return Reading::new(Verdict::Skipped, "SIP is bound to an address of the active");
     }
     match probe(state, context, target, limit).await {
-        Ok(ProbeResult::Status(status)) => Reading {
-            value: Some(f64::from(status)),
-            ..Reading::new(Verdict::Good, format!("answered with {status}"))
-        },
-        Ok(ProbeResult::Overloaded(subsystems)) => {
-            let text = format!("Asterisk puts new requests off: {subsystems} has too much to do");
-            Reading::new(Verdict::Warning, text)
-        }
+        Ok(result) => reading_of(&result),
         // Nothing listens on the port: Asterisk is running, but SIP is not.
         Err(error) => {
             state.sip_socket = None;
@@ -86,8 +81,34 @@ pub(super) async fn read(
     }
 }
 
+fn reading_of(result: &ProbeResult) -> Reading {
+    match result {
+        ProbeResult::Answered(Answer::OfFilter) => Reading::new(
+            Verdict::Critical,
+            "Asterisk refuses requests, as on a standby",
+        ),
+        ProbeResult::Answered(Answer::OfAsterisk(status)) => Reading {
+            value: Some(f64::from(*status)),
+            ..Reading::new(Verdict::Good, format!("answered with {status}"))
+        },
+        ProbeResult::Overloaded(subsystems) => {
+            let text = format!("Asterisk puts new requests off: {subsystems} has too much to do");
+            Reading::new(Verdict::Warning, text)
+        }
+    }
+}
+
+/// A final response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// With its status.
+    OfAsterisk(u16),
+    /// The request has not reached Asterisk.
+    OfFilter,
+}
+
 enum ProbeResult {
-    Status(u16),
+    Answered(Answer),
     /// The overloaded subsystems that keep Asterisk from answering.
     Overloaded(String),
 }
@@ -104,20 +125,20 @@ async fn probe(
         None => Arc::new(connect(target)?),
     };
     state.sip_socket = Some(socket.clone());
-    let status = {
-        let request = send_options(&socket, limit);
+    let answer = {
+        let request = send_options(&socket, limit, !context.is_active);
         tokio::pin!(request);
-        if let Some(status) = coalescing_timer::timeout(limit / 2, &mut request).await {
-            status?
+        if let Some(answer) = coalescing_timer::timeout(limit / 2, &mut request).await {
+            answer?
         } else {
             tokio::select! {
-                status = &mut request => status?,
+                answer = &mut request => answer?,
                 subsystems = tolerated_overload(state, context) => return Ok(ProbeResult::Overloaded(subsystems)),
             }
         }
     };
     state.backlog = None;
-    Ok(ProbeResult::Status(status))
+    Ok(ProbeResult::Answered(answer))
 }
 
 /// Returns the overloaded subsystems while the overload is tolerated; otherwise never returns.
@@ -183,10 +204,18 @@ pub(super) fn udp_address<'a>(
     Ok(Some(SocketAddr::new(ip, bind.port())))
 }
 
-async fn send_options(socket: &SipSocket, limit: Duration) -> std::io::Result<u16> {
+pub(super) fn request_id(local: SocketAddr) -> String {
+    format!("pbxha-{}-{}", local.port(), pbx_guard::boot_now_ns())
+}
+
+async fn send_options(
+    socket: &SipSocket,
+    limit: Duration,
+    is_marked: bool,
+) -> std::io::Result<Answer> {
     let local = socket.udp.local_addr()?;
-    let id = format!("pbxha-{}-{}", local.port(), pbx_guard::boot_now_ns());
-    let request = build_options(socket.target, local, &id);
+    let id = request_id(local);
+    let request = build_options(socket.target, local, &id, is_marked);
     let mut buffer = vec![0; MAX_RESPONSE_BYTES];
     let interval = RETRANSMIT_INTERVAL.min(limit / 2);
     let attempts = limit.as_millis() / interval.as_millis() + 1;
@@ -194,19 +223,23 @@ async fn send_options(socket: &SipSocket, limit: Duration) -> std::io::Result<u1
         socket.udp.send(request.as_bytes()).await?;
         let answered =
             coalescing_timer::timeout(interval, receive_response(socket, &id, &mut buffer)).await;
-        if let Some(status) = answered {
-            return status;
+        if let Some(answer) = answered {
+            return answer;
         }
     }
     // The caller's timeout is about to expire.
     std::future::pending().await
 }
 
-async fn receive_response(socket: &SipSocket, id: &str, buffer: &mut [u8]) -> std::io::Result<u16> {
+async fn receive_response(
+    socket: &SipSocket,
+    id: &str,
+    buffer: &mut [u8],
+) -> std::io::Result<Answer> {
     loop {
         let length = socket.udp.recv(buffer).await?;
-        if let Some(status) = final_status(&buffer[..length], id) {
-            return Ok(status);
+        if let Some(answer) = final_answer(&buffer[..length], id) {
+            return Ok(answer);
         }
         if let Some(at) = sent_at(&buffer[..length]) {
             socket.late_probe_sent_at.fetch_max(at, Ordering::Relaxed);
@@ -221,18 +254,33 @@ fn sent_at(datagram: &[u8]) -> Option<u64> {
     id.rsplit('-').next()?.parse().ok()
 }
 
-/// The status of a final answer to the request with this Call-ID.
-fn final_status(datagram: &[u8], id: &str) -> Option<u16> {
+/// The final answer to the request with this Call-ID.
+pub(super) fn final_answer(datagram: &[u8], id: &str) -> Option<Answer> {
     let text = std::str::from_utf8(datagram).ok()?;
     let status: u16 = text.strip_prefix("SIP/2.0 ")?.get(..3)?.parse().ok()?;
     let is_ours = text
         .lines()
         .any(|line| line.strip_prefix("Call-ID: ") == Some(id));
-    (is_ours && status >= 200).then_some(status)
+    let answer = if text.contains(REFUSAL_HEADER) {
+        Answer::OfFilter
+    } else {
+        Answer::OfAsterisk(status)
+    };
+    (is_ours && status >= 200).then_some(answer)
 }
 
 /// Builds an OPTIONS from the endpoint in our generated configuration: Asterisk would log every request from an unknown endpoint.
-fn build_options(target: SocketAddr, local: SocketAddr, id: &str) -> String {
+pub(super) fn build_options(
+    target: SocketAddr,
+    local: SocketAddr,
+    id: &str,
+    is_marked: bool,
+) -> String {
+    let mark = if is_marked {
+        format!("{PROBE_HEADER}\r\n")
+    } else {
+        String::new()
+    };
     format!(
         "OPTIONS sip:{target} SIP/2.0\r\n\
          Via: SIP/2.0/UDP {local};rport;branch=z9hG4bK{id}\r\n\
@@ -242,7 +290,7 @@ fn build_options(target: SocketAddr, local: SocketAddr, id: &str) -> String {
          Call-ID: {id}\r\n\
          CSeq: 1 OPTIONS\r\n\
          Contact: <sip:{SELF_ENDPOINT}@{local}>\r\n\
-         Content-Length: 0\r\n\r\n"
+         {mark}Content-Length: 0\r\n\r\n"
     )
 }
 
@@ -277,10 +325,13 @@ mod tests {
     #[test]
     fn only_a_final_answer_to_the_same_request_counts() {
         let response = |status| format!("SIP/2.0 {status} X\r\nCall-ID: a\r\n\r\n");
-        assert_eq!(final_status(response(404).as_bytes(), "a"), Some(404));
-        assert_eq!(final_status(response(100).as_bytes(), "a"), None);
-        assert_eq!(final_status(response(200).as_bytes(), "b"), None);
-        assert_eq!(final_status(b"\xff\xfe", "a"), None);
+        assert_eq!(
+            final_answer(response(404).as_bytes(), "a"),
+            Some(Answer::OfAsterisk(404))
+        );
+        assert_eq!(final_answer(response(100).as_bytes(), "a"), None);
+        assert_eq!(final_answer(response(200).as_bytes(), "b"), None);
+        assert_eq!(final_answer(b"\xff\xfe", "a"), None);
         assert_eq!(
             sent_at(b"SIP/2.0 200 OK\r\nCall-ID: pbxha-40000-77\r\n"),
             Some(77)
@@ -305,7 +356,29 @@ mod tests {
             server.send_to(response.as_bytes(), from).await.unwrap();
         };
         let socket = connect(target).unwrap();
-        let (status, ()) = tokio::join!(send_options(&socket, Duration::from_secs(1)), serve);
-        assert_eq!(status.unwrap(), 200);
+        let (status, ()) = tokio::join!(send_options(&socket, Duration::from_secs(1), true), serve);
+        assert_eq!(status.unwrap(), Answer::OfAsterisk(200));
+    }
+
+    #[tokio::test]
+    async fn active_that_still_refuses_fails() {
+        let filter = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let refuse = async {
+            let mut buffer = [0; 2000];
+            let (length, from) = filter.recv_from(&mut buffer).await.unwrap();
+            let request = String::from_utf8_lossy(&buffer[..length]).into_owned();
+            assert!(!request.contains(PROBE_HEADER));
+            let (_, headers) = request.split_once("\r\n").unwrap();
+            let response = format!("SIP/2.0 503 No\r\n{REFUSAL_HEADER}\r\n{headers}");
+            filter.send_to(response.as_bytes(), from).await.unwrap();
+        };
+        let (mut state, target) = (ProbeState::default(), filter.local_addr().unwrap());
+        let context = SensorContext {
+            is_active: true,
+            ..SensorContext::default()
+        };
+        let probed = probe(&mut state, &context, target, Duration::from_secs(10));
+        let (result, ()) = tokio::join!(probed, refuse);
+        assert_eq!(reading_of(&result.unwrap()).verdict, Verdict::Critical);
     }
 }
