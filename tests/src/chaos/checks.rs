@@ -162,14 +162,14 @@ pub(super) fn judge(history: &History) -> Vec<Finding> {
 
 fn one_active(history: &History) -> Vec<Objection> {
     let found = overlaps(history.answers.iter().map(|(at, node)| (*at, node))).into_iter();
-    found
-        .map(|at| {
-            (
-                format!("two nodes answered at {}", history.clock(at.ms())),
-                exemptions::of_overlap(history, at.ms()),
-            )
-        })
-        .collect()
+    let answers = found.map(|at| format!("two nodes answered at {}", history.clock(at.ms())));
+    let calls = (history.double_calls.iter()).map(|at| {
+        format!(
+            "two nodes took the provider's call at {}",
+            history.clock(*at)
+        )
+    });
+    answers.chain(calls).map(|text| (text, None)).collect()
 }
 
 pub(super) fn data(history: &History) -> Vec<Objection> {

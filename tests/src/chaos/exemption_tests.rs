@@ -203,10 +203,6 @@ fn of_data() -> Vec<Case> {
 fn of_service() -> Vec<Case> {
     let stalled = || round("freeze-kube-proxy:5000-30000+switchover:10000").on(POD).moved(30_000);
     vec![
-        ("flushed rules", vec![round("restart-firewall@third:5000").overlap(5800)], vec![
-            round("restart-firewall@third:5000").overlap(6200),
-            round("restart-firewall:5000").overlap(5800),
-        ]),
         ("no quorum", vec![
             round("others-away:10000-40000").refused(10_000..43_000),
             round("partition@standby:5000-40000+partition@third:10000-30000").refused(10_000..33_000),
@@ -230,14 +226,14 @@ fn of_service() -> Vec<Case> {
             round("hibernate:5000-20000").on(POD).refused(5000..20_000),
             round("hibernate:5000-20000").on(POD).loses(Udp),
         ]),
-        ("traffic does not follow", vec![stalled().overlap(32_000), stalled().refused(10_000..31_000), stalled().hidden(10_000..31_000)], vec![
-            stalled().overlap(36_000),
+        ("traffic does not follow", vec![stalled().refused(10_000..31_000), stalled().hidden(10_000..31_000)], vec![
+            stalled().overlap(32_000),
             stalled().wrong(Lost, Key, 20_000),
             stalled().wrong(Doubled, Message, 20_000),
             stalled().refused(10_000..45_000),
             stalled().hidden(10_000..45_000),
-            stalled().on(HOST).overlap(32_000),
-            round("freeze-kube-proxy:5000-30000+kill-operator:10000").on(POD).overlap(20_000),
+            stalled().on(HOST).refused(10_000..31_000),
+            round("freeze-kube-proxy:5000-30000+kill-operator:10000").on(POD).refused(10_000..31_000),
             round("api-down:5000-30000+kill-asterisk@standby:10000").on(POD).wrong(Lost, Key, 20_000),
         ]),
     ]

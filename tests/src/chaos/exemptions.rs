@@ -8,15 +8,15 @@ use crate::clock::Ms;
 use crate::office::CallOutcome;
 use crate::office::data::Kind;
 use crate::troubles::Trait::{
-    EndsSidecar, Hibernates, LosesDisk, MovesFiles, OnOthers, OpensFence, Planned, RestoresData,
-    StopsCopies, StopsDatabase, StopsDns, StopsNode, StopsRecords, StopsWrites,
+    EndsSidecar, Hibernates, LosesDisk, MovesFiles, OnOthers, Planned, RestoresData, StopsCopies,
+    StopsDatabase, StopsDns, StopsNode, StopsRecords, StopsWrites,
 };
 
 /// The changes that a crash may lose.
 const WINDOW: Ms = 2000;
 /// What Asterisk takes to write a call record after its BYE, and the probe to notice.
 const SAVING: Ms = 100;
-/// For which flushed rules are missing, and in which a new active reads AstDB.
+/// In which a new active reads AstDB.
 const MOMENT: Ms = 1000;
 /// How long the sidecar watches for the rest of a snapshot, and its last scan.
 pub(super) const REPAIR_TIME: Ms = 11_000;
@@ -40,7 +40,6 @@ macro_rules! exemptions {
 }
 
 exemptions! {
-    FLUSHED_RULES "flushed rules" 5 "After its nftables rules were flushed, a standby can answer for up to a second."
     LAST_SECONDS "last seconds" 50 "A crash of the active can lose the last two seconds of changes."
     UNFINISHED "unfinished call" 70 "A call that a takeover interrupts may leave no message or recording, two messages, or a further call record. One that ends in that instant may leave no record."
     UNSEEN_END "end not replicated" 5 "A call that ends while the standby is cut off gets a second call record, if that standby then takes over."
@@ -63,21 +62,6 @@ exemptions! {
     LIMIT "suspension limit" 10 "A call that cannot be recovered ends when no node can serve for as long as `failover.suspendLimit`."
     DOUBT "doubt" 15 "A call that cannot be recovered ends when a voter that is needed has lost its record, or has voted for another node."
     CALLS_UNKNOWN "calls not known" 5 "A node that has lost its record while there was no quorum knows no calls to recover, unless another standby does."
-}
-
-pub(super) fn of_overlap(history: &History, at: Ms) -> Option<&'static Exemption> {
-    let is_flushed = history.with(OpensFence).any(|event| {
-        let may_be_standby =
-            !event.was_active || history.reasons_to_move().any(|it| !it.is(OpensFence));
-        may_be_standby && reaches(&event.span, MOMENT, &(at..at))
-    });
-    first([
-        (is_flushed, FLUSHED_RULES),
-        (
-            history.misrouting().iter().any(|span| span.contains(&at)),
-            TRAFFIC,
-        ),
-    ])
 }
 
 pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'static Exemption> {

@@ -29,6 +29,8 @@ pub(super) struct History {
     pub(super) skipped: Vec<String>,
     /// Which node answered OPTIONS when, in order.
     pub(super) answers: Vec<(Moment, String)>,
+    /// When two of the provider's bindings ran the dialplan for one call.
+    pub(super) double_calls: Vec<Ms>,
     /// The first is from before the troubles.
     pub(super) statuses: Vec<Status>,
     /// The first are from before the troubles too.
@@ -118,18 +120,6 @@ impl History {
 
     pub(super) fn has(&self, wanted: Trait) -> bool {
         self.with(wanted).next().is_some()
-    }
-
-    /// The recordings of the calls that began during a trouble with this trait.
-    pub(super) fn recorded_during(&self, wanted: Trait) -> impl Iterator<Item = &Item> {
-        let writes = self.cluster.activity.writes.iter();
-        writes
-            .filter(|write| write.exists && write.item.kind == Kind::Recording)
-            .filter(move |write| {
-                self.with(wanted)
-                    .any(|event| event.span.contains(&write.sent))
-            })
-            .map(|write| &write.item)
     }
 
     /// From the last answer of one node to the first of another.

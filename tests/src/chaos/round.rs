@@ -1,6 +1,5 @@
 //! Runs one round on the cluster and on the control at the same time: the troubles, their healing, and the wait until all is whole.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +19,7 @@ use super::schedule::{Layout, Step};
 use super::status::Status;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
-use crate::office::data::{Inventory, Item};
+use crate::office::data::Inventory;
 use crate::office::{Office, StopOnDrop, joined};
 use crate::site::{Network, OfficeSite, Pods, Servers, Settings, Setup, Site, only};
 use crate::troubles::Trait;
@@ -42,8 +41,6 @@ pub(super) struct Experiment {
     monitor: Monitor,
     /// The last status, in which the cluster was whole.
     status: Status,
-    /// Recordings of calls that a stalled kube-proxy led to a standby. They stay there until it serves, and are judged once, as lost.
-    misrouted: BTreeSet<Item>,
 }
 
 /// An installation with its office, whose calls are up.
@@ -131,7 +128,6 @@ impl Experiment {
             cluster,
             control,
             status: status.context("start the cluster")?,
-            misrouted: BTreeSet::new(),
         })
     }
 
@@ -176,6 +172,7 @@ impl Experiment {
         let mut history = scene.history().clone();
         history.answers = answers()?;
         history.answers.sort();
+        history.double_calls = cluster.site.network().provider.take_double_calls();
         if history.moves().count() == 1 {
             history.reported_pause = reported_pause(&*cluster.site, self.status.active.as_deref());
         }
@@ -226,18 +223,9 @@ impl Experiment {
         let mut last = None;
         // What is still wrong after the limit is in the history.
         let settled = retry(COPY_LIMIT, || {
-            let mut copies = (0..site.asterisks())
+            let copies = (0..site.asterisks())
                 .map(|node| site.inventory(node))
                 .collect::<Result<Vec<_>>>()?;
-            let recorded = history.recorded_during(Trait::StopsTraffic);
-            self.misrouted.extend(
-                recorded
-                    .filter(|item| copies[active].count(item) == 0)
-                    .cloned(),
-            );
-            for copy in &mut copies {
-                copy.0.retain(|item, _| !self.misrouted.contains(item));
-            }
             let found = last.insert(copies[active].clone());
             history.cluster.compare(stored, found, now_ms());
             let differences = copies.iter().enumerate().filter_map(|(node, copy)| {

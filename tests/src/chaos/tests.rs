@@ -91,22 +91,19 @@ fn a_panic_is_a_violation_unless_memory_was_denied() {
 }
 
 #[test]
-fn second_node_that_answers_is_a_violation_unless_its_rules_were_just_flushed() {
-    for (trouble, at, expected) in [
-        ("partition", 50_510, 1),
-        ("restart-firewall", 50_510, 0),
-        ("restart-firewall", 52_010, 1),
-    ] {
+fn second_node_that_answers_or_takes_a_call_is_a_violation() {
+    for trouble in ["partition", "restart-firewall", "freeze-kube-proxy"] {
         let mut history = history(&[trouble]);
         history.events[0].was_active = false;
-        history.answers.push(answer(at, "a"));
+        history.answers.push(answer(50_510, "a"));
         history.answers.sort();
-        assert_eq!(
-            violations(&history),
-            [Check::OneActive].repeat(expected),
-            "{trouble}"
-        );
+        assert_eq!(violations(&history), [Check::OneActive], "{trouble}");
     }
+    let rung = History {
+        double_calls: vec![20_000],
+        ..history(&["provider-rings-bindings"])
+    };
+    assert_eq!(violations(&rung), [Check::OneActive]);
 }
 
 #[test]

@@ -1,14 +1,14 @@
-//! What an owner gets wrong, and a provider that turns the office away. No machine fails, so only the status can tell.
+//! What an owner gets wrong, and a provider that turns the office away or rings a standby. No machine fails, so only the status can tell.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Trait::{
     BreaksTrunk, ChangesFiles, EndsPod, InTurn, LosesRecord, OnAll, OnKubernetes, OutlastsAlert,
-    Planned, StopsCopies, StopsNode, StopsVote, Visible,
+    Planned, Slight, StopsCopies, StopsNode, StopsVote, Visible,
 };
 use super::Trouble;
-use crate::office::setup::hub_users;
+use crate::office::setup::{OfficeNetwork, hub_users};
 use crate::site::{Heal, OfficeSite, Pods, Servers, Site, console, only};
 use crate::test_cluster::{NAME, NAMESPACE};
 
@@ -18,6 +18,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("misname-secret", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies, InTurn, LosesRecord, Visible], misname_secret),
     Trouble::new("delete-users-secret", &[OnKubernetes, OnAll, Planned], delete_users_secret),
     Trouble::new("provider-refuses", &[OnAll, OutlastsAlert, BreaksTrunk], refuse_trunk),
+    Trouble::new("provider-rings-bindings", &[OnAll, Slight], ring_bindings),
 ];
 
 fn leave_out_pjsip(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
@@ -49,10 +50,7 @@ fn delete_users_secret(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
 
 /// Asterisk learns of it with its next registration, which would be due in an hour.
 fn refuse_trunk(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
-    let network = match only::<Pods>(site) {
-        Ok(pods) => pods.network(),
-        Err(_) => only::<Servers>(site)?.network(),
-    };
+    let network = network_of(site)?;
     let set = move |is_refusing| {
         network.provider.set_refusing(is_refusing);
         for node in 0..site.nodes() {
@@ -64,4 +62,20 @@ fn refuse_trunk(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
         set(false);
         Ok(())
     }))
+}
+
+/// A provider keeps the binding of an Asterisk that was killed, so in mode Pod each earlier failover has left one. It rings at the trouble's
+/// beginning and at its end, between which another trouble may move the role.
+fn ring_bindings(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let provider = &network_of(site)?.provider;
+    let ring = move || provider.ring_bindings("902").map(drop);
+    ring()?;
+    Ok(Box::new(ring))
+}
+
+fn network_of(site: &dyn Site) -> Result<&OfficeNetwork> {
+    match only::<Pods>(site) {
+        Ok(pods) => Ok(pods.network()),
+        Err(_) => Ok(only::<Servers>(site)?.network()),
+    }
 }
