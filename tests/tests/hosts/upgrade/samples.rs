@@ -158,6 +158,9 @@ mod extended {
             let mut expected = released.clone();
             expected["own"] = false.into();
             expected["completedAt"] = found["completedAt"].clone();
+            // The sample is the answer of HTTP. pbxctl omits this list if it is empty.
+            let fields = expected.as_object_mut().unwrap();
+            fields.retain(|name, value| name != "leftOut" || *value != serde_json::json!([]));
             assert_serializes(&expected.to_string(), found);
         }
         // The sample's cluster also had a floating address, with metrics of its own.

@@ -80,7 +80,12 @@ fn entries_of_a_force_and_of_a_failed_suspension() {
 
 #[test]
 fn recording_of_a_force_replays() {
-    let flight = file::parse(include_bytes!("samples/0.5.0/forced.pbxflight"), layout()).unwrap();
+    assert_force_replays(include_bytes!("samples/0.5.0/forced.pbxflight"));
+    assert_force_replays(include_bytes!("samples/0.6.0/forced.pbxflight"));
+}
+
+fn assert_force_replays(sample: &[u8]) {
+    let flight = file::parse(sample, layout()).unwrap();
     let is_force = |entry: &Entry| {
         matches!(
             entry,
@@ -119,6 +124,11 @@ fn recording_replays() {
     assert_replays(
         include_bytes!("samples/0.5.0/promoted.pbxflight"),
         "0.5.0",
+        "pbx-b",
+    );
+    assert_replays(
+        include_bytes!("samples/0.6.0/promoted.pbxflight"),
+        "0.6.0",
         "pbx-b",
     );
 }
