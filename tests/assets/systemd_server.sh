@@ -46,5 +46,7 @@ mount -t sysfs -o ro sysfs root/sys && mount -t cgroup2 none root/sys/fs/cgroup
 mount -t tmpfs -o mode=755 tmpfs root/dev && cp -a /dev/{null,zero,random,urandom} root/dev
 mkdir root/dev/pts && mount -t devpts -o newinstance,ptmxmode=666 devpts root/dev/pts && ln -s pts/ptmx root/dev/ptmx
 cat /proc/sys/kernel/random/uuid > root/dev/boot_id && mount --bind root/dev/boot_id root/proc/sys/kernel/random/boot_id
+# systemd does this at a boot, but not in a container. Without it, units with a mount namespace would miss every later mount and unmount.
+mount --make-rshared root
 echo "$outer_pid" > pid
 exec setpriv --bounding-set -sys_time,-sys_module,-sys_boot chroot root env -i container=other /usr/lib/systemd/systemd --unit multi-user.target
