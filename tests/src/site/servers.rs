@@ -20,7 +20,7 @@ use crate::cluster::{Process, wait_until};
 use crate::ctl::Ran;
 use crate::database::{Database, Engine, append};
 use crate::failover::{broadcast_neighbour, clients, probe_settings};
-use crate::netns::{Host, Lan, processes_in};
+use crate::netns::{HOST_LINK, Host, Lan, processes_in};
 use crate::object_store::{ACCESS_KEY, SECRET_KEY};
 use crate::office::data::{Item, Kind, Write};
 use crate::office::setup::{self, OfficeNetwork};
@@ -412,6 +412,16 @@ impl OfficeSite for Servers {
     fn probe(&self) -> Result<Answers> {
         let mut settings = probe_settings(&self.lan, SocketAddrV4::new(VIP, SIP_PORT));
         settings.nodes.truncate(self.asterisks());
+        // No phone sends to a standby as the observer does. One that answered it while its rules are flushed would first ask for it by ARP, from
+        // the floating address, and all phones would learn that.
+        let (_, observer) = clients(&self.lan);
+        let mac = observer.mac().map(|byte| format!("{byte:02x}")).join(":");
+        for server in &self.all {
+            server.host.ip(&format!(
+                "neighbour replace {} lladdr {mac} dev {HOST_LINK} nud permanent",
+                observer.address
+            ))?;
+        }
         let probe = VipProbe::start(VipProbeSettings {
             interval: PROBE_INTERVAL,
             limit: PROBE_LIMIT,
