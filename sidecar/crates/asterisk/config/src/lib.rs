@@ -29,7 +29,7 @@
 //! For a standby that waits: `load_time.rs` (what grows stale), `call_files.rs` and `unattended.rs` (what it must not do).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
-//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`], `login_logs.rs`,
+//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` and `further_addresses.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`], `login_logs.rs`,
 //! `earlier_content.rs` (an Apply of a GUI beside a file with a syntax error).
 //! Not here: when to build, when to switch, and the reload itself (`pbx-asterisk`).
 //!
@@ -61,6 +61,7 @@ mod error;
 mod events;
 mod expected;
 mod extconfig;
+mod further_addresses;
 mod hep;
 mod http_access;
 pub mod hub_addresses;

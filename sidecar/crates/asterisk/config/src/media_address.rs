@@ -19,6 +19,7 @@ use pbx_syntax::raw_text;
 
 use super::contacts::type_filter;
 use super::error::join_names;
+use super::further_addresses::COPY_PREFIX;
 use super::overrides::SELF_ENDPOINT;
 use super::parser;
 use super::sources::Files;
@@ -119,7 +120,14 @@ struct Transports {
 impl Transports {
     fn read(pjsip: &Tree, vips: &[IpAddr], is_own: bool) -> Self {
         let mut found = Self::default();
-        for section in pjsip.sections.iter().filter(|one| opens_socket(one)) {
+        // RTP stays at the address of the original, which all phones had before another address was added.
+        let is_original = |one: &&Section| !one.name.starts_with(COPY_PREFIX);
+        for section in pjsip
+            .sections
+            .iter()
+            .filter(is_original)
+            .filter(|one| opens_socket(one))
+        {
             let bind = section.values("bind").last();
             match bind.map_or(Some(Ipv4Addr::UNSPECIFIED.into()), host_of) {
                 Some(host) if host.is_loopback() => {}
@@ -264,6 +272,8 @@ mod tests {
         let others = "[tcp]\ntype=transport\nprotocol=tcp\nbind=192.0.2.50\n[ws]\ntype=transport\nprotocol=ws\nbind=0.0.0.0\n\
                       [local]\ntype=transport\nbind=127.0.0.1:5070\n";
         assert_eq!(bound(&[UDP, others, PHONE], ""), at("192.0.2.50"));
+        let copy = "[pbxha-udp-192.0.2.51](udp)\nbind=192.0.2.51:5060\n";
+        assert_eq!(bound(&[UDP, copy, PHONE], ""), at("192.0.2.50"));
         assert_eq!(bound(&[SIX, PHONE], ""), at("2001:db8::50"));
         assert_eq!(bound(&[UDP], "[200]\ntype=wizard\n"), at("192.0.2.50"));
         let nat = "external_media_address=203.0.113.7\n";

@@ -13,6 +13,8 @@ pub struct Replacements {
     pub(super) exact: BTreeMap<IpAddr, Option<IpAddr>>,
     /// The floating addresses on a link, with their prefix lengths.
     pub(super) networks: Vec<IpNet>,
+    /// All floating addresses.
+    vips: Vec<IpAddr>,
 }
 
 impl Replacements {
@@ -28,6 +30,7 @@ impl Replacements {
             let Ok(ip) = ip.parse::<IpAddr>() else {
                 continue;
             };
+            found.vips.push(ip);
             found.exact.entry(unspecified(ip)).or_insert(Some(ip));
             if !vip.routed {
                 is_on_link = true;
@@ -68,6 +71,25 @@ impl Replacements {
             Some(new) => *new,
             None => self.in_network(old).filter(|_| is_bound && !is_floating),
         }
+    }
+
+    /// The further floating addresses at which a socket is to listen that was bound to `old`: all of its family, or all in its network.
+    pub(super) fn further(&self, old: IpAddr) -> Vec<IpAddr> {
+        let Some(first) = self.get(old, true) else {
+            return Vec::new();
+        };
+        let is_meant = |vip: &IpAddr| {
+            let mut networks = self.networks.iter();
+            if old.is_unspecified() || self.networks.is_empty() {
+                vip.is_ipv4() == old.is_ipv4()
+            } else {
+                networks.any(|it| it.addr() == *vip && it.contains(&old))
+            }
+        };
+        let others = self.vips.iter().copied().filter(|vip| *vip != first);
+        let mut further: Vec<_> = others.filter(is_meant).collect();
+        further.sort_unstable();
+        further
     }
 
     pub(super) fn is_refused(&self, old: IpAddr) -> bool {

@@ -21,10 +21,10 @@ use super::replacements::Replacements;
 use super::sources::{self, Files};
 use super::transports::host_of;
 use super::tree::{OnUnresolved, Section, Tree};
-use super::{NO_TRIAL_FILE, earlier_content, manager, sample_filter, trunks};
+use super::{NO_TRIAL_FILE, earlier_content, further_addresses, manager, sample_filter, trunks};
 
-const PJSIP: &str = "pjsip.conf";
-const IAX: &str = "iax.conf";
+pub(super) const PJSIP: &str = "pjsip.conf";
+pub(super) const IAX: &str = "iax.conf";
 const MODULES: &str = "modules.conf";
 /// Asterisk refuses its own sample of this file. Among the user's files that would be a problem in the status.
 const REFUSED_SAMPLE: &str = "cel_sqlite3_custom.conf";
@@ -103,16 +103,18 @@ pub(super) fn adapt(folder: &Path, replacements: &Replacements) -> Result<Takeov
     }
     takeover.disable_sample_step();
     takeover.choose_voicemail();
+    let before = [PJSIP, IAX].map(|root| load(&takeover.files, root).unwrap_or_default());
     for root in [PJSIP, "pjsip_wizard.conf", IAX, SIP] {
         takeover.replace_addresses(root, replacements);
     }
     if let Some(vip) = replacements.get(Ipv4Addr::UNSPECIFIED.into(), true) {
         takeover.bind_unbound(&host_text(vip));
     }
+    further_addresses::listen(&mut takeover, &before, replacements);
     Ok(takeover)
 }
 
-fn load(files: &Files, root: &str) -> Result<Tree, ConfigError> {
+pub(super) fn load(files: &Files, root: &str) -> Result<Tree, ConfigError> {
     Tree::load(files, root, OnUnresolved::Ignore)
 }
 
@@ -366,7 +368,7 @@ impl Takeover {
 }
 
 /// `address` with another host, and its port if it has one.
-fn with_host(address: &str, host: IpAddr) -> String {
+pub(super) fn with_host(address: &str, host: IpAddr) -> String {
     let text = host_text(host);
     match (address.parse::<SocketAddr>(), host) {
         (Ok(old), IpAddr::V4(_)) => format!("{text}:{}", old.port()),
@@ -454,6 +456,27 @@ mod tests {
             let tree = load(&takeover.files, file).unwrap();
             assert_eq!(tree.sections[0].values(option).last(), Some("192.0.2.50"));
         }
+    }
+
+    #[test]
+    fn what_listened_at_all_addresses_listens_at_each_floating_one() {
+        let pjsip = "[udp]\ntype=transport\nbind=0.0.0.0:5070\n[tcp]\ntype=transport\nprotocol=tcp\n\
+                     [tls]\ntype=transport\nprotocol=tls\nbind=0.0.0.0\n[second]\ntype=transport\nprotocol=tls\nbind=10.1.0.50:5061\n\
+                     [lan]\ntype=transport\nbind=192.0.2.11:5080\n[chosen]\ntype=transport\nbind=192.0.2.50:5090\n";
+        let takeover = taken_over(&[(PJSIP, pjsip.as_bytes()), (IAX, b"[general]\n[a]\nx=y\n")]);
+        let tree = load(&takeover.files, PJSIP).unwrap();
+        let added = tree.sections[6..].iter().map(|it| {
+            let option = |name| it.values(name).last().unwrap_or_default();
+            format!("{} {} {}", it.name, option("protocol"), option("bind"))
+        });
+        let expected = [
+            "pbxha-udp-10.1.0.50  10.1.0.50:5070",
+            "pbxha-tcp-10.1.0.50 tcp 10.1.0.50",
+        ];
+        assert_eq!(added.collect::<Vec<_>>(), expected);
+        let iax = load(&takeover.files, IAX).unwrap();
+        let binds: Vec<_> = iax.sections[0].values("bindaddr").collect();
+        assert_eq!(binds, ["192.0.2.50", "10.1.0.50"]);
     }
 
     #[test]

@@ -142,7 +142,7 @@ pub(super) fn host_of(text: &str) -> Option<IpAddr> {
     bare.parse().or_else(|_| with_port()).ok()
 }
 
-fn port_of(transport: &Section) -> Option<(Protocol, u16)> {
+pub(super) fn port_of(transport: &Section) -> Option<(Protocol, u16)> {
     let bind = transport.values("bind").last().unwrap_or_default();
     let is_loopback = host_of(bind).is_some_and(|host| host.is_loopback());
     if is_loopback || !opens_socket(transport) {
