@@ -5,6 +5,7 @@ mod apply;
 mod backup;
 mod backup_services;
 mod backup_store;
+mod before_removal;
 mod check;
 mod completion;
 mod console;
@@ -44,6 +45,9 @@ pub enum Verb {
     Status(status::Arguments),
     /// On a server, for scripts: exit with 0 if it is the active one, and with 3 if not
     IsActive,
+    /// For the package: fence the servers that could not go on without this one
+    #[command(hide = true)]
+    BeforeRemoval,
     /// Accept a warning of the status that is going to stay
     Acknowledge(acknowledge::Arguments),
     /// List the changes of the active, with cause, pause and calls
@@ -110,6 +114,7 @@ impl Verb {
             Self::Status(arguments) => status::run(&arguments, options),
             Self::Acknowledge(arguments) => acknowledge::run(&arguments, options),
             Self::IsActive => is_active::run(options),
+            Self::BeforeRemoval => before_removal::run(options),
             Self::History => history::run(options),
             Self::Why(arguments) => why::run(&arguments, options),
             Self::Logs(arguments) => logs::run(&arguments, options),
