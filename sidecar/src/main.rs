@@ -3,7 +3,7 @@
 //! Reading order: [`config`] (the file), [`startup`] (the threads, and how the libraries are connected), [`daemon`] (the loop around the core),
 //! [`controller`] (all that may wait), [`listeners`] (what clients see). They use [`switchover`] (planned moves), [`kubernetes`] (API objects),
 //! [`peer_streams`] (TCP between sidecars), [`state_store`] (what survives a restart), [`address_commands`] (the user's `check` and `take`),
-//! [`backups`] (by schedule), [`host_checks`] (firewalls and upgrades of a server), [`metrics`] and [`tcp_listener`].
+//! [`backups`] (by schedule), [`floating_addresses`] (which are new), [`host_checks`] (firewalls and upgrades of a server), [`metrics`] and [`tcp_listener`].
 //!
 //! Exit codes: 0 the node has left, 1 it could not go on, 2 the file is wrong.
 //!
@@ -20,6 +20,7 @@ mod config;
 mod controller;
 mod daemon;
 mod data_age;
+mod floating_addresses;
 mod host_checks;
 mod kubernetes;
 mod listeners;
@@ -120,9 +121,10 @@ fn main() -> ExitCode {
                 eprintln!("{}: {problem}", path.display());
                 return ExitCode::from(2);
             }
-            let checked = shared_settings::apply(checked, &path, &Environment::read());
+            let mut checked = shared_settings::apply(checked, &path, &Environment::read());
             pbx_guard::memory::limit_free_heap();
             startup::confinement::build(&checked, &path).apply();
+            floating_addresses::select(&mut checked, &path);
             exit_code(startup::run(Arc::new(checked)))
         }
     }

@@ -38,6 +38,7 @@ use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use crate::address_commands::AddressCommands;
+use crate::floating_addresses::{self, selection::Selection};
 use crate::kubernetes::endpoint_slice::OwnEndpoint;
 use crate::kubernetes::parse_uid;
 use crate::kubernetes::ports::{self, SlicePort};
@@ -114,6 +115,8 @@ pub struct ValidatedConfig {
     pub shared_settings: Option<crate::shared_settings::SharedSettings>,
     /// The floating addresses and their fence, if addresses float.
     pub vip_plan: Option<VipPlan>,
+    /// Which of the file's addresses are in `file` and `vip_plan`. Only a sidecar that runs has it.
+    pub addresses: Option<floating_addresses::Start>,
     /// This node's values, by their names without `PBXHA_`.
     pub values: BTreeMap<String, String>,
     /// That of the schedules.
@@ -157,6 +160,25 @@ impl ValidatedConfig {
             values: self.values.clone(),
             own_address: pbx_asterisk_config::OwnAddress::of(&self.file, &self.values),
         }
+    }
+
+    /// Puts these floating addresses in the place of the file's, unless they do not suit the rest of it.
+    pub fn use_addresses(&mut self, selection: &Selection) -> Result<(), Vec<String>> {
+        let (mut file, mut problems) = (self.file.clone(), Vec::new());
+        if let Some(network) = &mut file.network {
+            network.vip.clone_from(&selection.addresses);
+        }
+        let own_address = self.vip_plan.as_ref().and_then(|it| it.own_address);
+        let plan = network::plan(&file, own_address, &mut problems);
+        if !problems.is_empty() {
+            return Err(problems);
+        }
+        self.file = file;
+        self.vip_plan = plan.map(|plan| VipPlan {
+            withheld: selection.withheld.clone(),
+            ..pbx_vip::address::with_primary_names(plan)
+        });
+        Ok(())
     }
 
     /// The longest that a new active waits for its traffic, if it does.
@@ -387,6 +409,7 @@ fn check(
         keys: keys.keys,
         next_key_problem: keys.next_problem.map(|problem| problem.to_string()),
         vip_plan,
+        addresses: None,
         values,
         time_zone,
         commands,

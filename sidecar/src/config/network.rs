@@ -33,11 +33,8 @@ pub fn plan(
         problems.push("network: without vip this node serves at its own address, which is not known: give it an address in nodes, or ADDRESS in nodeValues".into());
     }
     check_traffic(file, network, problems);
-    let taken = network.vip.iter().filter(|vip| vip.take_if_in_use);
     Some(VipPlan {
-        taken_if_in_use: taken
-            .filter_map(|vip| Some(parse_address(vip, false).ok()?.ip))
-            .collect(),
+        withheld: Vec::new(),
         own_address,
         rejects: network.fence.reject,
         table: table_name(&file.cluster),

@@ -337,6 +337,7 @@ impl Controller {
         self.traffic.address.tick(&self.context);
         self.tick_traffic_wait();
         self.tick_redundancy();
+        self.tick_new_addresses();
         self.tick_vips();
     }
 
@@ -377,6 +378,9 @@ impl Controller {
                 &awaited_config,
             ),
             PeerMessage::FenceReloaded { .. } => self.traffic.vips.on_peer_fence_reloaded(context),
+            PeerMessage::Addresses { served_addresses } => {
+                self.traffic.vips.on_served(context, &served_addresses);
+            }
             PeerMessage::Fault { fault_of, fault } => {
                 self.serving.on_peer_fault(context, &fault_of, fault);
             }
@@ -437,15 +441,6 @@ impl Controller {
             && !self.asterisk.load_checks.is_asking_peers()
             && !self.awaits_backup()
             && !self.traffic.vips.awaits_free_address()
-    }
-
-    /// After a power cut of all servers only the data's versions tell that.
-    fn cluster_has_served(&self) -> bool {
-        let settings = self.context.channels.data.backup_settings.latest();
-        self.context.view().active.is_some()
-            || !self.history.ledger().entries.is_empty()
-            || settings.is_some_and(|it| it.has_served)
-            || self.context.replication().position().has_versions
     }
 
     /// A new node may have to start from a backup. One that knows of a service does not wait until the network thread has seen that too.

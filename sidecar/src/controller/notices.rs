@@ -352,12 +352,6 @@ impl Controller {
 
     /// Repeats a handover that was refused.
     pub(super) fn tick_vips(&mut self) {
-        if self.traffic.vips.checks_addresses() {
-            let has_served = self.cluster_has_served();
-            self.traffic
-                .vips
-                .tick_address_check(&self.context, has_served);
-        }
         if self.traffic.vips.tick(&self.context)
             && self.context.has_successor(None)
             && !self.settings.is_held_back()

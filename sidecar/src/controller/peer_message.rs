@@ -2,6 +2,8 @@
 //!
 //! Released sidecars know a message by its fields, and refuse it with a further one. They take an unknown message for an empty part of a ledger.
 
+use std::net::IpAddr;
+
 use pbx_asterisk::faults::Fault;
 use pbx_health::Answer;
 use serde::{Deserialize, Serialize};
@@ -34,6 +36,10 @@ pub(crate) enum PeerMessage {
         cause: String,
     },
     Probe(ProbeMessage),
+    /// The floating addresses at which the active answers.
+    Addresses {
+        served_addresses: Vec<IpAddr>,
+    },
     /// The JSON of a part of the ledger.
     #[serde(skip)]
     LedgerPart(Vec<u8>),
@@ -96,6 +102,10 @@ mod tests {
             ),
             ("Probe", include_str!("samples/0.3.0/probes.jsonl")),
             ("Deadlock", include_str!("samples/0.5.0/deadlock.json")),
+            (
+                "Addresses",
+                include_str!("samples/0.7.0/served-addresses.json"),
+            ),
         ] {
             for sample in samples.lines() {
                 let message = PeerMessage::parse(sample.into());

@@ -1,16 +1,17 @@
 //! The ways in which traffic follows the role. Each does nothing unless it is configured.
 //!
 //! - A Service: [`endpoints`] and [`endpoint_reconciler`].
-//! - Floating addresses: [`vip_events`], [`link_down`] and [`first_promotion`].
+//! - Floating addresses: [`vip_events`], [`link_down`], and [`new_addresses`] with its [`address_check`].
 //! - A cloud's address: [`address_calls`] and [`address_reconciler`].
 //! - For each of them, [`wait`] holds calls and trunks until the traffic has arrived.
 
 pub(super) mod address_calls;
+mod address_check;
 pub(super) mod address_reconciler;
 pub(super) mod endpoint_reconciler;
 pub(super) mod endpoints;
-pub(super) mod first_promotion;
 pub(super) mod link_down;
+mod new_addresses;
 pub(super) mod vip_events;
 pub(super) mod wait;
 
@@ -44,7 +45,7 @@ impl TrafficState {
     ) -> Self {
         Self {
             endpoints: Endpoints::new(config, slice),
-            vips: Vips::new(vip),
+            vips: Vips::new(vip, config.addresses.clone()),
             address: AddressCalls::new(config.commands.clone()),
             wait: TrafficWait::new(config.traffic_timeout()),
         }
@@ -123,6 +124,11 @@ impl Controller {
                 self.on_address_answer(call, verb, answer);
             }
         }
+    }
+
+    pub(super) fn tick_new_addresses(&mut self) {
+        let is_calm = !self.shutdown.is_started() && !self.switchover.is_moving();
+        self.traffic.vips.tick_new_addresses(&self.context, is_calm);
     }
 
     pub(super) fn traffic_deadline(&self) -> Option<BootTime> {

@@ -1,6 +1,7 @@
 //! The controller's side of floating addresses: readiness depends on them, they are announced when this node serves, and conflicts are reported. Also the
 //! messages about them between nodes.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use pbx_asterisk::supervisor::{Phase, Supervisor};
@@ -17,12 +18,13 @@ use pbx_vip::network::{VipEvent, VipNetwork};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 
-use super::first_promotion::AddressCheck;
 use super::link_down::{self, LinkDown};
+use super::new_addresses::NewAddresses;
 use crate::controller::context::Context;
 use crate::controller::now;
 use crate::controller::peer_message::PeerMessage;
 use crate::daemon::ToCore;
+use crate::floating_addresses::Start;
 
 /// When a restored fence is announced. It is repeated because a datagram may be lost, and many neighbours ignore a second change within a second
 /// (`locktime` in arp(7)).
@@ -57,7 +59,6 @@ pub struct VipState {
     conflict: Option<Problem>,
     route_failure: Option<Problem>,
     route_warning: Option<Problem>,
-    address_check: Option<AddressCheck>,
 }
 
 impl VipState {
@@ -81,7 +82,6 @@ impl VipState {
             conflict: None,
             route_failure: None,
             route_warning: None,
-            address_check: Some(AddressCheck::new()),
         }
     }
 }
@@ -96,50 +96,42 @@ pub(crate) enum VipStep {
 /// Does nothing without floating addresses.
 pub(crate) struct Vips {
     state: Option<VipState>,
+    new_addresses: Option<NewAddresses>,
 }
 
 impl Vips {
-    pub(crate) fn new(state: Option<VipState>) -> Self {
-        Self { state }
+    pub(crate) fn new(state: Option<VipState>, start: Option<Start>) -> Self {
+        Self {
+            state,
+            new_addresses: start.map(NewAddresses::new),
+        }
     }
 
     /// A network problem, or else an address conflict.
     pub(crate) fn problem(&self) -> Option<&Problem> {
         let vip = self.state.as_ref()?;
         let network = vip.problem.as_ref().or(vip.route_failure.as_ref());
-        let in_use = vip.address_check.as_ref().and_then(AddressCheck::problem);
-        network.or(in_use).or(vip.conflict.as_ref())
-    }
-
-    pub(crate) fn checks_addresses(&self) -> bool {
-        self.state
-            .as_ref()
-            .is_some_and(|vip| vip.address_check.is_some())
+        let in_use = self.new_addresses.as_ref().and_then(NewAddresses::problem);
+        network.or(vip.conflict.as_ref()).or(in_use)
     }
 
     pub(crate) fn awaits_free_address(&self) -> bool {
-        let check = self
-            .state
-            .as_ref()
-            .and_then(|vip| vip.address_check.as_ref());
-        check.is_some_and(|it| !it.is_free())
+        let new = self.new_addresses.as_ref();
+        new.is_some_and(NewAddresses::awaits_free_address)
     }
 
-    /// Probes until the cluster has served.
-    pub(crate) fn tick_address_check(&mut self, context: &Context, has_served: bool) {
-        let Some((vip, plan)) = self.state.as_mut().zip(context.config.vip_plan.as_ref()) else {
+    /// The active has told its addresses.
+    pub(crate) fn on_served(&mut self, context: &Context, served: &[IpAddr]) {
+        if let Some(new) = self.new_addresses.as_mut().filter(|_| !context.is_active()) {
+            new.on_served(served);
+        }
+    }
+
+    pub(super) fn tick_new_addresses(&mut self, context: &Context, is_calm: bool) {
+        let Some((vip, new)) = self.state.as_ref().zip(self.new_addresses.as_mut()) else {
             return;
         };
-        vip.address_check
-            .take_if(|_| has_served || plan.probed().next().is_none());
-        if let Some(check) = vip.address_check.as_mut().filter(|_| !vip.is_ready) {
-            check.on_link_down(now());
-        } else if let Some(delay) = (vip.address_check.as_mut()).and_then(AddressCheck::next_probe)
-        {
-            let nodes = context.view().addresses.into_iter().flatten().flatten();
-            vip.network
-                .probe(delay, nodes.map(|it| it.ip().to_canonical()).collect());
-        }
+        new.tick(context, &vip.network, vip.is_ready, is_calm);
         let awaits = self.awaits_free_address();
         context.channels.data.backups.send_if_modified(|it| {
             std::mem::replace(&mut it.awaits_free_address, awaits) != awaits
@@ -172,6 +164,11 @@ impl Vips {
         (vip.hand_over_at.into_iter().chain(link_down))
             .filter(|at| *at > now())
             .chain(vip.claimants.next_deadline())
+            .chain(
+                self.new_addresses
+                    .as_ref()
+                    .and_then(NewAddresses::next_deadline),
+            )
             .min()
     }
 
@@ -247,12 +244,8 @@ impl Vips {
                 }
             }
             VipEvent::Conflict(claim) => self.on_address_conflict(context, claim),
-            VipEvent::Probed(holder) => {
-                let check = vip.address_check.as_mut()?;
-                if let Some(Claim { ip, mac }) = holder.filter(|_| check.problem().is_none()) {
-                    tracing::error!(%ip, hardware = format_mac(mac), "another machine answers at a floating address: this new cluster waits");
-                }
-                check.on_probed(now(), holder, vip.is_ready);
+            VipEvent::Probed(probed) => {
+                self.new_addresses.as_mut()?.on_probed(probed, vip.is_ready);
             }
             VipEvent::AddressAdded => {
                 context.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));

@@ -1,5 +1,6 @@
 //! Servers with systemd: the Debian package and `pbxctl init`, editing on the active, services that follow the role, what Asterisk's user cannot get, and what happens around pbx-ha.
 
+mod addresses;
 mod ami;
 mod backups;
 mod editing;

@@ -53,7 +53,7 @@ pub enum VipEvent {
     /// Another machine claims a floating address.
     Conflict(Claim),
     /// What [`VipNetwork::probe`] has found.
-    Probed(Option<Claim>),
+    Probed(Probed),
     /// An address was put on its link.
     AddressAdded,
     /// An address was taken off its link, since no fence covered it.
@@ -65,6 +65,9 @@ pub enum VipEvent {
     /// This node serves, and lacks a route.
     RouteFailed(Problem),
 }
+
+/// The machine that answers at an address, or why nobody could be asked.
+pub type Probed = Result<Option<Claim>, Problem>;
 
 /// The controller's handle to the floating addresses.
 pub struct VipNetwork {
@@ -145,19 +148,20 @@ impl VipNetwork {
         self.repeats = Some(repeats.abort_handle());
     }
 
-    /// After `delay`, asks whether a machine that has none of the addresses `own` answers at a floating one.
-    pub fn probe(&self, delay: Duration, own: Vec<IpAddr>) {
-        let (plan, handle, events) = (self.plan.clone(), self.handle.clone(), self.events.clone());
+    /// After `delay`, asks whether a machine that has none of the addresses `own` answers at one of `vips`.
+    pub fn probe(&self, delay: Duration, vips: Vec<Vip>, own: Vec<IpAddr>) {
+        let (handle, events) = (self.handle.clone(), self.events.clone());
         spawn_local(async move {
             tokio::time::sleep(delay).await;
-            let holders = futures::future::join_all(plan.probed().map(async |vip| {
-                let link = address::read_link(&handle, &vip.interface).await.ok()?;
-                probe::other_holder(vip, &link, &own).await.unwrap_or_else(|error| {
+            let holders = futures::future::try_join_all(vips.iter().map(async |vip| {
+                let link = link_for(&handle, vip).await?;
+                let holder = probe::other_holder(vip, &link, &own).await;
+                Ok(holder.unwrap_or_else(|error| {
                     tracing::warn!(%error, ip = %vip.ip, "cannot ask whether a floating address is free");
                     None
-                })
+                }))
             }));
-            let holder = holders.await.into_iter().flatten().next();
+            let holder = holders.await.map(|all| all.into_iter().flatten().next());
             let _ = events.send(VipEvent::Probed(holder)).await;
         });
     }
@@ -300,16 +304,7 @@ impl AddressReconciler {
     /// Ensures that the address is on its link. Returns the link.
     async fn ensure_address(&self, address: &Vip) -> Result<Link, Problem> {
         let interface = &address.interface;
-        let link = self.read_link(interface).await?;
-        if !link.is_up {
-            return Err(Problem::new(
-                Reason::LinkDown,
-                format!(
-                    "{interface} is down or has no carrier: {} cannot be served",
-                    address.ip
-                ),
-            ));
-        }
+        let link = link_for(&self.handle, address).await?;
         if address.is_routed {
             let device = self.prepare_device(address).await;
             let device = device.map_err(|error| address_problem(&error))?;
@@ -382,7 +377,7 @@ impl AddressReconciler {
 
     fn reopen(&mut self, links: &BTreeMap<String, Link>) -> Result<(), Problem> {
         let open = |address: &Vip| Announcer::open(address, &links[&address.interface]);
-        let announcers: Result<Vec<_>, _> = self.plan.announced().map(open).collect();
+        let announcers: Result<Vec<_>, _> = self.plan.claimed().map(open).collect();
         let announcers =
             announcers.map_err(|error| Problem::new(Reason::CannotAnnounce, error.to_string()))?;
         self.announcers.replace(announcers);
@@ -392,7 +387,7 @@ impl AddressReconciler {
         for (interface, link) in links {
             match ConflictWatch::open(link) {
                 Ok(watch) => {
-                    let vips = self.plan.announced().map(|address| address.ip).collect();
+                    let vips = self.plan.claimed().map(|address| address.ip).collect();
                     let task =
                         spawn_local(watch_conflicts(watch, vips, link.mac, self.events.clone()));
                     self.watches.push(task.abort_handle());
@@ -404,6 +399,18 @@ impl AddressReconciler {
         }
         Ok(())
     }
+}
+
+/// The link by which the traffic of `address` comes, if it is up.
+async fn link_for(handle: &Handle, address: &Vip) -> Result<Link, Problem> {
+    let Vip { ip, interface, .. } = address;
+    let link = address::read_link(handle, interface).await;
+    let link = link.map_err(|error| address_problem(&error))?;
+    if !link.is_up {
+        let message = format!("{interface} is down or has no carrier: {ip} cannot be served");
+        return Err(Problem::new(Reason::LinkDown, message));
+    }
+    Ok(link)
 }
 
 /// Takes the addresses off their links, and returns whether there was any.

@@ -14,8 +14,8 @@ pub struct VipPlan {
     pub table: String,
     /// All of them move together.
     pub addresses: Vec<Vip>,
-    /// Those that a new cluster takes although another machine answers at them.
-    pub taken_if_in_use: Vec<IpAddr>,
+    /// Those of them for which the fence never opens, since another machine may have them.
+    pub withheld: Vec<IpAddr>,
     /// Ports that only the active answers, at every address of the host.
     pub ports: Vec<PortRange>,
     /// A shut fence refuses these ports instead of dropping their packets.
@@ -80,16 +80,19 @@ impl VipPlan {
         self.addresses.iter().filter(|address| !address.is_routed)
     }
 
-    /// The addresses that must be free before a new cluster serves.
-    pub fn probed(&self) -> impl Iterator<Item = &Vip> {
+    /// Those of them that the active announces and defends.
+    pub fn claimed(&self) -> impl Iterator<Item = &Vip> {
         self.announced()
-            .filter(|it| !self.taken_if_in_use.contains(&it.ip))
+            .filter(|it| !self.withheld.contains(&it.ip))
     }
 
-    /// Where this node serves: the floating addresses, or else its own.
+    /// Where this node serves: the floating addresses, or else its own. Those who need just one take the first, so withheld ones come last.
     pub fn service_addresses(&self) -> Vec<IpAddr> {
         let vips = self.addresses.iter().map(|vip| vip.ip);
-        vips.chain(self.own_address).collect()
+        let served = vips.filter(|ip| !self.withheld.contains(ip));
+        let mut all: Vec<_> = served.chain(self.own_address).collect();
+        all.extend(&self.withheld);
+        all
     }
 
     /// The ports at which this node serves: all of a floating address, or else the fenced ones.

@@ -140,13 +140,14 @@ fn write_address_table(
     line(text, &format!("add rule {table} out tcp flags rst accept"));
     for address in &plan.addresses {
         let (family, ip) = (family_of(address.ip), address.ip);
+        let verdict = verdict_for(plan, ip);
         line(
             text,
-            &format!("add rule {table} in {family} daddr {ip} jump gate"),
+            &format!("add rule {table} in {family} daddr {ip} {verdict}"),
         );
         line(
             text,
-            &format!("add rule {table} out {family} saddr {ip} jump gate"),
+            &format!("add rule {table} out {family} saddr {ip} {verdict}"),
         );
     }
     write_port_rules(text, &table, plan);
@@ -468,6 +469,14 @@ fn begins_after(header_words: usize, start: &[u8]) -> String {
     format!("@th,{},{} {number:#x}", header_words * 32, start.len() * 8)
 }
 
+fn verdict_for(plan: &VipPlan, ip: IpAddr) -> &'static str {
+    if plan.withheld.contains(&ip) {
+        "drop"
+    } else {
+        "jump gate"
+    }
+}
+
 fn family_of(ip: IpAddr) -> &'static str {
     if ip.is_ipv4() { "ip" } else { "ip6" }
 }
@@ -507,22 +516,22 @@ fn write_link_table(
         }
         let is_here = |address: &&Vip| address.interface == interface;
         for address in plan.announced().filter(is_here) {
-            write_neighbour_rules(text, &table, at, address.ip);
+            write_neighbour_rules(text, &table, at, address.ip, verdict_for(plan, address.ip));
         }
     }
 }
 
 /// Gates incoming ARP and neighbour requests for the address, and outgoing replies and announcements.
-fn write_neighbour_rules(text: &mut String, table: &str, at: usize, ip: IpAddr) {
+fn write_neighbour_rules(text: &mut String, table: &str, at: usize, ip: IpAddr, verdict: &str) {
     match ip {
         IpAddr::V4(ip) => {
             line(
                 text,
-                &format!("add rule {table} in{at} arp daddr ip {ip} jump gate"),
+                &format!("add rule {table} in{at} arp daddr ip {ip} {verdict}"),
             );
             line(
                 text,
-                &format!("add rule {table} out{at} arp saddr ip {ip} jump gate"),
+                &format!("add rule {table} out{at} arp saddr ip {ip} {verdict}"),
             );
         }
         IpAddr::V6(ip) => {
@@ -531,13 +540,13 @@ fn write_neighbour_rules(text: &mut String, table: &str, at: usize, ip: IpAddr) 
             line(
                 text,
                 &format!(
-                    "add rule {table} in{at} icmpv6 type nd-neighbor-solicit {target} jump gate"
+                    "add rule {table} in{at} icmpv6 type nd-neighbor-solicit {target} {verdict}"
                 ),
             );
             line(
                 text,
                 &format!(
-                    "add rule {table} out{at} icmpv6 type nd-neighbor-advert {target} jump gate"
+                    "add rule {table} out{at} icmpv6 type nd-neighbor-advert {target} {verdict}"
                 ),
             );
         }

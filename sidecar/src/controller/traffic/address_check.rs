@@ -1,4 +1,4 @@
-//! A new cluster does not take a floating address at which another machine answers: a copy of production would take its phones. Pure.
+//! Whether another machine answers at a floating address that is new to the cluster. Taking it would take that machine's phones. Pure.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use pbx_crds::Reason;
 use pbx_crds::report::Problem;
 use pbx_vip::claimants::format_mac;
 use pbx_vip::conflict::Claim;
+use pbx_vip::network::Probed;
 
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
 /// An address that was in use must be silent for longer than its cluster's failover takes.
@@ -14,12 +15,15 @@ const SILENCE: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 enum Finding {
-    Unknown,
+    /// With the reason, if no probe could be sent.
+    Unknown(Option<Problem>),
     Free,
-    InUse { seen_at: BootTime, problem: Problem },
+    InUse {
+        seen_at: BootTime,
+        problem: Problem,
+    },
 }
 
-/// Exists until the cluster is known to have served.
 #[derive(Debug)]
 pub(crate) struct AddressCheck {
     finding: Finding,
@@ -29,7 +33,7 @@ pub(crate) struct AddressCheck {
 impl AddressCheck {
     pub(crate) fn new() -> Self {
         Self {
-            finding: Finding::Unknown,
+            finding: Finding::Unknown(None),
             is_probing: false,
         }
     }
@@ -38,10 +42,15 @@ impl AddressCheck {
         matches!(self.finding, Finding::Free)
     }
 
+    pub(super) fn is_unknown(&self) -> bool {
+        matches!(self.finding, Finding::Unknown(_))
+    }
+
     pub(crate) fn problem(&self) -> Option<&Problem> {
         match &self.finding {
             Finding::InUse { problem, .. } => Some(problem),
-            Finding::Unknown | Finding::Free => None,
+            Finding::Unknown(problem) => problem.as_ref(),
+            Finding::Free => None,
         }
     }
 
@@ -51,8 +60,8 @@ impl AddressCheck {
             return None;
         }
         Some(match self.finding {
-            Finding::Unknown => Duration::ZERO,
-            Finding::Free | Finding::InUse { .. } => PROBE_PAUSE,
+            Finding::Unknown(None) => Duration::ZERO,
+            _ => PROBE_PAUSE,
         })
     }
 
@@ -64,12 +73,12 @@ impl AddressCheck {
     }
 
     /// A probe on a link that is not up says nothing.
-    pub(crate) fn on_probed(&mut self, now: BootTime, holder: Option<Claim>, is_link_up: bool) {
+    pub(crate) fn on_probed(&mut self, now: BootTime, probed: Probed, is_link_up: bool) {
         self.is_probing = false;
-        match (holder, &self.finding) {
-            (Some(Claim { ip, mac }), _) => {
+        match (probed, &self.finding) {
+            (Ok(Some(Claim { ip, mac })), _) => {
                 let message = format!(
-                    "this new cluster does not serve while the machine {} answers at {ip}: stop that machine, or choose another address. \
+                    "{ip} is new to this cluster, and is not taken while the machine {} answers at it: stop that machine, or choose another address. \
                      To take it all the same, set takeIfInUse to true in its entry of network.vip",
                     format_mac(mac)
                 );
@@ -82,10 +91,12 @@ impl AddressCheck {
                     problem,
                 };
             }
-            (None, Finding::InUse { .. }) if !is_link_up => self.on_link_down(now),
-            (None, _) if !is_link_up => self.finding = Finding::Unknown,
-            (None, Finding::InUse { seen_at, .. }) if now.since(*seen_at) < SILENCE => {}
-            (None, _) => self.finding = Finding::Free,
+            (Err(_), Finding::InUse { .. }) => self.on_link_down(now),
+            (Err(problem), _) => self.finding = Finding::Unknown(Some(problem)),
+            (Ok(None), Finding::InUse { .. }) if !is_link_up => self.on_link_down(now),
+            (Ok(None), _) if !is_link_up => self.finding = Finding::Unknown(None),
+            (Ok(None), Finding::InUse { seen_at, .. }) if now.since(*seen_at) < SILENCE => {}
+            (Ok(None), _) => self.finding = Finding::Free,
         }
     }
 }
@@ -103,8 +114,8 @@ mod tests {
         };
         let mut check = AddressCheck::new();
         assert!(!check.is_free());
-        check.on_probed(at(1), Some(holder), true);
-        check.on_probed(at(15), None, true);
+        check.on_probed(at(1), Ok(Some(holder)), true);
+        check.on_probed(at(15), Ok(None), true);
         assert!(
             check
                 .problem()
@@ -112,14 +123,23 @@ mod tests {
                 .message
                 .contains("02:00:00:00:00:09")
         );
-        check.on_probed(at(16), None, true);
+        check.on_probed(at(16), Ok(None), true);
         assert!(check.is_free());
 
         // Nor does a switch's reboot.
-        check.on_probed(at(20), Some(holder), true);
-        check.on_probed(at(21), None, false);
+        check.on_probed(at(20), Ok(Some(holder)), true);
+        check.on_probed(at(21), Ok(None), false);
         check.on_link_down(at(80));
-        check.on_probed(at(81), None, true);
+        check.on_probed(at(81), Ok(None), true);
         assert!(!check.is_free());
+    }
+
+    #[test]
+    fn an_address_on_a_link_that_is_down_is_not_free() {
+        let problem = Problem::new(Reason::LinkDown, "eth1 is down");
+        let mut check = AddressCheck::new();
+        check.on_probed(BootTime(0), Err(problem.clone()), true);
+        assert!(!check.is_free());
+        assert_eq!(check.problem(), Some(&problem));
     }
 }
