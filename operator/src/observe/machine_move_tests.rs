@@ -41,7 +41,7 @@ fn warning_of(observed: &Observed) -> String {
     let found = conditions
         .into_iter()
         .find(|it| it.reason == "MachineAvoided");
-    found.map(|it| it.message).unwrap_or_default()
+    found.map_or_default(|it| it.message)
 }
 
 #[test]
@@ -75,16 +75,17 @@ fn role_moves_only_to_a_better_machine() {
 
 #[test]
 fn role_that_cannot_leave_says_why() {
-    let cases: [(&str, fn(&mut Observed)); 4] = [
+    type Cause = fn(&mut Observed);
+    let cases: [(&str, Cause); 4] = [
         ("paused", |it| it.rollout.is_paused = true),
         ("no standby", |it| {
-            report_mut(it, "office-1").report.ready = false
+            report_mut(it, "office-1").report.ready = false;
         }),
         ("no standby", |it| {
-            report_mut(it, "office-1").report.health.level = HealthLevel::Critical
+            report_mut(it, "office-1").report.health.level = HealthLevel::Critical;
         }),
         ("voicemail", |it| {
-            set_voicemail_replica_level(it, "office-1", CopyLevel::Behind)
+            set_voicemail_replica_level(it, "office-1", CopyLevel::Behind);
         }),
     ];
     for (why, cause) in cases {

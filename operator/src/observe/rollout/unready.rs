@@ -138,7 +138,7 @@ mod tests {
         pod_mut(&mut observed, "office-1").revision = Some("r2".into());
         assert_eq!(avoided(&observed), ["office-0"]);
         observed.rollout.needs_approval = true;
-        assert!(avoided(&observed).is_empty());
+        assert_eq!(avoided(&observed), Vec::<String>::new());
     }
 
     #[test]
