@@ -11,7 +11,8 @@ RUN target=$(rustc --print host-tuple) \
 # What loads the fence of floating addresses (network.mode Host), with the libraries it needs and their licences.
 # Of the same Debian as Asterisk's image: the nft 1.0.6 of Debian 12 crashes on a machine where a newer nft has made a set.
 FROM debian:forky-slim AS nft
-RUN apt-get update && apt-get install --yes --no-install-recommends nftables
+RUN apt-get update --error-on=any && apt-get dist-upgrade --yes --no-install-recommends \
+ && apt-get install --yes --no-install-recommends nftables
 RUN set -e; mkdir /nft; cp --parents --recursive /usr/share/common-licenses /nft; \
     for file in /usr/sbin/nft $(ldd /usr/sbin/nft | grep -o '/[^ ]*'); do \
         package=$(dpkg-query --search "*$file" | grep -v '^diversion ' | head -n 1 | cut -d: -f1); \

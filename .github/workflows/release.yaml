@@ -8,6 +8,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # The compiler of the tests. This overrides the `stable` of rust-toolchain.toml.
+  RUSTUP_TOOLCHAIN: "1.100"
+
 jobs:
   plugin:
     runs-on: ${{ matrix.machine }}
@@ -21,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - run: rustup toolchain install
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal
       - run: rustup target add ${{ matrix.target }}
       - run: cargo build --release --locked --package pbx-ctl --target ${{ matrix.target }}
       - uses: actions/upload-artifact@v4
@@ -38,7 +42,7 @@ jobs:
     timeout-minutes: 90
     # debootstrap needs to mount.
     container:
-      image: rust:bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v5
@@ -49,11 +53,13 @@ jobs:
         run: |
           grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           grep -Fx "version: ${GITHUB_REF_NAME#v}" charts/pbx-ha/Chart.yaml
-      - name: Install the toolchain for arm64
+      # The programs contain the container's glibc.
+      - name: Update the container, and install the toolchains
         run: |
-          rustup toolchain install
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
           rustup target add aarch64-unknown-linux-gnu
           apt-get update
+          apt-get upgrade --yes
           apt-get install --yes --no-install-recommends gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - uses: actions/download-artifact@v5
         with: {pattern: plugin-*, merge-multiple: true, path: target/plugins}
@@ -91,7 +97,8 @@ jobs:
           docker login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
           release/push "$REGISTRY"
           version=${GITHUB_REF_NAME#v}
-          for image in "operator:$version" "sidecar:$version" asterisk:22 "pbx-ha:$version"; do
+          asterisk=$(yq .image.asterisk.tag release/charts/pbx-ha/values.yaml)
+          for image in "operator:$version" "sidecar:$version" "asterisk:$asterisk" "pbx-ha:$version"; do
             digest=$(skopeo inspect --raw "docker://$REGISTRY/$image" | sha256sum | cut -c1-64)
             cosign sign --yes "$REGISTRY/${image%:*}@sha256:$digest"
           done

@@ -16,13 +16,14 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+env:
+  # Clippy's warnings are errors, and each release adds some. This overrides the `stable` of rust-toolchain.toml.
+  RUSTUP_TOOLCHAIN: "1.100"
+
 jobs:
   unit:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
-    env:
-      # Clippy's warnings are errors, and each release adds some. This overrides the `stable` of rust-toolchain.toml.
-      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
@@ -57,6 +58,7 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           mount --make-rshared /
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
           rustup target add aarch64-apple-darwin x86_64-pc-windows-msvc
           micromamba create --yes --prefix /opt/languages --channel conda-forge python=3.15 nodejs=26 openjdk=25 maven=3.10
           echo /opt/languages/bin >> "$GITHUB_PATH"

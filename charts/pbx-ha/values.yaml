@@ -16,6 +16,7 @@ image:
   # Asterisk's image, for clusters that name none.
   asterisk:
     repository: localhost/pbx-ha/asterisk
+    # The major version of its Asterisk.
     tag: "22"
 # The architectures that these images have: all pods go only to such machines. A release's chart lists its own. Empty: any.
 architectures: []

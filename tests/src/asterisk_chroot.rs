@@ -1,4 +1,4 @@
-//! A real Asterisk 22 from Debian's packages: a root file system made by debootstrap, trimmed to
+//! A real Asterisk from Debian's packages: a root file system made by debootstrap, trimmed to
 //! what a PBX runs, and the image of it.
 //!
 //! Trimmed are package management, documentation but for the licences, and the modules that drag in tens of megabytes
@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
@@ -19,11 +19,18 @@ use crate::packages::{self, ASTERISK_CHROOT};
 use crate::progress::{Step, output_of};
 use crate::tools::{cached, cached_at_any_version, log_path};
 
-/// The name of the Asterisk image on the nodes.
+/// The image's name in the chart and the examples of a checkout. The image that is built has the tag of its own Asterisk.
 pub const IMAGE: &str = "localhost/pbx-ha/asterisk:22";
+/// The tag of [`IMAGE`]: the major version of Asterisk with which the project is tested.
+pub const TESTED_TAG: &str = "22";
+const PACKAGES: [&str; 3] = ["asterisk", "odbc-mariadb", "odbc-postgresql"];
+/// Brings a root file system up to date. A package that has left the archive gets no more fixes.
+const UPGRADE: &str = "apt-get update --error-on=any
+apt-get dist-upgrade --yes --no-install-recommends
+apt-get purge --yes '?obsolete'";
 /// Names a root file system with another Asterisk, for the tests on hosts.
 pub const VARIABLE: &str = "PBXHA_ASTERISK_ROOTFS";
-/// Debian's release that carries Asterisk 22.
+/// Debian's release that carries Asterisk.
 pub(crate) const SUITE: &str = "forky";
 /// Changed with the list of packages, so that a root file system in the cache is made again.
 const PREFIX: &str = "asterisk-odbc-forky-";
@@ -103,10 +110,6 @@ pub fn rootfs() -> Result<PathBuf> {
         bootstrap(SUITE, &root)?;
         install_asterisk(&root)?;
         let version = installed_version(&root)?;
-        ensure!(
-            version.starts_with("22."),
-            "Debian {SUITE} now carries Asterisk {version}, and this project is made for 22"
-        );
         Ok((root, version))
     })
 }
@@ -122,18 +125,15 @@ pub fn rootfs_of_release_16() -> Result<PathBuf> {
     })
 }
 
-/// The image of [`rootfs`], named [`IMAGE`], which starts `asterisk -f` as user 101.
+/// The image of [`image_root`], which starts `asterisk -f` as user 101. Its tag is the major version of its Asterisk.
 pub fn image() -> Result<Image> {
     image_for(Architecture::Amd64)
 }
 
 /// Like [`image`], for any architecture.
 pub fn image_for(architecture: Architecture) -> Result<Image> {
-    let root = rootfs()?;
-    let version = root
-        .file_name()
-        .and_then(|name| name.to_str()?.strip_prefix(PREFIX))
-        .ok_or_else(|| anyhow!("{} is not named after its version", root.display()))?;
+    let root = image_root()?;
+    let version = installed_version(&root)?;
     let packages = fs::read(root.join(debian::STATUS)).context("read the list of packages")?;
     let trimmed = TRIMMED.join("\n");
     let inputs = [
@@ -150,9 +150,8 @@ pub fn image_for(architecture: Architecture) -> Result<Image> {
     let archive = cached(
         &format!("image-asterisk-{version}-{name}-{IMAGE_REVISION}-{files:08x}.tar"),
         |scratch| {
-            let root = with_extras(&root)?;
             let root = if architecture == Architecture::NATIVE {
-                root
+                root.clone()
             } else {
                 foreign_rootfs(&root, architecture, scratch)?
             };
@@ -167,25 +166,38 @@ pub fn image_for(architecture: Architecture) -> Result<Image> {
     Image::open(&archive)
 }
 
-/// The image's files before they are trimmed, and without its sendmail; made when missing.
-pub fn image_root() -> Result<PathBuf> {
-    with_extras(&rootfs()?)
+/// The tag of [`image`], or in a release folder that of its image.
+pub fn image_tag() -> Result<String> {
+    let image = match pbx_testkit::release_folder() {
+        Some(release) => Image::open(&release.join("images/asterisk.tar"))?,
+        None => image()?,
+    };
+    Ok(image.tag().to_owned())
 }
 
-/// A copy of `plain`, which stays as a server's Debian is.
-fn with_extras(plain: &Path) -> Result<PathBuf> {
-    let inputs = Sha256::digest(format!("{}{EXTRAS}", plain.display()));
+/// The text of an example or of the chart's values, with another tag of the image.
+pub fn with_tag(text: &str, tag: &str) -> String {
+    let forms = |tag: &str| [format!("/asterisk:{tag}"), format!("tag: \"{tag}\"")];
+    let pairs = forms(TESTED_TAG).into_iter().zip(forms(tag));
+    pairs.fold(text.to_owned(), |text, (old, new)| text.replace(&old, &new))
+}
+
+/// The image's files before they are trimmed, and without its sendmail; made when missing, with the packages of that day. It begins as a copy of
+/// [`rootfs`], which stays as a server's Debian is.
+pub fn image_root() -> Result<PathBuf> {
+    let plain = rootfs()?;
+    let script = format!("{UPGRADE}\n{EXTRAS}\napt-get clean");
+    let inputs = Sha256::digest(format!("{}{script}", plain.display()));
     let inputs = HEXLOWER.encode(&inputs[..4]);
     cached(&format!("image-root-{inputs}"), |scratch| {
         let step = Step::begin(
-            "Mail, music and certificates for Asterisk's image, once",
+            "Updates, mail, music and certificates for Asterisk's image",
             "20 s",
         );
         let root = scratch.join("root");
-        output_of(Command::new("cp").arg("--archive").arg(plain).arg(&root))?;
-        let script = format!("apt-get update\n{EXTRAS}\napt-get clean");
+        output_of(Command::new("cp").arg("--archive").arg(&plain).arg(&root))?;
         let mut install = Command::new("chroot");
-        install.arg(&root).args(["sh", "-c", &script]);
+        install.arg(&root).args(["sh", "-ec", &script]);
         step.run(
             install.env("DEBIAN_FRONTEND", "noninteractive"),
             &log_path("asterisk-chroot")?,
@@ -207,21 +219,11 @@ fn foreign_rootfs(native: &Path, architecture: Architecture, scratch: &Path) -> 
     fs::remove_file(root.join("etc/ld.so.cache")).context("remove the cache of libraries")?;
     let packages = Package::all_of(native)?;
     let names: Vec<&str> = packages.iter().map(Package::name).collect();
-    let remedy = || {
-        format!(
-            "Debian {SUITE} may have changed: delete {}",
-            native.display()
-        )
-    };
-    debian::unpack(architecture, native, &names, &root).with_context(remedy)?;
-    let version_in = |packages: &[Package]| {
-        let asterisk = packages.iter().find(|one| one.name() == "asterisk")?;
-        upstream_version(asterisk.field("Version"))
-    };
+    let remedy = format!("Debian {SUITE} may be in the middle of a change: try again later");
+    debian::unpack(architecture, native, &names, &root).context(remedy.clone())?;
     ensure!(
-        version_in(&packages) == version_in(&Package::all_of(&root)?),
-        "the architectures have different versions of Asterisk. {}",
-        remedy()
+        installed_version(native)? == installed_version(&root)?,
+        "the architectures have different versions of Asterisk. {remedy}"
     );
     Ok(root)
 }
@@ -255,7 +257,16 @@ fn short_documentation(root: &Path, scratch: &Path) -> Result<Vec<u8>> {
 }
 
 fn spec(architecture: Architecture, root: PathBuf, documentation: Vec<u8>) -> Result<ImageSpec> {
-    let mut files = debian::notices(&root, &Package::all_of(&root)?)?;
+    let (packages, version) = (Package::all_of(&root)?, installed_version(&root)?);
+    for name in PACKAGES {
+        let is_there = packages.iter().any(|it| it.name() == name);
+        ensure!(
+            is_there,
+            "the upgrade has removed {name}, which Debian {SUITE} lacks or cannot install today: try again later"
+        );
+    }
+    let major = version.split('.').next().unwrap_or_default();
+    let mut files = debian::notices(&root, &packages)?;
     files.push(ImageFile::readable("etc/asterisk/modules.conf", MODULES));
     files.push(ImageFile {
         mode: 0o755,
@@ -275,7 +286,7 @@ fn spec(architecture: Architecture, root: PathBuf, documentation: Vec<u8>) -> Re
             ("var/cache/asterisk".into(), 101),
             ("run/asterisk".into(), 101),
         ],
-        ..ImageSpec::named(IMAGE)
+        ..ImageSpec::named(with_tag(IMAGE, major))
     })
 }
 
@@ -309,15 +320,8 @@ fn install_asterisk(root: &Path) -> Result<()> {
     step.run(
         Command::new("chroot")
             .arg(root)
-            .args([
-                "apt-get",
-                "install",
-                "-y",
-                "--no-install-recommends",
-                "asterisk",
-                "odbc-mariadb",
-                "odbc-postgresql",
-            ])
+            .args(["apt-get", "install", "-y", "--no-install-recommends"])
+            .args(PACKAGES)
             .env("DEBIAN_FRONTEND", "noninteractive"),
         &log_path("asterisk-chroot")?,
     )?;
@@ -330,14 +334,10 @@ fn install_asterisk(root: &Path) -> Result<()> {
 }
 
 fn installed_version(root: &Path) -> Result<String> {
-    let full = output_of(Command::new("chroot").arg(root).args([
-        "dpkg-query",
-        "-W",
-        "-f",
-        "${Version}",
-        "asterisk",
-    ]))?;
-    upstream_version(&full).ok_or_else(|| anyhow!("no version of Asterisk in {full:?}"))
+    let packages = Package::all_of(root)?;
+    let asterisk = packages.iter().find(|it| it.name() == "asterisk");
+    let version = asterisk.and_then(|it| upstream_version(it.field("Version")));
+    version.with_context(|| format!("{} has no package asterisk", root.display()))
 }
 
 /// `22.10.1` in a Debian version such as `1:22.10.1+dfsg+~cs6.17.60671434-1`.
@@ -386,6 +386,35 @@ mod tests {
         let version = upstream_version("1:22.10.1+dfsg+~cs6.17.60671434-1");
         assert_eq!(version.as_deref(), Some("22.10.1"));
         assert_eq!(upstream_version("unknown"), None);
+    }
+
+    #[test]
+    fn all_files_that_name_the_image_have_the_tested_tag_and_take_another() {
+        for (file, line) in [
+            ("charts/pbx-ha/values.yaml", "    tag: \"TAG\"\n"),
+            (
+                "examples/tutorial.yaml",
+                "image: localhost/pbx-ha/asterisk:TAG\n",
+            ),
+            (
+                "examples/python.Dockerfile",
+                "ASTERISK=REGISTRY/asterisk:TAG ",
+            ),
+            (
+                "operator/src/settings.rs",
+                "\"localhost/pbx-ha/asterisk:TAG\"",
+            ),
+        ] {
+            let text = fs::read_to_string(pbx_testkit::repository().join(file)).unwrap();
+            assert!(text.contains(&line.replace("TAG", TESTED_TAG)), "{file}");
+            assert!(
+                with_tag(&text, "99").contains(&line.replace("TAG", "99")),
+                "{file}"
+            );
+        }
+        let dockerfile = include_str!("../../docker/asterisk.Dockerfile");
+        assert!(dockerfile.contains(&format!("ARG VERSION={TESTED_TAG}\n")));
+        assert_eq!(with_tag(IMAGE, "99"), "localhost/pbx-ha/asterisk:99");
     }
 
     #[test]

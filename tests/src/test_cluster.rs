@@ -110,13 +110,14 @@ pub fn install(cluster: &Cluster, images: &ProjectImages) -> Result<()> {
 
 /// Installs or upgrades the chart for the images of the last [`install`].
 pub fn install_chart(cluster: &Cluster) -> Result<()> {
-    let operator = format!("podAnnotations.images={}", made_from(cluster)?);
+    let (digests, tag) = (made_from(cluster)?, crate::asterisk_chroot::image_tag()?);
+    let values = format!("podAnnotations.images={digests},image.asterisk.tag={tag}");
     // A test edits the CRD directly, and an older chart may be installed; without forcing, helm would leave both unchanged.
     let options = ["--wait", "--timeout", "2m", "--force-conflicts"];
     helm(
         cluster,
         &["upgrade", "--install", RELEASE, chart()?.as_str()],
-        &[&options[..], &["--set-string", &operator]].concat(),
+        &[&options[..], &["--set-string", &values]].concat(),
     )
     .context("install the chart")
     .map(drop)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
+use crate::asterisk_chroot;
 use crate::cluster::{Cluster, wait_until};
 use crate::manual::commands_in;
 use crate::progress::output_of;
@@ -16,6 +17,7 @@ use crate::test_cluster::repository;
 use crate::tools::kubectl;
 
 const PAGE: &str = include_str!("../../docs/kubernetes/tutorial.md");
+const MANIFEST: &str = "examples/tutorial.yaml";
 /// Stands for the reader's registry: the nodes have the images under this name.
 const REGISTRY: &str = "localhost/pbx-ha";
 /// The time after which the reader presses Ctrl-C.
@@ -40,9 +42,13 @@ impl Tutorial {
         let home = tempfile::tempdir().context("make a folder")?;
         let own = |name: &str| home.path().join(name);
         fs::copy(cluster.kubeconfig(), own("kubeconfig")).context("copy the kubeconfig")?;
-        let examples = repository().join("examples");
+        let manifest =
+            fs::read_to_string(repository().join(MANIFEST)).context("read the manifest")?;
+        let manifest = asterisk_chroot::with_tag(&manifest, &asterisk_chroot::image_tag()?);
+        fs::create_dir(own("examples"))
+            .and_then(|()| fs::write(own(MANIFEST), manifest))
+            .context("copy the manifest")?;
         for (target, name) in [
-            (examples, "examples"),
             (kubectl()?, "kubectl"),
             (programs.join("pbxctl"), "kubectl-pbx"),
         ] {

@@ -40,8 +40,10 @@ pub fn build(folder: &Path) -> Result<ProjectImages> {
         &RUST_ENVIRONMENT,
     )?;
     let (rust, version) = (rust_volumes()?, env!("CARGO_PKG_VERSION"));
+    let tag = asterisk_chroot::image_tag()?;
+    let asterisk = [format!("--build-arg=VERSION={tag}")];
     Ok(ProjectImages {
-        asterisk: buildah.build("docker", "asterisk", "22", "docker", &[], folder)?,
+        asterisk: buildah.build("docker", "asterisk", &tag, "docker", &asterisk, folder)?,
         operator: buildah.build("docker", "operator", version, ".", &rust, folder)?,
         sidecar: buildah.build("docker", "sidecar", version, ".", &rust, folder)?,
     })

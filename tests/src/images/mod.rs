@@ -20,6 +20,7 @@ mod layer;
 pub mod nft;
 mod project;
 mod release;
+mod update;
 
 pub use architecture::Architecture;
 pub use archive::build_index;
@@ -31,6 +32,7 @@ pub use project::{
     build_project_images, demo_images, images_for, images_of, target_folder, use_release_profile,
 };
 pub use release::{Release, build_release};
+pub use update::update_packages;
 
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";
@@ -131,6 +133,11 @@ impl ImageFile {
 }
 
 impl Image {
+    /// The end of its name.
+    pub fn tag(&self) -> &str {
+        self.reference.rsplit(':').next().unwrap_or_default()
+    }
+
     /// Reads name and digest of an archive that [`build_image`] made.
     pub fn open(archive: &Path) -> Result<Self> {
         let context = || format!("read the image archive {}", archive.display());

@@ -16,7 +16,7 @@ use crate::tools::cached;
 /// Its path in the image.
 pub const PROGRAM: &str = "usr/sbin/nft";
 
-/// nft with its libraries and their licences. The packages are downloaded once.
+/// nft with its libraries and their licences. The packages stay in the cache until [`super::update_packages`] finds newer ones.
 pub fn files(architecture: Architecture) -> Result<Vec<ImageFile>> {
     let root = unpacked(architecture)?;
     let in_folder = |name| format!("usr/lib/{}/{name}", architecture.triplet());
@@ -85,7 +85,7 @@ fn loader(root: &Path, architecture: Architecture) -> PathBuf {
 }
 
 /// A folder with the files of nftables and of the packages that it depends on.
-fn unpacked(architecture: Architecture) -> Result<PathBuf> {
+pub(super) fn unpacked(architecture: Architecture) -> Result<PathBuf> {
     let debian = asterisk_chroot::rootfs()?;
     let release = debian.file_name().unwrap_or_default().display();
     cached(

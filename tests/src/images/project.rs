@@ -48,7 +48,7 @@ pub struct ProjectImages {
     pub operator: Image,
     /// Sidecar and guard, both in /usr/bin.
     pub sidecar: Image,
-    /// Asterisk 22.
+    /// Asterisk.
     pub asterisk: Image,
 }
 

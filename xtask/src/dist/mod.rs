@@ -9,14 +9,15 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use pbx_tests::asterisk_chroot::{TESTED_TAG, with_tag};
 use pbx_tests::images::{
     Architecture, Contents, Image, ProjectImages, append_licence, build_index, debian,
-    demo_licences, images_for, target_folder,
+    demo_licences, images_for, target_folder, update_packages,
 };
 use pbx_tests::kube_build;
 use pbx_tests::packages::{self, PUSH};
 use pbx_tests::progress::{Step, output_of};
-use pbx_tests::test_cluster::{chart, repository};
+use pbx_tests::test_cluster::repository;
 use pbx_tests::tools::{helm, make_executable};
 
 use crate::cluster::BuildProfile;
@@ -43,6 +44,7 @@ const COPIED: [&str; 14] = [
     "docs",
     "examples",
 ];
+const CHART: &str = "charts/pbx-ha";
 /// The manual as a site.
 const SITE: &str = "manual";
 /// The names of the images, in the order of [`ProjectImages::all`].
@@ -82,6 +84,8 @@ struct Build {
     architecture: Architecture,
     contents: Contents,
     images: ProjectImages,
+    /// The date of the archive that has its Debian packages.
+    packages_of: Option<String>,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
@@ -129,6 +133,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     copy.args(["--recursive", "--dereference", "--parents"])
         .args(COPIED);
     output_of(copy.arg(&folder).current_dir(repository()))?;
+    let tag = builds[0].images.asterisk.tag();
+    set_asterisk_tag(&folder, tag)?;
     package_chart(&builds, scratch.path(), &folder)?;
     let krew = plugin::manifest(&plugins, arguments.download_url.as_deref())?;
     write(&folder.join("krew/pbx.yaml"), krew)?;
@@ -144,6 +150,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let names: Vec<&str> = builds.iter().map(|one| one.architecture.name()).collect();
     let (names, shown) = (names.join(" and "), out.display());
     println!("pbx-ha {VERSION} for {names} is in {shown}");
+    if let Some(date) = &builds[0].packages_of {
+        println!("Its images have Debian's packages of {date}");
+    }
+    if tag != TESTED_TAG {
+        println!(
+            "Debian now has Asterisk {tag}, and this release was tested with {TESTED_TAG}. Clusters that name no image move to asterisk:{tag} when you upgrade: try your files with it first"
+        );
+    }
     for reason in &programs.skipped {
         println!("Skipped {reason}");
     }
@@ -182,6 +196,7 @@ fn build(
     folder: &Path,
 ) -> Result<Build> {
     let name = architecture.name();
+    let packages_of = update_packages(architecture)?;
     let step = Step::begin(format!("Images and packages for {name}"), "15 s");
     let contents = Contents::of_programs(architecture)?;
     let text = contents.licences()?;
@@ -200,6 +215,7 @@ fn build(
         architecture,
         contents,
         images,
+        packages_of,
     })
 }
 
@@ -229,12 +245,26 @@ fn licences_in(image: &Image) -> Result<String> {
     Ok(text)
 }
 
+/// Has the folder's chart and examples name the Asterisk image that it has.
+fn set_asterisk_tag(folder: &Path, tag: &str) -> Result<()> {
+    let mut paths = vec![folder.join(CHART).join("values.yaml")];
+    for entry in fs::read_dir(folder.join("examples")).context("list the examples")? {
+        paths.push(entry.context("list the examples")?.path());
+    }
+    for path in paths.iter().filter(|path| path.is_file()) {
+        let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+        write(path, with_tag(&text, tag))?;
+    }
+    Ok(())
+}
+
 /// The chart, with the architectures of the images.
 fn package_chart(builds: &[Build], scratch: &Path, folder: &Path) -> Result<()> {
     let copy = scratch.join("chart");
     output_of(
         Command::new("cp")
-            .args(["--recursive", "--dereference", &chart()?])
+            .arg("--recursive")
+            .arg(folder.join(CHART))
             .arg(&copy),
     )?;
     let values = fs::read_to_string(copy.join("values.yaml")).context("read the chart's values")?;
@@ -301,4 +331,38 @@ fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     fs::create_dir_all(folder)
         .and_then(|()| fs::write(path, content))
         .with_context(|| format!("write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chart_and_examples_of_the_folder_get_the_tag_of_its_image() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut copy = Command::new("cp");
+        copy.args(["--recursive", "charts", "examples"]);
+        output_of(copy.arg(folder.path()).current_dir(repository())).unwrap();
+        set_asterisk_tag(folder.path(), "99").unwrap();
+        let files_with = |tag: &str| {
+            let mut grep = Command::new("grep");
+            grep.args(["-rlE", &format!("asterisk:{tag}|tag: .{tag}")]);
+            let found = grep.arg(folder.path()).output().unwrap().stdout;
+            String::from_utf8(found).unwrap()
+        };
+        assert_eq!(files_with(TESTED_TAG), "");
+        let changed = files_with("99");
+        assert!(changed.contains("values.yaml") && changed.contains("tutorial.yaml"));
+    }
+
+    #[test]
+    fn releases_are_built_with_the_compiler_of_the_tests() {
+        for name in ["test", "release"] {
+            let path = repository().join(format!(".github/workflows/{name}.yaml"));
+            let text = fs::read_to_string(path).unwrap();
+            let workflow: serde_yaml::Value = serde_yaml::from_str(&text).unwrap();
+            let toolchain = &workflow["env"]["RUSTUP_TOOLCHAIN"];
+            assert_eq!(toolchain, env!("CARGO_PKG_RUST_VERSION"), "{name}");
+        }
+    }
 }

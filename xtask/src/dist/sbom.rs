@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use pbx_tests::images::debian::{Package, STATUS};
-use pbx_tests::images::{Contents, Crate, Image, demo_crates};
+use pbx_tests::images::debian::Package;
+use pbx_tests::images::{Contents, Crate, demo_crates};
 use serde_json::{Value, json};
 
 use super::{Build, IMAGES, VERSION};
@@ -76,7 +76,7 @@ pub(super) fn of(builds: &[Build]) -> Result<Value> {
         let programs = json!({ "type": "application", "name": name, "version": VERSION });
         let programs = bill.add(name, programs, &linked);
         for (name, image) in IMAGES.into_iter().zip(build.images.all()) {
-            let packages = packages_in(image)?;
+            let packages = Package::all_of_image(image)?;
             let mut holds: Vec<String> = packages.iter().map(|one| bill.add_package(one)).collect();
             if *image != build.images.asterisk {
                 holds.push(programs.clone());
@@ -103,12 +103,6 @@ pub(super) fn of(builds: &[Build]) -> Result<Value> {
         "components": bill.components.into_values().collect::<Vec<_>>(),
         "dependencies": bill.dependencies,
     }))
-}
-
-fn packages_in(image: &Image) -> Result<Vec<Package>> {
-    let status = image.files(|path| path == STATUS)?.remove(STATUS);
-    let status = status.unwrap_or_default();
-    Ok(Package::all_in(&String::from_utf8_lossy(&status)))
 }
 
 /// A package URL. Debian's advisories name source packages, which scanners take from `upstream`.

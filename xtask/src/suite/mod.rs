@@ -9,7 +9,9 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::{Cluster, Layout, own_start};
-use pbx_tests::images::{ProjectImages, Release, build_release, dockerfiles, images_of};
+use pbx_tests::images::{
+    Architecture, ProjectImages, Release, build_release, dockerfiles, images_of, update_packages,
+};
 use pbx_tests::progress::{Step, output_of};
 use pbx_tests::test_cluster::{self, repository};
 use pbx_tests::tools::cargo;
@@ -259,7 +261,15 @@ impl Run<'_> {
         // Everything is built first: no test shares the processors with a compiler.
         let folder = tempfile::tempdir_in(self.logs).context("make a folder for the programs")?;
         std::thread::scope(|scope| {
-            let installed = scope.spawn(prerequisites::install);
+            let is_all = self.arguments.all;
+            let installed = scope.spawn(move || {
+                prerequisites::install()?;
+                // Otherwise the tests of `dist` would replace what other tests are using.
+                if is_all && std::env::var_os(asterisk_chroot::VARIABLE).is_none() {
+                    update_packages(Architecture::NATIVE)?;
+                }
+                anyhow::Ok(())
+            });
             self.build_programs(folder.path())?;
             installed.join().expect("installing does not panic")
         })?;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use pbx_tests::asterisk_chroot::image_tag;
 use pbx_tests::images::{Image, images_of};
 use pbx_tests::programs;
 use pbx_tests::progress::output_of;
@@ -63,10 +64,8 @@ fn assert_sbom_names_what_is_inside(release: &ReleaseFolder) {
     assert!(holds("demo", "pkg:cargo/clap@"));
     assert!(holds("sidecar-image-amd64", "programs-amd64"));
     assert!(holds("sidecar-image-amd64", "pkg:deb/debian/libnftables1@"));
-    assert!(holds(
-        "asterisk-image-amd64",
-        "pkg:deb/debian/asterisk@1:22."
-    ));
+    let asterisk = format!("pkg:deb/debian/asterisk@1:{}.", image_tag().unwrap());
+    assert!(holds("asterisk-image-amd64", &asterisk));
 }
 
 fn assert_plugin_runs(release: &ReleaseFolder) {
@@ -128,6 +127,11 @@ mod extended {
             release.output
         );
 
+        assert!(
+            release
+                .output
+                .contains("Its images have Debian's packages of ")
+        );
         release.run("sha256sum --check --quiet SHA256SUMS").unwrap();
         let unlisted = "diff <(find . -type f ! -name SHA256SUMS -printf '%P\\n' | sort) <(cut -c67- SHA256SUMS | sort)";
         release.run(unlisted).unwrap();
@@ -147,12 +151,12 @@ mod extended {
                 format!("helm template pbx-ha oci://{place}/pbx-ha --plain-http {values}");
             release.run(&template).unwrap()
         };
-        let rendered = render("");
+        let (rendered, asterisk) = (render(""), image_tag().unwrap());
         assert!(!rendered.contains("localhost/"));
         for (name, tag) in [
             ("operator", VERSION),
             ("sidecar", VERSION),
-            ("asterisk", "22"),
+            ("asterisk", &asterisk),
         ] {
             let image = format!("{place}/{name}:{tag}");
             let inspect =
@@ -164,7 +168,7 @@ mod extended {
         let own = render(
             "--set image.asterisk.repository=registry.example/own --set image.sidecar.tag=own",
         );
-        assert!(own.contains(" registry.example/own:22\n"));
+        assert!(own.contains(&format!(" registry.example/own:{asterisk}\n")));
         assert!(own.contains(&format!(" {place}/sidecar:own\n")));
     }
 }

@@ -1,3 +1,4 @@
 //! The project's own commands.
 
 mod dist;
+mod package_updates;
