@@ -27,7 +27,7 @@ mod extended {
             "create secret tls tls --cert {path}/crt --key {path}/key"
         ))
         .unwrap();
-        shop.wait("StandbyNotReady", " serves");
+        shop.wait("SipMissing", " serves");
         // Kubelet's readiness asks only the sidecar. A pod that never had it is replaced at once.
         shop.kubectl("wait pod/shop-0 pod/shop-1 --for=condition=Ready --timeout=90s")
             .unwrap();
