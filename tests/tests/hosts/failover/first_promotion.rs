@@ -79,7 +79,7 @@ mod extended {
     #[test]
     fn an_added_address_that_is_in_use_holds_back_no_failover() {
         const ADDED: Ipv4Addr = Ipv4Addr::from_bits(VIP.to_bits() + 1);
-        let hosts = prepare("added");
+        let hosts = prepare("withheld");
         (0..3).for_each(|index| hosts.boot(index).unwrap());
         let first = hosts.wait_healthy(TIMEOUT).unwrap();
         change_address(&hosts, OTHER, "add", ADDED.into());

@@ -120,6 +120,9 @@ mod extended {
         }
 
         let mut calls = [VIP, NEW].map(|address| wait_call(&office, address));
+        // The sidecar learns what a call does only after its answer.
+        office.wait_status("with 2 calls");
+        office.wait(2, "pbxctl status --wait");
         std::thread::scope(|scope| {
             for call in &mut calls {
                 scope.spawn(|| call.wait_reinvite(TIMEOUT).unwrap());
@@ -133,7 +136,7 @@ mod extended {
 
     #[test]
     fn the_address_stays_at_the_server_that_leaves_a_cluster_of_three_asterisks() {
-        let office = PackagedServers::boot("leaving");
+        let office = PackagedServers::boot("leaving3");
         let [first, second, third] = &office.servers;
         first.run(PLAIN).unwrap();
         first.run(&INIT.replace("--voter ", "")).unwrap();
