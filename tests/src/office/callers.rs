@@ -25,6 +25,7 @@ pub const TEN_THOUSAND_KEYS: &str = "database query \"WITH RECURSIVE n(i) AS (SE
 pub const PBX: SocketAddrV4 = SocketAddrV4::new(VIP, SIP_PORT);
 /// How long a caller speaks.
 const SPOKEN: Duration = Duration::from_secs(1);
+const ORIGINATED: Duration = Duration::from_secs(5);
 const RECORDED: Duration = Duration::from_secs(40);
 
 /// For pjsip.conf: a phone that can call and be called, with `more` in its endpoint.
@@ -51,6 +52,33 @@ impl BareHosts {
     pub fn dial(&self, index: usize, extension: &str) -> Result<()> {
         let caller = self.host(self.count() + 1);
         Call::begin(&caller.path(), caller.address, self.sip(index), extension)?.hang_up()
+    }
+
+    /// Has a host's Asterisk call its own extension, since a standby takes no other call. Returns the channel once that is answered.
+    pub fn originate(&self, index: usize, extension: &str) -> Result<String> {
+        let local = format!("Local/{extension}@default");
+        self.console(
+            index,
+            &format!("channel originate {local} application Wait 3600"),
+        )?;
+        let mut answered = None;
+        wait_until(&format!("{local} to answer"), ORIGINATED, || {
+            let channels = self.console(index, "core show channels concise")?;
+            let mut lines = channels.lines().filter(|line| line.contains("!Up!"));
+            answered = lines.find_map(|line| {
+                let (name, _) = line.split_once('!')?;
+                (name.starts_with(&local) && name.ends_with(";1")).then(|| name.to_owned())
+            });
+            Ok(answered.is_some())
+        })?;
+        answered.context("no channel is up")
+    }
+
+    /// Like [`dial`](Self::dial), by [`originate`](Self::originate).
+    pub fn dial_inside(&self, index: usize, extension: &str) -> Result<()> {
+        let channel = self.originate(index, extension)?;
+        self.console(index, &format!("channel request hangup {channel}"))
+            .map(drop)
     }
 
     /// Calls an extension on a host, and returns after a second of audio.

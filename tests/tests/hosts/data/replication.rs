@@ -173,7 +173,7 @@ fn assert_keys_are_gone(hosts: &BareHosts) {
     wait_astdb_keys(hosts, 1, SHORT_TIMEOUT);
     for index in 0..hosts.count() {
         hosts
-            .dial(index, "604")
+            .dial_inside(index, "604")
             .expect("every node knows that they are gone");
     }
 }
@@ -574,7 +574,7 @@ mod extended {
         hosts.boot(active).unwrap();
         hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         for index in 0..hosts.count() {
-            let has_all = || Ok(hosts.dial(index, "602").is_ok());
+            let has_all = || Ok(hosts.dial_inside(index, "602").is_ok());
             wait_until("a node to have all again", WAIT_TIMEOUT, has_all).unwrap();
         }
         let problem = hosts.report(active).unwrap().problem.unwrap();

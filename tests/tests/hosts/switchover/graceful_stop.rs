@@ -137,7 +137,7 @@ mod extended {
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let standby = usize::from(active == 0);
         // Without a channel Asterisk would end at once.
-        let calls = begin_calls(&hosts, standby, 1).unwrap();
+        let channel = hosts.originate(standby, "100").unwrap();
         let _console = Console::run(&hosts, standby, "core stop gracefully");
         wait_detail(&hosts, standby, "ShuttingDown");
         let before = hosts.report(standby).unwrap();
@@ -154,7 +154,10 @@ mod extended {
         wait_detail(&hosts, standby, "ShuttingDown");
         hosts.console(standby, "core abort shutdown").unwrap();
         wait_detail(&hosts, standby, "Ready");
-        assert_eq!(end_calls(calls), 0);
+        let channels = hosts
+            .console(standby, "core show channels concise")
+            .unwrap();
+        assert!(channels.contains(&channel), "{channels}");
     }
 
     #[test]

@@ -191,7 +191,7 @@ fn backup_restores_voicemail_astdb_and_registrations_on_new_hosts() {
         assert_eq!(hosts.new_messages(index).unwrap(), "2", "host {index}");
         assert_eq!(voicemail_audio(&hosts, index, "msg0001.wav"), audio);
         hosts
-            .dial(index, "602")
+            .dial_inside(index, "602")
             .expect("every node knows the call forward");
     }
     hosts
