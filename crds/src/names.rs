@@ -54,12 +54,9 @@ pub fn tls_key_annotation(seat: u8) -> String {
 
 /// Annotation of the operator's own Lease: the fingerprint of the holder's TLS key.
 pub const TLS_KEY_ANNOTATION: &str = "pbxha.dev/tls-key";
-/// Annotation of the pod template: the operator follows this pod's sidecar only over TLS.
-pub const REPORTS_OVER_TLS_ANNOTATION: &str = "pbxha.dev/reports-over-tls";
 /// Annotation of the EndpointSlice: the epoch of the node that wrote it (I2).
 pub const EPOCH_ANNOTATION: &str = "pbxha.dev/epoch";
-/// Annotation of the EndpointSlice: as [`EPOCH_ANNOTATION`], written by sidecars that bring the ports as well. Where the two differ, an older
-/// one wrote last, and the ports are the operator's.
+/// Annotation of the EndpointSlice: as [`EPOCH_ANNOTATION`]. The operator of 0.6.0 leaves the ports to the sidecars only while the two are equal.
 pub const PORTS_ANNOTATION: &str = "pbxha.dev/ports-epoch";
 /// Annotation of the PbxCluster that asks for a planned move: `any`, a node's name, `drill` or `cancel`, then optionally a
 /// strategy. It is carried out once, when it changes: what follows a `#` is there to make it another one.

@@ -14,7 +14,7 @@ use crate::ledger::Ledger;
 use crate::managed_dir::ManagedDirReport;
 pub use crate::problem::Problem;
 use crate::reason::Text;
-use crate::status::{AsteriskState, AsteriskStatus, LinkState, LinkStatus};
+use crate::status::{AsteriskState, AsteriskStatus, LinkStatus};
 use crate::switchover::SwitchoverStatus;
 use crate::timing::Timings;
 
@@ -33,10 +33,10 @@ pub struct Report {
     pub detail: String,
     /// Since when it has this role.
     pub since: Time,
-    /// When its sidecar began; a sidecar of an earlier version does not tell.
+    /// When its sidecar began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
-    /// The version of its sidecar; a sidecar of an earlier version does not tell.
+    /// The version of its sidecar.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
     /// The highest epoch it has seen; of an active, the epoch it serves under.
@@ -57,13 +57,13 @@ pub struct Report {
     /// Its health.
     #[serde(default)]
     pub health: HealthStatus,
-    /// Its copies of the active's data; empty on the active, and from a sidecar of an earlier version.
+    /// Its copies of the active's data; empty on the active.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyStatus>,
     /// All problems of its data, in any role. `problem` repeats the first while the node has no other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_problems: Vec<DataProblemStatus>,
-    /// Left out until it has read its indexes; a sidecar of an earlier version does not tell.
+    /// Left out until it has read its indexes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataReport>,
     /// While backups are set. Only the active tells of the schedule; any node tells of its start from a backup.
@@ -87,13 +87,13 @@ pub struct Report {
     /// The planned move that it makes, or made last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,
-    /// The timings of its file; a sidecar of an earlier version does not tell.
+    /// The timings of its file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timings: Option<Timings>,
     /// Its paths to the peers.
     #[serde(default)]
     pub links: Vec<LinkStatus>,
-    /// The other nodes as it hears them; a sidecar of an earlier version does not tell.
+    /// The other nodes as it hears them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<Vec<PeerReport>>,
     /// Whether it holds the witness.
@@ -109,13 +109,13 @@ pub struct Report {
     /// Higher with each start of the sidecar. Left out if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<u64>,
-    /// Maintenance: the role does not move. A sidecar of an earlier version does not tell.
+    /// Maintenance: the role does not move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// `failover.mode` is Manual: it takes over only when it is asked to. A sidecar of 0.5.0 does not tell.
+    /// `failover.mode` is Manual: it takes over only when it is asked to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub manual: bool,
-    /// The action `fence` keeps it out of service. A sidecar of an earlier version does not tell.
+    /// The action `fence` keeps it out of service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fenced: bool,
     /// While it knows no active: when it last did. Left out if its sidecar has known none.
@@ -124,7 +124,7 @@ pub struct Report {
     /// The first of `problems`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
-    /// All of the node's problems, the gravest first. A sidecar of 0.5.0 does not tell: read them by [`Self::all_problems`].
+    /// All of the node's problems, the gravest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<Problem>,
     /// The warnings that the owner has acknowledged. They are in no other field.
@@ -135,23 +135,9 @@ pub struct Report {
 }
 
 impl Report {
-    /// All of the node's problems. A sidecar of 0.5.0 has the first in `problem`, and some others in fields of their own.
-    pub fn all_problems(&self) -> Vec<Problem> {
-        if !self.problems.is_empty() {
-            return self.problems.clone();
-        }
-        let of_data = self.data_problems.iter();
-        let others = of_data
-            .map(|it| it.to_problem(&self.node))
-            .chain(self.asterisk.problem(&self.node))
-            .filter(|it| self.problem.as_ref() != Some(it));
-        self.problem.iter().cloned().chain(others).collect()
-    }
-
     /// The gravest problem whose reason passes the test.
     pub fn find_problem(&self, test: impl Fn(&Reason) -> bool) -> Option<&Problem> {
-        let mut all = self.problem.iter().chain(&self.problems);
-        all.find(|it| test(&it.reason))
+        self.problems.iter().find(|it| test(&it.reason))
     }
 
     /// Its problem with this reason.
@@ -255,16 +241,8 @@ impl Report {
 
     /// Whether it hears `peer`; none: it does not say.
     pub fn hears(&self, peer: &str) -> Option<bool> {
-        if let Some(peers) = &self.peers {
-            return peers
-                .iter()
-                .find(|one| one.name == peer)
-                .map(|one| one.heard);
-        }
-        let links = self.links.iter().filter(|link| link.peer() == peer);
-        links
-            .map(|link| link.state == LinkState::Up)
-            .reduce(|one, other| one || other)
+        let mut peers = self.peers.iter().flatten();
+        peers.find(|one| one.name == peer).map(|one| one.heard)
     }
 }
 
@@ -295,31 +273,3 @@ pub const VOTER: &str = "Voter";
 
 /// The `detail` of a node whose Asterisk is suspended.
 pub const SUSPENDED: &str = "Suspended";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn report(more: &str) -> Report {
-        let text = format!(
-            "{{node: b, uid: u, role: standby, detail: Ready, since: '2026-01-01T00:00:00Z', epoch: 1, ready: true, \
-             asterisk: {{state: Running}}, holdsWitness: false, terminating: false, ledger: {{}}, {more}}}"
-        );
-        serde_yaml::from_str(&text).unwrap()
-    }
-
-    #[test]
-    fn older_report_derives_reachable_peers_from_links() {
-        let links =
-            "links: [{name: a/one, state: Down}, {name: a/two, state: Up}, {name: c, state: Down}]";
-        let old = report(links);
-        assert_eq!(
-            ["a", "c", "d"].map(|peer| old.hears(peer)),
-            [Some(true), Some(false), None]
-        );
-        let new = report(&format!(
-            "{links}, peers: [{{name: a, heard: false, ready: false}}]"
-        ));
-        assert_eq!(["a", "c"].map(|peer| new.hears(peer)), [Some(false), None]);
-    }
-}
