@@ -74,6 +74,8 @@ fn a_struck_pod_in_a_recreated_lease_is_counted_again() {
     assert!(result.is_ok(), "{result:?}");
     let without_the_rule = |nodes, seed| {
         let mut world = random_world(nodes, seed);
+        // Until the first pods have started.
+        world.run_for(20);
         for node in world.pods.iter_mut().filter_map(|pod| pod.node.as_mut()) {
             node.follow_rules_of_0_5();
         }
