@@ -27,10 +27,15 @@ mod extended {
             "create secret tls tls --cert {path}/crt --key {path}/key"
         ))
         .unwrap();
-        shop.wait("SipMissing", " serves");
-        // Kubelet's readiness asks only the sidecar. A pod that never had it is replaced at once.
-        shop.kubectl("wait pod/shop-0 pod/shop-1 --for=condition=Ready --timeout=90s")
-            .unwrap();
+        let serving = shop
+            .watcher
+            .wait_until("an active", TIMEOUT, |view| view.status.active.is_some());
+        // Only the active's pod becomes ready. One that never was is replaced at once.
+        let active = serving.unwrap().status.active.unwrap();
+        shop.kubectl(&format!(
+            "wait pod/{active} --for=condition=Ready --timeout=90s"
+        ))
+        .unwrap();
 
         let source = json!({"secret": "tls", "folder": "tls"});
         shop.patch(&json!({"asterisk": {"config": {"sources": [source]}}}));
