@@ -1,6 +1,7 @@
 //! Networks that drop or delay packets, and services that set a machine's network up again.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -101,8 +102,43 @@ fn remove_rules(namespace: &Path, table: &str) -> Result<()> {
 
 fn cut_link(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     let machine = site.machine(node)?;
+    let mut cut = Some(Cut::begin(machine.path()));
     machine.cut()?;
-    Ok(Box::new(move || machine.heal()))
+    Ok(Box::new(move || {
+        drop(cut.take());
+        if Cut::lasts(&machine.path()) {
+            return Ok(());
+        }
+        machine.heal()
+    }))
+}
+
+/// One trouble's cut of a machine's link. The link stays down until the last is healed, since the judge counts on the length of each.
+struct Cut(PathBuf);
+
+impl Cut {
+    fn begin(machine: PathBuf) -> Self {
+        Self::all().push(machine.clone());
+        Self(machine)
+    }
+
+    fn lasts(machine: &Path) -> bool {
+        Self::all().iter().any(|it| it == machine)
+    }
+
+    fn all() -> MutexGuard<'static, Vec<PathBuf>> {
+        static ALL: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+        ALL.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Cut {
+    fn drop(&mut self) {
+        let mut all = Self::all();
+        if let Some(index) = all.iter().position(|it| *it == self.0) {
+            all.swap_remove(index);
+        }
+    }
 }
 
 fn lose_carrier(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
@@ -202,4 +238,19 @@ fn restart_networkd(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
         /usr/lib/systemd/systemd-networkd-wait-online --timeout=5"
     );
     by_scripts(site, node, &restart, "systemctl stop systemd-networkd")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_that_two_troubles_have_cut_stays_down_until_both_are_healed() {
+        let (one, other) = (Path::new("one"), Path::new("other"));
+        let [first, second, _third] = [one, one, other].map(|it| Cut::begin(it.into()));
+        drop(second);
+        assert!(Cut::lasts(one));
+        drop(first);
+        assert!(!Cut::lasts(one) && Cut::lasts(other));
+    }
 }
