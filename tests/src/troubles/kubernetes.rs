@@ -39,7 +39,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("prune-claim", &[OnKubernetes, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord, Visible], prune_claim),
     Trouble::new("empty-claim", &[OnKubernetes, Instant, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], empty_claim),
     Trouble::new("delete-lease", &[OnKubernetes, Instant, StopsApi, OnAll, LosesRecord], delete_lease),
-    Trouble::new("delete-secret", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies, EndsAsterisk, LosesRecord], delete_secret),
+    Trouble::new("delete-secret", &[OnKubernetes, Planned, StopsNode, StopsVote, StopsCopies], delete_secret),
     Trouble::new("delete-slice", &[OnKubernetes, Instant, WithService, EmptiesService], |site, _| delete(site, "endpointslice", &names::endpoint_slice(NAME))),
 ];
 
@@ -183,14 +183,19 @@ fn delete_lease(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     }))
 }
 
-/// Healed by the step of `docs/secrets.md`. It is over once the active takes the new token.
+/// Healed by the step of `docs/secrets.md`. It is over once the node takes the new token. A pod that starts before that may lack the others' key.
 fn delete_secret(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
-    drop(delete(site, "secret", &names::heartbeat_secret(NAME))?);
-    let mut is_replaced = false;
+    let secret = names::heartbeat_secret(NAME);
+    drop(delete(site, "secret", &secret)?);
     Ok(Box::new(move || {
-        if !is_replaced {
-            drop(delete(site, "pod", &site.name(node))?);
-            is_replaced = true;
+        if field(site, "secret", &secret, "metadata.name").is_err() {
+            let [key, token] = [(); 2].map(|()| fastrand::u128(..));
+            kubectl(
+                cluster(site)?,
+                &format!(
+                    "create secret generic {secret} --from-literal=key={key:032x} --from-literal=token={token:032x}"
+                ),
+            )?;
         }
         super::administrators::succeed(site, node, &format!("unfence {}", site.name(node)))
     }))
