@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -52,6 +53,7 @@ pub fn tell(evidence: &Evidence) -> Story {
     if evidence.record.forced {
         teller.force();
     } else {
+        teller.unfinished_boot();
         match &evidence.outage {
             Some(outage) => teller.outage(outage),
             None => teller.cause(),
@@ -132,6 +134,16 @@ impl Teller<'_> {
                 "Some time after its promotion {old} ceased to be active, and no node took over. The history does not say when."
             ),
         );
+    }
+
+    fn unfinished_boot(&mut self) {
+        let (evidence, old) = (self.evidence, self.evidence.old_name());
+        if let Some(before) = unanswered_before(evidence) {
+            self.say(
+                Some(evidence.caused_at() - before),
+                format!("No phone was answered from then on. {old} kept or got the role, but its new Asterisk did not finish booting."),
+            );
+        }
     }
 
     fn cause(&mut self) {
@@ -382,6 +394,11 @@ fn demotion_in_words(cause: pbx_core::Cause) -> String {
     cause.map_or_default(|cause| format!(": {}", words_for(cause)))
 }
 
+/// The part of the pause that precedes this move's cause.
+fn unanswered_before(evidence: &Evidence) -> Option<Duration> {
+    evidence.demotion.as_ref()?.unanswered_before
+}
+
 /// Asterisk still serves while any other sensor fails.
 fn has_stopped_answering(evidence: &Evidence) -> bool {
     let kinds = [SensorKind::SipOptions, SensorKind::CallSetup];
@@ -411,6 +428,7 @@ fn phones(evidence: &Evidence) -> String {
     // A node that wakes in time to hand over counts from its waking.
     let machine_pause = evidence.machine_pause();
     pause = pause.max(machine_pause.unwrap_or_default());
+    pause += unanswered_before(evidence).unwrap_or_default();
     let is_booting = evidence
         .promotion
         .as_ref()
@@ -561,8 +579,6 @@ impl Story {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::verbs::history::tests::record;
 
@@ -589,7 +605,7 @@ mod tests {
 
     fn change(time: &str, cause: pbx_core::Cause) -> RoleChange {
         RoleChange {
-            keepalive: std::time::Duration::from_millis(100),
+            keepalive: Duration::from_millis(100),
             obstacle: None,
             time: format!("2026-01-02T{time}Z").parse().unwrap(),
             epoch: 6,
@@ -602,6 +618,7 @@ mod tests {
             stall: None,
             had_to_boot: false,
             booted_at: None,
+            unanswered_before: None,
         }
     }
 
@@ -743,6 +760,24 @@ mod tests {
         promotion.booted_at = Some("2026-01-02T03:04:06.5Z".parse().unwrap());
         cold.promotion = Some(promotion);
         assert_tells(&cold, &["had booted", "about 1.5 s"]);
+    }
+
+    #[test]
+    fn the_pause_begins_before_a_boot_that_the_old_active_did_not_finish() {
+        let mut twice = evidence("");
+        twice.promotion = Some(change("03:04:05.003", pbx_core::Cause::AsteriskExited));
+        twice.demotion = Some(RoleChange {
+            unanswered_before: Some(Duration::from_millis(1500)),
+            ..change("03:04:05", pbx_core::Cause::AsteriskExited)
+        });
+        assert_tells(
+            &twice,
+            &[
+                "04:04:03.500  No phone was answered from then on. a kept",
+                "b became active",
+                "about 1.5 s",
+            ],
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pbx_core::{ApiAnswer, BootTime, Cause, Effect, Input, Notice, SuspensionEnd};
+use pbx_core::{ApiAnswer, BootTime, Cause, Effect, GuardEvent, Input, Notice, SuspensionEnd};
 
 use super::NodeState;
 use super::print::wall_time;
@@ -43,6 +43,8 @@ pub struct RoleChange {
     pub had_to_boot: bool,
     /// When its Asterisk had booted afterwards, if the recording reaches that far.
     pub booted_at: Option<Timestamp>,
+    /// For a demotion before Asterisk had booted: for how long no phone had been answered when that Asterisk was stopped, or ended.
+    pub unanswered_before: Option<Duration>,
 }
 
 pub(super) struct Collector<'a> {
@@ -60,6 +62,10 @@ pub(super) struct Collector<'a> {
     demoted_at: Option<BootTime>,
     /// The demotion that the present suspension becomes if Asterisk is killed.
     suspension: Option<RoleChange>,
+    /// When the active's Asterisk was told to stop, or ended.
+    stopped_at: Option<BootTime>,
+    /// Since when no phone is answered, while this node has the role and no booted Asterisk.
+    unanswered_since: Option<BootTime>,
 }
 
 impl<'a> Collector<'a> {
@@ -74,6 +80,8 @@ impl<'a> Collector<'a> {
             obstacle: None,
             demoted_at: None,
             suspension: None,
+            stopped_at: None,
+            unanswered_since: None,
         }
     }
 
@@ -91,9 +99,25 @@ impl<'a> Collector<'a> {
         if let Input::Api { answer, .. } = input {
             self.is_api_failing = *answer == ApiAnswer::Failed;
         }
+        let has_ended = matches!(
+            input,
+            Input::Guard(GuardEvent::Exited { .. } | GuardEvent::Stopped)
+        );
+        if has_ended || effects.contains(&Effect::Stop) {
+            self.stopped_at.get_or_insert(after.at);
+        }
         for effect in effects {
             match effect {
-                Effect::Notice(Notice::Promoted { epoch, cause, .. }) => {
+                Effect::Notice(Notice::Promoted {
+                    epoch,
+                    cause,
+                    detection_us,
+                    promotion_us,
+                    ..
+                }) => {
+                    let vacancy = Duration::from_micros(detection_us + promotion_us);
+                    self.unanswered_since = self.is_booting.then(|| after.at.before(vacancy));
+                    self.stopped_at = None;
                     self.push(self.describe(true, epoch.0, *cause, after));
                 }
                 Effect::Notice(Notice::Suspended { epoch, cause }) => {
@@ -110,7 +134,11 @@ impl<'a> Collector<'a> {
                         begun.unwrap_or_else(|| self.describe(false, epoch.0, *cause, after)),
                     );
                 }
-                Effect::Notice(Notice::RestartedInPlace { .. }) => self.awaits_boot = false,
+                Effect::Notice(Notice::RestartedInPlace { .. }) => {
+                    self.awaits_boot = false;
+                    self.unanswered_since = self.unanswered_since.or(self.stopped_at);
+                    self.stopped_at = None;
+                }
                 _ => {}
             }
         }
@@ -123,6 +151,7 @@ impl<'a> Collector<'a> {
             Mark::NotSuspended(obstacle) => return self.on_obstacle(at, obstacle),
             _ => return,
         };
+        self.unanswered_since.take_if(|_| !self.is_booting);
         if let Some(change) = self.changes.last_mut().filter(|_| self.awaits_boot) {
             change.had_to_boot = true;
             change.booted_at = (!self.is_booting).then(|| wall_time(self.header, at));
@@ -172,7 +201,10 @@ impl<'a> Collector<'a> {
         let obstacle = self
             .obstacle
             .filter(|(at, _)| !is_promotion && state.at.since(*at) < STALL_HORIZON);
+        let stopped_at = self.stopped_at.unwrap_or(state.at);
+        let unanswered_since = self.unanswered_since.filter(|_| !is_promotion);
         RoleChange {
+            unanswered_before: unanswered_since.map(|since| stopped_at.since(since)),
             keepalive: state.ballot.keepalive,
             obstacle: obstacle.map(|(_, it)| it),
             time: wall_time(self.header, state.at),
