@@ -280,6 +280,21 @@ mod tests {
     }
 
     #[test]
+    fn the_record_keeps_the_votes_that_can_resume_asterisk() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = RecordStore::open(folder.path()).unwrap();
+        let earlier = include_str!("samples/0.5.0/record.json");
+        let mut record = serde_json::from_str::<Stored<Record>>(earlier)
+            .unwrap()
+            .content;
+        assert_eq!(record.resumable, None);
+        let resumable = r#"{"epoch":5,"cause":"QuorumLost","votes":[null,[7,5],null,null,null]}"#;
+        record.resumable = Some(serde_json::from_str(resumable).unwrap());
+        store.write_record(&record).unwrap();
+        assert_eq!(store.read_record(), Some(record));
+    }
+
+    #[test]
     fn a_record_of_another_boot_is_none() {
         let folder = tempfile::tempdir().unwrap();
         let mut store = RecordStore::open(folder.path()).unwrap();

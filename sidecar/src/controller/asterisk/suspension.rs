@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use pbx_asterisk::supervisor::Phase;
 use pbx_core::{Cause, Epoch, SuspensionEnd};
 use pbx_crds::Reason;
 use pbx_crds::report::Problem;
@@ -63,9 +64,22 @@ impl Controller {
     pub(crate) fn on_suspended(&mut self, epoch: Epoch, cause: Cause) {
         tracing::warn!(?cause, "Asterisk is suspended");
         self.suspension.current = Some((epoch, cause));
+        if !self.context.is_active() {
+            self.on_found_suspended(epoch);
+        }
         self.context.metrics.suspended.set(1);
         self.traffic.release();
         self.health.pause_sensors();
+    }
+
+    /// A new sidecar takes the role's state as for an Asterisk that it finds serving, but claims no traffic.
+    fn on_found_suspended(&mut self, epoch: Epoch) {
+        self.context.active_epoch = Some(epoch);
+        self.settings.manual_requests.on_active();
+        self.asterisk.supervisor.on_role(true);
+        self.traffic.wait.begin(&mut self.history, epoch, true);
+        self.health.update_sensor_role(&self.context);
+        self.asterisk.on_active(true);
     }
 
     pub(crate) fn on_suspension_ended(
@@ -97,6 +111,10 @@ impl Controller {
         tracing::warn!(?length, "Asterisk is resumed");
         self.traffic.acquire(&self.context, epoch, true);
         self.health.resume_sensors(&self.context);
+        if self.asterisk.supervisor.phase() == Phase::Starting {
+            // Only now can a new sidecar log in.
+            self.serving.on_started(true);
+        }
         if length >= TRUNKS_MAY_BE_DROPPED_AFTER {
             self.refresh_trunks();
         }

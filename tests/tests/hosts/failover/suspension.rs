@@ -255,6 +255,62 @@ mod extended {
         wait_binding("the trunk to register again");
     }
 
+    /// The standbys' bids raise the epoch in the first outage, and not in the second.
+    #[test]
+    fn calls_go_on_and_stay_tracked_when_the_sidecar_of_a_suspended_asterisk_restarts() {
+        let hosts = BareHosts::start_with(settings("suspNew")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let (asterisk, phones) = (hosts.asterisk(active).unwrap(), phones(&hosts));
+        let talks = phones.begin().unwrap();
+        hosts.wait_calls_replicated(WAIT_TIMEOUT).unwrap();
+        let tracked = || hosts.metric(active, "pbxha_call_legs");
+        let calls = tracked().unwrap();
+        assert!(calls > 0.0);
+        let restart_sidecar = || {
+            let killed = hosts.sidecar(active).unwrap();
+            killed.signal(Signal::KILL).unwrap();
+            wait_until("a new sidecar", WAIT_TIMEOUT, || {
+                let is_new = hosts.sidecar(active).is_ok_and(|it| it.pid != killed.pid);
+                Ok(is_new && hosts.metrics(active).is_ok())
+            })
+            .unwrap();
+            sleep(Duration::from_secs(2));
+            asterisk.is_suspended()
+        };
+        let assert_resumed = |count, cause| {
+            let record = wait_suspension(&hosts, active, count);
+            assert_eq!(
+                (record.cause, record.outcome),
+                (cause, SuspensionOutcome::Resumed)
+            );
+            assert_went_on(&hosts, active, &asterisk, &talks);
+            hosts.wait_calls_replicated(WAIT_TIMEOUT).unwrap();
+            assert!((tracked().unwrap() - calls).abs() < 0.5);
+        };
+
+        cut_all(&hosts, &asterisk);
+        assert!(restart_sidecar());
+        heal_all(&hosts, active);
+        assert_resumed(1, Cause::QuorumLost);
+
+        let sidecars = (0..HOSTS).map(|index| hosts.sidecar(index).unwrap());
+        let mut sidecars: Vec<_> = sidecars.collect();
+        for sidecar in &sidecars {
+            sidecar.signal(Signal::STOP).unwrap();
+        }
+        sleep(Duration::from_secs(2));
+        let was_suspended = restart_sidecar();
+        sidecars.remove(active);
+        for sidecar in &sidecars {
+            sidecar.signal(Signal::CONT).unwrap();
+        }
+        assert!(was_suspended);
+        assert_resumed(2, Cause::GuardExpired);
+        for talk in talks {
+            talk.end(true).unwrap();
+        }
+    }
+
     #[test]
     fn suspended_asterisk_is_killed_at_the_limit_and_when_its_voters_have_rebooted() {
         let failover = FailoverSpec {

@@ -328,9 +328,9 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     call_task.on_traffic(&inputs.traffic);
     loop {
         // Nothing may be sent to phones, and nothing changes in a suspended Asterisk.
-        if inputs.role.latest().is_suspended {
-            // If another node takes over, it gets these by the greeting.
-            call_task.tracker.set_connections(connection_watch.list());
+        let role = inputs.role.latest();
+        if role.is_suspended {
+            call_task.on_suspended(role, &connection_watch);
             let _ = inputs.role.wait_for(|role| !role.is_suspended).await;
             call_task.on_role_change(inputs.role.latest_and_update());
             call_task.on_traffic(&inputs.traffic);
@@ -453,6 +453,13 @@ impl Drop for AsteriskConnection {
 }
 
 impl CallTask {
+    fn on_suspended(&mut self, role: RoleState, connections: &ConnectionWatch) {
+        // A new sidecar finds its journal under this epoch, which the resumption may raise.
+        self.on_role_change(role);
+        // If another node takes over, it gets these by the greeting.
+        self.tracker.set_connections(connections.list());
+    }
+
     fn on_role_change(&mut self, role: RoleState) {
         let (is_active, epoch) = (role.is_active, role.epoch);
         let was_active = self.is_active.latest();

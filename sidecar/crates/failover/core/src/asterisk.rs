@@ -68,6 +68,17 @@ impl Asterisk {
         self.suspending_for().is_some()
     }
 
+    /// No stop is ordered: the leash's report is awaited.
+    pub(crate) fn await_suspension(&mut self, cause: Cause, since: BootTime) {
+        let then = AfterStop::Suspend;
+        self.stopping = Some(Stopping { then, cause, since });
+    }
+
+    /// Whether a stop is ordered and not confirmed.
+    pub(crate) fn is_being_killed(&self) -> bool {
+        self.is_stopping() && !self.is_suspending()
+    }
+
     pub(crate) fn suspending_for(&self) -> Option<Cause> {
         let stopping = self.stopping?;
         (stopping.then == AfterStop::Suspend).then_some(stopping.cause)
@@ -245,11 +256,7 @@ impl Node {
             } else {
                 Cause::GuardExpired
             };
-            self.asterisk.stopping = Some(Stopping {
-                then: AfterStop::Suspend,
-                cause,
-                since: now,
-            });
+            self.asterisk.await_suspension(cause, now);
         } else {
             self.begin_stop(now, AfterStop::KeepBid, Cause::QuorumLost, effects);
         }

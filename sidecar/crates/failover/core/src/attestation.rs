@@ -21,13 +21,16 @@ pub(crate) struct LastVote {
     pub(crate) wait: Wait,
 }
 
+/// By seat: the voter's incarnation, and the epoch of its vote.
+pub(crate) type Votes = [Option<(Incarnation, Epoch)>; MAX_NODES];
+
 /// What the voters have said, as the node with the Asterisk keeps it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Evidence {
     /// This node has been without authority since its Asterisk last had a deadline.
     has_lapsed: bool,
     /// By seat: the last vote before that. `None`: this voter can attest nothing, and may have voted for another node.
-    votes: [Option<(Incarnation, Epoch)>; MAX_NODES],
+    pub(crate) votes: Votes,
     /// By seat: the vote that counts now came with an attestation.
     is_attested: [bool; MAX_NODES],
     /// No other node can have counted on the witness since the authority ended.
@@ -161,7 +164,9 @@ impl Node {
         let evidence = &self.suspension.evidence;
         let may_attest = |seat: &Seat| {
             let vote = evidence.votes[usize::from(seat.0)];
-            vote.is_some_and(|(incarnation, _)| incarnation == self.peer(*seat).incarnation)
+            let peer = self.peer(*seat);
+            // A new sidecar has not heard every voter yet.
+            vote.is_some_and(|(it, _)| it == peer.incarnation || peer.last_seen_at.is_none())
                 || !holds(Rule::AttestVotes)
         };
         let witness = usize::from(self.has_witness() && self.witness_attests());
@@ -169,7 +174,8 @@ impl Node {
         !evidence.has_lapsed || voters >= self.quorum()
     }
 
-    /// Whether a voter that fell silent with the others has not answered yet, while none has shown that it voted for another node.
+    /// Whether a voter that fell silent with the others has not answered yet. Where two votes are a majority, one for another node shows that
+    /// it has served. Among more nodes it shows nothing: those that stay connected in an outage may vote before they notice it.
     pub(crate) fn awaits_attestation(&self, lapsed_at: BootTime) -> bool {
         let (votes, Some(bid)) = (&self.suspension.evidence.votes, &self.bid) else {
             return false;
@@ -185,7 +191,9 @@ impl Node {
                 && peer.last_seen_at >= Some(fell_silent_at)
                 && !has_answered(seat)
         };
-        self.peer_seats().any(is_awaited) && !self.peer_seats().any(has_voted_for_another)
+        let is_one_vote_enough = self.quorum() == 2 || self.is_before_0_7;
+        let has_other_served = is_one_vote_enough && self.peer_seats().any(has_voted_for_another);
+        self.peer_seats().any(is_awaited) && !has_other_served
     }
 
     fn witness_attests(&self) -> bool {

@@ -235,10 +235,16 @@ impl Node {
             struck: self.membership.struck,
             former: self.membership.former,
             has_left: self.has_departed(),
+            // A checkpoint would lack it. So each step looks for a change of it by itself.
+            resumable: None,
         };
         if self.recorded != Some(record) && self.may_record() {
             self.recorded = Some(record);
-            effects.push(Effect::Record(record));
+            let resumable = self.resumable();
+            effects.push(Effect::Record(Record {
+                resumable,
+                ..record
+            }));
         }
     }
 
@@ -257,7 +263,8 @@ impl Node {
             && !self.is_leaving()
             && self.can_vote(now)
             && !self.claims_suspension()
-            && !self.is_cut_off();
+            && !self.is_cut_off()
+            && !self.bids_in_minority(now);
         PeerCondition {
             is_ready,
             ..self.own_condition()

@@ -6,6 +6,7 @@ use crate::{BootTime, CallId, Cause, Epoch, LeaseWrite, Message, Record, Seat, S
 
 /// One thing for the shell to do. The shell carries out all effects of a step, in order, before the next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant, reason = "the core does not allocate")]
 pub enum Effect {
     /// Write the record (tmpfs) before anything that follows (R7).
     Record(Record),

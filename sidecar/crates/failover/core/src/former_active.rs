@@ -134,6 +134,15 @@ impl Node {
         matches!(self.wait(), Some(Wait::CutOff | Wait::CutOffAgain))
     }
 
+    /// Whether this node asks for votes while it hears no majority. One that has voted for a candidate since the former active fell silent is not
+    /// cut off by its own state, but must not get the vote of one that is.
+    pub(crate) fn bids_in_minority(&self, now: BootTime) -> bool {
+        self.bid.is_some()
+            && self.asterisk.is_idle()
+            && !self.hears_majority(now)
+            && !self.is_before_0_7
+    }
+
     /// Whether this node keeps its vote for the former active, although this candidate asks for it.
     pub(crate) fn keeps_vote_from(&self, candidate: &Message) -> bool {
         self.waits_for_former_active_until().is_some()

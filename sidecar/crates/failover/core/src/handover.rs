@@ -29,6 +29,10 @@ impl Successor {
     }
 }
 
+fn is_for_health(cause: Cause) -> bool {
+    matches!(cause, Cause::AsteriskHung | Cause::HealthFailed)
+}
+
 impl Node {
     /// Handles a switchover request from a user or from the sidecar.
     pub(crate) fn on_switchover(
@@ -48,7 +52,11 @@ impl Node {
             Err(reason) if cause != Cause::AsteriskHung => {
                 effects.push(Effect::Notice(Notice::SwitchoverRefused { reason }));
             }
-            _ => self.begin_stop(now, AfterStop::HandOver(to), cause, effects),
+            chosen => {
+                let is_settled = is_for_health(cause) && !self.is_before_0_7;
+                let to = if is_settled { chosen.ok() } else { to };
+                self.begin_stop(now, AfterStop::HandOver(to), cause, effects);
+            }
         }
     }
 
@@ -101,10 +109,9 @@ impl Node {
     }
 
     fn allow_move(&self, cause: Cause, successor: Seat) -> Result<Seat, Suppression> {
-        let is_for_health = matches!(cause, Cause::AsteriskHung | Cause::HealthFailed);
         let rank = self.peer(successor).condition.rank;
         let is_last_resort = cause == Cause::AsteriskExited && rank == Condition::LAST_RESORT;
-        if is_last_resort || (is_for_health && rank >= self.condition.rank) {
+        if is_last_resort || (is_for_health(cause) && rank >= self.condition.rank) {
             return Err(Suppression::SuccessorSicker);
         }
         Ok(successor)
@@ -214,9 +221,16 @@ impl Node {
         (cause, since): (Cause, BootTime),
         effects: &mut Vec<Effect>,
     ) {
+        // A healthier successor was found before the stop. This node's rank may have improved since, but only because its Asterisk is gone.
+        let is_settled = is_for_health(cause) && to.is_some() && !self.is_before_0_7;
+        let as_for = if is_settled {
+            Cause::AsteriskExited
+        } else {
+            cause
+        };
         let successor = self
-            .choose_successor_for(cause, now, to)
-            .or_else(|_| self.choose_successor_for(cause, now, None));
+            .choose_successor_for(as_for, now, to)
+            .or_else(|_| self.choose_successor_for(as_for, now, None));
         match successor {
             Ok(successor) => self.hand_over(now, successor, cause, since, effects),
             Err(reason) if !self.is_leaving() && self.has_time_to_serve(now) => {

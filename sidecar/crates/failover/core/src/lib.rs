@@ -90,7 +90,7 @@ pub use message::{Body, Message, PeerCondition, Refusal};
 pub use node::Node;
 #[cfg(feature = "model")]
 pub use rebase::{Rebase, shift_back};
-pub use record::Record;
+pub use record::{Record, Resumable};
 #[cfg(feature = "mutation")]
 pub use rule::{Rule, drop_rule};
 pub use settings::{FoundAtStart, OnQuorumLoss, Settings, Start};

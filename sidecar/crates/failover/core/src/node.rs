@@ -70,6 +70,9 @@ pub struct Node {
     /// Only in a replay or a simulation: see [`Node::follow_rules_of_0_5`].
     #[serde(skip)]
     pub(crate) is_before_0_6: bool,
+    /// Only in a replay or a simulation: see [`Node::follow_rules_of_0_6`].
+    #[serde(skip)]
+    pub(crate) is_before_0_7: bool,
 }
 
 impl Node {
@@ -103,6 +106,12 @@ impl Node {
     /// Makes this node hand over and admit peers as 0.5.0 does, so that its flight recordings replay.
     pub fn follow_rules_of_0_5(&mut self) {
         self.is_before_0_6 = true;
+        self.follow_rules_of_0_6();
+    }
+
+    /// Makes this node record, wait and choose a successor as 0.6.0 does, so that its flight recordings replay.
+    pub fn follow_rules_of_0_6(&mut self) {
+        self.is_before_0_7 = true;
     }
 
     /// Applies one input at `now`.
@@ -112,11 +121,16 @@ impl Node {
         }
         let now = now.max(self.stepped_at);
         self.stepped_at = now;
+        let resumable = self.resumable();
         self.expire_grant(now);
         self.track_lapse(now);
         self.track_silence(now, effects);
         self.apply(now, &input, effects);
         self.run_due_work(now, effects);
+        if self.resumable() != resumable {
+            self.recorded = None;
+            self.save_record(effects);
+        }
         self.check_invariants();
     }
 
@@ -177,6 +191,7 @@ impl Node {
             force: Force::Off,
             has_earlier_rules: false,
             is_before_0_6: false,
+            is_before_0_7: false,
         };
         if !holds(Rule::Quarantine) {
             node.quarantine_until = now;
@@ -207,9 +222,23 @@ impl Node {
         if let Some((seat, occupant, incarnation, epoch)) = record.grant {
             self.note_vote_given((seat, occupant, incarnation), epoch);
         }
+        if let (
+            Some(resumable),
+            FoundAtStart::Running {
+                deadline: Some(deadline),
+            },
+        ) = (record.resumable, guard)
+        {
+            self.suspension.evidence.votes = resumable.votes;
+            if deadline <= now {
+                let epoch = record.bid.unwrap_or(self.next_epoch());
+                self.resume_bid(now, epoch, false);
+                return self.adopt_suspended(now, &resumable, deadline, effects);
+            }
+        }
         match (record.bid, guard) {
             (None, _) => self.adopt_orphaned_asterisk(now, guard, effects),
-            // It is suspended or dying, and what the voters had said is lost (R18).
+            // It is dying, or is suspended without the votes that could prove anything (R18).
             (
                 Some(_),
                 FoundAtStart::Running {

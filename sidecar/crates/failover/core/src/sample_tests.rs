@@ -44,6 +44,7 @@ const RECORD: Record = Record {
     struck: [true, false, false, false, false],
     former: [None, Some(Occupant(5)), None, None, None],
     has_left: true,
+    resumable: None,
 };
 const CONDITION: Condition = Condition {
     is_ready: true,
@@ -436,6 +437,7 @@ fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node 
         force: crate::Force::Off,
         has_earlier_rules: false,
         is_before_0_6: false,
+        is_before_0_7: false,
         settings: settings(OnQuorumLoss::Demote),
         incarnation: INCARNATION,
         former_incarnation: Some(Incarnation(14)),

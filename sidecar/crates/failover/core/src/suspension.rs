@@ -20,7 +20,7 @@ use crate::former_active::NEIGHBOUR_RETRY;
 use crate::node::Node;
 use crate::rivals::Claim;
 use crate::rule::{Rule, holds};
-use crate::{Body, BootTime, Cause, Effect, Epoch, Message, Notice, Refusal};
+use crate::{Body, BootTime, Cause, Effect, Epoch, Message, Notice, Refusal, Resumable};
 
 /// All that a node keeps for R17 to R19. It is no part of the serialised node, whose format is fixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -118,8 +118,10 @@ impl Node {
         deadline: BootTime,
         effects: &mut Vec<Effect>,
     ) {
-        let is_being_killed = self.asterisk.is_stopping() && !self.asterisk.is_suspending();
-        if self.asterisk.is_idle() || is_being_killed || self.precedes_resumption(deadline) {
+        if self.asterisk.is_idle()
+            || self.asterisk.is_being_killed()
+            || self.precedes_resumption(deadline)
+        {
             return;
         }
         // A sidecar that runs has seen its votes end before the leash reports.
@@ -143,6 +145,48 @@ impl Node {
         bid.promoted_at = None;
         (bid.origin.decided_at, bid.last_quorum_at) = (now, now);
         let epoch = bid.epoch;
+        self.begin_suspension(now, (epoch, cause), deadline, effects);
+    }
+
+    /// What the record keeps for the next sidecar. This node votes for no other while that is set (R17), so it stays a member of its own majority.
+    pub(crate) fn resumable(&self) -> Option<Resumable> {
+        if !self.may_suspend() || self.asterisk.is_being_killed() || self.is_before_0_7 {
+            return None;
+        }
+        let (epoch, cause) = if let Some(suspended) = self.suspension.suspended {
+            (suspended.epoch, suspended.cause)
+        } else {
+            let cause = self.asterisk.suspending_for();
+            (self.bid?.epoch, cause.unwrap_or(Cause::GuardExpired))
+        };
+        let votes = self.suspension.evidence.votes;
+        Some(Resumable {
+            epoch,
+            cause,
+            votes,
+        })
+    }
+
+    /// A new sidecar has found Asterisk beyond its deadline. It counts as suspended for the other rules once the guard confirms that.
+    pub(crate) fn adopt_suspended(
+        &mut self,
+        now: BootTime,
+        &Resumable { epoch, cause, .. }: &Resumable,
+        deadline: BootTime,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.asterisk.resume(deadline);
+        self.asterisk.await_suspension(cause, now);
+        self.begin_suspension(now, (epoch, cause), deadline, effects);
+    }
+
+    fn begin_suspension(
+        &mut self,
+        now: BootTime,
+        (epoch, cause): (Epoch, Cause),
+        deadline: BootTime,
+        effects: &mut Vec<Effect>,
+    ) {
         self.suspension.suspended = Some(Suspended {
             epoch,
             // A sidecar that did not run learns of it late.

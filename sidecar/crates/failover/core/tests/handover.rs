@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use pbx_core::{Body, Cause, Command, Epoch, GuardEvent, Input, Notice, Refusal, Seat};
+use pbx_core::{
+    Body, Cause, Command, Condition, Effect, Epoch, GuardEvent, Input, Notice, Refusal, Seat,
+};
 use pbx_model::drill::{self, DRILLS, Drill};
 use pbx_model::node_harness::NodeHarness;
 use pbx_model::world::World;
@@ -190,4 +192,44 @@ fn r12_a_declined_vote_goes_to_the_next_best() {
         matches!(sent[..], [Body::Handover { cause: it, .. }] if it == cause),
         "{sent:?}"
     );
+}
+
+/// An active with this rank is asked to move for its health, and has the standbys' rank once its Asterisk is gone. Returns whether it hands over.
+fn moves_for_health(mut harness: NodeHarness, cause: Cause, rank: u8) -> bool {
+    let ranked = |rank| {
+        Input::Condition(Condition {
+            rank,
+            ..Condition::default()
+        })
+    };
+    harness.input(ranked(rank));
+    harness.input(Input::Command(Command::Switchover { to: None, cause }));
+    assert!(harness.effects.contains(&Effect::Stop));
+    harness.input(ranked(0));
+    harness.input(Input::Guard(GuardEvent::Stopped));
+    let is_handover =
+        |body: &Body| matches!(body, Body::Handover { cause: it, .. } if *it == cause);
+    harness.sent_to(1).iter().any(is_handover)
+}
+
+#[test]
+fn r12_a_healthier_successor_stays_chosen_when_the_stop_improves_the_own_rank() {
+    for (cause, rank) in [
+        (Cause::HealthFailed, Condition::LAST_RESORT),
+        (Cause::AsteriskHung, 1),
+    ] {
+        assert!(moves_for_health(NodeHarness::active(), cause, rank));
+        let mut without_the_rule = NodeHarness::active();
+        without_the_rule.node.follow_rules_of_0_6();
+        assert!(!moves_for_health(without_the_rule, cause, rank));
+    }
+}
+
+#[test]
+fn r12_a_hung_asterisk_without_a_healthier_successor_is_restarted_in_place() {
+    assert!(!moves_for_health(
+        NodeHarness::active(),
+        Cause::AsteriskHung,
+        0
+    ));
 }

@@ -147,6 +147,56 @@ fn r19_a_voter_that_reboots_with_the_switch_leaves_time_for_the_standby() {
     }
 }
 
+fn cut_link(world: &mut World, one: u8, milliseconds: u64) {
+    let for_ns = milliseconds * MS;
+    for other in (0..5).filter(|other| *other != one) {
+        world.inject(Fault::CutBoth { one, other, for_ns });
+    }
+}
+
+/// Two of five stay connected. The voter's last hello makes them believe in a majority, so one of them votes for the other.
+fn reboot_switch_and_voter_of_five(world: &mut World, active: usize, voter_lag_ms: u64) {
+    let seat = world.pods[active].seat.0;
+    cut_link(world, seat, 4_000);
+    cut_link(world, (seat + 1) % 5, 8_500);
+    world.run_for(voter_lag_ms);
+    let for_ns = world.random.pick(&[3, 5]) * SECOND;
+    let seat = (seat + 2) % 5;
+    world.inject(Fault::Crash { seat, for_ns });
+    world.run_for(11_000);
+}
+
+fn follow_rules_of_0_6(world: &mut World, is_chosen: impl Fn(usize) -> bool) {
+    let nodes = world.pods.iter_mut().filter_map(|pod| pod.node.as_mut());
+    for (_, node) in nodes.enumerate().filter(|(pod, _)| is_chosen(*pod)) {
+        node.follow_rules_of_0_6();
+    }
+}
+
+#[test]
+fn r19_two_of_five_that_stay_connected_leave_time_for_the_standby() {
+    for seed in 0..SEEDS {
+        let (mut world, active) = settled(World::new(5, seed));
+        let since = world.now;
+        reboot_switch_and_voter_of_five(&mut world, active, seed * 17);
+        assert_went_on(&world, active, since, &format!("seed {seed}"));
+    }
+}
+
+#[test]
+fn r19_by_the_rules_of_0_6_two_of_five_that_stay_connected_end_the_calls() {
+    // The suspended node's wait is needed, and so is the candidates' word that they hear no majority.
+    for is_active_old in [false, true] {
+        let is_killed = |seed| {
+            let (mut world, active) = settled(World::new(5, seed));
+            follow_rules_of_0_6(&mut world, |pod| (pod == active) == is_active_old);
+            reboot_switch_and_voter_of_five(&mut world, active, 300);
+            ends(&world) != [SuspensionEnd::Resumed]
+        };
+        assert!((0..SEEDS).any(is_killed), "{is_active_old}");
+    }
+}
+
 #[test]
 fn a_pause_of_the_machine_or_its_link_costs_nothing_up_to_the_tolerated_length() {
     let for_ns = pbx_core::Timing::default().tolerated_pause().as_nanos() as u64;
@@ -214,10 +264,8 @@ fn r18_the_witness_attests_for_a_lone_node_whose_api_server_stalls() {
 }
 
 #[test]
-fn r17_a_slow_guard_needs_no_attestation_since_the_authority_has_never_ended() {
-    let mut world = World::new(3, 1);
-    world.seat_of_earlier_release = Some(Seat(1));
-    let (mut world, active) = settled(world);
+fn r17_asterisk_goes_on_after_its_guard_has_stood_still() {
+    let (mut world, active) = settled(World::new(3, 1));
     world.crash(world.pod_in(2));
     let (since, seat) = (world.now, world.pods[active].seat.0);
     assert_eq!(seat, 0);
@@ -310,21 +358,64 @@ fn after_a_kill_in_doubt_the_pause_counts_from_the_suspension_and_the_next_one_i
 }
 
 #[test]
-fn r18_a_restarted_sidecar_kills_the_asterisk_that_it_finds_suspended() {
-    let (mut world, active) = settled(World::new(3, 1));
-    all_links_down(&mut world, 3_000, 0);
-    world.run_for(2_000);
-    let since = world.now;
-    world.kill_sidecar(active, true);
-    world.run_for(200);
-    assert!(!world.pods[active].asterisk.is_suspended());
-    let serves_on = |(at, _, notice): &(u64, usize, Notice)| {
-        *at > since && matches!(notice, Notice::Resumed { .. })
-    };
-    assert!(
-        !world.notices.iter().any(serves_on),
-        "it would claim the traffic"
-    );
+fn r18_a_restarted_sidecar_resumes_the_asterisk_that_it_finds_suspended() {
+    for (nodes, seed) in (2..=5).flat_map(|nodes| (0..SEEDS).map(move |seed| (nodes, seed))) {
+        let (mut world, active) = settled(World::new(nodes, seed));
+        follow_rules_of_0_6(&mut world, |pod| pod != active && seed % 4 == 0);
+        let since = world.now;
+        // One of two would take the Lease, which attests nothing to a new sidecar.
+        if seed % 2 == 0 || nodes == 2 {
+            all_links_down(&mut world, 4_000, 0);
+        } else {
+            world.inject(Fault::StarveAll { for_ns: 4 * SECOND });
+        }
+        // Before the deadline, around it, and long after it.
+        world.run_for(500 + seed * seed);
+        world.pods[active].paused_until = 0;
+        for _ in 0..2 {
+            world.kill_sidecar(active, true);
+            world.run_for(300);
+        }
+        world.run_for(6_000);
+        assert_went_on(
+            &world,
+            active,
+            since,
+            &format!("{nodes} nodes, seed {seed}"),
+        );
+    }
+}
+
+#[test]
+fn r18_a_restarted_sidecar_kills_a_suspended_asterisk_without_its_record_or_after_another_has_served()
+ {
+    for is_superseded in [false, true] {
+        let (mut world, active) = settled(World::new(3, 1));
+        if is_superseded {
+            world.inject(Fault::IsolateActive { for_ns: 4 * SECOND });
+            world.run_for(2_000);
+            // Only the attestations can tell of that node now.
+            world.inject(Fault::CrashActive {
+                for_ns: 60 * SECOND,
+            });
+        } else {
+            all_links_down(&mut world, 4_000, 0);
+            world.run_for(2_000);
+        }
+        let since = world.now;
+        world.kill_sidecar(active, is_superseded);
+        world.run_for(500);
+        assert_eq!(world.pods[active].asterisk.is_suspended(), is_superseded);
+        world.run_for(5_000);
+        assert!(world.active().is_some() && world.pods[active].asterisk.run > 1);
+        let serves_on = |(at, _, notice): &(u64, usize, Notice)| {
+            *at > since && matches!(notice, Notice::Resumed { .. })
+        };
+        assert!(
+            !world.notices.iter().any(serves_on),
+            "it would claim the traffic"
+        );
+    }
 }
 
 /// An active that still sends, and hears nothing, must not keep the others' votes.
@@ -400,6 +491,31 @@ fn i8_no_asterisk_is_resumed_after_another_has_served() {
     for nodes in 2..=4 {
         assert_eq!(first_stale_resumption(None, nodes, 300), None);
     }
+}
+
+#[test]
+fn i8_no_new_sidecar_resumes_an_asterisk_after_another_has_served() {
+    let mut resumptions = 0;
+    for (nodes, seed) in (2..=5).flat_map(|nodes| (1..=150).map(move |seed| (nodes, seed))) {
+        let mut world = superseding_world(nodes, seed);
+        for _ in 0..60 {
+            let seat = world.random.between(0, nodes.into()) as u8;
+            let keeps_record = true;
+            let fault = world.random.pick(&[
+                Fault::SidecarCrash { seat, keeps_record },
+                Fault::SidecarCrashMidStep { seat },
+            ]);
+            let at = world.random.between(4 * SECOND, FAULTS_END - SECOND);
+            world.schedule(at, Event::Fault(fault));
+        }
+        world.run_until(FAULTS_END);
+        assert_eq!(world.stale_resumption, None, "{nodes} nodes, seed {seed}");
+        resumptions += ends(&world)
+            .iter()
+            .filter(|it| **it == SuspensionEnd::Resumed)
+            .count();
+    }
+    assert!(resumptions > 0);
 }
 
 #[test]

@@ -236,5 +236,6 @@ pub fn record(nodes: u8) -> Record {
         struck: [false; MAX_NODES],
         former: [None; MAX_NODES],
         has_left: false,
+        resumable: None,
     }
 }

@@ -185,6 +185,7 @@ fn entries(mut reader: Reader<'_>) -> Result<Vec<Entry>, FlightError> {
     match entries.first() {
         Some(
             Entry::Start { .. }
+            | Entry::StartWithResumable(..)
             | Entry::Checkpoint(_)
             | Entry::CheckpointWithTiming(..)
             | Entry::CheckpointWithSuspension(..)

@@ -105,10 +105,14 @@ impl Recorder {
             is_first_dump_pending: false,
             dumped_at: None,
         };
-        let entry = Entry::Start {
-            settings: *settings,
-            start: *start,
-            digest: entry::digest_of(effects),
+        let (settings, start, digest) = (*settings, *start, entry::digest_of(effects));
+        let entry = match start.record.and_then(|record| record.resumable) {
+            Some(resumable) => Entry::StartWithResumable(settings, start, digest, resumable),
+            None => Entry::Start {
+                settings,
+                start,
+                digest,
+            },
         };
         recorder.ring.push(&entry, node);
         recorder

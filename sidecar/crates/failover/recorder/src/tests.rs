@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use pbx_core::{
     Body, BootTime, Condition, Effect, Epoch, FoundAtStart, GuardEvent, Incarnation, Input,
-    MAX_NODES, Message, Node, Occupant, PeerCondition, Seat, Seats, Settings, Start, Timing,
+    MAX_NODES, Message, Node, Occupant, PeerCondition, Record, Seat, Seats, Settings, Start,
+    Timing,
 };
 use proptest::prelude::*;
 
@@ -22,6 +23,7 @@ struct World {
     recorder: Recorder,
     now: BootTime,
     steps: usize,
+    record: Option<Record>,
 }
 
 impl World {
@@ -45,6 +47,7 @@ impl World {
             recorder,
             now: START,
             steps: 0,
+            record: None,
         };
         let is_ready = true;
         world.step(&Input::Condition(Condition {
@@ -64,6 +67,11 @@ impl World {
             self.recorder
                 .on_step(self.now, &input, &effects, &self.node);
             self.steps += 1;
+            for effect in &effects {
+                if let Effect::Record(record) = effect {
+                    self.record = Some(*record);
+                }
+            }
             inputs.extend(effects.iter().filter_map(answer));
         }
     }
@@ -141,9 +149,11 @@ fn answer(effect: &Effect) -> Option<Input> {
                 },
             }))
         }
-        Effect::Arm { deadline } => Some(Input::Guard(GuardEvent::Armed {
-            deadline: *deadline,
-        })),
+        Effect::Arm { deadline } | Effect::RestartInPlace { deadline } => {
+            Some(Input::Guard(GuardEvent::Armed {
+                deadline: *deadline,
+            }))
+        }
         _ => None,
     }
 }
@@ -307,6 +317,61 @@ fn a_demotion_after_a_pause_has_the_stall_and_the_silent_peers() {
     assert_eq!((promotion.stall, promotion.silent.len()), (None, 0));
     assert_eq!(demotion.stall, Some(Duration::from_secs(3)));
     assert_eq!(demotion.silent, ["pbx-1", "pbx-2"]);
+}
+
+#[test]
+fn a_demotion_before_asterisk_has_booted_has_the_pause_before_it() {
+    for has_booted in [false, true] {
+        let mut world = World::new(super::RING_BYTES);
+        world.run_until_active();
+        let held_back = |is_held_back| {
+            Input::Condition(Condition {
+                is_held_back,
+                ..Condition::default()
+            })
+        };
+        world.step(&held_back(true));
+        let exited_at = world.now;
+        world.step(&Input::Guard(GuardEvent::Exited { at: exited_at }));
+        (world.recorder).on_mark(world.now, Mark::AsteriskStarted, &world.node);
+        world.step(&held_back(false));
+        if has_booted {
+            (world.recorder).on_mark(world.now, Mark::AsteriskBooted, &world.node);
+        }
+        while world.node.view(world.now).role == pbx_core::Role::Active {
+            world.tick();
+        }
+        world.step(&Input::Guard(GuardEvent::Stopped));
+        let demotion = replay(&world.flight()).role_changes.pop().unwrap();
+        let expected = (!has_booted).then(|| world.now.since(exited_at));
+        assert!(!demotion.is_promotion && world.now > exited_at);
+        assert_eq!(demotion.unanswered_before, expected);
+    }
+}
+
+#[test]
+fn a_start_beside_a_suspended_asterisk_is_replayed() {
+    let mut world = World::new(super::RING_BYTES);
+    let limit = Input::SuspendLimit(Duration::from_mins(1));
+    world.step(&limit);
+    world.run_until_active();
+    let deadline = world.node.view(world.now).deadline.unwrap();
+    world.now = deadline.after(Duration::from_secs(1));
+    let start = Start {
+        now: world.now,
+        incarnation: Incarnation(78),
+        record: world.record,
+        guard: FoundAtStart::Running {
+            deadline: Some(deadline),
+        },
+    };
+    let mut effects = Vec::new();
+    world.node = Node::new(settings(), start, &mut effects);
+    world.recorder = Recorder::new(&settings(), &start, &effects, &world.node);
+    world.step(&limit);
+    world.step(&Input::Guard(GuardEvent::Suspended { deadline }));
+    assert_eq!(world.node.view(world.now).role, pbx_core::Role::Suspended);
+    assert_eq!(replay(&world.flight()).diverged, 0);
 }
 
 #[test]

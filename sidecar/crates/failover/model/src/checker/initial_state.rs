@@ -183,5 +183,6 @@ fn record(pod: &Pod, seats: Seats) -> Record {
         struck: [false; MAX_NODES],
         former: [None; MAX_NODES],
         has_left: false,
+        resumable: None,
     }
 }

@@ -150,7 +150,7 @@ const BASE: Scenario = Scenario {
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 35] = [
+pub const SCENARIOS: [Scenario; 36] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -233,6 +233,17 @@ pub const SCENARIOS: [Scenario; 35] = [
         name: "three-superseded",
         nodes: 3,
         initial_state: InitialState::Superseded,
+        max_raises: 8,
+        ..BASE
+    },
+    Scenario {
+        name: "three-superseded-restart",
+        nodes: 3,
+        initial_state: InitialState::Superseded,
+        limits: FaultCounts {
+            restarts: 1,
+            ..NO_FAULTS
+        },
         max_raises: 8,
         ..BASE
     },

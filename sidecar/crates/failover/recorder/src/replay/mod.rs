@@ -69,8 +69,17 @@ pub struct StepReport {
     pub is_different: bool,
 }
 
-/// The releases whose recordings need [`Node::follow_earlier_rules`].
-const EARLIER_RELEASES: [&str; 4] = ["0.1.", "0.2.", "0.3.", "0.4."];
+type FollowRules = fn(&mut Node);
+
+/// The releases whose recordings replay only by their own rules.
+const EARLIER_RULES: [(&str, FollowRules); 6] = [
+    ("0.1.", Node::follow_earlier_rules),
+    ("0.2.", Node::follow_earlier_rules),
+    ("0.3.", Node::follow_earlier_rules),
+    ("0.4.", Node::follow_earlier_rules),
+    ("0.5.", Node::follow_rules_of_0_5),
+    ("0.6.", Node::follow_rules_of_0_6),
+];
 
 /// The description of a whole flight.
 #[derive(Debug)]
@@ -90,10 +99,10 @@ pub fn replay(flight: &Flight) -> ReplayReport {
     let mut player = Player {
         describer: Describer::new(&flight.header.names),
         collector: Collector::new(&flight.header),
-        has_earlier_rules: EARLIER_RELEASES
+        follow_rules: EARLIER_RULES
             .iter()
-            .any(|it| flight.header.program.starts_with(it)),
-        is_of_0_5: flight.header.program.starts_with("0.5."),
+            .find(|(release, _)| flight.header.program.starts_with(release))
+            .map(|(_, follow)| *follow),
         node: None,
         before: None,
         steps: 0,
@@ -153,8 +162,7 @@ impl NodeState {
 struct Player<'a> {
     describer: Describer<'a>,
     collector: Collector<'a>,
-    has_earlier_rules: bool,
-    is_of_0_5: bool,
+    follow_rules: Option<FollowRules>,
     node: Option<Box<Node>>,
     before: Option<NodeState>,
     steps: usize,
@@ -176,6 +184,16 @@ impl Player<'_> {
                 described.is_different = entry::digest_of(&effects) != *digest;
                 (self.node, self.before) = (Some(node), Some(after));
                 Some(described)
+            }
+            &Entry::StartWithResumable(settings, mut start, digest, resumable) => {
+                if let Some(record) = &mut start.record {
+                    record.resumable = Some(resumable);
+                }
+                self.play(&Entry::Start {
+                    settings,
+                    start,
+                    digest,
+                })
             }
             Entry::Checkpoint(node) => self.on_checkpoint(node),
             Entry::CheckpointWithTiming(node, longest) => {
@@ -227,10 +245,8 @@ impl Player<'_> {
     fn on_step(&mut self, at: BootTime, input: &Input, digest: u32) -> StepReport {
         let node = self.node.as_mut().expect("a flight begins with a node");
         let before = self.before.as_ref().expect("set with the node");
-        if self.has_earlier_rules {
-            node.follow_earlier_rules();
-        } else if self.is_of_0_5 {
-            node.follow_rules_of_0_5();
+        if let Some(follow_rules) = self.follow_rules {
+            follow_rules(node);
         }
         let mut effects = Vec::new();
         let delay = at.since(node.next_deadline().max(before.at));
