@@ -42,7 +42,7 @@ pub struct VipSpec {
     /// answered for by ARP. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub routed: bool,
-    /// A new cluster takes the address although another machine answers at it, or another PbxCluster has it. Default: false, so it waits.
+    /// The cluster takes a new address although another machine answers at it, or another PbxCluster has it. Default: false, so it waits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub take_if_in_use: bool,
 }

@@ -52,7 +52,7 @@ pub struct VipConfig {
     /// Routers or a load balancer bring it here: it may be outside the host's subnet, and has no ARP.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub routed: bool,
-    /// A new cluster takes it although another machine answers at it.
+    /// A new address is taken although another machine answers at it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub take_if_in_use: bool,
 }

@@ -85,7 +85,7 @@ reasons! {
         "the kernel refuses the active's [route](../networks/bgp.md); the role goes to another node if there is one",
         "mend the cause that the kernel gives in the message";
     AddressInUse: Network, Fault, Public, Never, [],
-        "a new cluster [waits](../floating_address.md#a-new-cluster-finds-the-address-in-use), since another machine or PbxCluster has its floating address",
+        "another machine or PbxCluster has a floating address that is new to the cluster, so that is [not taken](../floating_address.md#a-new-address-is-in-use)",
         "stop the other one, choose another address, or set `takeIfInUse`";
     AddressConflict: Network, Fault, Public, Never, [],
         "another machine claims the address; the message has its hardware address",

@@ -4428,7 +4428,7 @@ spec:
                             answered for by ARP. Default: false.
                           type: boolean
                         takeIfInUse:
-                          description: 'A new cluster takes the address although another machine answers at it, or another PbxCluster has it. Default: false, so it waits.'
+                          description: 'The cluster takes a new address although another machine answers at it, or another PbxCluster has it. Default: false, so it waits.'
                           type: boolean
                       required:
                       - address
