@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_core::{Cause, Command, Input, MAX_NODES, OnQuorumLoss, Seat, Timing};
+use pbx_core::{Cause, Command, Input, MAX_NODES, OnQuorumLoss, Timing};
 
 use super::event::Event;
 pub use super::event::Fault;

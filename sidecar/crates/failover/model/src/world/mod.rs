@@ -435,7 +435,7 @@ impl World {
             self.lost_records.push((self.now, pod));
         }
         let mut effects = Vec::new();
-        let node = p.node.insert(Node::new(settings, start, &mut effects));
+        p.node = Some(Node::new(settings, start, &mut effects));
         let range = p.timings.poll(start.now, None);
         let is_suspending = !suspend_limit.is_zero();
         p.inputs
