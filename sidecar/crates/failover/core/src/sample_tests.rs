@@ -386,6 +386,15 @@ fn force() {
 }
 
 #[test]
+fn lapsed_force_and_departure() {
+    let inputs = [Command::LapseForce, Command::Depart].map(Input::Command);
+    check(include_str!("samples/0.6.0/inputs.hex"), &inputs);
+    let end = ForceEnd::Lapsed;
+    let effect = Effect::Notice(Notice::ForceEnded { end });
+    check(include_str!("samples/0.6.0/effects.hex"), &[effect]);
+}
+
+#[test]
 fn further_waits_for_a_former_active() {
     let waits = [Wait::Unsettled(BootTime(3)), Wait::CutOffAgain];
     check(include_str!("samples/0.5.0/waits.hex"), &waits);
