@@ -158,4 +158,4 @@ pub fn seat_of_pod(cluster: &str, pod: &str) -> Option<u8> {
 }
 
 /// What to do if the Secret of [`heartbeat_secret`] does not exist.
-pub const HEARTBEAT_SECRET_REMEDY: &str = "restore it, or delete the pod of a standby that is not the only one with the data: the operator then makes a new Secret, which the other pods read within two minutes";
+pub const HEARTBEAT_SECRET_REMEDY: &str = "restore it, or create it with the entries key and token, each of at least 32 random characters: the pods read it within two minutes";
