@@ -21,6 +21,8 @@ const ONE_FAILOVER: Ms = 3000;
 const RECONNECT_TIME: Ms = 2000;
 /// How long the status may say healthy while no new call is served.
 const OUTAGE_SHOWN: Ms = 5000;
+/// After a takeover a new call waits for the recovery of the others, for up to two seconds. Then its dialplan has to run.
+const NEW_CALL_WAIT: Ms = 2000 + 500;
 /// How long the line of `kubectl get pbx` may say Healthy while phones or trunk do not work.
 const DEAD_LINE_SHOWN: Ms = 90_000;
 /// How long the status may say healthy while a node is missing or its copy is not kept up.
@@ -298,7 +300,8 @@ fn false_health(history: &History) -> Vec<Objection> {
     };
     for gap in history.cluster.gaps() {
         // The office's next call comes up to a second after the PBX is back.
-        if let Some(at) = healthy_in(gap.start + OUTAGE_SHOWN, gap.end.saturating_sub(1000)) {
+        let back_at = taken_at(history, &gap).saturating_sub(1000);
+        if let Some(at) = healthy_in(gap.start + OUTAGE_SHOWN, back_at) {
             found.push((
                 format!(
                     "healthy at {at}, with no new call since {}",
@@ -326,6 +329,20 @@ fn false_health(history: &History) -> Vec<Objection> {
         }
     }
     found
+}
+
+/// When the PBX took the call that has ended a gap. That is before its dialplan ran only if it has waited for the recovery after a takeover.
+fn taken_at(history: &History, gap: &Range<Ms>) -> Ms {
+    let writes = history.cluster.activity.writes.iter();
+    let first = writes.filter(|it| it.item.kind == Kind::Key && it.acknowledged == Some(gap.end));
+    let may_have_waited = |sent: &Ms| {
+        let mut takeovers = history.interruptions().map(|it| it.end);
+        history.settings.recovers_calls
+            && gap.end - sent <= NEW_CALL_WAIT
+            && takeovers.any(|at| at <= gap.end && gap.end - at <= NEW_CALL_WAIT)
+    };
+    let sent = first.map(|it| it.sent).max();
+    sent.filter(may_have_waited).unwrap_or(gap.end)
 }
 
 /// The line of `kubectl get pbx` while no phone is answered; and any status while the trunk is refused.

@@ -17,6 +17,8 @@ use crate::troubles::{Trait, Trouble};
 const INTERRUPTION: Ms = 400;
 /// Contacts expire, and are replaced, some time after this.
 const CONTACT_LIFETIME: Ms = 45_000;
+/// Asterisk waits this long for the ACK of its answer, and only then ends the call (RFC 3261, 13.3.1.4).
+const ACK_TIMEOUT: Ms = 32_000;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
@@ -66,7 +68,12 @@ pub(super) struct Event {
 pub(super) struct Outcome {
     pub(super) activity: Activity,
     pub(super) mismatches: Vec<Mismatch>,
+    /// From the rounds before.
+    pub(super) open_calls: OpenCalls,
 }
+
+/// The records of calls whose callers have given up, and that have none yet. Each with the time until which the PBX may keep its call.
+pub(super) type OpenCalls = BTreeMap<Item, Ms>;
 
 /// An item that the active has, lacks or has otherwise, against what was acknowledged.
 #[derive(Clone, Debug)]
@@ -162,6 +169,18 @@ impl Outcome {
         self.gaps().max_by_key(length).unwrap_or_default()
     }
 
+    /// The open calls for the next round, once this one has ended with `after`.
+    pub(super) fn open_calls_after(&self, after: &Inventory) -> OpenCalls {
+        let ended = self.activity.served.last().copied().unwrap_or_default();
+        let mut open = self.open_calls.clone();
+        let writes = self.activity.writes.iter();
+        let given_up =
+            writes.filter(|it| it.item.kind == Kind::CallRecord && it.acknowledged.is_none());
+        open.extend(given_up.map(|it| (it.item.clone(), ended + ACK_TIMEOUT)));
+        open.retain(|item, until| ended < *until && after.count(item) == 0);
+        open
+    }
+
     /// Notes how `after`, read at `now`, differs from `before` with the acknowledged writes applied.
     pub(super) fn compare(&mut self, before: &Inventory, after: &Inventory, now: Ms) {
         let mut writes: Vec<_> = self.activity.writes.iter().collect();
@@ -173,6 +192,7 @@ impl Outcome {
             .map(|item| (item, None))
             .collect();
         items.extend(writes.into_iter().map(|write| (&write.item, Some(write))));
+        let began = self.activity.served.first().copied().unwrap_or_default();
         let judge = |(item, write): (&Item, Option<&Write>)| {
             let (wanted, written) = match write {
                 Some(write) => (
@@ -192,6 +212,7 @@ impl Outcome {
             };
             let how = match (wanted, after.count(item)) {
                 _ if has_expired => return None,
+                (0, 1) if self.open_calls.get(item).is_some_and(|it| began < *it) => return None,
                 (1.., 0) => How::Lost,
                 // None is deleted, and an Apply completes one that a crash has left unfinished.
                 (0, 1..) if item.kind == Kind::Extension => return None,

@@ -13,7 +13,7 @@ use super::Run;
 use super::alerts::{Monitor, NOBODY_SERVES};
 use super::checks::{self, STALENESS_SHOWN};
 use super::exemptions::REPAIR_TIME;
-use super::history::{Event, History, Outcome};
+use super::history::{Event, History, OpenCalls, Outcome};
 use super::reporting_checks::{ALERT_ENDED, ReportedPause};
 use super::schedule::{Layout, Step};
 use super::status::Status;
@@ -48,6 +48,7 @@ struct Subject {
     office: Office,
     /// What the active had after the last round.
     stored: Inventory,
+    open_calls: OpenCalls,
     site: Box<dyn OfficeSite>,
 }
 
@@ -56,6 +57,7 @@ impl Subject {
         Ok(Self {
             office: Office::new(site.network(), site.address())?,
             stored: Inventory::default(),
+            open_calls: OpenCalls::new(),
             site,
         })
     }
@@ -177,8 +179,12 @@ impl Experiment {
             history.reported_pause = reported_pause(&*cluster.site, self.status.active.as_deref());
         }
         (history.cluster.activity, history.control.activity) = (activity, plain);
+        history.cluster.open_calls.clone_from(&cluster.open_calls);
+        history.control.open_calls.clone_from(&control.open_calls);
         self.inspect_control(&mut history.control)?;
         let inspected = status.and_then(|status| self.inspect_cluster(status, &mut history));
+        self.cluster.open_calls = history.cluster.open_calls_after(&self.cluster.stored);
+        self.control.open_calls = history.control.open_calls_after(&self.control.stored);
         history.unhealed = inspected.err().map(|error| format!("{error:#}"));
         Ok(history)
     }
@@ -189,6 +195,7 @@ impl Experiment {
             office,
             stored,
             site,
+            ..
         } = &mut self.control;
         let found = retry(RECOVERY_LIMIT, || {
             let found = office.place_calls().and_then(|()| site.inventory(0));
@@ -218,6 +225,7 @@ impl Experiment {
             office,
             stored,
             site,
+            ..
         } = &mut self.cluster;
         let active = active_in(&**site, &self.status)?;
         let mut last = None;

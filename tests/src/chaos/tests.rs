@@ -191,6 +191,81 @@ fn status_may_neither_hide_a_trouble_nor_blame_another() {
 }
 
 #[test]
+fn status_may_be_healthy_while_a_new_call_waits_for_the_recovery() {
+    // The PBX is back at 20 s. The first call that it serves is placed at `sent`.
+    let violations = |healthy_at, sent, served, change: fn(&mut History)| {
+        let mut history = history(&["all-off"]);
+        history.statuses.push(status(healthy_at, &[]));
+        history
+            .answers
+            .retain(|(at, _)| !(TAKEOVER..20_000).contains(&at.ms()));
+        refuse(&mut history.cluster, TAKEOVER..served);
+        history.cluster.activity.writes.push(Write {
+            item: Item::new(Kind::Key, "1000"),
+            exists: true,
+            content: None,
+            sent,
+            acknowledged: Some(served),
+        });
+        history.control = history.cluster.clone();
+        history.settings.recovers_calls = true;
+        change(&mut history);
+        violations(&history)
+    };
+    assert_eq!(violations(20_100, 20_200, 22_000, |_| {}), []);
+    let without_recovery = |it: &mut History| it.settings.recovers_calls = false;
+    let without_takeover = |it: &mut History| it.answers.retain(|(at, _)| at.ms() >= 20_000);
+    for (case, found) in [
+        ("too early", violations(19_100, 20_200, 22_000, |_| {})),
+        ("too long", violations(20_100, 20_200, 22_800, |_| {})),
+        ("calls are lost", violations(20_100, 21_900, 22_000, |_| {})),
+        (
+            "no recovery",
+            violations(20_100, 20_200, 22_000, without_recovery),
+        ),
+        (
+            "no takeover",
+            violations(20_100, 20_200, 22_000, without_takeover),
+        ),
+    ] {
+        assert_eq!(found, [Check::Status], "{case}");
+    }
+}
+
+#[test]
+fn one_record_of_a_call_that_was_given_up_may_come_in_a_later_round() {
+    for (kind, acknowledged, begins, found, expected) in [
+        (Kind::CallRecord, None, 61_000, 1, 0),
+        (Kind::CallRecord, None, 91_000, 1, 0),
+        (Kind::CallRecord, None, 93_000, 1, 1),
+        (Kind::CallRecord, None, 61_000, 2, 1),
+        (Kind::CallRecord, Some(55_000), 61_000, 1, 1),
+        (Kind::Message, None, 61_000, 1, 1),
+    ] {
+        let (mut earlier, item) = (history(&["partition"]).cluster, Item::new(kind, "1000"));
+        earlier.activity.writes.push(Write {
+            item: item.clone(),
+            exists: true,
+            content: None,
+            sent: 50_000,
+            acknowledged,
+        });
+        let mut later = history::Outcome {
+            open_calls: earlier.open_calls_after(&Inventory::default()),
+            ..history::Outcome::default()
+        };
+        later.activity.served = vec![begins, begins + 10_000];
+        let after = Inventory([(item, vec![Occurrence::default(); found])].into());
+        later.compare(&Inventory::default(), &after, begins + 10_000);
+        assert_eq!(
+            later.mismatches.len(),
+            expected,
+            "{kind:?} {acknowledged:?} {begins} {found}"
+        );
+    }
+}
+
+#[test]
 fn exemption_that_is_used_too_often_fails_the_run() {
     let (mut report, mut history) = (
         Report::new(Layout::default(), Settings::default()),
