@@ -286,6 +286,35 @@ fn r13_with_a_word_that_is_given_or_used_too_early_two_serve() {
 }
 
 #[test]
+fn r13_with_the_word_of_an_earlier_session_two_serve() {
+    let found = |ignores_sessions| {
+        first_overlap(None, 50, |seed| {
+            let mut world = World::new(3, seed);
+            (world.suspend_limit, world.ignores_sessions) = (Duration::ZERO, ignores_sessions);
+            let (seat, for_ns, hands_over) = (1, 30 * SECOND, seed.is_multiple_of(2));
+            let (one, other, keeps_api) = (0, 2, false);
+            for (at, fault) in [
+                (4, Fault::RestartInPlace { seat, hands_over }),
+                (10, Fault::CutBoth { one, other, for_ns }),
+                (
+                    12,
+                    Fault::ForceReplace {
+                        seat,
+                        keeps_api,
+                        for_ns,
+                    },
+                ),
+            ] {
+                world.schedule(at * SECOND, Event::Fault(fault));
+            }
+            world
+        })
+    };
+    assert!(found(true).is_some(), "any session's word may count");
+    assert_eq!(found(false), None);
+}
+
+#[test]
 fn with_all_rules_a_machine_that_brings_its_old_pod_back_is_harmless() {
     for nodes in [2, 3] {
         let found = first_overlap(None, 300, |seed| evicting_world(nodes, seed));

@@ -10,7 +10,9 @@ use std::time::Duration;
 pub struct Boot {
     /// The boot of its machine in which it has voted last.
     pub id: u32,
-    /// It never votes again in that boot.
+    /// The last of its sidecars that has started without a record.
+    pub session: u32,
+    /// That sidecar never votes again.
     pub has_left: bool,
 }
 

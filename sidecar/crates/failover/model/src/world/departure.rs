@@ -1,4 +1,4 @@
-//! R13 2c: a pod that ends in a hurry, and the two ways in which its word that it never votes again reaches the Lease.
+//! R13 2c: a pod that ends in a hurry or restarts in place, and the two ways in which its word that it never votes again reaches the Lease.
 
 use pbx_core::{Command, Role};
 
@@ -30,6 +30,40 @@ impl World {
         }
     }
 
+    pub(super) fn restart_in_place(&mut self, seat: u8, hands_over: bool) {
+        let pod = self.pod_in(seat);
+        let p = &mut self.pods[pod];
+        if p.node.is_none() || p.is_terminating || p.restarts_in_place {
+            return;
+        }
+        p.restarts_in_place = true;
+        let session = p.session;
+        self.departures += 1;
+        let (command, grace_ns) = if hands_over {
+            (Command::Leave, 6 * SECOND)
+        } else {
+            (Command::Depart, self.random.between(MS, 2 * SECOND))
+        };
+        self.command(pod, command);
+        self.schedule(
+            self.now + grace_ns,
+            Event::RestartContainers { pod, session },
+        );
+    }
+
+    /// The record outlasts this. A kubelet that has not heard of a pod's deletion starts its containers too.
+    pub(super) fn restart_containers(&mut self, pod: usize, session: u32) {
+        let p = &mut self.pods[pod];
+        if !std::mem::take(&mut p.restarts_in_place) || p.session != session || p.node.is_none() {
+            return;
+        }
+        let (boot, record) = (p.boot, p.record);
+        self.crash(pod);
+        (self.pods[pod].boot, self.pods[pod].record) = (boot, record);
+        let (at, keeps_record) = (self.now + self.random.between(5 * MS, SECOND), true);
+        self.schedule(at, Event::SidecarUp { pod, keeps_record });
+    }
+
     /// The pod's boot, with its word if it has departed.
     pub(super) fn boot_of(&self, pod: usize) -> Boot {
         let p = &self.pods[pod];
@@ -39,12 +73,14 @@ impl World {
         });
         Boot {
             id: p.boot,
+            session: p.session,
             has_left,
         }
     }
 
     /// The sidecar has recorded its departure.
     pub(super) fn send_word(&mut self, pod: usize) {
+        self.pods[pod].reported_word = Some(self.boot_of(pod)).filter(|it| it.has_left);
         let generation = self.pods[pod].generation;
         let at = self.now + self.network.api_us.1 * MS / 1_000;
         self.schedule(at, Event::WriteWord { pod, generation });
@@ -63,7 +99,19 @@ impl World {
             let p = &self.pods[pod];
             if p.paused_until <= self.now && self.pod_in(p.seat.0) != pod {
                 self.record_word(pod);
+                self.record_late_word(pod);
             }
+        }
+    }
+
+    /// The operator may still have the report of an earlier session. It does not keep one until the Lease has been lost as well.
+    fn record_late_word(&mut self, pod: usize) {
+        let p = &self.pods[pod];
+        let written = self.api.boots[usize::from(p.seat.0)];
+        if let (Some(word), Some((_, last))) = (p.reported_word, written)
+            && (word.session >= last.session || self.ignores_sessions)
+        {
+            self.api.record_boot(p.seat, p.occupant, word);
         }
     }
 

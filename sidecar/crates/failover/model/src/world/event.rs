@@ -97,6 +97,11 @@ pub enum Event {
         pod: usize,
         generation: u32,
     },
+    /// Kubelet ends what still runs of this session, and starts the containers again.
+    RestartContainers {
+        pod: usize,
+        session: u32,
+    },
     EndPod {
         pod: usize,
     },
@@ -216,6 +221,12 @@ pub enum Fault {
     /// An orderly replacement: Leave, and the next pod.
     Roll {
         seat: u8,
+    },
+    /// The containers are stopped as for a deletion, and start again in the same pod.
+    RestartInPlace {
+        seat: u8,
+        /// Otherwise the grace period ends first, and the node departs at once.
+        hands_over: bool,
     },
     /// The pod object is deleted by force: a new pod comes while the old one goes on, with or without the API.
     ForceReplace {

@@ -24,6 +24,9 @@ pub fn random_world(nodes: u8, seed: u64) -> World {
     if seed % 23 < 6 {
         world.delete_by_force_at_random();
     }
+    if (15..22).contains(&(seed % 29)) {
+        world.restart_in_place_at_random();
+    }
     world
 }
 
@@ -147,6 +150,18 @@ impl World {
                 keeps_api: self.random.chance(50),
                 hands_over: self.random.chance(50),
                 for_ns: self.random.between(SECOND, 12 * SECOND),
+            };
+            self.schedule(at, Event::Fault(fault));
+        }
+    }
+
+    /// Restarts containers in their pods.
+    fn restart_in_place_at_random(&mut self) {
+        for _ in 0..self.random.between(1, 4) {
+            let at = self.random.between(2 * SECOND, FAULTS_END - 8 * SECOND);
+            let fault = Fault::RestartInPlace {
+                seat: self.random.between(0, self.nodes.into()) as u8,
+                hands_over: self.random.chance(50),
             };
             self.schedule(at, Event::Fault(fault));
         }
@@ -339,6 +354,7 @@ impl World {
             }),
             Fault::Lossy { for_ns } => self.network.lossy_until = self.now + for_ns,
             Fault::Roll { seat } => self.roll(self.pod_in(seat)),
+            Fault::RestartInPlace { seat, hands_over } => self.restart_in_place(seat, hands_over),
             Fault::ForceReplace {
                 seat,
                 keeps_api,

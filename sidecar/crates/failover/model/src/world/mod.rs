@@ -93,6 +93,8 @@ pub struct World {
     pub vacates_early: bool,
     /// A pod gives its word when it begins to leave, though it still votes (R13 dropped).
     pub gives_word_early: bool,
+    /// Breaks R13: the operator takes the word of any session of a deleted pod.
+    pub ignores_sessions: bool,
     /// The first time that an Asterisk was resumed after another had served, and its pod.
     pub stale_resumption: Option<(u64, usize)>,
     /// All pods, including dead ones.
@@ -186,6 +188,7 @@ impl World {
             suspend_limit: Duration::from_mins(1),
             vacates_early: false,
             gives_word_early: false,
+            ignores_sessions: false,
             stale_resumption: None,
             pods: Vec::new(),
             api: Api::new(nodes, timing.witness_hold_alone),
@@ -360,6 +363,9 @@ impl World {
             dead_since: None,
             is_end_unproven: false,
             is_evicted: false,
+            session: 0,
+            restarts_in_place: false,
+            reported_word: None,
             paused_until: 0,
             leash_paused_until: 0,
             suspend_policy: None,
@@ -408,8 +414,11 @@ impl World {
         p.suspend_policy = None;
         p.driver = Driver::default();
         p.inputs.clear();
-        p.record = p.record.filter(|_| keeps_record);
+        p.record = p.record.filter(|it| keeps_record && !it.has_left);
         let has_lost_record = p.record.is_none();
+        if has_lost_record {
+            p.session = p.generation;
+        }
         p.condition = Condition {
             rank: p.rank,
             ..Condition::default()
@@ -529,6 +538,7 @@ impl World {
             Event::NewLease => self.new_lease(),
             Event::Depart { pod } => self.command(pod, Command::Depart),
             Event::WriteWord { pod, generation } => self.write_word(pod, generation),
+            Event::RestartContainers { pod, session } => self.restart_containers(pod, session),
             Event::EndPod { pod } => self.end_pod(pod),
             Event::Fault(fault) => self.inject(fault),
         }

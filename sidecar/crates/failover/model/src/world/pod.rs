@@ -6,6 +6,7 @@ use pbx_core::{BootTime, Condition, Input, Node, Occupant, Record, Seat, TimingC
 use pbx_driver::Driver;
 use pbx_guard::deadline::SuspendPolicy;
 
+use super::api::Boot;
 use super::guard::Process;
 use super::random::Clock;
 
@@ -32,6 +33,12 @@ pub struct Pod {
     pub is_stepping: bool,
     /// Counts the sidecar's processes; answers addressed to an earlier one are lost.
     pub generation: u32,
+    /// The last generation that has started without a record.
+    pub session: u32,
+    /// Its containers are being stopped, and kubelet will start them again.
+    pub restarts_in_place: bool,
+    /// The word in the report of its last sidecar that has departed.
+    pub reported_word: Option<Boot>,
     /// On its tmpfs.
     pub record: Option<Record>,
     /// Asterisk, and the leash.

@@ -280,7 +280,14 @@ impl World {
         if matches!(notice, Notice::ForceEnded { .. }) {
             self.still_forced.retain(|it| it.0 != pod);
         }
-        if notice == Notice::Left {
+        let p = &self.pods[pod];
+        if notice == Notice::Left && p.restarts_in_place && !p.is_terminating {
+            let session = p.session;
+            self.schedule(
+                self.now + 50 * MS,
+                Event::RestartContainers { pod, session },
+            );
+        } else if notice == Notice::Left {
             self.pods[pod].is_terminating = true;
             // The operator gets a report at once, and not only with its next turn.
             if self.pod_in(self.pods[pod].seat.0) != pod {
