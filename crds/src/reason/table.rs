@@ -214,7 +214,7 @@ reasons! {
         "two nodes changed the same item, or a node had data without versions. The active's version is in use, and the other version was set aside. Or [a call file was set aside](../call_files.md#files-that-are-set-aside)",
         "`pbxctl set-aside` or `kubectl pbx set-aside` lists the places. [Take what you need, and remove the rest](../replication.md#when-a-node-returns)";
     AsteriskIncomplete: Asterisk, Warning, Private, InFile, [Common],
-        "Asterisk [lacks a module](install.md#modules-and-events) for a feature that is in use, is [too old](install.md#versions-of-asterisk), or lacks files of its image that the [pods' user](../platform.md#another-user-id-and-openshift) may not read. Or the node lacks [a program, sound, music class or certificate](../mail_and_music.md#what-a-node-lacks), or [mail waits](../mail_and_music.md#voicemail-by-e-mail). The node serves",
+        "Asterisk [lacks a module](install.md#modules-and-events) for a feature that is in use, is [too old](install.md#versions-of-asterisk), or lacks files of its image that the [pods' user](../platform.md#another-user-id-and-openshift) may not read. Or the node lacks [a program, sound, music class or certificate](../mail_and_music.md#what-a-node-lacks), or [mail waits](../mail_and_music.md#voicemail-by-e-mail). Or a standby [takes calls](../fencing.md#a-standby-takes-no-calls). The node serves",
         "the message names the module and what is lost: remove its `noload`, or use an image that has it. For files, add their group to `supplementalGroups`";
     RouteExpiresLate: Network, Warning, Public, Never, [],
         "a warning: the IPv6 [route](../networks/bgp.md) of a killed sidecar would stay long after it has expired",

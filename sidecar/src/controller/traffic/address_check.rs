@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn an_address_on_a_link_that_is_down_is_not_free() {
-        let problem = Problem::new(Reason::LinkDown, "eth1 is down");
+        let problem = Problem::new(Reason::LinkDown, "eth1 is down".into());
         let mut check = AddressCheck::new();
         check.on_probed(BootTime(0), Err(problem.clone()), true);
         assert!(!check.is_free());
