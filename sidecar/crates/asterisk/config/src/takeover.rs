@@ -454,7 +454,7 @@ mod tests {
         ]);
         for (file, option) in [(PJSIP, "bind"), (IAX, "bindaddr")] {
             let tree = load(&takeover.files, file).unwrap();
-            assert_eq!(tree.sections[0].values(option).last(), Some("192.0.2.50"));
+            assert_eq!(tree.sections[0].values(option).next(), Some("192.0.2.50"));
         }
     }
 

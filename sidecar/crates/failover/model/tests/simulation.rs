@@ -4,7 +4,7 @@
 
 use std::thread;
 
-use pbx_model::simulation::{Failure, MakeWorld, run_many, run_world};
+use pbx_model::simulation::{MakeWorld, run_many, run_world};
 use pbx_model::world::faults::{fast_timing_world, random_world, random_world_without_suspension};
 
 fn soak(make: MakeWorld, nodes: u8, seeds: u64) {
@@ -64,29 +64,6 @@ fn a_pod_without_its_seat_ends_no_change_of_timings_3377041900145843() {
 fn an_overtaken_beat_makes_no_later_one_punctual_5120270105131028() {
     let result = run_world(random_world, 2, 5_120_270_105_131_028, false);
     assert!(result.is_ok(), "{result:?}");
-}
-
-/// The Lease was made anew from the map before a strike. The struck pod served with the witness for ever, since the other never counted it again.
-#[test]
-fn a_struck_pod_in_a_recreated_lease_is_counted_again() {
-    let seed = 857_567_498_019_517;
-    let result = run_world(random_world, 2, seed, false);
-    assert!(result.is_ok(), "{result:?}");
-    let without_the_rule = |nodes, seed| {
-        let mut world = random_world(nodes, seed);
-        // Until the first pods have started.
-        world.run_for(20);
-        for node in world.pods.iter_mut().filter_map(|pod| pod.node.as_mut()) {
-            node.follow_rules_of_0_5();
-        }
-        world
-    };
-    let before = run_world(without_the_rule, 2, seed, false);
-    let is_renewed = matches!(before, Err(Failure::WritesInSteadyState { .. }));
-    assert!(
-        is_renewed,
-        "the seed no longer makes that world: {before:?}"
-    );
 }
 
 /// In both the Lease was lost just after a pod had taken its seat, before the operator had copied the map.

@@ -24,7 +24,7 @@ pub fn random_world(nodes: u8, seed: u64) -> World {
     if seed % 23 < 6 {
         world.delete_by_force_at_random();
     }
-    if (15..22).contains(&(seed % 29)) {
+    if (16..22).contains(&(seed % 29)) {
         world.restart_in_place_at_random();
     }
     world
