@@ -117,6 +117,10 @@ impl Node {
         if order != Ordering::Less || self.is_before_0_6 {
             peer.record_message(now, message);
         }
+        // A sidecar that is killed before it has recorded its leaving returns as the same incarnation. A leaving node is never ready.
+        if order == Ordering::Greater && message.condition.is_ready && !self.is_before_0_7 {
+            peer.is_leaving = false;
+        }
         if self.on_message_while_listening(now, message, effects) {
             return;
         }

@@ -66,6 +66,13 @@ fn an_overtaken_beat_makes_no_later_one_punctual_5120270105131028() {
     assert!(result.is_ok(), "{result:?}");
 }
 
+/// A pod's containers were restarted while it was leaving. The active went on taking it for leaving, and never chose it as its successor.
+#[test]
+fn a_node_that_returns_from_its_leaving_is_a_successor_again_2355231831001038() {
+    let result = run_world(random_world, 3, 2_355_231_831_001_038, false);
+    assert!(result.is_ok(), "{result:?}");
+}
+
 /// In both the Lease was lost just after a pod had taken its seat, before the operator had copied the map.
 #[test]
 fn a_pod_that_is_missing_in_the_copy_of_the_map_keeps_its_seat() {
