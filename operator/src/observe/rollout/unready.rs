@@ -9,7 +9,7 @@ use crate::facts::{Observed, PodFacts};
 use crate::observe::data::removal;
 
 /// Longer than a standby takes to start Asterisk after a move, or to try changed files.
-const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
+const UNREADY_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 
 /// The step for those of the old `pods` that are not ready, if any is.
 pub fn step<'a>(
@@ -23,7 +23,7 @@ pub fn step<'a>(
         let since = observed.rollout.unready_since.get(&pod.uid);
         let waited = now.duration_since(since.copied().unwrap_or(now));
         let waiting = format!("waiting for {} to be ready", pod.name);
-        if waited < PATIENCE || active == Some(&pod.name) {
+        if waited < UNREADY_TIMEOUT || active == Some(&pod.name) {
             return rolling(waiting);
         }
         match obstacle(observed, active, pod, now) {

@@ -124,7 +124,7 @@ impl NewAddresses {
             let nodes = nodes.map(|it| it.ip().to_canonical());
             network.probe(delay, vips, nodes.collect());
         }
-        self.tell_peers(context);
+        self.send_addresses(context);
         // Otherwise one restart could follow another.
         let is_settled = unchecked.is_empty() || !self.check.is_unknown();
         self.save(is_settled);
@@ -150,7 +150,7 @@ impl NewAddresses {
         }
     }
 
-    fn tell_peers(&mut self, context: &Context) {
+    fn send_addresses(&mut self, context: &Context) {
         if !context.is_active() || now() < self.tell_at {
             return;
         }
