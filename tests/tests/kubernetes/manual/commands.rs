@@ -99,6 +99,8 @@ fn the_kubectl_commands_of_the_manual_work() {
             + &line
                 .replace("NAMESPACE", NAMESPACE)
                 .replace("NODE", &node)
+                // That command is for a Secret that was deleted.
+                .replace("generic office-heartbeat", "generic deleted-heartbeat")
                 .replace("phones-0", "office-0")
                 .replace("pbx/phones", "pbx/office");
         let mut shell = Command::new("bash");
