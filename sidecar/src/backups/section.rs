@@ -3,7 +3,6 @@
 //! Each keeps its copy on disk, and passes it on. So the section outlives the server that had it, also if an empty one takes its name. It ends when it
 //! is removed from the last file.
 
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -212,13 +211,7 @@ async fn ask(dialer: &Dialer, seat: usize) -> Option<Known> {
 
 async fn save(known: Known) {
     let Some(path) = path() else { return };
-    let write = move || -> io::Result<()> {
-        let staged = path.with_extension("new");
-        let mut file = fs::create(&staged)?;
-        file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-        file.write_all(&serde_json::to_vec(&known)?)?;
-        file.sync_all().and_then(|()| fs::rename(staged, path))
-    };
+    let write = move || fs::replace_private(&path, &serde_json::to_vec(&known)?);
     if let Ok(Err(error)) = spawn_blocking(write).await {
         tracing::warn!(%error, "the section backups is not kept on disk: run `install -d -m 770 -g pbx-ha /var/lib/pbx-ha`");
     }

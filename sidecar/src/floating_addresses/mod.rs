@@ -4,7 +4,7 @@
 
 pub mod selection;
 
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use pbx_asterisk_config::can_bind;
@@ -107,11 +107,8 @@ impl RecordFile {
 
     pub fn write(&self, addresses: Vec<VipConfig>) -> io::Result<()> {
         let cluster = self.cluster.clone();
-        let staged = self.path.with_extension("new");
-        let mut file = fs::create(&staged)?;
-        file.write_all(&serde_json::to_vec(&Record { cluster, addresses })?)?;
-        file.sync_all()?;
-        fs::rename(staged, &self.path)
+        let record = serde_json::to_vec(&Record { cluster, addresses })?;
+        fs::replace_private(&self.path, &record)
     }
 }
 

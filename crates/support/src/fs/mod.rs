@@ -103,6 +103,16 @@ pub fn write(path: impl AsRef<Path>, bytes: impl AsRef<[u8]>) -> io::Result<()> 
     create(path)?.write_all(bytes.as_ref())
 }
 
+/// Replaces a file by one that only its owner can read. After a loss of power it has the old content or the new one.
+pub fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let staged = path.with_extension("new");
+    let mut file = create(&staged)?;
+    file.set_permissions(Permissions::from_mode(0o600))?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    rename(staged, path)
+}
+
 /// See [`fs::copy`].
 pub fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
     let (mut from, mut to) = (open(from)?, create(to)?);

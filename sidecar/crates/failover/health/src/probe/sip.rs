@@ -171,12 +171,17 @@ async fn tolerated_overload(state: &mut ProbeState, context: &SensorContext) -> 
     std::future::pending().await
 }
 
-fn connect(target: SocketAddr) -> std::io::Result<SipSocket> {
+/// It does not block, and sends from the target's own address.
+pub(super) fn socket_to(target: SocketAddr) -> std::io::Result<UdpSocket> {
     let socket = UdpSocket::bind((target.ip(), 0))?;
     socket.connect(target)?;
     socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+fn connect(target: SocketAddr) -> std::io::Result<SipSocket> {
     Ok(SipSocket {
-        udp: tokio::net::UdpSocket::from_std(socket)?,
+        udp: tokio::net::UdpSocket::from_std(socket_to(target)?)?,
         target,
         late_probe_sent_at: AtomicU64::new(0),
     })

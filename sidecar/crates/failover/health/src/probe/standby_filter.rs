@@ -7,7 +7,7 @@ use std::net::{SocketAddr, UdpSocket};
 use pbx_crds::Reason;
 use pbx_support::problems;
 
-use super::sip::{Answer, MAX_RESPONSE_BYTES, build_options, final_answer, request_id};
+use super::sip::{Answer, MAX_RESPONSE_BYTES, build_options, final_answer, request_id, socket_to};
 
 /// The check of one run of a standby's Asterisk.
 #[derive(Default)]
@@ -64,9 +64,7 @@ impl Phase {
 }
 
 fn ask(target: SocketAddr) -> std::io::Result<Phase> {
-    let socket = UdpSocket::bind((target.ip(), 0))?;
-    socket.connect(target)?;
-    socket.set_nonblocking(true)?;
+    let socket = socket_to(target)?;
     let local = socket.local_addr()?;
     let id = request_id(local);
     socket.send(build_options(target, local, &id, false).as_bytes())?;
