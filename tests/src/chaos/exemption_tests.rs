@@ -331,3 +331,14 @@ fn each_exemption_covers_its_sentence_and_nothing_just_outside() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(exemptions::ALL.iter().all(|it| names.contains(&it.name)));
 }
+
+#[test]
+fn the_status_may_miss_only_a_file_that_went_with_the_actives_disk() {
+    let of_status = |history: History| exemptions::of_unhealed(&history.data_missing());
+    let unmounted = || round("late-mount:5000-13000");
+    let lost = of_status(unmounted().wrong(Lost, Note, 12_900));
+    assert_eq!(lost.map(|it| it.name), Some("last seconds"));
+    assert_eq!(of_status(unmounted()), None);
+    assert_eq!(of_status(unmounted().wrong(Lost, Key, 12_900)), None);
+    assert_eq!(of_status(unmounted().wrong(Lost, Note, 9000)), None);
+}

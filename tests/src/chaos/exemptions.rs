@@ -160,14 +160,18 @@ fn is_unfinished(mismatch: &Mismatch, takeover: &Range<Ms>) -> bool {
     is_named && mismatch.precedes(SAVING, takeover)
 }
 
-fn precedes_crash(history: &History, mismatch: &Mismatch) -> bool {
+/// Whether it was written just before the active lost its disk.
+fn precedes_erasure(history: &History, mismatch: &Mismatch) -> bool {
     let mut erasures = history
         .erasures()
         .filter(|it| !it.is(Planned) && has_served(history, it));
-    let precedes_erasure = erasures.any(|event| {
+    erasures.any(|event| {
         mismatch.precedes(WINDOW, &(event.span.start..event.held.start))
             || mismatch.precedes(WINDOW, &(event.held.end..event.span.end))
-    });
+    })
+}
+
+fn precedes_crash(history: &History, mismatch: &Mismatch) -> bool {
     // A new file on a disk that comes back is merged. Anything else is lost without the disk too.
     let is_volatile = matches!(
         mismatch.item.kind,
@@ -190,7 +194,7 @@ fn precedes_crash(history: &History, mismatch: &Mismatch) -> bool {
         })
     };
     let takeovers = history.takeovers();
-    precedes_erasure
+    precedes_erasure(history, mismatch)
         || (is_volatile
             && takeovers
                 .iter()
@@ -244,7 +248,17 @@ fn is_restored(history: &History, mismatch: &Mismatch) -> bool {
 /// The status rightly reports for a day what was lost with its only copy.
 pub(super) fn of_unhealed(history: &History) -> Option<&'static Exemption> {
     let is_only_missing = history.statuses.last()?.is_healthy_but_for("DataMissing");
-    (is_only_missing && !history.without_copy().is_empty()).then_some(ONLY_COPY)
+    let mut mismatches = history.cluster.mismatches.iter();
+    let has_lost_last_file = mismatches.any(|it| {
+        matches!(it.item.kind, Kind::Message | Kind::Recording | Kind::Note)
+            && matches!(it.how, How::Lost | How::Changed)
+            && precedes_erasure(history, it)
+    });
+    first([
+        (!history.without_copy().is_empty(), ONLY_COPY),
+        (has_lost_last_file, LAST_SECONDS),
+    ])
+    .filter(|_| is_only_missing)
 }
 
 /// A missing quorum alone ends no call: its Asterisk is suspended, and goes on.

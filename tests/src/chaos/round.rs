@@ -182,7 +182,14 @@ impl Experiment {
         history.cluster.open_calls.clone_from(&cluster.open_calls);
         history.control.open_calls.clone_from(&control.open_calls);
         self.inspect_control(&mut history.control)?;
-        let inspected = status.and_then(|status| self.inspect_cluster(status, &mut history));
+        let inspected = match (status, history.statuses.last().cloned()) {
+            (Ok(status), _) => self.inspect_cluster(status, &mut history),
+            // Only the data shows whether that is true.
+            (Err(error), Some(last)) if last.is_healthy_but_for("DataMissing") => {
+                self.inspect_cluster(last, &mut history).and(Err(error))
+            }
+            (Err(error), _) => Err(error),
+        };
         self.cluster.open_calls = history.cluster.open_calls_after(&self.cluster.stored);
         self.control.open_calls = history.control.open_calls_after(&self.control.stored);
         history.unhealed = inspected.err().map(|error| format!("{error:#}"));
