@@ -65,6 +65,14 @@ impl Tracker {
         let leg = Box::new(self.store.get(name).filter(|leg| leg.is_lost)?.clone());
         let replay = self.callers.replay_of(&leg).cloned().map(Box::new);
         if let Due::Send(_) = due {
+            // A phone that gets both takes one for a retransmission.
+            if let Some(next_hop) = self.recovery.advertised_hop(&leg) {
+                let copy = Leg {
+                    next_hop,
+                    ..(*leg).clone()
+                };
+                self.steps.push_back(Step::Teardown(Box::new(copy)));
+            }
             return Some(replay.map_or(Step::Teardown(leg), Step::Replay));
         }
         self.end(name, TeardownOutcome::TimedOut);

@@ -79,17 +79,24 @@ fn behind_nat_the_reinvite_names_the_public_address() {
     );
 }
 
-/// Alice's leg, whose Contact is `contact`, at a new pod. Returns the requests that one from its PBX gives.
-fn at_new_pod(contact: &str) -> impl FnMut(Option<(&str, &str)>, &str) -> Vec<OutgoingMessage> {
+/// A new active in a pod, with Alice's leg, whose Contact is `contact`.
+fn new_pod(contact: &str, recovers: bool) -> Tracker {
     let mut legs = answered(None, "Contact: <sip:192.0.2.50>");
     legs[0].remote_target = format!("sip:alice@{contact}").into();
-    let mut pod = Tracker::at_pod_address(PBX.parse::<SocketAddr>().unwrap().ip());
+    let own = PBX.parse::<SocketAddr>().unwrap().ip();
+    let mut pod = Tracker::at_pod_address(recovers.then_some(own));
     let batch = Batch {
         legs,
         ..Batch::default()
     };
     pod.on_batch(at(0), batch);
     pod.on_role_change(at(15), active(2));
+    pod
+}
+
+/// Returns the requests that one from the PBX of a [`new_pod`] gives.
+fn at_new_pod(contact: &str) -> impl FnMut(Option<(&str, &str)>, &str) -> Vec<OutgoingMessage> {
+    let mut pod = new_pod(contact, true);
     run(&mut pod, at(30));
     move |response, method| {
         if let Some((from, text)) = response {
@@ -126,6 +133,17 @@ fn a_pod_also_asks_at_the_contact_of_a_masqueraded_phone_and_keeps_the_address_t
         let acks = relay(Some((answering, &ok)), "ACK");
         assert_eq!(destinations(&acks), [answering]);
     }
+}
+
+#[test]
+fn a_pod_also_ends_a_lost_call_at_the_contact_of_a_masqueraded_phone() {
+    const CONTACT: &str = "198.51.100.7:5100";
+    let steps = run(&mut new_pod(CONTACT, false), at(30));
+    let hops = steps.iter().filter_map(|step| match step {
+        Step::Teardown(leg) => Some(leg.next_hop.to_string()),
+        _ => None,
+    });
+    assert_eq!(hops.take(2).collect::<Vec<_>>(), [ALICE, CONTACT]);
 }
 
 #[test]
