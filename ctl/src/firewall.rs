@@ -38,6 +38,10 @@ pub fn commands(file: &SidecarConfig, of_asterisk: &[FencedPorts]) -> String {
         .flat_map(|it| [it.listen, it.tls_listen])
         .flatten();
     let mut for_phones = of_asterisk.to_vec();
+    // After a recovery, phones with a connection send their requests to the relay.
+    if file.calls.recover && of_asterisk.iter().any(|it| it.protocol == Protocol::Tcp) {
+        for_phones.push(one(Protocol::Tcp, pbx_fence_requests::RELAY_PORT));
+    }
     for_phones.extend(webrtc.map(|it| one(Protocol::Tcp, it.port())));
     let ami = file
         .doors

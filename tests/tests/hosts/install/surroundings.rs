@@ -31,7 +31,7 @@ mod extended {
         );
         let said = office.form_cluster();
         assert!(
-            said.contains("ufw allow 5060/udp && ufw allow 5060/tcp && ufw allow 10000:20001/udp"),
+            said.contains("ufw allow 5060/udp && ufw allow 5060/tcp && ufw allow 10000:20001/udp && ufw allow 15061/tcp"),
             "{said}"
         );
         assert!(
