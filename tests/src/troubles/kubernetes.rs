@@ -166,7 +166,7 @@ fn field(site: &dyn Site, kind: &str, name: &str, path: &str) -> Result<String> 
 fn empty_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     let claim = names::claim(NAME, node as u8);
     let volume = field(site, "pvc", &claim, "spec.volumeName")?;
-    let path = PathBuf::from(field(site, "pv", volume.trim(), "spec.hostPath.path")?.trim());
+    let path = PathBuf::from(field(site, "pv", volume.trim(), "spec.local.path")?.trim());
     for folder in ["lib", "spool"] {
         let old = format!("{folder}-{}", crate::clock::now_ms());
         std::fs::rename(path.join(folder), path.join(old))?;
