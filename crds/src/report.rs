@@ -54,6 +54,9 @@ pub struct Report {
     /// In a pod: a [digest](crate::files::digest) of each ConfigMap of Asterisk's files, as of the last change that was applied or refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<Vec<String>>,
+    /// The floating address that the cluster has had longest, among those that it serves as the active.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floating_address: Option<std::net::IpAddr>,
     /// Its health.
     #[serde(default)]
     pub health: HealthStatus,

@@ -31,7 +31,7 @@ pub struct PbxClusterStatus {
     /// Healthy, or in a word what is wrong or awaited: the column STATUS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
-    /// Where phones reach the cluster: its floating address, or that of its Service. Of a NodePort, only the port.
+    /// Where phones reach the cluster: its oldest floating address, or that of its Service. Of a NodePort, only the port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// Nodes that serve or could take over, of all, such as 2/2.

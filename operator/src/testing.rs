@@ -202,6 +202,7 @@ pub fn report(name: &str) -> NodeReport {
         data_problems: Vec::new(),
         backups: None,
         managed_dir: None,
+        floating_address: None,
         service_positions: std::collections::BTreeMap::new(),
         blocked_ports: Vec::new(),
         surroundings: None,

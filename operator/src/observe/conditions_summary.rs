@@ -116,6 +116,8 @@ pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String>
     let rank = |reason: &Reason| match reason {
         // The usual remedy of the fault beside them may destroy the data.
         Reason::DataAway | Reason::ClaimDeleted if !is_outage => 0,
+        // The rollout that has brought the address waits for it.
+        Reason::AddressInUse => 0,
         // A past loss must not hide a present fault for a day.
         Reason::DataLost => 2,
         other if other.is_about(Subject::Backups) && other.has(Mark::OwnCondition) => 3,

@@ -84,6 +84,14 @@ fn a_rollout_is_waited_for() {
 }
 
 #[test]
+fn an_address_in_use_shows_instead_of_the_rollout_that_waits_for_it() {
+    let mut observed = observed();
+    observed.template.revision = Some("r2".into());
+    report_mut(&mut observed, "office-1").report.problems = vec![a_problem("AddressInUse")];
+    assert_eq!(judged(&observed), "InProgress AddressInUse");
+}
+
+#[test]
 fn every_standby_must_be_ready() {
     let mut observed = observed();
     report_mut(&mut observed, "office-1").report.ready = false;

@@ -82,7 +82,7 @@ fn avoided(observed: &Observed, rollout: &Rollout) -> Vec<String> {
     names.into_iter().cloned().collect()
 }
 
-/// Where no address floats, phones reach the active's machine.
+/// A floating address of the spec may still wait for its check, so the nodes' word comes first. Where none floats, phones reach the active's machine.
 fn address(observed: &Observed, active: Option<&str>) -> Option<String> {
     let own = || {
         observed
@@ -94,7 +94,13 @@ fn address(observed: &Observed, active: Option<&str>) -> Option<String> {
     if observed.objects.generation.is_none() {
         return observed.status.address.clone();
     }
-    observed.objects.address.clone().or_else(own)
+    let of_active = active.and_then(|name| observed.connected(name));
+    let others = observed.all_connected().map(|(_, report)| report);
+    let mut reports = of_active.into_iter().chain(others);
+    let floating = reports.find_map(|it| it.floating_address);
+    (floating.map(|ip| ip.to_string()))
+        .or_else(|| observed.objects.address.clone())
+        .or_else(own)
 }
 
 fn ready_nodes(observed: &Observed, active: Option<&str>, epoch: Option<i64>) -> String {

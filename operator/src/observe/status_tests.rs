@@ -29,6 +29,18 @@ fn status_and_reason(status: &str, reason: &str) -> (String, String) {
 }
 
 #[test]
+fn address_is_the_one_that_answers_while_that_of_the_spec_waits() {
+    let mut observed = observed();
+    observed.objects.address = Some("192.0.2.60".into());
+    let address = |observed: &Observed| status_of(observed, now()).0.address.unwrap();
+    assert_eq!(address(&observed), "192.0.2.60");
+    for (node, ip) in [("office-1", "192.0.2.40"), ("office-0", "192.0.2.50")] {
+        report_mut(&mut observed, node).report.floating_address = ip.parse().ok();
+        assert_eq!(address(&observed), ip);
+    }
+}
+
+#[test]
 fn healthy_cluster_is_available_and_redundant() {
     let (status, _) = status_of(&observed(), now());
     assert_eq!(status.active.as_deref(), Some("office-0"));

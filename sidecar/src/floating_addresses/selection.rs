@@ -109,6 +109,13 @@ impl Selection {
         all.filter(|ip| !self.withheld.contains(ip)).collect()
     }
 
+    /// The one of them that the cluster has had longest.
+    pub fn oldest_served(&self, known: &[VipConfig]) -> Option<IpAddr> {
+        let served = self.served();
+        let mut by_age = known.iter().filter_map(ip_of);
+        by_age.find(|ip| served.contains(ip))
+    }
+
     /// Whether a promotion would take an address that is new to the cluster.
     pub fn takes_new(&self, known: &[VipConfig]) -> bool {
         let new = new_among(&self.addresses, known);
@@ -191,6 +198,17 @@ mod tests {
         assert!(!added.takes_new(&known) && !added.withholds_all());
         assert!(pod(&[60]).select(Some(&known)).takes_new(&known));
         assert!(pod(&[50]).select(None).takes_new(&[]));
+    }
+
+    #[test]
+    fn the_oldest_address_is_never_one_that_waits_or_is_gone() {
+        let oldest = |wanted, known| {
+            let known = vips(known);
+            pod(wanted).select(Some(&known)).oldest_served(&known)
+        };
+        assert_eq!(oldest(&[40, 50], &[50, 40]), Some(ips(&[50])[0]));
+        assert_eq!(oldest(&[40], &[50, 40]), Some(ips(&[40])[0]));
+        assert_eq!(oldest(&[60], &[50]), None);
     }
 
     #[test]

@@ -4579,7 +4579,7 @@ spec:
                 nullable: true
                 type: string
               address:
-                description: 'Where phones reach the cluster: its floating address, or that of its Service. Of a NodePort, only the port.'
+                description: 'Where phones reach the cluster: its oldest floating address, or that of its Service. Of a NodePort, only the port.'
                 nullable: true
                 type: string
               avoided:

@@ -206,6 +206,7 @@ impl Controller {
             lacks_database: self.standby_lacks_database(),
             is_catching_up: self.managed_version.is_awaited(),
             server,
+            floating_address: self.traffic.vips.oldest_address(),
             phase: self.asterisk.supervisor.phase(),
             is_ready: self.is_ready() && !self.traffic.address.awaits_first_check(),
             sip_readiness: self.serving.sip_readiness(),
@@ -325,6 +326,7 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
                 .map(|_| ManagedDirReport::default()),
             ..ServerInputs::default()
         },
+        floating_address: None,
         lacks_database: false,
         is_catching_up: false,
         phase: Phase::Stopped,

@@ -36,6 +36,7 @@ pub struct ReportInputs<'a> {
     pub data: Option<DataReport>,
     pub backups: Option<BackupsStatus>,
     pub server: ServerInputs,
+    pub floating_address: Option<std::net::IpAddr>,
     /// This node is new or was away, and the active's data is on the way.
     pub is_catching_up: bool,
     /// This standby's Asterisk does not reach a database, or has not read it yet.
@@ -131,6 +132,7 @@ pub fn build_report(
             ..inputs.asterisk.clone()
         },
         config_hash: inputs.config_hash.map(Into::into),
+        floating_address: inputs.floating_address,
         health: inputs.health.clone(),
         copies: copies(inputs),
         data_problems: inputs.data_problems.to_vec(),

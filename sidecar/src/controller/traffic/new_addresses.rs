@@ -78,6 +78,10 @@ impl NewAddresses {
         selection.withholds_all() || is_checking && selection.takes_new(self.known())
     }
 
+    pub(super) fn oldest(&self) -> Option<IpAddr> {
+        self.start.selection.oldest_served(self.known())
+    }
+
     pub(super) fn problem(&self) -> Option<&Problem> {
         let of_check = self.check.problem();
         (of_check.filter(|_| !self.unchecked().is_empty())).or(self.obstacle.as_ref())

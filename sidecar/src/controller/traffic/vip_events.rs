@@ -120,6 +120,10 @@ impl Vips {
         new.is_some_and(NewAddresses::awaits_free_address)
     }
 
+    pub(crate) fn oldest_address(&self) -> Option<IpAddr> {
+        self.new_addresses.as_ref()?.oldest()
+    }
+
     /// The active has told its addresses.
     pub(crate) fn on_served(&mut self, context: &Context, served: &[IpAddr]) {
         if let Some(new) = self.new_addresses.as_mut().filter(|_| !context.is_active()) {

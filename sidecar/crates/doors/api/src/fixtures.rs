@@ -77,6 +77,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         data_problems: Vec::new(),
         backups: None,
         managed_dir: None,
+        floating_address: None,
         service_positions: std::collections::BTreeMap::new(),
         blocked_ports: Vec::new(),
         surroundings: None,
