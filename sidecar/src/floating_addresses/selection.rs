@@ -33,6 +33,12 @@ fn find<'a>(list: &'a [VipConfig], vip: &VipConfig) -> Option<&'a VipConfig> {
     list.iter().find(|it| ip_of(it) == ip_of(vip))
 }
 
+/// A new address comes last.
+fn rank_by_age(known: &[VipConfig], ip: Option<IpAddr>) -> usize {
+    let place = known.iter().position(|it| ip_of(it) == ip);
+    place.unwrap_or(known.len())
+}
+
 /// Those of `addresses` that must be free before they are taken.
 fn new_among(addresses: &[VipConfig], known: &[VipConfig]) -> Vec<IpAddr> {
     let is_new = |it: &&VipConfig| !it.routed && !it.take_if_in_use && find(known, it).is_none();
@@ -48,10 +54,7 @@ impl Selector {
     /// The addresses of the cluster once it has taken all of the file.
     pub fn all_taken(&self, known: &[VipConfig]) -> Vec<VipConfig> {
         let mut all = self.wanted.clone();
-        all.sort_by_key(|vip| {
-            let age = known.iter().position(|it| ip_of(it) == ip_of(vip));
-            age.unwrap_or(known.len())
-        });
+        all.sort_by_key(|vip| rank_by_age(known, ip_of(vip)));
         all
     }
 
@@ -107,6 +110,13 @@ impl Selection {
     pub fn served(&self) -> Vec<IpAddr> {
         let all = self.addresses.iter().filter_map(ip_of);
         all.filter(|ip| !self.withheld.contains(ip)).collect()
+    }
+
+    /// The same, the oldest first. The standbys take this order.
+    pub fn served_by_age(&self, known: &[VipConfig]) -> Vec<IpAddr> {
+        let mut served = self.served();
+        served.sort_by_key(|ip| rank_by_age(known, Some(*ip)));
+        served
     }
 
     /// The one of them that the cluster has had longest.
@@ -209,6 +219,13 @@ mod tests {
         assert_eq!(oldest(&[40, 50], &[50, 40]), Some(ips(&[50])[0]));
         assert_eq!(oldest(&[40], &[50, 40]), Some(ips(&[40])[0]));
         assert_eq!(oldest(&[60], &[50]), None);
+    }
+
+    #[test]
+    fn the_age_of_a_pods_addresses_outlasts_a_failover() {
+        let (pod, known) = (pod(&[40, 50]), vips(&[50, 40]));
+        let served = pod.select(Some(&known)).served_by_age(&known);
+        assert_eq!(pod.with_served(&[], &served), known);
     }
 
     #[test]

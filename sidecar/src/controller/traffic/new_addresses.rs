@@ -159,7 +159,7 @@ impl NewAddresses {
             return;
         }
         self.tell_at = now().after(INTERVAL);
-        let served_addresses = self.start.selection.served();
+        let served_addresses = self.start.selection.served_by_age(self.known());
         if !served_addresses.is_empty() {
             context.send_to_peers(&PeerMessage::Addresses { served_addresses });
         }
