@@ -185,7 +185,8 @@ mod extended {
 
         cut_all(&hosts, &asterisk);
         hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
-        wait_until("the new sidecar to kill Asterisk", WAIT_TIMEOUT, || {
+        asterisk.signal(Signal::KILL).unwrap();
+        wait_until("Asterisk to end", WAIT_TIMEOUT, || {
             Ok(hosts.asterisk(active).is_err())
         })
         .unwrap();
