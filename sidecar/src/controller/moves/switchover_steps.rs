@@ -110,7 +110,7 @@ impl Controller {
             }
             return;
         }
-        let Some(pending) = pending.filter(|_| self.context.is_active()) else {
+        let Some(mut pending) = pending.filter(|_| self.context.is_active()) else {
             return;
         };
         let wish = pending.wish(&self.context, &self.asterisk.config);

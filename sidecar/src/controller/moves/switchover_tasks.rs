@@ -52,6 +52,8 @@ pub(crate) struct ConfigMove {
     hash: String,
     what: String,
     asked_at: BootTime,
+    /// When it was asked for, or last had a standby that runs the configuration.
+    verifier_seen_at: BootTime,
 }
 
 impl ConfigMove {
@@ -60,6 +62,7 @@ impl ConfigMove {
             hash,
             what,
             asked_at: now(),
+            verifier_seen_at: now(),
         }
     }
 
@@ -78,12 +81,13 @@ impl ConfigMove {
         format!("configuration {}, for {}", self.hash, self.what)
     }
 
-    pub(crate) fn waits(&self, now: BootTime, has_verifier: bool, lacks_data: bool) -> bool {
-        let waited = now.since(self.asked_at);
+    /// A rollout may delete the awaited standby just when its other one is ready, and that has yet to begin its trial.
+    pub(crate) fn waits(&mut self, now: BootTime, has_verifier: bool, is_awaited: bool) -> bool {
         if has_verifier {
-            lacks_data && waited < CONFIG_MOVE_LIFETIME
+            self.verifier_seen_at = now;
+            is_awaited && now.since(self.asked_at) < CONFIG_MOVE_LIFETIME
         } else {
-            waited < SUCCESSOR_TIMEOUT
+            now.since(self.verifier_seen_at) < SUCCESSOR_TIMEOUT
         }
     }
 }
@@ -145,7 +149,10 @@ impl SuccessorWait {
 
     pub(crate) fn next_deadline(&self, now: BootTime) -> Option<BootTime> {
         let of_config = self.config_move.iter().flat_map(|pending| {
-            [SUCCESSOR_TIMEOUT, CONFIG_MOVE_LIFETIME].map(|wait| pending.asked_at.after(wait))
+            [
+                pending.verifier_seen_at.after(SUCCESSOR_TIMEOUT),
+                pending.asked_at.after(CONFIG_MOVE_LIFETIME),
+            ]
         });
         let all = of_config.chain([self.failback_at]);
         all.filter(|at| *at > now).min()
@@ -305,4 +312,19 @@ pub(crate) fn count_calls(context: &Context, asterisk: &AsteriskLifecycle) {
                 .await;
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_for_files_waits_for_another_trial_when_its_awaited_standby_is_gone() {
+        let mut pending = ConfigMove::new("hash".into(), "the transports".into());
+        let asked_at = pending.asked_at;
+        let after = |seconds| asked_at.after(Duration::from_secs(seconds));
+        assert!(pending.waits(after(20), true, true));
+        assert!(pending.waits(after(21), false, false));
+        assert!(!pending.waits(after(25), false, false));
+    }
 }
