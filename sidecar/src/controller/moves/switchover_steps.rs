@@ -96,7 +96,8 @@ impl Controller {
 
     /// Moves the role once a standby that has verified the configuration with this hash is ready, and has the data.
     pub(crate) fn switch_over_for_config(&mut self, hash: String, what: String) {
-        self.successor_wait.config_move = Some(ConfigMove::new(hash, what));
+        let earlier = self.successor_wait.config_move.take();
+        self.successor_wait.config_move = Some(ConfigMove::new(hash, what, earlier));
         self.tick_config_switchover();
     }
 

@@ -52,17 +52,22 @@ pub(crate) struct ConfigMove {
     hash: String,
     what: String,
     asked_at: BootTime,
-    /// When it was asked for, or last had a standby that runs the configuration.
-    verifier_seen_at: BootTime,
+    /// Until then it does not go to a standby that has not announced the configuration.
+    awaits_verifier_until: BootTime,
 }
 
 impl ConfigMove {
-    pub(crate) fn new(hash: String, what: String) -> Self {
+    /// `earlier` is the move that it repeats or replaces.
+    pub(crate) fn new(hash: String, what: String, earlier: Option<Self>) -> Self {
+        let earlier = earlier.filter(|it| it.hash == hash);
+        let until = earlier.map(|it| it.awaits_verifier_until);
         Self {
             hash,
             what,
             asked_at: now(),
-            verifier_seen_at: now(),
+            awaits_verifier_until: now()
+                .after(SUCCESSOR_TIMEOUT)
+                .max(until.unwrap_or_default()),
         }
     }
 
@@ -81,13 +86,13 @@ impl ConfigMove {
         format!("configuration {}, for {}", self.hash, self.what)
     }
 
-    /// A rollout may delete the awaited standby just when its other one is ready, and that has yet to begin its trial.
+    /// A rollout may delete the awaited standby. A new pod runs the former files until its trial, so a move there would have to be repeated.
     pub(crate) fn waits(&mut self, now: BootTime, has_verifier: bool, is_awaited: bool) -> bool {
         if has_verifier {
-            self.verifier_seen_at = now;
+            self.awaits_verifier_until = now.after(CONFIG_MOVE_LIFETIME);
             is_awaited && now.since(self.asked_at) < CONFIG_MOVE_LIFETIME
         } else {
-            now.since(self.verifier_seen_at) < SUCCESSOR_TIMEOUT
+            now < self.awaits_verifier_until
         }
     }
 }
@@ -150,7 +155,7 @@ impl SuccessorWait {
     pub(crate) fn next_deadline(&self, now: BootTime) -> Option<BootTime> {
         let of_config = self.config_move.iter().flat_map(|pending| {
             [
-                pending.verifier_seen_at.after(SUCCESSOR_TIMEOUT),
+                pending.awaits_verifier_until,
                 pending.asked_at.after(CONFIG_MOVE_LIFETIME),
             ]
         });
@@ -320,11 +325,14 @@ mod tests {
 
     #[test]
     fn a_move_for_files_waits_for_another_trial_when_its_awaited_standby_is_gone() {
-        let mut pending = ConfigMove::new("hash".into(), "the transports".into());
+        let ask = |earlier| ConfigMove::new("hash".into(), "the transports".into(), earlier);
+        let mut pending = ask(None);
         let asked_at = pending.asked_at;
         let after = |seconds| asked_at.after(Duration::from_secs(seconds));
+        assert!(!pending.waits(after(6), false, false));
         assert!(pending.waits(after(20), true, true));
-        assert!(pending.waits(after(21), false, false));
-        assert!(!pending.waits(after(25), false, false));
+        let mut repeated = ask(Some(pending));
+        assert!(repeated.waits(after(50), false, false));
+        assert!(!repeated.waits(after(55), false, false));
     }
 }
