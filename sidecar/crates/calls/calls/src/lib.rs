@@ -237,8 +237,8 @@ fn tracker(inputs: &Inputs) -> (Tracker, Vec<IpAddr>) {
         .filter(|_| inputs.settings.recover);
     let addresses: Vec<IpAddr> = addresses.copied().collect();
     let mut tracker = match inputs.pod {
-        Some(pod_ip) => Tracker::at_pod_address(inputs.settings.recover.then_some(pod_ip)),
-        None => Tracker::new(addresses.clone()),
+        Some(pod_ip) if inputs.settings.recover => Tracker::at_pod_address(pod_ip),
+        _ => Tracker::new(addresses.clone()),
     };
     tracker.set_settings(recovery::Settings {
         has_fallback: inputs.settings.fallback_context.is_some(),

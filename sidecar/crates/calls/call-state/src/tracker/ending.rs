@@ -65,8 +65,10 @@ impl Tracker {
         let leg = Box::new(self.store.get(name).filter(|leg| leg.is_lost)?.clone());
         let replay = self.callers.replay_of(&leg).cloned().map(Box::new);
         if let Due::Send(_) = due {
-            // A phone that gets both takes one for a retransmission.
-            if let Some(next_hop) = self.recovery.advertised_hop(&leg) {
+            // A caller chooses its Contact, so only a pod whose re-INVITEs go there anyway sends a copy. A phone that gets both takes one
+            // for a retransmission.
+            let advertised = self.recovery.advertised_hop(&leg);
+            if let Some(next_hop) = advertised.filter(|_| self.recovery.is_enabled()) {
                 let copy = Leg {
                     next_hop,
                     ..(*leg).clone()

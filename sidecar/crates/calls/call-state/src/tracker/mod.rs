@@ -175,10 +175,10 @@ impl Tracker {
         }
     }
 
-    /// Takes calls over at an address that the dead PBX did not have, such as a pod's. Without one, lost calls are ended and never taken over.
-    pub fn at_pod_address(local: Option<IpAddr>) -> Self {
+    /// Takes calls over at an address that the dead PBX did not have, such as a pod's.
+    pub fn at_pod_address(local: IpAddr) -> Self {
         Self {
-            recovery: Recovery::new(local.into_iter().collect(), false),
+            recovery: Recovery::new(vec![local], false),
             ..Self::default()
         }
     }

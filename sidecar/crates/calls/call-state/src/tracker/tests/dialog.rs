@@ -80,11 +80,11 @@ fn behind_nat_the_reinvite_names_the_public_address() {
 }
 
 /// A new active in a pod, with Alice's leg, whose Contact is `contact`.
-fn new_pod(contact: &str, recovers: bool) -> Tracker {
+fn new_pod(contact: &str) -> Tracker {
     let mut legs = answered(None, "Contact: <sip:192.0.2.50>");
     legs[0].remote_target = format!("sip:alice@{contact}").into();
     let own = PBX.parse::<SocketAddr>().unwrap().ip();
-    let mut pod = Tracker::at_pod_address(recovers.then_some(own));
+    let mut pod = Tracker::at_pod_address(own);
     let batch = Batch {
         legs,
         ..Batch::default()
@@ -96,7 +96,7 @@ fn new_pod(contact: &str, recovers: bool) -> Tracker {
 
 /// Returns the requests that one from the PBX of a [`new_pod`] gives.
 fn at_new_pod(contact: &str) -> impl FnMut(Option<(&str, &str)>, &str) -> Vec<OutgoingMessage> {
-    let mut pod = new_pod(contact, true);
+    let mut pod = new_pod(contact);
     run(&mut pod, at(30));
     move |response, method| {
         if let Some((from, text)) = response {
@@ -138,7 +138,8 @@ fn a_pod_also_asks_at_the_contact_of_a_masqueraded_phone_and_keeps_the_address_t
 #[test]
 fn a_pod_also_ends_a_lost_call_at_the_contact_of_a_masqueraded_phone() {
     const CONTACT: &str = "198.51.100.7:5100";
-    let steps = run(&mut new_pod(CONTACT, false), at(30));
+    // The PBX does not dial, so the call is given up.
+    let steps = run(&mut new_pod(CONTACT), at(35_000));
     let hops = steps.iter().filter_map(|step| match step {
         Step::Teardown(leg) => Some(leg.next_hop.to_string()),
         _ => None,
