@@ -8,6 +8,7 @@ use anyhow::{Result, bail, ensure};
 use clap::Args;
 use pbx_model::simulation::{MakeWorld, Summary, run_many, run_world};
 use pbx_model::world::faults::{fast_timing_world, random_world};
+use pbx_model::world::stalls::stalling_world;
 
 /// The maximum number of failed seeds to print.
 const MAX_FAILURES_LISTED: usize = 20;
@@ -27,6 +28,9 @@ pub(crate) struct Arguments {
     /// The shortest timing (deadtime 30 ms) instead of the defaults: 3 nodes, or 5
     #[arg(long)]
     shortest: bool,
+    /// The default timings with a pinned deadtime, and without further stalls
+    #[arg(long, conflicts_with = "shortest")]
+    pinned: bool,
     /// How many worlds at a time [default: one per core]
     #[arg(long)]
     threads: Option<usize>,
@@ -36,10 +40,12 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let (make, usual): (MakeWorld, _) = if arguments.shortest {
-        (fast_timing_world, vec![3])
+    let (make, usual, flag): (MakeWorld, _, _) = if arguments.shortest {
+        (fast_timing_world, vec![3], " --shortest")
+    } else if arguments.pinned {
+        (random_world, vec![2, 3, 4, 5], " --pinned")
     } else {
-        (random_world, vec![2, 3, 4, 5])
+        (stalling_world, vec![2, 3, 4, 5], "")
     };
     let nodes = arguments.nodes.map_or(usual, |nodes| vec![nodes]);
     ensure!(
@@ -65,7 +71,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let summary = run_many(make, &nodes, seeds, threads, |done| {
         println!("{done} seeds after {:.0} s", start.elapsed().as_secs_f64());
     });
-    print(&summary, start, arguments.shortest);
+    print(&summary, start, flag);
     match summary.failed.len() {
         0 => Ok(()),
         failed => bail!("{failed} worlds failed"),
@@ -77,11 +83,10 @@ fn fresh_seed() -> u64 {
     u64::from(RandomState::new().hash_one(Instant::now()) as u32) * 1_000_000
 }
 
-fn print(summary: &Summary, start: Instant, is_shortest: bool) {
-    let which = if is_shortest { " --shortest" } else { "" };
+fn print(summary: &Summary, start: Instant, flag: &str) {
     for failed in summary.failed.iter().take(MAX_FAILURES_LISTED) {
         println!(
-            "{failed}\n    again: cargo xtask simulate --seeds 1 --from {} --nodes {}{which} --trace",
+            "{failed}\n    again: cargo xtask simulate --seeds 1 --from {} --nodes {}{flag} --trace",
             failed.seed, failed.nodes
         );
     }

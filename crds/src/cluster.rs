@@ -242,6 +242,8 @@ impl NetworkSpec {
     validation = Rule::new("duration(self.warntime) + duration(self.warntime) <= duration(self.deadtime)").message("deadtime is below twice warntime: raise deadtime, or lower warntime"),
     validation = Rule::new("duration(self.deadtime) >= duration('30ms')").message("deadtime is below 30ms: raise it"),
     validation = Rule::new("duration(self.deadtime) <= duration('60s')").message("deadtime is above 60s: lower it"),
+    validation = Rule::new("!has(self.maxDeadtime) || duration(self.deadtime) <= duration(self.maxDeadtime)").message("maxDeadtime is below deadtime: raise maxDeadtime, or lower deadtime"),
+    validation = Rule::new("!has(self.maxDeadtime) || duration(self.maxDeadtime) <= duration('60s')").message("maxDeadtime is above 60s: lower it"),
     validation = Rule::new("duration(self.deadtime) <= duration(self.initdead)").message("initdead is below deadtime: raise initdead, or lower deadtime")
 )]
 pub struct FailoverSpec {
@@ -251,9 +253,12 @@ pub struct FailoverSpec {
     /// After this silence of the active the others prepare to take over, at least twice keepalive. Default: 400ms.
     #[serde(default = "default_warntime")]
     pub warntime: ShortDuration,
-    /// An active that is silent for this long is replaced, at least twice warntime. Default: 800ms.
+    /// An active that is silent for this long is replaced, at least twice warntime. The cluster lengthens it while machines or links stall. Default: 800ms.
     #[serde(default = "default_deadtime")]
     pub deadtime: ShortDuration,
+    /// The longest that deadtime becomes, at most 60s. The value of deadtime pins it. Default: 10s, or deadtime if that is longer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_deadtime: Option<ShortDuration>,
     /// How long the status shows a node that was never heard as starting, and not as dead; at least deadtime. Default: 30s.
     #[serde(default = "default_initdead")]
     pub initdead: ShortDuration,
@@ -307,6 +312,7 @@ impl Default for FailoverSpec {
             keepalive: default_keepalive(),
             warntime: default_warntime(),
             deadtime: default_deadtime(),
+            max_deadtime: None,
             initdead: default_initdead(),
             on_quorum_loss: OnQuorumLoss::Demote,
             preferred_node: None,
@@ -317,6 +323,9 @@ impl Default for FailoverSpec {
         }
     }
 }
+
+/// `failover.maxDeadtime`, unless deadtime is longer.
+pub const DEFAULT_MAX_DEADTIME: ShortDuration = ShortDuration::from_millis(10_000);
 
 fn default_keepalive() -> ShortDuration {
     ShortDuration::from_millis(100)

@@ -47,6 +47,13 @@ impl From<ShortDuration> for Duration {
     }
 }
 
+/// Rounds down to whole milliseconds.
+impl From<Duration> for ShortDuration {
+    fn from(duration: Duration) -> Self {
+        Self::from_millis(duration.as_millis() as u64)
+    }
+}
+
 impl FromStr for ShortDuration {
     type Err = DurationError;
 

@@ -16,7 +16,7 @@ pub use crate::problem::Problem;
 use crate::reason::Text;
 use crate::status::{AsteriskState, AsteriskStatus, LinkStatus};
 use crate::switchover::SwitchoverStatus;
-use crate::timing::Timings;
+use crate::timing::{DeadtimeStatus, Timings};
 
 /// The state of a node as its own sidecar sees it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,6 +93,9 @@ pub struct Report {
     /// The timings of its file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timings: Option<Timings>,
+    /// The deadtime that it uses now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadtime: Option<DeadtimeStatus>,
     /// Its paths to the peers.
     #[serde(default)]
     pub links: Vec<LinkStatus>,

@@ -15,6 +15,7 @@ use crate::health::{HealthLevel, HealthStatus};
 use crate::problem::Problem;
 use crate::rollout::UpgradeState;
 use crate::switchover::SwitchoverStatus;
+use crate::timing::DeadtimeStatus;
 
 /// The cluster's state, as the operator has observed it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
@@ -70,6 +71,9 @@ pub struct PbxClusterStatus {
     /// Level of the active node's health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthLevel>,
+    /// The deadtime that the active uses now, and what has lengthened it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadtime: Option<DeadtimeStatus>,
     /// The planned move that is under way, or the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,

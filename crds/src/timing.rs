@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ShortDuration;
-use crate::cluster::FailoverSpec;
+use crate::cluster::{DEFAULT_MAX_DEADTIME, FailoverSpec};
 
 /// Begins a line of the sidecar's file. It is a comment, and so no field that users would set.
 const PREVIOUS_PREFIX: &str = "# previous timings: ";
@@ -19,6 +20,36 @@ pub struct Timings {
     pub warntime: ShortDuration,
     /// As `failover.deadtime`.
     pub deadtime: ShortDuration,
+    /// As `failover.maxDeadtime`, if that is set.
+    #[serde(
+        default,
+        rename = "maxDeadtime",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub max_deadtime: Option<ShortDuration>,
+}
+
+/// The deadtime that is in force, and why.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DeadtimeStatus {
+    /// An active that is silent for this long is replaced.
+    pub in_force: ShortDuration,
+    /// Configured, or what has lengthened it: LateBeats, SlowLink or Pause.
+    pub cause: String,
+    /// While it is lengthened: which node has stalled, when, and for how long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+impl DeadtimeStatus {
+    /// A sentence for people, while the deadtime is lengthened.
+    pub fn note(&self) -> Option<String> {
+        let (in_force, message) = (self.in_force, self.message.as_ref()?);
+        Some(format!(
+            "The deadtime is lengthened to {in_force}: {message}."
+        ))
+    }
 }
 
 impl Timings {
@@ -28,7 +59,19 @@ impl Timings {
             keepalive: failover.keepalive,
             warntime: failover.warntime,
             deadtime: failover.deadtime,
+            max_deadtime: failover.max_deadtime,
         }
+    }
+
+    /// The longest that the deadtime becomes.
+    pub fn longest_deadtime(&self) -> Duration {
+        let default = DEFAULT_MAX_DEADTIME.max(self.deadtime);
+        self.max_deadtime.unwrap_or(default).get()
+    }
+
+    /// R13 2c: how long the operator waits for the votes of a dead occupant. The eighth is for the clocks' drift, with much to spare.
+    pub fn wait_for_dead_votes(&self) -> Duration {
+        (self.deadtime.get() * 2).max(self.longest_deadtime() * 9 / 8)
     }
 
     /// The line of a sidecar's file which says that other nodes may still have these timings.
@@ -62,6 +105,7 @@ pub fn problems(failover: &FailoverSpec, is_fenced: bool) -> Vec<TimingProblem> 
     let warntime = failover.warntime.get();
     let deadtime = failover.deadtime.get();
     let initdead = failover.initdead.get();
+    let longest = Timings::of(failover).longest_deadtime();
     let rules = [
         (
             keepalive < MIN_KEEPALIVE,
@@ -93,6 +137,18 @@ pub fn problems(failover: &FailoverSpec, is_fenced: bool) -> Vec<TimingProblem> 
             deadtime > MAX_DEADTIME,
             "deadtime",
             format!("deadtime {deadtime:?} is above {MAX_DEADTIME:?}: lower it"),
+        ),
+        (
+            longest < deadtime,
+            "maxDeadtime",
+            format!(
+                "maxDeadtime {longest:?} is below deadtime {deadtime:?}: raise maxDeadtime to {deadtime:?}"
+            ),
+        ),
+        (
+            longest > MAX_DEADTIME.max(deadtime),
+            "maxDeadtime",
+            format!("maxDeadtime {longest:?} is above {MAX_DEADTIME:?}: lower it"),
         ),
         (
             initdead < deadtime,

@@ -209,6 +209,7 @@ pub fn report(name: &str) -> NodeReport {
         sounds: std::collections::BTreeMap::new(),
         data: None,
         timings: None,
+        deadtime: None,
         terminating: false,
         departed: false,
         session: None,

@@ -170,8 +170,17 @@ pub fn remove_namespace(cluster: &Cluster, namespace: &str) -> Result<()> {
 }
 
 /// Applies `examples/office.yaml`, a ConfigMap and the PBX, and returns at once.
+///
+/// A new PBX gets a pinned deadtime: most tests time what follows a trouble, on a machine whose load would lengthen it. The pin has a manager
+/// of its own, so it stays when the example is applied.
 pub fn apply(cluster: &Cluster) -> Result<()> {
     let example = repository().join("examples/office.yaml");
+    let get = ["get", "pbxclusters", NAME, "--namespace", NAMESPACE];
+    if cluster.kubectl(&get).is_err() {
+        let pinned = std::fs::read_to_string(&example)? + "  failover: {maxDeadtime: 800ms}\n";
+        let options = ["--server-side", "--field-manager=pin", "--force-conflicts"];
+        cluster.apply_text(&[&options[..], &get[3..]].concat(), &pinned)?;
+    }
     let mut apply = cluster.kubectl_command();
     apply
         .args(["apply", "--namespace", NAMESPACE, "--filename"])

@@ -54,6 +54,9 @@ pub(crate) struct Arguments {
     /// Sets failover.suspendLimit. With 0s the judge still expects the default, and so finds the calls that then end
     #[arg(long)]
     suspend_limit: Option<ShortDuration>,
+    /// Sets failover.maxDeadtime. Above 800ms the deadtime adapts, and a failover may take longer by the difference
+    #[arg(long, default_value_t = Settings::default().max_deadtime)]
+    max_deadtime: ShortDuration,
     /// After a violation, do not look for the fewest troubles that cause it
     #[arg(long)]
     no_shrink: bool,
@@ -108,6 +111,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let settings = Settings {
         recovers_calls: !arguments.no_call_recovery,
         suspend_limit: arguments.suspend_limit,
+        max_deadtime: arguments.max_deadtime,
         makes_backups: arguments.backups,
     };
     let soak = arguments

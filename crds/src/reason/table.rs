@@ -169,7 +169,7 @@ reasons! {
         "in the last five minutes the sidecar refused a [link](../replication.md#where-links-may-lead) or another path that leads out of Asterisk's folders, such as that of [a TLS key](../remote_phones.md#trunks-over-tls)",
         "the message names the path and the remedy. If no administrator made that link or path, treat this node's Asterisk as compromised";
     LinkTooSlow: Node, Warning, Public, InFile, [Timings],
-        "a path is slower than the timings allow",
+        "a path is slower than `maxDeadtime` allows",
         "mend the path, or [raise the timings](#linktooslow)";
     TimingsDiffer: Node, Warning, Public, Never, [Timings],
         "a [change of the timings](../timings.md#changing-them) has not reached the node that the message names",

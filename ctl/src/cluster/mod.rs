@@ -12,6 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use pbx_crds::report::ReportedRole;
+use pbx_crds::timing::DeadtimeStatus;
 
 use self::resource::Resource;
 use self::server::Server;
@@ -198,4 +199,11 @@ pub fn active_of(statuses: &[(String, Result<Status>)]) -> Option<&Status> {
         .filter_map(|(_, status)| status.as_ref().ok());
     let actives = reached.filter(|status| status.report.role == ReportedRole::Active);
     actives.max_by_key(|status| status.report.epoch)
+}
+
+/// The active's deadtime, or else that of another node.
+pub fn deadtime_of(statuses: &[(String, Result<Status>)]) -> Option<&DeadtimeStatus> {
+    let reached = statuses.iter().flat_map(|(_, status)| status);
+    let mut all = active_of(statuses).into_iter().chain(reached);
+    all.find_map(|status| status.report.deadtime.as_ref())
 }

@@ -26,7 +26,8 @@ pub fn run(options: &Options) -> Result<Outcome> {
     }
     // A server that has just left counts as heard until then.
     if cluster.statuses().iter().any(|(_, status)| status.is_err()) {
-        sleep(server.config.failover.deadtime.get());
+        let in_force = report.deadtime.map(|it| it.in_force);
+        sleep(in_force.unwrap_or(server.config.failover.deadtime).get());
         report = own.status()?.report;
     }
     let peers = report.peers.unwrap_or_default();

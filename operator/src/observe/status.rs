@@ -50,6 +50,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
             .and_then(|report| report.config_hash.clone())
             .or_else(|| old.config_hash.clone()),
         health: serving.and_then(|report| Some(report.known_health()?.level)),
+        deadtime: serving.and_then(|report| report.deadtime.clone()),
         switchover: switchover(observed),
         avoided: Vec::new(),
         upgrade: None,

@@ -132,6 +132,16 @@ pub struct ValidatedConfig {
 }
 
 impl ValidatedConfig {
+    /// The longest that the deadtime becomes.
+    pub fn max_deadtime(&self) -> std::time::Duration {
+        Timings::of(&self.file.failover).longest_deadtime()
+    }
+
+    /// The timings under that deadtime.
+    pub fn longest_timing(&self) -> Timing {
+        self.settings.timing.lengthened(self.max_deadtime())
+    }
+
     /// Name of the node in `seat`.
     pub fn name_of(&self, seat: Seat) -> String {
         let name = self.names.get(usize::from(seat.0));

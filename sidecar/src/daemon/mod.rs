@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
 use pbx_core::{
-    ApiCall, Body, BootTime, CallId, Cause, Command, Effect, FoundAtStart, Holder, Input, Message,
-    Node, Notice, Role, Seat, Settings, Start, Timing, TimingChange, View,
+    Adaptation, ApiCall, Body, BootTime, CallId, Cause, Command, DeadtimeNote, Effect,
+    FoundAtStart, Holder, Input, Message, Node, Notice, Role, Seat, Settings, Start, TimingChange,
+    View,
 };
 use pbx_crds::timing::Timings;
 use pbx_driver::{Driver, GuardNote, Order, found_at_start};
@@ -36,14 +37,16 @@ use crate::daemon::guard_link::{GuardLink, LinkEvent, read_initial_state};
 use crate::metrics::Metrics;
 use crate::state_store::record::RecordStore;
 
+mod deadtime_file;
 mod force_word;
 mod guard_link;
 mod view;
 mod writing;
 
+pub use self::deadtime_file::DeadtimeFile;
 use self::force_word::ForceWord;
 use self::view::core_view;
-pub use self::view::{CoreView, view_before_start};
+pub use self::view::{CoreView, Lengthened, view_before_start};
 use self::writing::Writing;
 
 /// How long beyond deadtime a starting sidecar waits for an unresponsive guard. By then the kernel has killed any Asterisk that served
@@ -78,6 +81,8 @@ pub enum ToCore {
     PeerAddress(Seat, SocketAddr),
     /// The timings that a peer reports.
     PeerTimings(Seat, pbx_core::Occupant, Option<Timings>),
+    /// Whether an attempt to write the [`DeadtimeFile`] has succeeded.
+    DeadtimeStored(bool),
     /// A datagram that came through the API server.
     Detoured(Vec<u8>),
     /// The heartbeat key files changed; the newest key is last.
@@ -141,6 +146,8 @@ pub struct Channels {
     pub acknowledged_at: watch::Sender<BootTime>,
     /// Dumps of the flight recorder, to be written.
     pub snapshots: mpsc::Sender<RingDump>,
+    /// Is read at the start, and answers a write through `inbox`.
+    pub deadtime_file: DeadtimeFile,
     /// The keys of the streams between the nodes, the newest first.
     pub keys: watch::Sender<Vec<StreamKey>>,
 }
@@ -160,6 +167,7 @@ pub struct Daemon {
     metrics: Metrics,
     recorder: Recorder,
     timings: TimingChange,
+    adaptation: Adaptation,
     silence: Duration,
     suspend_limit: Duration,
     link_down_at: Option<BootTime>,
@@ -197,12 +205,16 @@ impl Daemon {
         channels: Channels,
         gate: FenceGate,
     ) -> anyhow::Result<Self> {
+        let (seat, max_deadtime) = (config.settings.seat, config.max_deadtime());
+        let stored = channels.deadtime_file.read();
+        let mut adaptation =
+            Adaptation::new(now(), seat, timings.configured(), max_deadtime, stored);
         let settings = Settings {
-            timing: timings.range().longest,
+            timing: adaptation.start_node(&timings.range()),
             ..config.settings
         };
         coalescing_timer::set_beat_interval(settings.timing.keepalive);
-        let network = Network::bind(
+        let mut network = Network::bind(
             &config.links,
             &config.keys,
             &config.settings,
@@ -211,6 +223,7 @@ impl Daemon {
             session,
             channels.keys.clone(),
         )?;
+        network.set_max_round_trip(config.longest_timing().max_round_trip());
         let mut link = GuardLink::new(
             config.file.asterisk.guard_socket.clone(),
             config.file.vote_only,
@@ -247,6 +260,7 @@ impl Daemon {
             metrics,
             recorder,
             timings: *timings,
+            adaptation,
             silence: settings.timing.max_silence(),
             suspend_limit: config.file.failover.suspend_limit(),
             link_down_at: None,
@@ -255,7 +269,7 @@ impl Daemon {
             drain_until: None,
         };
         daemon.follow_timings(now());
-        daemon.set_suspension(&daemon.timings.range().shortest);
+        daemon.set_suspension();
         daemon.repeat_force();
         // First: the core would not wait for the kill of an Asterisk that it finds suspended.
         let limit = Input::SuspendLimit(daemon.suspend_limit);
@@ -276,6 +290,7 @@ impl Daemon {
         loop {
             let wakeup = self.wait(&mut buffer).await;
             let now = now();
+            self.adaptation.on_wakeup(now, &self.node);
             if self.force.renew_or_lapse(&self.node, now) {
                 let lapse = Input::Command(Command::LapseForce);
                 self.work.inputs.push_front(lapse);
@@ -341,15 +356,24 @@ impl Daemon {
             Payload::Core {
                 message,
                 ledger_digest,
+                deadtime,
                 ..
             } => {
                 if ledger_digest != self.metrics.ledger_digest.load(Ordering::Relaxed) {
                     self.send_to_controller(FromCore::LedgerDiffers(seat));
                 }
-                self.work.inputs.push_back(Input::Message(message));
+                if let Some(round_trip) = self.network.slow_round_trip(now, seat) {
+                    self.adaptation.on_slow_link(now, seat, round_trip);
+                }
+                self.on_message(now, &message, deadtime.as_ref());
             }
             Payload::Ledger(json) => self.send_to_controller(FromCore::Ledger(json)),
         }
+    }
+
+    fn on_message(&mut self, now: BootTime, message: &Message, said: Option<&DeadtimeNote>) {
+        let input = self.adaptation.on_message(now, message, said, &self.node);
+        self.work.inputs.push_back(input);
     }
 
     fn on_request(&mut self, request: ToCore) {
@@ -371,9 +395,11 @@ impl Daemon {
                     .on_report(seat, from, timings.map(config::core_timing));
             }
             ToCore::Detoured(mut datagram) => {
-                let message = self.network.open_from_detour(now(), &mut datagram);
-                self.work.inputs.extend(message.map(Input::Message));
+                if let Some((message, said)) = self.network.open_from_detour(now(), &mut datagram) {
+                    self.on_message(now(), &message, said.as_ref());
+                }
             }
+            ToCore::DeadtimeStored(is_stored) => self.adaptation.on_written(is_stored),
             ToCore::BindAddresses(bind_addresses) => self.bind_addresses = bind_addresses,
             ToCore::Keys(keys) => self.network.set_keys(keys),
             ToCore::SendLedger(seat, parts) => {
@@ -400,26 +426,33 @@ impl Daemon {
         }
     }
 
-    /// R16: passes changed timings to the node, ahead of its other inputs.
+    /// R16, R22: passes changed timings to the node, ahead of its other inputs.
     fn follow_timings(&mut self, now: BootTime) {
-        let Some(range) = self.timings.poll(now, self.node.seats()) else {
-            return;
-        };
-        tracing::info!(counted = ?range.shortest.deadtime, lent = ?range.longest.deadtime, "the time of a vote has changed");
-        self.work.inputs.push_front(Input::Timings(range));
-        self.set_suspension(&range.shortest);
-        self.silence = range.longest.max_silence();
-        self.network.set_silence(self.silence);
-        coalescing_timer::set_beat_interval(range.shortest.keepalive);
+        let before = self.timings.range();
+        let range = self.timings.poll(now, self.node.seats());
         // The file keeps a range that includes this node's timings, which is safe.
-        if let Err(error) = self.records.write_timings(&range) {
+        if range != before
+            && let Err(error) = self.records.write_timings(&range)
+        {
             tracing::warn!(error = %pbx_crds::error_chain::chain(&error), "cannot record the timings");
+        }
+        if let Some(input) = self.adaptation.poll(now, &range, &self.node) {
+            self.work.inputs.push_front(input);
+            let in_force = self.adaptation.timings(&range);
+            let (counted, lent) = (in_force.shortest.deadtime, in_force.longest.deadtime);
+            tracing::info!(?counted, ?lent, "the time of a vote has changed");
+            self.silence = in_force.longest.max_silence();
+            self.network.set_silence(self.silence);
+            coalescing_timer::set_beat_interval(range.shortest.keepalive);
+        }
+        if let Some(stored) = self.adaptation.begin_write(now) {
+            self.channels.deadtime_file.write(&stored);
         }
     }
 
     /// The leash begins to suspend Asterisk when the core would otherwise order its stop.
-    fn set_suspension(&mut self, timing: &Timing) {
-        let (lead, orders) = (timing.stop_lead(), &mut self.work.orders);
+    fn set_suspension(&mut self) {
+        let (lead, orders) = (self.node.stop_lead(), &mut self.work.orders);
         self.driver.set_suspension(lead, self.suspend_limit, orders);
     }
 
@@ -459,11 +492,11 @@ impl Daemon {
                 self.send_to_controller(FromCore::Call(*id, Box::new(*call)));
             }
             Effect::Arm { deadline } | Effect::RestartInPlace { deadline } => {
-                let mut orders = std::mem::take(&mut self.work.orders);
-                self.driver.arm(now, *deadline, &mut orders);
-                self.work.orders = orders;
+                self.set_suspension();
+                self.driver.arm(now, *deadline, &mut self.work.orders);
             }
             Effect::Resume { deadline } => {
+                self.set_suspension();
                 self.driver.resume(now, *deadline, &mut self.work.orders);
             }
             Effect::Stop => self.on_stop(),
@@ -527,8 +560,9 @@ impl Daemon {
     fn send(&mut self, now: BootTime, message: &Message) {
         // Read the clock first: on one machine the datagram arrives before the send returns.
         let leaves_at = matches!(message.body, Body::Handover { .. }).then(self::now);
-        self.network.send(now, message);
-        for datagram in self.network.seal_for_detour(now, message) {
+        let note = self.adaptation.note(now, &self.node);
+        self.network.send(now, message, &note);
+        for datagram in self.network.seal_for_detour(now, message, &note) {
             self.send_to_controller(FromCore::Detour(message.to, datagram));
         }
         coalescing_timer::record_send(now);
@@ -589,7 +623,8 @@ impl Daemon {
             addresses: self.network.addresses(),
             keys: self.network.key_view(now),
             lacks_timings: self.timings.awaited(self.node.seats()).unwrap_or_default(),
-            ..core_view(view, now, self.silence, links)
+            lengthened: (self.adaptation.cause(now, &self.node)).map(|it| Lengthened::new(now, it)),
+            ..core_view(view, now, (*self.node.timing(), self.silence), links)
         };
         self.channels.view.publish(view);
         self.channels.role.publish(RoleState::from(&view));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pbx_core::{BootTime, Role, Seat, Seats, View};
+use pbx_core::{BootTime, PastStall, Role, Seat, Seats, Stall, Timing, View};
 use pbx_peer::heartbeat::LinkViews;
 use pbx_peer::heartbeat::network::{Addresses, KeyView};
 use pbx_support::role::RoleState;
@@ -57,6 +57,31 @@ pub struct CoreView {
     pub keys: KeyView,
     /// While the timings change: whether each peer has not reported this node's yet.
     pub lacks_timings: [bool; pbx_core::MAX_NODES],
+    /// The timings in force.
+    pub timing: Timing,
+    /// Why they are longer than those of the file.
+    pub lengthened: Option<Lengthened>,
+}
+
+/// The stall that lengthens the deadtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lengthened {
+    /// The stall.
+    pub stall: Stall,
+    /// When it was, in nanoseconds of the boot clock. It may have been before the boot.
+    at_ns: i128,
+}
+
+impl Lengthened {
+    pub(super) fn new(now: BootTime, PastStall { stall, age }: PastStall) -> Self {
+        let at_ns = i128::from(now.0) - age.as_nanos().cast_signed();
+        Self { stall, at_ns }
+    }
+
+    /// How long ago it was.
+    pub fn age(&self, now: BootTime) -> Duration {
+        Duration::from_nanos((i128::from(now.0) - self.at_ns).unsigned_abs() as u64)
+    }
 }
 
 impl From<&CoreView> for RoleState {
@@ -74,7 +99,7 @@ impl From<&CoreView> for RoleState {
 }
 
 /// The view of a core that has not started.
-pub fn view_before_start() -> CoreView {
+pub fn view_before_start(timing: Timing) -> CoreView {
     CoreView {
         has_started: false,
         role: Role::Quarantined,
@@ -99,6 +124,8 @@ pub fn view_before_start() -> CoreView {
         addresses: Addresses::default(),
         keys: KeyView::default(),
         lacks_timings: [false; pbx_core::MAX_NODES],
+        timing,
+        lengthened: None,
     }
 }
 
@@ -106,7 +133,7 @@ pub fn view_before_start() -> CoreView {
 pub(super) fn core_view(
     view: &View,
     now: BootTime,
-    silence: Duration,
+    (timing, silence): (Timing, Duration),
     links: LinkViews,
 ) -> CoreView {
     CoreView {
@@ -139,5 +166,7 @@ pub(super) fn core_view(
         addresses: Addresses::default(),
         keys: KeyView::default(),
         lacks_timings: [false; pbx_core::MAX_NODES],
+        timing,
+        lengthened: None,
     }
 }

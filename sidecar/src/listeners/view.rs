@@ -81,7 +81,7 @@ impl Sources {
 
     fn view(&self, report: &Arc<Report>, core: &CoreView) -> View {
         let own = usize::from(self.config.settings.seat.0);
-        let timing = &self.config.settings.timing;
+        let timing = &core.timing;
         let entries = &report.ledger.entries;
         let first_change = entries.values().map(|entry| entry.time.0).min();
         View {
@@ -181,7 +181,7 @@ mod tests {
                     requested: [false; MAX_NODES],
                 }),
                 active: Some(Seat(active)),
-                ..view_before_start()
+                ..view_before_start(pbx_core::Timing::default())
             };
             sources.view(&own, &core).nodes
         };

@@ -28,6 +28,11 @@ struct ProblemLabel {
     reason: String,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, prometheus_client::encoding::EncodeLabelSet)]
+struct CauseLabel {
+    cause: String,
+}
+
 /// All metrics of a sidecar.
 #[derive(Clone)]
 pub struct Metrics {
@@ -62,6 +67,8 @@ pub struct Metrics {
     pub data_problems: Family<Reason, Gauge>,
     /// 1 for each present problem, by its reason.
     problems: Family<ProblemLabel, Gauge>,
+    /// The deadtime in force, with its cause.
+    deadtime_seconds: Family<CauseLabel, Gauge<f64, AtomicU64>>,
     /// Calls to the API, by outcome.
     pub api_calls: Family<Reason, Counter>,
     /// Events of the floating addresses' fence.
@@ -172,6 +179,11 @@ impl Metrics {
                 "problem",
                 "1 for each problem of this node",
             ),
+            deadtime_seconds: register(
+                metrics_registry,
+                "deadtime_seconds",
+                "The deadtime in force, with its cause: Configured, LateBeats, SlowLink, Pause",
+            ),
             api_calls: register(
                 metrics_registry,
                 "api_calls",
@@ -262,6 +274,21 @@ impl Metrics {
         }
         for label in labels(before).iter().filter(|it| !present.contains(it)) {
             self.problems.remove(label);
+        }
+    }
+
+    /// The report has changed.
+    pub fn set_deadtime(&self, before: &Report, now: &Report) {
+        let label = |report: &Report| {
+            let cause = report.deadtime.as_ref()?.cause.clone();
+            Some(CauseLabel { cause })
+        };
+        if let Some((label, deadtime)) = label(now).zip(now.deadtime.as_ref()) {
+            let seconds = deadtime.in_force.get().as_secs_f64();
+            self.deadtime_seconds.get_or_create(&label).set(seconds);
+        }
+        if let Some(former) = label(before).filter(|it| Some(it) != label(now).as_ref()) {
+            self.deadtime_seconds.remove(&former);
         }
     }
 

@@ -7,7 +7,7 @@ use pbx_support::metrics::Reason;
 use pbx_testkit::generated;
 use pbx_testkit::samples::{assert_has_lines, metric_series};
 
-use super::{Metrics, ProblemLabel};
+use super::{CauseLabel, Metrics, ProblemLabel};
 
 fn with_all_series() -> Metrics {
     let metrics = Metrics::new(&[None, Some("office-1")], &[None]);
@@ -40,6 +40,11 @@ fn with_all_series() -> Metrics {
     metrics
         .problems
         .get_or_create(&ProblemLabel { reason })
+        .inc();
+    let cause = "Configured".into();
+    metrics
+        .deadtime_seconds
+        .get_or_create(&CauseLabel { cause })
         .inc();
     metrics
         .health

@@ -56,7 +56,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (to_core, inbox) = mpsc::channel(QUEUE);
     let (outbox, from_core) = mpsc::channel(QUEUE);
     let (snapshots_tx, snapshots) = mpsc::channel(FLIGHT_SNAPSHOT_QUEUE);
-    let core_channels = core_channels(&config, inbox, outbox, snapshots_tx);
+    let core_channels = core_channels(&config, (&to_core, inbox), outbox, snapshots_tx);
     let view = core_channels.view.subscribe();
     let role = core_channels.role.subscribe();
     let is_writing = core_channels.is_writing.subscribe();
@@ -187,18 +187,19 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
 
 fn core_channels(
     config: &ValidatedConfig,
-    inbox: mpsc::Receiver<ToCore>,
+    (to_core, inbox): (&mpsc::Sender<ToCore>, mpsc::Receiver<ToCore>),
     outbox: mpsc::Sender<daemon::FromCore>,
     snapshots: mpsc::Sender<pbx_recorder::RingDump>,
 ) -> daemon::Channels {
     daemon::Channels {
         inbox,
         outbox,
-        view: watch::Sender::new(daemon::view_before_start()),
+        view: watch::Sender::new(daemon::view_before_start(config.settings.timing)),
         role: watch::Sender::default(),
         is_writing: watch::Sender::new(false),
         acknowledged_at: watch::Sender::default(),
         snapshots,
+        deadtime_file: daemon::DeadtimeFile::new(&config.file, to_core),
         keys: watch::Sender::new(stream_keys(&config.keys)),
     }
 }
@@ -339,10 +340,7 @@ fn fence(
         on_loaded: Box::new(move || loads.send_modify(|loads| *loads += 1)),
     };
     // No deadline is further ahead.
-    let max_timeouts = (
-        timings.range().shortest.deadtime,
-        timings.configured().deadtime,
-    );
+    let max_timeouts = (timings.range().shortest.deadtime, config.max_deadtime());
     let fence = Fence::start(plan, max_timeouts, metrics.fence.clone(), callbacks)?;
     Ok((FenceGate::new(fence, announcers), watch))
 }
@@ -359,7 +357,7 @@ fn start_vips(
     };
     let routes = RouteInputs {
         serving,
-        deadtime: config.settings.timing.deadtime,
+        deadtime: config.max_deadtime(),
     };
     let (network, events) = VipNetwork::start(plan, fence.state, announcers, routes)
         .context("cannot open a netlink socket of the network")?;

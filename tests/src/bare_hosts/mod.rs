@@ -76,7 +76,7 @@ pub struct BareSettings {
     pub has_vip: bool,
     /// Whether a second network connects the hosts.
     pub has_second_link: bool,
-    /// Failover timings.
+    /// Failover timings. Without a `maxDeadtime` the deadtime is pinned: most tests time what follows a trouble, on a machine whose load would lengthen it.
     pub failover: FailoverSpec,
     /// Health sensors.
     pub health: HealthSpec,

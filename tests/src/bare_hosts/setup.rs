@@ -18,6 +18,7 @@ use pbx_crds::sidecar_doors::{
 
 use super::{BareHosts, VIP, VIP6, locked, name_of, write};
 use crate::certificate::{self, SelfSigned};
+use crate::images::Release;
 use crate::netns::HOST_LINK;
 use crate::progress::output_of;
 use crate::sipp::CALLEE_PORT;
@@ -221,6 +222,10 @@ impl BareHosts {
     fn settings(&self, index: usize, home: &Path) -> SidecarConfig {
         let nodes = (0..self.count()).map(|index| self.peer(index));
         let any = Ipv4Addr::UNSPECIFIED;
+        let mut failover = self.settings.failover.clone();
+        if self.settings.release == Release::Present {
+            failover.max_deadtime.get_or_insert(failover.deadtime);
+        }
         SidecarConfig {
             cluster: "office".into(),
             node: Some(name_of(index)),
@@ -229,7 +234,7 @@ impl BareHosts {
                 listen: None,
                 key_file: home.join("key"),
             },
-            failover: self.settings.failover.clone(),
+            failover,
             calls: self.settings.calls.clone(),
             health: self.settings.health.clone(),
             time_zone: None,

@@ -45,6 +45,12 @@ pub(super) fn suspend_limit(settings: Settings) -> Ms {
     set.filter(|limit| *limit > 0).unwrap_or(SUSPEND_LIMIT)
 }
 
+/// By how much the deadtime may be longer than the configured one.
+pub(super) fn lengthening(settings: Settings) -> Ms {
+    let [longest, configured] = [settings, Settings::default()].map(|it| it.max_deadtime.get());
+    longest.saturating_sub(configured).as_millis() as Ms
+}
+
 impl History {
     /// From a trouble's beginning until its node is back.
     pub(super) fn effect(&self, event: &Event) -> Range<Ms> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::causes;
 use super::exemptions::{self, Exemption};
 use super::history::{History, Outcome, length};
 use super::reporting_checks;
@@ -211,7 +212,8 @@ fn never_worse(history: &History) -> Vec<Objection> {
         })
         .collect();
     let plain = length(&history.control.longest_gap());
-    let allowed = ONE_FAILOVER * history.events.len().max(1) as Ms;
+    let allowed =
+        (ONE_FAILOVER + causes::lengthening(history.settings)) * history.events.len().max(1) as Ms;
     for gap in history
         .cluster
         .gaps()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 
-use super::causes::suspend_limit;
+use super::causes::{lengthening, suspend_limit};
 use super::reporting_checks::OUTAGE_ALERTED;
 use crate::clock::Ms;
 use crate::site::{Network, Settings};
@@ -267,6 +267,8 @@ impl Schedule {
         let limit = settings
             .suspend_limit
             .map_or_default(|limit| format!(" --suspend-limit {limit}"));
+        let longest = (lengthening(settings) > 0).then_some(settings.max_deadtime);
+        let longest = longest.map_or_default(|it| format!(" --max-deadtime {it}"));
         let backups = if settings.makes_backups {
             " --backups"
         } else {
@@ -274,7 +276,7 @@ impl Schedule {
         };
         let nodes = layout.nodes();
         format!(
-            "cargo xtask chaos --on {on} --nodes {nodes}{database}{gui}{backups}{recovery}{limit} --schedule {self}"
+            "cargo xtask chaos --on {on} --nodes {nodes}{database}{gui}{backups}{recovery}{limit}{longest} --schedule {self}"
         )
     }
 }

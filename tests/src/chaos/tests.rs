@@ -316,6 +316,7 @@ fn long_outage_is_drawn_beyond_the_limit_and_the_command_has_the_settings() {
             recovers_calls: false,
             suspend_limit: Some(limit.parse().unwrap()),
             makes_backups: true,
+            ..Settings::default()
         };
         let schedule = Schedule::draw(7, 200, Layout::default(), settings);
         let mut steps = schedule.0.iter().flatten();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use pbx_crds::ShortDuration;
+use pbx_crds::cluster::FailoverSpec;
 
 use crate::clock::Moment;
 use crate::cluster::Process;
@@ -47,6 +48,8 @@ pub struct Settings {
     pub recovers_calls: bool,
     /// `failover.suspendLimit`, if it is set.
     pub suspend_limit: Option<ShortDuration>,
+    /// `failover.maxDeadtime`. By default it pins the deadtime, or the first pause would keep most later troubles from moving the role.
+    pub max_deadtime: ShortDuration,
     /// A backup goes to an S3 server three times a minute.
     pub makes_backups: bool,
 }
@@ -56,6 +59,7 @@ impl Default for Settings {
         Self {
             recovers_calls: true,
             suspend_limit: None,
+            max_deadtime: FailoverSpec::default().deadtime,
             makes_backups: false,
         }
     }

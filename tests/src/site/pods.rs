@@ -129,7 +129,7 @@ impl Pods {
                 },
                 "backups": backups,
                 "calls": {"recover": settings.recovers_calls, "applications": settings.recovers_calls.then_some(["office"])},
-                "failover": settings.suspend_limit.map(|limit| json!({"suspendLimit": limit.to_string()})),
+                "failover": {"maxDeadtime": settings.max_deadtime, "suspendLimit": settings.suspend_limit},
                 "doors": {"ami": {"enabled": true, "usersSecret": "hub-users"}, "ari": {"enabled": true}},
                 "network": network,
             }},

@@ -201,7 +201,8 @@ impl Servers {
             "--no-call-recovery"
         };
         self.all[0].run(&format!(
-            "pbxctl init --yes --short-timings {recovery} --vip {VIP} {members}"
+            "pbxctl init --yes --max-deadtime {} {recovery} --vip {VIP} {members}",
+            settings.max_deadtime
         ))?;
         let join = |node: usize| format!("pbxctl join {}.join", self.name(node));
         // The first of five to join finds no majority yet. It says so by 4, and is run again later (docs/servers/install.md).
@@ -222,7 +223,7 @@ impl Servers {
         );
         edit = format!("{edit}; {OPEN_AMI}");
         if let Some(limit) = settings.suspend_limit {
-            edit = format!("{edit}; echo 'failover: {{suspendLimit: {limit}}}' >> {FILE}");
+            edit = format!("{edit}; sed -i '/^failover:/a\\  suspendLimit: {limit}' {FILE}");
         }
         for server in self.all.iter().rev() {
             server.run(&format!("{edit}; systemctl restart pbx-ha-sidecar"))?;

@@ -26,6 +26,8 @@ use crate::site::{Heal, Site, console, on_kubernetes};
 
 /// A starved process runs for one part of the time in this many.
 const PARTS: u32 = 10;
+/// The same for all processes of a starved machine, whose stops are long enough to make beats late.
+const MACHINE_PARTS: u32 = 60;
 
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
@@ -50,6 +52,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("deadlock", &[OnPlain, OutlastsLimit, HangsAsterisk, StopsRecords], hold_cdr_engine),
     Trouble::new("starve-sidecar", &[], |site, node| starve(site, node, Sidecar)),
     Trouble::new("starve-guard", &[StopsLeash], |site, node| starve(site, node, Guard)),
+    Trouble::new("starve-machine", &[OnPlain, StopsNode, StopsVote, StopsCopies, StopsLeash, HangsAsterisk], |site, node| starve(site, node, All)),
 ];
 
 /// All are stopped first, so that none acts on the death of another.
@@ -118,8 +121,13 @@ fn freeze(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
 }
 
 fn starve(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
+    let parts = if matches!(program, All) {
+        MACHINE_PARTS
+    } else {
+        PARTS
+    };
     let processes = program.on(site, node)?.into_iter();
-    let throttles = processes.map(|process| Throttle::begin(process, PARTS));
+    let throttles = processes.map(|process| Throttle::begin(process, parts));
     Ok(by_dropping(throttles.collect::<Vec<_>>()))
 }
 

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use pbx_core::Timing;
 use pbx_tests::failover::cost::{baseline_cost, baseline_heartbeat_cost, cost};
-use pbx_tests::failover::measure;
+use pbx_tests::failover::{Fault, measure};
 use pbx_tests::programs;
 use pbx_tests::scenario::steady::SETTLED;
 
@@ -118,7 +118,8 @@ fn take_turn(
             eprintln!("{title}: {result:?}");
             let is_stalled = result.is_stalled;
             measured.record(system.name, figure.name, result);
-            if !is_stalled {
+            // A short partition lengthens the default deadtime, so a second one would move nothing.
+            if !is_stalled || (system.name == DEFAULTS && figure.fault == Fault::Partition) {
                 break;
             }
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use pbx_crds::cluster::FailoverSpec;
+use pbx_crds::cluster::{DEFAULT_MAX_DEADTIME, FailoverSpec};
 use pbx_tests::failover::heartbeat::{Heartbeat, Timing};
 use pbx_tests::failover::keepalived::Keepalived;
 use pbx_tests::failover::no_ha::NoHa;
@@ -17,6 +17,8 @@ use pbx_tests::troubles::impairment::Impairment;
 pub(super) const PEER: &str = "keepalived-10ms";
 /// The baseline system for resource use: its heartbeat interval equals our default.
 pub(super) const COST_PEER: &str = "keepalived-100ms";
+/// keepalived with its own default interval, against which ours are compared.
+pub(super) const DEFAULT_PEER: &str = "keepalived-1s";
 /// pbx-ha with default timings.
 pub(super) const DEFAULTS: &str = "pbx-ha-default";
 /// pbx-ha with the shortest timings that validation allows.
@@ -61,7 +63,7 @@ pub(super) enum Goal {
     Detected,
 }
 
-pub(super) const SYSTEMS: [System; 9] = [
+pub(super) const SYSTEMS: [System; 10] = [
     System {
         name: CONTROL,
         start: || Ok(Box::new(NoHa::start("foCtl", &responder()?)?)),
@@ -83,6 +85,11 @@ pub(super) const SYSTEMS: [System; 9] = [
         is_ours: false,
     },
     System {
+        name: DEFAULT_PEER,
+        start: || keepalived(Duration::from_secs(1)),
+        is_ours: false,
+    },
+    System {
         name: HEARTBEAT,
         start: || {
             Ok(Box::new(Heartbeat::start(
@@ -100,7 +107,13 @@ pub(super) const SYSTEMS: [System; 9] = [
     },
     System {
         name: DEFAULTS,
-        start: || Ok(Box::new(PbxHa::start("foUs", FailoverSpec::default())?)),
+        start: || {
+            let failover = FailoverSpec {
+                max_deadtime: Some(DEFAULT_MAX_DEADTIME),
+                ..FailoverSpec::default()
+            };
+            Ok(Box::new(PbxHa::start("foUs", failover)?))
+        },
         is_ours: true,
     },
     System {
@@ -225,7 +238,11 @@ impl System {
     pub(super) fn applies_to(&self, figure: &Figure) -> bool {
         match self.name {
             CONTROL | COST_PEER => figure.fault == Fault::None,
-            DEFAULTS => figure.fault == Fault::None || !matches!(figure.goal, Goal::None),
+            // The partition is over before it would notice.
+            DEFAULT_PEER if figure.fault == Fault::Partition => false,
+            DEFAULTS | DEFAULT_PEER => {
+                figure.fault == Fault::None || !matches!(figure.goal, Goal::None)
+            }
             BEATS => false,
             HEARTBEAT => figure.fault != Fault::Kill,
             _ => true,

@@ -13,8 +13,6 @@ use super::plan::{COST_PEER, DEFAULTS, Figure, Goal, PEER, SHORTEST, System};
 
 /// How far the outage may exceed the peer's with the shortest deadtime.
 const ALLOWANCE_MS: f64 = 10.0;
-/// The memory limit per node with default timings. Processor time varies too much between runs to have one.
-const MAX_RSS_MIB: f64 = 16.0;
 
 /// All runs.
 #[derive(Default)]
@@ -139,8 +137,11 @@ impl Measured {
 
     fn cost_rows(&self, system: &'static System) -> Option<[Row; 2]> {
         let cost = self.costs.get(system.name)?;
-        let is_judged = system.name == DEFAULTS;
-        let peer = self.costs.get(COST_PEER).filter(|_| is_judged);
+        // Without goals: `bench e2e` has the one for memory, and processor time varies too much between runs.
+        let peer = self
+            .costs
+            .get(COST_PEER)
+            .filter(|_| system.name == DEFAULTS);
         let cpu = row_of(
             "failover.cost_cpu",
             system.name,
@@ -148,16 +149,13 @@ impl Measured {
             vec![cost.cpu_s_per_h],
             peer.map(|peer| peer.cpu_s_per_h),
         );
-        let mut rss = row_of(
+        let rss = row_of(
             "failover.cost_rss",
             system.name,
             "MiB",
             vec![cost.rss_mib],
             peer.map(|peer| peer.rss_mib),
         );
-        if is_judged {
-            judge(&mut rss, MAX_RSS_MIB);
-        }
         Some([cpu, rss])
     }
 }
@@ -167,11 +165,6 @@ impl Measured {
 fn outage_ms(figure: &Figure, run: &Run) -> f64 {
     let is_moment = matches!(figure.fault, Fault::Kill | Fault::Switchover);
     run.move_ms.filter(|_| is_moment).unwrap_or(run.gap_ms)
-}
-
-fn judge(row: &mut Row, most: f64) {
-    row.goal = format!("≤ {most:.1} {}", row.unit);
-    row.met = Some(row.max <= most);
 }
 
 fn row_of(
@@ -395,21 +388,6 @@ mod tests {
         for (has_moved, met) in [(false, true), (true, false), (false, false)] {
             measured.record(ours.name, rules.name, run(8.0, 0, has_moved));
             assert_eq!(measured.rows(&[ours], &[rules])[0].met, Some(met));
-        }
-    }
-
-    #[test]
-    fn the_memory_of_a_node_has_a_limit() {
-        let ours = SYSTEMS.iter().find(|one| one.name == DEFAULTS).unwrap();
-        for (rss_mib, is_met) in [(9.0, true), (16.5, false)] {
-            let cost = Cost {
-                cpu_s_per_h: 10.5,
-                rss_mib,
-            };
-            let mut measured = Measured::default();
-            measured.record_cost(DEFAULTS, cost);
-            let rows = measured.rows(&[ours], &[]);
-            assert_eq!([rows[0].met, rows[1].met], [None, Some(is_met)]);
         }
     }
 

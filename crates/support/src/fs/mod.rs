@@ -110,7 +110,8 @@ pub fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(0o600))?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    rename(staged, path)
+    rename(staged, path)?;
+    open(path.parent().unwrap_or(path))?.sync_all()
 }
 
 /// See [`fs::copy`].

@@ -286,9 +286,13 @@ fn margins(timings: Timings) -> Timing {
 }
 
 fn in_words(timings: Timings) -> String {
+    let longest = timings.max_deadtime.map(|it| format!(" (at most {it})"));
     format!(
-        "keepalive {}, warntime {} and deadtime {}",
-        timings.keepalive, timings.warntime, timings.deadtime
+        "keepalive {}, warntime {} and deadtime {}{}",
+        timings.keepalive,
+        timings.warntime,
+        timings.deadtime,
+        longest.unwrap_or_default()
     )
 }
 
@@ -299,7 +303,8 @@ fn bound(link: &LinkTime) -> Duration {
 }
 
 fn round_trip(node: &str, link: &LinkTime, timings: Timings) -> Finding {
-    let (taken, limit) = (bound(link), margins(timings).max_round_trip());
+    let longest = margins(timings).lengthened(timings.longest_deadtime());
+    let (taken, limit) = (bound(link), longest.max_round_trip());
     let message = format!(
         "the slowest round trip of {node}, to {}, takes {:.1} ms with its jitter; the timings allow {} ms",
         link.name,
@@ -309,17 +314,18 @@ fn round_trip(node: &str, link: &LinkTime, timings: Timings) -> Finding {
     if taken <= limit / 2 {
         return Finding::ok("timings", message);
     }
-    let warntime = (timings.keepalive.get() + taken * 2)
-        .as_millis()
-        .next_multiple_of(100);
+    // Warntime grows with the deadtime.
+    let warntime = timings.keepalive.get() + taken * 2;
+    let deadtime =
+        longest.deadtime.as_millis() * warntime.as_millis() / longest.warntime.as_millis().max(1);
     let result = if taken > limit {
         Verdict::Failed
     } else {
         Verdict::Warning
     };
     Finding::new(result, "timings", message).fix(format!(
-        "mend that path, or raise warntime to {warntime}ms and deadtime to {}ms",
-        warntime * 2
+        "fix that path, or raise maxDeadtime to {}ms",
+        deadtime.next_multiple_of(100)
     ))
 }
 
@@ -399,15 +405,16 @@ mod tests {
                 false,
             ))
         };
-        assert_eq!(judged(100, "{}"), [""; 0]);
-        assert!(judged(200, "{}")[0].starts_with("Warning"));
-        let slow = judged(270, "{}").remove(0);
+        let pinned = "{maxDeadtime: 800ms}";
+        assert_eq!(judged(100, pinned), [""; 0]);
+        assert_eq!(judged(270, "{}"), [""; 0]);
+        assert!(judged(200, pinned)[0].starts_with("Warning"));
+        let slow = judged(270, pinned).remove(0);
         assert!(
-            slow.starts_with("Failed")
-                && slow.ends_with("warntime to 800ms and deadtime to 1600ms"),
+            slow.starts_with("Failed") && slow.ends_with("maxDeadtime to 1500ms"),
             "{slow}"
         );
-        assert_eq!(judged(270, "{warntime: 800ms, deadtime: 1600ms}"), [""; 0]);
+        assert_eq!(judged(270, "{maxDeadtime: 1500ms}"), [""; 0]);
         assert!(judged(1, "{warntime: 150ms}")[0].contains("raise warntime"));
     }
 }

@@ -200,9 +200,6 @@ fn warn(arguments: &Arguments) {
     if arguments.no_voter {
         terminal::warn(WITHOUT_VOTER);
     }
-    if arguments.timings.are_for_virtual_machine() {
-        terminal::warn(timings::PRICE);
-    }
     if units::has_real_time_priority() {
         terminal::warn(WITHOUT_REAL_TIME);
     }

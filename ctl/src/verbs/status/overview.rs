@@ -13,9 +13,11 @@ use pbx_crds::reason::{Mark, Subject};
 use pbx_crds::report::{Problem, Report, VOTER};
 use pbx_crds::status::{AsteriskStatus, FailoverRecord, LinkState, LinkStatus, NodeState};
 use pbx_crds::switchover::SwitchoverStatus;
+use pbx_crds::timing::DeadtimeStatus;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::cluster::deadtime_of;
 use crate::cluster::kubectl::is_forbidden;
 use crate::cluster::operator::Liveness;
 use crate::cluster::resource::is_about_data;
@@ -61,6 +63,9 @@ pub struct Overview {
     /// While backups are set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupsStatus>,
+    /// The active's, or else another node's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadtime: Option<DeadtimeStatus>,
     pub nodes: Vec<Node>,
     pub problems: Vec<Problem>,
     /// What a reader should know, though it need not be a problem.
@@ -126,6 +131,7 @@ impl Overview {
             .map(|who| {
                 format!("The switchover applies the {who}. If you cancel it, it begins again.")
             });
+        let deadtime = facts.deadtime();
         Self {
             cluster: facts.cluster.to_owned(),
             namespace: facts
@@ -154,10 +160,12 @@ impl Overview {
                 })
                 .into_iter()
                 .chain(of_files.or_else(|| differing_configuration(&nodes)))
+                .chain(deadtime.as_ref().and_then(DeadtimeStatus::note))
                 .chain(facts.manual_note())
                 .chain(facts.operator_note())
                 .chain(facts.acknowledged_note())
                 .collect(),
+            deadtime,
             last_moves: ledger
                 .entries
                 .into_values()
@@ -219,6 +227,11 @@ impl Facts<'_> {
             backups.problems = told.iter().flat_map(|it| it.problems.clone()).collect();
         }
         Some(backups)
+    }
+
+    fn deadtime(&self) -> Option<DeadtimeStatus> {
+        let written = || self.current_status()?.deadtime.as_ref();
+        deadtime_of(self.statuses).or_else(written).cloned()
     }
 
     fn answer_of(&self, name: &str) -> Option<&Result<Status>> {

@@ -108,7 +108,7 @@ fn for_cause(evidence: &Evidence) -> Option<String> {
         ));
     }
     let paused = format!(
-        "Find what paused {old}: a CPU limit, an overloaded machine, swapping, or a virtual machine's snapshot or migration. If pauses cannot be avoided, raise failover.deadtime{}.",
+        "Find what paused {old}: a CPU limit, an overloaded machine, swapping, or a virtual machine's snapshot or migration.{}",
         outlasting_deadtime(evidence).unwrap_or_default()
     );
     let cut_off = format!(
@@ -133,15 +133,18 @@ fn for_cause(evidence: &Evidence) -> Option<String> {
     })
 }
 
+/// Up to `maxDeadtime` the cluster needs no advice.
 fn outlasting_deadtime(evidence: &Evidence) -> Option<String> {
     let demotion = evidence.demotion.as_ref()?;
     let deadtime =
         Timing::deadtime_to_outlast(demotion.stall? + demotion.keepalive, demotion.keepalive);
-    Some(format!(
-        ": {}ms would have outlasted this one, and a lost machine is then replaced after {}",
-        deadtime.as_millis(),
-        duration_in_words(deadtime)
-    ))
+    (deadtime > evidence.max_deadtime?).then(|| {
+        format!(
+            " If pauses cannot be avoided, raise failover.maxDeadtime: {}ms would have outlasted this one, and a lost machine is then replaced after up to {}.",
+            deadtime.as_millis(),
+            duration_in_words(deadtime)
+        )
+    })
 }
 
 fn for_obstacle(evidence: &Evidence) -> Option<String> {

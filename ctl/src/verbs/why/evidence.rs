@@ -36,6 +36,8 @@ pub struct Evidence {
     pub ended_containers: Vec<(String, String)>,
     /// Moves with this cause in the 24 hours up to it, with this one.
     pub count_that_day: usize,
+    /// As it is now.
+    pub max_deadtime: Option<std::time::Duration>,
     /// Why calls are not tracked now.
     pub untracked: Option<String>,
     /// What could not be had, and why.

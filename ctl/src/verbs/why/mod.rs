@@ -21,6 +21,7 @@ use pbx_crds::report::Report;
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::status::untracked_calls;
 use pbx_crds::switchover::FailoverMode;
+use pbx_crds::timing::DeadtimeStatus;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -28,7 +29,7 @@ use self::evidence::{Evidence, Outage};
 use self::story::Story;
 use super::history::{self, Statuses};
 use super::logs::source::{Part, Source, Window};
-use crate::cluster::{Cluster, active_of};
+use crate::cluster::{Cluster, active_of, deadtime_of};
 use crate::options::{Options, Program};
 use crate::sidecar::Status;
 use crate::{Outcome, terminal};
@@ -103,6 +104,7 @@ pub fn answer(cluster: &Cluster, statuses: &Statuses, epoch: Option<i64>) -> Res
     notes.extend(history::reached(statuses).filter_map(|status| restarts(&status.report, &ledger)));
     notes.extend(history::suspensions(&ledger).take(SUSPENSIONS_TOLD));
     notes.extend(history::why_incomplete(cluster, statuses));
+    notes.extend(deadtime_of(statuses).and_then(DeadtimeStatus::note));
     notes.push(present(statuses));
     Ok(Answer { story, notes })
 }
@@ -196,7 +198,9 @@ fn gather(
             && other.epoch <= record.epoch
             && record.time.0.duration_since(other.time.0) < SignedDuration::from_hours(24)
     };
+    let timings = history::reached(statuses).find_map(|status| status.report.timings);
     Evidence {
+        max_deadtime: timings.map(|it| it.longest_deadtime()),
         cluster: cluster.full_name(),
         program: program(cluster),
         is_kubernetes: matches!(cluster, Cluster::Kubernetes(_)),

@@ -584,6 +584,7 @@ mod tests {
 
     fn evidence(more: &str) -> Evidence {
         Evidence {
+            max_deadtime: None,
             cluster: "office".into(),
             program: "pbxctl".into(),
             is_kubernetes: false,

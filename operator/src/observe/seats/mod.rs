@@ -17,6 +17,7 @@ use kube::{Client, ResourceExt};
 use pbx_crds::error_chain::chain;
 use pbx_crds::quorum::{HolderRecord, QuorumRecord};
 use pbx_crds::status::{MachineStatus, WitnessStatus};
+use pbx_crds::timing::Timings;
 use pbx_crds::{PbxCluster, names};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -290,10 +291,10 @@ impl SeatReconciler {
                     .reports
                     .values()
                     .filter_map(|node| node.report.timings);
-                let deadtime = reported
-                    .map(|timings| timings.deadtime)
-                    .fold(cluster.spec.failover.deadtime, Ord::max);
-                let quarantine = deadtime.get() * 2;
+                let of_spec = Timings::of(&cluster.spec.failover).wait_for_dead_votes();
+                let quarantine = reported
+                    .map(|timings| timings.wait_for_dead_votes())
+                    .fold(of_spec, Ord::max);
                 let step = for_dead_occupant(seat, record, &now, since, quarantine);
                 // A second write would rest on the version before this one.
                 if step != SeatStep::Wait {

@@ -135,7 +135,7 @@ mod tests {
                     role,
                     active,
                     is_peer_up: seats(up),
-                    ..view_before_start()
+                    ..view_before_start(pbx_core::Timing::default())
                 },
                 position: Position {
                     is_loaded: true,

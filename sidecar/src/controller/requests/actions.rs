@@ -104,7 +104,7 @@ impl Controller {
             Action::Force if self.asterisk.lockout.is_set() => Err(fenced_refusal()),
             Action::Force => {
                 self.begin_force()?;
-                let listened_at = now().after(self.context.config.settings.timing.deadtime);
+                let listened_at = now().after(self.context.config.max_deadtime());
                 Ok(ActionStart::Pending(WaitFor::promotion(listened_at)))
             }
             Action::Fence => self.begin_fence(who),

@@ -2,6 +2,7 @@
 //!
 //! [`hooks`] tell the user's programs of events, among them a loss of [`redundancy`].
 
+mod deadtime;
 pub(super) mod hooks;
 mod problems;
 pub(super) mod publish;

@@ -242,6 +242,7 @@ impl Controller {
             let is_new = **before != report;
             if is_new {
                 self.context.metrics.set_problems(before, &report);
+                self.context.metrics.set_deadtime(before, &report);
                 *before = Arc::new(report);
             }
             is_new
@@ -310,7 +311,7 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
     let inputs = ReportInputs {
         acknowledged: &[],
         is_on_trial: false,
-        view: crate::daemon::view_before_start(),
+        view: crate::daemon::view_before_start(config.settings.timing),
         replication: &[],
         data_problems: &[],
         data: None,

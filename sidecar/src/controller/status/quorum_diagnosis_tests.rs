@@ -35,7 +35,7 @@ fn view(live_seats: &[usize]) -> CoreView {
         has_started: true,
         role: Role::Standby,
         is_peer_known: [true; pbx_core::MAX_NODES],
-        ..view_before_start()
+        ..view_before_start(pbx_core::Timing::default())
     };
     for seat in live_seats {
         view.is_peer_up[*seat] = true;

@@ -145,6 +145,7 @@ pub fn build_report(
         sounds: inputs.sounds.cloned().unwrap_or_default(),
         switchover: inputs.switchover.cloned(),
         timings: Some(Timings::of(&config.file.failover)),
+        deadtime: Some(super::deadtime::status(config, &inputs.view)),
         links: links(config, &inputs.view),
         peers: Some(peers(config, &inputs.view)),
         holds_witness: inputs.view.holds_witness,
@@ -312,18 +313,16 @@ pub fn slow_link_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Pr
             .find(|(_, state)| state.is_slow);
         slow.map(|(link, _)| (peer, link))
     })?;
-    let timing = &config.settings.timing;
+    let timing = config.longest_timing();
     Some(Problem {
         reason: Reason::LinkTooSlow,
         message: format!(
-            "link {} of {}: round-trip time plus four times its jitter is above the {:?} that warntime {:?}, deadtime {:?} and \
-             keepalive {:?} bear: mend the path, or raise warntime and deadtime (figures: pbxha_link_round_trip_seconds)",
+            "link {} of {}: round-trip time plus four times its jitter is above the {:?} that a deadtime of {:?} \
+             bears: fix the path, or raise maxDeadtime (figures: pbxha_link_round_trip_seconds)",
             link_name(peer, link.name.as_deref()),
             config.node,
             timing.max_round_trip(),
-            timing.warntime,
             timing.deadtime,
-            timing.keepalive,
         ),
     })
 }

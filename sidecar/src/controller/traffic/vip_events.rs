@@ -200,7 +200,7 @@ impl Vips {
     }
 
     pub(crate) fn on_event(&mut self, context: &Context, event: VipEvent) -> Option<VipStep> {
-        let (vip, timing) = (self.state.as_mut()?, &context.config.settings.timing);
+        let (vip, timing) = (self.state.as_mut()?, &context.view().timing);
         match event {
             VipEvent::Ready => {
                 vip.is_ready = true;

@@ -1,6 +1,7 @@
 //! The role moves when its node fails, and two nodes never serve.
 
 mod chaos;
+mod deadtime;
 mod fence;
 mod first_promotion;
 mod heartbeat_key;

@@ -28,7 +28,10 @@ fn change_timings(hosts: &BareHosts, index: usize, failover: FailoverSpec) {
     let mut file: SidecarConfig =
         serde_yaml::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
     let deadtime = failover.deadtime;
-    file.failover = failover;
+    file.failover = FailoverSpec {
+        max_deadtime: Some(deadtime),
+        ..failover
+    };
     fs::write(path, serde_yaml::to_string(&file).unwrap()).unwrap();
     hosts.sidecar(index).unwrap().signal(Signal::KILL).unwrap();
     wait_until("the new timings", TIMEOUT, || {

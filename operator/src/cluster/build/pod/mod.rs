@@ -9,9 +9,13 @@ mod resources;
 mod security;
 mod volumes;
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::{HostAlias, PodDNSConfig, PodDNSConfigOption, PodSpec};
+use pbx_crds::cluster::DEFAULT_MAX_DEADTIME;
 use pbx_crds::names;
 use pbx_crds::switchover::SwitchoverStrategy;
+use pbx_crds::timing::Timings;
 
 use super::ValidatedCluster;
 
@@ -59,15 +63,18 @@ pub fn build(cluster: &ValidatedCluster) -> PodSpec {
     address_commands::add(cluster, pod)
 }
 
-/// Adds the switchover timeout if the strategy waits for calls to end.
+/// Adds the switchover timeout if the strategy waits for calls to end. A node that leaves also waits until its last vote has expired, and the
+/// usual period has room for the default `maxDeadtime`.
 pub(super) fn grace_seconds(cluster: &ValidatedCluster) -> i64 {
     let switchover = &cluster.failover.switchover;
-    match switchover.strategy {
-        SwitchoverStrategy::Immediate | SwitchoverStrategy::Move => return GRACE_SECONDS,
-        SwitchoverStrategy::Drain | SwitchoverStrategy::WhenIdle => {}
-    }
-    let timeout = i64::try_from(switchover.timeout.get().as_secs()).unwrap_or(i64::MAX);
-    timeout.saturating_add(GRACE_SECONDS).min(MAX_GRACE_SECONDS)
+    let for_calls = match switchover.strategy {
+        SwitchoverStrategy::Immediate | SwitchoverStrategy::Move => Duration::ZERO,
+        SwitchoverStrategy::Drain | SwitchoverStrategy::WhenIdle => switchover.timeout.get(),
+    };
+    let longest_vote = Timings::of(&cluster.failover).longest_deadtime();
+    let more = for_calls + longest_vote.saturating_sub(DEFAULT_MAX_DEADTIME.get());
+    let more = i64::try_from(more.as_secs()).unwrap_or(i64::MAX);
+    more.saturating_add(GRACE_SECONDS).min(MAX_GRACE_SECONDS)
 }
 
 fn non_empty<T: Clone>(list: &[T]) -> Option<Vec<T>> {

@@ -84,6 +84,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         sounds: std::collections::BTreeMap::new(),
         data: None,
         timings: None,
+        deadtime: None,
         terminating: false,
         departed: false,
         session: None,

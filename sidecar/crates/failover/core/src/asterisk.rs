@@ -3,11 +3,16 @@
 //! A standby's Asterisk runs without a deadline and takes no traffic, so it counts as idle here. Once a deadline has been ordered, Asterisk
 //! may be serving until the guard reports its exit.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
 use crate::rule::{Rule, holds};
 use crate::{BootTime, Cause, Effect, GuardEvent, Notice, Seat, Suppression};
+
+/// For so long a standby must have been ready before an Asterisk that is still starting is killed for it.
+const STEADY_READINESS: Duration = Duration::from_secs(1);
 
 /// Tracks whether the local Asterisk may be serving.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -118,9 +123,9 @@ impl Asterisk {
     pub(crate) fn rebase(
         &mut self,
         rebase: &crate::Rebase<'_>,
-        deadline_horizon: std::time::Duration,
-        restart_horizon: std::time::Duration,
-        stop_horizon: std::time::Duration,
+        deadline_horizon: Duration,
+        restart_horizon: Duration,
+        stop_horizon: Duration,
     ) {
         self.ordered = self
             .ordered
@@ -206,6 +211,7 @@ impl Node {
     /// A deadline is on its way to the guard. From here on this node may serve, so it attests nothing for another (R18).
     pub(crate) fn order_deadline(&mut self, deadline: BootTime) {
         self.asterisk.order(deadline);
+        self.choose_stop_lead(deadline);
         self.suspension.last_vote = None;
     }
 
@@ -218,8 +224,7 @@ impl Node {
         let (stopping, timing) = (self.asterisk.stopping?, &self.settings.timing);
         let deadline = self.asterisk.ordered.unwrap_or_default();
         let may_be_suspended = self.suspension.suspended.is_some()
-            || (self.is_suspension_enabled()
-                && !self.leaves_time_to_serve(stopping.since, deadline));
+            || (self.is_suspension_enabled() && self.is_stop_due(stopping.since, deadline));
         let answered_by = if may_be_suspended {
             stopping.since.after(timing.warntime)
         } else {
@@ -244,7 +249,7 @@ impl Node {
         if self.asterisk.restarting.is_some() && self.asterisk.confirmed.is_some() {
             self.tick_restart(now, effects);
         }
-        let is_expiring = !self.leaves_time_to_serve(now, deadline);
+        let is_expiring = self.is_stop_due(now, deadline);
         let can_extend = self.has_time_to_serve(now) && self.deadline_to_arm(now) > deadline;
         if !is_expiring || can_extend || self.asterisk.is_stopping() {
             return;
@@ -266,7 +271,7 @@ impl Node {
     pub(crate) fn schedule_asterisk_ticks(&self, schedule: &mut impl FnMut(BootTime)) {
         let timing = &self.settings.timing;
         if let Some(deadline) = self.asterisk.ordered {
-            schedule(deadline.before(timing.stop_lead()));
+            schedule(deadline.before(self.stop_lead()));
             schedule(deadline.after(timing.kill_margin));
         }
         if let Some(times_out_at) = self.stop_times_out_at() {
@@ -401,10 +406,16 @@ impl Node {
             .asterisk
             .restarting
             .is_some_and(|since| now >= since.after(self.restart_timeout()));
+        // A standby is ready for a moment between two trials of a configuration, and would decline once this Asterisk is dead.
+        let is_steady = |seat: Seat| {
+            let ready_since = self.peer(seat).ready_since;
+            ready_since.is_some_and(|since| now >= since.after(STEADY_READINESS))
+                || self.is_before_0_7
+        };
         if is_late
             && self
                 .choose_successor_for(Cause::AsteriskExited, now, None)
-                .is_ok()
+                .is_ok_and(is_steady)
         {
             self.begin_stop(
                 now,
@@ -416,10 +427,8 @@ impl Node {
     }
 
     /// Asterisk boots in 0.25 to 0.45 s (measured); a busy machine gets some more.
-    fn restart_timeout(&self) -> std::time::Duration {
-        self.settings
-            .timing
-            .deadtime
-            .max(std::time::Duration::from_secs(1))
+    fn restart_timeout(&self) -> Duration {
+        let configured = self.configured().shortest;
+        configured.deadtime.max(Duration::from_secs(1))
     }
 }

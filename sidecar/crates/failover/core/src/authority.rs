@@ -60,16 +60,12 @@ impl Node {
 
     /// When a quorum last confirmed the bid. A vote counts from the send time of the message that it answers (R2).
     pub(crate) fn confirmed(&self, now: BootTime) -> Confirmed {
-        let (counted, all_seats) = (self.counted_grant(), |_| true);
-        let since = |authority: BootTime| authority.before(counted);
-        let witness = if self.has_witness() {
-            now.after(counted)
-        } else {
-            BootTime::default()
-        };
+        let counted = self.configured_grant();
+        let (own, vote) = (now.after(counted), |seat| self.configured_until(seat));
+        let since = |witness| self.quorum_until(own, witness, vote).before(counted);
         Confirmed {
-            by_nodes_at: since(self.authority_of_nodes(now)),
-            beside_witness_at: since(self.authority_by(now, witness, all_seats)),
+            by_nodes_at: since(BootTime::default()),
+            beside_witness_at: since(own),
         }
     }
 
@@ -94,6 +90,11 @@ impl Node {
     /// Whether Asterisk could serve under this deadline before its orderly stop begins.
     pub(crate) fn leaves_time_to_serve(&self, now: BootTime, deadline: BootTime) -> bool {
         deadline > now.after(self.settings.timing.stop_lead())
+    }
+
+    /// Whether the orderly stop, or the suspension, is due under the deadline that was ordered last.
+    pub(crate) fn is_stop_due(&self, now: BootTime, deadline: BootTime) -> bool {
+        deadline <= now.after(self.stop_lead())
     }
 
     /// R3: the authority less the kill's latency; never more than T ahead (the lone active).
@@ -165,14 +166,27 @@ impl Node {
         witness_until: BootTime,
         counts: impl Fn(Seat) -> bool,
     ) -> BootTime {
-        let Some(bid) = &self.bid else {
-            return BootTime::default();
+        let vote = |seat: Seat| match &self.bid {
+            Some(bid) if counts(seat) => bid.counted[usize::from(seat.0)],
+            _ => BootTime::default(),
         };
-        let mut votes = [BootTime::default(); MAX_NODES + 1];
-        for seat in self.peer_seats().filter(|seat| counts(*seat)) {
-            votes[usize::from(seat.0)] = bid.counted[usize::from(seat.0)];
+        self.quorum_until(now.after(self.counted_grant()), witness_until, vote)
+    }
+
+    fn quorum_until(
+        &self,
+        own_until: BootTime,
+        witness_until: BootTime,
+        vote: impl Fn(Seat) -> BootTime,
+    ) -> BootTime {
+        if self.bid.is_none() {
+            return BootTime::default();
         }
-        votes[usize::from(self.settings.seat.0)] = now.after(self.counted_grant());
+        let mut votes = [BootTime::default(); MAX_NODES + 1];
+        for seat in self.peer_seats() {
+            votes[usize::from(seat.0)] = vote(seat);
+        }
+        votes[usize::from(self.settings.seat.0)] = own_until;
         if self.has_witness() {
             votes[MAX_NODES] = witness_until;
         }

@@ -144,7 +144,8 @@ impl Node {
     /// Whether a beat after one more keepalive could come too late to keep Asterisk running.
     fn are_votes_ending(&self, now: BootTime) -> bool {
         let timing = &self.settings.timing;
-        let (authority, soon) = (self.authority(now), timing.stop_margin + timing.keepalive);
+        let soon = timing.kill_margin + self.stop_lead() + timing.keepalive;
+        let authority = self.authority(now);
         self.is_serving()
             && !self.has_earlier_rules
             && now < authority

@@ -61,21 +61,17 @@ impl Node {
         &mut self,
         now: BootTime,
         ack: &Message,
-        beat_sent_at: BootTime,
+        (beat_sent_at, lent): (BootTime, Duration),
         since: Option<Epoch>,
     ) {
-        let counts_until = if holds(Rule::SendTime) {
+        let counted_from = if holds(Rule::SendTime) {
             beat_sent_at
         } else {
             now
         };
-        let counts_until = counts_until.after(self.counted_grant());
-        let is_struck = self.is_struck(ack.from);
-        let Some(bid) = &mut self.bid else { return };
-        if bid.epoch == ack.epoch && beat_sent_at <= now && !is_struck {
-            let counted = &mut bid.counted[usize::from(ack.from.0)];
-            if counts_until >= *counted {
-                *counted = counts_until;
+        let is_for_bid = self.bid.is_some_and(|bid| bid.epoch == ack.epoch);
+        if is_for_bid && beat_sent_at <= now && !self.is_struck(ack.from) {
+            if self.count_vote(ack.from, counted_from, lent) {
                 self.note_vote_counted(ack, since);
             }
             if self.has_earlier_rules {

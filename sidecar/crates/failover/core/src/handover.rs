@@ -334,7 +334,7 @@ impl Node {
         &mut self,
         now: BootTime,
         handover: &Message,
-        echo: BootTime,
+        (echo, lent): (BootTime, Duration),
         (cause, detection): (Cause, Duration),
         effects: &mut Vec<Effect>,
     ) {
@@ -357,7 +357,7 @@ impl Node {
             return self.send(now, handover.from, epoch, Body::Release, effects);
         }
         let counted_from = if holds(Rule::SendTime) { echo } else { now };
-        let counts_until = counted_from.after(self.counted_grant());
+        let counts_until = counted_from.after(self.vote_time(lent));
         let is_valid = echo <= now && counts_until > now && !self.is_struck(handover.from);
         let is_free = self.grant.is_none() && self.bid.is_none() && self.asterisk.is_idle();
         if is_free && is_valid && epoch > self.highest_epoch {
@@ -373,13 +373,8 @@ impl Node {
                 },
             );
         }
-        if let Some(bid) = self
-            .bid
-            .as_mut()
-            .filter(|bid| bid.epoch == epoch && is_valid)
-        {
-            let counted = &mut bid.counted[usize::from(handover.from.0)];
-            *counted = counts_until.max(*counted);
+        if is_valid && self.bid.is_some_and(|bid| bid.epoch == epoch) {
+            self.count_vote(handover.from, counted_from, lent);
         }
     }
 
@@ -403,9 +398,8 @@ impl Node {
     /// Whether the peer acknowledged recently and is not leaving the cluster.
     fn is_reachable_successor(&self, now: BootTime, seat: Seat) -> bool {
         let silence = self.settings.timing.max_silence();
-        let fresh = now.after(self.counted_grant()).before(silence);
-        let has_acknowledged = |bid: Bid| bid.counted[usize::from(seat.0)] > fresh;
-        self.is_staying(now, seat) && self.bid.is_some_and(has_acknowledged)
+        let fresh = now.after(self.configured_grant()).before(silence);
+        self.is_staying(now, seat) && self.configured_until(seat) > fresh
     }
 
     /// Whether the peer is heard, and is not leaving the cluster.

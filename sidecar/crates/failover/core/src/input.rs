@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BootTime, Cause, Epoch, LeaseView, Message, Seat, TimingRange};
+use crate::{BootTime, Cause, Deadtimes, Epoch, LeaseView, Message, Seat, TimingRange};
 
 /// One event, applied by [`crate::Node::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -30,6 +30,30 @@ pub enum Input {
     Timings(TimingRange),
     /// How long the leash keeps a suspended Asterisk (R17). Zero, as at the start: it suspends none.
     SuspendLimit(Duration),
+    /// [`Input::Timings`], and this node's deadtimes from a [`crate::Lengthening`] (R22).
+    Lengthened(TimingRange, Deadtimes),
+    /// [`Input::Message`] from a node that lends its vote for this longer time (R21).
+    LongMessage(Message, Duration),
+}
+
+impl Input {
+    /// The input for a message whose sender [lends its vote for](crate::Node::lends_for) this time.
+    pub fn of_message(message: &Message, lends_for: Duration) -> Self {
+        if lends_for.is_zero() {
+            Self::Message(*message)
+        } else {
+            Self::LongMessage(*message, lends_for)
+        }
+    }
+
+    /// The input for these timings.
+    pub fn of_timings(range: &TimingRange, deadtimes: Deadtimes) -> Self {
+        if deadtimes == Deadtimes::default() {
+            Self::Timings(*range)
+        } else {
+            Self::Lengthened(*range, deadtimes)
+        }
+    }
 }
 
 /// Numbers the calls to the API; one is outstanding at a time (R14).

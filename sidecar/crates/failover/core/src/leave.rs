@@ -141,7 +141,7 @@ impl Node {
                 let is_holding = self.witness.may_own && self.has_witness();
                 if is_needed
                     && self.node_count() == 2
-                    && now >= leaving.since.after(self.longest().deadtime)
+                    && now >= leaving.since.after(self.configured().longest.deadtime)
                 {
                     // This node's first read of a recreated Lease notes its boot there, which restarts the active's watch. That must not come late.
                     self.witness.request_seat_map_read(now);
@@ -212,8 +212,9 @@ impl Node {
     }
 
     /// How long a leaver waits for its dismissal. The other node of two stops without this vote, and may first have to watch the Lease (R9).
+    /// A lengthened deadtime would not fit a pod's grace period.
     pub(crate) fn leave_limit(&self) -> Duration {
-        let timing = self.longest();
+        let timing = self.configured().longest;
         let watch = if self.node_count() == 2 && self.has_witness() && self.grant.is_some() {
             timing.observed_hold(timing.witness_hold_alone)
         } else {

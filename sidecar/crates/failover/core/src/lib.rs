@@ -8,7 +8,7 @@
 //! candidate for deadtime, and the candidate's beats renew it. A candidate with a quorum of votes is *active*, and gives the kernel a
 //! deadline by which Asterisk is killed: a little before the votes run out, each counted from the moment that the beat was *sent*. So nodes
 //! need no common clock, and a standby can take over without the old active's consent by waiting for the votes to expire. `RULES.md` lists
-//! the rules that make this safe (R1 to R20), and each rule's function carries its number.
+//! the rules that make this safe (R1 to R22), and each rule's function carries its number.
 //!
 //! # Contract with the shell
 //! - All effects of a step are carried out, in order, before the next step; the buffer is cleared by the caller.
@@ -29,11 +29,13 @@
 //! `node` (state and step); `peer`, `beat` (receiving and sending); `grant`, `bid`, `authority` (votes);
 //! `asterisk` (deadline and stop), `handover`, `rivals`; `suspension`, `attestation`, `former_active` (a pause ends no call);
 //! `witness`, `lease_calls`, `observation` (the Lease); `seats`, `seat_count`, `leave` (who votes);
-//! `timing_change`; `view`, `node_view`, `ballot` (snapshots); `invariants`; `rule`, `rebase` (for mutation tests and the model checker).
+//! `timing_change`; `long_votes`, `lengthening`, `stalls`, `adaptation` (a deadtime that adapts);
+//! `view`, `node_view`, `ballot` (snapshots); `invariants`; `rule`, `rebase` (for mutation tests and the model checker).
 //!
 //! # What is not here
 //! Traffic, trunks, health, drains, notices to people: the shell acts on [`Notice`]s.
 
+mod adaptation;
 mod asterisk;
 mod attestation;
 mod authority;
@@ -52,6 +54,8 @@ mod invariants;
 mod lease;
 mod lease_calls;
 mod leave;
+mod lengthening;
+mod long_votes;
 mod message;
 mod node;
 mod node_view;
@@ -71,6 +75,7 @@ mod sample_tests;
 mod seat_count;
 mod seats;
 mod settings;
+mod stalls;
 mod suspension;
 mod time;
 mod timing;
@@ -78,6 +83,7 @@ mod timing_change;
 mod view;
 mod witness;
 
+pub use adaptation::{Adaptation, DeadtimeNote, StoredDeadtime};
 pub use ballot::{Ballot, BidView};
 pub use cause::Cause;
 pub use effect::{ApiCall, Effect, Notice, Suppression};
@@ -86,6 +92,8 @@ pub use former_active::PORT_SPREAD;
 pub use identity::{Epoch, Incarnation, MAX_NODES, Occupant, Seat};
 pub use input::{ApiAnswer, CallId, Command, Condition, GuardEvent, Input};
 pub use lease::{Holder, LeaseContent, LeaseView, LeaseWrite, Seats};
+pub use lengthening::Lengthening;
+pub use long_votes::{Deadtimes, LongVotes};
 pub use message::{Body, Message, PeerCondition, Refusal};
 pub use node::Node;
 #[cfg(feature = "model")]
@@ -94,6 +102,7 @@ pub use record::{Record, Resumable};
 #[cfg(feature = "mutation")]
 pub use rule::{Rule, drop_rule};
 pub use settings::{FoundAtStart, OnQuorumLoss, Settings, Start};
+pub use stalls::{PastStall, Stall, StallKind};
 pub use suspension::{SuspensionEnd, SuspensionState};
 pub use time::BootTime;
 pub use timing::{Timing, TimingProblem};

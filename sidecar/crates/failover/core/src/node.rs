@@ -12,13 +12,14 @@ use crate::grant::Grant;
 use crate::handover::Successor;
 use crate::lease_calls::Witness;
 use crate::leave::Leaving;
+use crate::long_votes::counted_time;
 use crate::peer::Peer;
 use crate::rule::{Rule, holds};
 use crate::seats::Membership;
 use crate::settings::{FoundAtStart, Settings, Start};
 use crate::{
-    BootTime, Cause, Command, Condition, Effect, Epoch, Force, Incarnation, Input, MAX_NODES,
-    Notice, Record, Seat, SuspensionState, Timing,
+    BootTime, Cause, Command, Condition, Deadtimes, Effect, Epoch, Force, Incarnation, Input,
+    LongVotes, MAX_NODES, Notice, Record, Seat, SuspensionState, Timing,
 };
 
 /// One voter and candidate of the quorum lease.
@@ -57,13 +58,15 @@ pub struct Node {
     pub(crate) membership: Membership,
     pub(crate) leaving: Option<Leaving>,
     pub(crate) recorded: Option<Record>,
-    /// While the timings change (R16); `settings` then has the shortest.
+    /// While the timings change (R16, R21); `settings` then has the shortest.
     #[serde(skip)]
     pub(crate) longest: Option<Timing>,
     #[serde(skip)]
     pub(crate) suspension: SuspensionState,
     #[serde(skip)]
     pub(crate) force: Force,
+    #[serde(skip)]
+    pub(crate) long_votes: LongVotes,
     /// Only in a replay: see [`Node::follow_earlier_rules`].
     #[serde(skip)]
     pub(crate) has_earlier_rules: bool,
@@ -189,6 +192,7 @@ impl Node {
             longest: None,
             suspension: SuspensionState::default(),
             force: Force::Off,
+            long_votes: LongVotes::default(),
             has_earlier_rules: false,
             is_before_0_6: false,
             is_before_0_7: false,
@@ -287,12 +291,14 @@ impl Node {
     fn apply(&mut self, now: BootTime, input: &Input, effects: &mut Vec<Effect>) {
         match *input {
             Input::Tick => {}
-            Input::Message(ref message) => self.on_message(now, message, effects),
+            Input::Message(ref message) => self.on_message(now, message, Duration::ZERO, effects),
+            Input::LongMessage(ref message, lent) => self.on_message(now, message, lent, effects),
             Input::Api { call, ref answer } => self.on_api(now, call, answer, effects),
             Input::Guard(event) => self.on_guard(now, event, effects),
             Input::Condition(condition) => self.on_condition(now, condition),
             Input::Command(command) => self.on_command(now, command, effects),
-            Input::Timings(ref range) => self.on_timings(now, range),
+            Input::Timings(ref range) => self.on_timings(now, range, Deadtimes::default()),
+            Input::Lengthened(ref range, deadtimes) => self.on_timings(now, range, deadtimes),
             Input::SuspendLimit(limit) => self.suspension.limit = limit,
         }
     }
@@ -333,14 +339,9 @@ impl Node {
             && (self.asterisk.is_idle() || self.bid.is_some())
     }
 
-    /// How long a candidate relies on a grant (R1).
+    /// How long a candidate relies on a grant at most (R1).
     pub(crate) fn counted_grant(&self) -> Duration {
-        let timing = &self.settings.timing;
-        if holds(Rule::DriftMargin) {
-            timing.counted_grant()
-        } else {
-            timing.deadtime
-        }
+        counted_time(&self.settings.timing)
     }
 
     /// From the kernel's timer to a dead Asterisk (R3).

@@ -63,7 +63,7 @@ impl Node {
         }
     }
 
-    fn active(&self) -> Option<(Seat, crate::Epoch)> {
+    pub(crate) fn active(&self) -> Option<(Seat, crate::Epoch)> {
         match &self.bid {
             Some(bid) => bid.promoted_at.map(|_| (self.settings.seat, bid.epoch)),
             None => self.known_active,

@@ -81,11 +81,12 @@ impl Peer {
 }
 
 impl Node {
-    /// Records a member's datagram. Acts on it only if it addresses this incarnation and this node can vote.
+    /// Records a member's datagram. Acts on it only if it addresses this incarnation and this node can vote. `lent`: see [`Node::lends_for`].
     pub(crate) fn on_message(
         &mut self,
         now: BootTime,
         message: &Message,
+        lent: Duration,
         effects: &mut Vec<Effect>,
     ) {
         let is_for_us = message.to == self.settings.seat && message.from != self.settings.seat;
@@ -139,7 +140,7 @@ impl Node {
         if !self.awaits_resumption()
             || !self.on_message_while_suspended(now, message, claim, effects)
         {
-            self.dispatch_message(now, message, effects);
+            self.dispatch_message(now, message, lent, effects);
         }
     }
 
@@ -201,7 +202,13 @@ impl Node {
         self.on_rival_claim(now, message, Claim { serves, ..claim }, effects);
     }
 
-    fn dispatch_message(&mut self, now: BootTime, message: &Message, effects: &mut Vec<Effect>) {
+    fn dispatch_message(
+        &mut self,
+        now: BootTime,
+        message: &Message,
+        lent: Duration,
+        effects: &mut Vec<Effect>,
+    ) {
         match message.body {
             Body::Beat { is_active } if !self.is_struck(message.from) => {
                 self.on_beat(now, message, is_active, effects);
@@ -211,11 +218,11 @@ impl Node {
             }
             Body::SuspendedHello => self.on_suspended_hello(now, message, effects),
             Body::Hello | Body::Beat { .. } | Body::SuspendedBeat => {}
-            Body::Ack { beat_sent_at } => self.on_ack(now, message, beat_sent_at, None),
+            Body::Ack { beat_sent_at } => self.on_ack(now, message, (beat_sent_at, lent), None),
             Body::Attestation {
                 beat_sent_at,
                 since,
-            } => self.on_ack(now, message, beat_sent_at, Some(since)),
+            } => self.on_ack(now, message, (beat_sent_at, lent), Some(since)),
             Body::Nack { because } => self.on_nack(now, message, because, effects),
             Body::Handover {
                 echo,
@@ -223,7 +230,7 @@ impl Node {
                 detected_after_us,
             } => {
                 let detected_after = Duration::from_micros(detected_after_us.into());
-                self.on_handover(now, message, echo, (cause, detected_after), effects);
+                self.on_handover(now, message, (echo, lent), (cause, detected_after), effects);
             }
             Body::Release => self.on_release(now, message, effects),
             Body::Leave => self.on_leave(now, message, effects),

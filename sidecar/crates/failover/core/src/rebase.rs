@@ -107,6 +107,12 @@ impl Node {
         if let Some(grant) = &mut self.grant {
             grant.expires_at = vote(grant.expires_at);
         }
+        let counted = self.bid.map_or_default(|bid| bid.counted);
+        for (extra, until) in self.long_votes.extra.iter_mut().zip(counted) {
+            if shift_back(until, rebase.by) <= rebase.now {
+                *extra = Duration::ZERO;
+            }
+        }
         if let Some(successor) = &mut self.successor {
             successor.rebase(rebase);
         }
@@ -134,7 +140,7 @@ impl Node {
             peer.last_sent_to_at = rebase.shift_own(peer.last_sent_to_at, timing.keepalive * 4);
             peer.last_sent_at =
                 shift_back(peer.last_sent_at, by).max(rebase.now.before(timing.deadtime));
-            peer.ready_since = None;
+            peer.ready_since = peer.ready_since.map(|_| BootTime::default());
         }
     }
 

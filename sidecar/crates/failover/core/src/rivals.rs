@@ -108,7 +108,7 @@ impl Node {
     /// Messages queued during a process pause arrive after the kernel's kill. That is an expired deadline, not contention.
     fn is_deadline_expiring(&self, now: BootTime) -> bool {
         let deadline = self.asterisk.latest_deadline();
-        deadline.is_none_or(|deadline| !self.leaves_time_to_serve(now, deadline))
+        deadline.is_none_or(|deadline| self.is_stop_due(now, deadline))
     }
 
     /// Both actives compare the same values, so exactly one is outranked.

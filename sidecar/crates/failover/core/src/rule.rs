@@ -35,6 +35,14 @@ pub enum Rule {
     AttestWitness,
     /// R20: the word to serve without a majority lapses while no sidecar runs.
     ForceLapses,
+    /// R21: a vote counts for no longer than it says.
+    StatedTime,
+    /// R21: after its deadtime has shrunk, a node keeps its vote for the former one until no vote can count for that long.
+    KeepLongVotes,
+    /// R22: a node uses a longer deadtime only once its disk says so.
+    DiskFirst,
+    /// R22: a node whose disk says nothing starts as one that has used `maxDeadtime`.
+    WaitWithoutDisk,
 }
 
 #[cfg(not(feature = "mutation"))]

@@ -443,6 +443,7 @@ fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node 
     Node {
         longest: None,
         suspension: SuspensionState::default(),
+        long_votes: crate::LongVotes::default(),
         force: crate::Force::Off,
         has_earlier_rules: false,
         is_before_0_6: false,

@@ -159,6 +159,7 @@ const MAX_KILL_MARGIN: Duration = Duration::from_millis(50);
 /// The shortest API deadline that a healthy API server keeps (measured: a write takes 4–10 ms, 60 ms when busy).
 const MIN_API_DEADLINE: Duration = Duration::from_millis(100);
 const MAX_API_DEADLINE: Duration = Duration::from_secs(5);
+const MAX_RANK_DELAY: Duration = Duration::from_millis(100);
 
 impl Timing {
     /// All margins, from the three durations that people choose.
@@ -175,7 +176,7 @@ impl Timing {
             witness_hold_alone: Self::default().witness_hold_alone.max(deadtime),
             kill_margin,
             stop_margin: kill_margin * 2,
-            rank_delay: (deadtime / 40).clamp(Duration::from_millis(1), Duration::from_millis(100)),
+            rank_delay: (deadtime / 40).clamp(Duration::from_millis(1), MAX_RANK_DELAY),
             ..Self::default()
         };
         let longest = timing.time_to_take().min(timing.time_to_renew()) / 2;
@@ -223,7 +224,7 @@ impl Timing {
         lengthen_for_drift(hold, self.clock_drift_ppm)
     }
 
-    /// The lead of the orderly stop before the kernel's deadline.
+    /// The least lead of the orderly stop before the kernel's deadline: see [`crate::Node::stop_lead`].
     pub fn stop_lead(&self) -> Duration {
         self.stop_margin.saturating_sub(self.kill_margin)
     }
@@ -267,6 +268,27 @@ impl Timing {
             return self.warntime;
         }
         self.warntime + later + self.keepalive / 2
+    }
+
+    /// These timings stretched to a longer deadtime. Beats keep their rate, and the kill takes no longer.
+    #[must_use]
+    pub fn lengthened(&self, deadtime: Duration) -> Self {
+        if deadtime <= self.deadtime {
+            return *self;
+        }
+        let stretch = |duration: Duration, limit: Duration| {
+            let nanos = scaled(duration, deadtime.as_nanos(), self.deadtime.as_nanos());
+            Duration::from_nanos(nanos).min(limit).max(duration)
+        };
+        Self {
+            deadtime,
+            warntime: stretch(self.warntime, deadtime),
+            // R9: a recreated Lease is watched for the lone hold, so no other is longer.
+            witness_hold: stretch(self.witness_hold, self.witness_hold_alone),
+            api_deadline: stretch(self.api_deadline, MAX_API_DEADLINE),
+            rank_delay: stretch(self.rank_delay, MAX_RANK_DELAY),
+            ..*self
+        }
     }
 
     /// Each duration chosen by `pick` from these two timings.

@@ -1,6 +1,6 @@
 //! R16: nodes whose timings differ, as they do while a change of the timings reaches them one by one.
 //!
-//! No datagram says for how long a vote is lent. So a node that starts with new timings counts votes and beats by the shortest timings that any node
+//! A datagram says for how long a vote is lent only while the deadtime is lengthened. So a node that starts with new timings counts votes and beats by the shortest timings that any node
 //! may be using, and lends its vote, stays in quarantine and judges silence by the longest. [`TimingChange`] says which these are, and the shell passes
 //! them on as [`crate::Input::Timings`].
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
 use crate::rule::{Rule, holds};
-use crate::{BootTime, MAX_NODES, Occupant, Seat, Seats, Timing};
+use crate::{BootTime, Deadtimes, MAX_NODES, Occupant, Seat, Seats, Timing};
 
 /// The timings that nodes of the cluster may be using.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -29,6 +29,13 @@ impl TimingRange {
         }
         Self { shortest, longest }
     }
+
+    pub(crate) fn lengthened(&self, deadtimes: Deadtimes) -> Self {
+        Self {
+            shortest: self.shortest.lengthened(deadtimes.in_force),
+            longest: self.longest.lengthened(deadtimes.kept),
+        }
+    }
 }
 
 /// Follows the timings of all nodes, from their reports. Pure, like the [`Node`].
@@ -36,8 +43,6 @@ impl TimingRange {
 pub struct TimingChange {
     configured: Timing,
     range: TimingRange,
-    /// The range that the node has.
-    passed_on: TimingRange,
     own: Seat,
     /// By seat: who has reported the configured timings for it. A pod that waits for the seat does not speak for the one that still has it.
     agreed_by: [Option<Occupant>; MAX_NODES],
@@ -53,7 +58,6 @@ impl TimingChange {
         Self {
             configured,
             range,
-            passed_on: TimingRange::of(range.longest, None),
             own: seat,
             agreed_by: [None; MAX_NODES],
             ends_at: None,
@@ -65,7 +69,7 @@ impl TimingChange {
         self.configured
     }
 
-    /// The present range. A [`Node`] starts with its longest timings, and gets the first [`TimingChange::poll`] before any other input.
+    /// The present range. A [`Node`] starts with its longest timings, and gets the range before any other input.
     pub fn range(&self) -> TimingRange {
         self.range
     }
@@ -89,18 +93,15 @@ impl TimingChange {
         (self.range.shortest != self.range.longest).then(|| std::array::from_fn(is_awaited))
     }
 
-    /// The range, if the node does not have it yet. A change ends when the occupants of all `seats` have agreed for so long that no earlier vote counts.
-    pub fn poll(&mut self, now: BootTime, seats: Option<&Seats>) -> Option<TimingRange> {
+    /// The range from now on. A change ends when the occupants of all `seats` have agreed for so long that no earlier vote counts.
+    pub fn poll(&mut self, now: BootTime, seats: Option<&Seats>) -> TimingRange {
         let do_all_agree = self.awaited(seats) == Some([false; MAX_NODES]);
         let ends_at = || now.after(self.range.longest.quarantine());
         self.ends_at = do_all_agree.then(|| self.ends_at.unwrap_or_else(ends_at));
         if self.ends_at.take_if(|at| now >= *at).is_some() {
             self.range = TimingRange::of(self.configured, None);
         }
-        (self.passed_on != self.range).then(|| {
-            self.passed_on = self.range;
-            self.range
-        })
+        self.range
     }
 
     /// As [`Node::rebase`].
@@ -126,23 +127,28 @@ impl Node {
         self.longest = Some(longest);
     }
 
-    pub(crate) fn on_timings(&mut self, now: BootTime, range: &TimingRange) {
-        let (lent, counted) = (self.longest().deadtime, self.counted_grant());
-        self.settings.timing = range.shortest;
-        self.longest = Some(range.longest).filter(|longest| *longest != range.shortest);
+    pub(crate) fn on_timings(&mut self, now: BootTime, range: &TimingRange, deadtimes: Deadtimes) {
+        let (lent, counted) = (self.longest().deadtime, self.configured_grant());
+        let TimingRange { shortest, longest } = range.lengthened(deadtimes);
+        self.settings.timing = shortest;
+        self.longest = Some(longest).filter(|longest| *longest != shortest);
+        self.long_votes.configured = (deadtimes != Deadtimes::default()).then_some(*range);
         if let Some(grant) = &mut self.grant {
-            let longer_by = range.longest.deadtime.saturating_sub(lent);
+            let longer_by = longest.deadtime.saturating_sub(lent);
             grant.expires_at = grant.expires_at.after(longer_by);
         }
+        // The longest timings shrink only once no vote can count by them.
         if now < self.quarantine_until {
-            let longer = self.booted_at.after(range.longest.quarantine());
-            self.quarantine_until = self.quarantine_until.max(longer);
+            self.quarantine_until = self.booted_at.after(longest.quarantine());
         }
         // Votes count for longer only at the end of a change, when each live one was lent for that long.
-        let longer_by = self.counted_grant().saturating_sub(counted);
+        let longer_by = self.configured_grant().saturating_sub(counted);
         let votes = self.bid.iter_mut().flat_map(|bid| &mut bid.counted);
-        for until in votes.filter(|until| **until > now) {
-            *until = until.after(longer_by);
+        for (until, extra) in votes.zip(&mut self.long_votes.extra) {
+            if until.before(*extra) > now {
+                *until = until.after(longer_by.saturating_sub(*extra));
+                *extra = extra.saturating_sub(longer_by);
+            }
         }
         self.asterisk.inherit_deadline();
         self.next_beat_at = self.next_beat_at.min(now);

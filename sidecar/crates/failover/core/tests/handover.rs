@@ -233,3 +233,34 @@ fn r12_a_hung_asterisk_without_a_healthier_successor_is_restarted_in_place() {
         0
     ));
 }
+
+#[test]
+fn a_late_restart_is_killed_only_for_a_standby_that_has_been_ready_for_a_second() {
+    let mut harness = NodeHarness::active();
+    let epoch = harness.view().epoch.unwrap();
+    // Both peers answer for this time. Returns whether a stop was ordered.
+    let run = |harness: &mut NodeHarness, milliseconds: u64, is_ready: bool| {
+        let mut is_stopped = false;
+        for _ in 0..milliseconds / 100 {
+            harness.advance_ms(100);
+            is_stopped |= harness.effects.contains(&Effect::Stop);
+            for from in [1, 2] {
+                let beat_sent_at = harness.now;
+                let mut ack = harness.message(from, epoch, Body::Ack { beat_sent_at });
+                ack.condition.is_ready = is_ready;
+                harness.input(Input::Message(ack));
+                is_stopped |= harness.effects.contains(&Effect::Stop);
+                if let Some(deadline) = harness.armed() {
+                    harness.input(Input::Guard(GuardEvent::Armed { deadline }));
+                }
+            }
+        }
+        is_stopped
+    };
+    assert!(!run(&mut harness, 200, false));
+    harness.input(Input::Guard(GuardEvent::Exited { at: harness.now }));
+    assert!(!run(&mut harness, 1_500, false));
+    assert!(!run(&mut harness, 500, true), "between two trials");
+    assert!(!run(&mut harness, 200, false));
+    assert!(run(&mut harness, 1_200, true));
+}

@@ -113,6 +113,8 @@ pub struct Driver {
     started_at: BootTime,
     /// When this run's deadline was confirmed last.
     confirmed: Option<(RunId, BootTime)>,
+    /// The kernel's deadline for the present run, as the guard has reported it last.
+    kernel_deadline: Option<BootTime>,
     /// By when the guard must answer the order of a run's first deadline.
     answer_due_at: Option<BootTime>,
     quick_exits: u32,
@@ -134,6 +136,7 @@ impl Default for Driver {
             is_unarmed_stop_deferred: false,
             started_at: BootTime(0),
             confirmed: None,
+            kernel_deadline: None,
             answer_due_at: None,
             quick_exits: 0,
             not_before: BootTime(0),
@@ -191,13 +194,14 @@ impl Driver {
         }
     }
 
-    /// From now on the leash begins to suspend Asterisk `lead` before its deadline, for at most `limit`.
+    /// From the next deadline on, the leash begins to suspend Asterisk `lead` before its deadline, for at most `limit`.
     pub fn set_suspension(&mut self, lead: Duration, limit: Duration, orders: &mut Vec<Order>) {
-        self.policy = SuspendPolicy {
+        let policy = SuspendPolicy {
             lead_ns: lead.as_nanos() as u64,
             limit_ns: limit.as_nanos() as u64,
         };
-        if self.inquiry == Inquiry::Confirmed {
+        let is_new = std::mem::replace(&mut self.policy, policy) != policy;
+        if is_new && self.inquiry == Inquiry::Confirmed {
             orders.push(Order::Send(Command::SetSuspension(self.policy)));
         }
     }
@@ -358,6 +362,7 @@ impl Driver {
             Event::Started { run, .. } => self.on_started(now, run, orders),
             Event::Armed { run, deadline_ns } => {
                 self.confirmed = Some((run, now));
+                self.kernel_deadline = Some(BootTime(deadline_ns));
                 self.resuming
                     .take_if(|order| *order <= (run, BootTime(deadline_ns)));
                 self.on_armed(run, BootTime(deadline_ns), orders);
@@ -436,7 +441,7 @@ impl Driver {
                 return;
             }
             self.state = RunState::Idle;
-            self.is_stop_wanted = false;
+            (self.is_stop_wanted, self.kernel_deadline) = (false, None);
             // The core learns that nothing runs, so its later orders apply to the next run.
             self.wanted = None;
             orders.push(Order::Core(GuardEvent::Stopped));
@@ -445,6 +450,7 @@ impl Driver {
         };
         self.state = RunState::Running(run);
         let deadline = (deadline_ns > 0).then_some(BootTime(deadline_ns));
+        self.kernel_deadline = deadline;
         orders.push(Order::Core(GuardEvent::Adopted { deadline }));
         orders.push(Order::Note(GuardNote::Started));
         self.send_deferred(run, deadline, orders);
@@ -530,7 +536,13 @@ impl Driver {
         let is_drained = matches!(self.state, RunState::Draining(_));
         let was_quick =
             !requested && !is_drained && now.since(self.started_at) < QUICK_EXIT_THRESHOLD;
-        self.quick_exits = if was_quick { self.quick_exits + 1 } else { 0 };
+        // A kill at the deadline says nothing about Asterisk.
+        let is_crash = self.kernel_deadline.take().is_none_or(|it| at < it);
+        self.quick_exits = if was_quick {
+            self.quick_exits + u32::from(is_crash)
+        } else {
+            0
+        };
         self.not_before = now.after(restart_delay(self.quick_exits));
         if self.state != RunState::Ending && !is_drained {
             self.report_exit(at, requested, orders);

@@ -246,6 +246,31 @@ fn a_crash_loop_is_held_back_and_an_extended_deadline_is_used() {
 }
 
 #[test]
+fn kills_at_the_deadline_are_no_crash_loop() {
+    let mut driver = running();
+    for _ in 0..5 {
+        let deadline_ns = NOW.0;
+        driver.on_event(
+            NOW,
+            Event::Armed {
+                run: RUN,
+                deadline_ns,
+            },
+            &mut Vec::new(),
+        );
+        driver.on_event(NOW, exited(false), &mut Vec::new());
+        let start = Command::Start {
+            deadline_ns: Some(in_ms(700).0),
+        };
+        assert_eq!(
+            orders(|out| driver.arm(NOW, in_ms(700), out)),
+            [Order::Send(start)]
+        );
+        driver.on_event(NOW, Event::Started { run: RUN, pid: 2 }, &mut Vec::new());
+    }
+}
+
+#[test]
 fn a_drained_one_counts_as_stopped_once_it_is_closed_and_has_its_last_deadline() {
     let mut driver = running();
     driver.arm(NOW, in_ms(700), &mut Vec::new());

@@ -2,7 +2,7 @@
 
 use pbx_core::{Cause, Command, Notice, Role};
 
-use crate::simulation::{Failure, RECOVERY_TIMEOUT};
+use crate::simulation::{Failure, recovery_timeout};
 use crate::world::faults::Fault;
 use crate::world::{SECOND, World};
 
@@ -139,7 +139,7 @@ fn replace_by_force(world: &mut World, old: usize) -> Result<(), Failure> {
 }
 
 fn run_until(world: &mut World, is_done: impl Fn(&World) -> bool) {
-    let limit = world.now + RECOVERY_TIMEOUT.as_nanos() as u64;
+    let limit = world.now + recovery_timeout(world).as_nanos() as u64;
     while world.now < limit && !is_done(world) {
         world.run_for(POLL_MS);
     }

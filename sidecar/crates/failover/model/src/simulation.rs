@@ -126,7 +126,7 @@ pub enum Failure {
         pod: usize,
     },
     /// Service did not recover.
-    #[error("nobody serves {RECOVERY_TIMEOUT:?} after the last fault")]
+    #[error("nobody serves {RECOVERY_TIMEOUT:?} after the last fault, and twice maxDeadtime")]
     NobodyServes,
     /// The cluster did not settle.
     #[error("unstable at the end: serving {serving:?}, promotions in steady state {promotions}")]
@@ -249,15 +249,19 @@ impl Summary {
     }
 }
 
+/// A vote and then a seat may be waited for, each for `maxDeadtime`.
+pub(crate) fn recovery_timeout(world: &World) -> Duration {
+    RECOVERY_TIMEOUT + world.max_deadtime * 2
+}
+
 fn run_to_verdict(world: &mut World) -> Result<Outcome, Failure> {
     world.run_until(FAULTS_END);
     world.heal();
     let healed_at = world.now;
-    let recovery = world.run_until_condition(RECOVERY_TIMEOUT.as_millis() as u64, |world| {
-        world.active().is_some()
-    });
+    let timeout_ms = recovery_timeout(world).as_millis() as u64;
+    let recovery = world.run_until_condition(timeout_ms, |world| world.active().is_some());
     let recovery = recovery.ok_or(Failure::NobodyServes)?;
-    world.run_until(healed_at + (RECOVERY_TIMEOUT.as_millis() as u64 + SETTLING_MS) * MS);
+    world.run_until(healed_at + (timeout_ms + SETTLING_MS) * MS);
     let (promoted, writes) = (promotions(world).count(), world.api.writes);
     world.run_for(STEADY_STATE_MS);
     check_single_active(world)?;

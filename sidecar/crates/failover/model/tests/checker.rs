@@ -137,6 +137,38 @@ mod extended {
     }
 
     #[test]
+    fn r21_with_votes_counted_by_the_own_deadtime_two_serve() {
+        check_without(Rule::StatedTime, "lengthened-unevenly", NO_FAULTS);
+    }
+
+    #[test]
+    fn r21_with_a_long_vote_that_is_cut_short_two_serve() {
+        let wishes = FaultCounts {
+            wishes: 1,
+            ..NO_FAULTS
+        };
+        check_without(Rule::KeepLongVotes, "lengthened", wishes);
+    }
+
+    #[test]
+    fn r22_with_long_votes_that_the_disk_does_not_know_two_serve() {
+        let crashes = FaultCounts {
+            crashes: 1,
+            ..NO_FAULTS
+        };
+        check_without(Rule::DiskFirst, "lengthened-restarts", crashes);
+    }
+
+    #[test]
+    fn r22_with_an_empty_disk_taken_for_short_votes_two_serve() {
+        let disk_losses = FaultCounts {
+            disk_losses: 1,
+            ..NO_FAULTS
+        };
+        check_without(Rule::WaitWithoutDisk, "lengthened-restarts", disk_losses);
+    }
+
+    #[test]
     fn r16_with_each_node_on_its_own_timings_two_serve() {
         let limits = FaultCounts {
             timing_changes: 1,

@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 
 use pbx_core::{
-    BootTime, CallId, Effect, Epoch, Force, Input, Node, Resumable, Seat, Settings, Start,
-    SuspensionState, Timing,
+    BootTime, CallId, Effect, Epoch, Force, Input, LongVotes, Node, Resumable, Seat, Settings,
+    Start, SuspensionState, Timing,
 };
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,8 @@ pub enum Entry<N = Box<Node>> {
     CheckpointWithForce(N, Option<Timing>, SuspensionState, Force),
     /// An [`Entry::Start`] whose record has a [`Resumable`].
     StartWithResumable(Settings, Start, u32, Resumable),
+    /// [`Entry::CheckpointWithForce`], with [`Node::long_votes`].
+    CheckpointWithLongVotes(N, Option<Timing>, SuspensionState, Force, LongVotes),
 }
 
 /// Failover events outside the core, from which the latency can be broken down.

@@ -189,7 +189,8 @@ fn entries(mut reader: Reader<'_>) -> Result<Vec<Entry>, FlightError> {
             | Entry::Checkpoint(_)
             | Entry::CheckpointWithTiming(..)
             | Entry::CheckpointWithSuspension(..)
-            | Entry::CheckpointWithForce(..),
+            | Entry::CheckpointWithForce(..)
+            | Entry::CheckpointWithLongVotes(..),
         ) => Ok(entries),
         _ => Err(FlightError::NoInitialState),
     }

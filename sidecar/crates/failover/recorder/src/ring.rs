@@ -40,10 +40,10 @@ impl Ring {
             std::mem::swap(&mut self.older, &mut self.newer);
             self.newer.used = 0;
             let (longest, suspension) = (after.longest_timing(), after.suspension_state());
-            self.newer.push(&match after.force() {
-                pbx_core::Force::Off => Entry::CheckpointWithSuspension(after, longest, suspension),
-                force => Entry::CheckpointWithForce(after, longest, suspension, force),
-            });
+            let (force, votes) = (after.force(), after.long_votes());
+            let checkpoint =
+                Entry::CheckpointWithLongVotes(after, longest, suspension, force, votes);
+            self.newer.push(&checkpoint);
         }
     }
 

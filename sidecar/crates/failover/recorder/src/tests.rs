@@ -217,6 +217,28 @@ fn a_lost_step_is_noticed_at_the_next_checkpoint_or_before() {
 }
 
 #[test]
+fn long_votes_replay_from_a_checkpoint() {
+    let mut world = World::new(40_000);
+    world.run_until_active();
+    let long = Duration::from_secs(10);
+    let deadtimes = pbx_core::Deadtimes {
+        in_force: long,
+        kept: long,
+    };
+    let range = pbx_core::TimingRange::of(settings().timing, None);
+    world.step(&Input::Lengthened(range, deadtimes));
+    for _ in 0..900 {
+        world.tick();
+    }
+    let flight = world.flight();
+    assert!(matches!(
+        flight.entries[0],
+        Entry::CheckpointWithLongVotes(..)
+    ));
+    assert_eq!(replay(&flight).diverged, 0);
+}
+
+#[test]
 fn a_checkpoint_fits() {
     let mut world = World::new(super::RING_BYTES);
     world.run_until_active();

@@ -1,10 +1,12 @@
 //! The first state of an exploration: reached by the code itself, in a world without faults.
 
+use std::time::Duration;
+
 use pbx_core::{
     Epoch, Holder, Incarnation, LeaseContent, LeaseView, MAX_NODES, Occupant, Record, Seat, Seats,
 };
 
-use super::pod::{HashedPod, Pod};
+use super::pod::{HashedPod, NOW, Pod};
 use super::scenario::{FaultCounts, InitialState, STEP, Scenario};
 use super::state::State;
 use super::{Action, Process};
@@ -28,6 +30,11 @@ impl Scenario {
             let is_free = |lease: LeaseView| lease.content.holder == Holder::Nobody;
             state.pods[0].process.is_serving() && state.lease.is_some_and(is_free)
         });
+        match self.initial_state {
+            InitialState::Lengthened => self.lengthen(&mut state, self.nodes.into()),
+            InitialState::Uneven => self.lengthen(&mut state, 1),
+            _ => {}
+        }
         if self.initial_state == InitialState::Alone {
             for index in 1..state.pods.len() {
                 Self::crash(&mut state, index);
@@ -53,6 +60,26 @@ impl Scenario {
         state.packets.clear();
         state.fault_counts = FaultCounts::default();
         state
+    }
+
+    /// So many nodes want the longer deadtime. Disks are written only if the nodes wait for them.
+    fn lengthen(&self, state: &mut State, pods: usize) {
+        for pod in 0..pods {
+            self.change_wish(state, pod);
+            let node = state.pods[pod].node.as_ref();
+            if node.is_some_and(|node| node.lends_for().is_zero()) {
+                self.store(state, pod);
+            }
+        }
+        for _ in 0..3 {
+            self.apply_action(state, Action::Advance);
+            self.deliver_all(state, None);
+        }
+        let deadline = state.pods[0].process.deadline();
+        assert!(
+            deadline > Some(NOW.after(self.timing.deadtime)),
+            "{state:#?}"
+        );
     }
 
     fn cut_off_until_suspended(&self, state: &mut State) {
@@ -165,6 +192,7 @@ impl Scenario {
             let mut pod = Pod::new(Seat(seat), Occupant(1_000 + u128::from(seat)));
             pod.record = Some(record(&pod, seats));
             pod.process = Process::Unarmed;
+            pod.disk = Some(Duration::ZERO);
             state.pods.push(HashedPod::new(pod));
             self.start(&mut state, usize::from(seat), true);
         }

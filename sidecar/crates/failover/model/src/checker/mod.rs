@@ -4,6 +4,7 @@
 //! reordering and delay are modelled as deliveries that do *not* happen in time. A call to the API takes effect at once, late, or never,
 //! and its answer may be lost. Stamps are kept relative to now ([`pbx_core::Rebase`]), so states repeat.
 
+mod deadtime;
 mod initial_state;
 mod pod;
 mod scenario;
@@ -12,10 +13,10 @@ mod transitions;
 
 use std::time::{Duration, Instant};
 
-use pbx_core::{CallId, Input, OnQuorumLoss, Role, Seat};
+use pbx_core::{CallId, OnQuorumLoss, Role, Seat};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-pub use pod::{HashedPod, NOW, Order, Pod, Process};
+pub use pod::{Deadtime, HashedPod, NOW, Order, Pod, Process};
 pub use scenario::{
     FaultCounts, InitialState, LONGER_TIMING, NO_FAULTS, SCENARIOS, Scenario, TIMING,
 };
@@ -52,6 +53,9 @@ pub enum Action {
     NewLease,
     ChangeTimings { pod: usize },
     Report { from: usize, to: usize },
+    ChangeWish { pod: usize },
+    Store { pod: usize },
+    LoseDisk { pod: usize },
 }
 
 /// At most one pod serves.
@@ -246,6 +250,12 @@ impl Scenario {
                 Action::Report { from, to: pod },
             );
         }
+        offer(used.wishes < limits.wishes, Action::ChangeWish { pod });
+        offer(it.is_writing(), Action::Store { pod });
+        offer(
+            used.disk_losses < limits.disk_losses,
+            Action::LoseDisk { pod },
+        );
         offer(used.pauses < limits.pauses, Action::Pause { pod });
         offer(
             used.clock_stops < limits.clock_stops,
@@ -303,18 +313,18 @@ impl Scenario {
             Action::Deliver { packet } => {
                 let packet = state.packets.remove(packet);
                 let reveals_rival = state.reveals_rival(&packet);
-                self.input(state, packet.to, Input::Message(packet.message));
+                self.deliver(state, &packet);
                 state.has_ignored_rival |= reveals_rival && state.is_active(packet.to);
             }
             Action::Duplicate { packet } => {
                 state.fault_counts.duplicates += 1;
-                let Packet { to, message } = state.packets[packet].clone();
-                self.input(state, to, Input::Message(message));
+                self.deliver(state, &state.packets[packet].clone());
             }
             Action::RunGuardOrder { pod } => self.run_guard_order(state, pod),
             Action::DeliverGuardEvent { pod } => self.deliver_guard_event(state, pod),
             Action::Answer { call } => self.answer_call(state, call, false),
             Action::LoseAnswer { call } => self.answer_call(state, call, true),
+            Action::Store { pod } => self.store(state, pod),
             Action::Boot { pod } => self.boot(state, pod),
             Action::Suspend { pod } => self.suspend(state, pod),
             Action::Vacate { pod } => Self::vacate(state, pod),
@@ -389,6 +399,15 @@ impl Scenario {
             Action::ChangeTimings { pod } => {
                 used.timing_changes += 1;
                 self.change_timings(state, pod);
+            }
+            Action::ChangeWish { pod } => {
+                used.wishes += 1;
+                self.change_wish(state, pod);
+            }
+            Action::LoseDisk { pod } => {
+                used.disk_losses += 1;
+                Self::crash(state, pod);
+                state.change(pod, |pod| pod.disk = None);
             }
             Action::NewLease => {
                 used.lease_losses += 1;

@@ -3,8 +3,12 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
-use pbx_core::{BootTime, GuardEvent, Node, Occupant, Record, Seat, TimingChange};
+use pbx_core::{
+    BootTime, Deadtimes, GuardEvent, Lengthening, Node, Occupant, Record, Seat, TimingChange,
+    TimingRange,
+};
 
 /// All clocks show this: stamps are moved back when time passes.
 pub const NOW: BootTime = BootTime(1_000_000_000_000);
@@ -22,6 +26,10 @@ pub struct Pod {
     pub record: Option<Record>,
     /// The timings of its sidecar, once that has run.
     pub timings: Option<TimingChange>,
+    /// The deadtime of its sidecar, while that runs.
+    pub deadtime: Option<Deadtime>,
+    /// The longest deadtime that its disk allows.
+    pub disk: Option<Duration>,
     /// Asterisk.
     pub process: Process,
     /// As last passed to the node.
@@ -38,6 +46,19 @@ pub struct Pod {
     pub orders: Vec<Order>,
     /// Guard events in flight to the node.
     pub guard_events: Vec<GuardEvent>,
+}
+
+/// A sidecar's part in adapting the deadtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Deadtime {
+    /// The real one.
+    pub lengthening: Lengthening,
+    /// Zero: the configured deadtime.
+    pub wanted: Duration,
+    /// The write that has not reached the disk.
+    pub writing: Option<Duration>,
+    /// What the node has.
+    pub passed_on: (TimingRange, Deadtimes),
 }
 
 /// The sidecar's orders to the guard.

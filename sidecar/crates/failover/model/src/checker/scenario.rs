@@ -40,6 +40,10 @@ pub struct FaultCounts {
     pub resizes: u8,
     /// Sidecars that started with the other timings.
     pub timing_changes: u8,
+    /// Nodes that began or ceased to want the longer deadtime.
+    pub wishes: u8,
+    /// Machines that stopped and lost their disk.
+    pub disk_losses: u8,
 }
 
 /// From where the exploration starts.
@@ -49,6 +53,10 @@ pub enum InitialState {
     Serving,
     /// One node has served alone long enough for the long hold of the witness; the others have just restarted.
     Alone,
+    /// One node serves with long votes of the others.
+    Lengthened,
+    /// The active has the longer deadtime, and the others lend their votes for the configured one.
+    Uneven,
     /// All links have been down for T: the Asterisk that served is suspended.
     Suspended,
     /// After that another node has served, and then all links have been down again for T.
@@ -66,6 +74,8 @@ pub struct Scenario {
     pub timing: Timing,
     /// What a change of the timings leads to; a node's second change leads back.
     pub other_timing: Timing,
+    /// `maxDeadtime`; zero: the deadtime is pinned.
+    pub max_deadtime: Duration,
     /// The node in seat 0 has the slowest clock allowed, all others the fastest.
     pub drifts: bool,
     /// The first state.
@@ -107,6 +117,8 @@ pub const NO_FAULTS: FaultCounts = FaultCounts {
     departures: 0,
     resizes: 0,
     timing_changes: 0,
+    wishes: 0,
+    disk_losses: 0,
 };
 
 /// T is four steps, warntime two: everything happens at a step, or in no time. Legal to the core, as a test asserts.
@@ -137,6 +149,7 @@ const BASE: Scenario = Scenario {
     nodes: 2,
     timing: TIMING,
     other_timing: TIMING,
+    max_deadtime: Duration::ZERO,
     drifts: false,
     initial_state: InitialState::Serving,
     limits: NO_FAULTS,
@@ -149,8 +162,14 @@ const BASE: Scenario = Scenario {
     guard_accepts_late_deadlines: false,
 };
 
+/// A long vote outlasts a short one by three steps.
+const ADAPTIVE: Scenario = Scenario {
+    max_deadtime: Duration::from_millis(1_400),
+    ..BASE
+};
+
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 36] = [
+pub const SCENARIOS: [Scenario; 42] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -365,6 +384,66 @@ pub const SCENARIOS: [Scenario; 36] = [
         ..BASE
     },
     Scenario {
+        name: "lengthen",
+        limits: FaultCounts {
+            wishes: 3,
+            ..NO_FAULTS
+        },
+        ..ADAPTIVE
+    },
+    Scenario {
+        name: "lengthened-unevenly",
+        initial_state: InitialState::Uneven,
+        limits: FaultCounts {
+            wishes: 1,
+            switchovers: 1,
+            ..NO_FAULTS
+        },
+        ..ADAPTIVE
+    },
+    Scenario {
+        name: "lengthened",
+        initial_state: InitialState::Lengthened,
+        limits: FaultCounts {
+            wishes: 2,
+            switchovers: 1,
+            ..NO_FAULTS
+        },
+        ..ADAPTIVE
+    },
+    Scenario {
+        name: "lengthened-restarts",
+        initial_state: InitialState::Lengthened,
+        limits: FaultCounts {
+            crashes: 1,
+            restarts: 1,
+            disk_losses: 1,
+            ..NO_FAULTS
+        },
+        ..ADAPTIVE
+    },
+    Scenario {
+        name: "lengthened-seats",
+        initial_state: InitialState::Lengthened,
+        limits: FaultCounts {
+            departures: 1,
+            leaves: 1,
+            ..NO_FAULTS
+        },
+        ..ADAPTIVE
+    },
+    Scenario {
+        name: "three-lengthened",
+        nodes: 3,
+        initial_state: InitialState::Lengthened,
+        limits: FaultCounts {
+            wishes: 1,
+            disk_losses: 1,
+            ..NO_FAULTS
+        },
+        ..ADAPTIVE
+    },
+    Scenario {
         name: "seats",
         limits: FaultCounts {
             replacements: 1,
@@ -480,6 +559,12 @@ pub const SCENARIOS: [Scenario; 36] = [
 ];
 
 impl Scenario {
+    /// The longest time for which any node lends its vote.
+    pub(super) fn longest_deadtime(&self) -> Duration {
+        let configured = self.timing.deadtime.max(self.other_timing.deadtime);
+        configured.max(self.max_deadtime)
+    }
+
     /// By its name.
     pub fn named(name: &str) -> Option<Self> {
         SCENARIOS.into_iter().find(|scenario| scenario.name == name)

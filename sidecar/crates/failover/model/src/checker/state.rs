@@ -1,6 +1,7 @@
 //! The state that the checker explores: pods, messages on their way, the Lease and the calls about it.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
 
 use pbx_core::{ApiAnswer, ApiCall, Body, CallId, LeaseView, Message, Node, Role, shift_back};
 
@@ -35,6 +36,10 @@ pub struct Packet {
     pub to: usize,
     /// The message.
     pub message: Message,
+    /// As [`Node::lends_for`].
+    pub lends_for: Duration,
+    /// As [`pbx_core::Lengthening::counts_long_votes`].
+    pub counts_long_votes: bool,
 }
 
 /// A call on its way.
@@ -64,7 +69,7 @@ impl State {
 
     /// Whether the packet shows an active that another active outranks it.
     pub fn reveals_rival(&self, packet: &Packet) -> bool {
-        let Packet { to, message } = packet;
+        let Packet { to, message, .. } = packet;
         let is_sender =
             |pod: &&HashedPod| pod.occupant == message.occupant && pod.process.is_serving();
         let receiver = &self.pods[*to];
@@ -93,12 +98,18 @@ impl State {
     }
 
     /// A message leaves; the oldest on a full link is lost.
-    pub fn send(&mut self, scenario: &Scenario, message: &Message) {
+    pub fn send(&mut self, scenario: &Scenario, from: usize, message: &Message) {
+        let sender = &self.pods[from];
+        let lends_for = sender.node.as_ref().map(Node::lends_for);
+        let counts_long_votes =
+            (sender.deadtime).is_some_and(|it| it.lengthening.counts_long_votes());
         for to in 0..self.pods.len() {
             if self.pods[to].seat == message.to {
                 self.packets.push(Packet {
                     to,
                     message: *message,
+                    lends_for: lends_for.unwrap_or_default(),
+                    counts_long_votes,
                 });
                 self.keep_newest(scenario.packets_per_link, to, message);
             }
@@ -160,9 +171,9 @@ impl State {
 
     /// Ages each stamp in the packets by the clock that made it.
     pub fn age_packets(&mut self, scenario: &Scenario, ticks: &Ticks) {
-        let oldest = NOW.before(scenario.timing.deadtime.max(scenario.other_timing.deadtime));
+        let oldest = NOW.before(scenario.longest_deadtime());
         let pods = &self.pods;
-        for Packet { to, message } in &mut self.packets {
+        for Packet { to, message, .. } in &mut self.packets {
             let by_receiver = ticks[usize::from(pods[*to].seat.0)];
             let by_sender = ticks[usize::from(message.from.0)];
             message.sent_at = shift_back(message.sent_at, by_sender).max(oldest);

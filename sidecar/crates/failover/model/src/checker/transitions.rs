@@ -1,15 +1,17 @@
 //! Applies each action to the state: the node takes an input, and its effects are carried out.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use pbx_core::{
-    ApiAnswer, ApiCall, BootTime, CallId, Cause, Command, Condition, Effect, FoundAtStart,
-    GuardEvent, Holder, Incarnation, Input, LeaseContent, LeaseView, LeaseWrite, Node, Occupant,
-    Rebase, Role, Seat, Settings, Start, TimingChange, drop_rule, shift_back,
+    ApiAnswer, ApiCall, BootTime, CallId, Cause, Command, Condition, Deadtimes, Effect,
+    FoundAtStart, GuardEvent, Holder, Incarnation, Input, LeaseContent, LeaseView, LeaseWrite,
+    Lengthening, Node, Occupant, Rebase, Role, Seat, Settings, Start, TimingChange, TimingRange,
+    drop_rule, shift_back,
 };
 use pbx_guard::deadline::{Deadline, SuspendPolicy, Verdict};
 
-use super::pod::{HashedPod, NOW, Order, Pod, Process};
+use super::pod::{Deadtime, HashedPod, NOW, Order, Pod, Process};
 use super::scenario::{STEP, Scenario, Ticks};
 use super::state::{Call, State};
 
@@ -42,6 +44,7 @@ impl Scenario {
             + used.restarts_without_record
             + used.replacements
             + used.departures
+            + used.disk_losses
             + used.resizes;
         let start = Start {
             now: NOW,
@@ -65,11 +68,19 @@ impl Scenario {
         let timings = *pod
             .timings
             .insert(TimingChange::new(pod.seat, configured, previous));
+        let lengthening = Lengthening::new(NOW, pod.seat, configured, self.max_deadtime, pod.disk);
+        let timing = (timings.range().longest).lengthened(lengthening.deadtimes().kept);
+        pod.deadtime = Some(Deadtime {
+            lengthening,
+            wanted: Duration::ZERO,
+            writing: None,
+            passed_on: (TimingRange::of(timing, None), Deadtimes::default()),
+        });
         let settings = Settings {
             seat: pod.seat,
             occupant: pod.occupant,
             nodes: self.nodes.max(pod.seat.0 + 1),
-            timing: timings.range().longest,
+            timing,
             traffic_needs_api: false,
             preferred_seat: None,
             on_quorum_loss: self.on_quorum_loss,
@@ -128,24 +139,10 @@ impl Scenario {
         Some(timings)
     }
 
-    pub(super) fn follow_timings(&self, state: &mut State, index: usize) {
-        let Some(mut timings) = state.pods[index].timings else {
-            return;
-        };
-        let seats = state.pods[index].node.as_ref().and_then(Node::seats);
-        let range = timings.poll(NOW, seats);
-        if state.pods[index].timings != Some(timings) {
-            state.change(index, |pod| pod.timings = Some(timings));
-        }
-        if let Some(range) = range {
-            self.input(state, index, Input::Timings(range));
-        }
-    }
-
     /// The machine stops.
     pub(super) fn crash(state: &mut State, index: usize) {
         state.change(index, |pod| {
-            pod.node = None;
+            (pod.node, pod.deadtime) = (None, None);
             pod.record = None;
             pod.process = Process::Dead;
             pod.is_ready = false;
@@ -233,7 +230,8 @@ impl Scenario {
     /// A pod is deleted by force, and departs at once. The operator waits for one quarantine here, which is less than it really does.
     pub(super) fn depart(&self, state: &mut State, index: usize) {
         self.input(state, index, Input::Command(Command::Depart));
-        let quarantine = self.timing.quarantine().as_nanos();
+        let longest = self.timing.lengthened(self.max_deadtime);
+        let quarantine = longest.quarantine().as_nanos();
         let ticks = quarantine.div_ceil(STEP.as_nanos()) as u8;
         state.change(index, |pod| pod.vacated_in = Some(ticks));
         self.replace(state, state.pods[index].seat);
@@ -395,6 +393,9 @@ impl Scenario {
                 if let Some(timings) = &mut pod.timings {
                     timings.rebase(by);
                 }
+                if let Some(it) = &mut pod.deadtime {
+                    it.lengthening.rebase(NOW, by);
+                }
                 self.age(pod, by);
                 pod.vacated_in = pod.vacated_in.map(|ticks| ticks.saturating_sub(1));
                 pod.behind_for = pod
@@ -416,7 +417,7 @@ impl Scenario {
     fn ticks_of(&self, state: &State) -> Ticks {
         let mut ticks = self.ticks();
         for pod in state.pods.iter().filter(|pod| pod.is_clock_stopped) {
-            ticks[usize::from(pod.seat.0)] = std::time::Duration::ZERO;
+            ticks[usize::from(pod.seat.0)] = Duration::ZERO;
         }
         ticks
     }
@@ -431,7 +432,7 @@ impl Scenario {
         });
     }
 
-    fn age(&self, pod: &mut Pod, by: std::time::Duration) {
+    fn age(&self, pod: &mut Pod, by: Duration) {
         for order in &mut pod.orders {
             if let Order::Arm(at) | Order::Restart(at) | Order::Resume(at) = order {
                 *at = shift_back(*at, by);
@@ -492,14 +493,14 @@ impl Scenario {
         if let Some(node) = &mut pod.node {
             node.rebase(&Rebase {
                 now: NOW,
-                by: std::time::Duration::ZERO,
+                by: Duration::ZERO,
                 peers_by: Default::default(),
                 version: &|version| version,
             });
         }
         state.pods[index] = HashedPod::new(pod);
         for message in &packets {
-            state.send(self, message);
+            state.send(self, index, message);
         }
         while !self.slow_guard
             && !state.pods[index].is_paused
@@ -618,6 +619,8 @@ impl Pod {
             node: None,
             record: None,
             timings: None,
+            deadtime: None,
+            disk: None,
             process: Process::Dead,
             is_ready: false,
             is_paused: false,

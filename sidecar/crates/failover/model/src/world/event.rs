@@ -1,6 +1,6 @@
 //! The world's events, and the behaviour of its network and API server.
 
-use pbx_core::{ApiAnswer, ApiCall, CallId, Message};
+use pbx_core::{ApiAnswer, ApiCall, CallId, DeadtimeNote, Message, StoredDeadtime};
 use pbx_guard::protocol::{Command, Event as GuardEvent};
 
 /// A scheduled event.
@@ -17,6 +17,13 @@ pub enum Event {
     Deliver {
         pod: usize,
         message: Message,
+        note: Option<DeadtimeNote>,
+    },
+    /// A write reaches the disk.
+    Stored {
+        pod: usize,
+        generation: u32,
+        content: StoredDeadtime,
     },
     ApiApply {
         pod: usize,
@@ -135,6 +142,16 @@ pub enum Fault {
     },
     /// The same for the active's machine.
     CrashActive {
+        for_ns: u64,
+    },
+    /// The same, and its disk is empty too.
+    LoseDisk {
+        seat: u8,
+        for_ns: u64,
+    },
+    /// Writes that begin in this time wait for its end.
+    StallDisk {
+        seat: u8,
         for_ns: u64,
     },
     /// The sidecar's process dies.

@@ -293,6 +293,8 @@ impl World {
     pub fn inject(&mut self, fault: Fault) {
         match fault {
             Fault::Crash { seat, for_ns } => self.crash_for(self.pod_in(seat), for_ns),
+            Fault::LoseDisk { seat, for_ns } => self.lose_disk(self.pod_in(seat), for_ns),
+            Fault::StallDisk { seat, for_ns } => self.stall_disk(self.pod_in(seat), for_ns),
             Fault::CrashActive { for_ns } => {
                 self.inject_on_active(|world, pod| world.crash_for(pod, for_ns));
             }
@@ -485,6 +487,17 @@ impl World {
                     keeps_record: false,
                 },
             );
+        }
+    }
+
+    fn stall_disk(&mut self, pod: usize, for_ns: u64) {
+        self.pods[pod].disk_stalled_until = self.now + for_ns;
+    }
+
+    fn lose_disk(&mut self, pod: usize, for_ns: u64) {
+        if self.pods[pod].node.is_some() {
+            self.crash_for(pod, for_ns);
+            self.pods[pod].disk = None;
         }
     }
 

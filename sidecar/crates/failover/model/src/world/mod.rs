@@ -3,7 +3,7 @@
 //! The world counts as *serving* every Asterisk that is alive under an armed leash, whether or not its node has
 //! received the confirmation: that is stricter than I1. What it leaves out: traffic, and whatever depends on it.
 //!
-//! Reading order: this file (the event loop), [`event`], [`pod`], [`random`]; `shell`, `guard`, [`api`], `operator`, `departure` (the models); [`faults`];
+//! Reading order: this file (the event loop), [`event`], [`pod`], [`random`]; `shell`, `guard`, [`api`], `operator`, `departure` (the models); [`faults`], [`stalls`];
 //! `serving` (checks I1); `trace`.
 
 #![allow(
@@ -25,6 +25,7 @@ pub mod pod;
 pub mod random;
 mod serving;
 mod shell;
+pub mod stalls;
 mod trace;
 
 use std::cmp::Reverse;
@@ -32,8 +33,9 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use pbx_core::{
-    BootTime, Command, Condition, Effect, Epoch, Incarnation, Input, MAX_NODES, Node, Notice,
-    Occupant, OnQuorumLoss, Seat, Seats, Settings, Start, Timing, TimingChange, TimingRange,
+    Adaptation, BootTime, Command, Condition, Effect, Epoch, Incarnation, Input, MAX_NODES, Node,
+    Notice, Occupant, OnQuorumLoss, Seat, Seats, Settings, Start, Timing, TimingChange,
+    TimingRange,
 };
 
 use pbx_driver::{Driver, found_at_start};
@@ -60,6 +62,10 @@ pub struct World {
     pub timing: Timing,
     /// The timings before it, which starting sidecars are told (R16).
     pub previous_timings: Vec<Timing>,
+    /// `maxDeadtime`; zero: the deadtime is pinned.
+    pub max_deadtime: Duration,
+    /// Every other pod runs 0.6.0.
+    pub has_old_release: bool,
     /// The initial number of nodes.
     pub nodes: u8,
     /// The currently requested number of nodes.
@@ -172,6 +178,8 @@ impl World {
             random: Random::new(seed),
             timing,
             previous_timings: Vec::new(),
+            max_deadtime: Duration::ZERO,
+            has_old_release: false,
             nodes,
             wanted_nodes: nodes,
             resizes_early: false,
@@ -322,6 +330,7 @@ impl World {
             return;
         }
         let local = self.pods[pod].clock.local(self.now);
+        self.adapt_deadtime(pod);
         if self.take_lapsed_force(pod) {
             self.pods[pod].inputs.push_front(force::LAPSE);
         }
@@ -381,6 +390,10 @@ impl World {
             last_event_arrives_at: 0,
             rank: 0,
             timings: TimingChange::new(Seat(seat), self.timing, None),
+            adaptation: Adaptation::new(BootTime(0), Seat(seat), self.timing, Duration::ZERO, None),
+            disk: None,
+            disk_stalled_until: 0,
+            is_of_old_release: self.has_old_release && self.random.chance(50),
         });
         let pod = self.pods.len() - 1;
         self.start_sidecar(pod, false);
@@ -424,18 +437,21 @@ impl World {
             ..Condition::default()
         };
         p.timings = TimingChange::new(p.seat, self.timing, self.previous_timings.iter().copied());
+        let now = p.clock.local(self.now);
+        let max_deadtime = self.max_deadtime * u32::from(!p.is_of_old_release);
+        p.adaptation = Adaptation::new(now, p.seat, self.timing, max_deadtime, p.disk);
         let settings = Settings {
             seat: p.seat,
             occupant: p.occupant,
             nodes: self.wanted_nodes.max(p.seat.0 + 1),
-            timing: p.timings.range().longest,
+            timing: p.adaptation.start_node(&p.timings.range()),
             traffic_needs_api: self.traffic_needs_api,
             preferred_seat: self.preferred_seat,
             on_quorum_loss: self.on_quorum_loss,
             fixed_seats: None,
         };
         let start = Start {
-            now: p.clock.local(self.now),
+            now,
             incarnation: Incarnation(wall + u64::from(p.generation) + 1),
             record: p.record,
             guard: found_at_start(&first),
@@ -444,15 +460,18 @@ impl World {
             self.lost_records.push((self.now, pod));
         }
         let mut effects = Vec::new();
-        p.node = Some(Node::new(settings, start, &mut effects));
-        let range = p.timings.poll(start.now, None);
+        let node = p.node.insert(Node::new(settings, start, &mut effects));
+        if p.is_of_old_release {
+            node.follow_rules_of_0_6();
+        }
+        let timings = p.adaptation.poll(now, &p.timings.range(), node);
         let is_suspending = !suspend_limit.is_zero();
         p.inputs
             .extend(is_suspending.then_some(Input::SuspendLimit(suspend_limit)));
         self.still_forced.retain(|it| keeps_record || it.0 != pod);
         self.repeat_force(pod);
         let p = &mut self.pods[pod];
-        p.inputs.extend(range.map(Input::Timings));
+        p.inputs.extend(timings);
         let mut orders = Vec::new();
         let lead = p.timings.range().shortest.stop_lead();
         p.driver.set_suspension(lead, suspend_limit, &mut orders);
@@ -492,7 +511,12 @@ impl World {
         match event {
             Event::Tick { pod, serial } if serial == self.pods[pod].tick_serial => self.tick(pod),
             Event::Tick { .. } => {}
-            Event::Deliver { pod, message } => self.input(pod, Input::Message(message)),
+            Event::Deliver { pod, message, note } => self.deliver(pod, &message, note.as_ref()),
+            Event::Stored {
+                pod,
+                generation,
+                content,
+            } => self.on_stored(pod, generation, content),
             Event::ApiApply {
                 pod,
                 generation,

@@ -25,7 +25,8 @@ impl World {
         self.copy_seats_to_status(&lease.content.seats);
         self.is_status_ahead |= lease.content.holder == Holder::Created;
         self.resize(&lease.content);
-        let vacate_delay = 2 * self.timing_range().longest.quarantine().as_nanos() as u64;
+        let configured = 2 * self.timing_range().longest.quarantine();
+        let vacate_delay = configured.max(self.max_deadtime * 9 / 8).as_nanos() as u64;
         for seat in 0..usize::from(lease.content.seats.count) {
             let Some(occupant) = lease.content.seats.occupants[seat] else {
                 continue;

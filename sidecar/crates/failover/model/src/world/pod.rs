@@ -2,7 +2,10 @@
 
 use std::collections::VecDeque;
 
-use pbx_core::{BootTime, Condition, Input, Node, Occupant, Record, Seat, TimingChange};
+use pbx_core::{
+    Adaptation, BootTime, Condition, Input, Node, Occupant, Record, Seat, StoredDeadtime,
+    TimingChange,
+};
 use pbx_driver::Driver;
 use pbx_guard::deadline::SuspendPolicy;
 
@@ -25,6 +28,14 @@ pub struct Pod {
     pub node: Option<Node>,
     /// The timings of its sidecar.
     pub timings: TimingChange,
+    /// Its sidecar's part in adapting the deadtime.
+    pub adaptation: Adaptation,
+    /// What its disk says of that.
+    pub disk: Option<StoredDeadtime>,
+    /// Its disk stands still until then.
+    pub disk_stalled_until: u64,
+    /// It runs 0.6.0, whose deadtime is fixed.
+    pub is_of_old_release: bool,
     /// Between the node and the guard.
     pub driver: Driver,
     /// Inputs queued for the node in this step.

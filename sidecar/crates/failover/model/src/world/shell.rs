@@ -1,7 +1,8 @@
 //! The sidecar's shell in the world: carries out the effects of its node and the orders of its driver.
 
 use pbx_core::{
-    ApiAnswer, ApiCall, CallId, Command, Condition, Effect, Holder, Input, Message, Notice, Seats,
+    ApiAnswer, ApiCall, CallId, Command, Condition, DeadtimeNote, Effect, Holder, Input, Message,
+    Notice, Seats,
 };
 use pbx_driver::{GuardNote, Order};
 use pbx_guard::protocol::{Command as GuardCommand, Event as GuardEvent};
@@ -22,6 +23,11 @@ impl World {
         }
         let local = self.pods[pod].clock.local(self.now);
         let mut orders = Vec::new();
+        let p = &mut self.pods[pod];
+        if let Some(node) = p.node.as_ref().filter(|_| !self.suspend_limit.is_zero()) {
+            p.driver
+                .set_suspension(node.stop_lead(), self.suspend_limit, &mut orders);
+        }
         for effect in effects.drain(..) {
             match effect {
                 Effect::Record(record) => {
@@ -190,16 +196,10 @@ impl World {
                 timings.on_report(peer.seat, peer.occupant, Some(peer.timings.configured()));
             }
         }
-        let range = timings.poll(local, node.seats());
+        let has_changed = timings.poll(local, node.seats()) != p.timings.range();
         self.pods[pod].timings = timings;
-        if let Some(range) = range {
-            let (limit, mut orders) = (self.suspend_limit, Vec::new());
-            let lead = range.shortest.stop_lead();
-            self.pods[pod]
-                .driver
-                .set_suspension(lead, limit, &mut orders);
-            self.apply_orders(pod, &orders);
-            self.input(pod, Input::Timings(range));
+        if has_changed {
+            self.drain_inputs(pod);
         }
     }
 
@@ -325,16 +325,17 @@ impl World {
             (false, true) => 2,
             (false, false) => 0,
         };
+        let note = self.note_of(pod);
         for receiver in 0..self.pods.len() {
             let is_there =
                 self.pods[receiver].seat == message.to && self.pods[receiver].dead_since.is_none();
             if is_there && self.cut_until[from][to] <= self.now && !self.random.chance(loss) {
-                self.deliver_later(receiver, message);
+                self.deliver_later(receiver, message, note);
             }
         }
     }
 
-    fn deliver_later(&mut self, pod: usize, message: &Message) {
+    fn deliver_later(&mut self, pod: usize, message: &Message, note: Option<DeadtimeNote>) {
         let (low, high) = self.network.network_us;
         let is_noisy = self.network.is_noisy;
         let delay = if is_noisy && self.random.chance(1) {
@@ -343,7 +344,7 @@ impl World {
             self.random.between(low, high) * 1_000
         };
         let message = *message;
-        let event = Event::Deliver { pod, message };
+        let event = Event::Deliver { pod, message, note };
         self.schedule(self.now + delay, event);
         if is_noisy && self.random.chance(2) {
             let delay = self.random.between(300_000, 5 * SECOND);

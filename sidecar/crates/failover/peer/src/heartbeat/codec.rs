@@ -1,11 +1,14 @@
 //! Bytes of a datagram's payload: little-endian, fixed layout, a kind byte first. Pure, bounded, fuzzed by proptest.
 //!
 //! The sender is named in the authenticated header ([`super::seal`]); the payload carries the rest of the core's message, a digest of the
-//! sender's ledger, so that peers notice when they know different histories, and a round-trip probe.
+//! sender's ledger, so that peers notice when they know different histories, and a round-trip probe. While the deadtime is lengthened, the time of the
+//! vote and the stalls follow.
+
+use std::time::Duration;
 
 use pbx_core::{
-    Body, BootTime, Cause, Epoch, Incarnation, MAX_NODES, Message, Occupant, PeerCondition,
-    Refusal, Seat,
+    Body, BootTime, Cause, DeadtimeNote, Epoch, Incarnation, MAX_NODES, Message, Occupant,
+    PastStall, PeerCondition, Refusal, Seat, Stall, StallKind,
 };
 use thiserror::Error;
 
@@ -25,6 +28,8 @@ pub enum Payload {
         ledger_digest: u64,
         /// The round-trip probe of the link that carried the datagram.
         probe: Probe,
+        /// `None`: the sender's deadtime cannot adapt.
+        deadtime: Option<DeadtimeNote>,
     },
     /// A fragment of a ledger, as JSON.
     Ledger(Vec<u8>),
@@ -49,6 +54,14 @@ const FLAG_READY: u8 = 1;
 const FLAG_API: u8 = 2;
 /// On a hello or a candidate's beat.
 const FLAG_SUSPENDED: u8 = 4;
+/// The sender reads [`FLAG_LENGTHENED`]. 0.6.0 ignores unknown flags, but refuses further bytes.
+const FLAG_ADAPTS: u8 = 8;
+const FLAG_COUNTS_LONG_VOTES: u8 = 16;
+const FLAG_LENGTHENED: u8 = 32;
+/// The place of the flags in a payload.
+const FLAGS_AT: usize = 2;
+/// By wire number.
+const STALL_KINDS: [StallKind; 3] = [StallKind::LateBeats, StallKind::SlowLink, StallKind::Pause];
 
 /// Appends a message of the core to `out`.
 pub fn encode_core(message: &Message, ledger_digest: u64, probe: Probe, out: &mut Vec<u8>) {
@@ -105,6 +118,32 @@ pub fn encode_core(message: &Message, ledger_digest: u64, probe: Probe, out: &mu
     }
 }
 
+/// Adds the note to the message that [`encode_core`] has written to `out` from `start` on. A receiver that does not adapt gets only the flags.
+pub fn encode_deadtime(
+    note: &DeadtimeNote,
+    receiver_adapts: bool,
+    start: usize,
+    out: &mut Vec<u8>,
+) {
+    let has_more = !note.lends_for.is_zero() || note.stalls != [None; 2];
+    let is_lengthened = has_more && receiver_adapts;
+    out[start + FLAGS_AT] |= FLAG_ADAPTS
+        + u8::from(note.counts_long_votes) * FLAG_COUNTS_LONG_VOTES
+        + u8::from(is_lengthened) * FLAG_LENGTHENED;
+    if !is_lengthened {
+        return;
+    }
+    let milliseconds = |duration: Duration| (duration.as_millis() as u32).to_le_bytes();
+    out.extend(milliseconds(note.lends_for));
+    for PastStall { stall, age } in note.stalls.iter().flatten() {
+        let kind = STALL_KINDS.iter().position(|kind| *kind == stall.kind);
+        let kind = kind.expect("every kind has a wire number") as u8;
+        out.extend([kind, stall.node.0, stall.seen_by.0]);
+        out.extend(milliseconds(stall.length));
+        out.extend((age.as_secs() as u32).to_le_bytes());
+    }
+}
+
 /// Appends a fragment of a ledger to `out`.
 pub fn encode_ledger(json: &[u8], out: &mut Vec<u8>) {
     out.push(KIND_LEDGER);
@@ -137,6 +176,7 @@ pub fn decode(from: Seat, occupant: Occupant, bytes: &[u8]) -> Result<Payload, C
         Body::Beat { is_active: false } if flags & FLAG_SUSPENDED != 0 => Body::SuspendedBeat,
         body => body,
     };
+    let deadtime = deadtime_note(flags, &mut reader)?;
     if !reader.0.is_empty() {
         return Err(CodecError::Trailing);
     }
@@ -155,7 +195,34 @@ pub fn decode(from: Seat, occupant: Occupant, bytes: &[u8]) -> Result<Payload, C
         message,
         ledger_digest,
         probe,
+        deadtime: (flags & FLAG_ADAPTS != 0).then_some(deadtime),
     })
+}
+
+fn deadtime_note(flags: u8, reader: &mut Reader<'_>) -> Result<DeadtimeNote, CodecError> {
+    let mut note = DeadtimeNote {
+        counts_long_votes: flags & FLAG_COUNTS_LONG_VOTES != 0,
+        ..DeadtimeNote::default()
+    };
+    if flags & FLAG_LENGTHENED == 0 {
+        return Ok(note);
+    }
+    note.lends_for = Duration::from_millis(reader.u32()?.into());
+    for past in &mut note.stalls {
+        if reader.0.is_empty() {
+            break;
+        }
+        let kind = STALL_KINDS.get(usize::from(reader.u8()?));
+        let stall = Stall {
+            kind: *kind.ok_or(CodecError::Unknown("stall"))?,
+            node: seat(reader.u8()?)?,
+            seen_by: seat(reader.u8()?)?,
+            length: Duration::from_millis(reader.u32()?.into()),
+        };
+        let age = Duration::from_secs(reader.u32()?.into());
+        *past = Some(PastStall { stall, age });
+    }
+    Ok(note)
 }
 
 fn body(kind: u8, reader: &mut Reader<'_>) -> Result<Body, CodecError> {
@@ -333,6 +400,7 @@ mod tests {
                     message: message(body),
                     ledger_digest: 11,
                     probe: PROBE,
+                    deadtime: None,
                 })
             );
             assert!(bytes.len() <= MAX_PAYLOAD_BYTES);
@@ -348,6 +416,37 @@ mod tests {
                 Err(CodecError::Trailing)
             );
         }
+    }
+
+    #[test]
+    fn a_lengthened_deadtime_is_told_only_to_a_receiver_that_adapts() {
+        let past = |kind| {
+            let (node, seen_by, length) = (Seat(0), Seat(4), Duration::from_millis(1_500));
+            Some(PastStall {
+                stall: Stall {
+                    kind,
+                    node,
+                    seen_by,
+                    length,
+                },
+                age: Duration::from_hours(200),
+            })
+        };
+        let note = DeadtimeNote {
+            lends_for: Duration::from_secs(10),
+            counts_long_votes: true,
+            stalls: [past(StallKind::SlowLink), past(StallKind::Pause)],
+        };
+        let mut plain = Vec::new();
+        encode_core(&message(Body::Hello), 11, PROBE, &mut plain);
+        let [mut for_old, mut for_new] = [plain.clone(), plain.clone()];
+        encode_deadtime(&note, false, 0, &mut for_old);
+        encode_deadtime(&note, true, 0, &mut for_new);
+        assert_eq!(for_old.len(), plain.len());
+        let Ok(Payload::Core { deadtime, .. }) = decode(Seat(1), Occupant(77), &for_new) else {
+            panic!("not read");
+        };
+        assert_eq!(deadtime, Some(note));
     }
 
     proptest! {

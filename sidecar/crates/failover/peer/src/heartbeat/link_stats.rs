@@ -24,7 +24,8 @@ pub struct LinkStats {
     /// The peer's newest stamp, and when it came.
     stamp: Option<(BootTime, BootTime)>,
     round_trip: Option<RoundTrip>,
-    slow: SlowState,
+    /// For the configured timings, and for the longest.
+    slow: [SlowState; 2],
 }
 
 /// A smoothed round-trip time.
@@ -79,8 +80,14 @@ impl LinkStats {
         self.last_seen_at = Some(now);
     }
 
-    /// Records the peer's stamp and a probe; `limit` is [`pbx_core::Timing::max_round_trip`].
-    pub fn on_probe(&mut self, now: BootTime, sent_at: BootTime, probe: Probe, limit: Duration) {
+    /// Records the peer's stamp and a probe; `limits` are [`pbx_core::Timing::max_round_trip`] of the configured and of the longest deadtime.
+    pub fn on_probe(
+        &mut self,
+        now: BootTime,
+        sent_at: BootTime,
+        probe: Probe,
+        limits: [Duration; 2],
+    ) {
         if self.stamp.is_none_or(|(newest, _)| sent_at != newest) {
             self.stamp = Some((sent_at, now));
         }
@@ -97,9 +104,11 @@ impl LinkStats {
         self.round_trip = Some(after);
         // After an outage the averages take many samples to come down, and each of those is far below the mean.
         let is_recovering = sample < after.time / 2;
-        let is_slow = after.bound() > limit;
-        if !(is_slow && is_recovering) {
-            self.slow.update(now, is_slow);
+        for (state, limit) in self.slow.iter_mut().zip(limits) {
+            let is_slow = after.bound() > limit;
+            if !(is_slow && is_recovering) {
+                state.update(now, is_slow);
+            }
         }
     }
 
@@ -122,9 +131,15 @@ impl LinkStats {
         Some(self.last_seen_at?.after(silence))
     }
 
-    /// Whether it has been too slow for a while.
+    /// Whether it has been too slow for the longest deadtime for a while.
     pub fn is_slow(&self) -> bool {
-        self.slow.is_slow
+        self.slow[1].is_slow
+    }
+
+    /// The round trip's [bound](RoundTrip::bound), if that has been too slow for the configured deadtime for a while.
+    pub fn slow_round_trip(&self) -> Option<Duration> {
+        let is_slow = self.slow[0].is_slow;
+        Some(self.round_trip.filter(|_| is_slow)?.bound())
     }
 
     /// Time and jitter, once measured.
@@ -176,7 +191,7 @@ mod tests {
             };
             let now = at(begin + beat * 100 + 7 + round_trip(beat));
             stats.on_datagram(now);
-            stats.on_probe(now, BootTime(beat + 1), probe, LIMIT);
+            stats.on_probe(now, BootTime(beat + 1), probe, [LIMIT; 2]);
         }
     }
 
@@ -207,7 +222,7 @@ mod tests {
     fn the_probe_echoes_the_last_stamp_and_its_age() {
         let mut stats = LinkStats::default();
         assert_eq!(stats.probe(at(0)), Probe::default());
-        stats.on_probe(at(0), BootTime(5), Probe::default(), LIMIT);
+        stats.on_probe(at(0), BootTime(5), Probe::default(), [LIMIT; 2]);
         let probe = stats.probe(at(30));
         assert_eq!((probe.echo, probe.held_us), (BootTime(5), 30_000));
         assert_eq!(stats.round_trip(), None);
@@ -218,7 +233,7 @@ mod tests {
         let mut stats = LinkStats::default();
         let now = at(0).after(SECOND * 60);
         for echo in [now.after(SECOND), now.before(SECOND * 40)] {
-            stats.on_probe(now, BootTime(5), Probe { echo, held_us: 0 }, LIMIT);
+            stats.on_probe(now, BootTime(5), Probe { echo, held_us: 0 }, [LIMIT; 2]);
         }
         assert_eq!(stats.round_trip(), None);
     }

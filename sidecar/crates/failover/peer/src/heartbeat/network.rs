@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use pbx_core::{BootTime, Incarnation, MAX_NODES, Message, Seat, Settings};
+use pbx_core::{BootTime, DeadtimeNote, Incarnation, MAX_NODES, Message, Seat, Settings};
 use pbx_support::clock::input_watch::watch_input;
 use pbx_support::metrics::count_reason;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -112,7 +112,10 @@ pub struct Network {
     ledger_digest: Arc<AtomicU64>,
     own_seat: Seat,
     silence: Duration,
-    max_round_trip: Duration,
+    /// Under the configured deadtime, and under the longest.
+    max_round_trips: [Duration; 2],
+    /// By seat: its last message said that its deadtime adapts.
+    adapts: [bool; MAX_NODES],
     /// The socket polled first; rotates, so that none starves.
     first_polled: usize,
     datagram: Vec<u8>,
@@ -157,7 +160,8 @@ impl Network {
             ledger_digest,
             own_seat: settings.seat,
             silence: settings.timing.max_silence(),
-            max_round_trip: settings.timing.max_round_trip(),
+            max_round_trips: [settings.timing.max_round_trip(); 2],
+            adapts: [false; MAX_NODES],
             first_polled: 0,
             datagram: Vec::with_capacity(MAX_DATAGRAM_BYTES),
         })
@@ -214,23 +218,35 @@ impl Network {
             return None;
         }
         self.metrics.received.inc();
-        if let Payload::Core { message, .. } = &opened.payload {
+        if let Payload::Core {
+            message, deadtime, ..
+        } = &opened.payload
+        {
+            self.adapts[usize::from(opened.seat.0)] = deadtime.is_some();
             self.detour.on_received(now, opened.seat, message.body);
         }
         Some((opened.seat, opened.payload))
     }
 
     /// Sends a message of the core over every link.
-    pub fn send(&mut self, now: BootTime, message: &Message) {
+    pub fn send(&mut self, now: BootTime, message: &Message, note: &DeadtimeNote) {
         self.incarnation = message.incarnation;
         let digest = self.ledger_digest.load(Ordering::Relaxed);
+        let adapts = self.adapts[usize::from(message.to.0)];
         self.send_to(message.to, |stats, out| {
+            let start = out.len();
             codec::encode_core(message, digest, stats.probe(now), out);
+            codec::encode_deadtime(note, adapts, start, out);
         });
     }
 
     /// The datagrams of a message that has to take the detour as well, one for each key in use; usually none.
-    pub fn seal_for_detour(&mut self, now: BootTime, message: &Message) -> Vec<Vec<u8>> {
+    pub fn seal_for_detour(
+        &mut self,
+        now: BootTime,
+        message: &Message,
+        note: &DeadtimeNote,
+    ) -> Vec<Vec<u8>> {
         let measured = self.link_stats[usize::from(message.to.0)][0].round_trip();
         let round_trip = measured.map_or(Duration::ZERO, |measured| measured.time);
         if !self
@@ -241,11 +257,13 @@ impl Network {
         }
         // A message of its own: a beat that arrived over a link must be answered again if the answer was lost.
         self.sealer.begin();
-        let mut datagrams = Vec::new();
+        let (mut datagrams, adapts) = (Vec::new(), self.adapts[usize::from(message.to.0)]);
         for key in self.keyring.send_keys(message.to) {
             self.sealer
                 .seal(DETOUR_LINK, key, &mut self.datagram, |out| {
+                    let start = out.len();
                     codec::encode_core(message, 0, Probe::default(), out);
+                    codec::encode_deadtime(note, adapts, start, out);
                 });
             datagrams.push(self.datagram.clone());
         }
@@ -253,15 +271,23 @@ impl Network {
     }
 
     /// The message in a new, authentic datagram from the detour. The links stay down, so the status names the blocked port.
-    pub fn open_from_detour(&mut self, now: BootTime, datagram: &mut [u8]) -> Option<Message> {
+    pub fn open_from_detour(
+        &mut self,
+        now: BootTime,
+        datagram: &mut [u8],
+    ) -> Option<(Message, Option<DeadtimeNote>)> {
         let opened = self.decrypt(now, datagram, false).ok()?;
-        let Payload::Core { message, .. } = opened.payload else {
+        let Payload::Core {
+            message, deadtime, ..
+        } = opened.payload
+        else {
             return None;
         };
+        self.adapts[usize::from(opened.seat.0)] = deadtime.is_some();
         self.keyring
             .on_received(opened.seat, opened.key, opened.is_new_session);
         (!opened.is_duplicate && self.detour.admits(now, opened.seat, message.body))
-            .then_some(message)
+            .then_some((message, deadtime))
     }
 
     /// Sends a fragment of the ledger over every link.
@@ -283,6 +309,18 @@ impl Network {
     /// After how much silence a link is down.
     pub fn set_silence(&mut self, silence: Duration) {
         self.silence = silence;
+    }
+
+    /// The longest round trip that `maxDeadtime` bears.
+    pub fn set_max_round_trip(&mut self, longest: Duration) {
+        self.max_round_trips[1] = longest;
+    }
+
+    /// The round trip of the fastest link to this peer, if all that are up are too slow for the configured deadtime.
+    pub fn slow_round_trip(&self, now: BootTime, seat: Seat) -> Option<Duration> {
+        let links = self.link_stats[usize::from(seat.0)].iter();
+        let up = links.filter(|stats| stats.is_up(now, self.silence));
+        up.map(LinkStats::slow_round_trip).min().flatten()
     }
 
     /// The present number of nodes.
@@ -440,7 +478,7 @@ impl Network {
             return;
         };
         let was_slow = stats.is_slow();
-        stats.on_probe(now, message.sent_at, *probe, self.max_round_trip);
+        stats.on_probe(now, message.sent_at, *probe, self.max_round_trips);
         let stats = *stats;
         self.report_link(opened.seat, opened.link, was_slow, &stats, *probe);
     }
@@ -466,8 +504,8 @@ impl Network {
                 link = gauges.name,
                 round_trip = ?round_trip.time,
                 jitter = ?round_trip.jitter,
-                limit = ?self.max_round_trip,
-                "a link is too slow for warntime and deadtime: raise them, or repair the path"
+                limit = ?self.max_round_trips[1],
+                "a link is too slow for maxDeadtime: raise that, or repair the path"
             );
         } else if was_slow && !stats.is_slow() {
             tracing::info!(link = gauges.name, round_trip = ?round_trip.time, "a link is fast enough again");

@@ -102,7 +102,8 @@ fn assert_payloads(sample: &str, bodies: Vec<Body>) {
             Ok(Payload::Core {
                 message,
                 ledger_digest,
-                probe
+                probe,
+                deadtime: None,
             })
         );
     }

@@ -58,7 +58,7 @@ impl<'a> Describer<'a> {
     pub(crate) fn input(&self, now: BootTime, input: &Input, view: &View) -> String {
         match input {
             Input::Tick => "time passed".into(),
-            Input::Message(message) => {
+            Input::Message(message) | Input::LongMessage(message, _) => {
                 let noted = if message.to_incarnation == view.incarnation {
                     ""
                 } else {
@@ -90,6 +90,11 @@ impl<'a> Describer<'a> {
                 "votes count for {} and are lent for {}",
                 format_duration(range.shortest.deadtime),
                 format_duration(range.longest.deadtime)
+            ),
+            Input::Lengthened(range, deadtimes) => format!(
+                "votes count for up to {} and are lent for {}",
+                format_duration(range.shortest.deadtime.max(deadtimes.in_force)),
+                format_duration(range.longest.deadtime.max(deadtimes.kept))
             ),
         }
     }

@@ -49,7 +49,9 @@ pub(crate) fn routine_label(
         }
         Input::Tick if !effects.is_empty() => Some("rounds of signs of life".into()),
         Input::Tick => Some("ticks".into()),
-        Input::Message(message) => routine_message_label(describer, message, effects),
+        Input::Message(message) | Input::LongMessage(message, _) => {
+            routine_message_label(describer, message, effects)
+        }
         Input::Guard(GuardEvent::Armed { .. }) => Some("deadlines confirmed".into()),
         Input::Api {
             answer: ApiAnswer::Lease(_),
@@ -60,6 +62,7 @@ pub(crate) fn routine_label(
         | Input::Condition(_)
         | Input::Command(_)
         | Input::Timings(_)
+        | Input::Lengthened(..)
         | Input::SuspendLimit(_) => None,
     }
 }

@@ -202,10 +202,15 @@ impl Player<'_> {
                 self.on_checkpoint(&node)
             }
             Entry::CheckpointWithSuspension(node, longest, suspension)
-            | Entry::CheckpointWithForce(node, longest, suspension, _) => {
+            | Entry::CheckpointWithForce(node, longest, suspension, _)
+            | Entry::CheckpointWithLongVotes(node, longest, suspension, ..) => {
                 let mut node = node.clone();
                 if let Entry::CheckpointWithForce(.., force) = entry {
                     node.restore_force(*force);
+                }
+                if let Entry::CheckpointWithLongVotes(.., force, votes) = entry {
+                    node.restore_force(*force);
+                    node.restore_long_votes(votes);
                 }
                 if let Some(longest) = longest {
                     node.restore_longest_timing(*longest);

@@ -130,7 +130,7 @@ pub fn try_rules(plan: &VipPlan, deadtime: Duration) -> Result<(), FenceError> {
 
 impl Fence {
     /// Loads the rules, shut unless an earlier sidecar left them open. `max_timeouts`: how far ahead a deadline may be now, and
-    /// after a change of the timings has ended.
+    /// at most.
     pub fn start(
         plan: &VipPlan,
         max_timeouts: (Duration, Duration),

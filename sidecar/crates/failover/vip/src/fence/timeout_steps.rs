@@ -19,6 +19,8 @@ use pbx_core::BootTime;
 pub const FRESH_WINDOW: Duration = Duration::from_millis(2);
 /// Deadtime is divided into this many steps; rounding closes the fence at most one step early.
 const STEP_COUNT: u16 = 64;
+/// Beyond the configured deadtime each step is longer by this part, so that few rules reach `maxDeadtime`.
+const GROWTH_DIVISOR: u32 = 16;
 /// Less is not worth opening for.
 const MIN_TIMEOUT: Duration = Duration::from_millis(2);
 
@@ -57,13 +59,13 @@ impl TimeoutSteps {
     pub fn steps(self) -> impl Iterator<Item = (TimeoutStep, Duration)> {
         let first = (1..=STEP_COUNT)
             .map(move |number| (TimeoutStep(number), part_of(self.max_timeout, number)));
-        let later = (1..=STEP_COUNT).map(move |number| {
-            (
-                TimeoutStep(STEP_COUNT + number),
-                part_of(self.later_max_timeout, number),
-            )
-        });
-        let all = first.chain(later.filter(move |(_, timeout)| *timeout > self.max_timeout));
+        let longer = move |timeout: &Duration| {
+            let next = part_of(*timeout + *timeout / GROWTH_DIVISOR, STEP_COUNT);
+            (*timeout < self.later_max_timeout).then(|| next.min(self.later_max_timeout))
+        };
+        let later = std::iter::successors(longer(&self.max_timeout), longer);
+        let numbers = (STEP_COUNT + 1..).map(TimeoutStep);
+        let all = first.chain(numbers.zip(later));
         // The kernel rounds down to ticks, but less than one up to one.
         all.filter(move |(_, timeout)| *timeout >= self.tick.max(MIN_TIMEOUT))
     }
@@ -95,14 +97,16 @@ mod tests {
     }
 
     #[test]
-    fn both_deadtimes_of_a_change_have_fine_steps() {
-        let both =
-            TimeoutSteps::new(Duration::from_millis(30), TICK).with_later(Duration::from_secs(3));
-        for (left_ms, expected_ms) in [(25, 23), (2900, 2859)] {
-            let deadline = BootTime(0).after(Duration::from_millis(left_ms));
-            let chosen = both.choose(BootTime(0), deadline).unwrap();
-            let (_, timeout) = both.steps().find(|(step, _)| *step == chosen).unwrap();
-            assert_eq!(timeout, Duration::from_millis(expected_ms));
+    fn a_longer_deadtime_is_reached_by_few_steps_that_lose_little() {
+        let steps = timeout_steps(800).with_later(Duration::from_secs(10));
+        assert!(steps.steps().count() < 110);
+        for left in [790, 1_534, 3_118, 9_850].map(Duration::from_millis) {
+            let chosen = steps.choose(NOW, NOW.after(left)).unwrap();
+            let (_, timeout) = steps.steps().find(|(step, _)| *step == chosen).unwrap();
+            assert!(
+                (left * 15 / 16..left).contains(&timeout),
+                "{timeout:?} of {left:?}"
+            );
         }
     }
 
