@@ -49,7 +49,7 @@ use self::view::core_view;
 pub use self::view::{CoreView, Lengthened, view_before_start};
 use self::writing::Writing;
 
-/// How long beyond deadtime a starting sidecar waits for an unresponsive guard. By then the kernel has killed any Asterisk that served
+/// How long beyond the longest deadtime a starting sidecar waits for an unresponsive guard. By then the kernel has killed any Asterisk that served
 /// under an older deadline, even if the guard is frozen.
 const GUARD_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -205,12 +205,12 @@ impl Daemon {
         channels: Channels,
         gate: FenceGate,
     ) -> anyhow::Result<Self> {
-        let (seat, max_deadtime) = (config.settings.seat, config.max_deadtime());
         let stored = channels.deadtime_file.read();
-        let mut adaptation =
-            Adaptation::new(now(), seat, timings.configured(), max_deadtime, stored);
+        let longest = stored
+            .map_or_default(|it| it.longest)
+            .max(config.max_deadtime());
         let settings = Settings {
-            timing: adaptation.start_node(&timings.range()),
+            timing: timings.range().longest,
             ..config.settings
         };
         coalescing_timer::set_beat_interval(settings.timing.keepalive);
@@ -228,8 +228,11 @@ impl Daemon {
             config.file.asterisk.guard_socket.clone(),
             config.file.vote_only,
         );
-        let initial_state =
-            read_initial_state(&mut link, settings.timing.deadtime + GUARD_TIMEOUT).await;
+        let initial_state = read_initial_state(
+            &mut link,
+            settings.timing.deadtime.max(longest) + GUARD_TIMEOUT,
+        )
+        .await;
         let mut work = PendingWork::default();
         let record = records.read_record();
         let start = Start {
@@ -260,7 +263,13 @@ impl Daemon {
             metrics,
             recorder,
             timings: *timings,
-            adaptation,
+            adaptation: Adaptation::new(
+                &start,
+                settings.seat,
+                timings,
+                config.max_deadtime(),
+                stored,
+            ),
             silence: settings.timing.max_silence(),
             suspend_limit: config.file.failover.suspend_limit(),
             link_down_at: None,
@@ -268,7 +277,7 @@ impl Daemon {
             work,
             drain_until: None,
         };
-        daemon.follow_timings(now());
+        daemon.follow_timings(start.now);
         daemon.set_suspension();
         daemon.repeat_force();
         // First: the core would not wait for the kill of an Asterisk that it finds suspended.
@@ -280,7 +289,8 @@ impl Daemon {
                 .driver
                 .on_event(now(), event, &mut daemon.work.orders);
         }
-        daemon.run_pending_work(now());
+        // R22: no quarantine or vote may expire before the node has its deadtime.
+        daemon.run_pending_work(start.now);
         Ok(daemon)
     }
 
@@ -560,7 +570,7 @@ impl Daemon {
     fn send(&mut self, now: BootTime, message: &Message) {
         // Read the clock first: on one machine the datagram arrives before the send returns.
         let leaves_at = matches!(message.body, Body::Handover { .. }).then(self::now);
-        let note = self.adaptation.note(now, &self.node);
+        let note = self.adaptation.note(now);
         self.network.send(now, message, &note);
         for datagram in self.network.seal_for_detour(now, message, &note) {
             self.send_to_controller(FromCore::Detour(message.to, datagram));
@@ -623,7 +633,10 @@ impl Daemon {
             addresses: self.network.addresses(),
             keys: self.network.key_view(now),
             lacks_timings: self.timings.awaited(self.node.seats()).unwrap_or_default(),
-            lengthened: (self.adaptation.cause(now, &self.node)).map(|it| Lengthened::new(now, it)),
+            lengthened: self
+                .adaptation
+                .cause(now)
+                .map(|it| Lengthened::new(now, it)),
             ..core_view(view, now, (*self.node.timing(), self.silence), links)
         };
         self.channels.view.publish(view);

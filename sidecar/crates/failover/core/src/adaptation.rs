@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use crate::stalls::Stalls;
 use crate::{
-    Body, BootTime, Deadtimes, Incarnation, Input, Lengthening, MAX_NODES, Message, Node,
-    PastStall, Seat, Stall, StallKind, Timing, TimingRange,
+    Body, BootTime, Deadtimes, FoundAtStart, Incarnation, Input, Lengthening, MAX_NODES, Message,
+    Node, PastStall, Seat, Stall, StallKind, Start, TimingChange, TimingRange,
 };
 
 /// What a datagram says of the deadtime. A node of 0.6.0 says nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeadtimeNote {
-    /// The sender's [`Node::lends_for`].
+    /// The sender's [`Lengthening::lends_for`].
     pub lends_for: Duration,
     /// The sender's [`Lengthening::counts_long_votes`].
     pub counts_long_votes: bool,
@@ -40,10 +40,9 @@ pub struct Adaptation {
     lengthening: Lengthening,
     peers: [Option<Heard>; MAX_NODES],
     woke_at: BootTime,
-    wanted: Duration,
     is_pause_unstored: bool,
     is_disk_failing: bool,
-    passed_on: Option<(TimingRange, Deadtimes)>,
+    passed_on: (TimingRange, Deadtimes),
 }
 
 /// A peer's newest message.
@@ -57,14 +56,19 @@ struct Heard {
 }
 
 impl Adaptation {
-    /// `stored` is what the disk has.
+    /// `stored` is what the disk has. The node starts with the longest of `timings`, and gets the first [`Adaptation::poll`] at the time of `start`.
     pub fn new(
-        now: BootTime,
+        start: &Start,
         own: Seat,
-        configured: Timing,
+        timings: &TimingChange,
         max_deadtime: Duration,
         stored: Option<StoredDeadtime>,
     ) -> Self {
+        let (now, configured) = (start.now, timings.configured());
+        let deadline = match start.guard {
+            FoundAtStart::Running { deadline } => deadline,
+            FoundAtStart::Nothing => None,
+        };
         let mut stalls = Stalls::new(configured, max_deadtime);
         if let Some(pause) = stored.and_then(|it| it.pause) {
             stalls.offer(now, pause);
@@ -73,21 +77,16 @@ impl Adaptation {
         Self {
             own,
             stalls,
-            lengthening: Lengthening::new(now, own, configured, max_deadtime, longest),
+            lengthening: Lengthening::new(now, own, configured, max_deadtime, longest, deadline),
             peers: [None; MAX_NODES],
             woke_at: now,
-            wanted: Duration::ZERO,
             is_pause_unstored: false,
             is_disk_failing: false,
-            passed_on: None,
+            passed_on: (
+                TimingRange::of(timings.range().longest, None),
+                Deadtimes::default(),
+            ),
         }
-    }
-
-    /// The timings with which the node starts: the longest that an earlier run may have used.
-    pub fn start_node(&mut self, range: &TimingRange) -> Timing {
-        let timing = range.longest.lengthened(self.lengthening.deadtimes().kept);
-        self.passed_on = Some((TimingRange::of(timing, None), Deadtimes::default()));
-        timing
     }
 
     /// An active wakes for each beat, so it knows how long it did not run.
@@ -145,18 +144,17 @@ impl Adaptation {
         self.stalls.offer(now, PastStall { stall, age });
     }
 
-    /// The node's input, if its timings change. `range` is the [`TimingChange`](crate::TimingChange)'s.
+    /// The node's input, if its timings change. `range` is the [`TimingChange`]'s.
     pub fn poll(&mut self, now: BootTime, range: &TimingRange, node: &Node) -> Option<Input> {
         let adapts = |seat: Seat| self.peers[usize::from(seat.0)].is_none_or(|it| it.adapts);
         let wanted = self.stalls.wanted(now);
         let wanted = wanted.filter(|_| !self.is_disk_failing && node.peer_seats().all(adapts));
-        self.wanted = wanted.map_or(Duration::ZERO, |(deadtime, _)| deadtime);
-        let deadtimes = self.lengthening.poll(now, self.wanted, node.seats());
-        let is_known = |known: &(TimingRange, Deadtimes)| known.1 == deadtimes && known.0 == *range;
-        if self.passed_on.as_ref().is_some_and(is_known) {
+        let wanted = wanted.map_or(Duration::ZERO, |(deadtime, _)| deadtime);
+        let deadtimes = self.lengthening.poll(now, wanted, node.seats());
+        if self.passed_on.1 == deadtimes && self.passed_on.0 == *range {
             return None;
         }
-        self.passed_on = Some((*range, deadtimes));
+        self.passed_on = (*range, deadtimes);
         Some(Input::of_timings(range, deadtimes))
     }
 
@@ -167,9 +165,7 @@ impl Adaptation {
 
     /// What to write to the disk, if anything. The shell repeats a write until it succeeds, and reports each attempt to [`Adaptation::on_written`].
     pub fn begin_write(&mut self, now: BootTime) -> Option<StoredDeadtime> {
-        let longest = self
-            .lengthening
-            .begin_write(self.wanted, self.is_pause_unstored)?;
+        let longest = self.lengthening.begin_write(self.is_pause_unstored)?;
         self.is_pause_unstored = false;
         let pause = self.stalls.past(now)[1];
         Some(StoredDeadtime { longest, pause })
@@ -184,18 +180,18 @@ impl Adaptation {
     }
 
     /// What goes with each message that the node's last step has sent.
-    pub fn note(&self, now: BootTime, node: &Node) -> DeadtimeNote {
+    pub fn note(&self, now: BootTime) -> DeadtimeNote {
         DeadtimeNote {
-            lends_for: node.lends_for(),
+            lends_for: self.lengthening.lends_for(),
             counts_long_votes: self.lengthening.counts_long_votes(),
             stalls: self.stalls.past(now),
         }
     }
 
     /// The stall that calls for the node's lengthened deadtime.
-    pub fn cause(&self, now: BootTime, node: &Node) -> Option<PastStall> {
+    pub fn cause(&self, now: BootTime) -> Option<PastStall> {
         let (_, cause) = self.stalls.wanted(now)?;
-        (!node.lends_for().is_zero()).then_some(cause)
+        (!self.lengthening.deadtimes().in_force.is_zero()).then_some(cause)
     }
 
     fn on_silence(&mut self, now: BootTime, of: Seat, silence: Duration, has_cost_role: bool) {

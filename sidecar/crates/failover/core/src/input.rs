@@ -37,7 +37,7 @@ pub enum Input {
 }
 
 impl Input {
-    /// The input for a message whose sender [lends its vote for](crate::Node::lends_for) this time.
+    /// The input for a message whose sender [lends its vote for](crate::Lengthening::lends_for) this time.
     pub fn of_message(message: &Message, lends_for: Duration) -> Self {
         if lends_for.is_zero() {
             Self::Message(*message)

@@ -84,8 +84,10 @@ impl Node {
         let latest = now.after(self.longest().deadtime);
         // A sidecar that restarts during a drain finds the drain's distant deadline, and stops that Asterisk.
         let is_drained = self.asterisk.is_inherited() && self.asterisk.is_stopping();
+        // A node is told of a lengthened deadtime in the moment of its start.
+        let is_starting = self.asterisk.is_inherited() && now == self.booted_at;
         assert!(
-            deadline <= latest || is_drained,
+            deadline <= latest || is_drained || is_starting,
             "lone active: the deadline is at most T ahead"
         );
     }

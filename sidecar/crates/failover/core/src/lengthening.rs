@@ -1,9 +1,12 @@
-//! R22: when a node may use a longer deadtime than the configured one. Pure, like the [`Node`](crate::Node).
+//! R22: when a node may lend its vote for longer than the configured deadtime. Pure, like the [`Node`](crate::Node).
 //!
 //! The record of a vote is on tmpfs, so a node that has rebooted knows only from its disk that it may have lent one for longer.
+//! Counting a long vote needs no disk: a reboot ends Asterisk. So a starved active is safe as soon as a standby has written.
 //!
 //! ```text
-//!  configured ── a longer one is wanted ──► the disk is written ──► in force ── no longer wanted ──► kept for one quarantine ──► the disk is written
+//!  configured ── a longer one is wanted ──► in force ── the disk is written ──► votes say so
+//!      ▲                                                                           │ no longer wanted
+//!      └──────────── the disk is written ◄──── kept for one quarantine ◄───────────┘
 //! ```
 
 use std::time::Duration;
@@ -37,13 +40,14 @@ struct UnknownPast {
 }
 
 impl Lengthening {
-    /// `stored` is what the disk says.
+    /// `stored` is what the disk says, and `deadline` that of an Asterisk which an earlier sidecar has armed.
     pub fn new(
         now: BootTime,
         own: Seat,
         configured: Timing,
         max_deadtime: Duration,
         stored: Option<Duration>,
+        deadline: Option<BootTime>,
     ) -> Self {
         let is_adaptive = max_deadtime > configured.deadtime;
         let max = if is_adaptive {
@@ -53,16 +57,14 @@ impl Lengthening {
         };
         let until = |deadtime| now.after(configured.lengthened(deadtime).quarantine());
         let is_unknown = stored.is_none() && is_adaptive && holds(Rule::WaitWithoutDisk);
-        let former = stored.filter(|it| !it.is_zero());
-        let kept = former.or(is_unknown.then_some(max)).unwrap_or_default();
+        let rests_on_long_votes = deadline.is_some_and(|at| at > now.after(configured.deadtime));
+        let former = stored.max(rests_on_long_votes.then_some(max));
+        let former = former.filter(|it| !it.is_zero());
         Self {
             own,
             configured,
             max,
-            deadtimes: Deadtimes {
-                in_force: Duration::ZERO,
-                kept,
-            },
+            deadtimes: Deadtimes::default(),
             former: former.map(|deadtime| (deadtime, until(deadtime))),
             stored,
             storing: None,
@@ -73,9 +75,20 @@ impl Lengthening {
         }
     }
 
-    /// The deadtimes of the last [`Lengthening::poll`], or of the start.
+    /// The deadtimes of the last [`Lengthening::poll`].
     pub fn deadtimes(&self) -> Deadtimes {
         self.deadtimes
+    }
+
+    /// What this node's messages say about its vote (R21): for how long it is lent.
+    pub fn lends_for(&self) -> Duration {
+        let stored = self.stored.unwrap_or_default();
+        let allowed = self.storing.map_or(stored, |it| it.min(stored));
+        if holds(Rule::DiskFirst) {
+            self.deadtimes.in_force.min(allowed)
+        } else {
+            self.deadtimes.in_force
+        }
     }
 
     /// Whether this node may be counting on a vote for longer than the configured deadtime. Its messages say so.
@@ -97,14 +110,7 @@ impl Lengthening {
             now >= past.until || seats.is_some_and(|seats| past.is_cleared(own, seats))
         });
         self.former.take_if(|(_, until)| now >= *until);
-        let wanted = wanted.min(self.max);
-        let allowed = if holds(Rule::DiskFirst) {
-            let stored = self.stored.unwrap_or_default();
-            self.storing.map_or(stored, |it| it.min(stored))
-        } else {
-            self.max
-        };
-        let in_force = wanted.min(allowed);
+        let in_force = wanted.min(self.max);
         if in_force < self.deadtimes.in_force && holds(Rule::KeepLongVotes) {
             let former = self.former_deadtime().max(self.deadtimes.in_force);
             let quarantine = self.configured.lengthened(former).quarantine();
@@ -113,15 +119,15 @@ impl Lengthening {
         let unknown = self.unknown_past.map_or(Duration::ZERO, |_| self.max);
         self.deadtimes = Deadtimes {
             in_force,
-            kept: wanted.max(self.former_deadtime()).max(unknown),
+            kept: in_force.max(self.former_deadtime()).max(unknown),
         };
         self.deadtimes
     }
 
     /// What to write to the disk now, if that has changed or `is_forced`. It is `maxDeadtime` for any lengthening, so that only the first step waits
     /// for the disk. Report the end of the write to [`Lengthening::on_stored`].
-    pub fn begin_write(&mut self, wanted: Duration, is_forced: bool) -> Option<Duration> {
-        let is_lengthened = !wanted.is_zero() || !self.deadtimes.in_force.is_zero();
+    pub fn begin_write(&mut self, is_forced: bool) -> Option<Duration> {
+        let is_lengthened = !self.deadtimes.in_force.is_zero();
         let content = match self.former {
             Some((former, _)) => former.max(self.max),
             None if is_lengthened => self.max,

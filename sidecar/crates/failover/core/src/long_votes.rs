@@ -16,7 +16,7 @@ const LEAD_DIVISOR: u32 = 12;
 /// A node's lengthened deadtimes. Zero stands for the configured one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Deadtimes {
-    /// What its votes say, and the longest time for which it counts another node's.
+    /// The longest time for which it counts another node's vote. Its own votes say no more.
     pub in_force: Duration,
     /// For how long it keeps a vote, stays in quarantine and bears silence. Never shorter than `in_force`.
     pub kept: Duration,
@@ -34,16 +34,6 @@ pub struct LongVotes {
 }
 
 impl Node {
-    /// What this node's messages say about its vote (R21): for how long it is lent, or zero for the configured deadtime.
-    pub fn lends_for(&self) -> Duration {
-        let deadtime = self.settings.timing.deadtime;
-        if deadtime > self.configured().shortest.deadtime {
-            deadtime
-        } else {
-            Duration::ZERO
-        }
-    }
-
     /// The timings by which this node beats and counts now.
     pub fn timing(&self) -> &Timing {
         &self.settings.timing

@@ -81,7 +81,7 @@ impl Peer {
 }
 
 impl Node {
-    /// Records a member's datagram. Acts on it only if it addresses this incarnation and this node can vote. `lent`: see [`Node::lends_for`].
+    /// Records a member's datagram. Acts on it only if it addresses this incarnation and this node can vote. `lent`: see [`crate::Lengthening::lends_for`].
     pub(crate) fn on_message(
         &mut self,
         now: BootTime,

@@ -39,7 +39,7 @@ pub enum Rule {
     StatedTime,
     /// R21: after its deadtime has shrunk, a node keeps its vote for the former one until no vote can count for that long.
     KeepLongVotes,
-    /// R22: a node uses a longer deadtime only once its disk says so.
+    /// R22: a node says that it lends its vote for longer only once its disk says so.
     DiskFirst,
     /// R22: a node whose disk says nothing starts as one that has used `maxDeadtime`.
     WaitWithoutDisk,

@@ -24,7 +24,7 @@ impl Scenario {
         );
         let is_new = std::mem::replace(&mut deadtime.passed_on, next) != next;
         if !self.max_deadtime.is_zero() {
-            let write = deadtime.lengthening.begin_write(wanted, false);
+            let write = deadtime.lengthening.begin_write(false);
             deadtime.writing = deadtime.writing.or(write);
         }
         if (before.timings, before.deadtime) != (Some(timings), Some(deadtime)) {

@@ -66,8 +66,8 @@ impl Scenario {
     fn lengthen(&self, state: &mut State, pods: usize) {
         for pod in 0..pods {
             self.change_wish(state, pod);
-            let node = state.pods[pod].node.as_ref();
-            if node.is_some_and(|node| node.lends_for().is_zero()) {
+            let deadtime = state.pods[pod].deadtime;
+            if deadtime.is_some_and(|it| it.lengthening.lends_for().is_zero()) {
                 self.store(state, pod);
             }
         }

@@ -36,7 +36,7 @@ pub struct Packet {
     pub to: usize,
     /// The message.
     pub message: Message,
-    /// As [`Node::lends_for`].
+    /// As [`pbx_core::Lengthening::lends_for`].
     pub lends_for: Duration,
     /// As [`pbx_core::Lengthening::counts_long_votes`].
     pub counts_long_votes: bool,
@@ -100,7 +100,7 @@ impl State {
     /// A message leaves; the oldest on a full link is lost.
     pub fn send(&mut self, scenario: &Scenario, from: usize, message: &Message) {
         let sender = &self.pods[from];
-        let lends_for = sender.node.as_ref().map(Node::lends_for);
+        let lends_for = sender.deadtime.map(|it| it.lengthening.lends_for());
         let counts_long_votes =
             (sender.deadtime).is_some_and(|it| it.lengthening.counts_long_votes());
         for to in 0..self.pods.len() {

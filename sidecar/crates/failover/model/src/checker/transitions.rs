@@ -68,8 +68,10 @@ impl Scenario {
         let timings = *pod
             .timings
             .insert(TimingChange::new(pod.seat, configured, previous));
-        let lengthening = Lengthening::new(NOW, pod.seat, configured, self.max_deadtime, pod.disk);
-        let timing = (timings.range().longest).lengthened(lengthening.deadtimes().kept);
+        let (disk, deadline) = (pod.disk, pod.process.deadline());
+        let lengthening =
+            Lengthening::new(NOW, pod.seat, configured, self.max_deadtime, disk, deadline);
+        let timing = timings.range().longest;
         pod.deadtime = Some(Deadtime {
             lengthening,
             wanted: Duration::ZERO,

@@ -33,11 +33,10 @@ impl World {
     pub(super) fn restart_in_place(&mut self, seat: u8, hands_over: bool) {
         let pod = self.pod_in(seat);
         let p = &mut self.pods[pod];
-        if p.node.is_none() || p.is_terminating || p.restarts_in_place {
+        if p.node.is_none() || p.is_terminating || p.restarts_in_place.is_some() {
             return;
         }
-        p.restarts_in_place = true;
-        let session = p.session;
+        let session = *p.restarts_in_place.insert(p.session);
         self.departures += 1;
         let (command, grace_ns) = if hands_over {
             (Command::Leave, 6 * SECOND)
@@ -54,7 +53,9 @@ impl World {
     /// The record outlasts this. A kubelet that has not heard of a pod's deletion starts its containers too.
     pub(super) fn restart_containers(&mut self, pod: usize, session: u32) {
         let p = &mut self.pods[pod];
-        if !std::mem::take(&mut p.restarts_in_place) || p.session != session || p.node.is_none() {
+        // The end of an earlier restart's grace period says nothing of this one.
+        let began = p.restarts_in_place.take_if(|began| *began <= session);
+        if began.is_none() || p.session != session || p.node.is_none() {
             return;
         }
         let (boot, record) = (p.boot, p.record);

@@ -512,6 +512,10 @@ impl World {
         let until = self.now + for_ns;
         let p = &mut self.pods[pod];
         p.paused_until = p.paused_until.max(until);
+        // A sidecar that does not run hears of no rival, and a lengthened deadline can outlast the time that R15 is given.
+        if !self.max_deadtime.is_zero() {
+            self.thawed_at = self.thawed_at.max(until);
+        }
     }
 
     fn pause_guard(&mut self, pod: usize, for_ns: u64) {

@@ -51,6 +51,14 @@ pub const MS: u64 = 1_000_000;
 /// A second in nanoseconds.
 pub const SECOND: u64 = 1_000 * MS;
 
+/// For what a pod has until its first sidecar starts.
+const BEFORE_START: Start = Start {
+    now: BootTime(0),
+    incarnation: Incarnation(0),
+    record: None,
+    guard: pbx_core::FoundAtStart::Nothing,
+};
+
 /// The simulated cluster and its event queue.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct World {
@@ -356,6 +364,7 @@ impl World {
         let random = self.random.between(0, 2 * drift as u64 + 1) as i64 - drift;
         let rate_ppm = self.random.pick(&[-drift, drift, random]);
         let occupant = Occupant(1_000 + self.pods.len() as u128);
+        let timings = TimingChange::new(Seat(seat), self.timing, None);
         self.pods.push(Pod {
             seat: Seat(seat),
             occupant,
@@ -373,7 +382,7 @@ impl World {
             is_end_unproven: false,
             is_evicted: false,
             session: 0,
-            restarts_in_place: false,
+            restarts_in_place: None,
             reported_word: None,
             paused_until: 0,
             leash_paused_until: 0,
@@ -389,8 +398,8 @@ impl World {
             last_order_arrives_at: 0,
             last_event_arrives_at: 0,
             rank: 0,
-            timings: TimingChange::new(Seat(seat), self.timing, None),
-            adaptation: Adaptation::new(BootTime(0), Seat(seat), self.timing, Duration::ZERO, None),
+            timings,
+            adaptation: Adaptation::new(&BEFORE_START, Seat(seat), &timings, Duration::ZERO, None),
             disk: None,
             disk_stalled_until: 0,
             is_of_old_release: self.has_old_release && self.random.chance(50),
@@ -438,13 +447,11 @@ impl World {
         };
         p.timings = TimingChange::new(p.seat, self.timing, self.previous_timings.iter().copied());
         let now = p.clock.local(self.now);
-        let max_deadtime = self.max_deadtime * u32::from(!p.is_of_old_release);
-        p.adaptation = Adaptation::new(now, p.seat, self.timing, max_deadtime, p.disk);
         let settings = Settings {
             seat: p.seat,
             occupant: p.occupant,
             nodes: self.wanted_nodes.max(p.seat.0 + 1),
-            timing: p.adaptation.start_node(&p.timings.range()),
+            timing: p.timings.range().longest,
             traffic_needs_api: self.traffic_needs_api,
             preferred_seat: self.preferred_seat,
             on_quorum_loss: self.on_quorum_loss,
@@ -456,6 +463,8 @@ impl World {
             record: p.record,
             guard: found_at_start(&first),
         };
+        let max_deadtime = self.max_deadtime * u32::from(!p.is_of_old_release);
+        p.adaptation = Adaptation::new(&start, p.seat, &p.timings, max_deadtime, p.disk);
         if has_lost_record {
             self.lost_records.push((self.now, pod));
         }

@@ -46,8 +46,8 @@ pub struct Pod {
     pub generation: u32,
     /// The last generation that has started without a record.
     pub session: u32,
-    /// Its containers are being stopped, and kubelet will start them again.
-    pub restarts_in_place: bool,
+    /// Its containers are being stopped since this session, and kubelet will start them again.
+    pub restarts_in_place: Option<u32>,
     /// The word in the report of its last sidecar that has departed.
     pub reported_word: Option<Boot>,
     /// On its tmpfs.

@@ -281,7 +281,7 @@ impl World {
             self.still_forced.retain(|it| it.0 != pod);
         }
         let p = &self.pods[pod];
-        if notice == Notice::Left && p.restarts_in_place && !p.is_terminating {
+        if notice == Notice::Left && p.restarts_in_place.is_some() && !p.is_terminating {
             let session = p.session;
             self.schedule(
                 self.now + 50 * MS,

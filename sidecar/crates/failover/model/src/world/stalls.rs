@@ -71,8 +71,7 @@ impl World {
 
     pub(super) fn note_of(&self, pod: usize) -> Option<DeadtimeNote> {
         let p = &self.pods[pod];
-        let node = p.node.as_ref().filter(|_| !p.is_of_old_release)?;
-        Some(p.adaptation.note(p.clock.local(self.now), node))
+        (!p.is_of_old_release).then(|| p.adaptation.note(p.clock.local(self.now)))
     }
 
     pub(super) fn deliver(&mut self, pod: usize, message: &Message, said: Option<&DeadtimeNote>) {
