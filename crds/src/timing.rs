@@ -11,6 +11,11 @@ use crate::cluster::{DEFAULT_MAX_DEADTIME, FailoverSpec};
 /// Begins a line of the sidecar's file. It is a comment, and so no field that users would set.
 const PREVIOUS_PREFIX: &str = "# previous timings: ";
 
+/// In the sidecar's state directory: the longest deadtime that it may be using. The 1 is the format's number.
+pub const DEADTIME_FILE: &str = "deadtime-1.json";
+/// Its content on a node that has never voted.
+pub const NEVER_LENGTHENED: &str = r#"{"longest":"0s"}"#;
+
 /// The timings that all nodes of a cluster share, except while they are changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timings {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pbx_core::{PastStall, Seat, Stall, StallKind, StoredDeadtime};
 use pbx_crds::ShortDuration;
 use pbx_crds::sidecar_config::SidecarConfig;
-use pbx_crds::timing::MAX_DEADTIME;
+use pbx_crds::timing::{DEADTIME_FILE, MAX_DEADTIME};
 use pbx_support::clock::unix_time;
 use pbx_support::fs;
 use serde::{Deserialize, Serialize};
@@ -42,10 +42,10 @@ pub struct DeadtimeFile {
 
 impl DeadtimeFile {
     pub fn new(file: &SidecarConfig, to_core: &mpsc::Sender<ToCore>) -> Self {
-        // The 1 is the format's number.
         let path = match std::env::var_os("PBXHA_STATE_DIR") {
-            Some(folder) => Path::new(&folder).join("deadtime-1.json"),
-            None => (file.asterisk.file_system()).join("var/lib/asterisk/pbx-ha-deadtime-1.json"),
+            Some(folder) => Path::new(&folder).join(DEADTIME_FILE),
+            None => (file.asterisk.file_system())
+                .join(format!("var/lib/asterisk/pbx-ha-{DEADTIME_FILE}")),
         };
         let to_core = to_core.downgrade();
         Self { path, to_core }
@@ -130,12 +130,14 @@ mod tests {
     #[test]
     fn format_1_is_read_and_written() {
         let sample = include_str!("samples/0.7.0/deadtime-1.json").trim_end();
-        let now = Duration::from_secs(1_800_000_060);
+        let now = Duration::from_secs(1_800_000_061);
         let stored = parse(sample.as_bytes(), now).unwrap();
         let pause = stored.pause.unwrap();
         assert_eq!(stored.longest, Duration::from_secs(10));
         assert_eq!(pause.stall.length, Duration::from_millis(1_500));
-        assert_eq!(pause.age, Duration::from_mins(1));
+        assert_eq!(pause.age, Duration::from_secs(61));
         assert_eq!(text_of(&stored, now), sample.as_bytes());
+        let of_init = parse(pbx_crds::timing::NEVER_LENGTHENED.as_bytes(), now);
+        assert_eq!(of_init, Some(StoredDeadtime::default()));
     }
 }

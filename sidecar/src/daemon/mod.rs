@@ -46,7 +46,7 @@ mod writing;
 pub use self::deadtime_file::DeadtimeFile;
 use self::force_word::ForceWord;
 use self::view::core_view;
-pub use self::view::{CoreView, Lengthened, view_before_start};
+pub use self::view::{CoreView, DatedStall, view_before_start};
 use self::writing::Writing;
 
 /// How long beyond the longest deadtime a starting sidecar waits for an unresponsive guard. By then the kernel has killed any Asterisk that served
@@ -633,10 +633,7 @@ impl Daemon {
             addresses: self.network.addresses(),
             keys: self.network.key_view(now),
             lacks_timings: self.timings.awaited(self.node.seats()).unwrap_or_default(),
-            lengthened: self
-                .adaptation
-                .cause(now)
-                .map(|it| Lengthened::new(now, it)),
+            stalls: (self.adaptation.causes(now)).map(|it| Some(DatedStall::new(now, it?))),
             ..core_view(view, now, (*self.node.timing(), self.silence), links)
         };
         self.channels.view.publish(view);

@@ -59,20 +59,20 @@ pub struct CoreView {
     pub lacks_timings: [bool; pbx_core::MAX_NODES],
     /// The timings in force.
     pub timing: Timing,
-    /// Why they are longer than those of the file.
-    pub lengthened: Option<Lengthened>,
+    /// As [`pbx_core::Adaptation::causes`].
+    pub stalls: [Option<DatedStall>; 2],
 }
 
-/// The stall that lengthens the deadtime.
+/// A stall that lengthens the deadtime. Unlike its age, its time does not change with each step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lengthened {
+pub struct DatedStall {
     /// The stall.
     pub stall: Stall,
     /// When it was, in nanoseconds of the boot clock. It may have been before the boot.
     at_ns: i128,
 }
 
-impl Lengthened {
+impl DatedStall {
     pub(super) fn new(now: BootTime, PastStall { stall, age }: PastStall) -> Self {
         let at_ns = i128::from(now.0) - age.as_nanos().cast_signed();
         Self { stall, at_ns }
@@ -125,7 +125,7 @@ pub fn view_before_start(timing: Timing) -> CoreView {
         keys: KeyView::default(),
         lacks_timings: [false; pbx_core::MAX_NODES],
         timing,
-        lengthened: None,
+        stalls: [None; 2],
     }
 }
 
@@ -167,6 +167,6 @@ pub(super) fn core_view(
         keys: KeyView::default(),
         lacks_timings: [false; pbx_core::MAX_NODES],
         timing,
-        lengthened: None,
+        stalls: [None; 2],
     }
 }

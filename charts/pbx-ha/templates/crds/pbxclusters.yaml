@@ -3516,7 +3516,7 @@ spec:
                 properties:
                   deadtime:
                     default: 800ms
-                    description: 'An active that is silent for this long is replaced, at least twice warntime. Default: 800ms.'
+                    description: 'An active that is silent for this long is replaced, at least twice warntime. The cluster lengthens it while machines or links stall. Default: 800ms.'
                     maxLength: 20
                     pattern: ^([0-9]{1,6}(ms|s|m|h))+$
                     type: string
@@ -3530,6 +3530,12 @@ spec:
                     default: 100ms
                     description: 'How often each node sends a heartbeat, at least 5ms. Default: 100ms.'
                     maxLength: 20
+                    pattern: ^([0-9]{1,6}(ms|s|m|h))+$
+                    type: string
+                  maxDeadtime:
+                    description: 'The longest that deadtime becomes, at most 60s. The value of deadtime pins it. Default: 10s, or deadtime if that is longer.'
+                    maxLength: 20
+                    nullable: true
                     pattern: ^([0-9]{1,6}(ms|s|m|h))+$
                     type: string
                   mode:
@@ -3613,6 +3619,10 @@ spec:
                   rule: duration(self.deadtime) >= duration('30ms')
                 - message: 'deadtime is above 60s: lower it'
                   rule: duration(self.deadtime) <= duration('60s')
+                - message: 'maxDeadtime is below deadtime: raise maxDeadtime, or lower deadtime'
+                  rule: '!has(self.maxDeadtime) || duration(self.deadtime) <= duration(self.maxDeadtime)'
+                - message: 'maxDeadtime is above 60s: lower it'
+                  rule: '!has(self.maxDeadtime) || duration(self.maxDeadtime) <= duration(''60s'')'
                 - message: 'initdead is below deadtime: raise initdead, or lower deadtime'
                   rule: duration(self.deadtime) <= duration(self.initdead)
               health:
@@ -4756,6 +4766,26 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                type: object
+              deadtime:
+                description: The deadtime that the active uses now, and what has lengthened it.
+                nullable: true
+                properties:
+                  cause:
+                    description: 'Configured, or what has lengthened it: LateBeats, SlowLink or Pause.'
+                    type: string
+                  inForce:
+                    description: An active that is silent for this long is replaced.
+                    maxLength: 20
+                    pattern: ^([0-9]{1,6}(ms|s|m|h))+$
+                    type: string
+                  message:
+                    description: 'While it is lengthened: which node has stalled, when, and for how long.'
+                    nullable: true
+                    type: string
+                required:
+                - cause
+                - inForce
                 type: object
               epoch:
                 description: Grows with every promotion.

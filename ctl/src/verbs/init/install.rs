@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use pbx_crds::timing::{DEADTIME_FILE, NEVER_LENGTHENED};
 use pbx_support::fs::root_only::check_owner;
 use rustix::fs::Mode;
 
@@ -118,6 +119,13 @@ pub fn prepare(contents: &Contents, sidecar_file: &str, asterisk: &AsteriskUser)
         "/run/pbx-ha",
         "/var/lib/pbx-ha/settings-1.json",
     ])?;
+    // R22: no server has voted in a new cluster, so this one need not wait for those that have not joined yet. A replacement must.
+    if contents.manifest.settings.is_none() {
+        let folder = "/var/lib/pbx-ha";
+        files::make_folder(folder, Rights::new(group, 0o770))?;
+        let path = Path::new(folder).join(DEADTIME_FILE);
+        files::write(path, Rights::new(group, 0o640), NEVER_LENGTHENED.as_bytes())?;
+    }
     if !contents.asterisk_files.is_empty() {
         let folder = Path::new(ASTERISK_FILES);
         // An empty one may have any rights.

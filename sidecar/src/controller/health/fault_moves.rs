@@ -25,6 +25,7 @@ impl Controller {
         if self.health.reassess(&self.context) {
             self.notify_health_change();
         }
+        self.health.update_machine_speed(&self.context);
         self.health
             .update_sensor_databases(&self.context, &self.asterisk.config);
         self.asterisk

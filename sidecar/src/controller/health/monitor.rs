@@ -83,6 +83,16 @@ impl HealthState {
         self.sensors.context()
     }
 
+    /// A starved machine delays Asterisk's answers as it delays the heartbeats. Its successor would have to start the calls again, and may be as slow.
+    pub(super) fn update_machine_speed(&self, context: &Context) {
+        let mut stalls = context.view().stalls.into_iter().flatten();
+        let is_slow = stalls.any(|it| it.stall.kind == pbx_core::StallKind::LateBeats);
+        if is_slow != self.sensor_context().is_machine_slow {
+            self.sensors
+                .update_context(|context| context.is_machine_slow = is_slow);
+        }
+    }
+
     /// Gives the sensors the databases of the files that Asterisk has loaded last, and the state of this node's own.
     pub(super) fn update_sensor_databases(&self, context: &Context, configs: &ConfigState) {
         let is_read_only = context.replication().do_services_follow;

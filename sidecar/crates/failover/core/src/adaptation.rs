@@ -188,10 +188,14 @@ impl Adaptation {
         }
     }
 
-    /// The stall that calls for the node's lengthened deadtime.
-    pub fn cause(&self, now: BootTime) -> Option<PastStall> {
-        let (_, cause) = self.stalls.wanted(now)?;
-        (!self.lengthening.deadtimes().in_force.is_zero()).then_some(cause)
+    /// The stalls that lengthen the node's deadtime. The first calls for the one in force.
+    pub fn causes(&self, now: BootTime) -> [Option<PastStall>; 2] {
+        let is_lengthened = !self.lengthening.deadtimes().in_force.is_zero();
+        let Some((_, first)) = self.stalls.wanted(now).filter(|_| is_lengthened) else {
+            return [None; 2];
+        };
+        let mut all = self.stalls.past(now).into_iter().flatten();
+        [Some(first), all.find(|it| *it != first)]
     }
 
     fn on_silence(&mut self, now: BootTime, of: Seat, silence: Duration, has_cost_role: bool) {

@@ -159,7 +159,6 @@ const MAX_KILL_MARGIN: Duration = Duration::from_millis(50);
 /// The shortest API deadline that a healthy API server keeps (measured: a write takes 4–10 ms, 60 ms when busy).
 const MIN_API_DEADLINE: Duration = Duration::from_millis(100);
 const MAX_API_DEADLINE: Duration = Duration::from_secs(5);
-const MAX_RANK_DELAY: Duration = Duration::from_millis(100);
 
 impl Timing {
     /// All margins, from the three durations that people choose.
@@ -176,7 +175,7 @@ impl Timing {
             witness_hold_alone: Self::default().witness_hold_alone.max(deadtime),
             kill_margin,
             stop_margin: kill_margin * 2,
-            rank_delay: (deadtime / 40).clamp(Duration::from_millis(1), MAX_RANK_DELAY),
+            rank_delay: (deadtime / 40).clamp(Duration::from_millis(1), Duration::from_millis(100)),
             ..Self::default()
         };
         let longest = timing.time_to_take().min(timing.time_to_renew()) / 2;
@@ -286,7 +285,8 @@ impl Timing {
             // R9: a recreated Lease is watched for the lone hold, so no other is longer.
             witness_hold: stretch(self.witness_hold, self.witness_hold_alone),
             api_deadline: stretch(self.api_deadline, MAX_API_DEADLINE),
-            rank_delay: stretch(self.rank_delay, MAX_RANK_DELAY),
+            // The clocks' drift ends the votes for a lost active up to a hundredth of deadtime apart.
+            rank_delay: stretch(self.rank_delay, deadtime),
             ..*self
         }
     }

@@ -18,6 +18,8 @@ pub struct SensorContext {
     pub databases: Arc<Databases>,
     /// This node's own database is read-only, as that of a standby is, and that of a new active for a moment.
     pub is_database_read_only: bool,
+    /// Heartbeats have been late within the last minutes, so a late answer may come from a slow machine.
+    pub is_machine_slow: bool,
     /// Addresses that only the active can be reached at.
     pub vips: Arc<[IpAddr]>,
     /// Where the sidecar finds the root folder that Asterisk sees; `None` on a node that only votes.

@@ -25,10 +25,10 @@ use self::database::DatabaseProbe;
 use self::standby_filter::FilterCheck;
 use super::node_state::SensorContext;
 use super::score::{Reading, Verdict};
-use super::sensors::Sensor;
+use super::sensors::{self, Sensor};
 
-/// A reload of thousands of objects delays Asterisk's answers; that is expected, and no fault.
-const RELOAD_TIMEOUT_FACTOR: u32 = 5;
+/// A reload of thousands of objects delays Asterisk's answers, and so does a starved machine. Neither is a fault of Asterisk.
+const SLOW_TIMEOUT_FACTOR: u32 = 5;
 
 /// A sensor and its state between readings.
 pub struct Probe {
@@ -66,17 +66,19 @@ impl Probe {
     /// Takes one reading, with the sensor's timeout divided by `timeout_divisor`.
     pub async fn read(&mut self, context: &SensorContext, timeout_divisor: u32) -> Reading {
         let Sensor { kind, timeout, .. } = self.sensor;
+        let is_slow = context.is_machine_slow && sensors::queries_asterisk(kind);
+        let usual = timeout * if is_slow { SLOW_TIMEOUT_FACTOR } else { 1 };
         // It goes on waiting for a late answer by itself, so a reload needs no longer timeout.
         if kind == SensorKind::CallSetup {
-            return self.call_setup.read(context, timeout).await;
+            return self.call_setup.read(context, usual).await;
         }
         if !reloads::is_under_way() {
-            let reading = self.read_within(context, timeout / timeout_divisor).await;
+            let reading = self.read_within(context, usual / timeout_divisor).await;
             if reading.verdict != Verdict::Silent || !reloads::is_under_way() {
                 return reading;
             }
         }
-        let limit = timeout * RELOAD_TIMEOUT_FACTOR;
+        let limit = timeout * SLOW_TIMEOUT_FACTOR;
         let reading = self.read_within(context, limit).await;
         // SIP shares its threads and its database with the reload, which is given up unless it makes progress. AMI shows whether Asterisk lives.
         if kind == SensorKind::SipOptions && reading.verdict == Verdict::Silent {

@@ -169,7 +169,7 @@ const ADAPTIVE: Scenario = Scenario {
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 42] = [
+pub static SCENARIOS: [Scenario; 42] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
