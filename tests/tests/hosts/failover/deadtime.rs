@@ -6,23 +6,28 @@ mod extended {
 
     use pbx_crds::ShortDuration;
     use pbx_crds::cluster::{DEFAULT_MAX_DEADTIME, FailoverSpec};
+    use pbx_crds::names::HEARTBEAT_PORT;
     use pbx_crds::timing::DeadtimeStatus;
     use pbx_tests::bare_hosts::{BareHosts, BareSettings};
     use pbx_tests::cluster::wait_until;
     use pbx_tests::ctl::pbxctl;
     use pbx_tests::troubles::freeze::stop;
+    use pbx_tests::troubles::slow_path::SlowPath;
 
     use super::super::suspension::{HOSTS, WAIT_TIMEOUT, assert_went_on, phones, settings};
 
-    fn start(name: &str) -> (BareHosts, usize) {
-        let hosts = BareHosts::start_with(BareSettings {
+    fn adaptive(name: &str) -> BareSettings {
+        BareSettings {
             failover: FailoverSpec {
                 max_deadtime: Some(DEFAULT_MAX_DEADTIME),
                 ..FailoverSpec::default()
             },
             ..settings(name)
-        })
-        .unwrap();
+        }
+    }
+
+    fn start(name: &str) -> (BareHosts, usize) {
+        let hosts = BareHosts::start_with(adaptive(name)).unwrap();
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         (hosts, active)
     }
@@ -51,6 +56,8 @@ mod extended {
         wait_for_all(&hosts, |it| {
             it.in_force >= ShortDuration::from_millis(3_200)
         });
+        // The standbys write their disks, and answer the next beat with a long vote.
+        sleep(Duration::from_secs(1));
         pause(&hosts, active, 2_200);
         assert_went_on(&hosts, active, &asterisk, &talks);
         wait_for_all(&hosts, |it| it.in_force == DEFAULT_MAX_DEADTIME);
@@ -70,6 +77,8 @@ mod extended {
         assert_ne!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), first);
 
         (0..HOSTS).for_each(|index| hosts.crash(index).unwrap());
+        // Until the kernel drops the last heartbeats, which wait for ARP and tell of the late beats.
+        sleep(Duration::from_secs(4));
         (0..HOSTS).for_each(|index| hosts.boot(index).unwrap());
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         wait_for_all(&hosts, |it| it.cause == "Pause");
@@ -81,12 +90,13 @@ mod extended {
 
     #[test]
     fn a_slow_link_lengthens_the_deadtime_and_is_no_problem() {
-        let (hosts, active) = start("slowLink");
-        let _slow = hosts.slow_down(active, Duration::from_millis(200)).unwrap();
-        // Its beginning makes one beat late.
-        sleep(Duration::from_secs(8));
-        wait_for_all(&hosts, |it| it.in_force > ShortDuration::from_millis(800));
-        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+        // Before any host is active, or its first delayed beat would be the cause.
+        let hosts = BareHosts::start_with(adaptive("slowLink")).unwrap();
+        let [own, peers @ ..] = [0, 1, 2].map(|index| hosts.host(index).address);
+        let (namespace, delay) = (hosts.host(0).path(), Duration::from_millis(200));
+        let _slow = SlowPath::begin(&namespace, own, &peers, HEARTBEAT_PORT, delay).unwrap();
+        wait_for_all(&hosts, |it| it.cause == "SlowLink");
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         assert_eq!(hosts.report(active).unwrap().problems, []);
     }
 }
