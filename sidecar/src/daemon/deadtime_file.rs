@@ -56,25 +56,21 @@ impl DeadtimeFile {
         parse(&fs::read(&self.path).ok()?, unix_time())
     }
 
-    /// Writes on another thread, since the core never waits for a disk. Each attempt ends with [`ToCore::DeadtimeStored`].
+    /// Writes on another thread, since the core never waits for a disk. It tries until it can send [`ToCore::DeadtimeStored`].
     pub(super) fn write(&self, stored: &StoredDeadtime) {
         let (path, to_core) = (self.path.clone(), self.to_core.clone());
         let text = text_of(stored, unix_time());
         let write = move || {
             pbx_guard::schedule::raise_priority();
-            for attempt in 0_u64.. {
-                let result = fs::replace_private(&path, &text);
-                if let (Err(error), 0) = (&result, attempt) {
-                    warn(&path, error);
-                }
-                let Some(to_core) = to_core.upgrade() else {
-                    return;
-                };
-                let _ = to_core.blocking_send(ToCore::DeadtimeStored(result.is_ok()));
-                if result.is_ok() {
-                    return;
+            let mut is_warned = false;
+            while let Err(error) = fs::replace_private(&path, &text) {
+                if !std::mem::replace(&mut is_warned, true) {
+                    warn(&path, &error);
                 }
                 thread::sleep(RETRY_INTERVAL);
+            }
+            if let Some(to_core) = to_core.upgrade() {
+                let _ = to_core.blocking_send(ToCore::DeadtimeStored);
             }
         };
         if let Err(error) = thread::Builder::new().name("deadtime".into()).spawn(write) {
@@ -87,7 +83,7 @@ fn warn(path: &Path, error: &io::Error) {
     tracing::warn!(
         path = %path.display(),
         %error,
-        "this node keeps the configured deadtime until it can write this file: let it write the directory, or name another in PBXHA_STATE_DIR"
+        "this node votes by the configured deadtime until it can write this file: let it write the directory, or name another in PBXHA_STATE_DIR"
     );
 }
 

@@ -81,8 +81,8 @@ pub enum ToCore {
     PeerAddress(Seat, SocketAddr),
     /// The timings that a peer reports.
     PeerTimings(Seat, pbx_core::Occupant, Option<Timings>),
-    /// Whether an attempt to write the [`DeadtimeFile`] has succeeded.
-    DeadtimeStored(bool),
+    /// The [`DeadtimeFile`] is on the disk.
+    DeadtimeStored,
     /// A datagram that came through the API server.
     Detoured(Vec<u8>),
     /// The heartbeat key files changed; the newest key is last.
@@ -409,7 +409,7 @@ impl Daemon {
                     self.on_message(now(), &message, said.as_ref());
                 }
             }
-            ToCore::DeadtimeStored(is_stored) => self.adaptation.on_written(is_stored),
+            ToCore::DeadtimeStored => self.adaptation.on_stored(),
             ToCore::BindAddresses(bind_addresses) => self.bind_addresses = bind_addresses,
             ToCore::Keys(keys) => self.network.set_keys(keys),
             ToCore::SendLedger(seat, parts) => {
@@ -453,7 +453,7 @@ impl Daemon {
             tracing::info!(?counted, ?lent, "the time of a vote has changed");
             self.silence = in_force.longest.max_silence();
             self.network.set_silence(self.silence);
-            coalescing_timer::set_beat_interval(range.shortest.keepalive);
+            coalescing_timer::set_beat_interval(in_force.shortest.keepalive);
         }
         if let Some(stored) = self.adaptation.begin_write(now) {
             self.channels.deadtime_file.write(&stored);

@@ -42,7 +42,7 @@ fn message(config: &ValidatedConfig, dated: &DatedStall) -> String {
     let what = if is_own {
         format!("{node} did not run for {length} at {at}")
     } else {
-        format!("the heartbeats of {node} reached {seen_by} {length} late at {at}")
+        format!("{seen_by} heard nothing from {node} for {length} at {at}")
     };
     match kind {
         // Without figures, which change all the time.

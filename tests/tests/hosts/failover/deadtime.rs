@@ -74,7 +74,10 @@ mod extended {
         let (hosts, first) = start("snapshot");
         pause(&hosts, first, 1_500);
         wait_for_all(&hosts, |it| it.in_force == DEFAULT_MAX_DEADTIME);
-        assert_ne!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), first);
+        let successor = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        assert_ne!(successor, first);
+        let why = pbxctl(&hosts, successor, &["why"]).unwrap();
+        why.assert(0, &["Find what paused", "8 days"]);
 
         (0..HOSTS).for_each(|index| hosts.crash(index).unwrap());
         // Until the kernel drops the last heartbeats, which wait for ARP and tell of the late beats.

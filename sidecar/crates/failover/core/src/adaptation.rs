@@ -1,12 +1,13 @@
-//! The deadtime that adapts: measures the active's silences, and turns the timings of the files (R16) and the [`Lengthening`] (R22) into the node's
+//! The deadtime that adapts: follows the stalls, and turns the timings of the files (R16) and the [`Lengthening`] (R22) into the node's
 //! input. Pure, like the [`Node`].
 
 use std::time::Duration;
 
+use crate::stall_watch::{Silence, StallWatch};
 use crate::stalls::Stalls;
 use crate::{
-    Body, BootTime, Deadtimes, FoundAtStart, Incarnation, Input, Lengthening, MAX_NODES, Message,
-    Node, PastStall, Seat, Stall, StallKind, Start, TimingChange, TimingRange,
+    BootTime, Deadtimes, FoundAtStart, Input, Lengthening, MAX_NODES, Message, Node, PastStall,
+    Seat, Stall, StallKind, Start, TimingChange, TimingRange,
 };
 
 /// What a datagram says of the deadtime. A node of 0.6.0 says nothing.
@@ -38,21 +39,11 @@ pub struct Adaptation {
     own: Seat,
     stalls: Stalls,
     lengthening: Lengthening,
-    peers: [Option<Heard>; MAX_NODES],
-    woke_at: BootTime,
+    watch: StallWatch,
+    /// By seat: its last message came without a note.
+    is_fixed: [bool; MAX_NODES],
     is_pause_unstored: bool,
-    is_disk_failing: bool,
     passed_on: (TimingRange, Deadtimes),
-}
-
-/// A peer's newest message.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    incarnation: Incarnation,
-    sent_at: BootTime,
-    at: BootTime,
-    is_active: bool,
-    adapts: bool,
 }
 
 impl Adaptation {
@@ -70,18 +61,17 @@ impl Adaptation {
             FoundAtStart::Nothing => None,
         };
         let mut stalls = Stalls::new(configured, max_deadtime);
-        if let Some(pause) = stored.and_then(|it| it.pause) {
-            stalls.offer(now, pause);
-        }
+        // It is too old, or the deadtime is pinned now.
+        let is_forgotten =
+            (stored.and_then(|it| it.pause)).is_some_and(|it| !stalls.offer(now, it));
         let longest = stored.map(|it| it.longest);
         Self {
             own,
             stalls,
             lengthening: Lengthening::new(now, own, configured, max_deadtime, longest, deadline),
-            peers: [None; MAX_NODES],
-            woke_at: now,
-            is_pause_unstored: false,
-            is_disk_failing: false,
+            watch: StallWatch::new(now),
+            is_fixed: [false; MAX_NODES],
+            is_pause_unstored: is_forgotten,
             passed_on: (
                 TimingRange::of(timings.range().longest, None),
                 Deadtimes::default(),
@@ -89,12 +79,10 @@ impl Adaptation {
         }
     }
 
-    /// An active wakes for each beat, so it knows how long it did not run.
+    /// The shell has woken, for whatever reason.
     pub fn on_wakeup(&mut self, now: BootTime, node: &Node) {
-        let silence = now.since(std::mem::replace(&mut self.woke_at, now));
-        if let Some(deadline) = node.asterisk.latest_deadline() {
-            self.on_silence(now, self.own, silence, now >= deadline);
-        }
+        let silence = self.watch.on_wakeup(now, node);
+        self.on_silence(now, silence);
     }
 
     /// Takes a peer's message, before the node does. Returns the node's input for it.
@@ -105,28 +93,14 @@ impl Adaptation {
         said: Option<&DeadtimeNote>,
         node: &Node,
     ) -> Input {
-        // A sidecar that has just started knows no incarnation: its silence was a restart.
-        let is_addressed = message.to_incarnation == node.incarnation;
-        let heard = &mut self.peers[usize::from(message.from.0)];
-        let before = heard.filter(|it| it.incarnation == message.incarnation);
-        if before.is_none_or(|it| it.sent_at <= message.sent_at) {
-            *heard = Some(Heard {
-                incarnation: message.incarnation,
-                sent_at: message.sent_at,
-                at: now,
-                is_active: message.body == Body::Beat { is_active: true },
-                adapts: said.is_some(),
-            });
-            if let Some(before) = before.filter(|it| it.is_active && is_addressed) {
-                let is_replaced = node.active().is_some_and(|(seat, _)| seat != message.from);
-                self.on_silence(now, message.from, now.since(before.at), is_replaced);
-            }
-        }
+        let silence = self.watch.on_message(now, message, node);
+        self.on_silence(now, silence);
+        self.is_fixed[usize::from(message.from.0)] = said.is_none();
         let said = said.copied().unwrap_or_default();
         for stall in said.stalls.into_iter().flatten() {
             self.is_pause_unstored |= self.stalls.offer(now, stall);
         }
-        if is_addressed {
+        if message.to_incarnation == node.incarnation {
             self.lengthening.on_message(message, said.counts_long_votes);
         }
         Input::of_message(message, said.lends_for)
@@ -146,9 +120,9 @@ impl Adaptation {
 
     /// The node's input, if its timings change. `range` is the [`TimingChange`]'s.
     pub fn poll(&mut self, now: BootTime, range: &TimingRange, node: &Node) -> Option<Input> {
-        let adapts = |seat: Seat| self.peers[usize::from(seat.0)].is_none_or(|it| it.adapts);
+        let adapts = |seat: Seat| !self.is_fixed[usize::from(seat.0)];
         let wanted = self.stalls.wanted(now);
-        let wanted = wanted.filter(|_| !self.is_disk_failing && node.peer_seats().all(adapts));
+        let wanted = wanted.filter(|_| node.peer_seats().all(adapts));
         let wanted = wanted.map_or(Duration::ZERO, |(deadtime, _)| deadtime);
         let deadtimes = self.lengthening.poll(now, wanted, node.seats());
         if self.passed_on.1 == deadtimes && self.passed_on.0 == *range {
@@ -163,7 +137,7 @@ impl Adaptation {
         range.lengthened(self.lengthening.deadtimes())
     }
 
-    /// What to write to the disk, if anything. The shell repeats a write until it succeeds, and reports each attempt to [`Adaptation::on_written`].
+    /// What to write to the disk, if anything. The shell repeats a write until it succeeds, and then calls [`Adaptation::on_stored`].
     pub fn begin_write(&mut self, now: BootTime) -> Option<StoredDeadtime> {
         let longest = self.lengthening.begin_write(self.is_pause_unstored)?;
         self.is_pause_unstored = false;
@@ -171,12 +145,9 @@ impl Adaptation {
         Some(StoredDeadtime { longest, pause })
     }
 
-    /// A node whose write has failed wants no longer deadtime: it would wait longer for a lost active, and bear no longer pause.
-    pub fn on_written(&mut self, is_stored: bool) {
-        self.is_disk_failing = !is_stored;
-        if is_stored {
-            self.lengthening.on_stored();
-        }
+    /// The write is on the disk.
+    pub fn on_stored(&mut self) {
+        self.lengthening.on_stored();
     }
 
     /// What goes with each message that the node's last step has sent.
@@ -198,9 +169,9 @@ impl Adaptation {
         [Some(first), all.find(|it| *it != first)]
     }
 
-    fn on_silence(&mut self, now: BootTime, of: Seat, silence: Duration, has_cost_role: bool) {
-        self.is_pause_unstored |=
-            self.stalls
-                .on_silence(now, (of, self.own), silence, has_cost_role);
+    fn on_silence(&mut self, now: BootTime, silence: Option<Silence>) {
+        if let Some(silence) = silence {
+            self.is_pause_unstored |= self.stalls.on_silence(now, self.own, silence);
+        }
     }
 }

@@ -65,11 +65,19 @@ impl Node {
         let last_sent_to_at = self.peer(seat).last_sent_to_at;
         let is_since_ack = |grant: Grant| last_sent_to_at <= grant.granted_at(self.longest());
         let interval = if self.grant.is_some_and(is_since_ack) {
-            timing.relaxed_keepalive()
+            self.hello_interval()
         } else {
             timing.keepalive
         };
         last_sent_to_at.after(interval + timing.keepalive / 2)
+    }
+
+    /// It does not grow with the deadtime, since a peer's may be pinned.
+    fn hello_interval(&self) -> Duration {
+        match &self.long_votes.configured {
+            Some(range) => range.shortest.relaxed_keepalive(),
+            None => self.settings.timing.relaxed_keepalive(),
+        }
     }
 
     /// Sends hellos that are nearly due together with an ack, which saves a wake-up at both ends.
@@ -80,7 +88,7 @@ impl Node {
         effects: &mut Vec<Effect>,
     ) {
         let timing = self.settings.timing;
-        let idle_interval = timing.relaxed_keepalive();
+        let idle_interval = self.hello_interval();
         let soon = idle_interval.saturating_sub(timing.keepalive / 2);
         for seat in self.peer_seats() {
             let is_due = now >= self.peer(seat).last_sent_to_at.after(soon);

@@ -29,7 +29,7 @@
 //! `node` (state and step); `peer`, `beat` (receiving and sending); `grant`, `bid`, `authority` (votes);
 //! `asterisk` (deadline and stop), `handover`, `rivals`; `suspension`, `attestation`, `former_active` (a pause ends no call);
 //! `witness`, `lease_calls`, `observation` (the Lease); `seats`, `seat_count`, `leave` (who votes);
-//! `timing_change`; `long_votes`, `lengthening`, `stalls`, `adaptation` (a deadtime that adapts);
+//! `timing_change`; `long_votes`, `lengthening`, `stall_watch`, `stalls`, `adaptation` (a deadtime that adapts);
 //! `view`, `node_view`, `ballot` (snapshots); `invariants`; `rule`, `rebase` (for mutation tests and the model checker).
 //!
 //! # What is not here
@@ -75,6 +75,7 @@ mod sample_tests;
 mod seat_count;
 mod seats;
 mod settings;
+mod stall_watch;
 mod stalls;
 mod suspension;
 mod time;

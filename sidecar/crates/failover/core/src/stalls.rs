@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use crate::stall_watch::Silence;
 use crate::{BootTime, Seat, Timing};
 
 /// Late beats announce worse: a starved machine's next stall is often several times as long.
@@ -20,7 +21,7 @@ const LEAST_GAIN: Duration = Duration::from_secs(30);
 /// What has stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StallKind {
-    /// The active's beats were late.
+    /// The active's beats were late, or the answers of its majority.
     LateBeats,
     /// A round trip takes too long.
     SlowLink,
@@ -98,16 +99,14 @@ impl Stalls {
         }
     }
 
-    /// Takes a silence of the active. Returns whether the remembered pause has changed.
-    pub(crate) fn on_silence(
-        &mut self,
-        now: BootTime,
-        (node, seen_by): (Seat, Seat),
-        silence: Duration,
-        has_cost_role: bool,
-    ) -> bool {
+    /// Takes a silence that the node in `seen_by` has measured. Returns whether the remembered pause has changed.
+    pub(crate) fn on_silence(&mut self, now: BootTime, seen_by: Seat, silence: Silence) -> bool {
+        let Silence {
+            of: node,
+            length,
+            has_cost_role,
+        } = silence;
         let timing = self.configured;
-        let length = silence.saturating_sub(timing.keepalive);
         // One lost beat is no stall, and no deadtime helps against an outage.
         let least = (timing.deadtime / 5).max(timing.keepalive * 3 / 2);
         if length <= least || length >= self.max {
@@ -125,7 +124,7 @@ impl Stalls {
         self.offer(now, past(StallKind::LateBeats, length));
         match self.past(now)[1] {
             _ if has_cost_role => self.offer(now, past(StallKind::Pause, length)),
-            // The next snapshot costs nothing, and must be remembered all the same. It may be a standby's, so it raises nothing.
+            // The next snapshot costs nothing, and must be remembered all the same. It may have been an outage of the network, so it raises nothing.
             Some(known) if length > timing.tolerated_pause() => {
                 self.offer(now, past(StallKind::Pause, length.min(known.stall.length)))
             }
@@ -191,7 +190,6 @@ mod tests {
     use super::*;
 
     const DAY_SECONDS: u64 = 24 * 3600;
-    const SEATS: (Seat, Seat) = (Seat(0), Seat(1));
 
     fn stalls() -> Stalls {
         Stalls::new(Timing::default(), Duration::from_secs(10))
@@ -202,7 +200,16 @@ mod tests {
     }
 
     fn late(stalls: &mut Stalls, now: BootTime, ms: u64, has_cost_role: bool) {
-        stalls.on_silence(now, SEATS, Duration::from_millis(ms + 100), has_cost_role);
+        let (of, length) = (Seat(0), Duration::from_millis(ms));
+        stalls.on_silence(
+            now,
+            Seat(1),
+            Silence {
+                of,
+                length,
+                has_cost_role,
+            },
+        );
     }
 
     fn wanted_ms(stalls: &Stalls, now: BootTime) -> u128 {

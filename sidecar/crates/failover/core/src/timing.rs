@@ -269,7 +269,7 @@ impl Timing {
         self.warntime + later + self.keepalive / 2
     }
 
-    /// These timings stretched to a longer deadtime. Beats keep their rate, and the kill takes no longer.
+    /// These timings stretched to a longer deadtime. The kill takes no longer.
     #[must_use]
     pub fn lengthened(&self, deadtime: Duration) -> Self {
         if deadtime <= self.deadtime {
@@ -279,8 +279,15 @@ impl Timing {
             let nanos = scaled(duration, deadtime.as_nanos(), self.deadtime.as_nanos());
             Duration::from_nanos(nanos).min(limit).max(duration)
         };
+        // Under a CPU limit, what the beats take is missing to Asterisk.
+        let is_starved = deadtime >= self.deadtime * 8;
         Self {
             deadtime,
+            keepalive: if is_starved {
+                self.keepalive * 5 / 2
+            } else {
+                self.keepalive
+            },
             warntime: stretch(self.warntime, deadtime),
             // R9: a recreated Lease is watched for the lone hold, so no other is longer.
             witness_hold: stretch(self.witness_hold, self.witness_hold_alone),

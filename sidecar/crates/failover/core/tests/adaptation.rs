@@ -94,6 +94,11 @@ fn a_snapshot_costs_one_failover_also_if_it_stops_the_clock_and_all_nodes_reboot
         world.inject(snapshot);
         world.run_for(5_000);
         assert_eq!((failovers(&world), world.active()), (1, active));
+        assert_eq!(
+            deadtimes(&world),
+            [MAX; 3],
+            "the second one is measured too"
+        );
     }
 }
 
@@ -124,6 +129,44 @@ fn a_lost_machine_a_reboot_a_long_partition_and_a_crash_lengthen_nothing() {
             );
         }
     }
+}
+
+#[test]
+fn a_stall_of_one_standby_lengthens_nothing_but_one_of_the_majority_does() {
+    for nodes in [2, 3, 5] {
+        for for_ns in [300 * MS, SECOND, 3 * SECOND] {
+            let mut world = serving(nodes);
+            let active = world.pods[world.active().unwrap()].seat.0;
+            let seat = (active + 1) % nodes;
+            for fault in [
+                Fault::Pause { seat, for_ns },
+                Fault::StopClock { seat, for_ns },
+                Fault::CutBoth {
+                    one: active,
+                    other: seat,
+                    for_ns,
+                },
+            ] {
+                world.inject(fault);
+                world.run_for(5_000);
+                assert_eq!(
+                    deadtimes(&world),
+                    vec![CONFIGURED; nodes.into()],
+                    "{fault:?}"
+                );
+            }
+        }
+    }
+    let mut world = serving(3);
+    let active = world.pods[world.active().unwrap()].seat.0;
+    for seat in (0..3).filter(|seat| *seat != active) {
+        world.inject(Fault::Pause {
+            seat,
+            for_ns: 350 * MS,
+        });
+    }
+    world.run_for(2_000);
+    assert_eq!(deadtimes(&world), [CONFIGURED * 4; 3]);
 }
 
 #[test]

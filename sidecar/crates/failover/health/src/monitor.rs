@@ -199,7 +199,7 @@ fn pause_after(
     let is_idle = verdict == Verdict::Skipped && !sensors::is_vital(sensor.kind);
     // The active must know whether a standby has its own fault before it hands over.
     let is_compared = matches!(sensor.kind, SensorKind::Writable | SensorKind::Database);
-    let is_slow = !context.is_active && !is_compared || is_idle;
+    let is_slow = !context.is_active && !is_compared || is_idle || context.is_machine_slow;
     let interval = sensor.interval * if is_slow { SLOW_INTERVAL_FACTOR } else { 1 };
     if !sensors::is_list(sensor.kind) {
         return (interval, 0);

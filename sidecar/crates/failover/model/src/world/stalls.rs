@@ -65,7 +65,7 @@ impl World {
         let p = &mut self.pods[pod];
         if p.generation == generation {
             p.disk = Some(content);
-            p.adaptation.on_written(true);
+            p.adaptation.on_stored();
         }
     }
 
@@ -79,6 +79,7 @@ impl World {
         let input = match p.node.as_ref().filter(|_| !p.is_of_old_release) {
             Some(node) => {
                 let local = p.clock.local(self.now);
+                p.adaptation.on_wakeup(local, node);
                 p.adaptation.on_message(local, message, said, node)
             }
             None => Input::Message(*message),

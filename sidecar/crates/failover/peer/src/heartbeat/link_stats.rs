@@ -24,8 +24,10 @@ pub struct LinkStats {
     /// The peer's newest stamp, and when it came.
     stamp: Option<(BootTime, BootTime)>,
     round_trip: Option<RoundTrip>,
-    /// For the configured timings, and for the longest.
-    slow: [SlowState; 2],
+    /// For the longest deadtime.
+    slow: SlowState,
+    /// Since when every round trip has been too slow for the configured deadtime, and the last of them. A stall delays only some.
+    slow_row: Option<(BootTime, Duration)>,
 }
 
 /// A smoothed round-trip time.
@@ -77,16 +79,19 @@ impl RoundTrip {
 impl LinkStats {
     /// An authentic datagram came over the link.
     pub fn on_datagram(&mut self, now: BootTime) {
+        if !self.is_up(now, SLOW_AFTER / 2) {
+            self.slow_row = None;
+        }
         self.last_seen_at = Some(now);
     }
 
-    /// Records the peer's stamp and a probe; `limits` are [`pbx_core::Timing::max_round_trip`] of the configured and of the longest deadtime.
+    /// Records the peer's stamp and a probe; the limits are [`pbx_core::Timing::max_round_trip`] of the configured and of the longest deadtime.
     pub fn on_probe(
         &mut self,
         now: BootTime,
         sent_at: BootTime,
         probe: Probe,
-        limits: [Duration; 2],
+        [configured, limit]: [Duration; 2],
     ) {
         if self.stamp.is_none_or(|(newest, _)| sent_at != newest) {
             self.stamp = Some((sent_at, now));
@@ -104,12 +109,12 @@ impl LinkStats {
         self.round_trip = Some(after);
         // After an outage the averages take many samples to come down, and each of those is far below the mean.
         let is_recovering = sample < after.time / 2;
-        for (state, limit) in self.slow.iter_mut().zip(limits) {
-            let is_slow = after.bound() > limit;
-            if !(is_slow && is_recovering) {
-                state.update(now, is_slow);
-            }
+        let is_slow = after.bound() > limit;
+        if !(is_slow && is_recovering) {
+            self.slow.update(now, is_slow);
         }
+        let since = self.slow_row.map_or(now, |(since, _)| since);
+        self.slow_row = (sample > configured).then_some((since, sample));
     }
 
     /// The probe to send back over the link now.
@@ -133,13 +138,13 @@ impl LinkStats {
 
     /// Whether it has been too slow for the longest deadtime for a while.
     pub fn is_slow(&self) -> bool {
-        self.slow[1].is_slow
+        self.slow.is_slow
     }
 
-    /// The round trip's [bound](RoundTrip::bound), if that has been too slow for the configured deadtime for a while.
-    pub fn slow_round_trip(&self) -> Option<Duration> {
-        let is_slow = self.slow[0].is_slow;
-        Some(self.round_trip.filter(|_| is_slow)?.bound())
+    /// The last round trip, if all have been too slow for the configured deadtime for a while.
+    pub fn slow_round_trip(&self, now: BootTime) -> Option<Duration> {
+        let (since, last) = self.slow_row?;
+        (now.since(since) >= SLOW_AFTER).then_some(last)
     }
 
     /// Time and jitter, once measured.

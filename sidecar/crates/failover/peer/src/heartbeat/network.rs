@@ -320,7 +320,7 @@ impl Network {
     pub fn slow_round_trip(&self, now: BootTime, seat: Seat) -> Option<Duration> {
         let links = self.link_stats[usize::from(seat.0)].iter();
         let up = links.filter(|stats| stats.is_up(now, self.silence));
-        up.map(LinkStats::slow_round_trip).min().flatten()
+        up.map(|stats| stats.slow_round_trip(now)).min().flatten()
     }
 
     /// The present number of nodes.

@@ -259,7 +259,9 @@ impl Player<'_> {
         let at = at.max(before.at);
         let after = NodeState::of(node, at);
         self.steps += 1;
-        self.collector.on_step(input, &effects, &after, delay);
+        // By the timings before the step, which the stall itself may lengthen.
+        let stall = (delay > before.ballot.warntime / 2).then_some(delay);
+        self.collector.on_step(input, &effects, &after, stall);
         let changes = changes::between(&self.describer, before, &after);
         let routine_label = changes
             .is_empty()

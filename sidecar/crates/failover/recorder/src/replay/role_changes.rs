@@ -85,17 +85,15 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// `delay`: how long after the core's own deadline the step came.
+    /// `stall`: how long after the core's own deadline the step came, if that is long.
     pub(super) fn on_step(
         &mut self,
         input: &Input,
         effects: &[Effect],
         after: &NodeState,
-        delay: Duration,
+        stall: Option<Duration>,
     ) {
-        if delay > after.ballot.warntime / 2 {
-            self.stall = Some((after.at, delay));
-        }
+        self.stall = stall.map(|it| (after.at, it)).or(self.stall);
         if let Input::Api { answer, .. } = input {
             self.is_api_failing = *answer == ApiAnswer::Failed;
         }
