@@ -12,6 +12,12 @@ use pbx_tests::test_cluster::ready;
 use super::output::Output;
 
 const GET: &str = "`kubectl get pbx`";
+const EDIT: &str = "an edit of the dialplan → its effect";
+const PLAIN: &str = "a plain Asterisk's start and `dialplan reload`";
+/// [`EDIT`] may take so many times as long as [`PLAIN`].
+const EDIT_LIMIT: f64 = 1.3;
+/// So many edits are timed in each run.
+const EDITS: usize = 3;
 /// A verb that only reads may take so many times as long as [`GET`].
 const READING_LIMIT: f64 = 3.0;
 const READING: [&str; 12] = [
@@ -79,7 +85,7 @@ impl Rows {
     }
 }
 
-/// Measures, prints the table, and fails when a verb that only reads is too slow.
+/// Measures, prints the table, and fails when an edit or a verb that only reads is too slow.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let (cluster, mut rows) = (ready()?, Rows::default());
     for &phones in (0..arguments.runs).flat_map(|_| &arguments.phones) {
@@ -89,11 +95,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             phones,
             first_call,
         );
-        rows.add(
-            "an edit of the dialplan → its effect",
-            phones,
-            office.edit()?,
-        );
+        for _ in 0..EDITS {
+            rows.add(EDIT, phones, office.edit()?);
+            rows.add(PLAIN, phones, office.plain_start_and_reload()?);
+        }
         rows.add("a rollout", phones, office.rollout()?);
         for verb in READING.iter().flat_map(|it| [it; READS]) {
             rows.add(GET, phones, office.get()?);
@@ -116,15 +121,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     }
     let (table, slow) = table_of(&rows, &arguments.phones);
     arguments.output.write("waits", &table, &rows.0)?;
-    ensure!(
-        slow.is_empty(),
-        "more than {READING_LIMIT} times {GET}: {}",
-        slow.join(", ")
-    );
+    ensure!(slow.is_empty(), "too slow: {}", slow.join(", "));
     Ok(())
 }
 
-/// Also returns the verbs that miss their goal.
+/// Also returns the rows that miss their goal.
 fn table_of(rows: &Rows, sizes: &[usize]) -> (String, Vec<String>) {
     let heads = sizes
         .iter()
@@ -139,6 +140,9 @@ fn table_of(rows: &Rows, sizes: &[usize]) -> (String, Vec<String>) {
         let cells = sizes.iter().map(|&phones| {
             let time = rows.median(what, phones);
             let ratio = time / rows.median(GET, phones);
+            if what == EDIT && time > EDIT_LIMIT * rows.median(PLAIN, phones) {
+                slow.push(format!("an edit with {phones} phones"));
+            }
             if !is_reading {
                 return format!("{time:.2} | ");
             }

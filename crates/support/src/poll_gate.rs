@@ -102,6 +102,14 @@ impl PollGate {
         })
     }
 
+    /// Waits until a watched path has changed; without inotify, for ever. Cancel-safe.
+    pub async fn changed(&mut self) {
+        match &mut self.0 {
+            Some(changes) => drop(changes.changed().await),
+            None => std::future::pending().await,
+        }
+    }
+
     /// Waits for the next round: for `interval`, and with `is_watched` also until a path has changed or a rescan is due. Cancel-safe.
     pub async fn wait(&mut self, interval: Duration, is_watched: bool) {
         let Some(changes) = self.0.as_mut().filter(|_| is_watched) else {

@@ -49,8 +49,10 @@ pub use self::channels::{
     CallChannels, Channels, ConfigurationChannels, DataChannels, UpkeepChannels,
 };
 use self::configuration::ConfigurationEvent;
+use self::configuration::last_good::InUse;
 use self::configuration::last_good_writer::LastGoodWriter;
 use self::configuration::managed_version::ManagedVersion;
+use self::configuration::user_files::UserFiles;
 use self::context::Context;
 use self::data::DataWait;
 use self::health::HealthEvent;
@@ -114,6 +116,7 @@ pub struct Controller {
     health: HealthState,
     probes: StandbyProbes,
     write_fault: WriteFaultState,
+    in_use: InUse,
     last_good_writer: LastGoodWriter,
     managed_version: ManagedVersion,
     traffic: TrafficState,
@@ -150,9 +153,11 @@ impl Controller {
         let needs_traffic_read = config.pod_endpoint().is_some();
         let live_settings = config.file.live_settings();
         let is_cold = config.file.asterisk.standby == StandbyMode::Cold;
+        let managed_version = ManagedVersion::default();
+        let files = UserFiles::watch(&context, managed_version.subscribe());
 
         let mut controller = Self {
-            asterisk: AsteriskLifecycle::new(config, needs_traffic_read, is_cold),
+            asterisk: AsteriskLifecycle::new(&context, files, needs_traffic_read, is_cold),
             health: HealthState::start(
                 &live_settings.health,
                 config,
@@ -166,8 +171,9 @@ impl Controller {
             diagnosis: AsteriskDiagnosis::default(),
             probes: StandbyProbes::default(),
             write_fault: WriteFaultState::default(),
+            in_use: InUse::default(),
             last_good_writer: LastGoodWriter::default(),
-            managed_version: ManagedVersion::default(),
+            managed_version,
             data_wait: DataWait::default(),
             switchover: Switchover::default(),
             successor_wait: SuccessorWait::default(),
@@ -186,7 +192,7 @@ impl Controller {
         (controller, task_events_rx)
     }
 
-    /// Watches external inputs: the user's files, requests and the cluster's objects.
+    /// Watches external inputs: requests, keys and the cluster's objects.
     fn spawn_watchers(&self, has_resource: bool) {
         // In a pod, requests come through the resource.
         if !has_resource {
@@ -197,12 +203,6 @@ impl Controller {
                 TaskEvent::ManualRequest,
             ));
         }
-        spawn_local(config_watch::watch(
-            Arc::new(self.context.config.asterisk_settings()),
-            self.managed_version.subscribe(),
-            self.context.task_events.clone(),
-            |built, version| TaskEvent::Configuration(ConfigurationEvent::Built(built, version)),
-        ));
         self.asterisk.writes.watch(&self.context);
         spawn_local(key_files::watch(
             self.context.config.file.heartbeat.key_file.clone(),
@@ -321,15 +321,14 @@ impl Controller {
         self.tick_health();
         self.tick_write_fault();
         self.tick_switchover();
-        self.managed_version
-            .tick(&self.context, &self.asterisk.config);
+        self.managed_version.tick(&self.context);
         self.tick_config_change();
         self.asterisk
             .writes
             .tick(&self.context, &self.asterisk.config);
         self.asterisk.tick_upkeep(&self.context);
         let good = self.serving.good_configuration(&self.asterisk);
-        configuration::last_good::offer_configuration(&self.context, good);
+        self.in_use.tick(&self.context, &self.asterisk.config, good);
         self.last_good_writer.tick(&self.context, &self.api, good);
         self.tick_shutdown();
         self.tick_job();
@@ -346,6 +345,7 @@ impl Controller {
             FromCore::Call(id, call) => self.api.call(&self.context, id, call),
             FromCore::Detour(to, datagram) => self.api.send_detour(to, datagram),
             FromCore::Notice(notice) => self.on_notice(notice),
+            FromCore::Withdrawn(asked_at, is_in_time) => self.on_withdrawn(asked_at, is_in_time),
             FromCore::Guard(note) => self.on_guard(note),
             FromCore::GuardLost => self.on_guard_lost(),
             FromCore::Close => moves::switchover_tasks::close_asterisk(
@@ -371,12 +371,11 @@ impl Controller {
                     asterisk.config.on_peer_verified(now(), &node, &config_hash);
                 }
             }
-            PeerMessage::ConfigAwaited { awaited_config } => asterisk.load_checks.on_awaited(
-                context,
-                &asterisk.config,
-                &asterisk.supervisor,
-                &awaited_config,
-            ),
+            PeerMessage::ConfigAwaited { awaited_config } => {
+                if asterisk.supervisor.is_cold() {
+                    (asterisk.config).on_awaited_of_cold_standby(now(), &awaited_config);
+                }
+            }
             PeerMessage::FenceReloaded { .. } => self.traffic.vips.on_peer_fence_reloaded(context),
             PeerMessage::Addresses { served_addresses } => {
                 self.traffic.vips.on_served(context, &served_addresses);
@@ -437,8 +436,7 @@ impl Controller {
         self.asterisk.supervisor.is_ready()
             && !self.asterisk.graceful_stop.refuses_calls()
             && (self.traffic.vips.is_ready() || self.traffic.vips.serves_unfenced(&self.context))
-            && !self.asterisk.config.is_on_trial()
-            && !self.asterisk.load_checks.is_asking_peers()
+            && (self.asterisk.config).may_serve(self.asterisk.load_checks.is_pending())
             && !self.awaits_backup()
             && !self.traffic.vips.awaits_free_address()
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::BootedAsterisk;
-use pbx_asterisk::config_change::RunEnd;
+use pbx_asterisk::change::RunEnd;
 use pbx_asterisk::drain::ShutdownEvent;
 use pbx_asterisk::faults::Fault;
 use pbx_asterisk::supervisor::{Phase, SupervisorAction};
@@ -205,8 +205,9 @@ impl Controller {
         self.serving.on_guard(true);
         self.asterisk.supervisor.on_guard(true);
         let is_first = self.asterisk.config.current().is_none();
+        // Not before: in a pod, the image's defaults are copied before the guard's container starts.
         if is_first {
-            self.configure(matches!(note, GuardNote::Started));
+            self.asterisk.config.on_files_changed(now());
         }
         self.diagnosis
             .on_guard(&self.context, &mut self.history, note);
@@ -245,17 +246,18 @@ impl Controller {
                 self.published.forget_condition();
                 self.asterisk.load_checks.expect_start(&self.context);
                 self.end_drain(!asked && status == ExitKind::Code(0));
+                let end = match (asked, is_own_fault(status)) {
+                    (true, _) => RunEnd::Stopped,
+                    (false, true) => RunEnd::Failed,
+                    (false, false) => RunEnd::Killed,
+                };
                 // The trial reports its own exits. A cold standby has no next boot that would end a crash loop.
                 if self.asterisk.config.on_trial().is_none() {
                     let exit = self.diagnosis.last_exit();
                     self.asterisk
-                        .on_exited(&self.context.config.node, quick_exits, exit);
+                        .on_exited(&self.context.config.node, quick_exits, exit, end);
                 }
-                self.on_run_ended(match (asked, is_own_fault(status)) {
-                    (true, _) => RunEnd::Stopped,
-                    (false, true) => RunEnd::Failed,
-                    (false, false) => RunEnd::Killed,
-                });
+                self.on_run_ended(end);
             }
             GuardNote::Idle => {
                 self.asterisk.load_checks.expect_start(&self.context);

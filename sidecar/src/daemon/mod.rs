@@ -62,6 +62,8 @@ pub enum ToCore {
     StartStandby,
     /// End a standby's Asterisk, which does not answer or has to restart with other files.
     StopStandby,
+    /// A condition that is not ready. Answered by [`FromCore::Withdrawn`], with the same time.
+    Withdraw(pbx_core::Condition, BootTime),
     /// Hand over, and let this node's calls continue until `until`.
     Drain {
         /// The successor; `None` picks the best standby.
@@ -118,6 +120,8 @@ pub enum FromCore {
     Notice(Notice),
     /// Close Asterisk to new work, and answer with [`ToCore::Closed`].
     Close,
+    /// Whether this node is without a bid, so that it cannot be promoted until it is ready again.
+    Withdrawn(BootTime, bool),
     /// An event of the guard.
     Guard(GuardNote),
     /// The guard is gone.
@@ -175,6 +179,8 @@ pub struct Daemon {
     work: PendingWork,
     /// Set when the switchover requested in this step is to drain Asterisk instead of killing it.
     drain_until: Option<BootTime>,
+    /// The [`ToCore::Withdraw`] of this step, which is answered after it.
+    withdrawal: Option<BootTime>,
 }
 
 /// Reused buffers: what is still to be done within the present step.
@@ -276,6 +282,7 @@ impl Daemon {
             writing: Writing::default(),
             work,
             drain_until: None,
+            withdrawal: None,
         };
         daemon.follow_timings(start.now);
         daemon.set_suspension();
@@ -330,6 +337,10 @@ impl Daemon {
             self.drain_until = None;
             let view = self.node.view(now);
             self.publish(now, &view);
+            if let Some(asked_at) = self.withdrawal.take() {
+                let is_idle = matches!(view.role, Role::Standby | Role::Quarantined);
+                self.send_to_controller(FromCore::Withdrawn(asked_at, is_idle));
+            }
             if self.gate.defend(now, &view) {
                 self.send_to_controller(FromCore::ReadWitness);
             }
@@ -391,6 +402,10 @@ impl Daemon {
             ToCore::Input(input) => self.work.inputs.push_back(*input),
             ToCore::StartStandby => self.driver.start_unarmed(&mut self.work.orders),
             ToCore::StopStandby => self.driver.stop_unarmed(&mut self.work.orders),
+            ToCore::Withdraw(condition, asked_at) => {
+                self.work.inputs.push_back(Input::Condition(condition));
+                self.withdrawal = Some(asked_at);
+            }
             ToCore::Drain { to, cause, until } => {
                 self.drain_until = Some(until);
                 let command = Input::Command(Command::Switchover { to, cause });

@@ -12,6 +12,8 @@ use super::pods::{pod_uids, wait_pods_replaced_within};
 use crate::call::Call;
 use crate::cluster::wait_until;
 use crate::ctl::plugin_command;
+use crate::netns::Lan;
+use crate::plain_asterisk::PlainAsterisk;
 use crate::test_cluster::{CONFIG_MAP, NAME, NAMESPACE, TestCluster, apply, remove};
 
 const TIMEOUT: Duration = Duration::from_mins(5);
@@ -25,6 +27,7 @@ const PJSIP: &str = "[udp]\ntype=transport\nbind=0.0.0.0:5060\n[anonymous]\ntype
 pub struct SizedOffice<'a> {
     cluster: &'a TestCluster,
     phones: usize,
+    phones_conf: String,
     edits: u32,
 }
 
@@ -32,22 +35,23 @@ impl<'a> SizedOffice<'a> {
     /// Also returns the time from `kubectl apply` to the first answered call.
     pub fn apply(cluster: &'a TestCluster, phones: usize) -> Result<(Self, Duration)> {
         remove(&cluster.cluster)?;
-        let office = Self {
-            cluster,
-            phones,
-            edits: 0,
-        };
-        let mut text = String::new();
-        for it in office.numbers() {
+        let mut phones_conf = String::new();
+        for it in FIRST_NUMBER..FIRST_NUMBER + phones {
             let password = RandomState::new().hash_one(it) >> 24;
             let _ = writeln!(
-                text,
+                phones_conf,
                 "[{it}](p)\nauth={it}\naors={it}\n[{it}](a)\nusername={it}\npassword={password:x}\n[{it}](r)"
             );
         }
+        let office = Self {
+            cluster,
+            phones,
+            phones_conf,
+            edits: 0,
+        };
         let config = json!({"configMap": CONFIG_MAP, "sources": [{"configMap": PHONES_MAP}]});
         let items = [
-            config_map(PHONES_MAP, &json!({"phones.conf": text})),
+            config_map(PHONES_MAP, &json!({"phones.conf": office.phones_conf})),
             office.files(),
             json!({"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "metadata": {"name": NAME}, "spec": {"asterisk": {"config": config}}}),
         ];
@@ -115,6 +119,36 @@ impl<'a> SizedOffice<'a> {
         self.wait_answered()?;
         let waited = began.elapsed();
         self.cluster.wait_healthy().map(|_| waited)
+    }
+
+    /// The start of a plain Asterisk with the same files, and its `dialplan reload` after the same edit.
+    pub fn plain_start_and_reload(&self) -> Result<Duration> {
+        let (lan, folder) = (
+            Lan::create("waits", [198, 18, 64, 0].into(), 1)?,
+            tempfile::tempdir()?,
+        );
+        let files = [
+            ("pjsip.conf", PJSIP.to_owned()),
+            ("phones.conf", self.phones_conf.clone()),
+            ("extensions.conf", self.dialplan()),
+        ];
+        let files = files.map(|(name, text)| (format!("etc/asterisk/{name}"), text.into_bytes()));
+        let plain = PlainAsterisk::start(&lan.hosts()[0], &folder.path().join("plain"), &files)?;
+        let began = Instant::now();
+        wait_until("the plain Asterisk's boot", TIMEOUT, || {
+            let said = plain.console("core waitfullybooted");
+            Ok(said.is_ok_and(|it| it.contains("fully booted")))
+        })?;
+        let edited = self.dialplan() + "exten => plain,1,Answer()\n";
+        std::fs::write(plain.root().join("etc/asterisk/extensions.conf"), edited)?;
+        plain.console("dialplan reload")?;
+        let waited = began.elapsed();
+        ensure!(
+            plain
+                .console("dialplan show plain@default")?
+                .contains("Answer")
+        );
+        Ok(waited)
     }
 
     /// From a change of the pods' template until all are new, and the cluster is healthy.

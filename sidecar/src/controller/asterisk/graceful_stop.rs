@@ -11,7 +11,7 @@ use pbx_crds::report::Problem;
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::AsteriskEvent;
-use crate::controller::configuration::state::ConfigState;
+use crate::controller::configuration::Change;
 use crate::controller::context::Context;
 use crate::controller::{TaskEvent, now};
 
@@ -109,7 +109,7 @@ impl GracefulStop {
     pub(crate) fn update_task(
         &mut self,
         context: &Context,
-        configs: &ConfigState,
+        configs: &Change,
         supervisor: &Supervisor,
     ) {
         let wanted = match supervisor.phase() {

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
+use pbx_asterisk::change::RunEnd;
 use pbx_asterisk::supervisor::{Phase, Supervisor, SupervisorAction};
 use pbx_asterisk::upkeep::{self, Role};
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
-use pbx_asterisk_config::{drain_blocker, only_fenced_ports};
+use pbx_asterisk_config::{config_dir_of, drain_blocker, is_linked_to_standby, only_fenced_ports};
 use pbx_crds::Reason;
 use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::cluster::TrunkPolicy;
@@ -21,11 +22,10 @@ use super::AsteriskEvent;
 use super::database::DatabaseState;
 use super::graceful_stop::GracefulStop;
 use super::restart_in_place::RestartInPlace;
-use crate::config::ValidatedConfig;
+use crate::controller::configuration::Change;
 use crate::controller::configuration::asterisk_writes::AsteriskWrites;
-use crate::controller::configuration::last_good::{FallbackConfig, LastGood};
 use crate::controller::configuration::load_checks::LoadChecks;
-use crate::controller::configuration::state::ConfigState;
+use crate::controller::configuration::user_files::UserFiles;
 use crate::controller::context::Context;
 use crate::controller::traffic::TrafficState;
 use crate::controller::traffic::vip_events::Vips;
@@ -41,18 +41,18 @@ const CRASH_LOOP_EXITS: u32 = 3;
 pub(crate) struct AsteriskLifecycle {
     pub(crate) supervisor: Supervisor,
     pub(crate) lockout: Lockout,
-    pub(crate) config: ConfigState,
+    pub(crate) config: Change,
     pub(crate) load_checks: LoadChecks,
     pub(crate) database: DatabaseState,
     pub(crate) graceful_stop: GracefulStop,
     pub(crate) restart_in_place: RestartInPlace,
     pub(crate) writes: AsteriskWrites,
-    pub(crate) last_good: LastGood,
+    pub(crate) files: UserFiles,
     bind_addresses: BindAddresses,
     booted: Option<BootedAsterisk>,
     boot_task: Option<AbortHandle>,
     was_booted: bool,
-    has_exited: bool,
+    has_crashed: bool,
     /// Set during a crash loop.
     crash_loop: Option<Problem>,
     /// Registers trunks again: after an abandoned move, and those that are refused.
@@ -66,25 +66,31 @@ pub(crate) struct AsteriskLifecycle {
 }
 
 impl AsteriskLifecycle {
-    pub(crate) fn new(config: &ValidatedConfig, needs_traffic_read: bool, is_cold: bool) -> Self {
+    pub(crate) fn new(
+        context: &Context,
+        files: UserFiles,
+        needs_traffic_read: bool,
+        is_cold: bool,
+    ) -> Self {
+        let config = &context.config;
         let lockout = Lockout::load(&config.file.record_dir);
         let mut supervisor = Supervisor::new(needs_traffic_read, is_cold);
         supervisor.set_halted(lockout.is_set());
         Self {
             supervisor,
             lockout,
-            config: ConfigState::new(&config.node),
+            config: Change::new(&config.node),
             load_checks: LoadChecks::default(),
             database: DatabaseState::default(),
             graceful_stop: GracefulStop::default(),
             restart_in_place: RestartInPlace::default(),
             writes: AsteriskWrites::default(),
-            last_good: LastGood::default(),
+            files,
             bind_addresses: BindAddresses::default(),
             booted: None,
             boot_task: None,
             was_booted: false,
-            has_exited: false,
+            has_crashed: false,
             crash_loop: None,
             trunks_task: None,
             may_lack_trunks: false,
@@ -125,9 +131,14 @@ impl AsteriskLifecycle {
         self.crash_loop.as_ref()
     }
 
-    /// Whether Asterisk is in a crash loop, or has ended without ever booting. One that awaits its first start does not fail: that start is a trial's baseline.
+    /// Whether Asterisk is in a crash loop, or has crashed without ever booting. One that awaits its first start does not fail: that start is a trial's baseline.
     pub(crate) fn fails_to_start(&self) -> bool {
-        self.crash_loop.is_some() || self.has_exited && !self.was_booted
+        self.crash_loop.is_some() || self.has_crashed && !self.was_booted
+    }
+
+    /// They were starts with other files, and must not spare the next trial its baseline.
+    pub(crate) fn forget_failed_starts(&mut self) {
+        (self.has_crashed, self.crash_loop) = (false, None);
     }
 
     /// Asterisk is fully booted.
@@ -150,8 +161,14 @@ impl AsteriskLifecycle {
     }
 
     /// `quick_exits` counts Asterisk's consecutive exits within seconds of a start.
-    pub(crate) fn on_exited(&mut self, node: &str, quick_exits: u32, exit: Option<&AsteriskExit>) {
-        self.has_exited = true;
+    pub(crate) fn on_exited(
+        &mut self,
+        node: &str,
+        quick_exits: u32,
+        exit: Option<&AsteriskExit>,
+        end: RunEnd,
+    ) {
+        self.has_crashed = end == RunEnd::Failed;
         let exit = exit.filter(|_| quick_exits >= CRASH_LOOP_EXITS);
         self.crash_loop = exit.map(|exit| Problem {
             reason: Reason::AsteriskCrashLoop,
@@ -175,21 +192,20 @@ impl AsteriskLifecycle {
         }
     }
 
-    /// Sets the configuration that Asterisk starts with; a restarted sidecar leaves the existing link unchanged. If the configuration is a fallback,
-    /// `problem` says what is wrong with the user's files.
-    pub(crate) fn set_initial_config(
-        &mut self,
-        context: &Context,
-        vips: &Vips,
-        built_config: BuiltConfig,
-        problem: Option<Problem>,
-    ) {
-        if !built_config.is_linked() {
-            built_config.link(false);
+    /// The first configuration may have come. A running Asterisk keeps its link.
+    pub(crate) fn on_first_config(&mut self, context: &Context, vips: &Vips) {
+        let Some(built_config) = self.config.current() else {
+            return;
+        };
+        let phase = self.supervisor.phase();
+        if phase == Phase::Stopped || !built_config.snapshot.config_dir.exists() {
+            built_config.link(context.is_active());
         }
-        self.config.begin(built_config, problem);
         self.publish_config(context);
         self.allow_start(vips);
+        if phase == Phase::Starting {
+            self.boot(context);
+        }
     }
 
     /// Lets Asterisk start once its configuration and the floating addresses are ready.
@@ -427,11 +443,11 @@ impl AsteriskLifecycle {
         }
     }
 
-    /// Ends the Asterisk on trial. The supervisor starts the next one, unless this standby is cold or must stay stopped.
-    pub(crate) fn return_to_previous_config(&mut self, context: &Context) {
-        let is_active = context.is_active();
-        self.link_config(context, is_active);
-        if !is_active && self.supervisor.phase() != Phase::Stopped {
+    /// The supervisor starts the next one, unless this standby is cold or must stay stopped.
+    pub(crate) fn stop_outdated_standby(&mut self, context: &Context) {
+        // A restarted sidecar may not know yet that its Asterisk serves.
+        let link = config_dir_of(&context.config.file.asterisk.config_dir);
+        if !context.is_active() && is_linked_to_standby(&link) {
             self.stop_outdated(context);
         }
     }
@@ -447,7 +463,7 @@ impl AsteriskLifecycle {
     }
 
     /// Stops a standby's Asterisk that has read other files than the current ones.
-    pub(crate) fn stop_outdated(&mut self, context: &Context) {
+    fn stop_outdated(&mut self, context: &Context) {
         self.load_checks.set_outdated(!context.is_active());
         context.send(ToCore::StopStandby);
     }
@@ -482,22 +498,5 @@ impl AsteriskLifecycle {
                 .config
                 .current()
                 .is_some_and(|it| it.snapshot.trunks.has_chan_sip)
-    }
-
-    pub(crate) fn on_last_good(
-        &mut self,
-        context: &Context,
-        vips: &Vips,
-        fallback: Option<FallbackConfig>,
-    ) {
-        let Some((built_config, problem)) =
-            self.last_good.on_fetched(context, &self.config, fallback)
-        else {
-            return;
-        };
-        if problem.is_some() {
-            self.load_checks.trust_config();
-        }
-        self.set_initial_config(context, vips, built_config, problem);
     }
 }

@@ -19,8 +19,8 @@ use super::graceful_stop::GracefulStop;
 use super::lifecycle::AsteriskLifecycle;
 use super::{AsteriskEvent, restart_in_place};
 use crate::config::ValidatedConfig;
+use crate::controller::configuration::Change;
 use crate::controller::configuration::ConfigurationEvent;
-use crate::controller::configuration::state::ConfigState;
 use crate::controller::context::Context;
 use crate::controller::moves::shutdown::Shutdown;
 use crate::controller::peer_message::PeerMessage;
@@ -156,16 +156,17 @@ impl ServingState {
     pub(crate) fn listener_problem(
         &self,
         context: &Context,
-        configs: &ConfigState,
+        asterisk: &AsteriskLifecycle,
     ) -> Option<Problem> {
-        let snapshot = &configs
+        let snapshot = &asterisk
+            .config
             .effective(true)
             .filter(|_| context.is_active())?
             .snapshot;
         if snapshot.transports.is_empty() && self.inventory.as_ref()?.has_transports() {
             return None;
         }
-        let why = snapshot.listeners.lack(configs.service_ports())?;
+        let why = snapshot.listeners.lack(asterisk.files.service_ports())?;
         let message = format!(
             "no phone reaches Asterisk on {}: {why}",
             context.config.node
@@ -224,7 +225,7 @@ impl ServingState {
     ) -> Option<&'a BuiltConfig> {
         let is_good = asterisk.supervisor.phase() == Phase::Booted
             && self.sip_readiness() == SipReadiness::Complete
-            && asterisk.load_checks.is_config_trusted();
+            && asterisk.config.is_trusted();
         let built_config = asterisk.config.settled().filter(|_| is_good)?;
         built_config
             .snapshot
@@ -237,7 +238,7 @@ impl ServingState {
     pub(crate) fn on_inventory(
         &mut self,
         context: &Context,
-        configs: &ConfigState,
+        configs: &Change,
         inventory: Option<Inventory>,
     ) {
         self.inventory.clone_from(&inventory);
@@ -260,7 +261,7 @@ impl ServingState {
     pub(crate) fn check_trial(
         &mut self,
         context: &Context,
-        configs: &ConfigState,
+        configs: &Change,
         booted: &BootedAsterisk,
     ) {
         let Some((before, built_config)) = configs.on_trial() else {
@@ -292,11 +293,11 @@ impl ServingState {
     }
 
     /// Whether Asterisk has passed the check on this node with the current files.
-    pub(crate) fn has_passed_readiness(&self, configs: &ConfigState) -> bool {
+    pub(crate) fn has_passed_readiness(&self, configs: &Change) -> bool {
         self.last_complete_inventory(configs).is_some()
     }
 
-    fn last_complete_inventory(&self, configs: &ConfigState) -> Option<&Inventory> {
+    fn last_complete_inventory(&self, configs: &Change) -> Option<&Inventory> {
         let (hash, inventory) = self.last_complete.as_ref()?;
         let built_config = configs.current()?;
         (built_config.snapshot.hash == *hash).then_some(inventory)

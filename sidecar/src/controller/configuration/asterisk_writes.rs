@@ -13,8 +13,8 @@ use pbx_support::watch::{Latest as _, Publish as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_local;
 
+use super::Change;
 use super::ConfigurationEvent;
-use super::state::ConfigState;
 use crate::controller::TaskEvent;
 use crate::controller::asterisk::AsteriskEvent;
 use crate::controller::context::Context;
@@ -88,7 +88,7 @@ impl AsteriskWrites {
     }
 
     /// Gives the tasks the current configuration and role.
-    pub(crate) fn tick(&self, context: &Context, configs: &ConfigState) {
+    pub(crate) fn tick(&self, context: &Context, configs: &Change) {
         let Some(built_config) = configs.current() else {
             return;
         };

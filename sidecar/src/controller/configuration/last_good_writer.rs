@@ -15,8 +15,8 @@ use pbx_crds::last_good::LIMIT_BYTES;
 use pbx_crds::report::Problem;
 use tokio::task::spawn_blocking;
 
+use super::Change;
 use super::ConfigurationEvent;
-use super::state::ConfigState;
 use crate::controller::api::server::ApiServer;
 use crate::controller::context::Context;
 use crate::controller::{TaskEvent, now};
@@ -140,7 +140,7 @@ impl LastGoodWriter {
     }
 
     /// The problem to report if the active's configuration is too large to save.
-    pub(crate) fn problem(&self, context: &Context, configs: &ConfigState) -> Option<Problem> {
+    pub(crate) fn problem(&self, context: &Context, configs: &Change) -> Option<Problem> {
         let hash = &configs.current()?.snapshot.hash;
         let is_concerned = context.is_active() && self.is_settled(hash);
         let bytes = self.oversize_bytes.filter(|_| is_concerned)?;

@@ -1,14 +1,15 @@
-//! Has each new version of `asterisk.managedDir` built at once, has a build that a disk has failed repeated, and tells what Asterisk has made of it.
+//! Has each new version of `asterisk.managedDir` built at once, and tells what Asterisk has made of it.
 
 use pbx_crds::Reason;
 use pbx_crds::managed_dir::{ManagedDirReport, VersionName, VersionState};
 use pbx_crds::report::Problem;
-use pbx_support::watch::Latest as _;
+use pbx_support::watch::Publish as _;
 use tokio::sync::watch;
 
-use super::state::ConfigState;
+use super::Change;
 use crate::controller::asterisk::lifecycle::AsteriskLifecycle;
 use crate::controller::context::Context;
+use crate::controller::now;
 
 /// Of the errors of one reload.
 const MAX_MESSAGES: usize = 20;
@@ -17,8 +18,6 @@ const MAX_MESSAGES: usize = 20;
 pub(crate) struct ManagedVersion {
     to_build: watch::Sender<Option<VersionName>>,
     built: Option<VersionName>,
-    /// As of the last request to build again.
-    io_failures: u64,
     /// This standby is new or was away, and lacks data, or its Asterisk does not run the version that it has got.
     is_awaited: bool,
 }
@@ -40,17 +39,9 @@ impl ManagedVersion {
         self.is_awaited = is_catching_up || self.is_awaited && is_pending;
     }
 
-    /// The first configuration is built when the guard connects, since a running Asterisk's own may have to go on.
-    pub(crate) fn tick(&mut self, context: &Context, configs: &ConfigState) {
-        let newest = context.replication().managed_version.clone();
-        let has_begun = configs.current().is_some() || configs.problem().is_some();
-        if has_begun && self.to_build.latest() != newest {
-            self.to_build.send_replace(newest);
-        }
-        if std::mem::replace(&mut self.io_failures, configs.io_failures()) != configs.io_failures()
-        {
-            self.to_build.send_modify(|_| {});
-        }
+    pub(crate) fn tick(&self, context: &Context) {
+        self.to_build
+            .publish(context.replication().managed_version.clone());
     }
 
     pub(crate) fn report(
@@ -70,10 +61,10 @@ impl ManagedVersion {
         let (state, mut messages) = if version != self.built {
             (VersionState::Pending, Vec::new())
         } else if let Some(why) = configs.refusal() {
-            (VersionState::Refused, vec![why.to_owned()])
+            (VersionState::Refused, vec![why.message.clone()])
         } else if configs.settled().is_none() {
             (VersionState::Pending, Vec::new())
-        } else if configs.has_nothing_to_apply() {
+        } else if configs.has_nothing_to_apply(now()) {
             let earlier = configs
                 .current()
                 .map(|it| it.snapshot.earlier_contents.clone());
@@ -99,13 +90,16 @@ impl ManagedVersion {
     pub(crate) fn problem(
         context: &Context,
         report: Option<&ManagedDirReport>,
-        configs: &ConfigState,
+        configs: &Change,
     ) -> Option<Problem> {
         let of_version = || {
-            let report = report.filter(|_| context.is_active() && configs.has_candidate())?;
+            let report = report.filter(|_| context.is_active() && configs.has_edit())?;
             let why = match report.state {
                 VersionState::Pending if context.replication().is_managed_version_refused => {
                     return None;
+                }
+                VersionState::Pending if configs.awaits_renewal() => {
+                    "its certificate is loaded once a switchover would cut no call".to_owned()
                 }
                 VersionState::Pending => {
                     "a standby tries it first; pbxctl apply --no-trial does without".to_owned()

@@ -1,4 +1,5 @@
-//! Asterisk's files. [`state`] decides each step of a change, [`reload`] carries it out, and [`load_checks`] tells what Asterisk made of it.
+//! Asterisk's files. [`pbx_asterisk::change`] decides each step of a change, and [`steps`] carries it out. [`snapshots`] builds the files, on behalf of
+//! [`user_files`]. [`load_checks`] and [`served_certificates`] tell what Asterisk made of them.
 //!
 //! [`managed_version`] follows `asterisk.managedDir`, and [`asterisk_writes`] what Asterisk writes itself. [`last_good`] and [`last_good_writer`] keep a fallback.
 
@@ -7,32 +8,37 @@ pub(super) mod last_good;
 pub(super) mod last_good_writer;
 pub(super) mod load_checks;
 pub(super) mod managed_version;
-pub(super) mod reload;
-pub(super) mod state;
+mod served_certificates;
+mod snapshots;
+mod steps;
+pub(super) mod user_files;
 
-use pbx_asterisk::config_change::ReloadOutcome;
-use pbx_asterisk::{BootedAsterisk, config_watch};
+use pbx_asterisk::reloads::ReloadOutcome;
+use pbx_asterisk::{BootedAsterisk, BuiltConfig};
 use pbx_core::BootTime;
-use pbx_crds::managed_dir::VersionName;
 use pbx_crds::report::Problem;
 
-use self::last_good::FallbackConfig;
 use super::{Controller, earliest, now};
+
+/// The state machine of a change, with real files.
+pub(crate) type Change = pbx_asterisk::change::Change<BuiltConfig>;
 
 /// The result of a task of this part.
 pub enum ConfigurationEvent {
+    /// The user's files have changed, and have settled.
+    FilesChanged,
+    /// The owner of the snapshots has done its job.
+    Built(Box<snapshots::Answer>),
     /// A check of the files that Asterisk has loaded is done.
     LoadChecked(Box<load_checks::LoadEvent>),
     /// The fault, if any, of the files that this standby's Asterisk started with.
     TrialChecked(BootedAsterisk, Option<String>),
-    /// The result of building the user's changed files, with their version if they are managed.
-    Built(config_watch::BuildResult, Option<VersionName>),
+    /// Whether the moment is right for a new certificate.
+    RenewalSurveyed(bool),
     /// Files of the configuration in use were written to, or are as they were built.
     Overwritten(Option<Problem>),
     /// Why a changed voicemail PIN is not applied, if one is not.
     PinProblem(Option<Problem>),
-    /// The last good configuration, if one was found.
-    LastGood(Option<Box<FallbackConfig>>),
     /// The result of saving the configuration with this hash.
     LastGoodSaved(String, last_good_writer::SaveOutcome),
     /// The result of a reload.
@@ -41,29 +47,21 @@ pub enum ConfigurationEvent {
 
 impl Controller {
     pub(super) fn on_configuration_event(&mut self, event: ConfigurationEvent) {
-        let context = &self.context;
         match event {
             ConfigurationEvent::LoadChecked(event) => self.on_load_event(*event),
             ConfigurationEvent::TrialChecked(booted, fault) => {
                 self.on_trial_checked(&booted, fault);
             }
-            ConfigurationEvent::Built(built, version) => {
-                self.managed_version.on_built(version);
-                let (digests, built) = *built;
-                self.asterisk.config.on_files_read(digests);
-                self.on_config_built(built);
-            }
+            ConfigurationEvent::FilesChanged => self.asterisk.config.on_files_changed(now()),
+            ConfigurationEvent::Built(answer) => self.on_built(*answer),
+            ConfigurationEvent::RenewalSurveyed(true) => self.asterisk.config.on_surveyed(now()),
+            ConfigurationEvent::RenewalSurveyed(false) => {}
             ConfigurationEvent::Overwritten(problem) => {
                 self.asterisk.writes.set_overwritten(problem);
             }
             ConfigurationEvent::PinProblem(problem) => {
                 self.asterisk.writes.set_pin_problem(problem);
             }
-            ConfigurationEvent::LastGood(fallback) => self.asterisk.on_last_good(
-                context,
-                &self.traffic.vips,
-                fallback.map(|fallback| *fallback),
-            ),
             ConfigurationEvent::LastGoodSaved(hash, outcome) => {
                 self.last_good_writer.on_finished(now(), hash, outcome);
             }
@@ -75,12 +73,9 @@ impl Controller {
     }
 
     pub(super) fn configuration_deadline(&self) -> Option<BootTime> {
-        // Its time may pass without anything to do.
-        let announcement = self.asterisk.config.next_announcement_at();
         earliest([
-            self.asterisk.config.next_deadline(),
+            self.asterisk.config.next_deadline(now()),
             self.last_good_writer.next_deadline(),
-            announcement.filter(|at| *at > now()),
         ])
     }
 }

@@ -1,6 +1,6 @@
 //! Moves the role away from an Asterisk that is unhealthy, cannot write, does not reach its database, sets up no call, or was told to stop gracefully.
 
-use pbx_asterisk::config_change::RunEnd;
+use pbx_asterisk::change::RunEnd;
 use pbx_asterisk::faults::Fault;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{Cause, Command, Epoch, Seat};

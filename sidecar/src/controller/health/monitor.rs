@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::HealthEvent;
 use crate::config::ValidatedConfig;
 use crate::controller::asterisk::lifecycle::AsteriskLifecycle;
-use crate::controller::configuration::state::ConfigState;
+use crate::controller::configuration::Change;
 use crate::controller::context::Context;
 use crate::controller::{TaskEvent, data, now};
 use crate::metrics::Metrics;
@@ -94,7 +94,7 @@ impl HealthState {
     }
 
     /// Gives the sensors the databases of the files that Asterisk has loaded last, and the state of this node's own.
-    pub(super) fn update_sensor_databases(&self, context: &Context, configs: &ConfigState) {
+    pub(super) fn update_sensor_databases(&self, context: &Context, configs: &Change) {
         let is_read_only = context.replication().do_services_follow;
         if is_read_only != self.sensor_context().is_database_read_only {
             self.sensors
@@ -165,7 +165,7 @@ impl HealthState {
     }
 
     /// Asterisk is fully booted: the sensors start probing it.
-    pub(crate) fn publish_asterisk_process(&mut self, context: &Context, configs: &ConfigState) {
+    pub(crate) fn publish_asterisk_process(&mut self, context: &Context, configs: &Change) {
         let Some(built_config) = configs.current().cloned() else {
             return;
         };

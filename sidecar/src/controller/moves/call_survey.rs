@@ -69,6 +69,11 @@ impl CallSurvey {
         }
     }
 
+    /// Whether a successor would take all calls over undisturbed.
+    pub(crate) fn would_outlast_a_crash(&self, recovers_calls: bool) -> bool {
+        self.fragile.of_all == 0 || recovers_calls && !self.calls().move_disturbs_one
+    }
+
     /// The number of calls that a move waits for, and their kinds. If it cannot take any along, it waits for all.
     pub(crate) fn awaited(&self, may_take_along: bool) -> (u32, String) {
         let all = self.fragile.of_all;

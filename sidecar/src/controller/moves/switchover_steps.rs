@@ -103,7 +103,7 @@ impl Controller {
 
     fn tick_config_switchover(&mut self) {
         let pending = self.successor_wait.config_move.take();
-        if self.asterisk.config.has_nothing_to_apply() {
+        if !self.asterisk.config.has_edit() {
             // The change was undone. Only a move that still waits for calls can be called off.
             let trigger = self.switchover.progress().map(|it| it.request.wish.trigger);
             if trigger == Some(Trigger::ChangedFiles) {
@@ -314,9 +314,7 @@ impl Controller {
         match trigger {
             // So a failback that a person cancels does not begin again at once.
             Trigger::Failback if awaited > 0 => self.successor_wait.on_called_off(now()),
-            Trigger::ChangedFiles if awaited > 0 && self.asterisk.config.settled().is_some() => {
-                self.reload_part();
-            }
+            Trigger::ChangedFiles if awaited > 0 => self.asterisk.config.on_move_waiting(),
             _ => {}
         }
     }

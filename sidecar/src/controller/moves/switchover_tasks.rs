@@ -17,7 +17,7 @@ use tokio::task::{AbortHandle, spawn_local};
 use super::MoveEvent;
 use super::call_survey::{CallSurvey, calls_of};
 use crate::controller::asterisk::lifecycle::AsteriskLifecycle;
-use crate::controller::configuration::state::ConfigState;
+use crate::controller::configuration::Change;
 use crate::controller::context::Context;
 use crate::controller::health::monitor::HealthState;
 use crate::controller::traffic::endpoints::Endpoints;
@@ -71,15 +71,8 @@ impl ConfigMove {
         }
     }
 
-    /// Only the ready standbys that run the configuration: another may still count as ready, though it has just begun its own trial.
-    pub(crate) fn wish(&self, context: &Context, configs: &ConfigState) -> Wish {
-        let seats = configs.verifiers(&self.hash);
-        let seats = seats.filter_map(|node| context.seat_of(node).ok());
-        let ready = seats.filter(|seat| context.has_successor(Some(*seat)));
-        Wish {
-            among: ready.map(|seat| seat.0.into()).collect(),
-            ..Wish::of(Trigger::ChangedFiles)
-        }
+    pub(crate) fn wish(&self, context: &Context, configs: &Change) -> Wish {
+        wish_for_config(context, configs, &self.hash)
     }
 
     pub(crate) fn requester(&self) -> String {
@@ -94,6 +87,17 @@ impl ConfigMove {
         } else {
             now < self.awaits_verifier_until
         }
+    }
+}
+
+/// Only the ready standbys that run the configuration: another may still count as ready, though it has just begun its own trial.
+pub(crate) fn wish_for_config(context: &Context, configs: &Change, hash: &str) -> Wish {
+    let seats = configs.verifiers(hash);
+    let seats = seats.filter_map(|node| context.seat_of(node).ok());
+    let ready = seats.filter(|seat| context.has_successor(Some(*seat)));
+    Wish {
+        among: ready.map(|seat| seat.0.into()).collect(),
+        ..Wish::of(Trigger::ChangedFiles)
     }
 }
 
@@ -242,7 +246,7 @@ fn send_handover_notice(
 }
 
 /// The core wants this Asterisk closed to new work, and waits for the answer under the kernel's deadline.
-pub(crate) fn close_asterisk(context: &Context, configs: &ConfigState, health: &mut HealthState) {
+pub(crate) fn close_asterisk(context: &Context, configs: &Change, health: &mut HealthState) {
     let (to_core, task_events) = (
         context.channels.to_core.clone(),
         context.task_events.clone(),

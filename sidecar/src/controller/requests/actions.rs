@@ -164,7 +164,7 @@ impl Controller {
             let message = "Asterisk is not fully booted, or is reloading";
             return Err(Refusal::NotPossible(message.into()));
         }
-        self.reload();
+        self.asterisk.config.on_reload_asked();
         Ok(ActionStart::Pending(WaitFor::Reload))
     }
 
@@ -219,7 +219,7 @@ impl Controller {
         backup_settings.send_replace(Some(desired.backups));
         self.traffic.endpoints.on_ports(Some(desired.ports));
         self.asterisk
-            .config
+            .files
             .set_config_map_folders(desired.config_map_folders);
         if let Some(value) = self.settings.manual_requests.on_annotation(desired.request) {
             self.on_manual_request(&value);

@@ -29,7 +29,7 @@ impl Controller {
                 .map(|it| force::with_remedy(config, view, it)),
             self.diagnosis.kill_problem(context),
             self.asterisk.crash_loop().cloned(),
-            configs.fatal_problem().cloned(),
+            (configs.refusal().cloned()).filter(|_| configs.current().is_none()),
             self.traffic.endpoints.problem().cloned(),
             self.asterisk.lockout.problem().cloned(),
             vips.fence_problem().cloned(),
@@ -42,7 +42,7 @@ impl Controller {
             database,
             database_warning,
             serving.filter(|_| !config.file.vote_only),
-            self.serving.listener_problem(context, configs),
+            self.serving.listener_problem(context, &self.asterisk),
             of_hang.or_else(|| self.write_fault.call_problem(context, &self.health)),
             self.write_fault.problem(context, &self.health),
             force::forced_problem(config, view).or_else(|| no_quorum_problem(view)),
@@ -74,7 +74,8 @@ impl Controller {
 
     /// Why changed files are not in use, or a move waits. The cause of a wait is preferred to the bare fact, which `pending` is too.
     pub(super) fn change_problem(&self, pending: Option<Problem>) -> Option<Problem> {
-        let of_files = self.asterisk.config.problem().cloned();
+        let of_files =
+            (self.asterisk.config).problem(crate::controller::now(), self.context.is_active());
         let refusal = of_files
             .clone()
             .filter(|it| it.reason != Reason::ConfigWaiting);

@@ -54,15 +54,19 @@ impl Published {
 }
 
 impl Controller {
-    pub(crate) fn send_condition(&mut self) {
-        let condition = Condition {
+    pub(crate) fn condition(&mut self) -> Condition {
+        Condition {
             is_ready: self.is_ready() && !self.data_wait.is_waiting(),
             is_api_reachable: self.api.is_reachable(),
             rank: self.rank(),
             is_held_back: self.settings.is_held_back()
                 || self.serving.fault_follows_role(&self.context)
                 || self.restart_in_place_reason().is_some(),
-        };
+        }
+    }
+
+    pub(crate) fn send_condition(&mut self) {
+        let condition = self.condition();
         if self.published.sent_condition != Some(condition) {
             self.published.sent_condition = Some(condition);
             self.context.send_input(&Input::Condition(condition));
@@ -95,7 +99,7 @@ impl Controller {
             && !self.serving.lacks_transports()
             && self
                 .serving
-                .listener_problem(&self.context, &self.asterisk.config)
+                .listener_problem(&self.context, &self.asterisk)
                 .is_none()
             && !self.asterisk.graceful_stop.refuses_calls()
             && !assessment.is_hung
@@ -216,7 +220,7 @@ impl Controller {
             is_terminating: self.shutdown.is_started(),
             is_paused: self.settings.live().paused,
             is_manual: self.settings.live().mode == FailoverMode::Manual,
-            files: self.asterisk.config.judged_config_maps(),
+            files: self.asterisk.files.judged_config_maps(),
             is_fenced: self.asterisk.lockout.is_set(),
             asterisk: &warnings.asterisk,
             sounds: self.diagnosis.local_files.sounds.as_ref(),

@@ -36,6 +36,11 @@ impl Pair {
     fn start(name: &str, standby: StandbyMode) -> Self {
         let hosts = BareHosts::start_with(BareSettings {
             standby,
+            // With a sensor of the owner's, a trial lasts long enough to be interrupted.
+            health: serde_yaml::from_str(
+                "sensors: [{name: mine, kind: Command, command: ['true']}]",
+            )
+            .unwrap(),
             sections: ["{}", "{}", "voteOnly: true"].map(Into::into).into(),
             ..settings(name)
         })
@@ -153,6 +158,52 @@ mod extended {
         let misspelt = format!("{DIALPLAN}extem => 5,1,Answer()\n");
         let file = ("extensions.conf", misspelt.as_str());
         pair.assert_refused(file, &[fence_with_a_slow_guard], "extem");
+    }
+
+    /// The kill is aimed at the standby's decision, so some turns promote it and others restart the active's Asterisk.
+    #[test]
+    fn no_active_has_the_files_of_a_trial_that_began_as_the_former_one_died() {
+        let hosts = Pair::start("trialRce", StandbyMode::default()).hosts;
+        let write = |text: &str| {
+            for index in [0, 1] {
+                hosts.write_file(index, "extensions.conf", text).unwrap();
+            }
+        };
+        for turn in 0..8 {
+            let active = hosts.wait_healthy(TIMEOUT).unwrap();
+            let asterisk = hosts.asterisk(active).unwrap();
+            let log = hosts.folder(1 - active).join("sidecar.log");
+            let edits = || {
+                let text = std::fs::read_to_string(&log).unwrap();
+                text.matches("the configuration has changed").count()
+            };
+            let (before, began) = (edits(), std::time::Instant::now());
+            write(&format!("{DIALPLAN}extem => {turn},1,Answer()\n"));
+            while edits() == before {
+                assert!(began.elapsed() < TIMEOUT, "the standby saw no edit");
+            }
+            asterisk.signal(Signal::KILL).unwrap();
+            wait_until("an active with a new Asterisk", TIMEOUT, || {
+                let [index] = hosts.actives()[..] else {
+                    return Ok(false);
+                };
+                let pid = hosts.asterisk(index)?.pid;
+                let linked = format!("/proc/{pid}/root/run/pbx-ha/config/current/extensions.conf");
+                assert!(
+                    !std::fs::read_to_string(linked)?.contains("extem"),
+                    "turn {turn}"
+                );
+                Ok(pid != asterisk.pid)
+            })
+            .unwrap();
+            write(DIALPLAN);
+            wait_until("the edit to be taken back", TIMEOUT, || {
+                Ok([0, 1]
+                    .iter()
+                    .all(|it| hosts.report(*it).is_ok_and(|it| it.problem.is_none())))
+            })
+            .unwrap();
+        }
     }
 
     #[test]

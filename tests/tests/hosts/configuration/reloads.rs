@@ -9,7 +9,6 @@ use pbx_tests::bare_hosts::{
     BareHosts, DIALPLAN, TOKEN, begin_calls, end_calls, settings, wait_files, wait_for_other,
     write_dialplan,
 };
-use pbx_tests::certificate;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
 use pbx_tests::progress::output_of;
@@ -121,16 +120,6 @@ fn host_booting_with_invalid_configuration_gets_last_good_from_a_peer() {
     }
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
-}
-
-/// The output of `openssl s_client` for the host's SIP TLS port, including the certificate.
-fn served_certificate(hosts: &BareHosts, index: usize) -> String {
-    let phone = &hosts.lan().hosts()[hosts.count()];
-    let address = format!("{}:5061", hosts.host(index).address);
-    let mut openssl = phone.command("openssl");
-    openssl.args(["s_client", "-connect", &address]);
-    let shown = openssl.stdin(std::process::Stdio::null()).output().unwrap();
-    String::from_utf8_lossy(&shown.stdout).into_owned()
 }
 
 /// Realistic configurations (`tests/assets/sets`), as: set, outcome, a CLI command, and output that only this set produces. A
@@ -416,48 +405,5 @@ mod extended {
         )
         .unwrap();
         assert_eq!(after, before);
-    }
-
-    /// Asterisk may hang for ever when it reloads a TLS transport, so the role moves to a node that started with the new certificate.
-    #[test]
-    fn renewed_tls_certificate_takes_effect_without_dropping_calls() {
-        const TLS: &str = "[tls]\ntype=transport\nprotocol=tls\nbind=0.0.0.0:5061\ncert_file=/etc/asterisk/sip.crt\npriv_key_file=/etc/asterisk/sip.key\n";
-        let [old, new] = [(); 2].map(|()| {
-            let folder = tempfile::tempdir().unwrap();
-            let files = certificate::self_signed(folder.path(), [127, 0, 0, 1].into()).unwrap();
-            let read = |path| std::fs::read_to_string(path).unwrap();
-            (read(&files.certificate), read(&files.key))
-        });
-        let mut settings = settings("renewed");
-        settings
-            .files
-            .push(("pjsip.conf".into(), format!("{PJSIP}{TLS}")));
-        settings.files.push(("sip.crt".into(), old.0.clone()));
-        settings.files.push(("sip.key".into(), old.1));
-        let hosts = BareHosts::start_with(settings).unwrap();
-        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        assert!(served_certificate(&hosts, active).contains(&old.0));
-        let calls = begin_calls(&hosts, active, 3).unwrap();
-        // Adding a phone makes Asterisk reload the file that has the TLS transport.
-        write_everywhere(
-            &hosts,
-            "pjsip.conf",
-            &format!("{PJSIP}{TLS}[300]\ntype=endpoint\n"),
-        );
-        wait_until("the active to know the new phone", TRIAL_TIMEOUT, || {
-            std::thread::sleep(Duration::from_millis(500));
-            Ok(hosts
-                .console(active, "pjsip show endpoints")?
-                .contains(" 300 "))
-        })
-        .unwrap();
-        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-        write_everywhere(&hosts, "sip.crt", &new.0);
-        write_everywhere(&hosts, "sip.key", &new.1);
-        let successor = wait_for_other(&hosts, active, TRIAL_TIMEOUT).unwrap();
-        assert!(served_certificate(&hosts, successor).contains(&new.0));
-        std::thread::sleep(Duration::from_secs(2));
-        assert_eq!(end_calls(calls), 0);
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     }
 }

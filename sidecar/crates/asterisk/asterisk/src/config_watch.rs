@@ -1,98 +1,152 @@
-//! Polls for changed files of the user: a mounted ConfigMap that kubelet swapped, or what an administrator edited on a host.
+//! Notices changed files of the user: a mounted ConfigMap that kubelet swapped, or what an administrator edited on a host.
 //!
-//! Names, sizes, mtimes and rights are polled every few seconds. A snapshot is built only after they have changed and then been stable for a second, so that
-//! no half-written file is used. The snapshot in use is polled too, for files that were written after it was built, and Asterisk's log beside it is kept small.
+//! Names, sizes, mtimes and rights are polled every few seconds, and at once when a folder's names change. A change counts when they have been stable for a
+//! second, so that no half-written file is used. The snapshot in use is polled too, for files that were written after it was built, and Asterisk's log beside it is kept small.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use pbx_asterisk_config::Snapshot;
 use pbx_asterisk_config::write_back::WriteBack;
-use pbx_crds::managed_dir::VersionName;
+use pbx_crds::managed_dir::MANIFEST;
 use pbx_crds::report::Problem;
+use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::fs;
-use pbx_support::poll_gate::{PollGate, watch_contents};
+use pbx_support::poll_gate::{PollGate, watch_contents, watch_names};
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use rustix::fs::FileType;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
-use super::{BuiltConfig, Settings, configure, user_dirs};
+use super::{Settings, user_dirs};
 
 /// The polling interval.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// A save has ended when its file has rested so long.
 const SAVE_PAUSE: Duration = Duration::from_millis(400);
-/// Each failure is a line in the log.
-const RETRY_DELAY: Duration = Duration::from_secs(15);
+/// For folders that are replaced whole. kubelet swaps a pod's volumes one after the other.
+const SWAP_SETTLE_TIME: Duration = Duration::from_millis(50);
+/// A folder that never rests, as with a log in it, is taken as it is after so many looks.
+const MAX_UNSETTLED_LOOKS: u32 = 30;
 /// As deep as the files of a snapshot.
 const DEPTH: usize = 4;
 
 /// By the name of a mounted folder.
 pub type Digests = std::collections::BTreeMap<String, String>;
 
-/// The [`digests`] of the user's files, and the result of building them after that.
-pub type BuildResult = Box<(
-    Digests,
-    Result<BuiltConfig, pbx_asterisk_config::ConfigError>,
-)>;
-
-/// Polls, and sends an `event` for each change, until the receiver is dropped. A new `version` of the managed folder is built at once; each event names
-/// the version of its build. The same version once more has the files built again after a while, although they have not changed.
-///
-/// Changes count from this call, which must precede the first build. The future's first poll can come after that build.
-pub fn watch<E>(
-    settings: Arc<Settings>,
-    version: watch::Receiver<Option<VersionName>>,
-    sender: mpsc::Sender<E>,
-    event: fn(BuildResult, Option<VersionName>) -> E,
-) -> impl Future<Output = ()> {
-    let known = stamps(&user_dirs(&settings.asterisk));
-    watch_since(known, settings, version, sender, event)
+/// Follows the user's files.
+pub struct FileWatch {
+    asterisk: Arc<AsteriskConfig>,
+    known: Look,
+    gate: PollGate,
 }
 
-async fn watch_since<E>(
-    mut known: Vec<FileStamp>,
-    settings: Arc<Settings>,
-    mut version: watch::Receiver<Option<VersionName>>,
-    sender: mpsc::Sender<E>,
-    event: fn(BuildResult, Option<VersionName>) -> E,
-) {
-    let mut seen = known.clone();
-    let mut pause = POLL_INTERVAL;
-    let (mut last_version, mut retry_at) = (None, None);
-    loop {
-        let is_asked = tokio::select! {
-            () = sleep_coalesced(pause) => false,
-            Ok(()) = version.changed() => true,
-        };
-        let version = version.latest();
-        let is_new_version = version != last_version;
-        last_version.clone_from(&version);
-        if is_asked && !is_new_version {
-            retry_at = Some(Instant::now() + RETRY_DELAY);
+/// The user's folders at one moment.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Look {
+    /// When the names in each have last changed. `None` for one whose changes the kernel does not tell.
+    folders: Vec<Option<SystemTime>>,
+    /// The files of kubelet's volumes, and of a version of the managed folder.
+    swapped: Vec<FileStamp>,
+    edited: Vec<FileStamp>,
+}
+
+impl Look {
+    /// Blocks.
+    fn of_folders(dirs: &[PathBuf]) -> Vec<Option<SystemTime>> {
+        let modified = |dir: &PathBuf| fs::metadata(dir).and_then(|it| it.modified()).ok();
+        let of_folder = |dir: &PathBuf| watch_names(dir).then(|| modified(dir)).flatten();
+        dirs.iter().map(of_folder).collect()
+    }
+
+    /// Blocks.
+    fn take(dirs: &[PathBuf]) -> Self {
+        let folders = Self::of_folders(dirs);
+        let is_swapped =
+            |dir: &PathBuf| ["..data", MANIFEST].iter().any(|it| dir.join(it).exists());
+        let (swapped, edited): (Vec<_>, Vec<_>) = dirs.iter().cloned().partition(is_swapped);
+        Self {
+            folders,
+            swapped: stamps(&swapped),
+            edited: stamps(&edited),
         }
-        let now = scan(&user_dirs(&settings.asterisk)).await;
-        let is_settled = now == seen;
-        seen = now;
-        pause = if is_settled {
-            POLL_INTERVAL
-        } else {
-            SETTLE_TIME
-        };
-        let is_due = seen != known || retry_at.is_some_and(|at| at <= Instant::now());
-        if !(is_new_version || is_settled && is_due) {
-            continue;
+    }
+
+    fn has_files_of(&self, other: &Self) -> bool {
+        (&self.swapped, &self.edited) == (&other.swapped, &other.edited)
+    }
+}
+
+impl FileWatch {
+    /// Changes count from the first [`Self::take_as_known`].
+    pub fn new(asterisk: AsteriskConfig) -> Self {
+        Self {
+            asterisk: Arc::new(asterisk),
+            known: Look::default(),
+            gate: PollGate::default(),
         }
-        retry_at = None;
-        known.clone_from(&seen);
-        let built = build(settings.clone()).await;
-        if sender.send(event(built, version)).await.is_err() {
-            return;
+    }
+
+    /// The folders may be on a slow disk.
+    async fn look<T: Send + 'static>(&self, look: fn(&[PathBuf]) -> T) -> T {
+        let asterisk = self.asterisk.clone();
+        let looked = spawn_blocking(move || look(&user_dirs(&asterisk)));
+        looked.await.expect("looking at files does not panic")
+    }
+
+    /// To be called before the files are read.
+    pub async fn take_as_known(&mut self) {
+        self.known = self.look(Look::take).await;
+    }
+
+    /// The same, once no file is being written. Returns whether they have changed. Cancel-safe.
+    pub async fn settle(&mut self) -> bool {
+        let mut last = None;
+        for _ in 0..MAX_UNSETTLED_LOOKS {
+            let (now, before) = (
+                self.look(Look::take).await,
+                last.as_ref().unwrap_or(&self.known),
+            );
+            let pause = if now.edited == before.edited {
+                SWAP_SETTLE_TIME
+            } else {
+                SETTLE_TIME
+            };
+            let is_settled = now.has_files_of(before);
+            last = Some(now);
+            if is_settled {
+                break;
+            }
+            tokio::time::sleep(pause).await;
+        }
+        let before = std::mem::replace(&mut self.known, last.unwrap_or_default());
+        !before.has_files_of(&self.known)
+    }
+
+    /// Returns when the files have changed and settled. Cancel-safe.
+    pub async fn changed(&mut self) {
+        loop {
+            tokio::select! {
+                () = sleep_coalesced(POLL_INTERVAL) => {}
+                () = self.names_changed() => {}
+            }
+            if self.settle().await {
+                return;
+            }
+        }
+    }
+
+    /// Any watched file of the process opens the gate, so this look is cheap.
+    async fn names_changed(&mut self) {
+        loop {
+            self.gate.changed().await;
+            if self.look(Look::of_folders).await != self.known.folders {
+                return;
+            }
         }
     }
 }
@@ -196,13 +250,6 @@ fn watched_stamps(dirs: &[PathBuf]) -> (Vec<FileStamp>, bool) {
 /// A path, with size, mtime, rights and link target.
 pub type FileStamp = (PathBuf, u64, Option<SystemTime>, [u32; 3], Option<PathBuf>);
 
-/// Runs on a blocking thread: the folders may be on a slow disk.
-async fn scan(dirs: &[PathBuf]) -> Vec<FileStamp> {
-    let dirs = dirs.to_vec();
-    let found = spawn_blocking(move || stamps(&dirs));
-    found.await.unwrap_or_default()
-}
-
 /// The stamps of all that is in `dirs`, sorted.
 pub fn stamps(dirs: &[PathBuf]) -> Vec<FileStamp> {
     let mut stamps = Vec::new();
@@ -253,43 +300,27 @@ pub fn digests(settings: &Settings) -> Digests {
         .collect()
 }
 
-async fn build(settings: Arc<Settings>) -> BuildResult {
-    let built = spawn_blocking(move || Box::new((digests(&settings), configure(&settings))));
-    built
-        .await
-        .expect("building a configuration does not panic")
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::time::{sleep, timeout};
+
     use super::*;
 
     #[tokio::test]
-    async fn file_that_is_saved_before_the_first_poll_is_built() {
-        let (files, run) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let section = format!(
-            "{{userDirs: [{}], configDir: {1}/config, defaultsDir: {1}/defaults, guardSocket: {1}/guard}}",
-            files.path().display(),
-            run.path().display()
-        );
-        let settings = Arc::new(Settings {
-            asterisk: serde_yaml::from_str(&section).unwrap(),
-            replacements: crate::Replacements::default(),
-            has_webrtc: false,
-            has_ari: false,
-            http_doors: crate::HttpDoors::default(),
-            vips: Vec::new(),
-            recovers_calls: false,
-            has_hub_users: false,
-            values: crate::Values::default(),
-            own_address: None,
-        });
-        let (sender, mut builds) = mpsc::channel(1);
-        let watching = watch(settings, watch::channel(None).1, sender, |_, _| ());
-        fs::write(files.path().join("rtp.conf"), "[general]\n").unwrap();
-        tokio::select! {
-            Some(()) = builds.recv() => {}
-            _ = tokio::time::timeout(4 * POLL_INTERVAL, watching) => panic!("no build followed"),
-        }
+    async fn a_file_counts_once_it_is_written_also_before_the_first_poll() {
+        let files = tempfile::tempdir().unwrap();
+        let section = format!("{{userDirs: [{}]}}", files.path().display());
+        let mut watch = FileWatch::new(serde_yaml::from_str(&section).unwrap());
+        watch.take_as_known().await;
+        let write = |text| fs::write(files.path().join("rtp.conf"), text).unwrap();
+        write("[gen");
+        let finish = async {
+            sleep(SETTLE_TIME / 2).await;
+            write("[general]\n");
+        };
+        let (changed, ()) = tokio::join!(timeout(4 * POLL_INTERVAL, watch.changed()), finish);
+        changed.unwrap();
+        assert_eq!(watch.known.edited[0].1, 10);
+        assert!(!watch.settle().await);
     }
 }

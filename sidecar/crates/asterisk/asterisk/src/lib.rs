@@ -1,6 +1,6 @@
 //! This node's Asterisk: its interfaces ([`ami_client`], [`ari`], [`http_server`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]), counting and draining calls ([`drain`]), its last writes ([`flush`]) and trunk registrations around a planned move
-//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] (also at the `console.rs`) and a [`backlog`], applying changed files ([`config_watch`], [`config_change`], [`trial`]), PINs changed by
+//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], asking and reading a [`database`], waiting for [`reloads`] (also at the `console.rs`) and a [`backlog`], applying changed files ([`config_watch`], [`change`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`unresolved_hosts`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`missing_requirements`] says what it lacks, [`process`] tells of upgrades below it, [`local_files`] of what
 //! its node lacks. The [`upkeep`] keeps a standby's values current. A [`disk_thread`] reaches its files as its user. `pbx-asterisk-config` builds its files; the core decides which node serves; the guard owns the process.
@@ -19,7 +19,7 @@ pub mod backlog;
 pub mod bind_addresses;
 pub mod call_files;
 mod chan_sip;
-pub mod config_change;
+pub mod change;
 pub mod config_watch;
 mod console;
 pub mod database;
@@ -52,10 +52,8 @@ use std::time::Duration;
 
 use ami_client::{Ami, AmiError, Events, Login, Pool, SequentialAmi, SharedEvents, Subscription};
 use ari::Ari;
-use config_change::ReloadOutcome;
 use pbx_asterisk_config::{
-    BuildInputs, ChangedFiles, HttpDoors, IAX_MODULE, LoadTime, OwnAddress, Replacements, Snapshot,
-    Trunks,
+    BuildInputs, HttpDoors, IAX_MODULE, OwnAddress, Replacements, Snapshot, Trunks,
 };
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
@@ -248,16 +246,6 @@ fn reserved_folder_warning(asterisk: &AsteriskConfig) -> Option<String> {
     ))
 }
 
-/// Writes a configuration received from a peer, on a blocking thread.
-pub async fn unpack_received(
-    settings: &Settings,
-    bundle: Vec<u8>,
-) -> Result<BuiltConfig, pbx_asterisk_config::ConfigError> {
-    let settings = settings.clone();
-    let written = tokio::task::spawn_blocking(move || unpack(&settings, &bundle));
-    written.await.expect("writing a snapshot does not panic")
-}
-
 /// Writes a packed configuration. Blocks.
 pub fn unpack(
     settings: &Settings,
@@ -321,11 +309,6 @@ impl BuiltConfig {
             secret: self.secret.clone(),
             guard_socket: self.guard_socket.clone(),
         })
-    }
-
-    /// Whether the link that Asterisk reads through exists. A restarted sidecar leaves an existing link unchanged.
-    pub fn is_linked(&self) -> bool {
-        self.snapshot.config_dir.exists()
     }
 
     /// Lets the next start or reload read the active's copy, or the standby's.
@@ -482,32 +465,11 @@ impl BuiltConfig {
         self.run_reload(async |ami| ami.reload_modules(modules).await)
             .await
     }
+}
 
-    /// Reloads all modules, likewise, and loads those that had declined and whose files differ from `before`.
-    ///
-    /// `None`: Asterisk has itself saved all that has changed. A reload would only drop what was added at the console since.
-    pub async fn reload_all(&self, before: &Self) -> Option<ReloadOutcome> {
-        let (old, new) = (before.snapshot.clone(), self.snapshot.clone());
-        let changed = tokio::task::spawn_blocking(move || ChangedFiles::between(&old, &new));
-        let changed = match changed.await.expect("comparing snapshots does not panic") {
-            Ok(changed) if changed.is_saved_dialplan => return None,
-            Ok(changed) => changed,
-            Err(error) => return Some(ReloadOutcome::Refused(chain(&error))),
-        };
-        let needs_console = self.read(LoadTime::read).await.needs_console;
-        self.snapshot.log_channel().mark_load();
-        let reload = self.run_reload(async |ami| {
-            if !needs_console {
-                ami.reload_all().await?;
-            } else if !self.reload_at_console(ami, "module reload").await? {
-                // This waits for the end of another reload.
-                ami.reload_all().await?;
-                self.reload_at_console(ami, "dialplan reload").await?;
-            }
-            ami.load_stopped_modules(|module| changed.concern(module))
-                .await
-        });
-        Some(ReloadOutcome::of(reload.await))
+impl change::Config for BuiltConfig {
+    fn hash(&self) -> &str {
+        &self.snapshot.hash
     }
 }
 

@@ -6,7 +6,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use pbx_asterisk_config::Dialplan;
+use pbx_asterisk_config::{ChangedFiles, DIALPLAN_MODULE, Dialplan, IDENTIFY_MODULE, LoadTime};
+use pbx_crds::error_chain::chain;
 use pbx_support::suspension::timeout;
 use tokio::time::sleep;
 
@@ -22,8 +23,57 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_IDLE_INTERVALS: u32 = 3;
 /// Asterisk's reload of the dialplan grows with the square of its hints: 10,000 took up to 33 s. This allows three times that.
 const TIME_PER_PAIR_OF_HINTS: Duration = Duration::from_micros(1);
+/// A reload of PJSIP for a certificate counts as hung after this time, and so much more for each AOR. It takes a tenth of that.
+const RENEWAL_TIME: (Duration, Duration) = (Duration::from_secs(4), Duration::from_millis(10));
 const QUALIFIER_QUEUES: &str = "core show taskprocessors like pjsip/options/";
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How a reload ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReloadOutcome {
+    /// Asterisk has read its files.
+    Read,
+    /// The reload did not start, because another one did not finish in time.
+    Busy,
+    /// Asterisk exited or began to shut down before it answered.
+    AsteriskEnded,
+    /// The reload failed, for this reason.
+    Refused(String),
+}
+
+impl From<AmiError> for ReloadOutcome {
+    fn from(error: AmiError) -> Self {
+        match error {
+            _ if error.is_reload_under_way() => Self::Busy,
+            _ if error.is_shutting_down() => Self::AsteriskEnded,
+            AmiError::Lost { .. } | AmiError::Connect { .. } => Self::AsteriskEnded,
+            _ => Self::Refused(error.to_string()),
+        }
+    }
+}
+
+impl ReloadOutcome {
+    /// Why the files were not read, if they were not.
+    pub fn failure(&self) -> Option<&str> {
+        match self {
+            Self::Read => None,
+            Self::Busy => Some("another reload of Asterisk has not ended: ask again later"),
+            Self::AsteriskEnded => Some("Asterisk ended before it had read its files"),
+            Self::Refused(why) => Some(why),
+        }
+    }
+}
+
+/// Which modules a reload has covered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reloaded {
+    /// All of them.
+    All,
+    /// Those of PJSIP, and perhaps others.
+    Pjsip,
+    /// Only others, or none.
+    Others,
+}
 
 /// A sidecar has one Asterisk, and tasks on several threads reload it.
 static UNDER_WAY: AtomicUsize = AtomicUsize::new(0);
@@ -81,6 +131,98 @@ impl Progress {
 }
 
 impl BuiltConfig {
+    /// Reloads the modules whose files differ from `before`, and loads those of them that had declined. Without `before` it reloads all.
+    pub async fn reload_since(&self, before: Option<&Self>) -> Result<Reloaded, ReloadOutcome> {
+        let (old, new) = (
+            before.unwrap_or(self).snapshot.clone(),
+            self.snapshot.clone(),
+        );
+        let changed = tokio::task::spawn_blocking(move || ChangedFiles::between(&old, &new));
+        let changed = (changed.await.expect("comparing snapshots does not panic"))
+            .map_err(|error| ReloadOutcome::Refused(chain(&error)))?;
+        let reloaded = if let Some(file) = changed.with_unknown_readers() {
+            tracing::info!(file, "any module may read this file: reloading all");
+            Reloaded::All
+        } else if before.is_none() {
+            Reloaded::All
+        } else if changed.are_read_by(IDENTIFY_MODULE) {
+            Reloaded::Pjsip
+        } else {
+            Reloaded::Others
+        };
+        let needs_console = (reloaded == Reloaded::All || changed.are_read_by(DIALPLAN_MODULE))
+            && self.read(LoadTime::read).await.needs_console;
+        self.snapshot.log_channel().mark_load();
+        let reload = self.run_reload(async |ami| {
+            if reloaded == Reloaded::All {
+                self.reload_all(ami, needs_console).await?;
+            } else {
+                self.reload_readers(ami, &changed, needs_console).await?;
+            }
+            ami.load_stopped_modules(|module| changed.concern(module))
+                .await
+        });
+        reload.await?;
+        Ok(reloaded)
+    }
+
+    /// The same for a new certificate. That reload can deadlock with SIP, so it is given up early, and the sensors then judge Asterisk as usual.
+    pub async fn renew_since(&self, before: &Self) -> Result<Reloaded, ReloadOutcome> {
+        let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
+        let aors = ami.command(QUALIFIER_QUEUES).await?.len();
+        let limit = RENEWAL_TIME.0 + RENEWAL_TIME.1 * u32::try_from(aors).unwrap_or(u32::MAX);
+        let hung = |_| {
+            let why = format!("its reload has not ended within {} s", limit.as_secs());
+            ReloadOutcome::Refused(why)
+        };
+        (timeout(limit, self.reload_since(Some(before))).await).map_err(hung)?
+    }
+
+    async fn reload_all(&self, ami: &Ami, needs_console: bool) -> Result<(), AmiError> {
+        if needs_console && self.reload_at_console(ami, "module reload").await? {
+            return Ok(());
+        }
+        // This waits for the end of another reload.
+        ami.reload_all().await?;
+        if needs_console {
+            self.reload_at_console(ami, "dialplan reload").await?;
+        }
+        Ok(())
+    }
+
+    /// In the order of their names, as Asterisk reloads all.
+    async fn reload_readers(
+        &self,
+        ami: &Ami,
+        changed: &ChangedFiles,
+        needs_console: bool,
+    ) -> Result<(), AmiError> {
+        let mut modules = responses::modules_and_built_in(&ami.command("module show").await?);
+        modules.retain(|module| changed.are_read_by(module));
+        let mut reloaded = Vec::new();
+        for module in &modules {
+            let at_console = async || self.reload_at_console(ami, "dialplan reload").await;
+            let needs_console = needs_console && module == DIALPLAN_MODULE;
+            if !(needs_console && at_console().await?) {
+                match ami.reload_modules(&[module]).await {
+                    // Many have no reload. What one refuses of its file is in the log, as after a reload of all.
+                    Err(error @ AmiError::Refused { .. })
+                        if !error.is_reload_under_way() && !error.is_shutting_down() =>
+                    {
+                        continue;
+                    }
+                    answer => answer?,
+                }
+                if needs_console {
+                    at_console().await?;
+                }
+            }
+            reloaded.push(module);
+        }
+        tracing::info!(modules = ?reloaded, "the readers of the changed files are reloaded");
+        Ok(())
+    }
+
     /// Runs `reload` on a connection of its own, since it would block the other users of the shared one.
     pub(crate) async fn run_reload<T>(
         &self,
@@ -166,6 +308,33 @@ mod tests {
             progress.has_stalled(hints)
         });
         at.map(|index| index + 1)
+    }
+
+    /// Asterisk's messages: `action_reload` and `process_message` of main/manager.c.
+    #[test]
+    fn only_an_answer_about_the_files_refuses_them() {
+        let action = || "Reload".to_owned();
+        let refused = |message: &str| AmiError::Refused {
+            action: action(),
+            message: message.into(),
+        };
+        let log_in = AmiError::LogIn {
+            user: "pbx-ha".into(),
+            message: "Asterisk is shutting down".into(),
+        };
+        let lost = AmiError::Lost { action: action() };
+        for error in [refused("Asterisk is shutting down"), log_in, lost] {
+            assert_eq!(ReloadOutcome::from(error), ReloadOutcome::AsteriskEnded);
+        }
+        let busy = ReloadOutcome::from(refused("A reload is in progress"));
+        assert_eq!(busy, ReloadOutcome::Busy);
+        let late = AmiError::TimedOut {
+            action: action(),
+            deadline: MAX_RELOAD_TIME,
+        };
+        for error in [refused("An unknown error occurred"), late] {
+            assert!(matches!(error.into(), ReloadOutcome::Refused(_)));
+        }
     }
 
     #[test]

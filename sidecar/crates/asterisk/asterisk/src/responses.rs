@@ -238,6 +238,14 @@ pub fn modules(lines: &[String], running: bool) -> BTreeSet<String> {
     lines.iter().filter_map(module).collect()
 }
 
+/// The same running modules, and those that are built into Asterisk, such as `logger`.
+pub fn modules_and_built_in(lines: &[String]) -> BTreeSet<String> {
+    let is_running = |line: &&String| line.contains(" Running ") && !line.contains(" Not Running ");
+    let running = lines.iter().filter(is_running);
+    let names = running.filter_map(|line| line.split_whitespace().next());
+    names.map(str::to_owned).collect()
+}
+
 /// The names in `core show applications`, in lower case: `   Dial: Attempt to connect to another device`.
 pub fn applications(lines: &[String]) -> BTreeSet<String> {
     let names = lines.iter().filter_map(|line| line.split_once(':'));

@@ -18,13 +18,19 @@ use super::sip_readiness::Inventory;
 /// Asterisk writes its log on a thread of its own, which may lag behind the end of a start or reload.
 pub(crate) const LOG_DELAY: Duration = Duration::from_millis(300);
 
-/// What Asterisk, which has just started or reloaded, made of `snapshot`.
-pub async fn load_report(ami: &Ami, snapshot: Snapshot, user_dirs: Vec<PathBuf>) -> LoadReport {
+/// What Asterisk, which has just started or reloaded, made of `snapshot`. `has_opened_log`: it has started, or has reloaded its logger.
+pub async fn load_report(
+    ami: &Ami,
+    snapshot: Snapshot,
+    user_dirs: Vec<PathBuf>,
+    has_opened_log: bool,
+) -> LoadReport {
     tokio::time::sleep(LOG_DELAY).await;
     let listed = ami.command("core show applications").await;
     let applications = listed.ok().map(|lines| responses::applications(&lines));
     let applications = applications.filter(|names| !names.is_empty());
-    let read = move || LoadReport::read(&snapshot, &user_dirs, applications.as_ref());
+    let read =
+        move || LoadReport::read(&snapshot, &user_dirs, applications.as_ref(), has_opened_log);
     let report = tokio::task::spawn_blocking(read).await;
     report.expect("reading a log does not panic")
 }

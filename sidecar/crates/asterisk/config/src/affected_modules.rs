@@ -1,16 +1,21 @@
 //! Which modules a change of the files concerns. Pure, except for reading the snapshots.
 //!
+//! A reload wipes what a module holds in memory, such as the dialplan's globals. So only the readers of changed files are reloaded (`readers.rs`).
+//!
 //! A reload skips a module that declined to load, so the sidecar loads it when its file arrives. It must load no other: Asterisk first unmaps a
 //! declined module without calling its `unload_module` (`ast_load_resource` in main/loader.c), and crashes on whatever that had registered.
 
 use std::collections::BTreeSet;
+use std::path::Path;
+
+use memchr::memmem;
 
 use super::configured_modules::{MODULES_BY_FILE, matches_pattern};
 use super::error::ConfigError;
-use super::saved_change;
 use super::snapshot::{ACTIVE, Snapshot};
 use super::sources::{self, Files};
 use super::tree::{OnUnresolved, Outline};
+use super::{readers, saved_change};
 
 const DIALPLAN: &str = "extensions.conf";
 /// Modules that are not named after a file that they need, beyond those in [`MODULES_BY_FILE`]. Some need it through a module that they depend on.
@@ -55,75 +60,150 @@ pub(super) fn keep_func_odbc_loadable(files: &mut Files) {
 /// The difference between two configurations.
 #[derive(Debug, Default)]
 pub struct ChangedFiles {
-    /// The files that are new or changed, themselves or in what they include.
+    /// The modules' files that are new or changed, themselves or in what they include or name.
     names: BTreeSet<String>,
+    removed: BTreeSet<String>,
     has_func_odbc_declined: bool,
-    /// Nothing has changed but the dialplan, to the one that Asterisk has itself saved.
-    pub is_saved_dialplan: bool,
+}
+
+/// What a module's file takes in, in either configuration.
+#[derive(Default)]
+struct Parts {
+    /// Itself, and all that it includes.
+    files: BTreeSet<String>,
+    /// It includes other files than before, or only one of the two can be read.
+    is_other_set: bool,
+    /// The values of `[globals]`.
+    globals: String,
+}
+
+impl Parts {
+    fn of(root: &str, both: [&Files; 2]) -> Self {
+        let mut parts = Self::default();
+        let [before, now] = both.map(|files| {
+            if !files.get(root)?.contains(&b'#') && root != DIALPLAN {
+                return Some(BTreeSet::from([root.to_owned()]));
+            }
+            let outline = Outline::load(files, root, OnUnresolved::Ignore).ok()?;
+            let globals = outline.sections.iter().filter(|it| it.name == "globals");
+            let values = globals.flat_map(|it| &it.variables);
+            parts.globals.extend(values.map(|(_, value)| &**value));
+            Some(outline.files)
+        });
+        parts.is_other_set = before != now;
+        parts.files = before.into_iter().chain(now).flatten().collect();
+        parts.files.insert(root.to_owned());
+        parts
+    }
+
+    /// Whether the module may read `name`, which is no part of any module's file, when it loads: a certificate, music, or the data of an `#exec`.
+    fn may_read(&self, root: &str, name: &str, files: &Files, config_dir: &Path) -> bool {
+        let contains = |text: &str| {
+            let mut texts = self.files.iter().filter_map(|it| files.get(it));
+            texts.any(|it| memmem::find(it, text.as_bytes()).is_some())
+        };
+        let file_or_folder = name.split('/').next().unwrap_or(name);
+        let path = config_dir.join(file_or_folder).display().to_string();
+        let is_pem = |text: &Vec<u8>| memmem::find(text, b"-----BEGIN ").is_some();
+        // The dialplan's steps open their scripts and prompts at each call.
+        let is_named = if root == DIALPLAN {
+            self.globals.contains(&path)
+        } else {
+            contains(&path)
+        };
+        is_named || contains("#exec") && files.get(name).is_some_and(|it| !is_pem(it))
+    }
 }
 
 impl ChangedFiles {
     /// Compares the active's copies of two snapshots.
     pub fn between(old: &Snapshot, new: &Snapshot) -> Result<Self, ConfigError> {
-        if old.hash == new.hash {
+        if old.path == new.path {
             return Ok(Self::default());
         }
         let read = |snapshot: &Snapshot| sources::read_dir(&snapshot.path.join(ACTIVE));
-        let (before, after) = (read(old)?, read(new)?);
-        let mut changed = Self::of(&before, &after);
-        changed.is_saved_dialplan = changed.names.iter().all(|name| name == DIALPLAN)
-            && before.len() == after.len()
-            && before.get(DIALPLAN).is_some_and(|saved| {
-                old.writable.get(DIALPLAN).is_some_and(|it| it != saved)
-                    && (after.get(DIALPLAN))
-                        .is_some_and(|it| saved_change::is_same_dialplan(saved, it))
-            });
-        Ok(changed)
+        let (mut before, after) = (read(old)?, read(new)?);
+        // Asterisk has the dialplan that it has saved itself. A reload would only drop what was added at the console since.
+        let saved_dialplan = (before.get(DIALPLAN).zip(after.get(DIALPLAN)))
+            .filter(|(saved, _)| old.writable.get(DIALPLAN).is_some_and(|it| it != *saved))
+            .filter(|(saved, now)| saved_change::is_same_dialplan(saved, now))
+            .map(|(_, now)| (DIALPLAN.to_owned(), now.clone()));
+        // Any other save, as by UpdateConfig, may not have been followed by a reload.
+        let is_changed = |(name, built): &(&String, &Vec<u8>)| after.get(*name) != Some(built);
+        let as_built = old.writable.iter().filter(is_changed);
+        before.extend(as_built.map(|(name, built)| (name.clone(), built.clone())));
+        before.extend(saved_dialplan);
+        Ok(Self::of(&before, &after, &new.config_dir))
     }
 
     /// These files, as if they had changed.
     pub fn named(names: BTreeSet<String>) -> Self {
         Self {
             names,
+            removed: BTreeSet::new(),
             // That cannot be told from the files.
             has_func_odbc_declined: true,
-            is_saved_dialplan: false,
         }
     }
 
-    fn of(old: &Files, new: &Files) -> Self {
+    fn of(old: &Files, new: &Files, config_dir: &Path) -> Self {
+        let all: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
         let differs = |name: &String| old.get(name) != new.get(name);
-        let parts = |files, name| {
-            let tree = Outline::load(files, name, OnUnresolved::Ignore).ok()?;
-            Some(tree.files)
+        // Modules open only such files by themselves. So an editor's `pjsip.conf~` concerns none.
+        let may_be_root = |name: &str| {
+            !name.contains('/') && Path::new(name).extension().is_some_and(|it| it == "conf")
         };
-        let changed = new.keys().filter(|name| {
-            differs(name)
-                || new[*name].contains(&b'#') && {
-                    let now = parts(new, name);
-                    now.iter().flatten().any(differs) || now != parts(old, name)
-                }
+        let mut roots: Vec<_> = (all.iter().filter(|name| may_be_root(name)))
+            .map(|name| (*name, Parts::of(name, [old, new])))
+            .collect();
+        let included: BTreeSet<String> = roots
+            .iter()
+            .flat_map(|(root, parts)| parts.files.iter().filter(move |name| name != root))
+            .cloned()
+            .collect();
+        roots.retain(|(root, _)| readers::are_known(root) || !included.contains(*root));
+        let others: Vec<_> = (all.iter())
+            .filter(|name| differs(name) && !may_be_root(name) && !included.contains(**name))
+            .collect();
+        let changed = roots.iter().filter(|(root, parts)| {
+            let may_read = |name: &&&String| parts.may_read(root, name, new, config_dir);
+            parts.is_other_set || parts.files.iter().any(differs) || others.iter().any(may_read)
         });
+        let by_extension = others.iter().filter_map(|name| readers::by_extension(name));
+        let (names, removed) = changed
+            .map(|(root, _)| root.as_str())
+            .chain(by_extension)
+            .map(str::to_owned)
+            .partition(|name| new.contains_key(name));
         Self {
-            names: changed.cloned().collect(),
+            names,
+            removed,
             has_func_odbc_declined: func_odbc_declines(old),
-            is_saved_dialplan: false,
         }
     }
 
-    /// Whether `module` (`chan_iax2.so`) reads one of the files, and is safe to load.
+    /// A changed file whose readers are not known, so that all modules are to be reloaded.
+    pub fn with_unknown_readers(&self) -> Option<&str> {
+        let mut all = self.names.iter().chain(&self.removed).map(String::as_str);
+        all.find(|name| !readers::are_known(name))
+    }
+
+    /// Whether a reload of the running `module` (`chan_iax2.so`, `logger`) would read one of the files.
+    pub fn are_read_by(&self, module: &str) -> bool {
+        let module = module.trim_end_matches(".so");
+        let mut all = self.names.iter().chain(&self.removed);
+        all.any(|file| readers::reads(module, file))
+    }
+
+    /// Whether `module` (`chan_iax2.so`) needs one of the files, and is safe to load.
     pub fn concern(&self, module: &str) -> bool {
         let module = module.trim_end_matches(".so");
         if module == "func_odbc" && self.has_func_odbc_declined {
             return false;
         }
-        // As `cdr_pgsql` reads cdr_pgsql.conf and `app_followme` followme.conf; that also covers modules from other sources.
-        let has_file = |stem: &str| self.names.contains(&format!("{stem}.conf"));
         let mut listed = MODULES_BY_FILE.iter().chain(&OTHER_READERS);
-        has_file(module)
-            || module
-                .split_once('_')
-                .is_some_and(|(_, stem)| has_file(stem))
+        // The name also covers modules from other sources.
+        (self.names.iter()).any(|file| readers::is_named_after(module, file))
             || listed.any(|(file, names)| {
                 self.names.contains(*file) && names.iter().any(|name| matches_pattern(name, module))
             })
@@ -143,16 +223,76 @@ mod tests {
         "pbx_lua.so",
     ];
 
-    fn concerned(old: &[(&str, &str)], new: &[(&str, &str)]) -> Vec<&'static str> {
+    fn changed(old: &[(&str, &str)], new: &[(&str, &str)]) -> ChangedFiles {
         let files = |list: &[(&str, &str)]| -> Files {
             let pairs = [(FUNC_ODBC, "")].iter().chain(list);
             pairs
                 .map(|(name, text)| ((*name).into(), (*text).into()))
                 .collect()
         };
-        let changed = ChangedFiles::of(&files(old), &files(new));
-        let modules = DECLINED.into_iter();
+        ChangedFiles::of(&files(old), &files(new), Path::new("/c"))
+    }
+
+    fn concerned(old: &[(&str, &str)], new: &[(&str, &str)]) -> Vec<&'static str> {
+        let (changed, modules) = (changed(old, new), DECLINED.into_iter());
         modules.filter(|module| changed.concern(module)).collect()
+    }
+
+    #[test]
+    fn an_edit_reloads_the_readers_of_its_file_and_an_unknown_file_reloads_all() {
+        const RUNNING: &str = "app_queue.so app_voicemail.so cdr cdr_csv.so pbx_ael.so pbx_config.so res_musiconhold.so res_pjsip.so res_pjsip_mwi.so";
+        const PJSIP: &str = "res_pjsip.so res_pjsip_mwi.so";
+        const DIALPLAN: &str = "[globals]\nA=${FILE(/c/duty.txt)}\n#include shared.conf\n[a]\nexten => 1,1,AGI(/c/agi/a.py)\n";
+        let office = [
+            ("extensions.conf", DIALPLAN),
+            ("musiconhold.conf", "[a]\ndirectory=/c/moh\n"),
+            (
+                "pjsip.conf",
+                "[a]\ncert_file=/c/keys/a.pem\n#include shared.conf\n#include phones/*.conf\n",
+            ),
+            ("queues.conf", "[a]\n#include queue.d.conf\n"),
+            ("queue.d.conf", "#include members\n"),
+            ("members", ""),
+            ("phones/1.conf", ""),
+            ("shared.conf", ""),
+            ("voicemail.conf", "[a]\n"),
+        ];
+        for (file, expected) in [
+            ("voicemail.conf", "app_voicemail.so"),
+            ("cdr.conf", "cdr cdr_csv.so"),
+            ("phones/2.conf", PJSIP),
+            ("keys/a.pem", PJSIP),
+            ("members", "app_queue.so"),
+            ("shared.conf", "pbx_config.so res_pjsip.so res_pjsip_mwi.so"),
+            ("moh/a.wav", "res_musiconhold.so"),
+            ("duty.txt", "pbx_config.so"),
+            ("menu.ael", "pbx_ael.so"),
+            ("agi/a.py", ""),
+            ("extensions.conf~", ""),
+            ("chain.pem", ""),
+            ("users.conf", "all"),
+            ("extconfig.conf", "all"),
+            ("of_a_vendor.conf", "all"),
+        ] {
+            let edited = [&office[..], &[(file, "[b]\n")]].concat();
+            for changed in [changed(&office, &edited), changed(&edited, &office)] {
+                let read = RUNNING.split(' ').filter(|it| changed.are_read_by(it));
+                let reloaded = match changed.with_unknown_readers() {
+                    Some(_) => "all".to_owned(),
+                    None => read.collect::<Vec<_>>().join(" "),
+                };
+                assert_eq!(reloaded, expected, "{file}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_program_of_an_exec_may_read_any_file_but_a_certificate() {
+        let root = ("extensions.conf", "#exec /c/make.sh\n");
+        for (file, is_read) in [(("a.csv", "1"), true), (("a.pem", "-----BEGIN A"), false)] {
+            let changed = changed(&[root], &[root, file]);
+            assert_eq!(changed.are_read_by("pbx_config.so"), is_read);
+        }
     }
 
     #[test]

@@ -90,7 +90,6 @@ pub fn unpack(
 }
 
 /// Writes a snapshot of `new` that a running Asterisk can take by a reload, with those files and sections of `old` whose changes need a restart; `None` if that would not help.
-/// `new` itself makes room for it on the disk.
 pub fn without_restart(
     old: &Snapshot,
     new: &Snapshot,

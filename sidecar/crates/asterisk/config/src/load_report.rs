@@ -22,11 +22,13 @@ pub struct LoadReport {
 }
 
 impl LoadReport {
-    /// `applications`: those that Asterisk has, in lower case, if it has told.
+    /// `applications`: those that Asterisk has, in lower case, if it has told. `has_opened_log`: whether it has just opened its logs, which writes
+    /// a line, as at a start. Otherwise an empty log means that it has found no error.
     pub fn read(
         snapshot: &Snapshot,
         user_dirs: &[PathBuf],
         applications: Option<&BTreeSet<String>>,
+        has_opened_log: bool,
     ) -> Self {
         // Both copies have the same line numbers.
         let Ok(files) = sources::read_dir(&snapshot.path.join(ACTIVE)) else {
@@ -36,7 +38,8 @@ impl LoadReport {
         let mut warnings = missing.unwrap_or_default();
         let channel = snapshot.log_channel();
         let log = channel.since_load();
-        if log.is_empty() && channel.is_in(&files) {
+        let is_silent = has_opened_log && log.is_empty();
+        if is_silent && channel.is_in(&files) {
             warnings.push(
                 "Asterisk does not write to the log channel that pbx-ha adds to logger.conf, so errors in your files go unnoticed: \
                  put the section [logfiles] into logger.conf itself"
@@ -50,7 +53,7 @@ impl LoadReport {
         let mut errors = load_errors::find(&log, &files, &snapshot.config_dir);
         errors.retain(|error| !error.file.as_ref().is_some_and(is_default));
         Self {
-            errors: (!log.is_empty()).then_some(errors),
+            errors: (!is_silent).then_some(errors),
             warnings,
             lacks_database: database_failures::failures_in(&log, &snapshot.databases)
                 .next()
@@ -58,15 +61,6 @@ impl LoadReport {
             unresolved_hosts: UnresolvedHost::all_in(
                 log.lines().filter_map(load_errors::source_and_message),
             ),
-        }
-    }
-
-    /// For files that are taken over without a reload, at which Asterisk logs nothing.
-    #[must_use]
-    pub fn without_errors(&self) -> Self {
-        Self {
-            errors: self.errors.as_ref().map(|_| Vec::new()),
-            ..self.clone()
         }
     }
 

@@ -10,9 +10,9 @@
 //! | `func_odbc.conf` becomes readable | the module that declined cannot be loaded again (`affected_modules.rs`) |
 //! | batches of call records are switched off | Asterisk would deadlock when they are switched on again (`cdr.rs`) |
 //! | `type=transport`, `type=system` of pjsip.conf | a socket is opened, and the threads are made, at the start |
-//! | a transport's certificate or key | Asterisk would restart the transport, and may deadlock (`transport_apply`, `ast_sip_get_transport_states`) |
+//! | a transport's `ca_list_file` | a reload reads only the certificate and the key again |
 //!
-//! Everything else is applied by `core reload`, which touches no call.
+//! Everything else is applied by a reload, which touches no call.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -37,11 +37,21 @@ const STARTUP_ONLY_FILES: [&str; 4] = [
     "stasis.conf",
 ];
 
-/// Describes the change in `new` that needs a restart, if there is one.
-pub fn needs_restart(old: &Snapshot, new: &Snapshot) -> Result<Option<String>, ConfigError> {
-    let config_dir = &new.config_dir;
-    let (old, new) = (read(&old.path)?, read(&new.path)?);
-    needs_restart_for(&old, &new, config_dir)
+/// What it takes for a running Asterisk to use other files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChangeNeed {
+    /// A reload.
+    Reload,
+    /// A reload that gives a TLS transport a new certificate. Asterisk then restarts the transport, and may deadlock (`transport_apply`,
+    /// `ast_sip_get_transport_states`).
+    Renewal,
+    /// A restart, for this change.
+    Restart(String),
+}
+
+/// What the change from `old` to `new` needs.
+pub fn need_of(old: &Snapshot, new: &Snapshot) -> Result<ChangeNeed, ConfigError> {
+    need_of_files(&read(&old.path)?, &read(&new.path)?, &new.config_dir)
 }
 
 /// The copies of active and standby differ in trunks only: one is enough.
@@ -49,37 +59,40 @@ fn read(path: &Path) -> Result<Files, ConfigError> {
     sources::read_dir(&path.join("active"))
 }
 
-fn needs_restart_for(
-    old: &Files,
-    new: &Files,
-    config_dir: &Path,
-) -> Result<Option<String>, ConfigError> {
+fn need_of_files(old: &Files, new: &Files, config_dir: &Path) -> Result<ChangeNeed, ConfigError> {
     let module_file = file_behind_change(old, new);
     let is_edited = |file: &&str| {
         old.get(*file) != new.get(*file) && (*file != "modules.conf" || module_file.is_none())
     };
     if let Some(file) = STARTUP_ONLY_FILES.into_iter().find(is_edited) {
-        return Ok(Some(file.into()));
+        return Ok(ChangeNeed::Restart(file.into()));
     }
     let (before, now) = (startup_only_sections(old)?, startup_only_sections(new)?);
     if before != now {
-        return Ok(Some("the transports of pjsip.conf".into()));
+        return Ok(ChangeNeed::Restart("the transports of pjsip.conf".into()));
     }
     if let Some(file) = module_file {
-        return Ok(Some(format!("the module of {file}")));
+        return Ok(ChangeNeed::Restart(format!("the module of {file}")));
     }
     let is_removed = |file: &&String| sample_filter::is_optional(file) && !new.contains_key(*file);
     if let Some(file) = old.keys().find(is_removed) {
-        return Ok(Some(format!("the removal of {file}")));
+        return Ok(ChangeNeed::Restart(format!("the removal of {file}")));
     }
     if func_odbc_declines(old) && !func_odbc_declines(new) {
-        return Ok(Some("func_odbc.conf".into()));
+        return Ok(ChangeNeed::Restart("func_odbc.conf".into()));
     }
     if cdr::ends_batches(old, new) {
-        return Ok(Some("the end of batches in cdr.conf".into()));
+        return Ok(ChangeNeed::Restart("the end of batches in cdr.conf".into()));
     }
-    let is_renewed = certificate_files(&now, config_dir).any(|name| old.get(name) != new.get(name));
-    Ok(is_renewed.then(|| "a certificate of pjsip.conf".into()))
+    let is_changed =
+        |keys| certificate_files(&now, keys, config_dir).any(|name| old.get(name) != new.get(name));
+    Ok(if is_changed(&["ca_list_file"]) {
+        ChangeNeed::Restart("the ca_list_file of a transport".into())
+    } else if is_changed(&TLS_FILES) {
+        ChangeNeed::Renewal
+    } else {
+        ChangeNeed::Reload
+    })
 }
 
 /// The files of `old` that are kept as they are built, if `new` has changes that a reload applies, once [`restore_startup_only`] has taken back the others.
@@ -98,7 +111,7 @@ fn files_to_keep_for(
     } else {
         BTreeSet::new()
     };
-    let kept: Files = certificate_files(&sections, config_dir)
+    let kept: Files = certificate_files(&sections, &TLS_FILES, config_dir)
         .chain(of_batches.iter().map(String::as_str))
         .filter_map(|name| Some((name.to_owned(), old.get(name)?.clone())))
         .collect();
@@ -109,7 +122,7 @@ fn files_to_keep_for(
         || !files_beside(old, &before).eq(files_beside(&new, &now));
     let helps = has_changes
         && !loses_transport(&before, &now)
-        && needs_restart_for(old, &new, config_dir)?.is_none();
+        && need_of_files(old, &new, config_dir)? == ChangeNeed::Reload;
     Ok(helps.then_some(kept))
 }
 
@@ -190,21 +203,19 @@ fn load_pjsip(files: &Files) -> Result<Outline, ConfigError> {
     Outline::load(files, "pjsip.conf", OnUnresolved::Ignore)
 }
 
-/// The names of the TLS transports' files that are a part of the configuration.
+/// The options of a TLS transport that name files.
+const TLS_FILES: [&str; 3] = ["cert_file", "priv_key_file", "ca_list_file"];
+
+/// The files that the transports name in these `options`, if they are a part of the configuration.
 fn certificate_files<'a>(
     sections: &'a [Content],
+    options: &'a [&str],
     config_dir: &Path,
 ) -> impl Iterator<Item = &'a str> {
-    let paths = sections.iter().flat_map(|(_, variables)| keys(variables));
-    paths.filter_map(move |path| Path::new(path).strip_prefix(config_dir).ok()?.to_str())
-}
-
-/// The files of a TLS transport.
-fn keys(variables: &[(Text, Text)]) -> impl Iterator<Item = &str> {
-    const KEYS: [&str; 3] = ["cert_file", "priv_key_file", "ca_list_file"];
-    let is_key = |name: &str| KEYS.iter().any(|key| key.eq_ignore_ascii_case(name));
-    let keys = variables.iter().filter(move |(name, _)| is_key(name));
-    keys.map(|(_, path)| &**path)
+    let variables = sections.iter().flat_map(|(_, variables)| variables);
+    variables
+        .filter(|(name, _)| options.iter().any(|it| it.eq_ignore_ascii_case(name)))
+        .filter_map(move |(_, path)| Path::new(&**path).strip_prefix(config_dir).ok()?.to_str())
 }
 
 type Content = (String, Vec<(Text, Text)>);
@@ -233,20 +244,27 @@ mod tests {
             .collect()
     }
 
+    fn need(old: &[(&str, &str)], new: &[(&str, &str)]) -> ChangeNeed {
+        need_of_files(&files(old), &files(new), Path::new("/run/config")).unwrap()
+    }
+
+    /// The change that needs a restart.
     fn between(old: &[(&str, &str)], new: &[(&str, &str)]) -> Option<String> {
-        needs_restart_for(&files(old), &files(new), Path::new("/run/config")).unwrap()
+        match need(old, new) {
+            ChangeNeed::Reload => None,
+            ChangeNeed::Renewal => panic!("no certificate is new"),
+            ChangeNeed::Restart(what) => Some(what),
+        }
     }
 
     #[test]
-    fn renewed_certificate_needs_a_restart() {
-        let tls = "[tls]\ntype=transport\nprotocol=tls\ncert_file=/run/config/keys/a.pem\npriv_key_file=/etc/ssl/a.key\n";
-        let with = |certificate| [("pjsip.conf", tls), ("keys/a.pem", certificate)];
-        assert_eq!(between(&with("old"), &with("old")), None);
-        let restart = between(&with("old"), &with("new")).unwrap();
-        assert_eq!(restart, "a certificate of pjsip.conf");
-        // A certificate that no transport uses needs no restart.
-        let other = [("pjsip.conf", PJSIP), ("keys/a.pem", "new")];
-        assert_eq!(between(&[("pjsip.conf", PJSIP)], &other), None);
+    fn a_transports_certificate_is_renewed_and_its_authorities_need_a_restart() {
+        let tls = "[tls]\ntype=transport\nprotocol=tls\ncert_file=/run/config/keys/a.pem\npriv_key_file=/etc/ssl/a.key\nca_list_file=/run/config/ca.pem\n";
+        let with = |name| [("pjsip.conf", tls), (name, "new")];
+        let old = [("pjsip.conf", tls)];
+        assert_eq!(need(&old, &with("keys/a.pem")), ChangeNeed::Renewal);
+        assert_eq!(need(&old, &with("keys/b.pem")), ChangeNeed::Reload);
+        assert!(between(&old, &with("ca.pem")).unwrap().contains("ca_list"));
     }
 
     #[test]

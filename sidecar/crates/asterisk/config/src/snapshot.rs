@@ -10,11 +10,11 @@
 //! use. Within a snapshot, identical files are hard links: switching copies changes nothing for the modules that read them, and keeps Asterisk's
 //! modifications.
 //!
-//! Three are kept: the one in use, the one before it (the link `before`), and the newest. The volume
-//! in a pod is sized for that, so room is made before a new one is written. Files are open to the owner and the group (see `mode_of`):
+//! A pod's volume has room for three, so their owner calls [`prune`] before it writes one. Writing deletes none. Files are open to the owner and the group (see `mode_of`):
 //! `out_dir` must carry Asterisk's group with the set-group-id bit (an emptyDir with `fsGroup` does), or belong to Asterisk's user.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs::Permissions;
 use std::io;
@@ -59,7 +59,7 @@ const HASH_DIGITS: usize = 12;
 const CURRENT: &str = "current";
 /// How the name of a snapshot's folder begins.
 pub(super) const FOLDER_PREFIX: &str = "current-";
-/// The link to the previous snapshot, which is restored if the new one is rejected.
+/// The link to the previous snapshot. Asterisk may have saved into it until a moment ago, and a restarted sidecar may return to it.
 const PREVIOUS: &str = "before";
 /// Suffix of a snapshot that is still being written.
 const PARTIAL: &str = ".partial";
@@ -189,12 +189,10 @@ impl Snapshot {
         template::is_in(&self.path)
     }
 
-    /// Whether the link that Asterisk reads through leads to the standby's copy of another snapshot.
-    pub fn is_other_standby_linked(&self) -> bool {
+    /// Whether the link that Asterisk reads through leads to one of its copies.
+    pub fn is_linked(&self) -> bool {
         let out_dir = self.path.parent().unwrap_or(&self.path);
-        let linked = linked_folder(out_dir, CURRENT);
-        is_linked_to_standby(&self.config_dir)
-            && linked.is_some_and(|folder| !self.path.ends_with(folder))
+        linked_folder(out_dir, CURRENT).is_some_and(|folder| self.path.ends_with(folder))
     }
 
     /// The hash in its folder's name, which differs from [`Self::hash`] if it has values.
@@ -235,7 +233,7 @@ pub fn activate(snapshot: &Snapshot, is_active: bool) -> io::Result<()> {
     if current.as_ref() == Some(&target) {
         return Ok(());
     }
-    // Fail if the snapshot was removed to make room for a newer one: the link would dangle.
+    // The link must not dangle.
     fs::metadata(snapshot.path.join(variant))?;
     let before = current.as_deref().and_then(Path::parent);
     if let Some(before) = before.filter(|before| *before != folder) {
@@ -263,7 +261,7 @@ pub fn config_dir_of(out_dir: &Path) -> PathBuf {
     out_dir.join(CURRENT)
 }
 
-/// Removes unused snapshots, then writes both copies below `out_dir` unless they already exist.
+/// Writes both copies below `out_dir` unless they already exist.
 pub(super) fn write(
     mut role_files: RoleFiles,
     analysis: Analysis,
@@ -281,22 +279,14 @@ pub(super) fn write(
         }
     };
     let path = out_dir.join(&folder);
-    let written = prune(out_dir, &folder).and_then(|()| {
-        let is_in_use = linked_folder(out_dir, CURRENT).as_deref() == Some(&*folder);
-        if is_in_use || matches_disk(&role_files, &path) {
-            return Ok(());
-        }
-        write_new(
-            (&role_files, &analysis.writable),
-            template,
-            out_dir,
-            &folder,
-        )
-    });
-    written.map_err(|source| ConfigError::Write {
-        path: path.clone(),
-        source,
-    })?;
+    let is_in_use = linked_folder(out_dir, CURRENT).as_deref() == Some(&*folder);
+    if !is_in_use && !matches_disk(&role_files, &path) {
+        let files = (&role_files, &analysis.writable);
+        write_new(files, template, out_dir, &folder).map_err(|source| ConfigError::Write {
+            path: path.clone(),
+            source,
+        })?;
+    }
     let chan_sip_ports = super::chan_sip::ports(&role_files.active);
     Ok(Snapshot {
         hash,
@@ -494,16 +484,20 @@ fn make_dir(dir: &Path) -> io::Result<()> {
     fs::create_dir_all_with_mode(dir, 0o750)
 }
 
-/// Removes all snapshots but the one asked for, the one in use and the one before it, and all that were never finished.
-fn prune(out_dir: &Path, keep: &str) -> io::Result<()> {
-    let kept = [CURRENT, PREVIOUS].map(|link| linked_folder(out_dir, link));
+/// Makes room for one more snapshot. It keeps the `held` ones and the linked one, and the one before that if those are only one.
+pub fn prune(out_dir: &Path, held: &[&Snapshot]) -> io::Result<()> {
+    let held = held.iter().filter_map(|it| it.path.file_name()?.to_str());
+    let mut kept: BTreeSet<String> = held.map(str::to_owned).collect();
+    kept.extend(linked_folder(out_dir, CURRENT));
+    if kept.len() < 2 {
+        kept.extend(linked_folder(out_dir, PREVIOUS));
+    }
     for entry in fs::read_dir(out_dir)? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        let is_kept = name == keep || kept.iter().flatten().any(|kept| *kept == name);
         let is_unfinished = name.starts_with('.') && name.ends_with(PARTIAL);
-        if is_unfinished || (is_snapshot(&name) && !is_kept) {
+        if is_unfinished || (is_snapshot(&name) && !kept.contains(&*name)) {
             remove(&entry.path())?;
         }
     }

@@ -1,4 +1,4 @@
-//! Records, beside the snapshots, which one Asterisk last ran successfully. A restarted sidecar continues with that one: the user's files may have
+//! Records, beside the snapshots, which one Asterisk uses outside trials. A restarted sidecar continues with that one: the user's files may have
 //! changed since, and must pass their trial first.
 
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ struct VerifiedRecord {
     warnings: Vec<String>,
 }
 
-/// Records that Asterisk ran well with `snapshot`.
+/// Records that `snapshot` is in use, and needs no trial.
 pub fn record_verified(snapshot: &Snapshot) -> io::Result<()> {
     let record = VerifiedRecord {
         hash: snapshot.folder_hash().to_owned(),
@@ -90,7 +90,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
         manager: Arc::new(Manager::of_built(&files)),
         databases: Arc::new(Databases::read(&files, &standby)),
         warnings: record.warnings,
-        invalid_files: Vec::new(),
+        invalid_files: super::invalid_files::invalid(&files),
         is_accepted: false,
         may_cut_off_phones: false,
         skips_trial: false,

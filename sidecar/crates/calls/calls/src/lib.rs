@@ -43,7 +43,7 @@ mod packet_filter;
 mod record_writer;
 mod relay_socket;
 mod relay_tcp;
-mod relay_tls;
+pub mod relay_tls;
 mod replication_stream;
 mod reporting;
 mod restore;

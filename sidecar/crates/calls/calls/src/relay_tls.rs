@@ -61,13 +61,26 @@ impl TlsTransport {
         })
     }
 
-    fn of(transport: &Transport) -> Option<Self> {
+    /// `None` unless it is for TLS, and other machines reach it.
+    pub fn of(transport: &Transport) -> Option<Self> {
         Some(Self {
             port: transport.port?.1,
             options: transport.tls.clone()?,
             key_pair: transport.key_pair.clone(),
             provider: Arc::new(pbx_pinned_tls::crypto_provider()),
         })
+    }
+
+    /// Whether this node's Asterisk, at the other end of `stream`, shows the first certificate of the transport's file.
+    pub async fn is_served(&self, stream: TcpStream) -> io::Result<bool> {
+        let (file, _) = (self.key_pair.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+        let own = CertificateDer::from_pem_slice(&read(file)?).map_err(io::Error::other)?;
+        let mut stream = self.connect(stream, &[]).await?;
+        let shown = stream.get_ref().1.peer_certificates();
+        let is_served = shown.and_then(<[_]>::first) == Some(&own);
+        // Asterisk would log a connection that just breaks.
+        let _ = tokio::io::AsyncWriteExt::shutdown(&mut stream).await;
+        Ok(is_served)
     }
 
     /// A provider's Contact often has an IP address, and its certificate only the name that the owner has configured.

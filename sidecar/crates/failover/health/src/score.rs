@@ -131,6 +131,9 @@ pub struct Assessment {
     pub score: u32,
     /// The level, with hysteresis, and the worst sensors.
     pub status: HealthStatus,
+    /// Since its start Asterisk has answered SIP and listed its channels, and no sensor is failing. Never with a test call or a command of the
+    /// owner's, which take their time.
+    pub is_proven: bool,
     /// Asterisk itself does not answer.
     pub is_hung: bool,
     /// It answers no SIP, while AMI still does.
@@ -295,6 +298,7 @@ impl Scoreboard {
                 level: self.level,
                 sensors: self.worst(unanswered),
             },
+            is_proven: self.sensors.values().all(SensorState::has_passed),
             is_hung,
             is_sip_stalled: is_hung && !is_ami_silent,
             late_answer: self.late_answer,
@@ -438,6 +442,16 @@ impl SensorState {
             Some(Verdict::Warning) => points.div_ceil(WARNING_DIVISOR),
             _ => 0,
         })
+    }
+
+    fn has_passed(&self) -> bool {
+        match self.sensor.kind {
+            SensorKind::SipOptions | SensorKind::Channels => {
+                (self.reading.as_ref()).is_some_and(|it| it.verdict == Verdict::Good)
+            }
+            SensorKind::TestCall | SensorKind::Command => false,
+            _ => self.consecutive_failures == 0,
+        }
     }
 
     fn overload(&self) -> Option<String> {

@@ -155,7 +155,10 @@ fn a_func_odbc_conf_that_is_supplied_later_needs_no_start() {
     let without = fixture.build();
     activate(&without, true).unwrap();
     fixture.write("user/func_odbc.conf", "[ONE]\nreadsql=SELECT 1\n");
-    assert_eq!(needs_restart(&without, &fixture.build()).unwrap(), None);
+    assert_eq!(
+        need_of(&without, &fixture.build()).unwrap(),
+        ChangeNeed::Reload
+    );
 }
 
 #[test]
@@ -177,26 +180,28 @@ fn nodes_with_equal_inputs_agree_on_the_hash_wherever_they_keep_their_snapshots(
 }
 
 #[test]
-fn the_one_in_use_the_one_before_and_the_newest_are_kept() {
+fn room_is_made_for_a_third_snapshot_and_never_by_a_held_one() {
     let fixture = Fixture::new();
     let with = |number: usize| {
         fixture.write("user/extensions.conf", format!("[default{number}]\n"));
         fixture.build()
     };
-    let before = with(0);
-    activate(&before, true).unwrap();
-    let on_trial = with(1);
-    activate(&on_trial, false).unwrap();
-    let later: Vec<_> = (2..6).map(with).collect();
-    assert!(before.path.exists(), "a refused one gives way to it");
-    assert!(on_trial.path.exists() && later[3].path.exists());
-    assert!(later[..3].iter().all(|old| !old.path.exists()));
+    let all = [0, 1, 2, 3].map(with);
+    let [before, linked, held, _] = &all;
+    activate(before, true).unwrap();
+    activate(linked, false).unwrap();
+    let left_by = |held: &[&Snapshot]| {
+        prune(&fixture.path("out"), held).unwrap();
+        all.each_ref().map(|it| it.path.exists())
+    };
+    assert_eq!(left_by(&[before, held]), [true, true, true, false]);
+    assert_eq!(left_by(&[linked, held]), [false, true, true, false]);
     assert!(
-        activate(&later[0], true).is_err(),
+        activate(before, true).is_err(),
         "Asterisk would read nothing"
     );
-    activate(&before, true).unwrap();
-    assert!(read(&before.config_dir, "extensions.conf").contains("default0"));
+    activate(held, true).unwrap();
+    assert_eq!(left_by(&[held]), [false, true, true, false]);
 }
 
 #[test]
@@ -249,6 +254,7 @@ fn leftovers_of_an_interrupted_build_are_removed() {
     .unwrap();
     let of_another = fixture.path("out/.0123456789ab.partial");
     fs::create_dir(&of_another).unwrap();
+    prune(&fixture.path("out"), &[]).unwrap();
     assert_eq!(fixture.build(), snapshot);
     assert!(snapshot.path.join("active/pjsip.conf").exists());
     assert!(!of_another.exists(), "it would take the room of others");

@@ -138,7 +138,7 @@ fn asterisks_complaint_keeps_its_place_and_loses_the_value() {
     let snapshot = fixture.build();
     let line = "[Jan  1 10:00:00] ERROR[3] config_options.c: Error parsing max_contacts=hunter;two at line 3 of pjsip.conf\n";
     fixture.write("out/asterisk.log", line);
-    let report = LoadReport::read(&snapshot, &fixture.inputs().user_dirs, None);
+    let report = LoadReport::read(&snapshot, &fixture.inputs().user_dirs, None, true);
     assert_eq!(
         report.messages(),
         ["pjsip.conf:3: Error parsing max_contacts=(secret)"]
@@ -163,7 +163,7 @@ fn a_check_quotes_no_value() {
     fixture.write("user/pjsip.conf", "[100]\ntype=$(PBXHA_PW)\n");
     fixture.write("user/PW", "hunter2");
     let checked = preflight(&fixture.inputs(), &HttpDoors::default(), None);
-    let loaded = LoadReport::read(&fixture.build(), &[], None);
+    let loaded = LoadReport::read(&fixture.build(), &[], None, true);
     let shown = format!("{checked:?} {:?}", loaded.messages());
     assert!(
         shown.contains("(secret)") && !shown.contains("hunter2"),

@@ -1,0 +1,122 @@
+//! A TLS transport gets a renewed certificate by a reload, and by a move only if that fails.
+
+mod extended {
+    use std::process::Stdio;
+    use std::time::Duration;
+
+    use pbx_crds::cluster::TrunkPolicy;
+    use pbx_tests::bare_hosts::{
+        BareHosts, BareSettings, begin_calls, end_calls, settings, wait_files, wait_for_other,
+    };
+    use pbx_tests::certificate;
+
+    const TIMEOUT: Duration = Duration::from_mins(1);
+    const PJSIP: &str = "[udp]\ntype=transport\nbind=0.0.0.0:5060\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n\
+        [tls]\ntype=transport\nprotocol=tls\nbind=0.0.0.0:5061\ncert_file=/etc/asterisk/sip.crt\npriv_key_file=/etc/asterisk/sip.key\n";
+
+    /// A new certificate and its key.
+    fn key_pair() -> [(String, String); 2] {
+        let folder = tempfile::tempdir().unwrap();
+        let files = certificate::self_signed(folder.path(), [127, 0, 0, 1].into()).unwrap();
+        let read = |path| std::fs::read_to_string(path).unwrap();
+        [
+            ("sip.crt".into(), read(&files.certificate)),
+            ("sip.key".into(), read(&files.key)),
+        ]
+    }
+
+    /// `more` follows the options of the TLS transport.
+    fn start(mut settings: BareSettings, more: &str) -> (BareHosts, usize) {
+        settings.files.extend(key_pair());
+        settings
+            .files
+            .push(("pjsip.conf".into(), [PJSIP, more].concat()));
+        settings.calls.recover = true;
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        (hosts, active)
+    }
+
+    /// Returns the new certificate.
+    fn renew(hosts: &BareHosts) -> String {
+        let pair = key_pair();
+        for index in 0..hosts.count() {
+            for (name, text) in &pair {
+                hosts.write_file(index, name, text).unwrap();
+            }
+        }
+        pair[0].1.clone()
+    }
+
+    fn openssl(hosts: &BareHosts, index: usize) -> std::process::Command {
+        let address = format!("{}:5061", hosts.host(index).address);
+        let mut openssl = hosts.lan().hosts()[hosts.count()].command("timeout");
+        openssl.args(["120", "openssl", "s_client", "-connect", &address]);
+        openssl
+    }
+
+    fn serves(hosts: &BareHosts, index: usize, certificate: &str) -> bool {
+        let shown = openssl(hosts, index).stdin(Stdio::null()).output().unwrap();
+        String::from_utf8_lossy(&shown.stdout).contains(certificate)
+    }
+
+    #[test]
+    fn calls_and_idle_connections_outlast_a_renewal_on_the_same_asterisk() {
+        let (hosts, active) = start(settings("renewed"), "");
+        let pid = hosts.asterisk(active).unwrap().pid;
+        let calls = begin_calls(&hosts, active, 3).unwrap();
+        // Asterisk closes a connection that sends no request.
+        let mut idle = openssl(&hosts, active);
+        let mut idle = idle
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        let request = "OPTIONS sip:a@b SIP/2.0\r\nVia: SIP/2.0/TLS c;branch=z9hG4bK1\r\nFrom: <sip:a@b>;tag=1\r\nTo: <sip:a@b>\r\n\
+            Call-ID: 1\r\nCSeq: 1 OPTIONS\r\nContent-Length: 0\r\n\r\n";
+        std::io::Write::write_all(idle.stdin.as_mut().unwrap(), request.as_bytes()).unwrap();
+        for _ in 0..2 {
+            let before = hosts.report(active).unwrap();
+            let certificate = renew(&hosts);
+            wait_files(&hosts, active, &before).unwrap();
+            assert_eq!(hosts.wait_healthy(TIMEOUT).unwrap(), active);
+            assert_eq!(hosts.asterisk(active).unwrap().pid, pid);
+            assert!(serves(&hosts, active, &certificate));
+        }
+        assert_eq!(idle.try_wait().unwrap(), None, "its connection was closed");
+        drop(idle.stdin.take());
+        idle.wait().unwrap();
+        assert_eq!(end_calls(calls), 0);
+    }
+
+    #[test]
+    fn a_certificate_that_is_not_seen_after_the_reload_moves_the_role() {
+        let (hosts, active) = start(settings("unseen"), "method=tlsv1\n");
+        let before = hosts.report(active).unwrap().config_hash;
+        renew(&hosts);
+        let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
+        assert_ne!(hosts.report(successor).unwrap().config_hash, before);
+    }
+
+    #[test]
+    fn a_reload_that_hangs_moves_the_role() {
+        let mut settings = settings("hangs");
+        settings.trunks = TrunkPolicy::Untouched;
+        let options = "[options]\nexecincludes=yes\n";
+        settings
+            .files
+            .push(("asterisk.conf".into(), options.into()));
+        let (hosts, active) = start(
+            settings,
+            "#exec while test -e /tmp/hang\\; do sleep 1\\; done\n",
+        );
+        let flag = format!(
+            "/proc/{}/root/tmp/hang",
+            hosts.asterisk(active).unwrap().pid
+        );
+        std::fs::write(flag, "").unwrap();
+        let certificate = renew(&hosts);
+        let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
+        assert!(serves(&hosts, successor, &certificate));
+    }
+}
