@@ -187,12 +187,14 @@ mod extended {
                 let [index] = hosts.actives()[..] else {
                     return Ok(false);
                 };
-                let pid = hosts.asterisk(index)?.pid;
+                let Ok(pid) = hosts.asterisk(index).map(|it| it.pid) else {
+                    return Ok(false);
+                };
                 let linked = format!("/proc/{pid}/root/run/pbx-ha/config/current/extensions.conf");
-                assert!(
-                    !std::fs::read_to_string(linked)?.contains("extem"),
-                    "turn {turn}"
-                );
+                let Ok(text) = std::fs::read_to_string(linked) else {
+                    return Ok(false);
+                };
+                assert!(!text.contains("extem"), "turn {turn}");
                 Ok(pid != asterisk.pid)
             })
             .unwrap();

@@ -98,7 +98,7 @@ mod extended {
             ),
             (
                 "cdr.conf",
-                "[general]\nunanswered = yes\n",
+                "[general]\nunanswered = yes\n[csv]\nloguniqueid = yes\n",
                 "cdr show status",
                 "unanswered calls:       Yes",
             ),

@@ -6,13 +6,14 @@ mod extended {
 
     use pbx_crds::cluster::TrunkPolicy;
     use pbx_tests::bare_hosts::{
-        BareHosts, BareSettings, begin_calls, end_calls, settings, wait_files, wait_for_other,
+        BareHosts, BareSettings, VIP, begin_calls, end_calls, vip_settings, wait_files,
+        wait_for_other,
     };
     use pbx_tests::certificate;
+    use pbx_tests::cluster::wait_until;
 
     const TIMEOUT: Duration = Duration::from_mins(1);
-    const PJSIP: &str = "[udp]\ntype=transport\nbind=0.0.0.0:5060\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n\
-        [tls]\ntype=transport\nprotocol=tls\nbind=0.0.0.0:5061\ncert_file=/etc/asterisk/sip.crt\npriv_key_file=/etc/asterisk/sip.key\n";
+    const TLS: &str = "[tls]\ntype=transport\nprotocol=tls\ncert_file=/etc/asterisk/sip.crt\npriv_key_file=/etc/asterisk/sip.key\n";
 
     /// A new certificate and its key.
     fn key_pair() -> [(String, String); 2] {
@@ -28,9 +29,10 @@ mod extended {
     /// `more` follows the options of the TLS transport.
     fn start(mut settings: BareSettings, more: &str) -> (BareHosts, usize) {
         settings.files.extend(key_pair());
-        settings
-            .files
-            .push(("pjsip.conf".into(), [PJSIP, more].concat()));
+        settings.files.push((
+            "phones.conf".into(),
+            format!("{TLS}bind={VIP}:5061\n{more}"),
+        ));
         settings.calls.recover = true;
         let hosts = BareHosts::start_with(settings).unwrap();
         let active = hosts.wait_healthy(TIMEOUT).unwrap();
@@ -48,25 +50,25 @@ mod extended {
         pair[0].1.clone()
     }
 
-    fn openssl(hosts: &BareHosts, index: usize) -> std::process::Command {
-        let address = format!("{}:5061", hosts.host(index).address);
+    fn openssl(hosts: &BareHosts) -> std::process::Command {
+        let address = format!("{VIP}:5061");
         let mut openssl = hosts.lan().hosts()[hosts.count()].command("timeout");
         openssl.args(["120", "openssl", "s_client", "-connect", &address]);
         openssl
     }
 
-    fn serves(hosts: &BareHosts, index: usize, certificate: &str) -> bool {
-        let shown = openssl(hosts, index).stdin(Stdio::null()).output().unwrap();
+    fn serves(hosts: &BareHosts, certificate: &str) -> bool {
+        let shown = openssl(hosts).stdin(Stdio::null()).output().unwrap();
         String::from_utf8_lossy(&shown.stdout).contains(certificate)
     }
 
     #[test]
     fn calls_and_idle_connections_outlast_a_renewal_on_the_same_asterisk() {
-        let (hosts, active) = start(settings("renewed"), "");
+        let (hosts, active) = start(vip_settings("renewed"), "");
         let pid = hosts.asterisk(active).unwrap().pid;
         let calls = begin_calls(&hosts, active, 3).unwrap();
         // Asterisk closes a connection that sends no request.
-        let mut idle = openssl(&hosts, active);
+        let mut idle = openssl(&hosts);
         let mut idle = idle
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -81,7 +83,7 @@ mod extended {
             wait_files(&hosts, active, &before).unwrap();
             assert_eq!(hosts.wait_healthy(TIMEOUT).unwrap(), active);
             assert_eq!(hosts.asterisk(active).unwrap().pid, pid);
-            assert!(serves(&hosts, active, &certificate));
+            assert!(serves(&hosts, &certificate));
         }
         assert_eq!(idle.try_wait().unwrap(), None, "its connection was closed");
         drop(idle.stdin.take());
@@ -91,7 +93,7 @@ mod extended {
 
     #[test]
     fn a_certificate_that_is_not_seen_after_the_reload_moves_the_role() {
-        let (hosts, active) = start(settings("unseen"), "method=tlsv1\n");
+        let (hosts, active) = start(vip_settings("unseen"), "method=tlsv1\n");
         let before = hosts.report(active).unwrap().config_hash;
         renew(&hosts);
         let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
@@ -100,7 +102,7 @@ mod extended {
 
     #[test]
     fn a_reload_that_hangs_moves_the_role() {
-        let mut settings = settings("hangs");
+        let mut settings = vip_settings("hangs");
         settings.trunks = TrunkPolicy::Untouched;
         let options = "[options]\nexecincludes=yes\n";
         settings
@@ -116,7 +118,10 @@ mod extended {
         );
         std::fs::write(flag, "").unwrap();
         let certificate = renew(&hosts);
-        let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
-        assert!(serves(&hosts, successor, &certificate));
+        wait_for_other(&hosts, active, TIMEOUT).unwrap();
+        wait_until("the new certificate", TIMEOUT, || {
+            Ok(serves(&hosts, &certificate))
+        })
+        .unwrap();
     }
 }
