@@ -70,7 +70,7 @@ pub struct Traffic {
 pub fn build(cluster: &ValidatedCluster) -> Resources {
     let sidecar_yaml = config_map::sidecar_yaml(cluster);
     let stateful_set = match &cluster.config {
-        // The sidecars pick up changes to the user's files themselves; see `sidecar/src/controller/configuration/reload.rs`.
+        // The sidecars pick up changes to the user's files themselves; see `sidecar/src/controller/configuration/steps.rs`.
         Config::Present { .. } => {
             let hash = config_map::file_hash(cluster);
             Some(stateful_set::build(cluster, &hash))

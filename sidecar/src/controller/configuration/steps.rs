@@ -145,6 +145,17 @@ impl Controller {
                     self.switch_over_for_config(hash, what);
                 }
             }
+            Action::Escape(hash) => {
+                asterisk.link_config(context, true);
+                // A move for changed files would wait for a list of the calls, which this Asterisk may never give.
+                let wish = Wish {
+                    trigger: Trigger::CallFault,
+                    ..wish_for_config(context, &asterisk.config, &hash)
+                };
+                if let (request, None) = self.plan_request(wish, "a reload that hangs") {
+                    self.begin_planned(request);
+                }
+            }
             Action::Announce(config_hash) => {
                 let node = context.config.node.clone();
                 context.send_to_peers(&PeerMessage::ConfigVerified { node, config_hash });

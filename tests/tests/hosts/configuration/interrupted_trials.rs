@@ -190,10 +190,8 @@ mod extended {
                 let Ok(pid) = hosts.asterisk(index).map(|it| it.pid) else {
                     return Ok(false);
                 };
-                let linked = format!("/proc/{pid}/root/run/pbx-ha/config/current/extensions.conf");
-                let Ok(text) = std::fs::read_to_string(linked) else {
-                    return Ok(false);
-                };
+                let linked = hosts.folder(index).join("config/current/extensions.conf");
+                let text = std::fs::read_to_string(linked)?;
                 assert!(!text.contains("extem"), "turn {turn}");
                 Ok(pid != asterisk.pid)
             })

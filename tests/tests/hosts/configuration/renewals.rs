@@ -1,19 +1,20 @@
 //! A TLS transport gets a renewed certificate by a reload, and by a move only if that fails.
 
 mod extended {
+    use std::net::SocketAddrV4;
     use std::process::Stdio;
     use std::time::Duration;
 
     use pbx_crds::cluster::TrunkPolicy;
     use pbx_tests::bare_hosts::{
-        BareHosts, BareSettings, VIP, begin_calls, end_calls, vip_settings, wait_files,
-        wait_for_other,
+        BareHosts, BareSettings, VIP, end_calls, vip_settings, wait_files, wait_for_other,
     };
+    use pbx_tests::call::Call;
     use pbx_tests::certificate;
     use pbx_tests::cluster::wait_until;
 
     const TIMEOUT: Duration = Duration::from_mins(1);
-    const TLS: &str = "[tls]\ntype=transport\nprotocol=tls\ncert_file=/etc/asterisk/sip.crt\npriv_key_file=/etc/asterisk/sip.key\n";
+    const TLS: &str = "[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n[tls]\ntype=transport\nprotocol=tls\ncert_file=/etc/asterisk/sip.crt\npriv_key_file=/etc/asterisk/sip.key\n";
 
     /// A new certificate and its key.
     fn key_pair() -> [(String, String); 2] {
@@ -30,8 +31,8 @@ mod extended {
     fn start(mut settings: BareSettings, more: &str) -> (BareHosts, usize) {
         settings.files.extend(key_pair());
         settings.files.push((
-            "phones.conf".into(),
-            format!("{TLS}bind={VIP}:5061\n{more}"),
+            "pjsip.conf".into(),
+            format!("[udp]\ntype=transport\nbind={VIP}:5060\n{TLS}bind={VIP}:5061\n{more}"),
         ));
         settings.calls.recover = true;
         let hosts = BareHosts::start_with(settings).unwrap();
@@ -53,7 +54,15 @@ mod extended {
     fn openssl(hosts: &BareHosts) -> std::process::Command {
         let address = format!("{VIP}:5061");
         let mut openssl = hosts.lan().hosts()[hosts.count()].command("timeout");
-        openssl.args(["120", "openssl", "s_client", "-connect", &address]);
+        openssl.args([
+            "120",
+            "openssl",
+            "s_client",
+            "-cipher",
+            "ALL:@SECLEVEL=0",
+            "-connect",
+            &address,
+        ]);
         openssl
     }
 
@@ -64,9 +73,13 @@ mod extended {
 
     #[test]
     fn calls_and_idle_connections_outlast_a_renewal_on_the_same_asterisk() {
-        let (hosts, active) = start(vip_settings("renewed"), "");
+        let (hosts, active) = start(vip_settings("renewed"), "method=tlsv1_2\n");
         let pid = hosts.asterisk(active).unwrap().pid;
-        let calls = begin_calls(&hosts, active, 3).unwrap();
+        let calls = {
+            let (caller, target) = (hosts.host(hosts.count()), SocketAddrV4::new(VIP, 5060));
+            let call = |_| Call::begin(&caller.path(), caller.address, target, "100").unwrap();
+            (0..3).map(call).collect()
+        };
         // Asterisk closes a connection that sends no request.
         let mut idle = openssl(&hosts);
         let mut idle = idle
@@ -92,8 +105,21 @@ mod extended {
     }
 
     #[test]
+    fn a_transport_without_a_method_is_renewed_without_a_move() {
+        let (hosts, active) = start(vip_settings("oldTls"), "");
+        let (before, certificate) = (hosts.report(active).unwrap(), renew(&hosts));
+        wait_files(&hosts, active, &before).unwrap();
+        assert!(serves(&hosts, &certificate));
+        assert_eq!(hosts.report(active).unwrap().epoch, before.epoch);
+    }
+
+    /// The sidecar has none of these ciphers.
+    #[test]
     fn a_certificate_that_is_not_seen_after_the_reload_moves_the_role() {
-        let (hosts, active) = start(vip_settings("unseen"), "method=tlsv1\n");
+        let (hosts, active) = start(
+            vip_settings("unseen"),
+            "method=tlsv1_2\ncipher=AES128-CCM,ECDHE-ECDSA-AES128-CCM\n",
+        );
         let before = hosts.report(active).unwrap().config_hash;
         renew(&hosts);
         let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();

@@ -24,7 +24,7 @@ const MAX_IDLE_INTERVALS: u32 = 3;
 /// Asterisk's reload of the dialplan grows with the square of its hints: 10,000 took up to 33 s. This allows three times that.
 const TIME_PER_PAIR_OF_HINTS: Duration = Duration::from_micros(1);
 /// A reload of PJSIP for a certificate counts as hung after this time, and so much more for each AOR. It takes a tenth of that.
-const RENEWAL_TIME: (Duration, Duration) = (Duration::from_secs(4), Duration::from_millis(10));
+const RENEWAL_TIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(10));
 const QUALIFIER_QUEUES: &str = "core show taskprocessors like pjsip/options/";
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -37,6 +37,8 @@ pub enum ReloadOutcome {
     Busy,
     /// Asterisk exited or began to shut down before it answered.
     AsteriskEnded,
+    /// A reload for a certificate has not ended in time.
+    Hung,
     /// The reload failed, for this reason.
     Refused(String),
 }
@@ -59,6 +61,7 @@ impl ReloadOutcome {
             Self::Read => None,
             Self::Busy => Some("another reload of Asterisk has not ended: ask again later"),
             Self::AsteriskEnded => Some("Asterisk ended before it had read its files"),
+            Self::Hung => Some("Asterisk hangs in its reload"),
             Self::Refused(why) => Some(why),
         }
     }
@@ -166,16 +169,12 @@ impl BuiltConfig {
         Ok(reloaded)
     }
 
-    /// The same for a new certificate. That reload can deadlock with SIP, so it is given up early, and the sensors then judge Asterisk as usual.
+    /// The same for a new certificate. That reload can deadlock with SIP, so it is given up early.
     pub async fn renew_since(&self, before: &Self) -> Result<Reloaded, ReloadOutcome> {
         let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
         let aors = ami.command(QUALIFIER_QUEUES).await?.len();
         let limit = RENEWAL_TIME.0 + RENEWAL_TIME.1 * u32::try_from(aors).unwrap_or(u32::MAX);
-        let hung = |_| {
-            let why = format!("its reload has not ended within {} s", limit.as_secs());
-            ReloadOutcome::Refused(why)
-        };
-        (timeout(limit, self.reload_since(Some(before))).await).map_err(hung)?
+        (timeout(limit, self.reload_since(Some(before))).await).map_err(|_| ReloadOutcome::Hung)?
     }
 
     async fn reload_all(&self, ami: &Ami, needs_console: bool) -> Result<(), AmiError> {

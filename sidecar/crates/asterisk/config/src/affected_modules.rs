@@ -12,6 +12,7 @@ use memchr::memmem;
 
 use super::configured_modules::{MODULES_BY_FILE, matches_pattern};
 use super::error::ConfigError;
+use super::restart::STARTUP_ONLY_FILES;
 use super::snapshot::{ACTIVE, Snapshot};
 use super::sources::{self, Files};
 use super::tree::{OnUnresolved, Outline};
@@ -66,53 +67,53 @@ pub struct ChangedFiles {
     has_func_odbc_declined: bool,
 }
 
-/// What a module's file takes in, in either configuration.
-#[derive(Default)]
+/// What a module's file includes, in either configuration.
 struct Parts {
-    /// Itself, and all that it includes.
+    /// With itself.
     files: BTreeSet<String>,
     /// It includes other files than before, or only one of the two can be read.
     is_other_set: bool,
-    /// The values of `[globals]`.
-    globals: String,
 }
 
 impl Parts {
     fn of(root: &str, both: [&Files; 2]) -> Self {
-        let mut parts = Self::default();
         let [before, now] = both.map(|files| {
-            if !files.get(root)?.contains(&b'#') && root != DIALPLAN {
+            if !files.get(root)?.contains(&b'#') {
                 return Some(BTreeSet::from([root.to_owned()]));
             }
-            let outline = Outline::load(files, root, OnUnresolved::Ignore).ok()?;
-            let globals = outline.sections.iter().filter(|it| it.name == "globals");
-            let values = globals.flat_map(|it| &it.variables);
-            parts.globals.extend(values.map(|(_, value)| &**value));
-            Some(outline.files)
+            Some(Outline::load(files, root, OnUnresolved::Ignore).ok()?.files)
         });
-        parts.is_other_set = before != now;
-        parts.files = before.into_iter().chain(now).flatten().collect();
-        parts.files.insert(root.to_owned());
-        parts
+        let is_other_set = before != now;
+        let mut files: BTreeSet<_> = before.into_iter().chain(now).flatten().collect();
+        files.insert(root.to_owned());
+        Self {
+            files,
+            is_other_set,
+        }
     }
+}
 
-    /// Whether the module may read `name`, which is no part of any module's file, when it loads: a certificate, music, or the data of an `#exec`.
-    fn may_read(&self, root: &str, name: &str, files: &Files, config_dir: &Path) -> bool {
-        let contains = |text: &str| {
-            let mut texts = self.files.iter().filter_map(|it| files.get(it));
-            texts.any(|it| memmem::find(it, text.as_bytes()).is_some())
-        };
-        let file_or_folder = name.split('/').next().unwrap_or(name);
-        let path = config_dir.join(file_or_folder).display().to_string();
-        let is_pem = |text: &Vec<u8>| memmem::find(text, b"-----BEGIN ").is_some();
-        // The dialplan's steps open their scripts and prompts at each call.
-        let is_named = if root == DIALPLAN {
-            self.globals.contains(&path)
-        } else {
-            contains(&path)
-        };
-        is_named || contains("#exec") && files.get(name).is_some_and(|it| !is_pem(it))
+/// Whether the reader of `root` may read one of `others` when it loads. Those are no part of any module's file: certificates, music, or the data of an `#exec`.
+fn may_read(root: &str, others: &[&String], files: &Files, config_dir: &Path) -> bool {
+    if others.is_empty() || STARTUP_ONLY_FILES.contains(&root) {
+        return false;
     }
+    let Ok(outline) = Outline::load(files, root, OnUnresolved::Ignore) else {
+        return false;
+    };
+    let has_exec = outline.unread.iter().any(|it| it.is_exec);
+    // The dialplan's steps open their scripts and prompts at each call.
+    let sections = (outline.sections.iter()).filter(|it| root != DIALPLAN || it.name == "globals");
+    let config_dir = config_dir.to_string_lossy();
+    let paths: Vec<&str> = (sections.flat_map(|it| &it.variables))
+        .filter_map(|(_, value)| Some(value.split_once(&*config_dir)?.1))
+        .collect();
+    let is_pem = |text: &Vec<u8>| memmem::find(text, b"-----BEGIN ").is_some();
+    others.iter().any(|name| {
+        let file_or_folder = format!("/{}", name.split('/').next().unwrap_or(name));
+        paths.iter().any(|it| it.starts_with(&file_or_folder))
+            || has_exec && files.get(*name).is_some_and(|it| !is_pem(it))
+    })
 }
 
 impl ChangedFiles {
@@ -162,12 +163,13 @@ impl ChangedFiles {
             .cloned()
             .collect();
         roots.retain(|(root, _)| readers::are_known(root) || !included.contains(*root));
-        let others: Vec<_> = (all.iter())
-            .filter(|name| differs(name) && !may_be_root(name) && !included.contains(**name))
+        let others: Vec<_> = (all.iter().copied())
+            .filter(|name| differs(name) && !may_be_root(name) && !included.contains(*name))
             .collect();
         let changed = roots.iter().filter(|(root, parts)| {
-            let may_read = |name: &&&String| parts.may_read(root, name, new, config_dir);
-            parts.is_other_set || parts.files.iter().any(differs) || others.iter().any(may_read)
+            parts.is_other_set
+                || parts.files.iter().any(differs)
+                || may_read(root, &others, new, config_dir)
         });
         let by_extension = others.iter().filter_map(|name| readers::by_extension(name));
         let (names, removed) = changed
@@ -289,8 +291,10 @@ mod tests {
     #[test]
     fn a_program_of_an_exec_may_read_any_file_but_a_certificate() {
         let root = ("extensions.conf", "#exec /c/make.sh\n");
+        let options = ("asterisk.conf", "[options]\nexecincludes=yes ; for #exec\n");
         for (file, is_read) in [(("a.csv", "1"), true), (("a.pem", "-----BEGIN A"), false)] {
-            let changed = changed(&[root], &[root, file]);
+            let changed = changed(&[root, options], &[root, options, file]);
+            assert_eq!(changed.with_unknown_readers(), None);
             assert_eq!(changed.are_read_by("pbx_config.so"), is_read);
         }
     }

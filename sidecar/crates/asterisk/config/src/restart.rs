@@ -30,7 +30,7 @@ use super::tree::{LineKind, OnUnresolved, Outline, Section, Tree};
 use super::trunks::blank_where;
 
 /// Files that Asterisk reads only at startup.
-const STARTUP_ONLY_FILES: [&str; 4] = [
+pub(super) const STARTUP_ONLY_FILES: [&str; 4] = [
     "asterisk.conf",
     "modules.conf",
     "sorcery.conf",

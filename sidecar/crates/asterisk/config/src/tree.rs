@@ -121,6 +121,7 @@ pub(super) struct Unread {
     pub(super) section: Option<usize>,
     /// The name of the included file, or the command.
     pub(super) argument: String,
+    pub(super) is_exec: bool,
 }
 
 /// The sections of a file and of all that it includes. It takes a third of the memory of a [`Tree`], which matters for pjsip.conf and the dialplan.
@@ -394,7 +395,7 @@ impl Reader<'_> {
                 } => self.included(&file, index, (included, *optional), section, depth)?,
                 Statement::Exec { .. } if !self.is_exec_enabled() => {}
                 Statement::Exec { command } if self.on_unresolved == OnUnresolved::Ignore => {
-                    self.pass_over(name, index, command);
+                    self.pass_over(name, index, command, true);
                 }
                 Statement::Exec { command } => {
                     return Err(ConfigError::UnresolvableExec {
@@ -428,13 +429,14 @@ impl Reader<'_> {
         }
     }
 
-    fn pass_over(&mut self, file: &str, line: usize, argument: &str) {
+    fn pass_over(&mut self, file: &str, line: usize, argument: &str, is_exec: bool) {
         let outline = &mut self.tree.outline;
         outline.unread.push(Unread {
             file: file.to_owned(),
             line,
             section: outline.current,
             argument: argument.to_owned(),
+            is_exec,
         });
     }
 
@@ -478,7 +480,7 @@ impl Reader<'_> {
         {
             return match self.on_unresolved {
                 OnUnresolved::Ignore => {
-                    self.pass_over(file, line, name);
+                    self.pass_over(file, line, name, false);
                     Ok(())
                 }
                 on_unresolved => Err(ConfigError::UnresolvableInclude {

@@ -71,16 +71,23 @@ impl TlsTransport {
         })
     }
 
-    /// Whether this node's Asterisk, at the other end of `stream`, shows the first certificate of the transport's file.
-    pub async fn is_served(&self, stream: TcpStream) -> io::Result<bool> {
+    /// The first certificate of the transport's file.
+    pub fn own_certificate(&self) -> io::Result<CertificateDer<'static>> {
         let (file, _) = (self.key_pair.as_ref()).ok_or(io::ErrorKind::NotFound)?;
-        let own = CertificateDer::from_pem_slice(&read(file)?).map_err(io::Error::other)?;
+        CertificateDer::from_pem_slice(&read(file)?).map_err(io::Error::other)
+    }
+
+    /// The one that this node's Asterisk shows at the other end of `stream`.
+    pub async fn shown_certificate(
+        &self,
+        stream: TcpStream,
+    ) -> io::Result<CertificateDer<'static>> {
         let mut stream = self.connect(stream, &[]).await?;
         let shown = stream.get_ref().1.peer_certificates();
-        let is_served = shown.and_then(<[_]>::first) == Some(&own);
+        let shown = shown.and_then(<[_]>::first).cloned();
         // Asterisk would log a connection that just breaks.
         let _ = tokio::io::AsyncWriteExt::shutdown(&mut stream).await;
-        Ok(is_served)
+        shown.ok_or(io::ErrorKind::InvalidData.into())
     }
 
     /// A provider's Contact often has an IP address, and its certificate only the name that the owner has configured.

@@ -366,25 +366,10 @@ impl<C: Config> Change<C> {
                 }
                 Some(action)
             }
-            (ReloadOutcome::Refused(why), reload) if is_serving => {
-                let edit = self.edit.as_mut()?;
-                let before = match reload {
-                    Reload::Edit { before } if edit.files.need == ChangeNeed::Renewal => {
-                        tracing::warn!(why, "the new certificate needs a restart after all");
-                        edit.files.need = ChangeNeed::Restart("a certificate of pjsip.conf".into());
-                        edit.standing = Standing::Waiting;
-                        before
-                    }
-                    Reload::Edit { before } | Reload::Part { before } => {
-                        edit.reject(&self.node, why, None);
-                        before
-                    }
-                    Reload::Again => return None,
-                };
-                let refused = self.running.replace(before)?;
-                self.reload(Reload::Again);
-                Some(Action::Reload(Scope::ChangedSince(refused)))
-            }
+            (
+                ReloadOutcome::Refused(_) | ReloadOutcome::Hung,
+                Reload::Edit { before } | Reload::Part { before },
+            ) if is_serving => self.take_back(before, outcome),
             (_, Reload::Part { .. }) => None,
             (_, Reload::Edit { .. }) => {
                 tracing::info!(?outcome, "the new configuration is applied by a reload");
@@ -553,6 +538,24 @@ impl<C: Config> Change<C> {
         let is_blocked = false;
         self.phase = Phase::Reloading { reload, is_blocked };
         Action::Reload(scope)
+    }
+
+    /// Returns to `before` after a reload that has failed.
+    fn take_back(&mut self, before: C, outcome: &ReloadOutcome) -> Option<Action<C>> {
+        let (edit, failed) = (self.edit.as_mut()?, self.running.replace(before)?);
+        let why = outcome.failure()?;
+        if edit.files.need == ChangeNeed::Renewal && failed.hash() == edit.hash() {
+            tracing::warn!(why, "the new certificate needs a restart after all");
+            edit.files.need = ChangeNeed::Restart("a certificate of pjsip.conf".into());
+            edit.standing = Standing::Waiting;
+        } else {
+            edit.reject(&self.node, why, None);
+        }
+        if *outcome == ReloadOutcome::Hung {
+            return Some(Action::Escape(failed.hash().to_owned()));
+        }
+        self.reload(Reload::Again);
+        Some(Action::Reload(Scope::ChangedSince(failed)))
     }
 
     fn reload_edit(&mut self) -> Option<Action<C>> {

@@ -219,6 +219,8 @@ pub enum Action<C> {
         /// The change that needs a restart.
         what: String,
     },
+    /// Asterisk hangs. Link the current files, and move the role at once, if possible to a standby that runs the configuration with this hash.
+    Escape(String),
     /// Tell the other nodes that this standby runs the configuration with this hash. An empty one takes back the last word.
     Announce(String),
     /// Tell them that the active waits for a trial of the configuration with this hash.

@@ -434,7 +434,11 @@ fn a_restart_moves_the_role_and_the_other_changes_are_reloaded_once_if_that_wait
 
 #[test]
 fn a_certificate_is_reloaded_at_the_right_moment_and_moves_the_role_only_if_that_fails() {
-    for outcome in [ReloadOutcome::Read, refused()] {
+    for (outcome, next) in [
+        (ReloadOutcome::Read, None),
+        (refused(), Some(Action::Reload(Scope::ChangedSince("new")))),
+        (ReloadOutcome::Hung, Some(Action::Escape("new".into()))),
+    ] {
         let mut node = Node::with_verified(ChangeNeed::Renewal);
         assert!(matches!(
             node.tick(0, ACTIVE),
@@ -455,11 +459,12 @@ fn a_certificate_is_reloaded_at_the_right_moment_and_moves_the_role_only_if_that
             node.tick(3, ACTIVE),
             Some(Action::Reload(Scope::RenewedSince("old")))
         );
-        if node.0.on_reloaded(&outcome, true).is_some() {
+        assert_eq!(node.0.on_reloaded(&outcome, true), next);
+        if outcome == refused() {
             node.0.on_reloaded(&ReloadOutcome::Busy, true);
         }
         let moves = matches!(node.tick(4, ACTIVE), Some(Action::Switchover { .. }));
-        assert_eq!((moves, node.0.refusal()), (outcome == refused(), None));
+        assert_eq!((moves, node.0.refusal()), (next.is_some(), None));
     }
 }
 

@@ -540,6 +540,7 @@ impl Node {
                 let verifiers = self.change.verifiers(&hash);
                 world.successors = verifiers.map(|it| it.parse().unwrap()).collect();
             }
+            Action::Escape(_) => unreachable!("no reload hangs"),
             Action::Announce(hash) => world.words.push((self.seat, true, hash)),
             Action::Await(hash) => world.words.push((self.seat, false, hash)),
         }
