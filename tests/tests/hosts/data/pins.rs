@@ -127,6 +127,30 @@ mod extended {
     use super::*;
 
     #[test]
+    fn a_removed_mailbox_loses_its_pin_and_a_refused_removal_costs_none() {
+        let (hosts, active) = start("gonepins", "", StandbyMode::Hot);
+        change_by_phone(&hosts, active);
+        let write = |name, text| (0..3).for_each(|at| hosts.write_file(at, name, text).unwrap());
+        let has_pin = |at| hosts.voicemail(at).join("default/100/secret.conf").exists();
+        wait_pins(&hosts, &[0, 1, 2], ["2468", "2468"], WAIT_TIMEOUT);
+        let pjsip = std::fs::read_to_string(hosts.folder(active).join("user/pjsip.conf")).unwrap();
+        let misspelt = format!("{pjsip}[desk]\ntype=endpoint\ndirect_medai=no\n");
+        write("pjsip.conf", &misspelt);
+        write("mailboxes.conf", "101 => 1111,Bert\n");
+        wait_until("the refusal", TRIAL_TIMEOUT, || {
+            let problem = hosts.report(active)?.problem;
+            Ok(problem.is_some_and(|it| it.reason == "ConfigRejected"))
+        })
+        .unwrap();
+        assert!((0..3).all(has_pin));
+
+        write("pjsip.conf", &pjsip);
+        wait_until("no PIN", TRIAL_TIMEOUT, || Ok(!(0..3).any(has_pin))).unwrap();
+        write("mailboxes.conf", "100 => 1111,Carl\n101 => 1111,Bert\n");
+        wait_pins(&hosts, &[0, 1, 2], ["1111", "2468"], TRIAL_TIMEOUT);
+    }
+
+    #[test]
     fn pin_changed_with_externpass_reaches_cold_standbys_and_outlives_all_hosts() {
         let (hosts, first) = start(
             "coldpins",

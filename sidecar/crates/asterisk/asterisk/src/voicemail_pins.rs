@@ -1,7 +1,7 @@
 //! Makes the running Asterisk take the PINs in the mailboxes' `secret.conf`, which it reads only together with voicemail.conf. Replication, a restore or
 //! an administrator may write them at any time.
 //!
-//! The active also records in each file which configured PIN it replaces, and removes it when the user's files have another (`config/src/voicemail.rs`).
+//! The active also records in each file which configured PIN it replaces, and removes it when the user's files have another, or lose the mailbox (`config/src/voicemail.rs`).
 //! With `asterisk.managedDir` it writes the PIN into that folder too, where a GUI reads it.
 
 use std::collections::BTreeMap;
@@ -65,6 +65,7 @@ pub async fn run<E>(
         inotify: None,
         known: None,
         needs_reload: false,
+        cleared_for: None,
     };
     let (mut reported, mut has_failed) = (None, false);
     loop {
@@ -101,6 +102,8 @@ struct Follower {
     known: Option<(Pins, Arc<ConfiguredPins>)>,
     /// The running or booting Asterisk may have read other PINs.
     needs_reload: bool,
+    /// The mailboxes of the last scan that removed the PINs of others. While they stay, a PIN that is restored may wait for its mailbox.
+    cleared_for: Option<Arc<ConfiguredPins>>,
 }
 
 impl Follower {
@@ -118,12 +121,17 @@ impl Follower {
             .as_ref()
             .map(|inotify| inotify.get_ref().clone());
         let (folder, configured) = (self.folder.clone(), inputs.configured.clone());
-        let scanned = spawn_blocking(move || scan(&folder, &inputs, inotify.as_deref()));
+        let clears = inputs.may_write && self.cleared_for.as_ref() != Some(&configured);
+        let scanned = spawn_blocking(move || scan(&folder, &inputs, clears, inotify.as_deref()));
         let (pins, result) = scanned.await.expect("reading PINs does not panic");
+        if clears && result.is_ok() {
+            self.cleared_for = Some(configured.clone());
+        }
         // A new snapshot has the modification time that voicemail.conf had when it was built, which may hide a later `reload`.
         self.needs_reload |= self.known.as_ref().is_none_or(|(known, before)| {
             *known != pins || !(pins.is_empty() || Arc::ptr_eq(before, &configured))
         });
+        self.needs_reload &= configured.is_spool_read;
         self.known = Some((pins, configured));
         if let Some(process) = process.filter(|_| self.needs_reload) {
             reload(&process.built_config).await.map_err(|error| {
@@ -151,10 +159,11 @@ impl Follower {
     }
 }
 
-/// Reads all PINs; the error is that of the first mailbox that failed.
+/// Reads all PINs, and with `clears` removes those whose mailbox is gone. The error is that of the first mailbox that failed.
 fn scan(
     folder: &Path,
     inputs: &PinInputs,
+    clears: bool,
     inotify: Option<&FolderWatch>,
 ) -> (Pins, Result<(), String>) {
     let watch = |folder: &Path| {
@@ -191,6 +200,11 @@ fn scan(
                         fs::remove_file(&path)?;
                         pins.remove(&mailbox);
                         tracing::info!(mailbox = %mailbox.display(), "the files give a mailbox a new PIN, which replaces the one set by phone");
+                    }
+                    PinVerdict::Orphaned if clears => {
+                        fs::remove_file(&path)?;
+                        pins.remove(&mailbox);
+                        tracing::info!(mailbox = %mailbox.display(), "a mailbox was removed, and loses the PIN set by phone");
                     }
                     _ => {}
                 }
@@ -287,6 +301,7 @@ mod tests {
                 configured,
                 may_write,
             },
+            false,
             None,
         );
         (pins.into_values().collect(), result)
@@ -309,6 +324,38 @@ mod tests {
         assert_eq!(scanned(folder, "2222", false), changed);
         assert_eq!(scanned(folder, "2222", true), (vec![], Ok(())));
         assert!(!path.exists());
+    }
+
+    #[tokio::test]
+    async fn a_pin_goes_when_the_active_has_lost_its_mailbox_and_a_restored_one_waits_for_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = secret(folder.path(), "default/100");
+        let mut follower = Follower {
+            folder: folder.path().into(),
+            inotify: None,
+            known: None,
+            needs_reload: false,
+            cleared_for: None,
+        };
+        let mut outlasts = async |mailbox: u8, may_write| {
+            let text = format!("[general]\npasswordlocation=spooldir\n[default]\n{mailbox} => 1\n");
+            let files = [(VOICEMAIL_CONF.to_owned(), text.into_bytes())].into();
+            let inputs = PinInputs {
+                configured: Arc::new(ConfiguredPins::read(&files).unwrap()),
+                may_write,
+                managed_dir: None,
+            };
+            follower.apply(inputs, None).await.unwrap();
+            fs::read(&path).ok()
+        };
+        fs::write(&path, CHANGED).unwrap();
+        let saved = outlasts(100, true).await.unwrap();
+        assert!(outlasts(101, false).await.is_some(), "a trial or a reload");
+        assert!(outlasts(100, true).await.is_some(), "that was refused");
+        assert!(outlasts(101, true).await.is_none());
+        fs::write(&path, saved).unwrap();
+        assert!(outlasts(101, true).await.is_some());
+        assert!(outlasts(100, true).await.is_some());
     }
 
     #[test]

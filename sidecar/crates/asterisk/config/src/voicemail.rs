@@ -2,7 +2,7 @@
 //!
 //! By default Asterisk saves a PIN that is changed by phone into voicemail.conf, which here is a copy that only this node has. With
 //! `passwordlocation = spooldir` it saves it in the mailbox's folder, which is replicated and backed up, so every configuration gets that option.
-//! Asterisk prefers that file for ever; [`ConfiguredPins`] lets `voicemail_pins.rs` remove it when the user's files give the mailbox another PIN.
+//! Asterisk prefers that file for ever; [`ConfiguredPins`] lets `voicemail_pins.rs` remove it when the user's files give the mailbox another PIN, or lose it.
 //! The reference is `vm_change_password` and `actual_load_config` in `apps/app_voicemail.c`.
 
 use std::collections::BTreeMap;
@@ -216,20 +216,31 @@ impl MessageStorage {
 
 /// A digest of the PIN that the files give each mailbox.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ConfiguredPins(BTreeMap<PathBuf, String>);
+pub struct ConfiguredPins {
+    digests: BTreeMap<PathBuf, String>,
+    /// Asterisk reads PINs from the mailboxes' folders. If not, the files have no mailbox.
+    pub is_spool_read: bool,
+    /// Asterisk takes the files, so a mailbox that they lack is gone.
+    is_complete: bool,
+}
 
 impl ConfiguredPins {
-    /// `None` unless these built files make Asterisk read PINs from the mailboxes' folders.
+    /// `None` if these built files lack voicemail.conf, or keep the PINs of their mailboxes out of the spool.
     pub fn read(files: &Files) -> Option<Self> {
         let (voicemail, users) = load(files)?;
-        if option(&voicemail, LOCATION) != Some(SPOOLDIR) {
+        let (pins, is_spool_read) = (
+            pins(&voicemail, &users),
+            option(&voicemail, LOCATION) == Some(SPOOLDIR),
+        );
+        if !(is_spool_read || pins.is_empty() && files.contains_key(VOICEMAIL_CONF)) {
             return None;
         }
         let digest = |pin: &str| HEXLOWER.encode(&Sha256::digest(raw_text::encode(pin)));
-        let pins = pins(&voicemail, &users).into_iter();
-        Some(Self(
-            pins.map(|(folder, pin)| (folder, digest(pin))).collect(),
-        ))
+        Some(Self {
+            digests: (pins.into_iter().map(|(folder, pin)| (folder, digest(pin)))).collect(),
+            is_spool_read,
+            is_complete: Tree::load(files, USERS_CONF, OnUnresolved::Ignore).is_ok(),
+        })
     }
 
     /// The PIN in `text`, the `secret.conf` of `mailbox` (`default/100`), and what becomes of that file; `None` if it has no PIN, or not yet.
@@ -241,12 +252,13 @@ impl ConfiguredPins {
         // A comment that a full disk cut short counts as none.
         let mut digests = text.lines().filter_map(|line| line.strip_prefix(REPLACES));
         let replaced = digests.find(|digest| digest.len() == DIGEST_DIGITS);
-        let verdict = match (self.0.get(mailbox), replaced) {
+        let verdict = match (self.digests.get(mailbox), replaced) {
             (Some(configured), None) => {
                 let line_end = if text.ends_with('\n') { "" } else { "\n" };
                 PinVerdict::Append(format!("{line_end}{REPLACES}{configured}\n"))
             }
             (Some(configured), Some(replaced)) if configured != replaced => PinVerdict::Remove,
+            (None, Some(_)) if self.is_complete => PinVerdict::Orphaned,
             _ => PinVerdict::Keep,
         };
         Some((pin, verdict))
@@ -256,12 +268,14 @@ impl ConfiguredPins {
 /// What the active does with a `secret.conf`.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PinVerdict {
-    /// The files have the PIN that it replaced, or lack the mailbox.
+    /// The files have the PIN that it replaced, or never had the mailbox, as one from a database.
     Keep,
     /// Asterisk has just written it. This comment records which PIN it replaces, and so travels with it.
     Append(String),
     /// The files have given the mailbox another PIN since.
     Remove,
+    /// The files had the mailbox, and have it no longer.
+    Orphaned,
 }
 
 #[cfg(test)]

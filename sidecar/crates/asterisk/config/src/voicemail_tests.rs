@@ -94,7 +94,8 @@ fn changed_pin_is_kept_until_the_files_give_its_mailbox_another() {
             PinVerdict::Keep,
         ),
         ("100 => 1111\n100 => 2222\n", PinVerdict::Keep),
-        ("101 => 2222\n", PinVerdict::Keep),
+        ("101 => 2222\n", PinVerdict::Orphaned),
+        ("", PinVerdict::Orphaned),
         ("100 => 2222,Anna\n", PinVerdict::Remove),
         ("100 => -1111,Anna\n", PinVerdict::Remove),
     ] {
@@ -146,6 +147,30 @@ fn half_written_file_is_never_removed() {
         verdict(&files, "default/100", &format!("{cut}{comment}")),
         Some(PinVerdict::Keep)
     );
+}
+
+#[test]
+fn files_that_asterisk_refuses_and_mailboxes_from_elsewhere_lose_no_pin() {
+    let (sample, other) = (
+        include_str!("samples/0.2.0/secret.conf"),
+        "[default]\n101 => 1\n",
+    );
+    let broken = [(VOICEMAIL_CONF, other), (USERS_CONF, "[100\n")];
+    assert_eq!(
+        verdict(&broken, "default/100", sample),
+        Some(PinVerdict::Keep)
+    );
+    let changed = "[general]\npassword = 2468\n";
+    assert_eq!(
+        verdict(&broken[..1], "default/100", changed),
+        Some(PinVerdict::Keep)
+    );
+    for files in [
+        &[][..],
+        &[(VOICEMAIL_CONF, "[default]\n#include lost.conf\n")],
+    ] {
+        assert_eq!(ConfiguredPins::read(&built(files)), None, "{files:?}");
+    }
 }
 
 #[test]
