@@ -14,5 +14,6 @@ mod replacement;
 mod rights;
 mod root_inputs;
 mod same_server;
+mod saved_secrets;
 mod surroundings;
 mod upgrade;

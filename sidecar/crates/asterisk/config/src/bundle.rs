@@ -120,6 +120,7 @@ pub fn without_restart(
         warnings: new.warnings.clone(),
         invalid_files: new.invalid_files.clone(),
         is_accepted: new.is_accepted,
+        values: new.values.clone(),
         ..built?
     }))
 }

@@ -274,7 +274,11 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
     let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
     sources.user_files.remove(ACCEPT_FILE);
     let earlier_contents = std::mem::take(&mut sources.earlier_contents);
-    placeholders::replace_from_files(&mut sources, &inputs.values);
+    let replaced = placeholders::replace_from_files(&mut sources, &inputs.values);
+    // The message of a failure needs its file.
+    if replaced.failures.is_empty() {
+        secret_values::drop_surplus_files(&mut sources);
+    }
     let mut snapshot = build_from(sources, inputs, doors, |files| {
         // A server with such files must still start after a power cut, so there only a trial refuses them (`load_errors.rs`).
         let found = inputs.is_in_pod.then(|| unexpanded_env::find(files));
@@ -290,6 +294,7 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
         .warnings
         .splice(..0, earlier_contents.iter().cloned());
     snapshot.earlier_contents = earlier_contents;
+    std::sync::Arc::make_mut(&mut snapshot.values).extend(replaced.secrets);
     let version = inputs.managed.as_ref().and(inputs.user_dirs.first());
     let lists = |text: &str| memchr::memmem::find(&accepted, text.as_bytes()).is_some();
     snapshot.skips_trial = version.is_some_and(|folder| folder.join(NO_TRIAL_FILE).exists())
@@ -416,7 +421,10 @@ fn build_from(
         invalid_files,
         ari_endpoint,
     };
-    snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)
+    Ok(Snapshot {
+        values: inputs.values.clone().into(),
+        ..snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)?
+    })
 }
 
 fn mask_values(

@@ -26,7 +26,7 @@ pub(super) struct Replaced {
     /// Placeholders in programs, which stay too.
     pub(super) warnings: Vec<String>,
     /// The values that have come from files.
-    secrets: BTreeSet<String>,
+    pub(super) secrets: Values,
 }
 
 struct Lookup<'a> {
@@ -77,8 +77,8 @@ pub(super) fn replace(sources: &mut Sources, values: &Values) -> Replaced {
 }
 
 /// Replaces only those that have the same value on all nodes. [`replace`] tells what is wrong with the rest.
-pub(super) fn replace_from_files(sources: &mut Sources, values: &Values) {
-    replace_some(sources, values, true);
+pub(super) fn replace_from_files(sources: &mut Sources, values: &Values) -> Replaced {
+    replace_some(sources, values, true)
 }
 
 fn replace_some(sources: &mut Sources, of_node: &Values, is_for_template: bool) -> Replaced {
@@ -113,7 +113,7 @@ fn replace_some(sources: &mut Sources, of_node: &Values, is_for_template: bool) 
     }
     let warnings = left.iter().map(|name| program_warning(name, &files[name]));
     replaced.warnings = warnings.flatten().collect();
-    secret_values::note(files, std::mem::take(&mut replaced.secrets));
+    secret_values::note(files, replaced.secrets.values().collect());
     replaced
 }
 
@@ -160,7 +160,9 @@ fn replaced_text(name: &str, files: &Files, lookup: &Lookup, replaced: &mut Repl
                         .get(placeholder.name, &line.statement, is_dialplan)
                     {
                         Some(Ok(value)) => {
-                            replaced.secrets.insert(value.to_owned());
+                            replaced
+                                .secrets
+                                .insert(placeholder.name.into(), value.into());
                             Ok(value)
                         }
                         Some(Err(why)) => Err(PlaceholderError::Unfit {

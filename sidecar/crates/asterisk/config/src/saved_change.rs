@@ -2,16 +2,21 @@
 //!
 //! The built file has the sidecar's additions, and Asterisk writes it anew in its own layout. The user's may have been edited since. So the files are
 //! compared by their statements: what the save has removed is removed, and what it has added is put behind the statement that it follows. All other
-//! lines of the user's stay byte for byte.
+//! lines of the user's stay byte for byte. In the lines that come from the save, values get their placeholders back.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use pbx_crds::node_values::{Values, substitute};
+use pbx_syntax::raw_text;
 use similar::{Algorithm, DiffOp, capture_diff_slices_deadline};
 
 use super::parser::{self, Line, Statement};
+use super::placeholders::is_assumed;
+use super::secret_values::is_value_file;
+use super::sources::Files;
 
 /// After this a comparison takes the rest as replaced, which gives the same statements.
 const COMPARISON_LIMIT: Duration = Duration::from_secs(2);
@@ -88,9 +93,50 @@ impl File {
         }
     }
 
+    /// The texts of each item that a save keeps as they are. Of a step of the dialplan those are the extension and the application.
+    fn parts(&self) -> Vec<Vec<Part<'_>>> {
+        let mut extension = "";
+        let parts = self.items.iter().map(|item| {
+            let mut fields = item.value.splitn(2, ',');
+            let (kind, text) = match &*item.name {
+                "" => return Vec::new(),
+                "exten=" => {
+                    extension = fields.next().unwrap_or_default().trim();
+                    (
+                        "step",
+                        fields
+                            .next()
+                            .and_then(|it| it.split_once(','))
+                            .map(|it| it.1),
+                    )
+                }
+                "same=" => ("step", fields.nth(1)),
+                name => (name, Some(&*item.value)),
+            };
+            let part = |kind, extension, text| Part {
+                section: &item.section,
+                extension,
+                kind,
+                text,
+            };
+            let of_step = if kind == "step" { extension } else { "" };
+            let first = (item.name == "exten=").then(|| part("extension", "", extension));
+            let last = text.map(|it| part(kind, of_step, it.trim()));
+            first.into_iter().chain(last).collect()
+        });
+        parts.collect()
+    }
+
     fn line_of(&self, item: usize) -> &[u8] {
         &self.text[self.lines[self.places[item]].bytes.clone()]
     }
+}
+
+struct Part<'a> {
+    section: &'a str,
+    extension: &'a str,
+    kind: &'a str,
+    text: &'a str,
 }
 
 /// For each of `old`, its place in `new`.
@@ -218,6 +264,80 @@ pub(super) fn carry_over(before: &[u8], saved: &[u8], users: &[u8], config_dir: 
         added,
     };
     change.apply(&saved, &users)
+}
+
+/// `text`, the result of [`carry_over`] for `users`, with a placeholder wherever one of the user's `files` has it for that text.
+///
+/// Fails with the number of a line that would still bring one of the `secrets` into the files, as when Asterisk has evaluated a global in a hint.
+pub(super) fn with_placeholders(
+    text: Vec<u8>,
+    users: &[u8],
+    files: &Files,
+    (values, secrets): (&Values, &[&str]),
+) -> Result<Vec<u8>, usize> {
+    let is_text = |(name, it): &(&String, &Vec<u8>)| !is_value_file(name, it) && !it.contains(&0);
+    let files = files.iter().filter(is_text);
+    let files: Vec<_> = files.map(|(_, it)| File::parse(it.clone())).collect();
+    let built = |text: &str| substitute(text, values).unwrap_or_else(|_| text.into());
+    let mut originals = HashMap::<_, Vec<_>>::new();
+    for part in files.iter().flat_map(File::parts).flatten() {
+        let same = originals.entry((part.kind, built(part.text))).or_default();
+        same.push(part);
+    }
+    let own_lines: HashSet<_> = (parser::parse(users).into_iter())
+        .map(|it| users[it.bytes].trim_ascii_end())
+        .collect();
+    let (file, mut result) = (File::parse(text), Vec::new());
+    let mut items = file.places.iter().zip(file.parts()).peekable();
+    for (place, line) in file.lines.iter().enumerate() {
+        let mut rest = &file.text[line.bytes.clone()];
+        let item = items.next_if(|(it, _)| **it == place);
+        let Some((_, parts)) = item.filter(|_| !own_lines.contains(rest.trim_ascii_end())) else {
+            result.extend(rest);
+            continue;
+        };
+        let mut end = Vec::new();
+        // From the end, since a short value may also be a part of the line's name or priority.
+        for part in parts.iter().rev() {
+            let same = originals.get(&(part.kind, part.text.to_owned()));
+            // Where the place does not tell, a text that the files have in the clear is no secret.
+            let original = same.into_iter().flatten().min_by_key(|it| {
+                let is_here = it.section == part.section && built(it.extension) == part.extension;
+                (!is_here, is_assumed(it.text))
+            });
+            let text = original.map_or(part.text, |it| it.text);
+            let is_new = |secret: &str| !files.iter().any(|it| has_word(&it.text, secret));
+            let encoded = raw_text::encode(text);
+            if secrets
+                .iter()
+                .any(|it| has_word(&encoded, it) && is_new(it))
+            {
+                return Err(place + 1);
+            }
+            let [old, new] =
+                [part.text, text].map(|it| raw_text::encode(&parser::escaped(it)).into_owned());
+            let within = match part.kind {
+                "extension" => rest.split(|it| *it == b',').next().unwrap_or(rest),
+                _ => rest,
+            };
+            match memchr::memmem::rfind(within, &old) {
+                Some(at) => {
+                    end = [&new, &rest[at + old.len()..], &end].concat();
+                    rest = &rest[..at];
+                }
+                None if old == new => {}
+                None => return Err(place + 1),
+            }
+        }
+        result.extend([rest, &end].concat());
+    }
+    Ok(result)
+}
+
+fn has_word(text: &[u8], word: &str) -> bool {
+    let is_edge = |byte: Option<&u8>| !byte.is_some_and(u8::is_ascii_alphanumeric);
+    let mut found = memchr::memmem::find_iter(text, word);
+    found.any(|at| is_edge(text[..at].last()) && is_edge(text.get(at + word.len())))
 }
 
 /// A save, in terms of the user's statements.
@@ -389,6 +509,45 @@ mod tests {
         let edited = before.replace("Echo()\n", "Echo()\n same => n,Playback(closed)\n");
         let saved = "[general]\nstatic=yes\n[office]\nexten => 45,1,Wait(1)\nexten => 100,1,Answer()\nexten => 100,2,Echo()\n";
         assert_eq!(carried(before, saved, &edited), saved);
+    }
+
+    fn restored(saved: &str, users: &str, included: &str) -> Result<String, usize> {
+        let values = [
+            ("KEY", "s3;cret"),
+            ("PIN", "1"),
+            ("DOOR", "4711"),
+            ("ADDRESS", "192.0.2.11"),
+        ];
+        let values = values
+            .map(|(name, it)| (name.to_owned(), it.to_owned()))
+            .into();
+        let files = [("a.conf", users), ("b.conf", included), ("DOOR", "4711\n")];
+        let files = files.map(|(name, it)| (name.to_owned(), it.into())).into();
+        let secrets = ["s3;cret", "1", "4711"];
+        let text = with_placeholders(saved.into(), users.as_bytes(), &files, (&values, &secrets))?;
+        Ok(String::from_utf8(text).unwrap())
+    }
+
+    #[test]
+    fn a_saved_dialplan_has_the_placeholders_of_all_its_files() {
+        let users = "[globals]\nKEY=$(PBXHA_KEY)\n[a]\nexten => 1,1,Authenticate(1)\nexten => $(PBXHA_PIN)0,1,Answer()\n same => n,Authenticate($(PBXHA_PIN))\n";
+        let included = "[b]\nexten => $(PBXHA_DOOR),hint,$(PBXHA_PIN)\nexten => 2,1(x),Dial(PJSIP/a/sip:$(PBXHA_ADDRESS))\n";
+        let saved = "[globals]\nKEY => s3\\;cret\n[a]\nexten => 1,2,Authenticate(1)\nexten => 10,2,Authenticate(1)\nexten => 47110,1,Echo()\n\
+                     [b]\nexten => 4711,hint,1\nexten => 2,1(x),Dial(PJSIP/a/sip:192.0.2.11)\n";
+        let expected = "[globals]\nKEY => $(PBXHA_KEY)\n[a]\nexten => 1,2,Authenticate(1)\nexten => $(PBXHA_PIN)0,2,Authenticate($(PBXHA_PIN))\nexten => 47110,1,Echo()\n";
+        assert_eq!(
+            restored(saved, users, included),
+            Ok(expected.to_owned() + included)
+        );
+    }
+
+    #[test]
+    fn a_renamed_section_keeps_its_placeholder_and_an_evaluated_secret_refuses_the_save() {
+        let users = "[old]\npassword=$(PBXHA_DOOR)\n";
+        let renamed = restored("[new]\npassword = 4711\n", users, "");
+        assert_eq!(renamed.unwrap(), "[new]\npassword = $(PBXHA_DOOR)\n");
+        let users = "[globals]\nCODE=$(PBXHA_DOOR)\n[a]\nexten => ${CODE},1,Echo()\n";
+        assert_eq!(restored("[a]\nexten => 4711,1,Echo()\n", users, ""), Err(2));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use pbx_support::fs;
 
 use super::parser::Statement;
 use super::snapshot::{ACTIVE, FOLDER_PREFIX};
-use super::sources::{Files, Sources};
+use super::sources::{FILES_LIMIT, Files, Sources};
 
 /// In a snapshot: the values in use, one on each line.
 pub(super) const LIST_FILE: &str = "pbx-ha-values";
@@ -67,6 +67,23 @@ impl ValueFiles {
     }
 }
 
+/// Whether a file can only be meant as a value, by its name and size.
+pub(super) fn is_value_file(path: &str, bytes: &[u8]) -> bool {
+    let mut name = path.bytes().rev().take_while(|it| *it != b'/');
+    name.all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == b'_')
+        && bytes.trim_ascii_end().len() <= MAX_BYTES
+}
+
+/// Once the values are put in, their files stay out of a snapshot that would have too many: each takes a page of memory there.
+pub(super) fn drop_surplus_files(sources: &mut Sources) {
+    let Sources {
+        files, user_files, ..
+    } = sources;
+    if files.len() > FILES_LIMIT {
+        files.retain(|name, bytes| !(is_value_file(name, bytes) && user_files.remove(name)));
+    }
+}
+
 /// Editors and `echo` end a file with a line break, which is no part of the value.
 fn read(bytes: &[u8]) -> Result<String, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "is not UTF-8: save it as that")?;
@@ -87,7 +104,7 @@ fn read(bytes: &[u8]) -> Result<String, String> {
 }
 
 /// Adds `used` to the list among `files`.
-pub(super) fn note(files: &mut Files, used: BTreeSet<String>) {
+pub(super) fn note(files: &mut Files, used: BTreeSet<&String>) {
     for value in used {
         let list = files.entry(LIST_FILE.into()).or_default();
         list.extend(value.bytes().chain(*b"\n"));

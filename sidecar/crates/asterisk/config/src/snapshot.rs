@@ -123,6 +123,8 @@ pub struct Snapshot {
     pub checksums: Arc<Checksums>,
     /// The active's files that Asterisk may save, as they were built.
     pub writable: Arc<std::collections::BTreeMap<String, Vec<u8>>>,
+    /// What its placeholders were replaced by, as far as this node knows.
+    pub values: Arc<pbx_crds::node_values::Values>,
 }
 
 /// Results of analysing the files, which are not stored on disk.
@@ -322,6 +324,7 @@ pub(super) fn write(
         message_storage: MessageStorage::read(&role_files.active),
         checksums: Arc::new(Checksums::of(&role_files.active, &role_files.standby)),
         writable: Arc::new(analysis.writable),
+        values: Arc::default(),
         contacts: ContactPlan {
             ari_endpoint: analysis.ari_endpoint,
             unqualified_aors: Arc::new(role_files.unqualified_aors),

@@ -13,15 +13,18 @@ use std::path::{Path, PathBuf};
 use pbx_support::fs;
 
 use super::error::ConfigError;
+use super::secret_values::is_value_file;
 
 /// File contents by their path relative to the configuration directory.
 pub(super) type Files = BTreeMap<String, Vec<u8>>;
 
-/// Debian's package brings 115.
+/// Debian's package brings 115. The image's defaults and the user's files are counted apart, so that a check without the image finds the same.
 pub const FILES_LIMIT: usize = 1000;
+/// The files that are values have a limit of their own.
+const VALUES_LIMIT: usize = 20_000;
 /// A ConfigMap holds 1 MiB; several may be given.
 pub const FILE_LIMIT_BYTES: usize = 4 << 20;
-/// All files together; they are kept in memory while a snapshot is built.
+/// All of the user's files together; they are kept in memory while a snapshot is built.
 pub const TOTAL_LIMIT_BYTES: usize = 16 << 20;
 /// Images have `manager.d/` and its like.
 pub const DEPTH_LIMIT: usize = 4;
@@ -46,6 +49,7 @@ pub(super) struct Sources {
 pub(super) fn read(defaults_dir: &Path, user_dirs: &[PathBuf]) -> Result<Sources, ConfigError> {
     const OPTIONS: &str = "asterisk.conf";
     let files = read_dir(defaults_dir)?;
+    check_limits(&files, |_, _| false)?;
     let image_asterisk_conf = files.get_key_value(OPTIONS);
     let image_asterisk_conf = image_asterisk_conf.map(|(name, text)| (name.clone(), text.clone()));
     let mut sources = Sources {
@@ -59,30 +63,31 @@ pub(super) fn read(defaults_dir: &Path, user_dirs: &[PathBuf]) -> Result<Sources
 }
 
 pub(super) fn add_user_dirs(sources: &mut Sources, dirs: &[PathBuf]) -> Result<(), ConfigError> {
-    for dir in dirs {
-        let found = read_mounted(dir, read_text)?;
-        sources.user_files.extend(found.keys().cloned());
-        sources.files.extend(found);
-        check_limits(&sources.files)?;
-    }
+    let found = read_user_dirs(dirs, read_text)?;
+    sources.user_files.extend(found.keys().cloned());
+    sources.files.extend(found);
     Ok(())
 }
 
 /// The user's files as they were written, whether Asterisk can read them or not.
 pub(super) fn read_verbatim(user_dirs: &[PathBuf]) -> Result<Files, ConfigError> {
+    read_user_dirs(user_dirs, read_limited)
+}
+
+fn read_user_dirs(dirs: &[PathBuf], read: ReadFile) -> Result<Files, ConfigError> {
     let mut files = Files::new();
-    for dir in user_dirs {
-        files.extend(read_mounted(dir, read_limited)?);
-        check_limits(&files)?;
+    for dir in dirs {
+        files.extend(read_mounted(dir, read)?);
+        check_limits(&files, is_value_file)?;
     }
     Ok(files)
 }
 
 /// Reads a directory that is not swapped concurrently.
 pub(super) fn read_dir(dir: &Path) -> Result<Files, ConfigError> {
-    let mut files = Files::new();
-    collect(dir, "", DEPTH_LIMIT, read_text, &mut files)?;
-    Ok(files)
+    let mut found = Found::default();
+    collect(dir, "", DEPTH_LIMIT, read_text, &mut found)?;
+    Ok(found.files)
 }
 
 /// How a file is read, by its path and its name.
@@ -93,10 +98,10 @@ fn read_mounted(dir: &Path, read: ReadFile) -> Result<Files, ConfigError> {
         let before = data_links(dir)?;
         let own = before.iter().find(|(mount, _)| mount == dir);
         let root = own.map_or_else(|| dir.to_owned(), |(_, data)| dir.join(data));
-        let mut files = Files::new();
-        let outcome = collect(&root, "", DEPTH_LIMIT, read, &mut files);
+        let mut found = Found::default();
+        let outcome = collect(&root, "", DEPTH_LIMIT, read, &mut found);
         if data_links(dir)? == before {
-            return outcome.map(|()| files);
+            return outcome.map(|()| found.files);
         }
     }
     Err(ConfigError::KeepsChanging {
@@ -137,12 +142,19 @@ fn data_link(dir: &Path) -> Result<Option<PathBuf>, ConfigError> {
     }
 }
 
+#[derive(Default)]
+struct Found {
+    files: Files,
+    bytes: usize,
+}
+
+/// Gives up only far beyond the limits, since a snapshot has the defaults and the sidecar's additions on top of the user's files.
 fn collect(
     dir: &Path,
     prefix: &str,
     depth_left: usize,
     read: ReadFile,
-    files: &mut Files,
+    found: &mut Found,
 ) -> Result<(), ConfigError> {
     let unreadable = |path: &Path| {
         let path = path.to_owned();
@@ -160,10 +172,14 @@ fn collect(
         let name = format!("{prefix}{name}");
         let metadata = fs::metadata(&path).map_err(unreadable(&path))?;
         if metadata.is_dir() && depth_left > 0 {
-            collect(&path, &format!("{name}/"), depth_left - 1, read, files)?;
+            collect(&path, &format!("{name}/"), depth_left - 1, read, found)?;
         } else if metadata.is_file() {
-            files.insert(name.clone(), read(&path, &name)?);
-            check_limits(files)?;
+            let bytes = read(&path, &name)?;
+            found.bytes += bytes.len();
+            found.files.insert(name, bytes);
+            if found.files.len() > 2 * VALUES_LIMIT || found.bytes > 3 * TOTAL_LIMIT_BYTES {
+                check_limits(&found.files, is_value_file)?;
+            }
         }
     }
     Ok(())
@@ -227,9 +243,12 @@ pub(super) fn is_configuration(name: &str) -> bool {
     extension.is_some_and(|extension| extension == "conf")
 }
 
-fn check_limits(files: &Files) -> Result<(), ConfigError> {
-    if files.len() > FILES_LIMIT {
-        return Err(ConfigError::TooManyFiles { limit: FILES_LIMIT });
+fn check_limits(files: &Files, is_value: fn(&str, &[u8]) -> bool) -> Result<(), ConfigError> {
+    let values = files.iter().filter(|(name, it)| is_value(name, it)).count();
+    for (count, limit) in [(files.len() - values, FILES_LIMIT), (values, VALUES_LIMIT)] {
+        if count > limit {
+            return Err(ConfigError::TooManyFiles { limit });
+        }
     }
     let mut total_bytes = 0;
     for (name, bytes) in files {

@@ -68,6 +68,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<S
     Some(Snapshot {
         listeners: super::Listeners::read(&files, &transports, &chan_sip_ports),
         writable: Arc::default(),
+        values: Arc::default(),
         hash: record.hash,
         path,
         config_dir: snapshot::config_dir_of(out_dir),

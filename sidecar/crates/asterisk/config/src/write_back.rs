@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use pbx_support::fs;
 
-use super::saved_change::carry_over;
+use super::saved_change::{carry_over, with_placeholders};
+use super::secret_values::LIST_FILE;
 use super::snapshot::{ACTIVE, Snapshot};
-use super::sources::Files;
+use super::sources::{Files, read_verbatim};
 
 /// For the write-back, the managed folder's next version and its build, which take about 5 s.
 const SAVE_TO_BUILD: Duration = Duration::from_secs(12);
@@ -67,6 +68,7 @@ impl WriteBack {
                 };
                 let written = fs::read(folder.join(name)).and_then(|users| {
                     let text = carry_over(before, &saved, &users, &snapshot.config_dir);
+                    let text = snapshot.without_values(text, &users, folder)?;
                     if text == users {
                         // No new build will replace this file, in which Asterisk may have misplaced the sidecar's additions.
                         return replace_file(&active, Path::new(name), before).map(|()| false);
@@ -97,6 +99,25 @@ impl WriteBack {
 }
 
 impl Snapshot {
+    /// `text`, which is to replace the file `users` of `managed_dir`, with placeholders in the place of this snapshot's values.
+    fn without_values(
+        &self,
+        text: Vec<u8>,
+        users: &[u8],
+        managed_dir: &Path,
+    ) -> io::Result<Vec<u8>> {
+        let secrets =
+            fs::read_to_string(self.path.join(ACTIVE).join(LIST_FILE)).unwrap_or_default();
+        if secrets.is_empty() && !self.has_values() {
+            return Ok(text);
+        }
+        let files = read_verbatim(&[managed_dir.into()]).map_err(io::Error::other)?;
+        let secrets: Vec<_> = secrets.lines().collect();
+        with_placeholders(text, users, &files, (&self.values, &secrets)).map_err(|line| {
+            io::Error::other(format!("its line {line} would have the secret value of a placeholder: make the change in your own file"))
+        })
+    }
+
     /// Whether Asterisk has saved into it so lately that no build may have that change yet. Other files would take it back.
     pub fn has_recent_save(&self) -> bool {
         let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();

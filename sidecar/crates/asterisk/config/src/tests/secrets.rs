@@ -18,6 +18,35 @@ fn built(file: &str, text: &str, value: impl AsRef<[u8]>) -> Result<String, Stri
 }
 
 #[test]
+fn thousands_of_values_beside_a_thousand_files_are_built_and_packed_and_one_file_more_is_refused() {
+    let fixture = Fixture::new();
+    let auth = |n| format!("[{n}]\ntype=auth\npassword=$(PBXHA_PHONE_{n})\n");
+    fixture.write("user/pjsip.conf", (0..5000).map(auth).collect::<String>());
+    // The last ones are not used.
+    for n in 0..5100 {
+        fixture.write(&format!("user/PHONE_{n}"), format!("made-up-{n}\n"));
+    }
+    for n in 1..FILES_LIMIT {
+        fixture.write(&format!("user/{n}.conf"), "");
+    }
+    let snapshot = fixture.build();
+    assert!(read(&snapshot.path, "active/pjsip.conf").contains("password=made-up-4999\n"));
+    assert!(!snapshot.path.join("active/PHONE_5099").exists());
+    pack(&snapshot).unwrap();
+
+    fixture.write("user/more.conf", "");
+    // As `check -f` has it.
+    let without_image = BuildInputs {
+        defaults_dir: fixture.path("empty"),
+        ..fixture.inputs()
+    };
+    fs::create_dir(&without_image.defaults_dir).unwrap();
+    for inputs in [fixture.inputs(), without_image] {
+        assert_eq!(build(&inputs).unwrap_err().reason(), "TooManyConfigFiles");
+    }
+}
+
+#[test]
 fn a_value_stays_text_however_its_file_was_saved() {
     for value in [
         "a;b",
