@@ -174,7 +174,7 @@ impl HealthState {
             number: self.boot_count,
             built_config: Arc::new(built_config),
             queue_members_lost: Arc::default(),
-            keys_written: tokio::sync::watch::Sender::default(),
+            keys_written: pbx_asterisk::upkeep::WrittenKeys::default(),
         };
         context
             .channels

@@ -5,6 +5,7 @@ mod file_actions;
 mod image_mail;
 mod image_modules;
 mod interrupted_trials;
+mod large;
 mod load_errors;
 mod named_files;
 mod node_values;

@@ -126,8 +126,8 @@ pub struct AsteriskProcess {
     pub built_config: Arc<BuiltConfig>,
     /// Asks the replication of AstDB to add the queues' dynamic members again.
     pub queue_members_lost: Arc<tokio::sync::Notify>,
-    /// Counts the batches of other nodes' keys that replication has written into its AstDB.
-    pub keys_written: tokio::sync::watch::Sender<u64>,
+    /// The other nodes' keys that replication has written into its AstDB.
+    pub keys_written: upkeep::WrittenKeys,
 }
 
 /// A fully booted Asterisk.

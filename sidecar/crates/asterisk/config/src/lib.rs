@@ -138,7 +138,9 @@ pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
 pub use listeners::{Listeners, Port};
 pub use load_errors::source_and_message;
 pub use load_report::LoadReport;
-pub use load_time::{DIALPLAN_MODULE, Expression, IDENTIFY_MODULE, LoadTime, NamedHost, Source};
+pub use load_time::{
+    DIALPLAN_MODULE, Expression, IDENTIFY_MODULE, KeysRead, LoadTime, NamedHost, Source,
+};
 pub use log_channel::LogChannel;
 pub use login_logs::LOG_FOLDER;
 pub use manager::{Manager, ManagerUser, read_manager};

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::Bound;
 
 use pbx_syntax::functions::{has_effect_when_evaluated, needs_privileges};
 
@@ -27,6 +28,20 @@ const REREADABLE: [(&str, &str); 3] = [
     ("voicemail.conf", "app_voicemail.so"),
 ];
 
+/// The other functions whose value follows from AstDB, each with the start of the keys' names. An empty one stands for any key.
+const FAMILIES: [(&str, &str); 10] = [
+    ("DEVICE_STATE", "/CustomDevstate/"),
+    ("DIALGROUP", "/dialgroup/"),
+    ("PRESENCE_STATE", "/CustomPresence/"),
+    ("QUEUE_MEMBER", "/Queue/"),
+    ("QUEUE_MEMBER_LIST", "/Queue/"),
+    ("DB_KEYCOUNT", ""),
+    ("DB_KEYS", ""),
+    ("AST_SORCERY", ""),
+    ("GLOBAL", ""),
+    ("HINT", ""),
+];
+
 /// What it takes to evaluate a text. The dearest is last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
@@ -47,6 +62,90 @@ pub struct Expression {
     pub text: String,
     /// Where its value comes from.
     pub source: Source,
+    /// With those of the globals that it names.
+    pub keys: KeysRead,
+}
+
+impl Expression {
+    /// The keys that this hint of a pattern reads for one extension.
+    pub fn keys_for(&self, extension: &str) -> KeysRead {
+        let (mut of_pattern, mut keys) = (KeysRead::default(), self.keys.clone());
+        of_pattern.add_functions(&self.text);
+        keys.0.retain(|it| !of_pattern.0.contains(it));
+        keys.add_functions(&self.text.replace("${EXTEN}", extension));
+        keys
+    }
+}
+
+/// The keys of AstDB that a text may read. Each is given by the parts of its name between which anything may stand.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeysRead(BTreeSet<Vec<String>>);
+
+impl KeysRead {
+    /// Whether one of these names is among them.
+    pub fn has_any_of(&self, names: &BTreeSet<Vec<u8>>) -> bool {
+        self.0.iter().any(|parts| {
+            let start = parts[0].as_bytes();
+            let from_start = names.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
+            let mut rests = from_start.map_while(|name| name.strip_prefix(start));
+            rests.any(|rest| ends_in(rest, &parts[1..]))
+        })
+    }
+
+    /// Adds those of the functions that `text` calls.
+    fn add_functions(&mut self, text: &str) {
+        for (at, _) in text.match_indices("${") {
+            let rest = &text[at + 2..];
+            let (name, rest) = rest.split_at(rest.find(['(', ':', '}', '$']).unwrap_or(rest.len()));
+            let is = |function: &str| name.eq_ignore_ascii_case(function);
+            let family = FAMILIES.iter().find(|(function, _)| is(function));
+            match rest.split_at_checked(1) {
+                Some(("(", rest)) if is("DB") || is("DB_EXISTS") => self.0.insert(key_parts(rest)),
+                Some(("(", _)) if let Some((_, start)) = family => {
+                    self.0.insert(vec![(*start).into(), String::new()])
+                }
+                // The name of a variable or a function is put together.
+                Some(("$", _)) => self.0.insert(vec![String::new(); 2]),
+                _ => false,
+            };
+        }
+    }
+}
+
+/// Whether `name` consists of `parts`, with anything before each.
+fn ends_in(mut name: &[u8], parts: &[String]) -> bool {
+    let Some((last, inner)) = parts.split_last() else {
+        return name.is_empty();
+    };
+    for part in inner {
+        match memchr::memmem::find(name, part.as_bytes()) {
+            Some(at) => name = &name[at + part.len()..],
+            None => return false,
+        }
+    }
+    name.ends_with(last.as_bytes())
+}
+
+/// The key that `text` names up to its closing parenthesis, split at its variables and expressions.
+fn key_parts(text: &str) -> Vec<String> {
+    let (mut parts, mut part, mut depth) = (Vec::new(), "/".to_owned(), 0_usize);
+    for letter in text.chars() {
+        match letter {
+            ')' if depth == 0 => break,
+            '{' | '[' => depth += 1,
+            '}' | ']' if depth > 0 => depth -= 1,
+            _ if depth > 0 => {}
+            '$' => parts.push(std::mem::take(&mut part)),
+            // Asterisk's parser of arguments gives these a meaning, so the rest may be anything.
+            '(' | '"' | '\\' | '}' | ']' => {
+                parts.push(std::mem::take(&mut part));
+                break;
+            }
+            _ => part.push(letter),
+        }
+    }
+    parts.push(part);
+    parts
 }
 
 /// A hint of a pattern. Asterisk evaluates it once for each extension that is asked for, as the members of a queue are at its load.
@@ -61,9 +160,11 @@ struct PatternHint {
 pub struct PatternHints(BTreeMap<String, Vec<PatternHint>>);
 
 impl PatternHints {
-    /// The sources of all of them.
-    pub fn sources(&self) -> impl Iterator<Item = Source> {
-        self.0.values().flatten().map(|it| it.devices.source)
+    /// The devices of the patterns.
+    pub fn devices(&self) -> impl Iterator<Item = &Expression> {
+        let all = self.0.values().flatten();
+        let patterns = all.filter(|it| it.pattern.starts_with('_'));
+        patterns.map(|it| &it.devices)
     }
 
     /// The devices of this extension's hint, if it can only come from one pattern.
@@ -196,8 +297,14 @@ impl LoadTime {
         } else {
             Source::Files
         };
+        let mut keys = KeysRead::default();
+        keys.add_functions(text);
+        for reference in references(text) {
+            let named = self.globals.iter().filter(|(name, _)| name == reference);
+            keys.0.extend(named.flat_map(|(_, it)| it.keys.0.clone()));
+        }
         let text = text.to_owned();
-        Expression { text, source }
+        Expression { text, source, keys }
     }
 }
 
@@ -303,6 +410,45 @@ mod tests {
         assert!(found.modules_to_reread.is_empty() && found.needs_console);
         let hints = ["10", "21"].map(|it| found.pattern_hints.of("in", it).map(|it| &*it.text));
         assert_eq!(hints, [None, Some("${DB(h/${EXTEN})}")]);
+    }
+
+    #[test]
+    fn a_written_key_concerns_only_the_texts_that_may_read_it() {
+        let found = load_time(
+            "extensions.conf",
+            "[globals]\nNIGHT=${DB(office/night)}\nMENU=menu-${NIGHT}\nSITE=${IF(${DB_EXISTS(site/${CUT(A,-,${LEN(b)})}/name)}?1:0)}\n\
+             LAMP=${DEVICE_STATE(Custom:a)}\nTIME=${STRFTIME()}\n[in]\nexten => 10,hint,${DB(desk/${EXTEN})}\n\
+             exten => _2X,hint,${DB(desk/${EXTEN}/hint)}${MENU}\n[any]\ninclude => ${LEN(${MODE${NIGHT}})}\n",
+        );
+        let pattern = found.pattern_hints.of("in", "21").unwrap();
+        let globals = found
+            .globals
+            .iter()
+            .map(|(name, it)| (&**name, it.keys.clone()));
+        let mut all: Vec<_> = globals.collect();
+        all.extend([
+            ("10", found.structure[0].keys.clone()),
+            ("any", found.structure[1].keys.clone()),
+        ]);
+        all.extend([
+            ("_2X", pattern.keys.clone()),
+            ("21", pattern.keys_for("21")),
+        ]);
+        for (key, expected) in [
+            ("/office/night", "NIGHT MENU any _2X 21"),
+            ("/office/nights", "any"),
+            ("/site/a/b/name", "SITE any"),
+            ("/site/a/names", "any"),
+            ("/CustomDevstate/a", "LAMP any"),
+            ("/desk/10", "10 any"),
+            ("/desk/21/hint", "any _2X 21"),
+            ("/desk/22/hint", "any _2X"),
+        ] {
+            let names = ["/a", key, "/z"].map(Vec::from).into();
+            let concerned = all.iter().filter(|(_, keys)| keys.has_any_of(&names));
+            let concerned: Vec<_> = concerned.map(|(name, _)| *name).collect();
+            assert_eq!(concerned.join(" "), expected, "{key}");
+        }
     }
 
     #[test]

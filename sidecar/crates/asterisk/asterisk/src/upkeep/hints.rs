@@ -1,8 +1,9 @@
 //! The hints that Asterisk has made of patterns. Each keeps the devices of the moment in which it was first asked for, and a reload removes it.
 
-use pbx_asterisk_config::{LoadTime, Source};
+use pbx_asterisk_config::LoadTime;
 
 use super::globals;
+use super::values::Round;
 use crate::ami_client::{Ami, AmiError};
 
 /// One of them.
@@ -13,7 +14,7 @@ pub(super) struct Hint {
 }
 
 pub(super) async fn list(ami: &Ami, files: &LoadTime) -> Result<Vec<Hint>, AmiError> {
-    if files.pattern_hints.sources().next().is_none() {
+    if files.pattern_hints.devices().next().is_none() {
         return Ok(Vec::new());
     }
     let entries = match ami.action("ExtensionStateList", &[]).await {
@@ -33,18 +34,19 @@ pub(super) async fn list(ami: &Ami, files: &LoadTime) -> Result<Vec<Hint>, AmiEr
     Ok(hints.collect())
 }
 
-/// Evaluates those again whose source `is_due`. Call [`globals::tidy`] afterwards.
+/// Evaluates those again that are due in `round`. Call [`globals::tidy`] afterwards.
 pub(super) async fn refresh(
     ami: &Ami,
     files: &LoadTime,
-    is_due: impl Fn(Source) -> bool,
+    round: &Round<'_>,
 ) -> Result<(), AmiError> {
-    if !files.pattern_hints.sources().any(&is_due) {
+    if !files.pattern_hints.devices().any(|it| round.is_due(it)) {
         return Ok(());
     }
     for hint in list(ami, files).await? {
         let line = files.pattern_hints.of(&hint.context, &hint.extension);
-        if let Some(line) = line.filter(|it| is_due(it.source))
+        if let Some(line) = line.filter(|it| round.is_due(it))
+            && round.keys.concern(&line.keys_for(&hint.extension))
             && let Some(devices) =
                 globals::as_hint(ami, &hint.extension, &format!("={}", line.text)).await?
             && devices.strip_prefix('=') != Some(&hint.devices)

@@ -9,17 +9,20 @@ mod hints;
 mod hosts;
 mod memory;
 mod values;
+mod written_keys;
 
 use std::time::Duration;
 
 use pbx_asterisk_config::{DIALPLAN_MODULE, LoadTime, Source, is_linked_to_standby};
-use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
+use pbx_support::watch::LatestAndUpdate as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 pub use self::memory::Memory;
-use self::values::Values;
+use self::values::{Round, Values};
+use self::written_keys::Keys;
+pub use self::written_keys::WrittenKeys;
 use crate::ami_client::{Ami, AmiError};
 use crate::{AMI_TIMEOUT, AsteriskProcess, BuiltConfig};
 
@@ -67,7 +70,8 @@ struct Run {
     process: AsteriskProcess,
     config: BuiltConfig,
     files: LoadTime,
-    keys: watch::Receiver<u64>,
+    /// The keys whose readers have not been evaluated since they were written.
+    due: Keys,
     values: Values,
     outside_at: Instant,
     rereads_at: Instant,
@@ -82,32 +86,37 @@ struct Upkeep {
     run: Option<Run>,
     /// With the end of its wait for a promotion.
     carried: Option<(Memory, Instant)>,
+    /// Dropped once Asterisk has that.
+    writing: Option<oneshot::Sender<()>>,
     settles_at: Option<Instant>,
 }
 
 /// Runs for as long as the sidecar.
 pub async fn run(mut inputs: watch::Receiver<Inputs>, mut requests: mpsc::Receiver<Request>) {
-    let (mut upkeep, mut waiting) = (Upkeep::default(), None);
+    let mut upkeep = Upkeep::default();
     loop {
         let may_reload = upkeep.follow(&mut inputs).await;
-        let due_at = match upkeep.step(may_reload).await {
+        let due_at = match upkeep.step(may_reload, &|| !requests.is_empty()).await {
             Ok(due_at) => due_at,
             Err(error) => {
                 tracing::debug!(%error, "cannot bring Asterisk's values up to date: retrying");
                 Some(Instant::now() + RETRY_DELAY)
             }
         };
-        drop(waiting.take());
-        let keys = upkeep.run.as_mut().map(|it| &mut it.keys);
+        upkeep.writing = None;
+        let keys = upkeep
+            .run
+            .as_ref()
+            .map(|it| it.process.keys_written.clone());
         tokio::select! {
             changed = inputs.changed() => if changed.is_err() { return },
-            Some(()) = async { keys?.changed().await.ok() } => {}
+            Some(()) = async { keys?.added().await; Some(()) } => {}
             Some(()) = async { sleep_until(due_at?).await; Some(()) } => {}
             Some(request) = requests.recv() => match request {
                 Request::Read(answer) => upkeep.read(answer).await,
                 Request::Write(memory, done) => {
                     upkeep.take(memory).await;
-                    waiting = Some(done);
+                    upkeep.writing = Some(done);
                 }
             },
         }
@@ -149,8 +158,12 @@ impl Upkeep {
         may_reload
     }
 
-    /// Does what is due, and returns when more will be.
-    async fn step(&mut self, may_reload: bool) -> Result<Option<Instant>, AmiError> {
+    /// Does what is due, and returns when more will be. Once `is_interrupted` holds, the rest waits for the next step.
+    async fn step(
+        &mut self,
+        may_reload: bool,
+        is_interrupted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<Instant>, AmiError> {
         let (now, is_standby) = (Instant::now(), self.role == Role::Standby);
         let expires_at = self
             .carried
@@ -179,9 +192,17 @@ impl Upkeep {
                     .await?,
             );
         }
+        self.writing = None;
+        run.refresh(carried.as_deref(), is_interrupted).await?;
+        if is_interrupted() {
+            return Ok(None);
+        }
         let has_settled = settles_at.is_some_and(|at| at <= now);
         let may_reload = may_reload && (stands_by || has_settled);
-        run.refresh(carried.as_deref(), may_reload).await?;
+        if may_reload && run.values.is_structure_stale {
+            tracing::info!("reloading the dialplan, which has lines whose values have changed");
+            run.values.reload(&run.config, &run.files).await?;
+        }
         if may_reload && (has_settled || (self.carried.is_none() && run.rereads_at <= now)) {
             run.reread().await?;
         }
@@ -223,7 +244,8 @@ impl Upkeep {
             former
                 .write(&run.ami().await?, &run.files, run.config.queue_log())
                 .await?;
-            run.former = None;
+            // Meanwhile the carried globals did not follow their keys.
+            (run.former, run.due) = (None, Keys::ALL);
         }
         self.carried = None;
         Ok(())
@@ -241,7 +263,7 @@ impl Run {
         let mut hosts = JoinSet::new();
         hosts.spawn(hosts::follow(config.clone(), files.hosts.clone(), inputs));
         Self {
-            keys: process.keys_written.subscribe(),
+            due: Keys::ALL,
             process,
             config,
             files,
@@ -260,23 +282,39 @@ impl Run {
     async fn refresh(
         &mut self,
         carried: Option<&Memory>,
-        may_reload: bool,
+        is_interrupted: &(dyn Fn() -> bool + Sync),
     ) -> Result<(), AmiError> {
-        let has_new_keys = || self.keys.latest() > 0;
+        let (written, is_all_due) = (
+            &self.process.keys_written,
+            self.outside_at <= Instant::now(),
+        );
+        if is_all_due {
+            self.due = Keys::ALL;
+        }
+        written.take_into(&mut self.due);
+        let has_new_keys = || written.has_any();
+        let round = |dearest, keys| Round {
+            dearest,
+            keys,
+            is_interrupted,
+        };
         let (config, files, values) = (&self.config, &self.files, &mut self.values);
+        let of_keys = round(Source::Asterisk, &self.due);
         values
-            .refresh(config, files, Source::Asterisk, carried, has_new_keys)
+            .refresh(config, files, &of_keys, carried, has_new_keys)
             .await?;
-        if self.outside_at <= Instant::now() {
+        if is_all_due {
             // A source that does not answer is not asked again each second.
             self.outside_at = Instant::now() + OUTSIDE_INTERVAL;
+            let of_all = round(Source::Outside, &self.due);
             values
-                .refresh(config, files, Source::Outside, carried, has_new_keys)
+                .refresh(config, files, &of_all, carried, has_new_keys)
                 .await?;
         }
-        if may_reload && values.is_structure_stale {
-            tracing::info!("reloading the dialplan, which has lines whose values have changed");
-            values.reload(config, files).await?;
+        if !is_interrupted() {
+            self.due = Keys::default();
+        } else if is_all_due {
+            self.outside_at = Instant::now();
         }
         Ok(())
     }

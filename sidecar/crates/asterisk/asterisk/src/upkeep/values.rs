@@ -3,16 +3,35 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pbx_asterisk_config::{LoadTime, Source};
+use pbx_asterisk_config::{Expression, LoadTime, Source};
 
 use super::globals::{self, Globals};
 use super::hints;
 use super::memory::Memory;
+use super::written_keys::Keys;
 use crate::ami_client::{Ami, AmiError};
 use crate::{AMI_TIMEOUT, BuiltConfig};
 
 /// A database or a web server may be slow.
 const OUTSIDE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Which expressions are to be evaluated.
+pub(super) struct Round<'a> {
+    /// Those up to this source,
+    pub(super) dearest: Source,
+    /// which read one of these.
+    pub(super) keys: &'a Keys,
+    /// None is, while a planned move waits: thousands of hints take seconds.
+    pub(super) is_interrupted: &'a (dyn Fn() -> bool + Sync),
+}
+
+impl Round<'_> {
+    pub(super) fn is_due(&self, expression: &Expression) -> bool {
+        (Source::Files < expression.source && expression.source <= self.dearest)
+            && self.keys.concern(&expression.keys)
+            && !(self.is_interrupted)()
+    }
+}
 
 /// The values that the expressions had at the last look.
 #[derive(Default)]
@@ -71,31 +90,33 @@ impl Values {
         Ok(())
     }
 
-    /// Evaluates the expressions up to `dearest`. `has_new_keys`: AstDB may have changed between the load and the first look.
+    /// Evaluates the expressions of `round`. `has_new_keys`: AstDB may have changed between the load and the first look.
     ///
     /// A global is set only when its expression gives another value than before, so one that a call has set stays.
     pub(super) async fn refresh(
         &mut self,
         config: &BuiltConfig,
         files: &LoadTime,
-        dearest: Source,
+        round: &Round<'_>,
         carried: Option<&Memory>,
         has_new_keys: impl Fn() -> bool,
     ) -> Result<(), AmiError> {
-        let is_due = |source| Source::Files < source && source <= dearest;
         let all = files
             .globals
             .iter()
             .map(|(_, it)| it)
             .chain(&files.structure);
-        let sources = all.map(|it| it.source).chain(files.pattern_hints.sources());
-        let ami = match sources.filter(|it| is_due(*it)).max() {
-            None => return Ok(()),
+        let mut all = all.chain(files.pattern_hints.devices());
+        // A round for the dearer source evaluates the others only because they may name its globals.
+        if !all.any(|it| it.source == round.dearest && round.is_due(it)) {
+            return Ok(());
+        }
+        let ami = match round.dearest {
             // It would hold up the session that all share.
-            Some(Source::Outside) => config.connect_alone(OUTSIDE_TIMEOUT).await?,
-            Some(_) => config.connect_without_events(OUTSIDE_TIMEOUT).await?,
+            Source::Outside => config.connect_alone(OUTSIDE_TIMEOUT).await?,
+            _ => config.connect_without_events(OUTSIDE_TIMEOUT).await?,
         };
-        for (name, it) in files.globals.iter().filter(|(_, it)| is_due(it.source)) {
+        for (name, it) in files.globals.iter().filter(|(_, it)| round.is_due(it)) {
             if !carried.is_some_and(|it| it.has_global(name))
                 && let Some(value) = globals::evaluate(&ami, it).await?
                 && self.globals.get(name) != Some(&value)
@@ -106,13 +127,13 @@ impl Values {
         }
         self.structure.resize(files.structure.len(), None);
         let both = files.structure.iter().zip(&mut self.structure);
-        for (it, known) in both.filter(|(it, _)| is_due(it.source)) {
+        for (it, known) in both.filter(|(it, _)| round.is_due(it)) {
             if let Some(value) = globals::evaluate(&ami, it).await? {
                 let known = known.replace(value.clone());
                 self.is_structure_stale |= known.map_or_else(&has_new_keys, |it| it != value);
             }
         }
-        hints::refresh(&ami, files, is_due).await?;
+        hints::refresh(&ami, files, round).await?;
         globals::tidy(&ami).await
     }
 

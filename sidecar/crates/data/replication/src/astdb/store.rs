@@ -62,7 +62,7 @@ struct Session {
     /// Keys of which this Asterisk has loaded only a part.
     partly_loaded: BTreeSet<Key>,
     queue_members_lost: Arc<Notify>,
-    keys_written: watch::Sender<u64>,
+    keys_written: pbx_asterisk::upkeep::WrittenKeys,
     /// Keys of queues whose members this Asterisk may lack.
     lost_queues: BTreeSet<Key>,
     read_error: Option<ClientError>,
@@ -338,7 +338,7 @@ impl AstDbStore {
         session.is_fresh = false;
         let written = self.write_keys(index, session, &keys).await;
         if !keys.is_empty() {
-            session.keys_written.send_modify(|count| *count += 1);
+            session.keys_written.add(keys.iter().map(|it| it.to_vec()));
         }
         if !matches!(written, Ok(true)) {
             // Any part of the batch may have been written, or Asterisk has what the index does not know.
