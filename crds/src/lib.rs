@@ -73,6 +73,7 @@ pub mod rollout;
 #[cfg(test)]
 mod sample_tests;
 pub mod service;
+pub mod shared_settings;
 pub mod sidecar_config;
 pub mod sidecar_doors;
 mod sidecar_network;

@@ -3,7 +3,7 @@
 //! Reading order: [`config`] (the file), [`startup`] (the threads, and how the libraries are connected), [`daemon`] (the loop around the core),
 //! [`controller`] (all that may wait), [`listeners`] (what clients see). They use [`switchover`] (planned moves), [`kubernetes`] (API objects),
 //! [`peer_streams`] (TCP between sidecars), [`state_store`] (what survives a restart), [`address_commands`] (the user's `check` and `take`),
-//! [`backups`] (by schedule), [`floating_addresses`] (which are new), [`host_checks`] (firewalls and upgrades of a server), [`metrics`] and [`tcp_listener`].
+//! [`backups`] (by schedule), [`shared_settings`] (from server to server), [`floating_addresses`] (which are new), [`host_checks`] (firewalls and upgrades of a server), [`metrics`] and [`tcp_listener`].
 //!
 //! Exit codes: 0 the node has left, 1 it could not go on, 2 the file is wrong.
 //!
@@ -46,7 +46,8 @@ use pbx_runner::runner;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 use crate::address_commands::executor;
-use crate::config::{Environment, ValidatedConfig};
+use crate::config::accepted::{self, Source};
+use crate::config::{ConfigError, Environment};
 
 #[derive(Parser)]
 #[command(version, about = "One node of a highly available Asterisk")]
@@ -71,6 +72,15 @@ enum CliCommand {
         /// As root: also ask nft and the kernel whether they would take the fence's rules.
         #[arg(long)]
         fence: bool,
+    },
+    /// As root, for the unit: keep a copy of the file, unless it has a mistake. `run` reads that copy, if there is one.
+    Accept {
+        /// The sidecar's YAML file.
+        #[arg(long, env = "PBXHA_CONFIG", default_value = "/etc/pbx-ha/sidecar.yaml")]
+        config: PathBuf,
+        /// Its edits of the cluster's settings are to count too, on all servers.
+        #[arg(long)]
+        reload: bool,
     },
     /// As root: have the file's `services` follow this node's role.
     Services {
@@ -102,53 +112,41 @@ fn main() -> ExitCode {
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         tracing::warn!(%error, "cannot forbid core dumps, which would hold the keys");
     }
-    let (path, is_check, tries_fence) = match Arguments::parse().command {
-        CliCommand::Run { config } => (config, false, false),
-        CliCommand::Check { config, fence } => (config, true, fence),
-        CliCommand::Services { config, stop } => return run_services(&config, stop),
-        CliCommand::Replay(request) => return replay::run(&request),
-        CliCommand::Commands { config } => return run_executor(&config),
-        CliCommand::Install { directory } => return exit_code(executor::install(&directory)),
+    let result = match Arguments::parse().command {
+        CliCommand::Run { config } => run(&config),
+        CliCommand::Check { config, fence } => check(&config, fence),
+        CliCommand::Accept { config, reload } => {
+            accepted::accept(&config, reload).map(|()| ExitCode::SUCCESS)
+        }
+        CliCommand::Services { config, stop } => run_services(&config, stop),
+        CliCommand::Replay(request) => Ok(replay::run(&request)),
+        CliCommand::Commands { config } => run_executor(&config),
+        CliCommand::Install { directory } => Ok(exit_code(executor::install(&directory))),
     };
-    match config::load(&path, &Environment::read()) {
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::from(2)
-        }
-        Ok(validated) if is_check => print_check_result(&path, &validated, tries_fence),
-        Ok(checked) => {
-            if let Some(problem) = config::wrong_machine(&checked.file) {
-                eprintln!("{}: {problem}", path.display());
-                return ExitCode::from(2);
-            }
-            let mut checked = shared_settings::apply(checked, &path, &Environment::read());
-            pbx_guard::memory::limit_free_heap();
-            startup::confinement::build(&checked, &path).apply();
-            floating_addresses::select(&mut checked, &path);
-            exit_code(startup::run(Arc::new(checked)))
-        }
-    }
+    result.unwrap_or_else(|error| {
+        eprintln!("{error}");
+        ExitCode::from(2)
+    })
 }
 
-fn run_executor(path: &Path) -> ExitCode {
-    match config::load_commands(path, &Environment::read()) {
-        Ok(commands) => exit_code(executor::run(&commands)),
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::from(2)
-        }
-    }
+fn run(path: &Path) -> Result<ExitCode, ConfigError> {
+    startup::restart::reap_earlier_children();
+    let source = Source::find(path)?;
+    let mut config = shared_settings::apply(source.load(&Environment::read())?, &source);
+    pbx_guard::memory::limit_free_heap();
+    startup::confinement::build(&config, path).apply();
+    floating_addresses::select(&mut config, &source);
+    Ok(exit_code(startup::run(Arc::new(config))))
 }
 
-fn run_services(path: &Path, stops: bool) -> ExitCode {
-    let settings = match config::load_services(path) {
-        Ok(settings) => settings,
-        Err(error) => {
-            eprintln!("{error}");
-            return ExitCode::from(2);
-        }
-    };
-    exit_code(startup::runtime().and_then(|runtime| {
+fn run_executor(path: &Path) -> Result<ExitCode, ConfigError> {
+    let commands = config::load_commands(path, &Environment::read())?;
+    Ok(exit_code(executor::run(&commands)))
+}
+
+fn run_services(path: &Path, stops: bool) -> Result<ExitCode, ConfigError> {
+    let settings = config::load_services(path)?;
+    Ok(exit_code(startup::runtime().and_then(|runtime| {
         if stops {
             anyhow::ensure!(
                 runtime.block_on(runner::stop(&settings)),
@@ -157,21 +155,30 @@ fn run_services(path: &Path, stops: bool) -> ExitCode {
             return Ok(());
         }
         Ok(runtime.block_on(runner::run(&settings))?)
-    }))
+    })))
 }
 
-fn print_check_result(path: &Path, config: &ValidatedConfig, tries_fence: bool) -> ExitCode {
+fn check(path: &Path, tries_fence: bool) -> Result<ExitCode, ConfigError> {
+    let source = Source::of_file(path)?;
+    let invalid = |problems| ConfigError::Invalid {
+        path: path.into(),
+        problems,
+    };
+    let config = config::of_text(&source.text, &Environment::read()).map_err(invalid)?;
+    if let Some(problem) = shared_settings::objection_to_reload(&config, &source) {
+        return Err(invalid(vec![problem]));
+    }
     if let Some(plan) = config.vip_plan.as_ref().filter(|_| tries_fence)
         && let Err(error) = pbx_vip::fence::try_rules(plan, config.settings.timing.deadtime)
     {
         eprintln!(
             "no standby could be fenced, so this server would never serve: {error}. The fence needs nftables 1.0 and Linux 5.16, or later ones"
         );
-        return ExitCode::FAILURE;
+        return Ok(ExitCode::FAILURE);
     }
     if let Some(problem) = &config.next_key_problem {
         eprintln!("heartbeat.keyFile: the key beside it: {problem}");
-        return ExitCode::from(2);
+        return Ok(ExitCode::from(2));
     }
     if let Some(unknown) = &config.unknown_fields {
         eprintln!("warning: {unknown}");
@@ -184,7 +191,7 @@ fn print_check_result(path: &Path, config: &ValidatedConfig, tries_fence: bool) 
         );
     }
     println!("{}: ok", path.display());
-    ExitCode::SUCCESS
+    Ok(ExitCode::SUCCESS)
 }
 
 /// By `ProtectSystem` and `ReadWritePaths` of examples/systemd/pbx-ha-sidecar.service.

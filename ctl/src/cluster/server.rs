@@ -5,11 +5,12 @@ use std::fs;
 use std::fs::read_to_string as read_text;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use pbx_api::token::{LOCAL_TOKEN_FILE, read_token};
+use pbx_crds::shared_settings::accepted_copy_of;
 use pbx_crds::sidecar_config::SidecarConfig;
 #[cfg(target_os = "linux")]
 use pbx_support::text::read as read_text;
@@ -35,8 +36,27 @@ impl Server {
             .config
             .clone()
             .unwrap_or_else(|| DEFAULT_FILE.into());
+        // Beside a file with a mistake the sidecar runs with its accepted copy, and its status names the mistake.
+        let (config, node) = match Self::parse(&path) {
+            Err(error) if path.exists() => {
+                Self::parse(&accepted_copy_of(&path)).map_err(|_| error)?
+            }
+            parsed => parsed?,
+        };
+        if let Some(name) = &options.pbx {
+            ensure!(
+                *name == config.cluster,
+                "this server belongs to {}, not to {name}",
+                config.cluster
+            );
+        }
+        Ok(Self { path, config, node })
+    }
+
+    /// With the server's name.
+    fn parse(path: &Path) -> Result<(SidecarConfig, String)> {
         let shown = path.display();
-        let text = match read_text(&path) {
+        let text = match read_text(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 bail!(
                     "there is no {shown}: set this server up with pbxctl init, or name the file with --config; for Kubernetes use kubectl pbx"
@@ -54,14 +74,7 @@ impl Server {
             .node
             .clone()
             .with_context(|| format!("{shown} has no node: add this server's name"))?;
-        if let Some(name) = &options.pbx {
-            ensure!(
-                *name == config.cluster,
-                "this server belongs to {}, not to {name}",
-                config.cluster
-            );
-        }
-        Ok(Self { path, config, node })
+        Ok((config, node))
     }
 
     /// Falls back to the node's own HTTP port, if that is open, while this server's sidecar is stopped, or either runs a release that forwards nothing.

@@ -24,6 +24,7 @@ mod restore;
 mod restore_database;
 mod rotate_key;
 mod set_aside;
+mod settings;
 mod status;
 mod switchover;
 mod trash;
@@ -68,6 +69,8 @@ pub enum Verb {
     Apply(apply::Arguments),
     /// List the last versions of Asterisk's files, or show what one has changed
     Versions(versions::Arguments),
+    /// On a server: show the settings that all servers share, and where each was edited
+    Settings,
     /// Hand the role to a standby, and wait for that
     Switchover(switchover::Arguments),
     /// Prove that a standby can take over, by a switchover that spares calls
@@ -134,6 +137,7 @@ impl Verb {
             Self::RotateKey => rotate_key::run(options),
             Self::Backup(arguments) => backup::run(&arguments, options),
             Self::Restore(arguments) => restore::run(&arguments, options),
+            Self::Settings => settings::run(options),
             Self::SetAside => set_aside::run(options),
             Self::Records(arguments) => records::run(&arguments, options),
             Self::Trash(arguments) => trash::run(&arguments, options),

@@ -1,10 +1,9 @@
 //! Backups by schedule, and a new cluster's start from one: tasks of the network thread.
 //!
-//! Reading order: this file (settings and state), [`schedule`] and [`status`] (the active's loop), [`standby`], [`section`] (from server to server), [`start`] (a new node), [`transfer`] (the threads that wait for
+//! Reading order: this file (settings and state), [`schedule`] and [`status`] (the active's loop), [`standby`], [`start`] (a new node), [`transfer`] (the threads that wait for
 //! the store). What is due and what may go is decided in `pbx-backup`, which also writes the archive.
 
 mod schedule;
-pub mod section;
 mod standby;
 mod start;
 mod status;
@@ -25,6 +24,7 @@ use pbx_crds::Reason;
 use pbx_crds::backups::{BackupsSpec, BackupsStatus, CLAIM_MOUNTS, SECRET_MOUNTS};
 use pbx_crds::report::Problem;
 use pbx_crds::report::Report;
+use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_support::role::RoleState;
 use pbx_support::watch::Latest as _;
 use sha2::{Digest as _, Sha256};
@@ -53,14 +53,15 @@ pub struct BackupSettings {
 impl BackupSettings {
     /// Those of a server's file. `None` in a pod, until the resource is read.
     pub fn at_start(config: &ValidatedConfig) -> Option<Self> {
-        config.resource_namespace().is_none().then(|| Self {
-            spec: config
-                .file
-                .backups
-                .clone()
-                .filter(|_| !config.file.vote_only),
+        let is_server = config.resource_namespace().is_none();
+        is_server.then(|| Self::of_server(&config.file))
+    }
+
+    pub fn of_server(file: &SidecarConfig) -> Self {
+        Self {
+            spec: file.backups.clone().filter(|_| !file.vote_only),
             ..Self::default()
-        })
+        }
     }
 
     /// As names and manifests have it.

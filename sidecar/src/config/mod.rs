@@ -3,6 +3,7 @@
 //!
 //! In a pod the environment adds what only the pod knows: `POD_NAME`, `POD_UID`, `POD_IPS`, `NODE_NAME`.
 
+pub mod accepted;
 mod address_commands;
 mod backups;
 mod interfaces;
@@ -13,8 +14,6 @@ mod node_values;
 mod own_address;
 mod services;
 
-pub use own_address::wrong_machine;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,6 +23,7 @@ use pbx_core::{Incarnation, MAX_NODES, Occupant, OnQuorumLoss, Seat, Seats, Sett
 use pbx_crds::doors::AddressRules;
 use pbx_crds::network::preferred_address;
 use pbx_crds::node_values::ADDRESS;
+use pbx_crds::shared_settings::accepted_copy_of;
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use pbx_crds::switchover::SwitchoverStrategy;
 use pbx_crds::timing::Timings;
@@ -49,6 +49,12 @@ pub enum ConfigError {
     /// It cannot be read.
     #[error("cannot read {path}: {source}")]
     Read {
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    /// Its accepted copy cannot be written.
+    #[error("cannot write {path}: {source}: run this as root, and make room on that disk")]
+    Write {
         path: PathBuf,
         source: std::io::Error,
     },
@@ -111,7 +117,7 @@ pub struct ValidatedConfig {
     pub next_key_problem: Option<String>,
     /// A message on fields that mean nothing.
     pub unknown_fields: Option<String>,
-    /// On a server whose unit names a folder for them.
+    /// On a server.
     pub shared_settings: Option<crate::shared_settings::SharedSettings>,
     /// The floating addresses and their fence, if addresses float.
     pub vip_plan: Option<VipPlan>,
@@ -217,33 +223,13 @@ impl ValidatedConfig {
     }
 }
 
-/// Reads and checks the file at `path`.
-pub fn load(path: &Path, environment: &Environment) -> Result<ValidatedConfig, ConfigError> {
-    let (text, file) = read(path)?;
-    let keys = key_files::read(&file.heartbeat.key_file);
-    let config = check(file, environment, keys).map_err(|problems| ConfigError::Invalid {
-        path: path.into(),
-        problems,
-    })?;
-    Ok(ValidatedConfig {
-        previous_timings: Timings::previous_in(&text).map(core_timing).collect(),
-        unknown_fields: unknown_fields(&text),
-        ..config
-    })
-}
-
-/// Checks another content for the file that `own` is from.
-pub fn with_file(
-    own: &ValidatedConfig,
-    file: serde_json::Value,
-    environment: &Environment,
-) -> Result<ValidatedConfig, Vec<String>> {
-    let file: SidecarConfig =
-        serde_json::from_value(file).map_err(|error| vec![error.to_string()])?;
+/// Checks the text of a file.
+pub fn of_text(text: &str, environment: &Environment) -> Result<ValidatedConfig, Vec<String>> {
+    let file = SidecarConfig::parse(text)?;
     let keys = key_files::read(&file.heartbeat.key_file);
     Ok(ValidatedConfig {
-        previous_timings: own.previous_timings.clone(),
-        unknown_fields: own.unknown_fields.clone(),
+        previous_timings: Timings::previous_in(text).map(core_timing).collect(),
+        unknown_fields: unknown_fields(text),
         ..check(file, environment, keys)?
     })
 }
@@ -270,7 +256,7 @@ pub fn load_commands(
     path: &Path,
     environment: &Environment,
 ) -> Result<AddressCommands, ConfigError> {
-    let (_, file) = read(path)?;
+    let file = read(path)?;
     let mut problems = Vec::new();
     let node = own_name(&file, environment, &mut problems);
     let values = node_values::resolve(&file, environment, &node, &mut problems);
@@ -285,20 +271,22 @@ pub fn load_commands(
     })
 }
 
-fn read(path: &Path) -> Result<(String, SidecarConfig), ConfigError> {
-    let text = pbx_support::text::read(path).map_err(|source| ConfigError::Read {
-        path: path.into(),
-        source,
-    })?;
+fn read(path: &Path) -> Result<SidecarConfig, ConfigError> {
+    let text = accepted::Source::of_file(path)?.text;
     let path = path.into();
-    let file =
-        SidecarConfig::parse(&text).map_err(|problems| ConfigError::Invalid { path, problems })?;
-    Ok((text, file))
+    SidecarConfig::parse(&text).map_err(|problems| ConfigError::Invalid { path, problems })
 }
 
-/// Reads only what the runner of `services` needs.
+/// Reads only what the runner of `services` needs. Beside a file with a mistake it runs with the accepted copy, as the sidecar does.
 pub fn load_services(path: &Path) -> Result<runner::Settings, ConfigError> {
-    let (_, file) = read(path)?;
+    match services_of(path) {
+        Err(error) if path.exists() => services_of(&accepted_copy_of(path)).map_err(|_| error),
+        result => result,
+    }
+}
+
+fn services_of(path: &Path) -> Result<runner::Settings, ConfigError> {
+    let file = read(path)?;
     let mut problems = Vec::new();
     let group = runner::check_owner(path)
         .map_err(|why| problems.push(why))

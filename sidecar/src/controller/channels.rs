@@ -8,6 +8,7 @@ use pbx_call_state::tracker::{CallLoss, CallsBehind};
 use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_crds::calls::CallOutcomes;
 use pbx_crds::report::Report;
+use pbx_crds::switchover::LiveSettings;
 use pbx_replication::SyncRequest;
 use pbx_replication::status::ReplicationStatus;
 use tokio::sync::{mpsc, watch};
@@ -29,6 +30,8 @@ pub struct Channels {
     pub peer_states: watch::Sender<PeerStates>,
     /// What the checks of this server have found; the network thread writes it.
     pub host: watch::Sender<HostFindings>,
+    /// On a server: the settings that change without a new start; the network thread writes them.
+    pub live_settings: watch::Receiver<LiveSettings>,
     /// Clients ask what a switchover would do.
     pub forecast_requests: mpsc::Receiver<ForecastRequest>,
     /// Publishes the running Asterisk to the replication tasks.

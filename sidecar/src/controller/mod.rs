@@ -267,6 +267,7 @@ impl Controller {
                 _ = replication.changed() => {}
                 Ok(()) = call_outcomes.changed() => self.on_call_outcomes(call_outcomes.latest_and_update()),
                 Ok(()) = calls_behind.changed() => {}
+                Ok(()) = self.context.channels.live_settings.changed() => self.settings.take_shared(&self.context, &self.asterisk, &mut self.health),
                 _ = host.changed() => {}
                 _ = problems.changed() => {}
                 _ = backups.changed() => {}

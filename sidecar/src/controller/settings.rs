@@ -2,6 +2,7 @@
 
 use k8s_openapi::jiff::Timestamp;
 use pbx_crds::switchover::LiveSettings;
+use pbx_support::watch::Latest as _;
 
 use super::asterisk::lifecycle::AsteriskLifecycle;
 use super::context::Context;
@@ -70,6 +71,20 @@ impl Settings {
         let schedule = self.live.drills.schedule.as_deref();
         self.drills
             .apply(schedule, &context.config.time_zone, Timestamp::now());
+    }
+
+    /// Applies the settings that servers share. A pause is none of them.
+    pub(super) fn take_shared(
+        &mut self,
+        context: &Context,
+        asterisk: &AsteriskLifecycle,
+        health: &mut HealthState,
+    ) {
+        let live = LiveSettings {
+            paused: self.live.paused,
+            ..context.channels.live_settings.latest()
+        };
+        self.apply(context, asterisk, health, live);
     }
 
     pub(super) fn apply(

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use self::selection::{Selection, Selector, ip_of};
 use crate::config::ValidatedConfig;
+use crate::config::accepted::Source;
 
 /// What this sidecar has started with.
 #[derive(Clone)]
@@ -26,8 +27,7 @@ pub struct Start {
     pub record: RecordFile,
     /// What the record had.
     pub known: Option<Vec<VipConfig>>,
-    file_path: PathBuf,
-    file_text: Option<String>,
+    source: Source,
 }
 
 /// Keeps the addresses of the cluster, the oldest first.
@@ -43,8 +43,8 @@ struct Record {
     addresses: Vec<VipConfig>,
 }
 
-/// Gives `config`, which is from the file at `file_path`, the addresses that this sidecar runs with. The confinement must be in effect.
-pub fn select(config: &mut ValidatedConfig, file_path: &Path) {
+/// Gives `config`, which is from `source`, the addresses that this sidecar runs with. The confinement must be in effect.
+pub fn select(config: &mut ValidatedConfig, source: &Source) {
     let (Some(wanted_plan), Some(network)) = (config.vip_plan.clone(), &config.file.network) else {
         return;
     };
@@ -82,19 +82,15 @@ pub fn select(config: &mut ValidatedConfig, file_path: &Path) {
         wanted_plan,
         record,
         known,
-        file_path: file_path.into(),
-        file_text: read_text(file_path),
+        source: source.clone(),
     });
-}
-
-fn read_text(file_path: &Path) -> Option<String> {
-    pbx_support::text::read(file_path).ok()
 }
 
 impl Start {
     /// Whether the next sidecar would run an edit that nobody has asked for yet, or not start at all.
     pub fn is_file_edited(&self) -> bool {
-        !self.selector.is_in_pod && read_text(&self.file_path) != self.file_text
+        let next = Source::find(&self.source.path);
+        !self.selector.is_in_pod && !next.is_ok_and(|it| it.text == self.source.text)
     }
 }
 

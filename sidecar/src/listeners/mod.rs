@@ -68,6 +68,8 @@ pub struct ListenerInputs {
     pub manager: watch::Receiver<Option<Arc<pbx_asterisk_config::Manager>>>,
     /// Those of WebRTC phones.
     pub websockets: pbx_calls::Websockets,
+    /// The settings that servers share, as this one runs with them.
+    pub settings: watch::Receiver<Vec<pbx_crds::shared_settings::SharedSetting>>,
 }
 
 /// Opens the configured listeners, as tasks of the current runtime.

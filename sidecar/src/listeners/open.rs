@@ -205,6 +205,7 @@ fn open_http(
     streams: &mut Routes,
 ) {
     let router = http::router(http::HttpInputs {
+        settings: inputs.settings.clone(),
         report: inputs.report.clone(),
         metrics: inputs.metrics.clone(),
         recorder: inputs.recorder.clone(),

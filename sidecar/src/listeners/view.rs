@@ -139,7 +139,8 @@ mod tests {
     use pbx_core::Seats;
 
     use super::*;
-    use crate::config::{Environment, load};
+    use crate::config::Environment;
+    use crate::config::accepted::Source;
     use crate::controller::initial_report;
     use crate::daemon::view_before_start;
     use crate::state_store::history::History;
@@ -160,7 +161,7 @@ mod tests {
             pod_uid: Some("00000000-0000-0000-0000-000000000001".into()),
             ..Environment::default()
         };
-        let config = Arc::new(load(&file, &environment).unwrap());
+        let config = Arc::new(Source::of_file(&file).unwrap().load(&environment).unwrap());
         let history = History::open(RecordStore::open(folder.path()).unwrap(), String::new());
         let own = Arc::new(initial_report(&config, &history));
         let mut sources = Sources {

@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::config::ValidatedConfig;
 use crate::daemon::{CoreView, ToCore};
 use crate::metrics::Metrics;
+use crate::shared_settings::exchange;
 use crate::tcp_listener;
 
 /// Capacity of the queue of the peers' reports.
@@ -112,13 +113,14 @@ impl PeerStreams {
     }
 
     /// On a server, shares the edits of its settings with the others.
-    pub fn exchange_settings(&mut self, view: watch::Receiver<Arc<pbx_api::View>>) {
+    pub fn exchange_settings(
+        &mut self,
+        outputs: exchange::Outputs,
+        view: watch::Receiver<Arc<pbx_api::View>>,
+    ) {
         if let Some(shared) = self.config.shared_settings.clone() {
-            shared.start(
-                view,
-                self.dialer.clone(),
-                self.routes.subscribe(Service::Settings),
-            );
+            let incoming = self.routes.subscribe(Service::Settings);
+            exchange::start(shared, outputs, view, (self.dialer.clone(), incoming));
         }
     }
 

@@ -1,185 +1,175 @@
-//! Which settings the servers share, and whose edit of each counts: the newest. Pure.
+//! Which value of each shared field is in force. Pure.
+//!
+//! A reload [`combine`]s the changes of a server's file with the values in force, and each result is an edit. The newest edit of a field counts on all
+//! servers. A server remembers that an edit of its own was replaced, and so can tell when a part of it no longer counts.
 
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
+use pbx_crds::backups::S3Files;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-/// Each is taken as a whole, and so is each field of `calls`.
-///
-/// The timings and what else keeps two servers from serving are not among them: a server must know those before it hears another one.
-const SHARED: [&str; 12] = [
-    "asterisk.callRecordRetentionDays",
-    "asterisk.copiedFolders",
-    "asterisk.trashRetention",
-    "asterisk.trunks",
-    "drills",
-    "failover.mode",
-    "failover.preferredNode",
-    "failover.restartInPlace",
-    "failover.switchover",
-    "health",
-    "hooks",
-    "timeZone",
-];
+use super::combine::{combine, replace};
+use super::fields::{BACKUPS, Fields, differences, is_shared};
 
-/// By the field's path, such as `calls.recover`.
+const TICK: SignedDuration = SignedDuration::from_millis(1);
+
+/// By the field's path. This is what servers send each other.
 pub type Newest = BTreeMap<String, Edit>;
 
-/// A field was changed in a server's file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The whole value of a field after a reload.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Edit {
-    time: Timestamp,
-    node: String,
-    /// `None`: it was removed.
-    value: Option<Value>,
+    pub time: Timestamp,
+    pub node: String,
+    /// `None`: the field is not set.
+    pub value: Option<Value>,
+    /// By server, the time of its last edit that this one was made on top of.
+    #[serde(default)]
+    pub follows: BTreeMap<String, Timestamp>,
+    /// Nobody has edited the field: a server had it at its first start. It counts only where the file lacks it, and any edit replaces it.
+    #[serde(default)]
+    pub is_initial: bool,
+    /// The credentials of a section `backups`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<S3Files>,
+}
+
+impl Edit {
+    fn rank(&self) -> impl Ord {
+        (!self.is_initial, self.time, &self.node)
+    }
 }
 
 /// What a server keeps on its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edits {
     pub cluster: String,
-    /// The shared fields of its own file at the last start.
-    own: BTreeMap<String, Value>,
+    /// The shared fields of its own file at the last reload.
+    pub own: Fields,
     pub newest: Newest,
+    /// The times of its own edits that another server's have replaced.
+    #[serde(default)]
+    replaced: BTreeMap<String, Timestamp>,
 }
 
 impl Edits {
     /// At the first start nothing counts as an edit, so servers that were set up to differ stay so.
-    pub fn first(cluster: &str, file: &Value) -> Self {
+    pub fn first(cluster: &str, own: Fields) -> Self {
         Self {
             cluster: cluster.into(),
-            own: shared_fields(file),
+            own,
             newest: Newest::new(),
+            replaced: BTreeMap::new(),
         }
     }
 
-    /// At a later start, what has changed in the file is an edit.
-    pub fn on_start(&mut self, node: &str, file: &Value, now: Timestamp) {
-        let before = std::mem::replace(&mut self.own, shared_fields(file));
-        for path in before.keys().chain(self.own.keys()) {
-            let value = self.own.get(path).cloned();
-            if before.get(path) != value.as_ref() {
-                // The clock of the server that made the last edit may be ahead.
-                let after_last = self
-                    .newest
-                    .get(path)
-                    .map(|it| it.time + SignedDuration::from_millis(1));
-                let (time, node) = (now.max(after_last.unwrap_or(now)), node.to_owned());
-                self.newest.insert(path.clone(), Edit { time, node, value });
+    /// Offers the own section `backups` to the servers that have none, so that backups go on whichever is active.
+    pub fn offer_backups(&mut self, node: &str, now: Timestamp) {
+        if let Some(section) = self.own.get(BACKUPS) {
+            let initial = Edit {
+                time: now,
+                node: node.into(),
+                value: Some(section.clone()),
+                is_initial: true,
+                ..Edit::default()
+            };
+            self.newest.insert(BACKUPS.into(), initial);
+        }
+    }
+
+    /// What has changed in the file since the last reload becomes edits.
+    pub fn on_reload(&mut self, node: &str, file: Fields, now: Timestamp) {
+        for path in differences(&self.own, &file) {
+            let (before, after) = (self.own.get(&path), file.get(&path));
+            let in_force = self.value_of(&path);
+            // Parts of two destinations make none. And an empty list or section is how a file that lacks the field clears it.
+            let is_empty = after.is_some_and(|it| *it == json!([]) || *it == json!({}));
+            let value = if path == BACKUPS || (before.is_none() && is_empty) {
+                replace(before, after, in_force)
+            } else {
+                combine(before, after, in_force)
+            };
+            if after.is_some() || value.as_ref() != in_force {
+                let edit = self.edit_after(&path, value, node, now);
+                self.newest.insert(path.clone(), edit);
             }
+            self.replaced.remove(&path);
+        }
+        self.own = file;
+    }
+
+    fn edit_after(&self, path: &str, value: Option<Value>, node: &str, now: Timestamp) -> Edit {
+        let mut last = self.newest.get(path).cloned().unwrap_or_default();
+        last.follows.insert(last.node, last.time);
+        last.follows.remove("");
+        let [old_store, store] = [&last.value, &value].map(|it| it.as_ref()?.get("s3"));
+        Edit {
+            // The clock of the server that made the last edit may be ahead.
+            time: now.max(last.time + TICK),
+            node: node.into(),
+            follows: last.follows,
+            is_initial: false,
+            // The schedule can be changed on a server that lacks the credentials.
+            files: last.files.filter(|_| store == old_store),
+            value,
+        }
+    }
+
+    /// Notes what the files of the own section `backups` hold now, if that section is the one that the others take.
+    pub fn on_credentials(&mut self, node: &str, files: S3Files) {
+        if let Some(edit) = self.newest.get_mut(BACKUPS)
+            && edit.node == node
+            && edit.value.as_ref() == self.own.get(BACKUPS)
+            && edit.files.as_ref() != Some(&files)
+        {
+            // Not the present time, by which it would overtake an edit that this server has yet to hear of.
+            (edit.time, edit.files) = (edit.time + TICK, Some(files));
         }
     }
 
     /// Takes the newer ones of a peer's edits.
-    pub fn merge(&mut self, of_peer: Newest) {
+    pub fn merge(&mut self, node: &str, of_peer: Newest) {
         for (path, edit) in of_peer.into_iter().filter(|(path, _)| is_shared(path)) {
-            if self
-                .newest
-                .get(&path)
-                .is_none_or(|it| (it.time, &it.node) < (edit.time, &edit.node))
-            {
+            let known = self.newest.get(&path);
+            if known.is_none_or(|it| it.rank() < edit.rank()) {
+                if let Some(own) = known.filter(|it| it.node == node && edit.node != node) {
+                    self.replaced.insert(path.clone(), own.time);
+                }
                 self.newest.insert(path, edit);
             }
         }
     }
 
-    /// The fields for which another server's edit counts and the own file says otherwise, each with that server.
-    pub fn overruled(&self) -> impl Iterator<Item = (&String, &Edit)> {
-        let all = self.newest.iter();
-        all.filter(|(path, edit)| self.own.get(*path) != edit.value.as_ref())
-    }
-
-    /// For a message.
-    pub fn describe(&self) -> String {
-        let named = self
-            .overruled()
-            .map(|(path, edit)| format!("{path} of {}", edit.node));
-        named.collect::<Vec<_>>().join(", ")
-    }
-
-    /// The own file with the edits that count.
-    pub fn apply(&self, mut file: Value) -> Value {
-        for (path, edit) in self.overruled() {
-            let (section, name) = match path.split_once('.') {
-                Some((section, name)) => (&mut file[section], name),
-                None => (&mut file, &**path),
-            };
-            match (&edit.value, section.as_object_mut()) {
-                (Some(value), _) => section[name] = value.clone(),
-                (None, Some(fields)) => drop(fields.remove(name)),
-                (None, None) => {}
-            }
+    fn value_of(&self, path: &str) -> Option<&Value> {
+        match self.newest.get(path) {
+            Some(edit) if !edit.is_initial => edit.value.as_ref(),
+            initial => self.own.get(path).or_else(|| initial?.value.as_ref()),
         }
-        file
     }
-}
 
-fn is_shared(path: &str) -> bool {
-    SHARED.contains(&path) || path.starts_with("calls.")
-}
+    pub fn in_force(&self) -> Fields {
+        let paths = self.own.keys().chain(self.newest.keys());
+        let values = paths.filter_map(|path| Some((path.clone(), self.value_of(path)?.clone())));
+        values.collect()
+    }
 
-fn shared_fields(file: &Value) -> BTreeMap<String, Value> {
-    let sections = || file.as_object().into_iter().flatten();
-    let fields = sections().flat_map(|(section, fields)| {
-        let fields = fields.as_object().into_iter().flatten();
-        fields.map(move |(name, value)| (format!("{section}.{name}"), value))
-    });
-    let all = sections()
-        .map(|(name, value)| (name.clone(), value))
-        .chain(fields);
-    let shared = all.filter(|(path, value)| is_shared(path) && !value.is_null());
-    shared.map(|(path, value)| (path, value.clone())).collect()
+    /// The fields of which this server's edit does not count in full, each with the server whose edit does.
+    pub fn overruled(&self, node: &str) -> Vec<(&str, &str)> {
+        let overruled = self.replaced.iter().filter_map(|(path, time)| {
+            let (own, in_force) = (self.own.get(path), self.value_of(path));
+            let edit = self.newest.get(path).filter(|_| own != in_force)?;
+            // The file does not show what an edit has removed, so any edit that was made without knowing it may have undone that.
+            let was_known = edit.follows.get(node).is_some_and(|it| it >= time);
+            let is_kept = combine(None, own, in_force).as_ref() == in_force;
+            (!(was_known && is_kept)).then_some((&**path, &*edit.node))
+        });
+        overruled.collect()
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn at(second: i64) -> Timestamp {
-        Timestamp::from_second(second).unwrap()
-    }
-
-    #[test]
-    fn the_newest_edit_of_a_shared_field_counts_everywhere() {
-        let of_b =
-            json!({"node": "b", "calls": {"recover": true}, "hooks": [1], "timeZone": "UTC"});
-        let mut a = Edits::first(
-            "office",
-            &json!({"calls": {"recover": true}, "timeZone": "UTC"}),
-        );
-        let mut b = Edits::first("office", &of_b);
-        let of_a =
-            json!({"calls": {"recover": false}, "failover": {"mode": "Manual", "deadtime": "9s"}});
-        a.on_start("a", &of_a, at(100));
-        b.merge(a.newest.clone());
-        let expected = json!({"node": "b", "calls": {"recover": false}, "hooks": [1], "failover": {"mode": "Manual"}});
-        assert_eq!(b.apply(of_b.clone()), expected);
-        b.on_start("b", &of_b, at(200));
-        assert_eq!(b.apply(of_b.clone()), expected, "a start is no edit");
-
-        let mut edited = of_b;
-        edited["failover"] = json!({"mode": "Automatic"});
-        b.on_start("b", &edited, at(50));
-        a.merge(b.newest);
-        assert_eq!(a.describe(), "failover.mode of b");
-        assert_eq!(
-            a.apply(of_a)["failover"],
-            json!({"mode": "Automatic", "deadtime": "9s"})
-        );
-    }
-
-    #[test]
-    fn a_file_of_format_1_is_read_and_a_peer_sets_no_other_field() {
-        let text = r#"{"cluster":"office","own":{"timeZone":"UTC"},"newest":{
-            "timeZone":{"time":"2027-01-05T10:00:00Z","node":"a","value":null},"node":{"time":"2027-01-05T10:00:00Z","node":"a","value":"a"}}}"#;
-        let stored: Edits = serde_json::from_str(text).unwrap();
-        let file = json!({"node": "b", "timeZone": "UTC"});
-        let mut edits = Edits::first("office", &file);
-        edits.merge(stored.newest);
-        assert_eq!(edits.apply(file), json!({"node": "b"}));
-    }
-}
+#[path = "edits_tests.rs"]
+mod tests;

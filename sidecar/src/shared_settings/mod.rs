@@ -1,222 +1,253 @@
-//! On servers: a setting of the cluster is edited in one sidecar's file, and reaches the others. [`edits`] has the rule.
+//! On servers: a setting of the cluster is edited in any sidecar's file, and a reload there puts it into force on all.
 //!
-//! The files are root's, so each sidecar keeps the edits beside its own, and lays them over that when it starts. It takes a new one by starting again,
-//! as `systemctl reload` has it do. The section `backups` comes with credentials, and has [a way of its own](crate::backups::section).
+//! The files are root's, so each sidecar keeps the edits in a [`store`], and lays them over its own file. Reading order: [`fields`] (what is shared),
+//! [`edits`] with [`combine`] (whose value counts), this file (what a server makes of that), [`exchange`] (the task, and the stream between servers).
 
+mod combine;
 mod edits;
+pub mod exchange;
+mod fields;
+pub mod store;
 
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use pbx_api::View;
-use pbx_crds::report::{ReportedRole, VOTER};
-use pbx_peer::stream::message::{read_message, write_message};
-use pbx_peer::stream::{Dialer, Incoming, Service};
-use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
-use rustix::process::{Signal, getpid, kill_process};
+use pbx_backup::store::files_of;
+use pbx_crds::shared_settings::SharedSetting;
+use pbx_crds::sidecar_config::SidecarConfig;
 use serde_json::Value;
-use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
 
 use self::edits::{Edits, Newest};
+use self::fields::{BACKUPS, Fields, differences, laid_over};
+use self::store::Store;
+use crate::config::accepted::Source;
 use crate::config::{self, Environment, ValidatedConfig};
 
-const MAX_BYTES: usize = 1 << 20;
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_mins(1);
-/// Between the restarts of two seats, so that a majority runs at all times.
-const STAGGER: Duration = Duration::from_secs(2);
+const RELOAD: &str = "systemctl reload pbx-ha-sidecar";
 
-/// A server's own file, and the edits that it has started with.
+/// A server's own file, and the edits of all servers.
 #[derive(Clone)]
 pub struct SharedSettings {
-    path: PathBuf,
-    file_path: PathBuf,
+    source: Source,
     file: Value,
+    own: SidecarConfig,
+    node: String,
+    store: Store,
     edits: Edits,
+    /// The shared fields with which this sidecar has started.
+    at_start: Fields,
 }
 
-/// In the folder that the unit names, which is closed to Asterisk's user. Without one nothing is shared. The 1 is the format's number.
-pub fn path() -> Option<PathBuf> {
-    Some(Path::new(&std::env::var_os("PBXHA_STATE_DIR")?).join("settings-1.json"))
+/// The own file with the settings in force.
+struct Resolved {
+    fields: Fields,
+    /// `None`: the file has them all.
+    config: Option<ValidatedConfig>,
+    /// Names those that do not suit the rest of this server's file, and so are left out.
+    unsuitable: Option<String>,
 }
 
-/// Notes what was edited in the file at `file_path`, from which `own` is, and returns the settings that count.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "Asterisk cannot change this path"
-)]
-pub fn apply(own: ValidatedConfig, file_path: &Path, environment: &Environment) -> ValidatedConfig {
-    let file = read_file(file_path);
-    let Some((path, file)) = path().zip(file).filter(|_| !own.file.vote_only) else {
+/// Returns the settings that count on this server. `own` is from `source`.
+pub fn apply(own: ValidatedConfig, source: &Source) -> ValidatedConfig {
+    let Some(mut shared) = SharedSettings::read(&own, source) else {
         return own;
     };
-    let stored = std::fs::read(&path)
-        .ok()
-        .and_then(|it| serde_json::from_slice(&it).ok());
-    let stored = stored.filter(|it: &Edits| it.cluster == own.file.cluster);
-    let mut edits = stored
-        .clone()
-        .unwrap_or_else(|| Edits::first(&own.file.cluster, &file));
-    edits.on_start(&own.node, &file, Timestamp::now());
-    if stored.as_ref() != Some(&edits) {
-        save(&path, &edits);
+    if source.is_reloaded {
+        shared.take_reload();
     }
-    let mut config = own;
-    if edits.overruled().next().is_some() {
-        let fields = edits.describe();
-        match config::with_file(&config, edits.apply(file.clone()), environment) {
-            Ok(shared) => {
-                tracing::info!(
-                    fields,
-                    "settings that were edited on other servers count here"
-                );
-                config = shared;
-            }
-            Err(problems) => {
-                let why = problems.join("; ");
-                config.unknown_fields = Some(format!(
-                    "the settings {fields} do not count on {}: {why}",
-                    config.node
-                ));
-            }
-        }
-    }
-    config.shared_settings = Some(SharedSettings {
-        path,
-        file_path: file_path.into(),
-        file,
-        edits,
-    });
+    let resolved = shared.resolve();
+    let mut config = match resolved.config {
+        Some(config) => ValidatedConfig {
+            previous_timings: own.previous_timings,
+            unknown_fields: own.unknown_fields,
+            ..config
+        },
+        None => own,
+    };
+    shared.add_credentials(&mut config.file);
+    shared.at_start = resolved.fields;
+    config.shared_settings = Some(shared);
     config
 }
 
-fn read_file(path: &Path) -> Option<Value> {
-    serde_yaml::from_str(&pbx_support::text::read(path).ok()?).ok()
+/// Why a reload of `source` would make edits that do not go together with the other servers' settings.
+pub fn objection_to_reload(own: &ValidatedConfig, source: &Source) -> Option<String> {
+    let mut shared = SharedSettings::read(own, source)?;
+    let known = shared.resolve().unsuitable;
+    let before = shared.edits.clone();
+    shared.take_reload();
+    let found = shared.resolve().unsuitable;
+    found.filter(|it| shared.edits != before && Some(it) != known.as_ref())
 }
 
 impl SharedSettings {
-    /// Starts the tasks that offer this server's edits, and ask for those of the others.
-    pub fn start(
-        self,
-        view: watch::Receiver<Arc<View>>,
-        dialer: Dialer,
-        incoming: mpsc::Receiver<Incoming>,
-    ) {
-        let (newest, offered) = watch::channel(self.edits.newest.clone());
-        tokio::spawn(serve(incoming, offered));
-        tokio::spawn(self.follow(view, dialer, newest));
-    }
-
-    /// An edit comes with a restart of its sidecar, so the peers are asked when one of them has started.
-    async fn follow(
-        mut self,
-        mut view: watch::Receiver<Arc<View>>,
-        dialer: Dialer,
-        offered: watch::Sender<Newest>,
-    ) {
-        let running = self.edits.apply(self.file.clone());
-        loop {
-            let (up, mut has_all) = (peers(&view.latest_and_update()), true);
-            for (seat, _) in &up {
-                let answer = timeout(TRANSFER_TIMEOUT, ask(&dialer, *seat))
-                    .await
-                    .ok()
-                    .flatten();
-                has_all &= answer.is_some();
-                self.edits.merge(answer.unwrap_or_default());
-            }
-            if offered.send_replace(self.edits.newest.clone()) != self.edits.newest {
-                let (path, edits) = (self.path.clone(), self.edits.clone());
-                let is_saved = spawn_blocking(move || save(&path, &edits)).await;
-                if is_saved.is_ok_and(|it| it) && self.edits.apply(self.file.clone()) != running {
-                    return self.restart(view).await;
-                }
-            }
-            tokio::select! {
-                is_running = async { view.wait_for(|it| peers(it) != up).await.is_ok() } => if !is_running { return },
-                () = sleep(RETRY_DELAY), if !has_all => {}
-            }
+    /// `None` in a pod.
+    fn read(own: &ValidatedConfig, source: &Source) -> Option<Self> {
+        if own.resource_namespace().is_some() {
+            return None;
         }
-    }
-
-    /// Waits until a server serves and no move is under way. The guard starts the next sidecar within 50 ms; role and calls stay.
-    async fn restart(self, mut view: watch::Receiver<Arc<View>>) {
-        let is_calm = |view: &Arc<View>| {
-            let report = view
-                .active
-                .and_then(|seat| view.nodes[seat].report.as_ref());
-            report.is_some_and(|it| {
-                it.role == ReportedRole::Active
-                    && it.switchover.as_ref().is_none_or(|it| it.state.is_final())
-            })
+        let (file, store) = (serde_yaml::from_str(&source.text).ok()?, Store::of_unit());
+        let (cluster, node) = (&own.file.cluster, own.node.clone());
+        let mut shared = Self {
+            edits: Edits::first(cluster, Fields::new()),
+            source: source.clone(),
+            own: own.file.clone(),
+            at_start: Fields::new(),
+            file,
+            node,
+            store,
         };
-        let turn = u32::try_from(view.latest().own + 1).unwrap_or(1);
-        while view.wait_for(is_calm).await.is_ok() {
-            sleep(STAGGER * turn).await;
-            // The next sidecar would run an edit that nobody has asked for yet, or not start at all.
-            let path = self.file_path.clone();
-            let file = spawn_blocking(move || read_file(&path))
-                .await
-                .ok()
-                .flatten();
-            if file.as_ref() != Some(&self.file) {
-                tracing::warn!(
-                    "settings were edited on another server, and wait for the edit of this server's file: finish that, and run systemctl reload pbx-ha-sidecar"
-                );
-                sleep(RETRY_DELAY).await;
-            } else if is_calm(&view.latest()) {
-                tracing::info!(
-                    "settings were edited on another server: the sidecar starts again with them"
-                );
-                let _ = kill_process(getpid(), Signal::KILL);
+        let fields = shared.own_fields();
+        shared.edits = (shared.store).read(cluster, &shared.node, &fields, Timestamp::now());
+        Some(shared)
+    }
+
+    /// A voter's hooks and the like are its own. And without a store, a setting that needs a new start would not outlast it.
+    fn shares(&self, path: &str) -> bool {
+        path == BACKUPS || (fields::is_shared(path) && self.store.exists() && !self.own.vote_only)
+    }
+
+    fn own_fields(&self) -> Fields {
+        let mut fields = fields::shared(&self.file);
+        fields.retain(|path, _| self.shares(path));
+        fields
+    }
+
+    fn take_reload(&mut self) {
+        let fields = self.own_fields();
+        self.edits.on_reload(&self.node, fields, Timestamp::now());
+    }
+
+    /// Takes the peers' answers, and the present credentials of the own backups. Blocks.
+    fn update(&mut self, answers: Vec<Newest>) {
+        for mut answer in answers {
+            answer.retain(|path, _| self.shares(path));
+            self.edits.merge(&self.node, answer);
+        }
+        let s3 = self.own.backups.as_ref().and_then(|it| it.s3.as_ref());
+        let is_reloaded = self.edits.own.get(BACKUPS) == self.own_fields().get(BACKUPS);
+        if let Some(Ok(files)) = s3.filter(|_| is_reloaded).map(files_of) {
+            self.edits.on_credentials(&self.node, files);
+        }
+    }
+
+    /// Blocks.
+    fn resolve(&self) -> Resolved {
+        let wanted = self.edits.in_force();
+        let mut paths = differences(&wanted, &self.own_fields());
+        let check = |paths: &BTreeSet<String>| {
+            let text = serde_yaml::to_string(&laid_over(&self.file, &wanted, paths));
+            let text = text.map_err(|error| vec![error.to_string()])?;
+            config::of_text(&text, &Environment::read())
+        };
+        let (mut config, mut unsuitable) = (None, None);
+        match (!paths.is_empty()).then(|| check(&paths)) {
+            None => {}
+            Some(Ok(with_all)) => config = Some(with_all),
+            Some(Err(problems)) => {
+                // The others must count all the same: in the place of one, an old value of this file could delete data.
+                let mut left_out = Vec::new();
+                for path in std::mem::take(&mut paths) {
+                    paths.insert(path.clone());
+                    match check(&paths) {
+                        Ok(with_it) => config = Some(with_it),
+                        Err(_) => left_out.extend(paths.take(&path)),
+                    }
+                }
+                unsuitable = Some(format!(
+                    "the cluster's setting of {} does not suit {} on {}: {}",
+                    left_out.join(", "),
+                    self.source.path.display(),
+                    self.node,
+                    problems.join("; ")
+                ));
             }
         }
-    }
-}
-
-/// The other servers that are up and have an Asterisk, each with its start.
-fn peers(view: &View) -> Vec<(usize, impl PartialEq + Send + Sync + use<>)> {
-    let nodes = view.nodes.iter().enumerate();
-    let up = nodes.filter(|(seat, it)| it.is_up && *seat != view.own);
-    let reports = up.filter_map(|(seat, it)| Some((seat, it.report.as_ref()?)));
-    let with_asterisk = reports.filter(|(_, it)| it.detail != VOTER);
-    with_asterisk
-        .map(|(seat, it)| (seat, it.started_at.clone()))
-        .collect()
-}
-
-async fn serve(mut incoming: mpsc::Receiver<Incoming>, newest: watch::Receiver<Newest>) {
-    while let Some(Incoming { mut stream, .. }) = incoming.recv().await {
-        if let Ok(answer) = serde_json::to_vec(&newest.latest()) {
-            let _ = timeout(TRANSFER_TIMEOUT, write_message(&mut stream, &answer)).await;
+        Resolved {
+            fields: fields::shared(&laid_over(&self.file, &wanted, &paths)),
+            config,
+            unsuitable,
         }
     }
-}
 
-async fn ask(dialer: &Dialer, seat: usize) -> Option<Newest> {
-    let mut stream = dialer.open(seat, Service::Settings).await.ok()?;
-    let answer = read_message(&mut stream, MAX_BYTES).await.ok()??;
-    serde_json::from_slice(&answer).ok()
-}
+    /// Gives the section `backups` the credentials that have come with it, unless it is this server's own and has its files. Blocks.
+    fn add_credentials(&self, file: &mut SidecarConfig) {
+        let is_own = file.backups == self.own.backups;
+        if let Some(s3) = file.backups.as_mut().and_then(|it| it.s3.as_mut())
+            && !(is_own && files_of(s3).is_ok())
+            && let Some(edit) = self.edits.newest.get(BACKUPS)
+            && edit.value.as_ref() == self.edits.in_force().get(BACKUPS)
+        {
+            s3.copied_files.clone_from(&edit.files);
+        }
+    }
 
-/// Returns whether that has worked.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "Asterisk cannot change this path"
-)]
-fn save(path: &Path, edits: &Edits) -> bool {
-    let write = || -> io::Result<()> {
-        let staged = path.with_extension("new");
-        let mut file = std::fs::File::create(&staged)?;
-        file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-        file.write_all(&serde_json::to_vec(edits)?)?;
-        file.sync_all().and_then(|()| std::fs::rename(staged, path))
-    };
-    let warn = |error: &_| tracing::warn!(%error, "settings are not shared with the other servers: run `install -d -m 770 -g pbx-ha /var/lib/pbx-ha`");
-    write().inspect_err(warn).is_ok()
+    /// Whether these fields differ from those of the start in one that a running sidecar cannot take.
+    fn needs_restart(&self, fields: &Fields) -> bool {
+        let changed = differences(fields, &self.at_start);
+        changed.iter().any(|path| !fields::is_live(path))
+    }
+
+    /// What this sidecar runs with, once it has taken the live ones of these fields.
+    fn list(&self, fields: &Fields) -> Vec<SharedSetting> {
+        let live = fields.iter().filter(|(path, _)| fields::is_live(path));
+        let fixed = (self.at_start.iter()).filter(|(path, _)| !fields::is_live(path));
+        let all: Fields = (live
+            .chain(fixed)
+            .map(|(path, it)| (path.clone(), it.clone())))
+        .collect();
+        let setting = |(field, value): (String, Value)| {
+            let edit = self.edits.newest.get(&field);
+            let edit = edit.filter(|it| !it.is_initial && it.value.as_ref() == Some(&value));
+            SharedSetting {
+                edited_on: edit.map(|it| it.node.clone()),
+                edited_at: edit.map(|it| it.time),
+                field,
+                value,
+            }
+        };
+        all.into_iter().map(setting).collect()
+    }
+
+    /// Reads the owner's file as it is now. Returns its mistake, or else the fields that wait for a reload. Blocks.
+    fn unloaded_fields(&self) -> Result<BTreeSet<String>, String> {
+        let node = &self.node;
+        let mistake = |error: config::ConfigError| {
+            let error = error.to_string().replace('\n', ": ");
+            format!("{node} runs with its earlier settings, since its file is wrong: {error}")
+        };
+        let present = Source::of_file(&self.source.path).map_err(mistake)?;
+        let file = serde_yaml::from_str::<Value>(&present.text).unwrap_or_default();
+        if file != self.file {
+            present.load(&Environment::read()).map_err(mistake)?;
+        }
+        // Without a copy, the next start takes the file as it is.
+        if !self.source.is_copy {
+            return Ok(BTreeSet::new());
+        }
+        let mut loaded = fields::all(&self.file);
+        loaded.retain(|path, _| !self.shares(path));
+        loaded.extend(self.edits.own.clone());
+        Ok(differences(&loaded, &fields::all(&file)))
+    }
+
+    /// The messages of `SettingsInvalid` and of `SettingsIgnored`. Blocks.
+    fn problems_of_file(&self) -> (Option<String>, Vec<String>) {
+        let (node, path) = (&self.node, self.source.path.display());
+        let overruled = self.edits.overruled(node).into_iter().map(|(field, other)| {
+            format!(
+                "an edit on {other} has replaced {field} of {path} on {node}: write it there as pbxctl settings shows it, and run {RELOAD}"
+            )
+        });
+        let mut ignored: Vec<_> = overruled.collect();
+        match self.unloaded_fields() {
+            Err(mistake) => return (Some(mistake), ignored),
+            Ok(unloaded) if unloaded.is_empty() => {}
+            Ok(unloaded) => ignored.push(format!(
+                "the edit of {} in {path} on {node} does not count yet: finish it, and run {RELOAD} there",
+                Vec::from_iter(unloaded).join(", ")
+            )),
+        }
+        (None, ignored)
+    }
 }

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 
 use pbx_crds::backups::{BackupsSpec, CLAIM_MOUNTS, SECRET_MOUNTS};
 use pbx_crds::names::ASTDB_MOUNT;
+use pbx_crds::shared_settings::accepted_copy_of;
 use pbx_peer::heartbeat::key_files::next_of;
 use pbx_support::fs::{self, Confinement, LinkTargets};
 
-use crate::backups::section;
 use crate::config::ValidatedConfig;
+use crate::shared_settings::store::Store;
 
 const DATA_FOLDERS: [&str; 4] = [
     ASTDB_MOUNT,
@@ -61,8 +62,10 @@ pub fn build(config: &ValidatedConfig, path: &Path) -> Confinement {
     }
 
     let next_key = next_of(&file.heartbeat.key_file);
+    let accepted = accepted_copy_of(path);
     let secrets = [
         Some(path),
+        Some(&*accepted),
         Some(&*file.heartbeat.key_file),
         Some(&*next_key),
         doors.token_file.as_deref(),
@@ -80,10 +83,7 @@ pub fn build(config: &ValidatedConfig, path: &Path) -> Confinement {
         confinement.allow(folder, LinkTargets::Any);
     }
     confinement.hide(Path::new(SECRET_MOUNTS));
-    for file in section::path()
-        .into_iter()
-        .chain(crate::shared_settings::path())
-    {
+    if let Some(file) = Store::of_unit().path() {
         confinement.allow(file.parent().unwrap_or(&file), LinkTargets::Any);
         confinement.hide(&file);
     }

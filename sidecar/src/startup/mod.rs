@@ -2,6 +2,7 @@
 
 pub mod confinement;
 mod network;
+pub mod restart;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -32,6 +33,7 @@ use crate::kubernetes::operator_trust::OperatorTrust;
 use crate::kubernetes::witness::{Voter, WitnessLease};
 use crate::metrics::Metrics;
 use crate::peer_streams::configuration::ConfigChannels;
+use crate::shared_settings::exchange;
 use crate::state_store::history::History;
 use crate::state_store::record;
 use crate::state_store::record::RecordStore;
@@ -92,7 +94,15 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (arrivals_tx, traffic_arrivals) = mpsc::channel(1);
     let (backup_settings, backup_settings_rx) = watch::channel(BackupSettings::at_start(&config));
     let (carry_tx, carry_requests) = mpsc::channel(1);
+    let settings = exchange::Outputs {
+        live: watch::Sender::new(config.file.live_settings()),
+        backups: backup_settings.clone(),
+        list: watch::Sender::default(),
+        restart: Arc::default(),
+    };
+    let restart_requests = settings.restart.clone();
     let channels = controller::Channels {
+        live_settings: settings.live.subscribe(),
         upkeep: controller::UpkeepChannels {
             inputs: watch::Sender::default(),
             carry_requests: carry_tx,
@@ -146,6 +156,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
             http_server: channels.http_server.clone(),
             manager: channels.configuration.manager.subscribe(),
             websockets: pbx_calls::Websockets::default(),
+            settings: settings.list.subscribe(),
         },
         to_core: channels.to_core.clone(),
         role,
@@ -162,6 +173,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         peer_states: channels.peer_states.clone(),
         host: channels.host.clone(),
         backups: (backup_settings_rx, channels.data.backups.clone()),
+        settings,
         losses,
         call_outcomes,
         calls_behind,
@@ -175,6 +187,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let jobs = Jobs::new(requests, job_updates, next_job_id);
     controller_runtime()?.block_on(async move {
         tokio::task::spawn_local(flight_writer);
+        tokio::task::spawn_local(restart::on_request(restart_requests));
         let objects = objects(&config, voter, trust).await?;
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         let vip = start_vips(&config, fence_watch, announcers, serving, deadline)?;

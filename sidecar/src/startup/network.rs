@@ -64,6 +64,8 @@ pub struct NetworkInputs {
         watch::Receiver<Option<BackupSettings>>,
         watch::Sender<BackupState>,
     ),
+    /// Who takes the settings that servers share.
+    pub settings: crate::shared_settings::exchange::Outputs,
     /// Requests for the calls by kind.
     pub call_count_requests: mpsc::Receiver<CountRequest>,
     pub upkeep: watch::Receiver<pbx_asterisk::upkeep::Inputs>,
@@ -133,16 +135,10 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     let stored_data = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
     let replicas = stored_data.replicas.clone();
     let archives = Backups::start(replicas, &streams.dialer, &mut streams.routes);
-    let of_section = (
-        streams.dialer.clone(),
-        streams.routes.subscribe(Service::BackupSection),
-    );
-    let backup_settings =
-        backups::section::start(config, inputs.backups.0, view.clone(), of_section);
-    streams.exchange_settings(view.clone());
+    streams.exchange_settings(inputs.settings, view.clone());
     let stored_backups = backups::start(backups::Inputs {
         config: config.clone(),
-        settings: backup_settings,
+        settings: inputs.backups.0,
         state: inputs.backups.1,
         role: inputs.role.clone(),
         view: view.clone(),

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use pbx_crds::shared_settings::accepted_copy_of;
 use pbx_crds::timing::{DEADTIME_FILE, NEVER_LENGTHENED};
 use pbx_support::fs::root_only::check_owner;
 use rustix::fs::Mode;
@@ -111,13 +112,15 @@ pub fn prepare(contents: &Contents, sidecar_file: &str, asterisk: &AsteriskUser)
     if let Some(settings) = &contents.manifest.settings {
         settings.place()?;
     }
-    // An earlier cluster's second key, votes and shared settings.
+    // An earlier cluster's second key, votes and settings.
     output_of(&[
         "rm",
         "-rf",
         &format!("{KEY}-next"),
         "/run/pbx-ha",
         "/var/lib/pbx-ha/settings-1.json",
+        "/var/lib/pbx-ha/settings-2.json",
+        &accepted_copy_of(Path::new(DEFAULT_FILE)).to_string_lossy(),
     ])?;
     // R22: no server has voted in a new cluster, so this one need not wait for those that have not joined yet. A replacement must.
     if contents.manifest.settings.is_none() {

@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use pbx_asterisk_config::Replacements;
 use pbx_crds::report::{ReportedRole, VOTER};
+use pbx_crds::shared_settings::accepted_copy_of;
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use serde::{Deserialize, Serialize};
 use serde_yaml::Value;
@@ -295,6 +296,7 @@ fn entries_of(folder: &Path, asterisk: &AsteriskUser) -> Result<Vec<Entry>> {
             let path = found?.path();
             let metadata = path.symlink_metadata()?;
             if [KEY, TOKEN, DEFAULT_FILE].map(Path::new).contains(&&*path)
+                || path == accepted_copy_of(Path::new(DEFAULT_FILE))
                 || path.extension().is_some_and(|it| it == "join")
             {
                 continue;

@@ -58,10 +58,11 @@ impl Before {
         for unit in [units::ASTERISK, units::SIDECAR, units::SERVICES] {
             output_of(&["systemctl", "disable", "--now", unit]).ok();
         }
+        let accepted = pbx_crds::shared_settings::accepted_copy_of(Path::new(DEFAULT_FILE));
         for file in join_files
             .iter()
             .map(Path::new)
-            .chain([Path::new(DEFAULT_FILE)])
+            .chain([Path::new(DEFAULT_FILE), &accepted])
         {
             std::fs::remove_file(file).ok();
         }

@@ -20,7 +20,6 @@ use pbx_crds::reason::Mark;
 use pbx_crds::report::Report;
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::status::untracked_calls;
-use pbx_crds::switchover::FailoverMode;
 use pbx_crds::timing::DeadtimeStatus;
 use serde::Serialize;
 use serde_json::Value;
@@ -248,7 +247,8 @@ fn outage(
             Cluster::Kubernetes(resource) => {
                 resource.object["spec"]["failover"]["mode"] == "Manual"
             }
-            Cluster::Servers(server) => server.config.failover.mode == FailoverMode::Manual,
+            // Another server's file may have set it.
+            Cluster::Servers(_) => reports().any(|report| report.manual),
         },
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use pbx_core::{Epoch, Incarnation, LeaseContent, Occupant, Seats};
 
 use super::*;
-use crate::config::{Environment, load};
+use crate::config::Environment;
+use crate::config::accepted::Source;
 use crate::daemon::view_before_start;
 
 fn config(names: &[&str]) -> ValidatedConfig {
@@ -26,7 +27,10 @@ fn config(names: &[&str]) -> ValidatedConfig {
         key.display()
     );
     std::fs::write(&file, text).unwrap();
-    load(&file, &Environment::default()).unwrap_or_else(|error| panic!("{error}"))
+    Source::of_file(&file)
+        .unwrap()
+        .load(&Environment::default())
+        .unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// A standby for which these seats are up, and which has seen all seats before.

@@ -40,6 +40,7 @@ use pbx_compat::droonga::Droonga;
 use pbx_compat::sysadm::Sysadm;
 use pbx_crds::names::REPORT_STREAM_PATH;
 use pbx_crds::report::Report;
+use pbx_crds::shared_settings::SharedSetting;
 use pbx_peer::stream::Incoming;
 use pbx_recorder::writer::RecorderHandle;
 use pbx_replication::StoredData;
@@ -89,6 +90,8 @@ pub struct HttpInputs {
     pub stored_backups: StoredBackups,
     /// Probes the peers' ports.
     pub host: HostChecks,
+    /// The settings that servers share.
+    pub settings: watch::Receiver<Vec<SharedSetting>>,
     /// SysAdm's events, if they are served.
     pub sysadm: Option<Sysadm>,
     /// Droonga's system.status, if it is served.
@@ -114,6 +117,7 @@ struct HttpState {
     call_records: CallRecords,
     managed_dir: Option<ManagedDir>,
     host: HostChecks,
+    settings: watch::Receiver<Vec<SharedSetting>>,
     jobs: JobList,
     forecasts: Arc<Mutex<mpsc::Sender<ForecastRequest>>>,
     streams: StreamLimit,
@@ -155,6 +159,7 @@ pub fn router(inputs: HttpInputs) -> Router {
         call_records: inputs.stored_data.call_records,
         managed_dir: inputs.stored_data.managed_dir,
         host: inputs.host,
+        settings: inputs.settings,
         command: inputs.command,
         jobs,
         forecasts: Arc::new(Mutex::new(inputs.forecasts)),
@@ -183,6 +188,7 @@ pub fn router(inputs: HttpInputs) -> Router {
         )
         .route(PROOF_PATH, get(server_routes::proof))
         .route("/v1/blocked-ports", get(server_routes::blocked_ports))
+        .route("/v1/settings", get(server_routes::settings))
         .route("/v1/backup", get(backup::save))
         .route(
             "/v1/backups",

@@ -1,4 +1,4 @@
-//! The routes for plain servers: `POST /v1/apply` and `GET /v1/blocked-ports`, which need the token (for the first the local one will do), and `/v1/proof`.
+//! The routes for plain servers: `POST /v1/apply`, `GET /v1/blocked-ports` and `GET /v1/settings`, which need the token (for the first the local one will do), and `/v1/proof`.
 
 use std::net::SocketAddr;
 
@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use pbx_api::token::{CHALLENGE_HEADER, PROOF_HEADER, bearer};
 use pbx_crds::managed_dir::ApplyRequest;
+use pbx_support::watch::Latest as _;
 
 use super::HttpState;
 use super::actions::{authorize, refused};
@@ -47,6 +48,14 @@ pub async fn apply(State(shared): State<HttpState>, headers: HeaderMap, body: By
 pub async fn blocked_ports(State(shared): State<HttpState>, headers: HeaderMap) -> Response {
     match authorize(&shared, &headers) {
         Ok(()) => Json(shared.host.blocked_ports().await).into_response(),
+        Err(refusal) => error_response(&shared, refusal),
+    }
+}
+
+/// Needs the token, since a hook may have credentials.
+pub async fn settings(State(shared): State<HttpState>, headers: HeaderMap) -> Response {
+    match authorize(&shared, &headers) {
+        Ok(()) => Json(shared.settings.latest()).into_response(),
         Err(refusal) => error_response(&shared, refusal),
     }
 }

@@ -34,7 +34,7 @@ systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
                 .unwrap();
         }
         first.run("echo 'backups: {folder: /srv/backups}' >> /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
-        office.wait(1, "grep /srv/backups /var/lib/pbx-ha/backups-1.json; sync");
+        office.wait(1, "grep /srv/backups /var/lib/pbx-ha/settings-2.json; sync");
         second
             .run("! runuser -u asterisk -- ls /var/lib/pbx-ha")
             .unwrap();
@@ -58,7 +58,7 @@ systemctl restart pbx-ha-services; systemctl reload pbx-ha-sidecar"#;
         voter
             .run("sed -i /^backups:/d /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar")
             .unwrap();
-        office.wait(0, "! grep /srv/backups /var/lib/pbx-ha/backups-1.json");
+        office.wait(0, "! grep /srv/backups /var/lib/pbx-ha/settings-2.json");
     }
 
     #[test]

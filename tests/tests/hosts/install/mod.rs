@@ -15,5 +15,6 @@ mod rights;
 mod root_inputs;
 mod same_server;
 mod saved_secrets;
+mod settings;
 mod surroundings;
 mod upgrade;

@@ -48,7 +48,7 @@ mod extended {
         first.run("pbxctl switchover --yes").unwrap();
         office.wait(1, "pbxctl switchover --yes");
         let hook = "hooks: [{name: pager, events: [Failover], command: [/etc/pbx-ha/pager]}]";
-        first.run(&format!("install -m 750 -g pbx-ha /bin/true /etc/pbx-ha/pager; echo '{hook}' >> /etc/pbx-ha/sidecar.yaml")).unwrap();
+        first.run(&format!("install -m 750 -g pbx-ha /bin/true /etc/pbx-ha/pager; echo '{hook}' >> /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar")).unwrap();
         assert!(
             office
                 .refusal(1, "pbxctl join-file a")

@@ -58,26 +58,7 @@ mod extended {
                 .starts_with("3\nThis server is a standby")
         );
 
-        let asterisk = first.run("pgrep -x asterisk").unwrap();
-        second.run("sed -i 's/^failover:/&\\n  mode: Manual/' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
-        let is_manual = "pbxctl status | grep 'mode is Manual'";
-        office.wait(0, is_manual);
-        let starts = "journalctl -u pbx-ha-sidecar | grep -c 'core starts'";
-        let before = first.run(starts).unwrap();
-        second.run("sed -i '/mode: Manual/d' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
-        // Between two sidecars the status lacks the mode too, and the next one has yet to read its file.
-        office.wait(0, &format!("test $({starts}) -gt {before}"));
-        office.wait(0, &format!("pbxctl is-active; ! {is_manual}"));
-        assert_eq!(first.run("pgrep -x asterisk").unwrap(), asterisk);
-
-        first
-            .run("echo 'health: [' >> /etc/pbx-ha/sidecar.yaml; systemctl is-active crm")
-            .unwrap();
-        second.run("sed -i 's/^failover:/&\\n  mode: Automatic/' /etc/pbx-ha/sidecar.yaml; systemctl reload pbx-ha-sidecar").unwrap();
-        office.wait(0, "journalctl -u pbx-ha-sidecar | grep 'wait for the edit'");
-        first
-            .run("sed -i '$d' /etc/pbx-ha/sidecar.yaml; pbxctl is-active")
-            .unwrap();
+        first.run("systemctl is-active crm").unwrap();
 
         second.run("ln -sf /usr/share/zoneinfo/Etc/UTC /etc/localtime; sed -i s/192.0.2.70/192.0.2.71/ /etc/hosts").unwrap();
         first

@@ -62,8 +62,6 @@ pub enum Service {
     Http,
     /// The listener's newest version of `asterisk.managedDir`.
     ManagedDir,
-    /// The listener's section `backups`.
-    BackupSection,
     /// What only the memory of the dialler's Asterisk holds, before a planned move.
     Memory,
     /// The listener's settings that all servers share.
@@ -72,7 +70,7 @@ pub enum Service {
 
 impl Service {
     /// All services.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 14] = [
         Self::Report,
         Self::Action,
         Self::Heartbeat,
@@ -85,14 +83,13 @@ impl Service {
         Self::Restore,
         Self::Http,
         Self::ManagedDir,
-        Self::BackupSection,
         Self::Memory,
         Self::Settings,
     ];
     /// No service has a higher byte.
     pub(super) const HIGHEST: u8 = 18;
 
-    /// The byte that a stream begins with. 8, 10 and 11 are retired, and get no new meaning.
+    /// The byte that a stream begins with. 8, 10, 11 and 16 are retired, and get no new meaning.
     pub fn byte(self) -> u8 {
         match self {
             Self::Report => 1,
@@ -107,7 +104,6 @@ impl Service {
             Self::Restore => 13,
             Self::Http => 14,
             Self::ManagedDir => 15,
-            Self::BackupSection => 16,
             Self::Memory => 17,
             Self::Settings => 18,
         }

@@ -27,11 +27,13 @@ fn service_numbers() {
         Service::Restore,
         Service::Http,
         Service::ManagedDir,
-        Service::BackupSection,
         Service::Memory,
         Service::Settings,
     ];
-    assert_numbers(include_str!("samples/0.6.0/services.hex"), &services);
+    // 16 is retired.
+    let lines = include_str!("samples/0.6.0/services.hex").lines();
+    let sample: Vec<_> = lines.filter(|it| *it != "10").collect();
+    assert_numbers(&sample.join("\n"), &services);
 }
 
 fn assert_numbers(sample: &str, services: &[Service]) {
