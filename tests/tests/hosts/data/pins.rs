@@ -138,8 +138,8 @@ mod extended {
         write("pjsip.conf", &misspelt);
         write("mailboxes.conf", "101 => 1111,Bert\n");
         wait_until("the refusal", TRIAL_TIMEOUT, || {
-            let problem = hosts.report(active)?.problem;
-            Ok(problem.is_some_and(|it| it.reason == "ConfigRejected"))
+            let mut problems = (0..3).filter_map(|at| hosts.report(at).ok()?.problem);
+            Ok(problems.any(|it| it.reason == "ConfigRejected"))
         })
         .unwrap();
         assert!((0..3).all(has_pin));

@@ -406,16 +406,7 @@ fn build_from(
         tracing::warn!(remark, "a part of the configuration has no effect");
     }
     ami_secret(&inputs.out_dir)?;
-    let secrets = secret::paths(&inputs.out_dir);
-    let shared = log.paths.iter().chain(&secrets);
-    let shared: Vec<_> = shared.map(PathBuf::as_path).collect();
-    let granted = log
-        .create()
-        .and_then(|()| run_user.grant_access(&inputs.out_dir, &shared));
-    granted.map_err(|source| ConfigError::Write {
-        path: inputs.out_dir.clone(),
-        source,
-    })?;
+    share_with_asterisk(&log, &run_user, &inputs.out_dir)?;
     let analysis = snapshot::Analysis {
         writable: inputs.writable(&role_files.active),
         transports,
@@ -426,6 +417,24 @@ fn build_from(
     Ok(Snapshot {
         values: inputs.values.clone().into(),
         ..snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)?
+    })
+}
+
+/// Creates the log, and opens it and the secrets to Asterisk's user.
+fn share_with_asterisk(
+    log: &LogChannel,
+    run_user: &RunUser,
+    out_dir: &std::path::Path,
+) -> Result<(), ConfigError> {
+    let secrets = secret::paths(out_dir);
+    let shared = log.paths.iter().chain(&secrets);
+    let shared: Vec<_> = shared.map(PathBuf::as_path).collect();
+    let granted = log
+        .create()
+        .and_then(|()| run_user.grant_access(out_dir, &shared));
+    granted.map_err(|source| ConfigError::Write {
+        path: out_dir.into(),
+        source,
     })
 }
 
