@@ -280,7 +280,10 @@ fn read(path: &Path) -> Result<SidecarConfig, ConfigError> {
 /// Reads only what the runner of `services` needs. Beside a file with a mistake it runs with the accepted copy, as the sidecar does.
 pub fn load_services(path: &Path) -> Result<runner::Settings, ConfigError> {
     match services_of(path) {
-        Err(error) if path.exists() => services_of(&accepted_copy_of(path)).map_err(|_| error),
+        // The copy of a file that another user can change is as little to be trusted.
+        Err(error) if runner::check_owner(path).is_ok() => {
+            services_of(&accepted_copy_of(path)).map_err(|_| error)
+        }
         result => result,
     }
 }

@@ -85,8 +85,9 @@ mod extended {
         second.receive(&first.home("b.join").unwrap()).unwrap();
         let call = office.call("100").unwrap();
 
+        // A copy of the active's disk has its accepted file too.
         let rename = format!(
-            "sed -i 's/^node: .*/node: a/' {FILE}; systemctl reload pbx-ha-sidecar || true"
+            "sed -i 's/^node: .*/node: a/' {FILE} /etc/pbx-ha/.sidecar.yaml.accepted; systemctl restart pbx-ha-sidecar || true"
         );
         second.run(&rename).unwrap();
         office.wait(
