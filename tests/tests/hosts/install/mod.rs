@@ -14,5 +14,7 @@ mod replacement;
 mod rights;
 mod root_inputs;
 mod same_server;
+mod saved_secrets;
+mod settings;
 mod surroundings;
 mod upgrade;

@@ -139,7 +139,9 @@ pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
 pub use listeners::{Listeners, Port};
 pub use load_errors::source_and_message;
 pub use load_report::LoadReport;
-pub use load_time::{DIALPLAN_MODULE, Expression, IDENTIFY_MODULE, LoadTime, NamedHost, Source};
+pub use load_time::{
+    DIALPLAN_MODULE, Expression, IDENTIFY_MODULE, KeysRead, LoadTime, NamedHost, Source,
+};
 pub use log_channel::LogChannel;
 pub use login_logs::LOG_FOLDER;
 pub use manager::{Manager, ManagerUser, read_manager};
@@ -275,7 +277,11 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
     let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
     sources.user_files.remove(ACCEPT_FILE);
     let earlier_contents = std::mem::take(&mut sources.earlier_contents);
-    placeholders::replace_from_files(&mut sources, &inputs.values);
+    let replaced = placeholders::replace_from_files(&mut sources, &inputs.values);
+    // The message of a failure needs its file.
+    if replaced.failures.is_empty() {
+        secret_values::drop_surplus_files(&mut sources);
+    }
     let mut snapshot = build_from(sources, inputs, doors, |files| {
         // A server with such files must still start after a power cut, so there only a trial refuses them (`load_errors.rs`).
         let found = inputs.is_in_pod.then(|| unexpanded_env::find(files));
@@ -291,6 +297,7 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
         .warnings
         .splice(..0, earlier_contents.iter().cloned());
     snapshot.earlier_contents = earlier_contents;
+    std::sync::Arc::make_mut(&mut snapshot.values).extend(replaced.secrets);
     let version = inputs.managed.as_ref().and(inputs.user_dirs.first());
     let lists = |text: &str| memchr::memmem::find(&accepted, text.as_bytes()).is_some();
     snapshot.skips_trial = version.is_some_and(|folder| folder.join(NO_TRIAL_FILE).exists())
@@ -400,16 +407,7 @@ fn build_from(
         tracing::warn!(remark, "a part of the configuration has no effect");
     }
     ami_secret(&inputs.out_dir)?;
-    let secrets = secret::paths(&inputs.out_dir);
-    let shared = log.paths.iter().chain(&secrets);
-    let shared: Vec<_> = shared.map(PathBuf::as_path).collect();
-    let granted = log
-        .create()
-        .and_then(|()| run_user.grant_access(&inputs.out_dir, &shared));
-    granted.map_err(|source| ConfigError::Write {
-        path: inputs.out_dir.clone(),
-        source,
-    })?;
+    share_with_asterisk(&log, &run_user, &inputs.out_dir)?;
     let analysis = snapshot::Analysis {
         writable: inputs.writable(&role_files.active),
         transports,
@@ -417,7 +415,28 @@ fn build_from(
         invalid_files,
         ari_endpoint,
     };
-    snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)
+    Ok(Snapshot {
+        values: inputs.values.clone().into(),
+        ..snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)?
+    })
+}
+
+/// Creates the log, and opens it and the secrets to Asterisk's user.
+fn share_with_asterisk(
+    log: &LogChannel,
+    run_user: &RunUser,
+    out_dir: &std::path::Path,
+) -> Result<(), ConfigError> {
+    let secrets = secret::paths(out_dir);
+    let shared = log.paths.iter().chain(&secrets);
+    let shared: Vec<_> = shared.map(PathBuf::as_path).collect();
+    let granted = log
+        .create()
+        .and_then(|()| run_user.grant_access(out_dir, &shared));
+    granted.map_err(|source| ConfigError::Write {
+        path: out_dir.into(),
+        source,
+    })
 }
 
 fn mask_values(
