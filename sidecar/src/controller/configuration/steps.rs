@@ -176,8 +176,12 @@ impl Controller {
             self.take_step(action);
         }
         if is_first {
-            self.asterisk
-                .on_first_config(&self.context, &self.traffic.vips);
+            let (context, asterisk) = (&self.context, &mut self.asterisk);
+            asterisk.on_first_config(context, &self.traffic.vips);
+            // A restarted sidecar can have its role back sooner than its configuration.
+            if context.is_active() {
+                asterisk.enable_trunks(context, &self.traffic.wait);
+            }
         }
     }
 
