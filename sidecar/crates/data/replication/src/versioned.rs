@@ -109,13 +109,15 @@ impl Starter<'_> {
     fn folder_inputs(&self, layout: Layout, contents: Streams) -> FolderInputs {
         let role = self.role.latest();
         FolderInputs {
-            layout,
             seat: self.settings.seat,
+            // Servers share the setting while they run.
+            adds_roots: self.settings.is_in_pod && !layout.is_voicemail,
             // A suspended Asterisk has deleted nothing, however long the sidecar was away.
             was_serving: role.is_active && !role.is_suspended,
             is_writing: self.is_writing.clone(),
             asterisk: self.asterisk.clone(),
             configuration: self.configuration.clone(),
+            layout,
             contents,
             trash: self.trash.clone(),
             mwi: None,

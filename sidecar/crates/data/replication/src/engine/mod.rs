@@ -309,7 +309,7 @@ impl<S: Store> Engine<S> {
 
     fn send(&mut self) {
         self.send_at = self.send_at.filter(|at| now() < *at);
-        if self.send_at.is_some() {
+        if self.send_at.is_some() || !self.node.store.may_send() {
             return;
         }
         let (is_durable, has_failed) = (self.node.is_durable(), self.node.failure().is_some());

@@ -55,6 +55,11 @@ pub trait Store: 'static {
 
     fn on_peer_state(&mut self, _seat: usize, _state: &StoreState) {}
 
+    /// False while the index lacks items of which a peer must hear before it counts as complete.
+    fn may_send(&self) -> bool {
+        true
+    }
+
     fn state_for(&self, seat: usize) -> StoreState;
 
     /// Why items cannot be stored.

@@ -164,6 +164,16 @@ impl Layout {
         }
     }
 
+    /// These files, and further folders.
+    #[must_use]
+    pub fn with(&self, mut chosen: Vec<PathBuf>) -> Self {
+        let Root { name, path, .. } = &self.roots[0];
+        let file_system = path.ancestors().nth(name.iter().count() - 1);
+        let whole = self.roots.iter().filter(|root| !root.has_only_custom);
+        chosen.extend(whole.map(|root| root.name.clone()));
+        Self::files_below(file_system.unwrap_or(path), &chosen)
+    }
+
     /// Whether the files of a folder are its root's.
     pub fn has_files_of(&self, folder: &Folder) -> bool {
         !self.roots[folder.root].has_only_custom

@@ -1,10 +1,11 @@
 //! Folders as a store of the [engine](crate::engine): one for voicemail, one for recordings, sounds and the folders that the user names.
 //!
 //! Reading order: [`item`] (files, links, messages), [`layout`] (their keys and paths), [`mailbox`] (messages, whatever their numbers) with [`plain_messages`], [`store`] (the state
-//! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`] with [`removals`] and [`stale_locks`], [`volumes`] with [`marker`] and [`mounts`], [`past`], [`hard_links`] and [`wav`] (reading);
+//! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`] with [`removals`] and [`stale_locks`], [`volumes`] with [`marker`] and [`mounts`], [`past`], [`on_standby`], [`hard_links`] and [`wav`] (reading);
 //! [`pending`] with [`queue`] and [`staging`] (what is fetched when); [`fetcher`], [`transfer`], [`parts`], [`delta`] and [`appended`] (contents between
-//! the nodes); [`apply`], [`apply_mailbox`], [`mailbox_writer`] and [`moves`] (writing); [`flush`]; on the active [`cut_messages`], [`undelete`] and [`uncopied`], and for the ARI hub [`recording_parts`].
+//! the nodes); [`apply`], [`apply_mailbox`], [`mailbox_writer`] and [`moves`] (writing); [`flush`]; on the active [`added_roots`], [`cut_messages`], [`undelete`] and [`uncopied`], and for the ARI hub [`recording_parts`].
 
+mod added_roots;
 mod appended;
 mod apply;
 mod apply_mailbox;
@@ -21,6 +22,7 @@ pub mod mailbox_writer;
 mod marker;
 mod mounts;
 mod moves;
+mod on_standby;
 mod parts;
 mod past;
 mod pending;

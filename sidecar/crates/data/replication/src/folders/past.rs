@@ -252,7 +252,7 @@ fn is_partial_of_rsync(name: &OsStr) -> bool {
     matches!(name.as_encoded_bytes(), [b'.', .., b'.', _, _, _, _, _, _])
 }
 
-fn changed_at(metadata: &Metadata) -> SystemTime {
+pub(super) fn changed_at(metadata: &Metadata) -> SystemTime {
     SystemTime::UNIX_EPOCH
         + Duration::from_secs(metadata.ctime().unsigned_abs())
         + Duration::from_nanos(metadata.ctime_nsec().unsigned_abs())

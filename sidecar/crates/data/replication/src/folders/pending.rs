@@ -94,8 +94,7 @@ impl FolderStore {
                 self.pending.waiting.insert(Priority::of(entry), key);
             }
         }
-        let layout = self.layout.clone();
-        let (mut locator, mut changes) = (Locator::new(&layout), Vec::new());
+        let (mut locator, mut changes) = (Locator::new(self.layout.clone()), Vec::new());
         for _ in 0..STEP_ITEMS {
             let pending = &mut self.pending;
             let Some((priority, key)) = pending.waiting.first_beside(&pending.started_order) else {
@@ -118,7 +117,7 @@ impl FolderStore {
     fn begin(
         &mut self,
         replica: &mut Replica<FileItem>,
-        locator: &mut Locator<'_>,
+        locator: &mut Locator,
         key: Key,
         entry: Entry<FileItem>,
     ) -> Option<Change> {

@@ -265,9 +265,12 @@ impl FolderStore {
         if found.as_ref() == known[0] {
             return Ok(tasks);
         }
-        let origin = self.checked_origin(index, folder.root, origin);
-        if found.is_some() {
+        let mut origin = self.checked_origin(index, folder.root, origin);
+        if let Some(found) = &found {
             check_limit(index, &key, &self.layout.path(folder))?;
+            if origin == Origin::Damage {
+                origin = self.origin_on_standby(index, (folder.root, &path), &key, found)?;
+            }
         }
         let task = Task::File(folder.clone(), name.to_owned());
         let Some(origin) = self.origin_of(index, &task, (&key, found.as_ref()), origin) else {

@@ -12,6 +12,7 @@ use pbx_support::clock::now;
 use super::inotify::{Event, FileEvent, Inotify};
 use super::item::FileItem;
 use super::layout::{Folder, Leaf};
+use super::on_standby::Novelty;
 use super::store::FolderStore;
 use crate::engine::Scan;
 use crate::rules::{Entry, Index, Origin, Replica};
@@ -239,7 +240,7 @@ impl FolderStore {
             if state.max_origin != Origin::Service
                 && (state.is_shared || !state.past.prolongs_reset())
             {
-                state.max_origin = Origin::Service;
+                (state.max_origin, state.novelty) = (Origin::Service, Novelty::Known);
                 self.renew_marker(&replica.index, root);
             }
             let volumes = self.roots[root].volumes.as_mut();

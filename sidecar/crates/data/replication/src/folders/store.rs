@@ -16,12 +16,14 @@ use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, watch};
 
+use super::added_roots::AddedRoots;
 use super::appended::RecentVersions;
 use super::fetcher::Fetcher;
 use super::flush::Unflushed;
 use super::inotify::Inotify;
 use super::item::FileItem;
 use super::layout::{Folder, Layout, Leaf, parse};
+use super::on_standby::Novelty;
 use super::past::Past;
 use super::pending::Pending;
 use super::plain_messages::PlainMessages;
@@ -53,6 +55,8 @@ const SHARED_REASON: &str = "the active has the same folder";
 pub struct FolderInputs {
     pub layout: Layout,
     pub seat: usize,
+    /// As the active, this node also replicates the folders that its standbys name.
+    pub adds_roots: bool,
     /// Asterisk has served throughout the restart of this sidecar.
     pub was_serving: bool,
     /// Whether this node's Asterisk serves or drains.
@@ -83,11 +87,31 @@ pub(super) struct RootState {
     pub keeps_old_marker: bool,
     /// A peer has the same folder, so the active alone looks after it.
     pub is_shared: bool,
+    pub novelty: Novelty,
+}
+
+impl RootState {
+    pub fn new() -> Self {
+        Self {
+            volumes: None,
+            max_origin: Origin::Unwatched,
+            past: Past::default(),
+            unflushed: Unflushed::default(),
+            keeps_old_marker: false,
+            is_shared: false,
+            novelty: Novelty::Known,
+        }
+    }
 }
 
 pub struct FolderStore {
     pub(super) layout: Arc<Layout>,
+    /// The same, for the thread that sends contents.
+    pub(super) served_layout: watch::Sender<Arc<Layout>>,
     pub(super) roots: Vec<RootState>,
+    /// The roots that the peers are told of: only those of this node's own settings.
+    announced: Vec<Key>,
+    pub(super) added_roots: Option<AddedRoots>,
     pub(super) seat: usize,
     pub(super) was_serving: bool,
     pub(super) inotify: Option<Inotify>,
@@ -122,34 +146,32 @@ pub struct FolderStore {
     /// What this node has written into the roots for each peer, and the last that each peer has named.
     own_tokens: BTreeMap<usize, u64>,
     peer_tokens: BTreeMap<usize, u64>,
-    /// A folder that a peer replicates and this node does not.
-    unknown_folders: BTreeMap<usize, PathBuf>,
+    /// The folders that each peer replicates and this node does not.
+    unknown_folders: BTreeMap<usize, Vec<PathBuf>>,
 }
 
 impl FolderStore {
     /// Starts the thread that sends and fetches contents.
     pub fn new(inputs: FolderInputs) -> Self {
         let layout = Arc::new(inputs.layout);
-        let root = |_| RootState {
-            volumes: None,
-            max_origin: Origin::Unwatched,
-            past: Past::default(),
-            unflushed: Unflushed::default(),
-            keeps_old_marker: false,
-            is_shared: false,
-        };
+        let served_layout = watch::Sender::new(Arc::clone(&layout));
+        let announced = (0..layout.roots.len()).filter(|root| layout.roots[*root].is_announced());
+        let announced = announced.map(|root| layout.prefix(&Folder::root(root)).into());
         let inotify = Inotify::new().inspect_err(|error| {
             tracing::warn!(%error, "cannot use inotify, so folders are polled: raise fs.inotify.max_user_instances");
         });
         let server = Server {
-            layout: Arc::clone(&layout),
+            layout: served_layout.subscribe(),
             recent: RecentVersions::default(),
             sent_bytes: inputs.sent_bytes,
         };
         // Without a serving Asterisk, an earlier lock is that of a killed sidecar.
         let live_for = if inputs.was_serving { now().0 } else { 0 };
         Self {
-            roots: layout.roots.iter().map(root).collect(),
+            roots: layout.roots.iter().map(|_| RootState::new()).collect(),
+            announced: announced.collect(),
+            served_layout,
+            added_roots: inputs.adds_roots.then(AddedRoots::default),
             seat: inputs.seat,
             was_serving: inputs.was_serving,
             inotify: inotify.ok(),
@@ -250,6 +272,17 @@ impl FolderStore {
         }
     }
 
+    /// The layout has changed.
+    pub(super) fn compare_with_peers(&mut self) {
+        for (seat, token) in self.peer_tokens.clone() {
+            (0..self.roots.len()).for_each(|root| self.find_token(root, seat, token));
+        }
+        self.check_sharing();
+        for names in self.unknown_folders.values_mut() {
+            names.retain(|name| self.layout.folder(name).is_none());
+        }
+    }
+
     /// Writes a token into each root. A peer that finds it there shares the volume.
     fn write_token(&mut self, seat: usize, token: u64) {
         self.own_tokens.insert(seat, token);
@@ -316,6 +349,7 @@ impl Store for FolderStore {
     async fn scan(&mut self, replica: &mut Replica<FileItem>) -> Scan {
         let running = self.asterisk.latest().map(|it| it.number);
         self.stale_locks.on_asterisk(SystemTime::now(), running);
+        self.add_roots(replica);
         self.check_kept();
         let storage = self.message_storage();
         self.follow_storage(storage, replica.origin() >= Origin::Unwatched);
@@ -323,6 +357,9 @@ impl Store for FolderStore {
         self.undelete_some(replica);
         self.look_for_cut_messages(replica);
         let scan = self.scan_some(replica);
+        if let Some(added) = &mut self.added_roots {
+            added.is_scanning &= scan == Scan::Running;
+        }
         if replica.on_scan_step(scan == Scan::Running) {
             self.schedule.is_requested = true;
         }
@@ -374,22 +411,24 @@ impl Store for FolderStore {
         for root in 0..self.roots.len() {
             self.find_token(root, seat, state.token);
         }
-        let mut names = state
-            .folders
-            .iter()
-            .filter_map(|key| Some(parse(&[key, &b"//"[..]].concat())?.0));
-        match names.find(|name| self.layout.folder(name).is_none()) {
-            Some(name) => self.unknown_folders.insert(seat, name),
-            None => self.unknown_folders.remove(&seat),
-        };
+        let names = state.folders.iter();
+        let names = names.filter_map(|key| Some(parse(&[key, &b"//"[..]].concat())?.0));
+        let unknown: Vec<_> = names
+            .filter(|it| self.layout.folder(it).is_none())
+            .collect();
+        for name in &unknown {
+            self.on_unknown_folder(name);
+        }
+        self.unknown_folders.insert(seat, unknown);
+    }
+
+    fn may_send(&self) -> bool {
+        self.added_roots.as_ref().is_none_or(|it| !it.is_scanning)
     }
 
     fn state_for(&self, seat: usize) -> StoreState {
         StoreState {
-            folders: (0..self.roots.len())
-                .filter(|root| self.layout.roots[*root].is_announced())
-                .map(|root| self.marker_key(root))
-                .collect(),
+            folders: self.announced.clone(),
             token: self.own_tokens.get(&seat).copied().unwrap_or_default(),
             fetched: self.fetches_as_active,
             ..StoreState::default()
@@ -416,7 +455,7 @@ impl Store for FolderStore {
     }
 
     fn problems(&self) -> Vec<(DataProblem, String)> {
-        let unknown = self.unknown_folders.values().next().map(|name| {
+        let unknown = self.unknown_folders.values().flatten().next().map(|name| {
             format!(
                 "{} is not copied to this node: name the same asterisk.copiedFolders on all nodes",
                 name.display()

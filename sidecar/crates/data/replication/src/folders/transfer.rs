@@ -12,8 +12,9 @@ use std::time::Duration;
 use pbx_core::BootTime;
 use pbx_peer::stream::{Incoming, PeerStream, PeerStreamError, serve_each_peer};
 use pbx_support::fs;
+use pbx_support::watch::Latest as _;
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::appended::RecentVersions;
 use super::delta::OutgoingFile;
@@ -86,16 +87,20 @@ async fn expect(stream: &mut PeerStream, message: &[u8]) -> Result<(), PeerStrea
 /// What this node serves its peers from.
 #[derive(Clone)]
 pub struct Server {
-    pub layout: Arc<Layout>,
+    pub layout: watch::Receiver<Arc<Layout>>,
     pub recent: RecentVersions,
     pub sent_bytes: Counter,
 }
 
 impl Server {
-    pub fn locator(&self) -> Locator<'_> {
+    pub fn has_layout_of(&self, locator: &Locator) -> bool {
+        Arc::ptr_eq(&self.layout.latest(), &locator.layout)
+    }
+
+    pub fn locator(&self) -> Locator {
         Locator {
             recent: self.recent.clone(),
-            ..Locator::new(&self.layout)
+            ..Locator::new(self.layout.latest())
         }
     }
 }
@@ -126,14 +131,14 @@ async fn serve_stream(server: &Server, stream: &mut PeerStream) -> Result<(), Pe
 }
 
 /// Finds the files of items. A mailbox is listed once, or again if Asterisk has renumbered it.
-pub struct Locator<'a> {
-    layout: &'a Layout,
+pub struct Locator {
+    layout: Arc<Layout>,
     mailboxes: BTreeMap<Folder, Listing>,
     recent: RecentVersions,
 }
 
-impl<'a> Locator<'a> {
-    pub fn new(layout: &'a Layout) -> Self {
+impl Locator {
+    pub fn new(layout: Arc<Layout>) -> Self {
         Self {
             layout,
             mailboxes: BTreeMap::new(),

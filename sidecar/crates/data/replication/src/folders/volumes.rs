@@ -20,6 +20,7 @@ use super::item::FileItem;
 use super::layout::{Folder, Layout};
 use super::marker::Marker;
 use super::mounts;
+use super::on_standby::Novelty;
 use super::schedule::Task;
 use super::store::FolderStore;
 use crate::disk::{DiskError, STAGING_DIR, create_dirs};
@@ -380,6 +381,14 @@ impl FolderStore {
         }
         let (state, device) = (&mut self.roots[root], volumes.device());
         let before = state.volumes.replace(volumes);
+        if cause == Cause::Start && expected.is_none() {
+            let has_other_roots = !self.layout.is_voicemail && !index.header.markers.is_empty();
+            state.novelty = if has_other_roots {
+                Novelty::Root
+            } else {
+                Novelty::Index
+            };
+        }
         state.max_origin = if is_resumed {
             Origin::Service
         } else {

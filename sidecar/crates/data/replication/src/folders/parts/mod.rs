@@ -62,7 +62,7 @@ fn digest(bytes: &[u8]) -> [u8; DIGEST_BYTES] {
 pub async fn serve(server: &Server, stream: &mut PeerStream) -> Result<(), PeerStreamError> {
     let (mut locator, mut listed_at) = (server.locator(), Instant::now());
     while let Some(request) = receive::<PartRequest>(stream).await? {
-        if listed_at.elapsed() > LISTING_LIFETIME {
+        if listed_at.elapsed() > LISTING_LIFETIME || !server.has_layout_of(&locator) {
             (locator, listed_at) = (server.locator(), Instant::now());
         }
         let answer = answer(&mut locator, &request).unwrap_or_else(|| {
@@ -77,7 +77,7 @@ pub async fn serve(server: &Server, stream: &mut PeerStream) -> Result<(), PeerS
     Ok(())
 }
 
-fn answer(locator: &mut Locator<'_>, request: &PartRequest) -> Option<Vec<u8>> {
+fn answer(locator: &mut Locator, request: &PartRequest) -> Option<Vec<u8>> {
     let files = locator.open(&request.key, &request.item)?;
     let read = |max_bytes| {
         let length = request.range.end.checked_sub(request.range.start)?;

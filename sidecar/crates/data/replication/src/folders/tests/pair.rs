@@ -49,6 +49,9 @@ pub struct Pair {
     keys: watch::Sender<Vec<StreamKey>>,
     epoch: u64,
     pub sent_bytes: Counter,
+    /// Of each node's next start, with [`ALL`].
+    pub copied_folders: [Vec<PathBuf>; 2],
+    pub is_in_pods: bool,
 }
 
 impl Pair {
@@ -68,6 +71,8 @@ impl Pair {
             keys: watch::Sender::new(vec![StreamKey::new([7; 32])]),
             epoch: 0,
             sent_bytes: Counter::default(),
+            copied_folders: Default::default(),
+            is_in_pods: false,
         }
     }
 
@@ -118,7 +123,7 @@ impl Pair {
             has_only_custom: false,
         };
         let layout = match self.name {
-            ALL => Layout::files_below(self.disks[seat].path(), &[]),
+            ALL => Layout::files_below(self.disks[seat].path(), &self.copied_folders[seat]),
             name => Layout {
                 roots: vec![root],
                 is_voicemail: name == VOICEMAIL,
@@ -128,6 +133,7 @@ impl Pair {
         let store = FolderInputs {
             layout,
             seat,
+            adds_roots: self.is_in_pods,
             was_serving,
             is_writing: sidecar.is_writing.subscribe(),
             asterisk: watch::channel(None).1,
@@ -313,7 +319,8 @@ impl Pair {
 
     pub fn files(&self, seat: usize) -> BTreeMap<String, String> {
         let mut files = tree(&self.roots[seat]);
-        files.retain(|name, _| !name.starts_with("pbx-ha-") && !name.contains("/pbx-ha-new/"));
+        let is_own = |name: &str| name.contains("/pbx-ha-new/") || name.contains("/pbx-ha-trash/");
+        files.retain(|name, _| !name.starts_with("pbx-ha-") && !is_own(name));
         files
     }
 

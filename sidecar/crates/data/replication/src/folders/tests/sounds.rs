@@ -116,3 +116,61 @@ async fn what_is_in_no_root_is_named_until_it_is_gone() {
     }
     pair.wait(0, |node| node.store.problems().is_empty()).await;
 }
+
+#[tokio::test]
+async fn prompt_that_is_added_or_replaced_on_a_standby_reaches_the_active() {
+    let pair = serving("mkdir custom").await;
+    let (name, temporary) = (format!("{SOUNDS}/custom/a"), format!("{SOUNDS}/custom/b"));
+    pair.write(1, "spool/asterisk/monitor/a", "no prompt");
+    for text in ["the first greeting", "shorter"] {
+        pair.write(1, &temporary, text);
+        pair.sync_from(1).await;
+        fs::rename(pair.path(1, &temporary), pair.path(1, &name)).unwrap();
+        until(text, || {
+            fs::read(pair.path(0, &name)).is_ok_and(|it| it == text.as_bytes())
+        })
+        .await;
+    }
+    fs::remove_file(pair.path(1, &name)).unwrap();
+    until("the repair", || has(&pair, &name, b"shorter")).await;
+    assert_eq!(pair.files(0).into_keys().collect::<Vec<_>>(), [name]);
+    assert_eq!(pair.problem(1, DataProblem::KeptAside).await, None);
+}
+
+const HOTEL: &str = "/var/lib/asterisk/sounds/hotel";
+const WELCOME: &str = "lib/asterisk/sounds/hotel/welcome";
+
+/// Only the active has a prompt in a folder that is not replicated. Then the standby starts with that folder.
+async fn begin_rollout(is_in_pods: bool) -> Pair {
+    let mut pair = Pair::new(ALL);
+    pair.is_in_pods = is_in_pods;
+    pair.write(0, WELCOME, "welcome");
+    pair.write(0, "spool/asterisk/monitor/a", "call");
+    pair.start(0).await;
+    pair.promote(0).await;
+    pair.copied_folders = [0, 1].map(|_| vec![HOTEL.into()]);
+    pair.start(1).await;
+    pair.wait(1, |node| node.was_level && node.replica.index.is_applied())
+        .await;
+    pair
+}
+
+#[tokio::test]
+async fn new_pod_is_complete_only_with_the_files_of_a_folder_that_the_active_was_not_given() {
+    let pair = begin_rollout(true).await;
+    assert!(has(&pair, WELCOME, b"welcome"));
+    assert_eq!(pair.problem(0, DataProblem::Skipped).await, None);
+    fs::remove_file(pair.path(0, "spool/asterisk/monitor/a")).unwrap();
+    pair.write(0, WELCOME, "again");
+    pair.expect(&[(WELCOME, "again")]).await;
+}
+
+#[tokio::test]
+async fn files_of_an_added_folder_reach_the_active_from_a_standby() {
+    let mut pair = begin_rollout(false).await;
+    pair.kill(0).await;
+    pair.promote(1).await;
+    pair.start(0).await;
+    pair.expect(&[(WELCOME, "welcome"), ("spool/asterisk/monitor/a", "call")])
+        .await;
+}
