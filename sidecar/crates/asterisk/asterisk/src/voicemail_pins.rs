@@ -2,15 +2,17 @@
 //! an administrator may write them at any time.
 //!
 //! The active also records in each file which configured PIN it replaces, and removes it when the user's files have another (`config/src/voicemail.rs`).
-//! With `asterisk.managedDir` it writes the PIN into that folder too, where a GUI reads it.
+//! With `asterisk.managedDir` it writes the PIN into that folder too, where a GUI reads it. The file then stays, and tells that the PIN was set by phone.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use pbx_asterisk_config::write_back::replace_file;
 use pbx_asterisk_config::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF, with_pin};
 use pbx_crds::Reason;
 use pbx_crds::error_chain::chain;
@@ -165,9 +167,7 @@ fn scan(
     };
     let entries = |folder: &Path| {
         watch(folder);
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-        let names = entries.map(|entry| entry.file_name());
-        names.filter(|name| !name.as_encoded_bytes().starts_with(b"pbx-ha-"))
+        names_in(folder)
     };
     let (mut pins, mut result) = (Pins::new(), Ok(()));
     for context in entries(folder) {
@@ -187,6 +187,9 @@ fn scan(
                             write_through(folder, &mailbox, &pin)?;
                         }
                     }
+                    PinVerdict::Remove if inputs.may_write && is_written_through(inputs, &mailbox, &pin) => {
+                        renew(&path, &inputs.configured, &mailbox, &pin)?;
+                    }
                     PinVerdict::Remove if inputs.may_write => {
                         fs::remove_file(&path)?;
                         pins.remove(&mailbox);
@@ -205,6 +208,68 @@ fn scan(
     (pins, result)
 }
 
+fn names_in(folder: &Path) -> impl Iterator<Item = OsString> + use<> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let names = entries.map(|entry| entry.file_name());
+    names.filter(|name| !name.as_encoded_bytes().starts_with(b"pbx-ha-"))
+}
+
+/// Writes into the files of `folder` each PIN that was set by phone `since` then, and still counts. Returns the changed files. Blocks.
+///
+/// # Errors
+/// If a file of `folder` cannot be replaced.
+pub fn write_changed_pins(
+    voicemail: &Path,
+    since: SystemTime,
+    folder: &Path,
+) -> io::Result<BTreeMap<String, Vec<u8>>> {
+    let mut changed = BTreeMap::new();
+    for context in names_in(voicemail) {
+        for number in names_in(&voicemail.join(&context)) {
+            let mailbox = Path::new(&context).join(number);
+            let path = voicemail.join(&mailbox).join(SECRET_CONF);
+            let modified = fs::symlink_metadata(&path).and_then(|it| it.modified());
+            // Each mailbox costs a reading of all files.
+            if modified.is_ok_and(|at| at >= since)
+                && let Some(pin) = read(&path).ok().and_then(|text| pin_in(&text))
+                && let Some((name, text)) = with_pin(folder, &mailbox, &pin)
+            {
+                replace_file(folder, name.as_ref(), &text)?;
+                changed.insert(name, text);
+            }
+        }
+    }
+    Ok(changed)
+}
+
+/// Of a `secret.conf` as Asterisk writes it.
+fn pin_in(text: &[u8]) -> Option<String> {
+    let mut lines = str::from_utf8(text).ok()?.lines();
+    let value = lines.find_map(|line| line.strip_prefix("password"))?;
+    Some(value.trim_matches([' ', '=', '>']).to_owned())
+}
+
+fn is_written_through(inputs: &PinInputs, mailbox: &Path, pin: &str) -> bool {
+    inputs.managed_dir.as_ref().is_some_and(|folder| {
+        let has_it =
+            |(name, text)| fs::read(folder.join::<String>(name)).is_ok_and(|it| it == text);
+        with_pin(folder, mailbox, pin).is_some_and(has_it)
+    })
+}
+
+/// Records that the PIN replaces the one that is configured now.
+fn renew(path: &Path, configured: &ConfiguredPins, mailbox: &Path, pin: &str) -> io::Result<()> {
+    let text = format!("[general]\npassword = {pin}\n");
+    match configured.evaluate(mailbox, text.as_bytes()) {
+        Some((_, PinVerdict::Append(comment))) => {
+            let folder = path.parent().unwrap_or(path);
+            replace_file(folder, SECRET_CONF.as_ref(), (text + &comment).as_bytes())
+        }
+        // The configuration lacks the mailbox.
+        _ => fs::remove_file(path),
+    }
+}
+
 /// A mailbox that voicemail.conf does not have, such as one of users.conf, keeps its PIN in the spool alone.
 fn write_through(folder: &Path, mailbox: &Path, pin: &str) -> io::Result<()> {
     let Some((name, text)) = with_pin(folder, mailbox, pin) else {
@@ -213,7 +278,7 @@ fn write_through(folder: &Path, mailbox: &Path, pin: &str) -> io::Result<()> {
     if fs::symlink_metadata(folder.join(&name))?.is_symlink() {
         return Ok(());
     }
-    pbx_asterisk_config::write_back::replace_file(folder, name.as_ref(), &text)
+    replace_file(folder, name.as_ref(), &text)
 }
 
 /// Neither follows a link nor waits for a pipe: the sidecar may have more rights than Asterisk, whose folder this is.
@@ -308,6 +373,36 @@ mod tests {
         assert_eq!(scanned(folder, "1111", true), changed);
         assert_eq!(scanned(folder, "2222", false), changed);
         assert_eq!(scanned(folder, "2222", true), (vec![], Ok(())));
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn pin_that_was_written_through_is_known_as_set_by_phone_until_the_files_give_another() {
+        let (spool, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (path, conf) = (
+            secret(spool.path(), "default/100"),
+            files.path().join(VOICEMAIL_CONF),
+        );
+        let text =
+            |pin: &str| format!("[general]\npasswordlocation=spooldir\n[default]\n100 => {pin}\n");
+        let run_with = |pin: &str| {
+            fs::write(&conf, text(pin)).unwrap();
+            let built = [(VOICEMAIL_CONF.to_owned(), text(pin).into_bytes())].into();
+            let inputs = PinInputs {
+                managed_dir: Some(files.path().into()),
+                configured: Arc::new(ConfiguredPins::read(&built).unwrap()),
+                may_write: true,
+            };
+            assert_eq!(scan(spool.path(), &inputs, None).1, Ok(()));
+        };
+        fs::write(&path, CHANGED).unwrap();
+        run_with("1111");
+        assert_eq!(fs::read_to_string(&conf).unwrap(), text("2468"));
+        run_with("2468");
+        fs::write(&conf, text("1111")).unwrap();
+        write_changed_pins(spool.path(), SystemTime::UNIX_EPOCH, files.path()).unwrap();
+        assert_eq!(fs::read_to_string(&conf).unwrap(), text("2468"));
+        run_with("1111");
         assert!(!path.exists());
     }
 
