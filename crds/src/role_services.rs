@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 /// The folder of a backup that has the output of each service's `backup`.
 pub const BACKUP_FOLDER: &str = "services";
 
+/// The name of the service that `pbxctl init` adds for FreePBX or Issabel.
+pub const GUI: &str = "gui";
+
 /// One service: either a `command` or a `unit`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

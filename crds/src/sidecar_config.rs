@@ -198,7 +198,7 @@ pub struct AsteriskConfig {
     /// Folders with your files, which must be the same on all servers. A later one wins, and all win over `managedDir`.
     #[serde(default)]
     pub user_dirs: Vec<PathBuf>,
-    /// A folder with all of Asterisk's files. You [edit it on the active](../servers/configuration.md), and the other servers get a copy.
+    /// A folder with all of Asterisk's files. You [edit it on any server](../servers/configuration.md), and the others get a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub managed_dir: Option<PathBuf>,
     /// Where the sidecar builds the files that Asterisk reads. Asterisk is started with `current/asterisk.conf` below it.

@@ -47,9 +47,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     }
     ensure!(!lines.is_empty(), "no node reports {reason}");
     let place = match &cluster {
-        Cluster::Servers(server) => {
-            append_on_server(server, &cluster.active()?.report.node, &lines)?
-        }
+        Cluster::Servers(server) => append_on_server(server, &lines)?,
         Cluster::Kubernetes(resource) => append_in_resource(resource, &lines)?,
     };
     Done::print(
@@ -60,16 +58,16 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     )
 }
 
-fn append_on_server(server: &Server, active: &str, lines: &str) -> Result<String> {
+fn append_on_server(server: &Server, lines: &str) -> Result<String> {
+    ensure!(
+        !server.config.vote_only,
+        "this server only votes: run this on one with an Asterisk"
+    );
     let Some(folder) = &server.config.asterisk.managed_dir else {
         bail!(
             "without asterisk.managedDir, add this to a file {FILE} among Asterisk's files, on every server:\n{lines}"
         );
     };
-    ensure!(
-        server.node == active,
-        "Asterisk's files are edited on the active: run this on {active}"
-    );
     let path = folder.join(FILE);
     let (text, mut writer) = std::io::pipe()?;
     // The last line may lack its end.

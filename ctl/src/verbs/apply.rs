@@ -47,7 +47,7 @@ pub fn managed_server(cluster: &Cluster) -> Result<&Server> {
     match cluster {
         Cluster::Servers(server) if server.config.asterisk.managed_dir.is_some() => Ok(server),
         Cluster::Servers(server) => bail!(
-            "{} has no asterisk.managedDir: run this on the active server, or see servers/configuration.md of the manual",
+            "{} has no asterisk.managedDir: run this on a server with an Asterisk, or see servers/configuration.md of the manual",
             server.path.display()
         ),
         Cluster::Kubernetes(_) => bail!("this is for servers without Kubernetes"),
@@ -110,18 +110,35 @@ fn apply(cluster: &Cluster, arguments: &Arguments, options: &Options) -> Result<
                 && it.report.detail != "AsteriskDown"
         })
     };
-    let has_standby = heard.map(|peer| &peer.name).any(|name| may_try(&name));
+    let follows_other = own.active.as_ref().is_some_and(|active| active != node);
+    let names = heard.map(|peer| &peer.name);
+    let names = names.chain((follows_other && !request.no_trial).then_some(node));
+    let mut standbys = names.filter(|name| Some(*name) != own.active.as_ref());
+    let has_standby = standbys.any(|name| may_try(&name));
     if !request.no_trial && !has_standby {
-        terminal::note("No standby can try the files, so this server reads them at once.");
+        terminal::note("No standby can try the files, so they are read at once.");
         request.no_trial = true;
     }
     // Asterisk's user has only the local token, with which it reads too.
     let acting = cluster.authorized(node).unwrap_or_else(|_| sidecar.clone());
     let Applied { version, skipped } = acting.post("/v1/apply", &request)?;
+    if own.active.is_none() {
+        terminal::note(
+            "This server knows no active. The others get the files once they hear it, unless they have changed the same.",
+        );
+    }
     let (began, spinner) = (Instant::now(), terminal::spinner("waiting for Asterisk"));
     loop {
         let reports = if request.no_trial {
-            vec![sidecar.status()?.report]
+            let own = sidecar.status()?.report;
+            match own.active.as_ref().filter(|active| *active != node) {
+                // An active that does not answer may be about to be replaced.
+                Some(active) => {
+                    let status = cluster.sidecar(active).and_then(|it| it.status());
+                    status.into_iter().map(|it| it.report).collect()
+                }
+                None => vec![own],
+            }
         } else {
             reached(&cluster.statuses())
                 .map(|it| it.report.clone())

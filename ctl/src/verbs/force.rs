@@ -96,7 +96,7 @@ fn risks(report: &Report, current_at: Option<Timestamp>, has_services: bool) -> 
     if report.data.as_ref().is_some_and(|it| !it.has_items) {
         sentences.push("It has no replicated data".into());
     }
-    sentences.push("Voicemail and keys merge when the others return. If you edit Asterisk's files here, newer ones of theirs are set aside".into());
+    sentences.push("Voicemail and keys merge when the others return. If you edit a file of Asterisk here, their newer edits of that file are set aside".into());
     if has_services {
         sentences.push("Databases do not merge: if another server has changes that this one lacks, one of the two is set aside".into());
     }

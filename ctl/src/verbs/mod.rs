@@ -64,7 +64,7 @@ pub enum Verb {
     Ui(ui::Arguments),
     /// Open Asterisk's console on the active, or run one command there
     Console(console::Arguments),
-    /// On the active server: put the changed files of Asterisk into effect now, and wait for that. On Kubernetes: have the pods fetch their files now, go back to earlier ones (--version), or apply a change that waits for a standby (--no-trial)
+    /// On any server with an Asterisk: put the changed files of Asterisk into effect now, and wait for that. On Kubernetes: have the pods fetch their files now, go back to earlier ones (--version), or apply a change that waits for a standby (--no-trial)
     Apply(apply::Arguments),
     /// List the last versions of Asterisk's files, or show what one has changed
     Versions(versions::Arguments),

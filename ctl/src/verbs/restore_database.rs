@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 use flate2::read::GzDecoder;
-use pbx_crds::role_services::BACKUP_FOLDER;
+use pbx_crds::role_services::{BACKUP_FOLDER, GUI};
 use tar::{Archive, Builder, Header};
 
 use super::apply::managed_server;
@@ -27,7 +27,6 @@ pub const SAVED_IN: &str = "/var/backups/pbx-ha";
 const MANIFEST: &str = "manifest.json";
 const CONFIGURATION: &str = "configuration";
 const MARIADB: &str = "mariadb";
-const GUI: &str = "gui";
 
 pub struct Restore<'a> {
     server: &'a Server,

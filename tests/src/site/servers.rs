@@ -357,7 +357,7 @@ impl Site for Servers {
         if self.setup == Setup::Plain {
             return super::console(self, 0, "dialplan reload").map(drop);
         }
-        // The edit is set aside if the role moves first.
+        // An edit that is in no version would stay on a server that is then lost.
         let saved = server.path(VERSIONS)?.join("newest").join(name);
         wait_until("a version with the edit", SAVE_TIMEOUT, || {
             Ok(fs::read_to_string(&saved).is_ok_and(|it| it == text))

@@ -82,7 +82,7 @@ pub struct Arguments {
     /// No address floats: each server listens at its own, as behind a cloud's NAT, and a standby's ports are fenced
     #[arg(long, conflicts_with_all = ["vip", "routed"])]
     no_vip: bool,
-    /// The folder with Asterisk's files, of which the active's will count
+    /// The folder with Asterisk's files, which all servers will have
     #[arg(long, value_name = "FOLDER", default_value = "/etc/asterisk")]
     from: PathBuf,
     /// Let calls end with their Asterisk, instead of continuing them on the next server
@@ -187,7 +187,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         "If the servers have a firewall, open these ports on each, {}\n\n\
          {} is set up, and serves once a majority of the servers has joined. Copy each file from this folder to its server, and run{steps}\n\
          Delete the files afterwards: they hold the cluster's key and other secrets.\n\
-         {phones}. From now on edit {} on the active server: the others follow.{recovery}",
+         {phones}. From now on edit {} on any server with an Asterisk: the others follow.{recovery}",
         firewall::commands(&serde_yaml::from_str(&sidecar_file)?, &ports),
         own.name,
         arguments.from.display()

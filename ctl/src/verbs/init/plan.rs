@@ -226,7 +226,7 @@ impl Plan {
         match &self.managed_dir {
             Some(folder) => writeln!(
                 text,
-                "  # Edit it on the active.\n  managedDir: {}",
+                "  # Edit it on any server.\n  managedDir: {}",
                 serde_json::to_string(folder)?
             )?,
             None => writeln!(

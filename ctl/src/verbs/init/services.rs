@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use pbx_crds::role_services::RoleService;
+use pbx_crds::role_services::{GUI, RoleService};
 
 use super::plan::{Node, Plan};
 use crate::program::PATH;
@@ -15,7 +15,6 @@ use crate::terminal;
 
 const FOLDER: &str = "/usr/lib/pbx-ha";
 const MARIADB: &str = "mariadb";
-const GUI: &str = "gui";
 
 fn service(name: &str) -> RoleService {
     RoleService {

@@ -1,4 +1,4 @@
-//! `asterisk.managedDir`: Asterisk's files are edited once, on the active (docs/servers/configuration.md).
+//! `asterisk.managedDir`: Asterisk's files are edited once, on any server (docs/servers/configuration.md).
 
 use std::net::SocketAddrV4;
 
@@ -9,17 +9,17 @@ use pbx_tests::systemd_server::{Server, TIMEOUT};
 use super::office::{PLAIN, PackagedServers};
 use super::root_inputs::console;
 
-fn add(extension: u32) -> String {
+pub(super) fn add(extension: u32) -> String {
     format!(
         "printf 'exten => {extension},1,Answer()\\n same => n,Echo()\\n' >> /etc/asterisk/extensions.conf"
     )
 }
 
-fn has(extension: u32) -> String {
+pub(super) fn has(extension: u32) -> String {
     format!("asterisk -rx 'dialplan show {extension}@default' | grep Echo")
 }
 
-fn start(name: &str, script: &str) -> PackagedServers {
+pub(super) fn start(name: &str, script: &str) -> PackagedServers {
     let office = PackagedServers::boot(name);
     office.servers[0]
         .run(&format!("{PLAIN}\n{script}"))
@@ -76,7 +76,7 @@ fn assert_closed(server: &Server) {
 }
 
 #[test]
-fn edit_on_the_active_reaches_all_and_one_on_a_standby_is_set_aside() {
+fn edit_on_the_active_or_on_a_standby_reaches_all() {
     let office = start("edit", "");
     let [active, standby, _] = &office.servers;
     assert_closed(active);
@@ -90,12 +90,13 @@ fn edit_on_the_active_reaches_all_and_one_on_a_standby_is_set_aside() {
         ))
         .unwrap();
 
-    standby.run(&add(102)).unwrap();
-    assert!(office.refusal(1, "pbxctl apply").contains("which is a"));
-    office.wait_status("DataKeptAside");
-    standby.run("! grep 102 /etc/asterisk/extensions.conf && grep 102 /var/lib/asterisk/pbx-ha-versions/set-aside/*/extensions.conf").unwrap();
-    standby
-        .run("rm -r /var/lib/asterisk/pbx-ha-versions/set-aside")
+    let said = standby.run(&format!("{}; pbxctl apply", add(102))).unwrap();
+    assert!(said.contains("Version 3 is in effect on a."), "{said}");
+    active
+        .run(&format!(
+            "{}; grep 102 /etc/asterisk/extensions.conf",
+            has(102)
+        ))
         .unwrap();
 
     let said = office.refusal(
@@ -107,16 +108,16 @@ fn edit_on_the_active_reaches_all_and_one_on_a_standby_is_set_aside() {
         "{said}"
     );
     active
-        .run("pbxctl versions 2>&1 | grep '^3 is refused on b'")
+        .run("pbxctl versions 2>&1 | grep '^4 is refused on b'")
         .unwrap();
     assert!(
         active
-            .run("pbxctl versions 3")
+            .run("pbxctl versions 4")
             .unwrap()
             .contains("+alow=alaw")
     );
     active
-        .run("pbxctl apply --version 2; ! grep alow /etc/asterisk/pjsip.conf")
+        .run("pbxctl apply --version 3; ! grep alow /etc/asterisk/pjsip.conf")
         .unwrap();
     office.wait(2, "pbxctl status");
     office.call("101").unwrap().hang_up().unwrap();
@@ -165,7 +166,7 @@ mod extended {
 
     #[test]
     fn what_root_leaves_in_the_folder_is_followed_or_reported() {
-        let office = start("editRoot", "echo old > /etc/key; ln -s /etc/key key");
+        let office = start("editRoot", "");
         let [active, standby, _] = &office.servers;
         let said = office.refusal(0, "cd /etc/asterisk; (umask 077; cp rtp.conf new); mv new rtp.conf; pbxctl apply --no-trial");
         assert!(said.contains("rtp.conf is not read"), "{said}");
@@ -176,10 +177,9 @@ mod extended {
         office.wait(2, "pbxctl status");
 
         standby
-            .run("chown root /etc/asterisk; chmod 755 /etc/asterisk; echo renewed > /etc/key")
+            .run("chown root /etc/asterisk; chmod 755 /etc/asterisk")
             .unwrap();
         office.wait_status("cannot write to /etc/asterisk");
-        office.wait_status("newer files behind links");
     }
 
     #[test]
@@ -342,24 +342,22 @@ mod extended {
     }
 
     #[test]
-    fn edit_on_a_standby_that_is_cut_off_is_set_aside() {
-        let office = start("editCut", "");
+    fn going_back_keeps_a_pin_that_was_changed_by_phone() {
+        let office = start("editPin", "");
         let [active, standby, _] = &office.servers;
-        standby
-            .run("nft 'table inet cut { chain in { type filter hook input priority 0; iif != lo drop; }; chain out { type filter hook output priority 0; oif != lo drop; }; }'")
-            .unwrap();
-        // Longer than a vacancy must last for edits to count.
-        standby
-            .run(&format!(
-                "sleep 20; {}; sleep 6; nft delete table inet cut",
-                add(102)
-            ))
-            .unwrap();
-        office.wait_status("DataKeptAside");
+        active.run(&format!("{}; pbxctl apply", add(799))).unwrap();
+        // As app_voicemail saves it.
+        let secret = "/var/spool/asterisk/voicemail/default/100/secret.conf";
+        active.run(&format!(r"printf '[general]\npassword = 4321\n' > /tmp/pin; runuser -u asterisk -- install -D /tmp/pin {secret}")).unwrap();
+        let has_pin = "grep -x '100 => 4321,Ann' /etc/asterisk/voicemail.conf";
+        office.wait(0, &format!("{has_pin}; pbxctl apply; sleep 2"));
+        standby.run("pbxctl apply --version 1").unwrap();
         for server in [active, standby] {
-            server
-                .run("! grep 102 /etc/asterisk/extensions.conf")
-                .unwrap();
+            server.run(&format!("{has_pin}; ! {}", has(799))).unwrap();
         }
+        active
+            .run("sed -i s/4321/1234/ /etc/asterisk/voicemail.conf; pbxctl apply")
+            .unwrap();
+        office.wait(1, &format!("test ! -e {secret}"));
     }
 }

@@ -361,6 +361,21 @@ mod extended {
     }
 
     #[test]
+    fn on_a_standby_a_custom_file_counts_and_a_generated_one_does_not() {
+        let office = start("guiEdit");
+        let [first, second, _] = &office.servers;
+        let generated = "/etc/asterisk/extensions_additional.conf";
+        let said = office.refusal(1, &format!("echo ';stale' >> {generated}; pbxctl apply"));
+        assert!(said.contains("changed only on the active"), "{said}");
+        second.run("printf '[own]\\nexten => 1,1,Echo()\\n' >> /etc/asterisk/extensions_custom.conf; pbxctl apply --no-trial").unwrap();
+        first
+            .run(&format!(
+                "asterisk -rx 'dialplan show own' | grep Echo; ! grep stale {generated}"
+            ))
+            .unwrap();
+    }
+
+    #[test]
     fn what_a_server_lacks_is_reported_until_it_is_mended_or_acknowledged() {
         const FAIL2BAN: &str = "printf '[Service]\\nExecStart=sleep 9999\\n' > /etc/systemd/system/fail2ban.service; systemctl start fail2ban";
         let office = PackagedServers::boot("guiLacks");

@@ -1,9 +1,10 @@
-//! Servers with systemd: the Debian package and `pbxctl init`, editing on the active, services that follow the role, what Asterisk's user cannot get, and what happens around pbx-ha.
+//! Servers with systemd: the Debian package and `pbxctl init`, editing Asterisk's files, services that follow the role, what Asterisk's user cannot get, and what happens around pbx-ha.
 
 mod addresses;
 mod ami;
 mod backups;
 mod editing;
+mod editing_anywhere;
 mod gui;
 mod mariadb;
 mod mariadb_access;

@@ -49,6 +49,7 @@ use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_peer::stream::{Dialer, Routes, Service};
 use pbx_support::role::RoleState;
 use pbx_support::task_queue::TaskQueue;
+use pbx_support::watch::Latest as _;
 use tokio::sync::{mpsc, watch};
 
 use crate::call_files::CallFiles;
@@ -160,7 +161,15 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> StoredData
         metrics: metrics.registrations.clone(),
     }));
     let mut syncs = vec![registration_syncs];
-    let managed_dir = ManagedDir::start(&settings, &view, &status, (dialer, routes), &mut syncs);
+    let managed_dir = ManagedDir::start(
+        &settings,
+        &services,
+        role.latest().is_active,
+        &view,
+        &status,
+        (dialer, routes),
+        &mut syncs,
+    );
     syncs.extend(service_copies::start(&services, view.clone(), &status));
     let starter = versioned::Starter {
         settings: &settings,

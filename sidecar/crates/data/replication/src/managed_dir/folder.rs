@@ -27,6 +27,8 @@ pub struct Scan {
     pub contents: Contents,
     /// By name, why it was not read.
     pub unreadable: BTreeMap<String, String>,
+    /// Each ends with a slash.
+    pub subfolders: Vec<String>,
 }
 
 pub fn digest_of(bytes: &[u8]) -> String {
@@ -73,6 +75,7 @@ pub fn scan(folder: &Path, node: &str) -> Result<Scan, DiskError> {
             };
             match fs::metadata(&path) {
                 Ok(found) if found.is_dir() && depth < DEPTH_LIMIT => {
+                    scan.subfolders.push(format!("{name}/"));
                     pending.push((format!("{name}/"), depth + 1, is_behind_link));
                 }
                 Ok(found) if found.is_dir() => drop(scan.unreadable.insert(
@@ -87,7 +90,7 @@ pub fn scan(folder: &Path, node: &str) -> Result<Scan, DiskError> {
                         (entry.digest, entry.mode) = (Some(digest), found.mode() & 0o777);
                         entry.source = is_behind_link.then(|| Source {
                             node: node.to_owned(),
-                            changed_at: found.ctime(),
+                            changed_at: found.mtime(),
                         });
                     }
                     Err(error) => drop(scan.unreadable.insert(name.clone(), error.to_string())),

@@ -1,11 +1,11 @@
-//! The loop of the managed folder: saves the active's edits, undoes a standby's, and fetches versions.
+//! The loop of the managed folder: saves this node's edits, and fetches versions.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_api::{NodeView, View};
-use pbx_asterisk::config_watch::{FileStamp, stamps};
 use pbx_asterisk_config::summarize;
 use pbx_core::{BootTime, MAX_NODES};
 use pbx_crds::Reason;
@@ -14,59 +14,79 @@ use pbx_crds::managed_dir::{Applied, ApplyRequest, VersionName, VersionState};
 use pbx_crds::report::Problem;
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
-use pbx_support::clock::input_watch::watch_input;
 use pbx_support::clock::now;
-use pbx_support::folder_watch::FolderWatch;
 use pbx_support::watch::{Latest as _, LatestAndUpdate as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-use super::edits::{EditPolicy, EditRule, Situation};
-use super::folder::{Contents, Scan, check_writable};
-use super::store::Store;
-use super::transfer;
+use super::edits::{Active, Seen, Verdict};
+use super::folder::{Contents, check_writable};
+use super::observer::{Observer, Pending};
+use super::store::{KeptEdit, Store};
 use super::version::Version;
+use super::{package, transfer};
 use crate::SyncRequest;
 use crate::disk::DiskError;
 use crate::status::{DataProblem, Findings, Progress, ProgressReporter};
 
-/// inotify tells only of the top folder, and not of what is behind links.
+/// inotify does not tell of a file behind a link.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// A GUI writes its files one after the other, and a person may save several.
-const REST_TIME: Duration = Duration::from_secs(3);
-/// A replicated file behind a link may arrive before the version that has it.
-const LINK_REST_TIME: Duration = Duration::from_secs(20);
 /// One scan serves a burst of writes.
-const DEBOUNCE: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(20);
+/// The same while a file is open, which may be written to all the time.
+const OPEN_DEBOUNCE: Duration = Duration::from_millis(250);
+/// A standby takes no version in the middle of an edit, unless that lasts longer.
+const MAX_EDIT_TIME: Duration = Duration::from_secs(10);
+/// For the active to take a version of `pbxctl apply`. Its own folder may have to rest first.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// `pbxctl apply` tells of an edit that was undone so shortly before.
+const NOTICE_TIME: Duration = Duration::from_mins(1);
+
+type ApplyReply = oneshot::Sender<Result<Applied, String>>;
 
 pub struct Queues {
-    pub applies: mpsc::Receiver<(ApplyRequest, oneshot::Sender<Result<Applied, String>>)>,
+    pub applies: mpsc::Receiver<(ApplyRequest, ApplyReply)>,
     pub syncs: mpsc::Receiver<SyncRequest>,
     pub incoming: mpsc::Receiver<Incoming>,
 }
 
 type Fetched = (usize, io::Result<(Version, Contents)>);
 
+/// What is fixed while the sidecar runs.
+pub struct Setup {
+    pub has_gui: bool,
+    /// This node has kept the role throughout the sidecar's restart.
+    pub was_active: bool,
+    pub voicemail: PathBuf,
+}
+
 pub struct Follower {
     store: Store,
+    setup: Setup,
     view: watch::Receiver<Arc<View>>,
     progress: ProgressReporter,
     dialer: Dialer,
-    /// The folder at the last look, whether this node saved edits then, and its newest version.
-    seen: Option<(Vec<FileStamp>, bool, Option<VersionName>)>,
-    changed_at: BootTime,
-    edits: Vec<String>,
-    /// On a standby: files behind links that were changed later than the version's.
-    newer_behind_links: Vec<String>,
-    unreadable: Vec<String>,
+    observer: Observer,
     /// Why the folder or a version cannot be read or written.
     failure: Option<String>,
     retry_at: BootTime,
-    policy: EditPolicy,
     /// By seat: a version that this node has seen and not taken, and its own at that time.
     declined: [Option<(VersionName, VersionName)>; MAX_NODES],
     fetch: JoinSet<Fetched>,
     sync: Option<SyncRequest>,
+    /// Each waits, until that time at most, for the active to have this node's version.
+    applies: Vec<(ApplyReply, BootTime)>,
+    /// When an edit was last undone, and a sentence on that.
+    notice: Option<(BootTime, String)>,
+}
+
+fn active_of(view: &View) -> Active {
+    match view.active {
+        Some(seat) if seat == view.own => Active::Own,
+        Some(_) => Active::Other,
+        None => Active::Unknown,
+    }
 }
 
 fn version_of(node: &NodeView) -> Option<&VersionName> {
@@ -77,53 +97,45 @@ fn version_of(node: &NodeView) -> Option<&VersionName> {
 impl Follower {
     pub fn new(
         store: Store,
+        setup: Setup,
         view: watch::Receiver<Arc<View>>,
         progress: ProgressReporter,
         dialer: Dialer,
     ) -> Self {
         Self {
             store,
+            observer: Observer::new(setup.was_active),
+            setup,
             view,
             progress,
             dialer,
-            seen: None,
-            changed_at: now(),
-            edits: Vec::new(),
-            newer_behind_links: Vec::new(),
-            unreadable: Vec::new(),
             failure: None,
             retry_at: now(),
-            policy: EditPolicy::default(),
             declined: Default::default(),
             fetch: JoinSet::new(),
             sync: None,
+            applies: Vec::new(),
+            notice: None,
         }
     }
 
     pub async fn run(mut self, mut queues: Queues) {
-        let inotify = FolderWatch::new(&self.store.folder)
-            .and_then(watch_input)
-            .ok();
         loop {
             let view = self.view.latest_and_update();
-            let rule = self.edit_rule(&view);
-            if now() >= self.retry_at {
-                let result = self.step(&view, rule);
+            let began = now();
+            if began >= self.retry_at {
+                let result = self.step(&view);
                 self.note(result.map_err(|error| self.explain(&error)));
             }
             self.report(&view);
-            let rests_in = self.changed_at.after(REST_TIME).since(now());
-            let pause = if rests_in.is_zero() {
-                POLL_INTERVAL
-            } else {
-                rests_in.min(POLL_INTERVAL)
-            };
+            self.answer_applies(&view);
+            let complete_at = self.complete_at().filter(|at| *at > began);
             tokio::select! {
                 changed = self.view.changed() => if changed.is_err() { return },
-                Some((request, reply)) = queues.applies.recv() => {
-                    let applied = self.apply(request);
-                    drop(reply.send(applied.map(|version| Applied { version, skipped: self.unreadable.clone() })));
-                }
+                Some((request, reply)) = queues.applies.recv() => match self.apply(request) {
+                    Ok(()) => self.applies.push((reply, now().after(APPLY_TIMEOUT))),
+                    Err(why) => drop(reply.send(Err(why))),
+                },
                 Some(request) = queues.syncs.recv() => self.sync = Some(request),
                 Some(Incoming { stream, .. }) = queues.incoming.recv() => {
                     if let Some(version) = &self.store.newest && let Ok(contents) = self.store.contents(version) {
@@ -134,21 +146,18 @@ impl Follower {
                     let result = self.on_fetched(fetched);
                     self.note(result);
                 }
-                Some(Ok(mut ready)) = async { Some(inotify.as_ref()?.readable().await) } => {
-                    tokio::time::sleep(DEBOUNCE).await;
-                    while ready.try_io(|it| it.get_ref().take()).is_ok_and(|taken| taken.is_ok()) {}
+                () = self.observer.writers.readable() => {
+                    sleep(if self.observer.has_open_files() { OPEN_DEBOUNCE } else { DEBOUNCE }).await;
                 }
-                () = sleep_coalesced(pause) => {}
+                () = sleep(complete_at.map_or_default(|at| at.since(now()))), if complete_at.is_some() => {}
+                () = sleep_coalesced(POLL_INTERVAL) => {}
             }
         }
     }
 
     fn note(&mut self, result: Result<(), String>) {
         match result {
-            Err(why) => {
-                (self.failure, self.retry_at, self.seen) =
-                    (Some(why), now().after(POLL_INTERVAL), None);
-            }
+            Err(why) => (self.failure, self.retry_at) = (Some(why), now().after(POLL_INTERVAL)),
             Ok(()) if self.fetch.is_empty() => self.failure = None,
             Ok(()) => {}
         }
@@ -162,33 +171,17 @@ impl Follower {
         )
     }
 
-    fn edit_rule(&mut self, view: &View) -> EditRule {
-        let has_version = self.store.newest.is_some();
-        self.policy.decide(now(), Situation::of(view), has_version)
+    fn complete_at(&self) -> Option<BootTime> {
+        let pending = self.observer.pending.as_ref()?;
+        pending.complete_at(self.setup.has_gui)
     }
 
-    fn step(&mut self, view: &View, rule: EditRule) -> Result<(), DiskError> {
-        let saves_edits = rule == EditRule::Save;
-        if self.store.is_folder_behind() && rule != EditRule::Wait {
-            self.store.write_folder(saves_edits)?;
+    fn step(&mut self, view: &View) -> Result<(), DiskError> {
+        if self.store.is_folder_behind() {
+            self.store.write_folder()?;
         }
-        let seen = Some((
-            stamps(std::slice::from_ref(&self.store.folder)),
-            saves_edits,
-            self.store.newest.as_ref().map(|it| it.name.clone()),
-        ));
-        if seen != self.seen {
-            if self
-                .seen
-                .as_ref()
-                .zip(seen.as_ref())
-                .is_some_and(|(before, now)| before.0 != now.0)
-            {
-                self.changed_at = now();
-            }
-            self.look(saves_edits)?;
-            self.seen = seen;
-        }
+        let (active, began) = (active_of(view), now());
+        self.look(active)?;
         let own = view.own_report();
         let in_effect = own
             .managed_dir
@@ -197,80 +190,146 @@ impl Follower {
         if let Some(version) = in_effect.and_then(|it| it.version.as_ref()) {
             self.store.on_good(version)?;
         }
-        let has_rested = !self.edits.is_empty() && now().since(self.changed_at) >= REST_TIME;
-        if saves_edits && (has_rested || self.store.newest.is_none()) {
-            self.save(false)?;
-        } else if has_rested && rule == EditRule::SetAside {
-            self.store.write_folder(false)?;
-            self.edits.clear();
+        if self.store.newest.is_none() && active == Active::Own {
+            self.store.save(&self.store.scan()?, false)?;
+        } else if self.complete_at().is_some_and(|at| at <= began) {
+            self.end_edit(active, None)?;
         }
-        if let Some(seat) = self.seat_to_ask(view).filter(|_| self.fetch.is_empty()) {
+        let can_fetch = self.fetch.is_empty() && self.can_take(active);
+        if let Some(seat) = self.seat_to_ask(view).filter(|_| can_fetch) {
             let fetch = transfer::fetch(self.dialer.clone(), seat);
             self.fetch.spawn(async move { (seat, fetch.await) });
         }
         Ok(())
     }
 
-    fn look(&mut self, saves_edits: bool) -> Result<Scan, DiskError> {
-        let scan = self.store.scan()?;
-        self.edits = self.store.edits(&scan, saves_edits);
-        self.newer_behind_links = self.store.edits(&scan, true);
-        self.newer_behind_links
-            .retain(|name| !self.edits.contains(name));
-        let folder = self.store.folder.display();
-        let message = |(name, why)| {
-            format!(
-                "{folder}/{name} is not read ({why}): let the user asterisk read it, or move it out"
-            )
+    fn look(&mut self, active: Active) -> Result<(), DiskError> {
+        self.observer.look(&self.store, active == Active::Own)
+    }
+
+    /// An edit becomes a version first, so that it counts or is set aside as a whole.
+    fn can_take(&self, active: Active) -> bool {
+        let is_overdue = |it: &Pending| now().since(it.since) >= MAX_EDIT_TIME;
+        let pending = self.observer.pending.as_ref();
+        pending.is_none_or(|it| active != Active::Own && is_overdue(it))
+    }
+
+    /// Saves or undoes the pending edit, if there is one.
+    fn end_edit(&mut self, active: Active, request: Option<ApplyRequest>) -> Result<(), DiskError> {
+        self.undo_upgrade(active)?;
+        let Some(Pending { edit, scan, .. }) = &self.observer.pending else {
+            return Ok(());
         };
-        self.unreadable = scan.unreadable.iter().map(message).collect();
-        Ok(scan)
-    }
-
-    /// Saves a version, unless the newest is the same.
-    fn save(&mut self, no_trial: bool) -> Result<(), DiskError> {
-        let scan = self.look(true)?;
-        let is_enough = |newest: &Version| newest.no_trial || !no_trial;
-        if !self.store.newest.as_ref().is_some_and(is_enough) || !self.edits.is_empty() {
-            self.store.save(&scan, no_trial)?;
+        match edit.judge(active, self.setup.has_gui) {
+            _ if edit.open_file().is_some() => return Ok(()),
+            Verdict::Wait if request.is_none() => return Ok(()),
+            Verdict::Save | Verdict::Wait => {
+                let no_trial = request.is_some_and(|it| it.no_trial);
+                self.store.save(scan, no_trial)?;
+            }
+            Verdict::SetAside(why) => {
+                self.store.reject(scan, why)?;
+                self.notice = self.kept_message().map(|it| (now(), it));
+            }
         }
-        self.edits.clear();
-        Ok(())
+        self.observer.pending = None;
+        self.look(active)
     }
 
-    fn apply(&mut self, request: ApplyRequest) -> Result<VersionName, String> {
-        let view = self.view.latest();
-        match view.active {
-            Some(seat) if seat == view.own => {}
-            Some(seat) => {
-                return Err(format!(
-                    "only the files of the active count, which is {}: edit and apply them there",
-                    view.nodes[seat].name
-                ));
-            }
-            None if self.edit_rule(&view) == EditRule::SetAside => {
-                return Err("this standby is cut off from the active, whose files count: edit and apply them there, or see pbxctl status".into());
-            }
-            None if self.store.newest.is_some() => {}
-            None => return Err(
-                "no node is active yet, and this one reads the folder as it is: see pbxctl status"
-                    .into(),
-            ),
+    /// Takes the files of a package out of the pending edit.
+    fn undo_upgrade(&mut self, active: Active) -> Result<(), DiskError> {
+        let pending = self.observer.pending.as_ref();
+        let Some(pending) = pending.filter(|it| it.edit.seen != Seen::AsActive) else {
+            return Ok(());
+        };
+        let (database, folder) = (Path::new(package::DATABASE), &self.store.folder);
+        let names = package::changed_files(database, folder, &pending.edit.changes);
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.store.undo(&names, &pending.scan)?;
+        tracing::info!(
+            ?names,
+            "a package has changed files, which are the cluster's again"
+        );
+        let names = summarize(&names);
+        let notice =
+            format!("a package's files count only on the active, so these were undone: {names}");
+        self.notice = Some((now(), notice));
+        self.look(active)
+    }
+
+    fn apply(&mut self, request: ApplyRequest) -> Result<(), String> {
+        let active = active_of(&self.view.latest());
+        if self.store.newest.is_none() && active != Active::Own {
+            return Err("this server has no version of the files yet: see pbxctl status".into());
         }
         if self.store.is_folder_behind() {
             return Err(self.failure.clone().unwrap_or_default());
         }
-        let is_done = match request.version {
-            Some(number) => self
-                .save(false)
-                .and_then(|()| self.store.go_back(number, request.no_trial)),
-            None => self.save(request.no_trial).map(|()| true),
+        self.look(active).map_err(|error| self.explain(&error))?;
+        let pending = self.observer.pending.as_ref();
+        if let Some(name) = pending.and_then(|it| it.edit.open_file()) {
+            let folder = self.store.folder.display();
+            return Err(format!(
+                "{folder}/{name} is still being written: apply once its writer has closed it"
+            ));
+        }
+        match self.save_now(active, request) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err("this server does not keep that version: see pbxctl versions".into()),
+            Err(error) => Err(self.explain(&error)),
+        }
+    }
+
+    /// False if the version to go back to is not kept.
+    fn save_now(&mut self, active: Active, request: ApplyRequest) -> Result<bool, DiskError> {
+        let no_trial = request.no_trial && request.version.is_none();
+        self.end_edit(
+            active,
+            Some(ApplyRequest {
+                no_trial,
+                ..request
+            }),
+        )?;
+        if let Some(number) = request.version {
+            return self
+                .store
+                .go_back(number, request.no_trial, &self.setup.voicemail);
+        }
+        match self.store.newest.clone() {
+            None => self.store.save(&self.store.scan()?, no_trial)?,
+            Some(newest) if no_trial && !newest.no_trial => {
+                self.store.repeat_without_trial(&newest)?;
+            }
+            Some(_) => {}
+        }
+        Ok(true)
+    }
+
+    fn answer_applies(&mut self, view: &View) {
+        let Some(own) = self.store.newest.as_ref().map(|it| &it.name) else {
+            return;
         };
-        let is_done = is_done.map_err(|error| self.explain(&error))?;
-        let newest = self.store.newest.as_ref().filter(|_| is_done);
-        newest
-            .map(|it| it.name.clone())
-            .ok_or_else(|| "this server does not keep that version: see pbxctl versions".into())
+        let active = view.active.filter(|seat| *seat != view.own);
+        let active = active.map(|seat| &view.nodes[seat]);
+        let lacking = active.filter(|it| version_of(it).is_some_and(|theirs| theirs != own));
+        for (reply, until) in std::mem::take(&mut self.applies) {
+            match lacking {
+                Some(_) if now() < until => self.applies.push((reply, until)),
+                Some(active) => drop(reply.send(Err(format!(
+                    "the files are saved as version {}, which {} has not taken yet: see pbxctl status",
+                    own.number, active.name
+                )))),
+                None => {
+                    let notice = self.notice.take();
+                    let notice = notice.filter(|(at, _)| now().since(*at) < NOTICE_TIME);
+                    let skipped = self.skipped().chain(notice.map(|it| it.1)).collect();
+                    let version = own.clone();
+                    drop(reply.send(Ok(Applied { version, skipped })));
+                }
+            }
+        }
     }
 
     /// A standby wants the active's version. The active looks at a standby's that may be newer.
@@ -309,42 +368,53 @@ impl Follower {
             }
             Ok(fetched) => fetched,
         };
+        let active = active_of(&view);
+        self.look(active).map_err(|error| self.explain(&error))?;
         let own = self.store.newest.as_ref();
-        let is_wanted = if view.active == Some(view.own) {
-            self.edits.is_empty() && own.is_some_and(|own| own.yields_to(&theirs))
-        } else if view.active == Some(seat) {
-            own.is_none_or(|own| own.name != theirs.name && !theirs.yields_to(own))
-        } else {
-            return Ok(());
+        let is_wanted = match active {
+            _ if !self.can_take(active) => return Ok(()),
+            Active::Own => own.is_some_and(|own| own.yields_to(&theirs)),
+            _ if view.active == Some(seat) => {
+                own.is_none_or(|own| !own.includes(&theirs) && !theirs.yields_to(own))
+            }
+            _ => return Ok(()),
         };
         if !is_wanted {
             self.declined[seat] = own.map(|own| (theirs.name, own.name.clone()));
             return Ok(());
         }
-        self.store
-            .take(theirs, &contents)
-            .map_err(|error| self.explain(&error))
+        let kept = self.kept_message();
+        let taken = self.store.take(theirs, contents);
+        if let Some(message) = self.kept_message().filter(|it| Some(it) != kept.as_ref()) {
+            self.notice = Some((now(), message));
+        }
+        taken.map_err(|error| self.explain(&error))
+    }
+
+    fn skipped(&self) -> impl Iterator<Item = String> {
+        let (folder, skipped) = (self.store.folder.display(), self.observer.skipped.iter());
+        skipped.map(move |(name, why)| format!("{folder}/{name} {why}"))
+    }
+
+    fn kept_message(&self) -> Option<String> {
+        let KeptEdit { folder, names, why } = self.store.kept_edit()?;
+        let (names, all) = (summarize(&names), folder.parent()?.display());
+        Some(format!(
+            "changes of {names} were set aside in {}, since {why}: make those again that you need, then delete {all}",
+            folder.display()
+        ))
     }
 
     fn problems(&self) -> Vec<(DataProblem, String)> {
         let folder = self.store.folder.display();
-        let mut skipped = self.unreadable.clone();
-        if check_writable(&self.store.folder).is_err() {
-            skipped.push(format!("the sidecar cannot write to {folder}, so this server cannot follow another's edits: chown asterisk: {folder}"));
-        }
-        if !self.newer_behind_links.is_empty() && now().since(self.changed_at) >= LINK_REST_TIME {
-            skipped.push(format!(
-                "this standby has newer files behind links in {folder} than the active, such as a renewed certificate: {}; they count once this server is active: pbxctl switchover",
-                summarize(&self.newer_behind_links)
-            ));
-        }
-        let kept = self.store.kept_edits().map(|(path, names)| {
-            let (names, all) = (summarize(&names), path.parent().unwrap_or(&path).display());
-            format!("only the active's {folder} counts, so these were set aside in {}: {names}; make the changes on the active, then delete {all}", path.display())
+        let unwritable = check_writable(&self.store.folder).is_err().then(|| {
+            format!("the sidecar cannot write to {folder}, so this server cannot follow another's edits: chown asterisk: {folder}")
         });
-        let skipped = skipped.into_iter().map(|it| (DataProblem::Skipped, it));
+        let skipped = self.skipped().chain(unwritable);
+        let kept = self.kept_message().map(|it| (DataProblem::KeptAside, it));
         skipped
-            .chain(kept.map(|it| (DataProblem::KeptAside, it)))
+            .map(|it| (DataProblem::Skipped, it))
+            .chain(kept)
             .collect()
     }
 
@@ -387,14 +457,15 @@ impl Follower {
                 Reason::ConfigInvalid,
                 format!("changes in {folder} are not saved: {why}"),
             )),
-            None if self.edits.is_empty() => None,
-            None => Some((
-                Reason::ConfigPending,
-                format!(
-                    "{folder} has changes that follow in a moment, or by pbxctl apply: {}",
-                    summarize(&self.edits)
-                ),
-            )),
+            None => self.observer.pending.as_ref().map(|Pending { edit, .. }| {
+                let when = edit.open_file().map_or_else(
+                    || "in a moment, or by pbxctl apply".into(),
+                    |name| format!("once the writer of {name} has closed it"),
+                );
+                let names = summarize(&edit.names());
+                let message = format!("{folder} has changes that follow {when}: {names}");
+                (Reason::ConfigPending, message)
+            }),
         };
         let problem = problem
             .filter(|_| is_active)
@@ -422,7 +493,7 @@ impl Follower {
                     .map_or(version_of(node).is_some(), |to| to == *seat);
                 *seat != view.own && is_asked && is_behind(node)
             });
-            !is_active || self.edits.is_empty() && lacking.next().is_none()
+            !is_active || self.observer.pending.is_none() && lacking.next().is_none()
         };
         if let Some(request) = self.sync.take_if(is_synced) {
             let _ = request.done.send(());

@@ -5,28 +5,44 @@
 //!  newest ──►        what Asterisk's configuration is built from
 //!  in-folder ──►     what was last written into the managed folder, or read from it
 //!  last-good ──►     the fallback at a start with files that Asterisk refuses
-//!  set-aside/TIME/   edits that did not count
+//!  set-aside/TIME/   edits that did not count, and the reason in `.why`
 //! ```
 //!
 //! The first two links differ only while the folder is written. So after a crash a file that is still old is not taken for an edit.
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 use pbx_asterisk::NEWEST_VERSION;
+use pbx_asterisk::voicemail_pins::write_changed_pins;
 use pbx_asterisk_config::NO_TRIAL_FILE;
 use pbx_crds::managed_dir::{LAST_GOOD_VERSION, MANIFEST, VersionName};
 use pbx_support::fs;
 
 use super::folder::{self, Contents, Scan};
-use super::version::{Entries, Version, changes, completed, folder_changes};
+use super::merge::merge;
+use super::version::{Entries, Entry, Version, changes, completed, folder_changes};
 use crate::disk::{self, DiskError, io_error_at};
 
 const IN_FOLDER: &str = "in-folder";
 const SET_ASIDE: &str = "set-aside";
 const PARTIAL: &str = "partial";
+/// Hidden, so no edit has this name.
+const WHY: &str = ".why";
+const CONFLICT: &str = "another server has changed one of these files meanwhile";
 const KEPT_VERSIONS: u64 = 30;
+/// For the clocks of two servers.
+const CLOCK_MARGIN: Duration = Duration::from_hours(1);
+
+/// The edit that was set aside last.
+#[derive(Debug, PartialEq, Eq)]
+pub struct KeptEdit {
+    pub folder: PathBuf,
+    pub names: Vec<String>,
+    pub why: String,
+}
 
 pub struct Store {
     /// `asterisk.managedDir`.
@@ -67,11 +83,20 @@ impl Store {
         self.newest != self.in_folder
     }
 
-    /// What differs from the newest version. What is behind a link counts only for a node that saves its edits.
-    pub fn edits(&self, scan: &Scan, saves_edits: bool) -> Vec<String> {
-        let differences = if saves_edits { changes } else { folder_changes };
+    /// When the folder was last found or made equal to a version.
+    pub fn folder_written_at(&self) -> Option<SystemTime> {
+        let link = fs::symlink_metadata(self.root.join(IN_FOLDER));
+        link.and_then(|it| it.modified()).ok()
+    }
+
+    /// Whether one earlier version has all files that differ from the newest.
+    pub fn is_earlier_version(&self, scan: &Scan) -> bool {
         let newest = self.newest.as_ref();
-        newest.map_or_default(|it| differences(&it.entries, &scan.entries))
+        let names = newest.map_or_default(|it| folder_changes(&it.entries, &scan.entries));
+        self.history().iter().any(|earlier| {
+            let differing = folder_changes(&earlier.entries, &scan.entries);
+            names.iter().all(|name| !differing.contains(name))
+        })
     }
 
     /// Asterisk works with this version.
@@ -86,64 +111,114 @@ impl Store {
 
     /// Makes a version of the folder.
     pub fn save(&mut self, scan: &Scan, no_trial: bool) -> Result<(), DiskError> {
-        let version = self.next_version(scan.entries.clone(), no_trial);
+        let version = self.version_after(self.newest.as_ref(), scan.entries.clone(), no_trial);
         self.add(version, &scan.contents)?;
         self.note_folder()
     }
 
-    /// Makes a new version with the files of an earlier one; false if that is not kept.
-    pub fn go_back(&mut self, number: u64, no_trial: bool) -> Result<bool, DiskError> {
-        let mut kept = self.folders().filter_map(|path| read_manifest(&path));
-        let Some(old) = kept.find(|it| {
-            it.name.number == number
-                && self
-                    .newest
-                    .as_ref()
-                    .is_some_and(|newest| newest.includes(it))
-        }) else {
+    /// Makes a version with the same files as the `newest`, which the active reads at once.
+    pub fn repeat_without_trial(&mut self, newest: &Version) -> Result<(), DiskError> {
+        let version = self.version_after(Some(newest), newest.entries.clone(), true);
+        self.add(version, &self.contents(newest)?)?;
+        self.note_folder()
+    }
+
+    /// Makes a new version with the files of an earlier one, and the PINs that were set by phone in the folder `voicemail`; false if that is not kept.
+    pub fn go_back(
+        &mut self,
+        number: u64,
+        no_trial: bool,
+        voicemail: &Path,
+    ) -> Result<bool, DiskError> {
+        let mut kept = self.history().into_iter();
+        let Some(old) = kept.find(|it| it.name.number == number) else {
             return Ok(false);
         };
         folder::check_writable(&self.folder)?;
-        let contents = self.contents(&old)?;
-        self.take(self.next_version(old.entries, no_trial), &contents)?;
+        let mut contents = self.contents(&old)?;
+        let draft = self.write_files(&old.entries, &contents)?;
+        let since = SystemTime::from(old.saved_at) - CLOCK_MARGIN;
+        let changed = write_changed_pins(voicemail, since, &draft).map_err(io_error_at(&draft))?;
+        let mut entries = old.entries;
+        for (name, bytes) in changed {
+            // The sidecar writes no PIN behind a link.
+            if let Some(entry) = entries.get_mut(&name).filter(|it| it.source.is_none()) {
+                let digest = folder::digest_of(&bytes);
+                entry.digest = Some(digest.clone());
+                contents.insert(digest, bytes);
+            }
+        }
+        let version = self.version_after(self.newest.as_ref(), entries, no_trial);
+        self.take(version, contents)?;
         Ok(true)
     }
 
-    /// Makes another node's version the newest, and writes it into the folder.
-    pub fn take(&mut self, version: Version, contents: &Contents) -> Result<(), DiskError> {
+    /// Makes another node's version the newest, and writes it into the folder. Own versions that it lacks become one that follows it, or are set aside.
+    pub fn take(&mut self, theirs: Version, mut contents: Contents) -> Result<(), DiskError> {
+        let mut version = theirs;
         if let Some(own) = self.newest.as_ref().filter(|own| !version.includes(own)) {
-            let names = changes(&own.entries, &version.entries);
-            self.set_aside(&names, &own.entries, &self.contents(own)?)?;
+            let history = self.history();
+            let merged = merge(&history, &version);
+            for (lost, names) in &merged.conflicts {
+                self.set_aside(names, &lost.entries, &self.contents(lost)?, CONFLICT)?;
+            }
+            if !changes(&version.entries, &merged.entries).is_empty() {
+                // It never becomes the newest here: after a crash the folder would lose the own edits.
+                self.write_version(&version, &contents)?;
+                for own in history.iter().filter(|it| !version.includes(it)) {
+                    contents.extend(self.contents(own)?);
+                }
+                version = self.version_after(Some(&version), merged.entries, own.no_trial);
+            }
         }
-        self.add(version, contents)?;
-        self.write_folder(false)
+        self.add(version, &contents)?;
+        self.write_folder()
     }
 
-    /// Makes the folder equal to the newest version. Its edits are set aside; with `keeps_edits`, only those of files that the version changes too.
-    pub fn write_folder(&mut self, keeps_edits: bool) -> Result<(), DiskError> {
+    /// Writes the newest version into the folder. An edit there stays, or is set aside whole if the version changes one of its files too.
+    pub fn write_folder(&mut self) -> Result<(), DiskError> {
         let Some(newest) = &self.newest else {
             return Ok(());
         };
         folder::check_writable(&self.folder)?;
         let scan = self.scan()?;
         let mut names = folder_changes(&scan.entries, &newest.entries);
-        let mut edits = self.in_folder.as_ref().map_or_else(
-            || scan.entries.keys().cloned().collect(),
-            |before| folder_changes(&before.entries, &scan.entries),
-        );
+        let before = self.in_folder.as_ref().map(|it| &it.entries);
+        let mut edits = folder_changes(before.unwrap_or(&Entries::new()), &scan.entries);
         edits.retain(|name| names.contains(name));
-        if keeps_edits {
-            let before = self.in_folder.as_ref();
-            let changed = before.map(|it| folder_changes(&it.entries, &newest.entries));
-            let changed = changed.unwrap_or_default();
-            names.retain(|name| !edits.contains(name) || changed.contains(name));
-            edits.retain(|name| changed.contains(name));
+        let is_edited = |name: &String| {
+            let overlaps =
+                |edit| Path::new(name).starts_with(edit) || Path::new(edit).starts_with(name);
+            edits.iter().any(overlaps)
+        };
+        match before.map(|it| folder_changes(it, &newest.entries).iter().any(is_edited)) {
+            Some(false) => names.retain(|name| !edits.contains(name)),
+            Some(true) => self.set_aside(&edits, &scan.entries, &scan.contents, CONFLICT)?,
+            None => {
+                let why = "this server had them before it got the cluster's files";
+                self.set_aside(&edits, &scan.entries, &scan.contents, why)?;
+            }
         }
-        self.set_aside(&edits, &scan.entries, &scan.contents)?;
-        folder::replace_foreign_folders(&self.folder, &names, &scan)?;
-        let from = self.root.join(newest.folder_name());
-        folder::update(&self.folder, &names, &newest.entries, &from)?;
+        self.undo(&names, &scan)?;
         self.note_folder()
+    }
+
+    /// Sets aside all that differs in the folder, and undoes it.
+    pub fn reject(&self, scan: &Scan, why: &str) -> Result<(), DiskError> {
+        let newest = self.newest.as_ref();
+        let names = newest.map_or_default(|it| folder_changes(&it.entries, &scan.entries));
+        self.set_aside(&names, &scan.entries, &scan.contents, why)?;
+        self.undo(&names, scan)
+    }
+
+    /// Makes these files of the folder equal to the newest version's.
+    pub fn undo(&self, names: &[String], scan: &Scan) -> Result<(), DiskError> {
+        let Some(newest) = &self.newest else {
+            return Ok(());
+        };
+        folder::replace_foreign_folders(&self.folder, names, scan)?;
+        let from = self.root.join(newest.folder_name());
+        folder::update(&self.folder, names, &newest.entries, &from)
     }
 
     pub fn contents(&self, version: &Version) -> Result<Contents, DiskError> {
@@ -157,71 +232,80 @@ impl Store {
             .collect()
     }
 
-    /// The folder with edits that were set aside, and the names in its newest subfolder; `None` if there are none.
-    pub fn kept_edits(&self) -> Option<(PathBuf, Vec<String>)> {
+    pub fn kept_edit(&self) -> Option<KeptEdit> {
         let list = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
-        let newest = list(&self.root.join(SET_ASIDE)).map(|it| it.path()).max()?;
-        let mut names: Vec<_> = list(&newest)
-            .map(|it| it.file_name().to_string_lossy().into_owned())
-            .collect();
+        let folder = list(&self.root.join(SET_ASIDE)).map(|it| it.path()).max()?;
+        let names = list(&folder).map(|it| it.file_name().to_string_lossy().into_owned());
+        let mut names: Vec<_> = names.filter(|name| name != WHY).collect();
         names.sort();
-        Some((newest, names))
+        let why = fs::read_to_string(folder.join(WHY));
+        let why = why.unwrap_or_else(|_| "they differed from the active's".into());
+        Some(KeptEdit { folder, names, why })
     }
 
-    fn next_version(&self, entries: Entries, no_trial: bool) -> Version {
+    /// The newest version and the kept ones before it, the oldest first.
+    fn history(&self) -> Vec<Version> {
+        let kept = self.folders().filter_map(|path| read_manifest(&path));
+        let is_earlier = |it: &Version| self.newest.as_ref().is_some_and(|own| own.includes(it));
+        let mut history: Vec<_> = kept.filter(is_earlier).collect();
+        history.sort_by_key(|it| it.name.number);
+        history
+    }
+
+    fn version_after(&self, parent: Option<&Version>, entries: Entries, no_trial: bool) -> Version {
         let id = format!("{:012x}", crate::random() >> 16);
         Version {
             no_trial,
-            ..Version::after(
-                self.newest.as_ref(),
-                id,
-                (&self.node, Timestamp::now()),
-                entries,
-            )
+            ..Version::after(parent, id, (&self.node, Timestamp::now()), entries)
         }
     }
 
-    /// Unchanged files are hard links, which need no flush.
+    /// Makes a version the newest.
     fn add(&mut self, version: Version, contents: &Contents) -> Result<(), DiskError> {
-        let (partial, path) = (
-            self.root.join(PARTIAL),
-            self.root.join(version.folder_name()),
-        );
-        disk::create_private_dir(&self.root)?;
-        let _ = fs::remove_dir_all(&partial);
-        disk::create_private_dir(&partial)?;
-        for (name, entry) in &version.entries {
-            let Some(digest) = &entry.digest else {
-                continue;
-            };
-            let is_same = |old: &&Version| {
-                old.entries
-                    .get(name)
-                    .is_some_and(|it| it.digest == entry.digest)
-            };
-            let old = self.newest.as_ref().filter(is_same);
-            let old = old.map(|old| self.root.join(old.folder_name()).join(name));
-            disk::create_dirs(&partial, Path::new(name).parent().unwrap_or(Path::new("")))?;
-            if old.is_none_or(|old| fs::hard_link(old, partial.join(name)).is_err()) {
-                let missing = || io_error_at(&path.join(name))(io::ErrorKind::NotFound.into());
-                folder::write_file(&partial, name, contents.get(digest).ok_or_else(missing)?, 0)?;
-            }
-        }
-        if version.no_trial {
-            folder::write_file(&partial, NO_TRIAL_FILE, b"", 0)?;
-        }
-        let manifest = serde_json::to_vec(&version).expect("a manifest is JSON");
-        folder::write_file(&partial, MANIFEST, &manifest, 0)?;
-        folder::sync_folders(&partial, version.entries.keys())?;
-        let _ = fs::remove_dir_all(&path);
-        fs::rename(&partial, &path).map_err(io_error_at(&path))?;
+        self.write_version(&version, contents)?;
         self.link(NEWEST_VERSION, &version)?;
         tracing::info!(version = version.name.number, node = version.node, changed = ?version.changed, "a new version of Asterisk's files");
         self.newest = Some(version);
         Ok(())
     }
 
-    /// The folder equals the newest version. Old versions go, and those of another history, whose files were set aside.
+    fn write_version(&self, version: &Version, contents: &Contents) -> Result<(), DiskError> {
+        let partial = self.write_files(&version.entries, contents)?;
+        if version.no_trial {
+            folder::write_file(&partial, NO_TRIAL_FILE, b"", 0)?;
+        }
+        let manifest = serde_json::to_vec(version).expect("a manifest is JSON");
+        folder::write_file(&partial, MANIFEST, &manifest, 0)?;
+        folder::sync_folders(&partial, version.entries.keys())?;
+        let path = self.root.join(version.folder_name());
+        let _ = fs::remove_dir_all(&path);
+        fs::rename(&partial, &path).map_err(io_error_at(&path))
+    }
+
+    /// Returns the folder that has them. Unchanged files are hard links, which need no flush.
+    fn write_files(&self, entries: &Entries, contents: &Contents) -> Result<PathBuf, DiskError> {
+        let partial = self.root.join(PARTIAL);
+        disk::create_private_dir(&self.root)?;
+        let _ = fs::remove_dir_all(&partial);
+        disk::create_private_dir(&partial)?;
+        for (name, entry) in entries {
+            let Some(digest) = &entry.digest else {
+                continue;
+            };
+            let is_same = |old: &Entry| old.digest == entry.digest;
+            let old = self.newest.as_ref();
+            let old = old.filter(|old| old.entries.get(name).is_some_and(is_same));
+            let old = old.map(|old| self.root.join(old.folder_name()).join(name));
+            disk::create_dirs(&partial, Path::new(name).parent().unwrap_or(Path::new("")))?;
+            if old.is_none_or(|old| fs::hard_link(old, partial.join(name)).is_err()) {
+                let missing = || io_error_at(&partial.join(name))(io::ErrorKind::NotFound.into());
+                folder::write_file(&partial, name, contents.get(digest).ok_or_else(missing)?, 0)?;
+            }
+        }
+        Ok(partial)
+    }
+
+    /// The folder has the newest version. Old versions go, and those that were merged or set aside.
     fn note_folder(&mut self) -> Result<(), DiskError> {
         let Some(newest) = &self.newest else {
             return Ok(());
@@ -257,6 +341,7 @@ impl Store {
         names: &[String],
         entries: &Entries,
         contents: &Contents,
+        why: &str,
     ) -> Result<(), DiskError> {
         let time = disk::kept_dir_timestamp();
         let earlier = fs::read_dir(self.root.join(SET_ASIDE))
@@ -277,7 +362,9 @@ impl Store {
             if !earlier.iter().any(has_it) {
                 let kept = format!("{SET_ASIDE}/{time}/{name}");
                 folder::write_file(&self.root, &kept, bytes, 0)?;
-                tracing::warn!(kept, "a file differs from the active's, and is set aside");
+                let reason = format!("{SET_ASIDE}/{time}/{WHY}");
+                folder::write_file(&self.root, &reason, why.as_bytes(), 0)?;
+                tracing::warn!(kept, why, "a changed file is set aside");
             }
         }
         Ok(())
@@ -316,13 +403,21 @@ mod tests {
 
     fn copy(from: &Store, to: &mut Store) {
         let version = from.newest.clone().unwrap();
-        to.take(version.clone(), &from.contents(&version).unwrap())
+        to.take(version.clone(), from.contents(&version).unwrap())
             .unwrap();
-        assert_eq!(to.edits(&to.scan().unwrap(), false), [""; 0]);
+    }
+
+    fn edits(store: &Store) -> Vec<String> {
+        let newest = store.newest.as_ref().unwrap();
+        folder_changes(&newest.entries, &store.scan().unwrap().entries)
+    }
+
+    fn text(store: &Store, name: &str) -> String {
+        std::fs::read_to_string(store.folder.join(name)).unwrap()
     }
 
     #[test]
-    fn files_links_and_folders_change_places_and_only_edits_are_set_aside() {
+    fn files_links_and_folders_change_places_and_an_edit_stays() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path();
         let first = "mkdir d ../keys; echo 1 | tee a d/b .swp a~ > ../keys/k; ln -s ../keys l; ln -s nowhere n; ln -s k ../keys/again";
@@ -335,30 +430,84 @@ mod tests {
         );
         let mut standby = node(dir, "b", "echo mine > e");
         copy(&second, &mut standby);
-        assert_eq!(standby.kept_edits().unwrap().1, ["e"]);
+        assert!(edits(&standby) == ["e"] && standby.kept_edit().is_none());
         assert_eq!(std::fs::read(dir.join("keys/k")).unwrap(), b"1\n");
-        assert!(standby.go_back(1, false).unwrap() && !standby.go_back(9, false).unwrap());
+        assert!(
+            standby.go_back(1, false, dir).unwrap() && !standby.go_back(9, false, dir).unwrap()
+        );
         assert!(dir.join("b/l").is_symlink() && dir.join("b/d/b").is_file());
     }
 
     #[test]
-    fn actives_edit_of_an_outdated_file_is_set_aside_and_its_other_edits_stay() {
+    fn unsaved_edit_of_an_outdated_file_is_set_aside_whole() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path();
-        let mut outdated = node(dir, "b", "true");
-        copy(&saved(dir, "a", "echo 1 | tee a > b"), &mut outdated);
-        let former = saved(dir, "a", "echo 2 > a");
-        let version = former.newest.clone().unwrap();
-        let contents = former.contents(&version).unwrap();
-        outdated.add(version, &contents).unwrap();
-        let mut active = node(dir, "b", "echo mine | tee a > b");
-        active.write_folder(true).unwrap();
-        assert_eq!(active.edits(&active.scan().unwrap(), true), ["b"]);
-        assert_eq!(active.kept_edits().unwrap().1, ["a"]);
+        copy(
+            &saved(dir, "a", "echo 1 | tee a > b"),
+            &mut node(dir, "b", "true"),
+        );
+        let mut outdated = node(dir, "b", "echo mine | tee a > b");
+        copy(&saved(dir, "a", "echo 2 > a"), &mut outdated);
+        assert_eq!(edits(&outdated), [""; 0]);
+        let kept = outdated.kept_edit().unwrap();
+        assert!(kept.names == ["a", "b"] && kept.why == CONFLICT);
     }
 
     #[test]
-    fn interrupted_writing_is_no_edit_and_a_diverged_version_is_set_aside() {
+    fn versions_of_different_files_are_merged_and_the_active_takes_the_result() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path();
+        copy(
+            &saved(dir, "a", "echo 1 | tee a > b"),
+            &mut node(dir, "b", "true"),
+        );
+        let mut active = saved(dir, "a", "echo 2 > a");
+        let mut standby = saved(
+            dir,
+            "b",
+            "echo 3 > b; mkdir ../keys; echo k > ../keys/k; ln -s ../keys l",
+        );
+        copy(&active, &mut standby);
+        assert!(
+            active
+                .newest
+                .as_ref()
+                .unwrap()
+                .yields_to(standby.newest.as_ref().unwrap())
+        );
+        copy(&standby, &mut active);
+        for store in [&active, &standby] {
+            assert_eq!(text(store, "a") + &text(store, "b"), "2\n3\n");
+            assert!(store.kept_edit().is_none() && store.root.join("newest/l/k").is_file());
+            assert_eq!(store.history().len(), 3);
+        }
+    }
+
+    #[test]
+    fn going_back_keeps_only_the_pin_that_was_set_by_phone() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path();
+        let mailboxes = |pins: &str| {
+            format!(r"printf '[default]\n1 => %s,A\n2 => %s,B\n' {pins} > voicemail.conf")
+        };
+        saved(dir, "a", &mailboxes("11 22"));
+        let by_phone = r"mkdir -p ../spool/default/1; printf '[general]\npassword = 77\n' > ../spool/default/1/secret.conf";
+        let mut store = saved(dir, "a", &format!("{}; {by_phone}", mailboxes("77 88")));
+        assert!(store.go_back(1, false, &dir.join("spool")).unwrap());
+        assert_eq!(
+            text(&store, "voicemail.conf"),
+            "[default]\n1 => 77,A\n2 => 22,B\n"
+        );
+        let first = store.contents(&store.history()[0]).unwrap();
+        assert!(
+            first
+                .iter()
+                .all(|(digest, bytes)| *digest == folder::digest_of(bytes))
+        );
+    }
+
+    #[test]
+    fn interrupted_writing_is_no_edit_and_a_conflicting_version_is_set_aside() {
         let scratch = tempfile::tempdir().unwrap();
         let dir = scratch.path();
         let mut standby = node(dir, "b", "true");
@@ -370,12 +519,12 @@ mod tests {
             .unwrap();
         let mut standby = node(dir, "b", "echo 2 > a");
         assert!(standby.is_folder_behind());
-        standby.write_folder(false).unwrap();
-        assert_eq!(standby.kept_edits(), None);
+        standby.write_folder().unwrap();
+        assert!(standby.kept_edit().is_none() && edits(&standby).is_empty());
 
         let mut standby = saved(dir, "b", "echo alone > b");
         copy(&saved(dir, "a", "echo 3 > b"), &mut standby);
-        let (kept, _) = standby.kept_edits().unwrap();
+        let kept = standby.kept_edit().unwrap().folder;
         assert_eq!(std::fs::read(kept.join("b")).unwrap(), b"alone\n");
         assert_eq!(standby.folders().count(), 3);
     }
@@ -390,15 +539,15 @@ mod tests {
         );
         let kept = dir.join("b-versions").join(SET_ASIDE);
         let undo = |script| {
-            let mut standby = node(dir, "b", script);
-            standby.write_folder(false).unwrap();
-            standby.kept_edits().unwrap()
+            let standby = node(dir, "b", script);
+            standby.reject(&standby.scan().unwrap(), "why").unwrap();
+            standby.kept_edit().unwrap()
         };
         // As if it had been set aside long ago.
-        std::fs::rename(undo("echo mine > a; rm b").0, kept.join("0")).unwrap();
-        assert_eq!(undo("echo mine > a; rm b").0, kept.join("0"));
-        assert_eq!(undo("echo other > a; rm b").1, ["a"]);
+        std::fs::rename(undo("echo mine > a; rm b").folder, kept.join("0")).unwrap();
+        assert_eq!(undo("echo mine > a; rm b").folder, kept.join("0"));
+        assert_eq!(undo("echo other > a; rm b").names, ["a"]);
         std::fs::remove_dir_all(kept).unwrap();
-        assert_eq!(node(dir, "b", "true").kept_edits(), None);
+        assert_eq!(node(dir, "b", "true").kept_edit(), None);
     }
 }

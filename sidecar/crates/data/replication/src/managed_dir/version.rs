@@ -8,7 +8,7 @@ use pbx_crds::managed_dir::VersionName;
 use serde::{Deserialize, Serialize};
 
 pub const FORMAT: u32 = 1;
-/// A node that has missed more versions cannot tell that its own is among them, and sets its files aside.
+/// A node that has missed more versions cannot tell that its own is among them, and sets aside its files that differ.
 const MAX_ANCESTORS: usize = 500;
 
 /// By their paths below the folder.
@@ -53,7 +53,7 @@ pub struct Entry {
 #[serde(rename_all = "camelCase")]
 pub struct Source {
     pub node: String,
-    /// The file's ctime.
+    /// The file's mtime. Its ctime would make an old certificate the newest, once that is restored or given to another user.
     pub changed_at: i64,
 }
 
