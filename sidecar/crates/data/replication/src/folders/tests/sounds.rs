@@ -168,8 +168,9 @@ async fn new_pod_is_complete_only_with_the_files_of_a_folder_that_the_active_was
 #[tokio::test]
 async fn files_of_an_added_folder_reach_the_active_from_a_standby() {
     let mut pair = begin_rollout(false).await;
-    pair.kill(0).await;
     pair.promote(1).await;
+    pair.end_drain(0).await;
+    pair.kill(0).await;
     pair.start(0).await;
     pair.expect(&[(WELCOME, "welcome"), ("spool/asterisk/monitor/a", "call")])
         .await;
