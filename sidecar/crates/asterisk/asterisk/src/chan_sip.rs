@@ -1,4 +1,4 @@
-//! Has a new active's `chan_sip` make its peers, with their registrations from AstDB, and register its trunks (`config/src/chan_sip.rs`).
+//! Has a new active's `chan_sip` make its peers, with their registrations from AstDB, and register its trunks (`config/src/overlays/chan_sip.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

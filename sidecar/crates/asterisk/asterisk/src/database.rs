@@ -1,5 +1,5 @@
 //! Asks the databases through Asterisk, and has Asterisk read them: at a promotion, and after it has loaded modules without them.
-//! `config/src/databases.rs` has the queries, `config/src/shared_tables.rs` what a standby does not see.
+//! `config/src/reading/databases.rs` has the queries, `config/src/overlays/shared_tables.rs` what a standby does not see.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

@@ -1,6 +1,6 @@
 //! Qualifying (OPTIONS) after a promotion. Asterisk calls no contact that it found unreachable, and a standby's requests fail behind the fence.
 //!
-//! So a standby's copy of the files qualifies nothing (`config/src/contacts.rs`), and trunks can be called at the promotion without any action. Here
+//! So a standby's copy of the files qualifies nothing (`config/src/reading/contacts.rs`), and trunks can be called at the promotion without any action. Here
 //! qualifying is turned on again for static contacts; `pbx-replication` does that for registered ones.
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Makes the running Asterisk take the PINs in the mailboxes' `secret.conf`, which it reads only together with voicemail.conf. Replication, a restore or
 //! an administrator may write them at any time.
 //!
-//! The active also records in each file which configured PIN it replaces, and removes it when the user's files have another, or lose the mailbox (`config/src/voicemail.rs`).
+//! The active also records in each file which configured PIN it replaces, and removes it when the user's files have another, or lose the mailbox (`config/src/overlays/voicemail.rs`).
 //! With `asterisk.managedDir` it writes the PIN into that folder too, where a GUI reads it. The file then stays, and tells that the PIN was set by phone.
 
 use std::collections::BTreeMap;

@@ -16,21 +16,7 @@
 //! text, with paths below /etc/asterisk rewritten (`path_rewrite.rs`) and statements appended. The standby's copy has lines blanked, so that line
 //! numbers in Asterisk's messages stay correct.
 //!
-//! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (files mapped to a database), `trunks.rs`, `chan_sip.rs`,
-//! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `events.rs`, `queue_log.rs`, `ari.rs` and `contacts.rs` (registrations of
-//! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
-//! (what a drain keeps), `transports.rs` (what has to answer), `listeners.rs` (whether phones get in), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
-//! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
-//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `write_back.rs`, `saved_change.rs`, `own_file.rs` and `overwritten.rs` (writes into a snapshot),
-//! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk),
-//! `named_files.rs` (programs, sounds and certificates that they call for), `unexpanded_env.rs` (`ENV()` that stays text), [`requirements`] (what the sidecar uses of Asterisk), `error.rs`.
-//! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced), `secret_values.rs` (values from files).
-//! For the doors to the HTTP server: `acl.rs` (address rules), `http_access.rs` (where they apply), `private_http.rs` (if they shut out the sidecar).
-//! For a standby that waits: `load_time.rs` (what grows stale), `call_files.rs` and `unattended.rs` (what it must not do).
-//! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
-//! For databases: `sorcery.rs` (which objects are in one), `databases.rs` (how they are asked), `shared_tables.rs` (what a standby does not see).
-//! For `asterisk.managedDir`: `takeover.rs` (the files of a single Asterisk), `replacements.rs` and `further_addresses.rs` (its addresses), `manager.rs` (its AMI users), [`hub_addresses`], `login_logs.rs`,
-//! `earlier_content.rs` (an Apply of a GUI beside a file with a syntax error).
+//! Reading order: `reading/`, `overlays/` and `store/`, which `build_from` below connects. Then `checks/`, `changes/` and `managed/`.
 //! Not here: when to build, when to switch, and the reload itself (`pbx-asterisk`).
 //!
 //! Invariants:
@@ -41,79 +27,13 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
-mod acl;
-mod affected_modules;
-mod applications;
-mod ari;
-mod bundle;
-mod call_files;
-mod cdr;
-mod chan_sip;
-mod configured_modules;
-mod contacts;
-pub mod database_failures;
-mod databases;
-mod dialplan;
-mod dialplan_effects;
-mod drain_check;
-mod earlier_content;
+mod changes;
+mod checks;
 mod error;
-mod events;
-mod expected;
-mod extconfig;
-mod further_addresses;
-mod hep;
-mod http_access;
-pub mod hub_addresses;
-mod ignored_settings;
-mod invalid_files;
-mod listeners;
-mod load_errors;
-mod load_report;
-mod load_time;
-mod log_channel;
-mod login_logs;
-mod lua;
-mod manager;
-mod media_address;
-mod named_files;
-mod overrides;
-mod overwritten;
-mod own_file;
-mod parser;
-mod path_rewrite;
-mod placeholders;
-mod ports;
-mod preflight;
-mod private_http;
-mod queue_log;
-mod readers;
-mod registration_check;
-mod replacements;
-pub mod requirements;
-mod restart;
-mod run_user;
-mod sample_filter;
-mod saved_change;
-mod secret;
-mod secret_values;
-mod shared_tables;
-mod snapshot;
-mod sorcery;
-mod source_archive;
-mod sources;
-mod takeover;
-mod template;
-mod transports;
-mod tree;
-mod trunks;
-mod trunks_static;
-mod unattended;
-mod unexpanded_env;
-mod unresolved_hosts;
-mod verified;
-mod voicemail;
-pub mod write_back;
+mod managed;
+mod overlays;
+mod reading;
+mod store;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -121,59 +41,75 @@ use std::path::PathBuf;
 
 use pbx_crds::node_values::Values;
 
-pub use self::call_files::{SPOOL_MODULE, SPOOL_NOLOAD};
-pub use acl::LOOPBACK;
-pub use affected_modules::ChangedFiles;
-pub use ari::AriEndpoint;
-pub use bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack, without_restart};
-pub use cdr::CdrWait;
-pub use databases::{Connection, Databases, Query, Table};
-pub use dialplan::Dialplan;
-pub use dialplan_effects::{Effect, Effects};
-pub use drain_check::drain_blocker;
+use changes::affected_modules;
+pub use changes::affected_modules::ChangedFiles;
+pub use changes::expected::{ExpectedObjects, expected_objects};
+pub use changes::restart::{ChangeNeed, need_of};
+pub use checks::database_failures;
+pub use checks::drain_check::drain_blocker;
+pub use checks::load_errors::source_and_message;
+pub use checks::load_report::LoadReport;
+pub use checks::preflight::{Preflight, assume_values, preflight};
+pub use checks::requirements;
+pub use checks::unresolved_hosts::UnresolvedHost;
+use checks::{ignored_settings, invalid_files, unexpanded_env};
 pub use error::{ConfigError, join_names};
-pub use expected::{ExpectedObjects, expected_objects};
-pub use hep::{HEP_PORT, capture_server};
-pub use http_access::below;
-pub use http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
-pub use listeners::{Listeners, Port};
-pub use load_errors::source_and_message;
-pub use load_report::LoadReport;
-pub use load_time::{
+pub use managed::replacements::Replacements;
+pub use managed::takeover::{Takeover, take_over};
+pub use managed::write_back;
+use managed::{own_file, takeover};
+pub use overlays::ari::AriEndpoint;
+pub use overlays::call_files::{SPOOL_MODULE, SPOOL_NOLOAD};
+pub use overlays::hep::{HEP_PORT, capture_server};
+pub use overlays::log_channel::LogChannel;
+pub use overlays::media_address::OwnAddress;
+pub use overlays::overrides::{
+    AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_DOMAIN, SELF_ENDPOINT,
+};
+pub use overlays::private_http::PRIVATE_HTTP_PORT;
+pub use overlays::private_http::prefix as private_prefix;
+pub use overlays::queue_log::QueueLogSettings;
+pub use overlays::queue_log::pause_file;
+pub use overlays::secret::READING_ARI_USER;
+pub use overlays::shared_tables::SharedTables;
+pub use overlays::shared_tables::{reading_options_file, serving_file};
+pub use overlays::trunks::{IAX_MODULE, Trunks};
+pub use overlays::voicemail::with_pin;
+pub use overlays::voicemail::{ConfiguredPins, MessageStorage, PinVerdict, VOICEMAIL_CONF};
+use overlays::{
+    ari, call_files, chan_sip, configured_modules, events, hep, media_address, overrides,
+    path_rewrite, placeholders, private_http, queue_log, sample_filter, secret, secret_values,
+    shared_tables, trunks, unattended, voicemail,
+};
+pub use reading::acl::LOOPBACK;
+pub use reading::cdr::CdrWait;
+pub use reading::databases::{Connection, Databases, Query, Table};
+pub use reading::dialplan::Dialplan;
+pub use reading::dialplan_effects::{Effect, Effects};
+pub use reading::http_access::below;
+pub use reading::http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
+pub use reading::hub_addresses;
+pub use reading::listeners::{Listeners, Port};
+pub use reading::load_time::{
     DIALPLAN_MODULE, Expression, IDENTIFY_MODULE, KeysRead, LoadTime, NamedHost, Source,
 };
-pub use log_channel::LogChannel;
-pub use login_logs::LOG_FOLDER;
-pub use manager::{Manager, ManagerUser, read_manager};
-pub use media_address::OwnAddress;
-pub use named_files::{Kind, NamedFiles, Need};
-pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_DOMAIN, SELF_ENDPOINT};
-pub use ports::{only_fenced_ports, ports_in};
-pub use preflight::{Preflight, assume_values, preflight};
-pub use private_http::PRIVATE_HTTP_PORT;
-pub use private_http::prefix as private_prefix;
-pub use queue_log::QueueLogSettings;
-pub use queue_log::pause_file;
-pub use replacements::Replacements;
-pub use restart::{ChangeNeed, need_of};
-use run_user::RunUser;
-pub use secret::READING_ARI_USER;
-pub use shared_tables::SharedTables;
-pub use shared_tables::{reading_options_file, serving_file};
-pub use snapshot::{Snapshot, activate, prune, summarize};
-pub use snapshot::{config_dir_of, is_linked_to_standby};
-pub use source_archive::{KeptFiles, build_with_sources};
-pub use sources::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};
-pub use takeover::{Takeover, take_over};
-use template::Template;
-pub use transports::{TlsOptions, Transport, can_bind};
-use tree::{OnUnresolved, Outline};
-pub use trunks::{IAX_MODULE, Trunks};
-pub use trunks_static::{StaticAors, static_aors};
-pub use unresolved_hosts::UnresolvedHost;
-pub use verified::{load_other_verified, record_verified};
-pub use voicemail::with_pin;
-pub use voicemail::{ConfiguredPins, MessageStorage, PinVerdict, VOICEMAIL_CONF};
+pub use reading::login_logs::LOG_FOLDER;
+pub use reading::manager::{Manager, ManagerUser, read_manager};
+pub use reading::named_files::{Kind, NamedFiles, Need};
+pub use reading::ports::{only_fenced_ports, ports_in};
+use reading::run_user::RunUser;
+pub use reading::sources::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};
+pub use reading::transports::{TlsOptions, Transport, can_bind};
+use reading::tree::{OnUnresolved, Outline};
+pub use reading::trunks_static::{StaticAors, static_aors};
+use reading::{contacts, databases, extconfig, manager, run_user, sources, transports};
+pub use store::bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack, without_restart};
+pub use store::snapshot::{Snapshot, activate, prune, summarize};
+pub use store::snapshot::{config_dir_of, is_linked_to_standby};
+pub use store::source_archive::{KeptFiles, build_with_sources};
+use store::template::Template;
+pub use store::verified::{load_other_verified, record_verified};
+use store::{snapshot, template};
 
 /// The user's file that lists the hashes of configurations to apply in spite of their errors. It is no part of a snapshot, so it changes no hash.
 pub const ACCEPT_FILE: &str = "pbx-ha-accept";

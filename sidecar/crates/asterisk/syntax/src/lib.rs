@@ -23,7 +23,7 @@
 //! | keys and values of AstDB | runs SQL inside a CLI command | hexadecimal literals, in `astdb/queries.rs` |
 //! | the user's tables in lines of extconfig.conf, and in their subqueries | splits at `,`, and puts the name into SQL as it is | `config/src/extconfig.rs`; names are only the user's own |
 //! | ARI | decodes a path and JSON | `ari.rs` |
-//! | a node's values in configuration files | ends a line at `;` | `config/src/placeholders.rs` |
+//! | a node's values in configuration files | ends a line at `;` | `config/src/overlays/placeholders.rs` |
 //!
 //! Not here: what users send through the AMI hub or `pbxctl console`, and the extension of a test call, which users write in Asterisk's syntax.
 

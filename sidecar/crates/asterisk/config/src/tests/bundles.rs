@@ -1,7 +1,7 @@
 //! Configurations on their way to another node, and those that were kept by an earlier release.
 
-use super::super::sources;
 use super::*;
+use crate::reading::sources;
 
 /// A compressed bundle in the first released format, with the files of [`Fixture`].
 const FIRST_FORMAT: &[u8] = include_bytes!("bundle-1");

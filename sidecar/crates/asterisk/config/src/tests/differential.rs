@@ -2,10 +2,10 @@
 
 use pbx_testkit::config_reader::{ConfigReader, Section};
 
-use super::super::error::ConfigError;
-use super::super::parser;
-use super::super::sources;
-use super::super::tree::{OnUnresolved, Outline};
+use crate::error::ConfigError;
+use crate::reading::parser;
+use crate::reading::sources;
+use crate::reading::tree::{OnUnresolved, Outline};
 
 /// Number of cases; each is a file and a fragment that it may include.
 const FILES: u64 = 400;

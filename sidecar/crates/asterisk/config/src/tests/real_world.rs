@@ -1,8 +1,8 @@
 //! Real-world files: how the sidecar builds them, and what Asterisk then reads.
 
-use super::super::sources;
-use super::super::tree::{OnUnresolved, Tree};
 use super::*;
+use crate::reading::sources;
+use crate::reading::tree::{OnUnresolved, Tree};
 
 /// The settings that Asterisk reads in a section of the active's copy; the last value of a name counts.
 fn effective(snapshot: &Snapshot, file: &str, section: &str, name: &str) -> Option<String> {

@@ -1,7 +1,7 @@
 //! Placeholders whose values are files.
 
-use super::parser::Statement;
 use super::*;
+use crate::reading::parser::Statement;
 
 const AUTH: &str = "[100]\ntype=auth\npassword=$(PBXHA_PW);comment\n";
 

@@ -7,7 +7,7 @@
 //! Reading order: [`registration`] (one of them), [`serving_clock`] (their expiry), [`change_log`] (all of them), [`cursors`] (each peer's position),
 //! [`backlog`] and [`apply`] (writes to Asterisk), [`merge`] (what an active has missed), [`rivals`] (after two actives), [`replica`] (the pure state machine that joins these);
 //! around it [`asterisk_client`] (the I/O) and this file's loop; [`handover`] for the last changes of a former active.
-//! Not here: the streams ([`crate::link`]), which node serves, and a standby's configuration (`config/src/contacts.rs` in `pbx-asterisk`).
+//! Not here: the streams ([`crate::link`]), which node serves, and a standby's configuration (`config/src/reading/contacts.rs` in `pbx-asterisk`).
 
 mod apply;
 mod asterisk_client;
