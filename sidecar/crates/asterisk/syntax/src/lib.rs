@@ -21,7 +21,7 @@
 //! | `Channel` and `CallerID` of a call record | splits at `@`, `/` and `<` | `sanitize` allows a list of characters |
 //! | words of a CLI command | splits at blanks and unquotes (`parse_args`) | [`cli_word`] |
 //! | keys and values of AstDB | runs SQL inside a CLI command | hexadecimal literals, in `astdb/queries.rs` |
-//! | the user's tables in lines of extconfig.conf, and in their subqueries | splits at `,`, and puts the name into SQL as it is | `config/src/extconfig.rs`; names are only the user's own |
+//! | the user's tables in lines of extconfig.conf, and in their subqueries | splits at `,`, and puts the name into SQL as it is | `config/src/reading/extconfig.rs`; names are only the user's own |
 //! | ARI | decodes a path and JSON | `ari.rs` |
 //! | a node's values in configuration files | ends a line at `;` | `config/src/overlays/placeholders.rs` |
 //!
