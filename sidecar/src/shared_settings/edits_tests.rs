@@ -1,3 +1,5 @@
+//! What a reload makes of a server's file and the settings in force.
+
 use super::*;
 use crate::shared_settings::fields::shared;
 

@@ -109,7 +109,7 @@ mod extended {
                 "192.0.2.7",
             ),
             (
-                "extensions.conf.bak",
+                "extensions-old.conf",
                 "[default]\n",
                 "dialplan show default",
                 "'100'",

@@ -167,6 +167,9 @@ impl ChangedFiles {
             .filter(|name| differs(name) && !may_be_root(name) && !included.contains(*name))
             .collect();
         let changed = roots.iter().filter(|(root, parts)| {
+            if readers::is_variant(root) {
+                return differs(root);
+            }
             parts.is_other_set
                 || parts.files.iter().any(differs)
                 || may_read(root, &others, new, config_dir)
@@ -187,7 +190,7 @@ impl ChangedFiles {
     /// A changed file whose readers are not known, so that all modules are to be reloaded.
     pub fn with_unknown_readers(&self) -> Option<&str> {
         let mut all = self.names.iter().chain(&self.removed).map(String::as_str);
-        all.find(|name| !readers::are_known(name))
+        all.find(|name| !readers::are_known(name) && !readers::is_variant(name))
     }
 
     /// Whether a reload of the running `module` (`chan_iax2.so`, `logger`) would read one of the files.
@@ -247,6 +250,7 @@ mod tests {
         const DIALPLAN: &str = "[globals]\nA=${FILE(/c/duty.txt)}\n#include shared.conf\n[a]\nexten => 1,1,AGI(/c/agi/a.py)\n";
         let office = [
             ("extensions.conf", DIALPLAN),
+            ("extensions-old.conf", DIALPLAN),
             ("musiconhold.conf", "[a]\ndirectory=/c/moh\n"),
             (
                 "pjsip.conf",
@@ -271,6 +275,9 @@ mod tests {
             ("menu.ael", "pbx_ael.so"),
             ("agi/a.py", ""),
             ("extensions.conf~", ""),
+            ("extensions-old.conf", ""),
+            ("backup_pjsip2.conf", ""),
+            ("cdr_csv.conf", "cdr_csv.so"),
             ("chain.pem", ""),
             ("users.conf", "all"),
             ("extconfig.conf", "all"),

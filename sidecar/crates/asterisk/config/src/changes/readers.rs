@@ -50,6 +50,13 @@ pub(crate) fn are_known(file: &str) -> bool {
         && (MODULE_CONFIG_FILES.contains(&file) || READERS.iter().any(|(name, _)| *name == file))
 }
 
+/// Whether an unknown file has the name of a known one in its own, as `extensions-old.conf` has. That is a spare copy, or the file of a module
+/// that [is named after it](is_named_after).
+pub(crate) fn is_variant(file: &str) -> bool {
+    let mut words = file.split(|it: char| !it.is_ascii_alphabetic());
+    !are_known(file) && words.any(|word| are_known(&format!("{word}.conf")))
+}
+
 /// Whether `module`, without `.so`, reads `file` when it is reloaded.
 pub(crate) fn reads(module: &str, file: &str) -> bool {
     let mut listed = READERS.iter().filter(|(name, _)| *name == file);
