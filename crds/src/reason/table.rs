@@ -181,7 +181,7 @@ reasons! {
         "a server's `sidecar.yaml` has a mistake, so its sidecar runs with the last file that had none. Or a [setting of the cluster](../servers/configuration.md#change-a-setting) does not suit that file, or cannot be stored",
         "fix what the message names, and run `systemctl reload pbx-ha-sidecar` on that server";
     SettingsIgnored: Node, Warning, Private, Never, [],
-        "an edit in a server's `sidecar.yaml` does not count: it was not reloaded, or [an edit on another server has replaced it](../servers/configuration.md#edits-on-several-servers)",
+        "an edit in a server's `sidecar.yaml` does not count: it was not reloaded, or [an edit on another server has replaced it](../servers/configuration.md#settings-on-several-servers)",
         "finish the edit, or write the field as `pbxctl settings` shows it. Then run `systemctl reload pbx-ha-sidecar` on that server";
     ServerDiffers: Node, Warning, Private, InFile, [Common],
         "this server has another time zone than the active, or lacks the fail2ban that another one runs",
