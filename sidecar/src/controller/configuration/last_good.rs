@@ -105,13 +105,13 @@ impl LastGood {
         build: impl FnOnce(&Settings) -> Option<Found> + Send + 'static,
     ) -> Option<Found> {
         let settings = self.config.asterisk_settings();
-        let built = spawn_blocking(move || build(&settings)).await;
-        built.expect("building a configuration does not panic")
+        let found = spawn_blocking(move || build(&settings)).await;
+        found.expect("building a configuration does not panic")
     }
 }
 
-fn usable(from: String, built: Result<BuiltConfig, ConfigError>) -> Option<Found> {
-    match built {
+fn usable(from: String, unpacked: Result<BuiltConfig, ConfigError>) -> Option<Found> {
+    match unpacked {
         Ok(config) => Some(Found { from, config }),
         Err(error) => {
             tracing::warn!(from, %error, "the last good configuration cannot be used");

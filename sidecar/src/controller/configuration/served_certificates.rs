@@ -17,7 +17,7 @@ const LOOPBACK: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::LOCALHOST),
 ];
 
-/// A ClientHello of TLS 1.0 (RFC 2246, 7.4.1.2), with AES-CBC for RSA and ECDSA, and the curves P-256 and P-384 (RFC 4492).
+/// A `ClientHello` of TLS 1.0 (RFC 2246, 7.4.1.2), with AES-CBC for RSA and ECDSA, and the curves P-256 and P-384 (RFC 4492).
 const OLD_HELLO: &[u8] =
     b"\x16\x03\x01\x00\x49\x01\x00\x00\x45\x03\x01pbx-ha looks at the certificate.\x00\
     \x00\x0c\xc0\x09\xc0\x0a\xc0\x13\xc0\x14\x00\x2f\x00\x35\x01\x00\

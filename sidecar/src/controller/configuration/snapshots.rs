@@ -321,7 +321,7 @@ fn candidate(
 fn refusal_of(error: &ConfigError, awaits_files: bool) -> Files<BuiltConfig> {
     let may_pass = matches!(error, ConfigError::Read { .. } | ConfigError::Write { .. });
     let message = if may_pass {
-        chain(error).to_string()
+        chain(error)
     } else {
         error.to_string()
     };

@@ -57,8 +57,8 @@ impl Controller {
             self.context.config.settings.seat,
             self.context.view().active,
         );
-        let is_checked = !asterisk.load_checks.is_pending()
-            && !(config.on_trial().is_some() && self.serving.is_trial_check_pending());
+        let is_unchecked = asterisk.load_checks.is_pending()
+            || config.on_trial().is_some() && self.serving.is_trial_check_pending();
         // A cold standby's Asterisk is being stopped after a trial.
         let is_wanted = is_active || !is_cold || config.is_trying();
         let has_recent_save = || {
@@ -80,7 +80,7 @@ impl Controller {
             asterisk: match asterisk.supervisor.phase() {
                 Phase::Stopped if is_cold || asterisk.fails_to_start() => Asterisk::Off,
                 Phase::Stopped => Asterisk::Due,
-                Phase::Booted if is_checked && is_wanted => Asterisk::Booted,
+                Phase::Booted if !is_unchecked && is_wanted => Asterisk::Booted,
                 _ => Asterisk::Changing,
             },
             is_cold,

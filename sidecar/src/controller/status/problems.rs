@@ -74,8 +74,10 @@ impl Controller {
 
     /// Why changed files are not in use, or a move waits. The cause of a wait is preferred to the bare fact, which `pending` is too.
     pub(super) fn change_problem(&self, pending: Option<Problem>) -> Option<Problem> {
-        let of_files =
-            (self.asterisk.config).problem(crate::controller::now(), self.context.is_active());
+        let of_files = self
+            .asterisk
+            .config
+            .problem(now(), self.context.is_active());
         let refusal = of_files
             .clone()
             .filter(|it| it.reason != Reason::ConfigWaiting);

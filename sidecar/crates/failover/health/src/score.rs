@@ -125,6 +125,7 @@ struct SensorState {
 }
 
 /// The node's current health.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assessment {
     /// The sum of the sensors' points.

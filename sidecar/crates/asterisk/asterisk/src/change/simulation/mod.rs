@@ -218,10 +218,10 @@ impl History {
         if let Some(successor) = world.rng.choice(ready) {
             if let Some(former) = world.active.replace(successor) {
                 nodes[former].end_asterisk(world, RunEnd::Stopped);
-                nodes[former].tell_role(world, false);
+                nodes[former].notify_role(world, false);
             }
             world.tell(|| format!("{successor}: promoted"));
-            nodes[successor].tell_role(world, true);
+            nodes[successor].notify_role(world, true);
         }
         if let Some(active) = world.active {
             nodes[active].start_asterisk(world);

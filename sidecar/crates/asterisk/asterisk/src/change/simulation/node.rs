@@ -158,7 +158,7 @@ impl Node {
         (self.is_ready_for_core, self.notices_at) = (false, Some(world.now));
         world.offers[self.seat] = None;
         if world.active == Some(self.seat) {
-            self.tell_role(world, true);
+            self.notify_role(world, true);
         }
     }
 
@@ -169,7 +169,7 @@ impl Node {
         self.restart_sidecar(world);
     }
 
-    pub(super) fn tell_role(&mut self, world: &mut World, is_active: bool) {
+    pub(super) fn notify_role(&mut self, world: &mut World, is_active: bool) {
         (self.sidecar.from_core).push_back((world.soon(1), FromCore::Role(is_active)));
     }
 
