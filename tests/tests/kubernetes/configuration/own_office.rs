@@ -93,6 +93,36 @@ mod extended {
     }
 
     #[test]
+    fn a_prompt_of_the_standby_and_a_folder_that_is_named_later_reach_both_pods() {
+        const PROMPT: &str = "/var/lib/asterisk/sounds/custom/holiday.ulaw";
+        const FOLDER: &str = "/var/lib/asterisk/sounds/hotel";
+        let shop = Shop::new("own-folder", &json!({"pjsip.conf": PJSIP}), &json!({}));
+        let status = shop.wait("Healthy", "");
+        let active = status.active.unwrap();
+        let pods: Vec<_> = status.nodes.iter().map(|it| it.name.clone()).collect();
+        let standby = pods.iter().find(|it| **it != active).unwrap();
+        let wait_everywhere = |script: &str| {
+            let has_it = |pod: &String| shell(&shop, pod, script).is_ok();
+            wait_until(script, 2 * TIMEOUT, || Ok(pods.iter().all(has_it))).unwrap();
+        };
+        shell(
+            &shop,
+            standby,
+            &format!("head -c 4000 /dev/zero > {PROMPT}"),
+        )
+        .unwrap();
+        wait_everywhere(&format!("test -s {PROMPT}"));
+
+        let write = format!("mkdir {FOLDER} && head -c 4000 /dev/zero > {FOLDER}/welcome.ulaw");
+        shell(&shop, &active, &write).unwrap();
+        let variable = json!([{"name": "IS_NEW", "value": "yes"}]);
+        shop.patch(&json!({"asterisk.copiedFolders": [FOLDER], "asterisk.env": variable}));
+        wait_everywhere(&format!(
+            "test -n \"$IS_NEW\" -a -s {FOLDER}/welcome.ulaw -a -s {PROMPT}"
+        ));
+    }
+
+    #[test]
     fn local_time_a_custom_prompt_and_a_script_in_python_work() {
         // A node that boots imports the archive again, so it must last as long as the cluster.
         let cluster = &crate::support::test_cluster().cluster;
