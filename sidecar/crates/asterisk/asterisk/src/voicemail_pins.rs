@@ -440,7 +440,7 @@ mod tests {
                 configured: Arc::new(ConfiguredPins::read(&built).unwrap()),
                 may_write: true,
             };
-            assert_eq!(scan(spool.path(), &inputs, None).1, Ok(()));
+            assert_eq!(scan(spool.path(), &inputs, true, None).1, Ok(()));
         };
         fs::write(&path, CHANGED).unwrap();
         run_with("1111");

@@ -100,8 +100,8 @@ impl Dialplan {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use crate::*;
+pub(super) mod tests {
+    use super::*;
 
     pub(crate) fn dialplan(included: &str) -> Dialplan {
         let files = [

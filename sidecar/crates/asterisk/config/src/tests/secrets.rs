@@ -1,7 +1,7 @@
 //! Placeholders whose values are files.
 
 use super::*;
-use crate::reading::parser::Statement;
+use crate::reading::parser::{self, Statement};
 
 const AUTH: &str = "[100]\ntype=auth\npassword=$(PBXHA_PW);comment\n";
 

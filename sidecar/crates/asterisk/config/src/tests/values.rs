@@ -1,6 +1,7 @@
 //! Files with placeholders, built by nodes with different values.
 
 use super::*;
+use crate::store::bundle;
 
 const PJSIP: &str = "[udp]\ntype=transport\nbind=$(PBXHA_ADDRESS):5060\n[trunk]\ntype=registration\nserver_uri=$(PBXHA_TRUNK)\n[100]\ntype=endpoint\n";
 /// A compressed template in its first format, with [`PJSIP`].

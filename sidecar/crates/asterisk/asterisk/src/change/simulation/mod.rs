@@ -125,7 +125,7 @@ struct History {
 impl History {
     fn new(seed: u64, mutation: Option<Mutation>, is_told: bool) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let (count, is_cold) = (rng.usize(2..=5), rng.u8(..5) == 0);
+        let (count, are_cold) = (rng.usize(2..=5), rng.u8(..5) == 0);
         let files = Version::of(0, 0, 0);
         let world = World {
             now: BootTime(0),
@@ -143,11 +143,11 @@ impl History {
         };
         world.tell(|| {
             format!(
-                "{count} nodes, cold: {is_cold}, last good: {}",
+                "{count} nodes, cold: {are_cold}, last good: {}",
                 world.has_last_good
             )
         });
-        let nodes = (0..count).map(|seat| Node::new(seat, is_cold, &world));
+        let nodes = (0..count).map(|seat| Node::new(seat, are_cold, &world));
         Self {
             nodes: nodes.collect(),
             world,
