@@ -116,7 +116,7 @@ mod extended {
         let write = format!("mkdir {FOLDER} && head -c 4000 /dev/zero > {FOLDER}/welcome.ulaw");
         shell(&shop, &active, &write).unwrap();
         let variable = json!([{"name": "IS_NEW", "value": "yes"}]);
-        shop.patch(&json!({"asterisk.copiedFolders": [FOLDER], "asterisk.env": variable}));
+        shop.patch(&json!({"asterisk": {"copiedFolders": [FOLDER], "env": variable}}));
         wait_everywhere(&format!(
             "test -n \"$IS_NEW\" -a -s {FOLDER}/welcome.ulaw -a -s {PROMPT}"
         ));
