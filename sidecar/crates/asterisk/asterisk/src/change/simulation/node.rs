@@ -314,13 +314,14 @@ impl Node {
                 let part = Version::of(edit.dialplan, running.certificate, running.transports);
                 Built::Part(self.write(&part))
             }
-            Order::OfPeers { own } => match offer {
-                Some(offer) => self.base(&offer, &own, true, true),
-                None => {
+            Order::OfPeers { own } => {
+                if let Some(offer) = offer {
+                    self.base(&offer, &own, true, true)
+                } else {
                     world.allowed.extend(held.iter().map(|it| it.dialplan));
                     Built::Nothing
                 }
-            },
+            }
         };
         world.tell(|| format!("{}: {built:?}", self.seat));
         if let Some(action) = self.change.on_built(world.now, built) {
@@ -516,7 +517,6 @@ impl Node {
                 self.stop_outdated(world);
             }
             Action::EndTry if self.is_cold => self.order(world, ToCore::Stop),
-            Action::EndTry => {}
             Action::Stop => {
                 if world.mutation == Some(Mutation::ReadyBeforeTheStop) {
                     self.change.phase = Phase::Steady;
@@ -534,7 +534,7 @@ impl Node {
                 self.sidecar.reload = Some((world.soon(5), scope));
             }
             Action::Survey { .. } if world.rng.bool() => self.change.on_surveyed(world.now),
-            Action::Survey { .. } => {}
+            Action::EndTry | Action::Survey { .. } => {}
             Action::Switchover { .. } if world.rng.bool() => self.change.on_move_waiting(),
             Action::Switchover { hash, .. } => {
                 let verifiers = self.change.verifiers(&hash);
