@@ -138,9 +138,10 @@ fn sparing_strategies(
 fn replaces(trigger: Trigger, rule: &Rule, waiting: OnCalls) -> bool {
     match (waiting, rule.on_calls) {
         // An Asterisk that takes no new calls does not wait behind a move that waits for the old ones.
-        (OnCalls::FollowsStrategy, _) => {
-            matches!(trigger, Trigger::GracefulStop | Trigger::CallFault)
-        }
+        (OnCalls::FollowsStrategy, _) => matches!(
+            trigger,
+            Trigger::GracefulStop | Trigger::CallFault | Trigger::HungReload
+        ),
         (OnCalls::Waits, OnCalls::FollowsStrategy) => trigger != Trigger::Drill,
         (OnCalls::Waits, _) | (OnCalls::WaitsOrGivesUp, OnCalls::WaitsOrGivesUp) => false,
         (OnCalls::WaitsOrGivesUp, _) => true,

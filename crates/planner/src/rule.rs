@@ -29,6 +29,8 @@ pub enum Trigger {
     DatabaseFault,
     /// Asterisk sets up no call, and a standby's does.
     CallFault,
+    /// Asterisk hangs in the reload of a certificate.
+    HungReload,
     /// Asterisk was told to stop gracefully.
     GracefulStop,
     /// The active's pod or service ends.
@@ -122,6 +124,8 @@ impl Rule {
             Trigger::DatabaseFault => (keeping_calls(prefers_move, &[WhenIdle]), GoesOn),
             // Drain and WhenIdle end after 30 s here, so only Move keeps a long call.
             Trigger::CallFault => (keeping_calls(true, &[WhenIdle]), GoesOn),
+            // The reload began when no call would be cut, and a hung Asterisk can neither drain nor count its calls.
+            Trigger::HungReload => (vec![Move, Immediate], GoesOn),
             // Without AMI the trunks cannot be unregistered, and a draining Asterisk would go on refreshing them.
             Trigger::GracefulStop => (
                 keeping_calls(prefers_move || settings.has_trunks, &[]),

@@ -227,6 +227,19 @@ fn the_planner_does_not_choose_a_drain_that_takes_a_call_from_its_program() {
 }
 
 #[test]
+fn a_move_from_a_hung_reload_never_waits_for_calls() {
+    for (recovers_calls, strategy) in [(true, Move), (false, Immediate)] {
+        let settings = Settings {
+            recovers_calls,
+            ..settings()
+        };
+        let facts = facts(&[standby(1, &[])]);
+        let planned = plan(&Wish::of(Trigger::HungReload), &settings, &facts);
+        assert_eq!(planned.strategy, strategy);
+    }
+}
+
+#[test]
 fn each_obstacle_has_its_objection() {
     type Case = (Trigger, fn(&mut Facts), Option<Objection>);
     let (request, drill) = (Trigger::Request, Trigger::Drill);

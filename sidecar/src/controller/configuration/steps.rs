@@ -147,9 +147,8 @@ impl Controller {
             }
             Action::Escape(hash) => {
                 asterisk.link_config(context, true);
-                // A move for changed files would wait for a list of the calls, which this Asterisk may never give.
                 let wish = Wish {
-                    trigger: Trigger::CallFault,
+                    trigger: Trigger::HungReload,
                     ..wish_for_config(context, &asterisk.config, &hash)
                 };
                 if let (request, None) = self.plan_request(wish, "a reload that hangs") {

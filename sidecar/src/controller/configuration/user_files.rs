@@ -12,8 +12,8 @@ pub(crate) struct UserFiles {
     jobs: mpsc::UnboundedSender<Job>,
     /// The ports to which the Service leads, or is to lead. `None` if phones come without one.
     service_ports: Option<Vec<Port>>,
-    /// The digests of the mounted folders at their last build.
-    read: Digests,
+    /// The digests of the mounted folders at their last build, until that is judged.
+    read: Option<Digests>,
     /// Those of the last build that was applied or refused.
     judged: Digests,
     /// The folders that the resource fills from ConfigMaps, once it has been read.
@@ -26,7 +26,7 @@ impl UserFiles {
         Self {
             jobs: snapshots::spawn(context, version),
             service_ports: None,
-            read: Digests::new(),
+            read: None,
             judged: Digests::new(),
             config_map_folders: None,
         }
@@ -47,12 +47,14 @@ impl UserFiles {
     }
 
     pub(super) fn on_read(&mut self, digests: Digests) {
-        self.read = digests;
+        self.read = Some(digests);
     }
 
     /// The files of the last build are in use, or were refused.
     pub(super) fn on_judged(&mut self) {
-        self.judged.clone_from(&self.read);
+        if let Some(read) = self.read.take() {
+            self.judged = read;
+        }
     }
 
     pub(crate) fn set_config_map_folders(&mut self, folders: Vec<String>) {

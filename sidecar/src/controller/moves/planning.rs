@@ -242,7 +242,9 @@ fn cause_of(trigger: Trigger) -> Cause {
     match trigger {
         Trigger::Drill => Cause::Drill,
         Trigger::Failback => Cause::Preferred,
-        Trigger::WriteFault | Trigger::DatabaseFault | Trigger::CallFault => Cause::HealthFailed,
+        Trigger::WriteFault | Trigger::DatabaseFault | Trigger::CallFault | Trigger::HungReload => {
+            Cause::HealthFailed
+        }
         Trigger::PodEnd => Cause::PodDeleted,
         Trigger::Request | Trigger::Rollout | Trigger::ChangedFiles | Trigger::GracefulStop => {
             Cause::Switchover

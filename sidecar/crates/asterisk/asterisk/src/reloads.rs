@@ -23,7 +23,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_IDLE_INTERVALS: u32 = 3;
 /// Asterisk's reload of the dialplan grows with the square of its hints: 10,000 took up to 33 s. This allows three times that.
 const TIME_PER_PAIR_OF_HINTS: Duration = Duration::from_micros(1);
-/// A reload of PJSIP for a certificate counts as hung after this time, and so much more for each AOR. It takes a tenth of that.
+/// A reload of PJSIP for a certificate counts as hung after this time, and so much more for each AOR.
 const RENEWAL_TIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(10));
 const QUALIFIER_QUEUES: &str = "core show taskprocessors like pjsip/options/";
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -158,7 +158,7 @@ impl BuiltConfig {
         self.snapshot.log_channel().mark_load();
         let reload = self.run_reload(async |ami| {
             if reloaded == Reloaded::All {
-                self.reload_all(ami, needs_console).await?;
+                self.reload_module(ami, None, needs_console).await?;
             } else {
                 self.reload_readers(ami, &changed, needs_console).await?;
             }
@@ -177,12 +177,22 @@ impl BuiltConfig {
         (timeout(limit, self.reload_since(Some(before))).await).map_err(|_| ReloadOutcome::Hung)?
     }
 
-    async fn reload_all(&self, ami: &Ami, needs_console: bool) -> Result<(), AmiError> {
-        if needs_console && self.reload_at_console(ami, "module reload").await? {
+    /// Reloads `module`, or all. `needs_console`: that includes a dialplan which only the console may load.
+    async fn reload_module(
+        &self,
+        ami: &Ami,
+        module: Option<&str>,
+        needs_console: bool,
+    ) -> Result<(), AmiError> {
+        let command = module.map_or("module reload", |_| "dialplan reload");
+        if needs_console && self.reload_at_console(ami, command).await? {
             return Ok(());
         }
         // This waits for the end of another reload.
-        ami.reload_all().await?;
+        match module {
+            Some(module) => ami.reload_modules(&[module]).await?,
+            None => ami.reload_all().await?,
+        }
         if needs_console {
             self.reload_at_console(ami, "dialplan reload").await?;
         }
@@ -196,27 +206,19 @@ impl BuiltConfig {
         changed: &ChangedFiles,
         needs_console: bool,
     ) -> Result<(), AmiError> {
-        let mut modules = responses::modules_and_built_in(&ami.command("module show").await?);
+        let listed = ami.command("module show").await?;
+        let mut modules = responses::modules_and_built_in(&listed, true);
         modules.retain(|module| changed.are_read_by(module));
         let mut reloaded = Vec::new();
         for module in &modules {
-            let at_console = async || self.reload_at_console(ami, "dialplan reload").await;
             let needs_console = needs_console && module == DIALPLAN_MODULE;
-            if !(needs_console && at_console().await?) {
-                match ami.reload_modules(&[module]).await {
-                    // Many have no reload. What one refuses of its file is in the log, as after a reload of all.
-                    Err(error @ AmiError::Refused { .. })
-                        if !error.is_reload_under_way() && !error.is_shutting_down() =>
-                    {
-                        continue;
-                    }
-                    answer => answer?,
-                }
-                if needs_console {
-                    at_console().await?;
-                }
+            match self.reload_module(ami, Some(module), needs_console).await {
+                Ok(()) => reloaded.push(module),
+                // Many have no reload. What one refuses of its file is in the log, as after a reload of all.
+                Err(error @ AmiError::Refused { .. })
+                    if !error.is_reload_under_way() && !error.is_shutting_down() => {}
+                Err(error) => return Err(error),
             }
-            reloaded.push(module);
         }
         tracing::info!(modules = ?reloaded, "the readers of the changed files are reloaded");
         Ok(())

@@ -229,20 +229,16 @@ fn transport(line: &str) -> Option<SipTransport<'_>> {
 
 /// The modules of `module show` that run, or those that could not start: `res_pjsip.so  Basic SIP resource  86  Running  core`.
 pub fn modules(lines: &[String], running: bool) -> BTreeSet<String> {
-    let module = |line: &String| {
-        let name = line.split_whitespace().next()?;
-        let is_match = line.contains(" Running ") && line.contains(" Not Running ") != running;
-        name.strip_suffix(".so").filter(|_| is_match)?;
-        Some(name.to_owned())
-    };
-    lines.iter().filter_map(module).collect()
+    let mut names = modules_and_built_in(lines, running);
+    names.retain(|name| name.strip_suffix(".so").is_some());
+    names
 }
 
-/// The same running modules, and those that are built into Asterisk, such as `logger`.
-pub fn modules_and_built_in(lines: &[String]) -> BTreeSet<String> {
-    let is_running = |line: &&String| line.contains(" Running ") && !line.contains(" Not Running ");
-    let running = lines.iter().filter(is_running);
-    let names = running.filter_map(|line| line.split_whitespace().next());
+/// The same, and those that are built into Asterisk, such as `logger`.
+pub fn modules_and_built_in(lines: &[String], running: bool) -> BTreeSet<String> {
+    let is_match =
+        |line: &&String| line.contains(" Running ") && line.contains(" Not Running ") != running;
+    let names = (lines.iter().filter(is_match)).filter_map(|line| line.split_whitespace().next());
     names.map(str::to_owned).collect()
 }
 
