@@ -35,3 +35,21 @@ pub async fn start(config: &BuiltConfig) -> Result<(), AmiError> {
         loaded => loaded.map(drop),
     }
 }
+
+/// The channels that call files or `Originate` have made, and that nobody has answered.
+pub async fn ringing(config: &BuiltConfig) -> Result<Vec<String>, AmiError> {
+    let command = [("Command", "core show channels concise")];
+    let answer = config.sequential_ami().action("Command", &command).await?;
+    let name_if_ringing = |line: &str| {
+        let [name, _, _, _, state, application, ..] = line.split('!').collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        (application == "AppDial2" && state != "Up").then(|| name.to_owned())
+    };
+    Ok(answer
+        .message
+        .all("Output")
+        .filter_map(name_if_ringing)
+        .collect())
+}

@@ -114,7 +114,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::Registrations, Optional("res_pjsip"), &[Action(&["PJSIPQualify", "PJSIPShowContacts"]), Command(&["pjsip reload qualify aor"])]),
     (F::Registrations, Module("res_ari"), &[]),
     (F::Registrations, Module("res_ari_asterisk"), &[Route("/ari/asterisk/config/dynamic")]),
-    (F::Data, Core, &[Action(&["Setvar"]), Command(&["cdr submit", "database query", "logger reload"])]),
+    (F::Data, Core, &[Action(&["Setvar"]), Command(&["cdr submit", "core show channels", "database query", "logger reload"])]),
     (F::Data, Core, &[Action(&["ExtensionState", "ExtensionStateList", "Getvar", "ShowDialPlan"]), Command(&["core show settings", "dialplan show globals", "module reload"])]),
     (F::Data, Optional("pbx_config"), &[Action(&["DialplanExtensionAdd"]), Command(&["dialplan reload", "dialplan remove context"])]),
     (F::Data, Optional("func_strings"), &[Function(&["EVAL"])]),

@@ -1,12 +1,13 @@
 //! What happens next to one call file. Pure.
 //!
-//! Two rules make a call ring at most once. The active lets Asterisk have a copied file only with a note, and only once the standbys have confirmed that or
-//! [`NOTE_TIMEOUT`] is over. A successor places no copy that has a note, or whose note it may have missed.
+//! Two rules make each attempt ring at most once. The active lets Asterisk have a copied file only with a note, and only once the standbys have confirmed that or
+//! [`NOTE_TIMEOUT`] is over. A successor places no copy that has a note, or whose note it may have missed. While an attempt rings after which the file asks for
+//! another, the copy is that of the next attempt, and has no note.
 
 use std::time::{Duration, SystemTime};
 
 use super::flush;
-use super::state::{CallFile, Copy, Original, Stage, State, whole_second};
+use super::state::{Attempt, CallFile, Copy, Original, Stage, State, whole_second};
 
 /// A copy gets its note this long before the file is due.
 const NOTE_LEAD: Duration = Duration::from_millis(1400);
@@ -127,7 +128,7 @@ impl Context {
         let is_copied = matches!(file.state(), State::Present(_, Stage::Copied));
         self.phase == Phase::Moving
             && !is_copied
-            && !original.is_begun
+            && original.attempt != Attempt::Begun
             && now < original.due_at + MAX_MOVE_DELAY
     }
 
@@ -141,7 +142,7 @@ impl Context {
 
     fn due(&self, original: Original, now: SystemTime) -> Due {
         let [note_at, hold_at] = self.note_and_hold_at(original);
-        if original.is_begun || now >= original.due_at {
+        if original.is_begun() || now >= original.due_at {
             Due::Past
         } else if now >= hold_at {
             Due::Imminent
@@ -168,7 +169,9 @@ impl Context {
             None => original.version.max(original.changed_at),
         };
         let due = self.due(original, now);
-        if original.is_begun || file.is_noted() && !original.is_held && due == Due::Past {
+        if original.is_begun() && matches!(file.state(), State::Present(_, Stage::Copied)) {
+            Some(Step::Forget)
+        } else if original.is_begun() || file.is_noted() && !original.is_held && due == Due::Past {
             Some(Step::SetAside(Reason::InDoubt))
         } else if now > due_at + MAX_OVERDUE {
             Some(Step::SetAside(Reason::Overdue))
@@ -188,6 +191,9 @@ impl Context {
             State::Unknown => self.hold_if_imminent(file, now),
             State::Present(original, stage) if original.is_held => {
                 self.held(file, original, stage, now)
+            }
+            State::Present(original, stage) if original.attempt == Attempt::Ringing => {
+                self.replicate(file).filter(|_| stage != Stage::Copied)
             }
             State::Present(original, stage) => {
                 self.in_outgoing(file, stage, self.due(original, now))
@@ -255,6 +261,12 @@ impl Context {
         self.hold_if_imminent(file, now).or(match file.state() {
             // With a note it may be a call that the move has cut, which the successor reports.
             State::Removed if self.is_writing && !file.is_noted() => Some(Step::Finish),
+            // The copy has counted that attempt while it rang.
+            State::Present(original, _)
+                if original.attempt == Attempt::Failed && file.lacks_note() =>
+            {
+                None
+            }
             State::Present(original, Stage::Uncopied)
                 if original.is_held || self.due(original, now) == Due::Later =>
             {
@@ -269,13 +281,14 @@ impl Context {
             return file.paired.map(|_| Step::Forget);
         };
         // Asterisk would make the file again, to append its result.
-        if original.is_begun && self.is_writing {
+        if original.is_begun() && self.is_writing {
             return None;
         }
-        let is_reported = file.paired.is_some() && (original.is_begun || file.is_noted());
+        let is_reported =
+            file.paired.is_some() && (original.attempt != Attempt::None || file.is_noted());
         if is_reported || !matches!(file.state(), State::Present(_, Stage::Uncopied)) {
             Some(Step::Forget)
-        } else if original.is_begun {
+        } else if original.is_begun() {
             Some(Step::SetAside(Reason::InDoubt))
         } else if self.is_writing && (original.is_held || now < original.due_at) {
             self.while_paused(file, now)

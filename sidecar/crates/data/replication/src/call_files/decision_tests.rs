@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use super::decision::{Context, Phase, Reason, Step};
-use super::state::{CallFile, Copy, Original, attempts};
+use super::state::{Attempt, CallFile, Copy, Original};
+use super::text::attempts;
 
 const DUE: u64 = 10_000;
 const IN_DOUBT: Option<Step> = Some(Step::SetAside(Reason::InDoubt));
@@ -19,7 +20,7 @@ fn dropped() -> CallFile {
             version: at(DUE),
             changed_at: at(1),
             due_at: at(DUE),
-            is_begun: false,
+            attempt: Attempt::None,
         }),
         is_indexed: true,
         ..CallFile::default()
@@ -181,7 +182,7 @@ fn a_node_that_serves_again_judges_its_files_before_asterisk_sees_them() {
         Some(Step::SetAside(Reason::Overdue))
     );
     assert_eq!(starting(noted(replicated()), DUE + 1), IN_DOUBT);
-    let begun = changed(dropped(), |it| it.is_begun = true);
+    let begun = changed(dropped(), |it| it.attempt = Attempt::Begun);
     assert_eq!(starting(begun, 2), IN_DOUBT);
     let placed_elsewhere = CallFile {
         copy: None,
@@ -206,9 +207,9 @@ fn a_standby_drops_what_the_active_has_and_reports_the_rest() {
         context(Phase::Standby).next_step(&dropped(), at(6)),
         Some(Step::SetAside(Reason::OfStandby))
     );
-    let begun = changed(noted(replicated()), |it| it.is_begun = true);
+    let begun = changed(noted(replicated()), |it| it.attempt = Attempt::Begun);
     assert_eq!(draining.next_step(&begun, at(DUE)), None);
-    let callback = changed(dropped(), |it| it.is_begun = true);
+    let callback = changed(dropped(), |it| it.attempt = Attempt::Begun);
     assert_eq!(
         context(Phase::Standby).next_step(&callback, at(DUE)),
         IN_DOUBT
@@ -221,6 +222,10 @@ fn a_standby_drops_what_the_active_has_and_reports_the_rest() {
 
 #[test]
 fn a_retry_is_replicated_and_noted_before_asterisk_queues_it() {
+    let attempts = |text: &str| {
+        let found = attempts(text);
+        (found.last == Attempt::Begun, found.retry_at)
+    };
     let start = "Channel: PJSIP/202\r\n\nStartRetry: 7 1 (400)\n";
     assert_eq!(attempts("Channel: PJSIP/202\n"), (false, None));
     assert!(attempts(&format!("{start}\nDelayedRetry: 7 1 (401)\n")).0);
@@ -261,4 +266,36 @@ fn what_fell_due_while_the_former_active_could_not_write_is_in_doubt() {
     let step = |second| promoted_at(second).next_step(&at_successor(replicated()), at(DUE + 5));
     assert_eq!(step(DUE + 4), IN_DOUBT);
     assert_eq!(step(DUE - 1), Some(Step::Install));
+}
+
+#[test]
+fn a_call_that_rings_is_left_to_a_successor_until_it_is_answered() {
+    let (serving, now) = (context(Phase::Serving), at(DUE + 3));
+    let with = |file, attempt| {
+        changed(file, |it| {
+            (it.attempt, it.version) = (attempt, at(DUE + 20))
+        })
+    };
+    let uncopied = with(noted(replicated()), Attempt::Ringing);
+    assert_eq!(serving.next_step(&uncopied, now), Some(Step::Replicate));
+    assert!(context(Phase::Moving).delays_move(&uncopied, now));
+    let copied = |attempt| changed(replicated(), |it| it.attempt = attempt);
+    assert_eq!(serving.next_step(&copied(Attempt::Ringing), now), None);
+    assert_eq!(
+        serving.next_step(&copied(Attempt::Begun), now),
+        Some(Step::Note)
+    );
+    assert_eq!(
+        context(Phase::Starting).next_step(&copied(Attempt::Begun), now),
+        Some(Step::Forget)
+    );
+    // The move has ended the attempt.
+    let failed = changed(with(replicated(), Attempt::Failed), |it| {
+        it.due_at = at(DUE + 20)
+    });
+    assert_eq!(context(Phase::Paused).next_step(&failed, now), None);
+    assert_eq!(
+        context(Phase::Standby).next_step(&failed, now),
+        Some(Step::Forget)
+    );
 }

@@ -25,7 +25,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::decision::{Reason, Step};
 use super::round::Spool;
-use super::state::{CallFile, Copy, Original, attempts, whole_second};
+use super::state::{Attempt, CallFile, Copy, Original, whole_second};
+use super::text::{Attempts, attempts, with_attempt_ended};
 use crate::disk::{self, DiskError, KEPT_DIR, create_dirs, inherit_owner, io_error_at};
 use crate::folders::item::Stamp;
 use crate::folders::move_file;
@@ -49,13 +50,13 @@ const WRITABLE: u32 = 0o200;
 pub type Listing = BTreeMap<OsString, (CallFile, Option<Stamp>)>;
 
 /// What the text of an original says.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Parsed {
     /// Its inode and size, and when it was last changed.
     file: (u64, u64, SystemTime),
     /// See [`stamp_of_text`].
     stamp: Stamp,
-    attempts: (bool, Option<SystemTime>),
+    attempts: Attempts,
 }
 
 pub struct Folders {
@@ -138,7 +139,7 @@ impl Folders {
                     continue;
                 }
                 let parsed = self.parse(folder, &name, &found);
-                let (is_begun, retry_at) = parsed.attempts;
+                let Attempts { last, retry_at, .. } = parsed.attempts;
                 let due_at = whole_second(stamp.modified());
                 let (file, of_copy) = listing.entry(name.clone()).or_default();
                 match (stamp.bytes, of_copy.map(|it| it.bytes)) {
@@ -161,7 +162,7 @@ impl Folders {
                     is_held: folder == HELD,
                     changed_at: changed(&found),
                     due_at: retry_at.map_or(due_at, |at| at.min(due_at)),
-                    is_begun,
+                    attempt: last,
                 });
             }
         }
@@ -178,6 +179,17 @@ impl Folders {
             listing.retain(|name, (file, _)| is_listed(name, file));
         }
         Ok(listing)
+    }
+
+    /// The files of the last listing whose attempts have not ended.
+    pub fn begun(&self) -> Vec<(OsString, Attempts)> {
+        let begun = self
+            .parsed
+            .iter()
+            .filter(|(_, it)| it.attempts.last == Attempt::Begun);
+        begun
+            .map(|(name, it)| (name.clone(), it.attempts.clone()))
+            .collect()
     }
 
     fn files(&mut self, folder: &str) -> Result<Vec<(OsString, Metadata)>, DiskError> {
@@ -198,15 +210,15 @@ impl Folders {
     fn parse(&mut self, folder: &str, name: &OsStr, found: &Metadata) -> Parsed {
         let file = (found.ino(), found.len(), changed(found));
         if let Some(parsed) = self.parsed.get(name).filter(|it| it.file == file) {
-            return *parsed;
+            return parsed.clone();
         }
         let text = read(&self.spool.join(folder).join(name)).unwrap_or_default();
         let parsed = Parsed {
             file,
-            stamp: stamp_of_text(found, &text),
             attempts: attempts(&String::from_utf8_lossy(&text)),
+            stamp: stamp_of_text(found, &with_attempt_ended(text)),
         };
-        self.parsed.insert(name.to_owned(), parsed);
+        self.parsed.insert(name.to_owned(), parsed.clone());
         parsed
     }
 
@@ -330,7 +342,7 @@ fn free_path(folder: &Path, name: &OsStr) -> PathBuf {
 
 fn read_stamped(path: &Path) -> Result<(Vec<u8>, Stamp), DiskError> {
     let found = fs::symlink_metadata(path).map_err(io_error_at(path))?;
-    let text = read(path).map_err(io_error_at(path))?;
+    let text = with_attempt_ended(read(path).map_err(io_error_at(path))?);
     let stamp = stamp_of_text(&found, &text);
     Ok((text, stamp))
 }

@@ -1,10 +1,10 @@
-//! Call files: only the active places them, and each at most once.
+//! Call files: only the active places them, and each attempt at most once.
 //!
 //! A file that waits stays in the active's `outgoing`, and has a copy in a replicated folder, from which a successor makes its own. Just before it is due its
 //! copy gets a note, so that a successor knows which files may have been placed. If the standbys do not confirm that in time, the file is held out of
 //! Asterisk's sight until they do. A standby's Asterisk runs without `pbx_spool`, which is loaded here after a promotion.
 //!
-//! Reading order: `state`, `decision` and `round`, which `simulation` runs; `flush`, `folders`, and the loop in this file.
+//! Reading order: `state` with `text`, `decision` and `round`, which `simulation` runs; `flush`, `folders`, and the loop in this file.
 
 mod decision;
 #[cfg(test)]
@@ -17,6 +17,7 @@ mod sample_tests;
 #[cfg(test)]
 mod simulation;
 mod state;
+mod text;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -43,7 +44,7 @@ use self::decision::{Context, MOVE_TIMEOUT, Phase, Reason, Step};
 pub use self::flush::MAX_TIME as MAX_CALL_FILES_DELAY;
 use self::flush::{Flush, Progress};
 use self::folders::{Folders, Listing, MAX_FILES};
-use self::state::Copy;
+use self::state::{Attempt, Copy};
 use crate::Settings;
 use crate::disk::DiskError;
 use crate::engine::Node;
@@ -73,6 +74,8 @@ const FAILURE_TIME: Duration = Duration::from_secs(15);
 const NAME: &str = "call files";
 /// The name for a failure after which Asterisk may place a file without a note. A successor looks for it.
 const DUE_NAME: &str = "due call files";
+/// A file that falls due meanwhile can still be held.
+const RINGING_TIMEOUT: Duration = Duration::from_millis(300);
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the loop follows, and where it reports.
@@ -307,6 +310,9 @@ impl Task {
             return Rest::default();
         };
         let listing_time = now().since(began);
+        if matches!(phase, Phase::Serving | Phase::Moving) {
+            self.mark_ringing(&disk, &mut listing).await;
+        }
         let mut context = Context {
             phase,
             role_since: SystemTime::now() - now().since(self.role.1),
@@ -371,6 +377,27 @@ impl Task {
         }
     }
 
+    /// Asks Asterisk only while a file with retries is begun. Without an answer, each may have been answered.
+    async fn mark_ringing(&self, disk: &DiskThread<Folders>, listing: &mut Listing) {
+        let begun = disk.run(|folders| folders.begun()).await;
+        let process = self.inputs.asterisk.latest();
+        let Some(process) = process.filter(|_| begun.iter().any(|(_, it)| it.has_retry)) else {
+            return;
+        };
+        let asked = timeout(RINGING_TIMEOUT, call_files::ringing(&process.built_config)).await;
+        let ringing = asked.ok().and_then(Result::ok).unwrap_or_default();
+        for (name, attempts) in begun.iter().filter(|(_, it)| it.has_retry) {
+            let alike = begun
+                .iter()
+                .filter(|(_, it)| it.channel == attempts.channel);
+            if text::all_ring(&attempts.channel, alike.count(), &ringing)
+                && let Some(original) = listing.get_mut(name).and_then(|it| it.0.original.as_mut())
+            {
+                original.attempt = Attempt::Ringing;
+            }
+        }
+    }
+
     /// Adds what the index says, unless a file needs a step before it answers.
     async fn ask_index(&mut self, listing: &mut Listing, context: &mut Context) {
         let (mut wait, now) = (INDEX_TIMEOUT, SystemTime::now());
@@ -379,7 +406,7 @@ impl Task {
             // Copies are made only with the index. A move's first round must hold the files that are about due.
             let has_time = context.phase == Phase::Moving
                 && file.original.is_none_or(|it| {
-                    it.is_held || it.is_begun || it.due_at > now + 2 * INDEX_TIMEOUT
+                    it.is_held || it.is_begun() || it.due_at > now + 2 * INDEX_TIMEOUT
                 });
             wait = match context.next_step(file, now) {
                 _ if has_time => wait,

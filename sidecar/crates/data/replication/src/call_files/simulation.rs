@@ -102,7 +102,7 @@ fn ordered(due_at: SystemTime, now: SystemTime) -> Original {
         is_held: false,
         changed_at: now,
         due_at,
-        is_begun: false,
+        attempt: super::state::Attempt::None,
     }
 }
 

@@ -22,8 +22,24 @@ pub struct Original {
     pub changed_at: SystemTime,
     /// When Asterisk takes it: the whole second of its version, or earlier for a retry.
     pub due_at: SystemTime,
-    /// An attempt has begun, and not ended.
-    pub is_begun: bool,
+    pub attempt: Attempt,
+}
+
+/// The last attempt to place an original.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    None,
+    /// It may have been answered, or is the last one.
+    Begun,
+    /// Nobody has answered, and the file asks for another attempt. Its copy counts this one as failed.
+    Ringing,
+    Failed,
+}
+
+impl Original {
+    pub fn is_begun(self) -> bool {
+        matches!(self.attempt, Attempt::Begun | Attempt::Ringing)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,25 +128,4 @@ impl CallFile {
 pub fn whole_second(time: SystemTime) -> SystemTime {
     let since = time.duration_since(SystemTime::UNIX_EPOCH);
     SystemTime::UNIX_EPOCH + Duration::from_secs(since.unwrap_or_default().as_secs())
-}
-
-/// Whether the text of a call file shows an attempt that has not ended, and otherwise when Asterisk retries, if that is before the file's time.
-///
-/// `scan_service` in `pbx/pbx_spool.c` queues a file for the time that it writes behind `StartRetry`, whenever the attempt ends.
-pub fn attempts(text: &str) -> (bool, Option<SystemTime>) {
-    let (mut is_begun, mut retry_at) = (false, None);
-    for (name, value) in text.lines().filter_map(|line| line.split_once(':')) {
-        let time = value.rsplit_once('(').and_then(|(_, rest)| {
-            let seconds = rest.trim_end().strip_suffix(')')?.parse::<u32>().ok()?;
-            Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.into()))
-        });
-        match name {
-            "StartRetry" => (is_begun, retry_at) = (true, time),
-            "EndRetry" | "AbortRetry" => {
-                (is_begun, retry_at) = (false, retry_at.filter(|at| Some(*at) > time));
-            }
-            _ => {}
-        }
-    }
-    (is_begun, retry_at)
 }
