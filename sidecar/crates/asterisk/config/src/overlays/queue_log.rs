@@ -14,7 +14,7 @@ const LOGGER: &str = "logger.conf";
 /// The realtime family, and the default name of the file.
 pub(crate) const QUEUE_LOG: &str = "queue_log";
 
-/// What logger.conf and extconfig.conf say of `queue_log`.
+/// What logger.conf and extconfig.conf say of `queue_log`, and cdr.conf of its times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueLogSettings {
     /// The file, relative to Asterisk's log folder.
@@ -23,13 +23,18 @@ pub struct QueueLogSettings {
     pub has_file: bool,
     /// Events go to a database.
     pub is_realtime: bool,
+    /// Master.csv has UTC, and not the local time.
+    pub has_cdr_in_utc: bool,
 }
 
 impl QueueLogSettings {
     /// Reads one copy of a snapshot.
     pub fn read(dir: &Path) -> Result<Self, ConfigError> {
         let read = |name: &str| Some((name.to_owned(), fs::read(dir.join(name)).ok()?));
-        let files: Files = [LOGGER, EXTCONFIG].into_iter().filter_map(read).collect();
+        let files: Files = [LOGGER, EXTCONFIG, "cdr.conf"]
+            .into_iter()
+            .filter_map(read)
+            .collect();
         // All files may take 16 MiB, and are needed only for includes.
         let mut lines = files
             .values()
@@ -44,7 +49,12 @@ impl QueueLogSettings {
         let logger = Tree::load(files, LOGGER, OnUnresolved::Ignore).unwrap_or_default();
         let value = |name: &str| logger.section("general")?.values(name).last();
         let is_realtime = is_realtime(files)?;
+        let cdr = Tree::load(files, "cdr.conf", OnUnresolved::Ignore).unwrap_or_default();
+        let in_utc = cdr
+            .section("csv")
+            .and_then(|it| it.values("usegmtime").last());
         Ok(Self {
+            has_cdr_in_utc: in_utc.is_some_and(parser::is_true),
             file_name: value("queue_log_name").unwrap_or(QUEUE_LOG).to_owned(),
             has_file: value(QUEUE_LOG).is_none_or(parser::is_true)
                 && (!is_realtime || value("queue_log_to_file").is_some_and(parser::is_true)),

@@ -7,11 +7,13 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use pbx_support::fs::{self, OpenConfined as _};
 use pbx_support::poll_gate::{watch_contents, watch_names};
 use serde::{Deserialize, Serialize};
 
-use super::log_files::{self, FOLDERS, LogFile, QUEUE_LOG};
+use super::earlier::Earlier;
+use super::log_files::{self, FOLDERS, LogFile, MASTER_CSV, QUEUE_LOG};
 use super::position::{HEAD_BYTES, Position, TAIL_BYTES};
 use super::queue_calls::QueueCalls;
 use super::segment::{self, hour_of};
@@ -41,6 +43,9 @@ struct Checkpoint {
     /// The files that were there at the first start are collected too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_from_start: bool,
+    /// When that start was. Earlier records count at their own times.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    began_at: Option<Timestamp>,
     /// As of `positions`.
     #[serde(default, skip_serializing_if = "QueueCalls::is_empty")]
     queue_calls: QueueCalls,
@@ -83,6 +88,8 @@ pub struct Collector {
     followed: BTreeMap<FileId, Followed>,
     /// The positions as they were last saved beside Asterisk's files, and whether that failed.
     beside_logs: (Vec<Position>, bool),
+    /// `usegmtime` of cdr.conf; none until Asterisk has a configuration.
+    pub has_utc_times: Option<bool>,
 }
 
 impl Collector {
@@ -97,6 +104,7 @@ impl Collector {
             open: None,
             followed: BTreeMap::new(),
             beside_logs: (Vec::new(), false),
+            has_utc_times: Some(false),
         }
     }
 
@@ -127,8 +135,8 @@ impl Collector {
             }
             self.save(None)?;
         }
-        if self.open.is_some_and(|(hour, _)| hour != hour_of(now)) {
-            self.close_segment();
+        if self.checkpoint.began_at.is_some() && self.has_utc_times.is_none() {
+            return Ok(false);
         }
         let mut error = self.list(now);
         for id in self.changed_files() {
@@ -143,6 +151,9 @@ impl Collector {
                 Ok(false) => {}
                 Err(failure) => error = Some(failure),
             }
+        }
+        if self.open.is_some_and(|(hour, _)| hour != hour_of(now)) {
+            self.close_segment();
         }
         error.map_or(Ok(false), Err)
     }
@@ -232,7 +243,7 @@ impl Collector {
             self.checkpoint = parsed.map_err(io_error_at(&path))?;
             self.catch_up()?;
         } else if self.scope == Scope::All && !self.path_beside_logs().exists() {
-            self.checkpoint.is_from_start = true;
+            (self.checkpoint.is_from_start, self.checkpoint.began_at) = (true, Some(now));
         } else {
             // Its IDs are those of the lost checkpoint.
             let _ = self.checkpoint.write(&self.path_beside_logs());
@@ -349,24 +360,50 @@ impl Collector {
             None if unread.len() as u64 == ENTRY_BYTES => unread.len(),
             None => return Ok(false),
         };
-        let before = &bytes[..bytes.len() - unread.len() + complete];
-        position.advance(start + before.len() as u64, &head, before);
-        position.time = written_at(file, now);
-        let lines = unread[..complete].split_inclusive(|byte| *byte == b'\n');
-        let mut queue_calls = self.checkpoint.queue_calls.clone();
-        let records = lines.filter_map(|line| match &*file.kind {
-            QUEUE_LOG => queue_calls.correct(line).filter(|it| !is_process_event(it)),
-            _ => Some(super::takeover::with_times(line)),
-        });
-        let records = records.collect::<Vec<_>>().concat();
-        if !records.is_empty() {
-            // A power cut must not leave Asterisk's file shorter than its position.
-            handle.sync_data().map_err(&at_file)?;
-            self.append(&position, &records, now)?;
+        let (lines, tail_bytes) = (&unread[..complete], bytes.len() - unread.len());
+        let (runs, mut from) = (self.runs(&file.kind, lines), 0);
+        // Earlier records are many, so a segment has a whole day of them.
+        let hour_of_run = |(_, time): &(usize, Option<Timestamp>)| {
+            time.map_or(hour_of(written_at(file, now)), |it| {
+                hour_of(it).div_euclid(24) * 24
+            })
+        };
+        for runs in runs.chunk_by(|one, other| hour_of_run(one) == hour_of_run(other)) {
+            let (mut queue_calls, mut entries) = (self.checkpoint.queue_calls.clone(), Vec::new());
+            for (to, time) in runs {
+                let before = &bytes[..tail_bytes + to];
+                position.advance(start + before.len() as u64, &head, before);
+                position.time = time.unwrap_or(written_at(file, now));
+                let records = corrected(&file.kind, &lines[from..*to], &mut queue_calls);
+                if !records.is_empty() {
+                    entries.extend(segment::encode(&position, &records));
+                }
+                from = *to;
+            }
+            if !entries.is_empty() {
+                // A power cut must not leave Asterisk's file shorter than its position.
+                handle.sync_data().map_err(&at_file)?;
+                self.append(&entries, (hour_of_run(&runs[0]), position.time), now)?;
+            }
+            position.time = written_at(file, now);
+            self.checkpoint.queue_calls = queue_calls;
+            self.remember(position.clone());
         }
-        self.checkpoint.queue_calls = queue_calls;
-        self.remember(position);
         Ok(end < length)
+    }
+
+    /// See [`Earlier::runs`].
+    fn runs(&self, kind: &str, lines: &[u8]) -> Vec<(usize, Option<Timestamp>)> {
+        let Some(before) = self.checkpoint.began_at else {
+            return vec![(lines.len(), None)];
+        };
+        let is_utc = kind == MASTER_CSV && self.has_utc_times == Some(true);
+        let zone = &if is_utc {
+            TimeZone::UTC
+        } else {
+            TimeZone::system()
+        };
+        Earlier { kind, zone, before }.runs(lines)
     }
 
     /// Where to go on in a file; none if it has nothing that is new.
@@ -436,16 +473,15 @@ impl Collector {
         }
     }
 
-    /// Appends an entry durably. The segment is closed each time, since only closed files are replicated.
+    /// Appends entries durably, to a segment for `hour`, which one of that `time` may begin. It is closed each time, since only closed files are replicated.
     fn append(
         &mut self,
-        position: &Position,
-        records: &[u8],
+        entries: &[u8],
+        (hour, time): (i64, Timestamp),
         now: Timestamp,
     ) -> Result<(), DiskError> {
-        let (entry, hour) = (segment::encode(position, records), hour_of(position.time));
         let spool = self.folder.parent().unwrap_or(&self.folder);
-        disk::check_free_space(spool, entry.len() as u64, |_| RESERVED_BYTES)?;
+        disk::check_free_space(spool, entries.len() as u64, |_| RESERVED_BYTES)?;
         let open = self.open.take().zip(self.checkpoint.segment.as_ref());
         let open = open.and_then(|((its_hour, length), segment)| {
             let path = self.folder.join(segment);
@@ -454,13 +490,13 @@ impl Collector {
         });
         let (path, length) = match open {
             Some(open) => open,
-            None => (self.begin_segment(position.time, now)?, 0),
+            None => (self.begin_segment(time, now)?, 0),
         };
         let write = || {
             let mut options = File::options();
             let options = options.append(true).create_new(length == 0).mode(0o640);
             let mut handle = options.open_confined(&path)?;
-            let mut written = handle.write_all(&entry).and_then(|()| handle.sync_data());
+            let mut written = handle.write_all(entries).and_then(|()| handle.sync_data());
             if length == 0 {
                 written = written
                     .and_then(|()| inherit_owner(&self.folder, &path))
@@ -470,7 +506,7 @@ impl Collector {
             written.inspect_err(|_| drop(handle.set_len(length)))
         };
         write().map_err(io_error_at(&path))?;
-        self.open = Some((hour, length + entry.len() as u64));
+        self.open = Some((hour, length + entries.len() as u64));
         Ok(())
     }
 
@@ -507,6 +543,16 @@ impl Checkpoint {
         };
         write().map_err(io_error_at(path))
     }
+}
+
+/// The records of `lines` as a report should see them.
+fn corrected(kind: &str, lines: &[u8], queue_calls: &mut QueueCalls) -> Vec<u8> {
+    let lines = lines.split_inclusive(|byte| *byte == b'\n');
+    let records = lines.filter_map(|line| match kind {
+        QUEUE_LOG => queue_calls.correct(line).filter(|it| !is_process_event(it)),
+        _ => Some(super::takeover::with_times(line)),
+    });
+    records.collect::<Vec<_>>().concat()
 }
 
 /// `QUEUESTART` and `CONFIGRELOAD` are about one Asterisk process, which may be a standby's, and not about the queues of the cluster.

@@ -18,7 +18,7 @@ pub const FOLDERS: [&str; 3] = ["cdr-csv", "cdr-custom", "cel-custom"];
 /// Below [`LOG_DIR`] on servers: the records of all of them, in a file for each kind.
 pub const MERGED_FOLDER: &str = "all-servers";
 /// The other files of `cdr_csv` repeat its records, by account code.
-const MASTER_CSV: &str = "cdr-csv/Master.csv";
+pub const MASTER_CSV: &str = "cdr-csv/Master.csv";
 const COMPRESSED: [&str; 6] = ["gz", "bz2", "xz", "zst", "zip", "Z"];
 
 /// `queue_log_name` of logger.conf. A process has one Asterisk.

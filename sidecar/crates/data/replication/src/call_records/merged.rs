@@ -1,7 +1,7 @@
 //! The records of all servers as ordinary files, which need no pbx-ha to read.
 //!
-//! The files follow from the segments alone, so nothing is stored about them. Each is compared with what it should hold, and written from the first
-//! difference on. So it only grows, unless records arrive late or expire, and whoever reads it never finds it emptied.
+//! The files follow from the segments alone. Each is compared with what it should hold, and written from the first difference on. So it only grows,
+//! unless records arrive late or expire, and whoever reads it never finds it emptied. [`SAVED`] spares a start the days that are written already.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,28 +10,40 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use pbx_support::fs::{self, OpenConfined as _};
+use serde::{Deserialize, Serialize};
 
 use super::collector::read_range;
 use super::log_files::{MERGED_FOLDER, is_kind};
-use super::reader::{Day, list_numbered, list_segments};
+use super::position::checksum;
+use super::reader::{Day, Source, list_numbered, list_segments};
 use super::segment;
 use crate::disk::{DiskError, create_dirs, inherit_owner, io_error_at};
+
+/// Beside the files: all days but the last, which changes with each call. 1 is the number of its format. It may be missing.
+const SAVED: &str = ".pbx-ha-days-1.json";
+const BATCH_BYTES: usize = 1 << 20;
 
 /// The length of each kind's file.
 type Lengths = BTreeMap<String, u64>;
 
 /// A day as the files have it.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Written {
-    segments: Vec<(PathBuf, u64)>,
+    /// The checksum of their names and lengths, and the sum of those lengths.
+    segments: (u32, u64),
     starts: Lengths,
     ends: Lengths,
 }
 
+/// By the first hour of each.
+type Days = BTreeMap<i64, Written>;
+
 #[derive(Debug)]
 pub struct Merged {
     log_dir: PathBuf,
-    days: BTreeMap<PathBuf, Written>,
+    days: Days,
+    /// What [`SAVED`] has; `None` until that is read.
+    saved: Option<Days>,
     /// As the last pass has left them.
     lengths: Lengths,
 }
@@ -40,75 +52,126 @@ impl Merged {
     pub fn new(log_dir: PathBuf) -> Self {
         Self {
             log_dir,
-            days: BTreeMap::new(),
+            days: Days::new(),
+            saved: None,
             lengths: Lengths::new(),
         }
     }
 
     /// Brings the files up to the segments in `folder`. Reads only the days that have changed or moved.
     pub fn update(&mut self, folder: &Path) -> Result<(), DiskError> {
+        if self.saved.is_none() {
+            self.load();
+        }
         let mut known = std::mem::take(&mut self.days);
-        let is_intact = |(kind, length): (&String, &u64)| {
-            fs::metadata(self.path(kind)).is_ok_and(|it| it.len() == *length)
-        };
-        if !self.lengths.iter().all(is_intact) {
+        if !self
+            .lengths
+            .iter()
+            .all(|(kind, length)| self.length(kind) == Some(*length))
+        {
             known.clear();
         }
-        let (mut days, mut ends) = (BTreeMap::new(), Lengths::new());
-        for (_, day) in list_numbered(folder, segment::parse_day)? {
+        let (mut days, mut ends) = (Days::new(), Lengths::new());
+        for (hour, day) in list_numbered(folder, segment::parse_day)? {
             let segments = list_segments(&day)?;
-            let written = match known.remove(&day) {
-                Some(same) if same.segments == segments && same.starts == ends => same,
-                _ => self.write_day(segments, ends)?,
+            let written = match known.remove(&hour) {
+                Some(same) if same.segments == summary(&segments) && same.starts == ends => same,
+                _ => {
+                    self.forget_saved(hour)?;
+                    self.write_day(&segments, ends)?
+                }
             };
             ends = written.ends.clone();
-            days.insert(day, written);
+            days.insert(hour, written);
         }
         for kind in self.lengths.keys() {
             ends.entry(kind.clone()).or_default();
         }
         for (kind, length) in &ends {
-            let path = self.path(kind);
-            if fs::metadata(&path).map_or(true, |it| it.len() != *length) {
-                self.open(kind)?
-                    .set_len(*length)
-                    .map_err(io_error_at(&path))?;
+            if self.length(kind) != Some(*length) {
+                let cut = self.open(kind)?.set_len(*length);
+                cut.map_err(io_error_at(&self.path(kind)))?;
             }
         }
         (self.days, self.lengths) = (days, ends);
+        self.save()
+    }
+
+    fn load(&mut self) {
+        let text = fs::read(self.path(SAVED)).unwrap_or_default();
+        let saved: Days = serde_json::from_slice(&text).unwrap_or_default();
+        let mut ends = saved.values().last().into_iter().flat_map(|it| &it.ends);
+        if ends.all(|(kind, end)| is_kind(kind) && self.length(kind) >= Some(*end)) {
+            self.days.clone_from(&saved);
+        }
+        self.saved = Some(saved);
+    }
+
+    /// Before the day of `hour` is written, which moves all later ones.
+    fn forget_saved(&mut self, hour: i64) -> Result<(), DiskError> {
+        if self.saved.iter().flatten().any(|(saved, _)| hour <= *saved) {
+            let path = self.path(SAVED);
+            fs::write(&path, "{}").map_err(io_error_at(&path))?;
+            self.saved = Some(Days::new());
+        }
         Ok(())
+    }
+
+    fn save(&mut self) -> Result<(), DiskError> {
+        let past = || self.days.iter().take(self.days.len().saturating_sub(1));
+        if past().eq(self.saved.iter().flatten()) || self.lengths.is_empty() {
+            return Ok(());
+        }
+        for kind in self.lengths.keys() {
+            self.open(kind)?
+                .sync_data()
+                .map_err(io_error_at(&self.path(kind)))?;
+        }
+        let (path, past) = (
+            self.path(SAVED),
+            past().map(|(hour, it)| (*hour, it.clone())).collect(),
+        );
+        let text = serde_json::to_vec(&past).expect("numbers and names are JSON");
+        self.saved = Some(past);
+        fs::write(&path, text).map_err(io_error_at(&path))
     }
 
     fn write_day(
         &self,
-        segments: Vec<(PathBuf, u64)>,
+        segments: &[(PathBuf, u64)],
         starts: Lengths,
     ) -> Result<Written, DiskError> {
         let mut day = Day::default();
-        for (path, _) in &segments {
+        for (path, _) in segments {
             // What is still whole of a damaged segment counts.
             let _ = day.add(path);
         }
-        let (mut ends, mut files) = (starts.clone(), BTreeMap::new());
-        for entry in day
-            .into_entries()
-            .iter()
-            .filter(|it| is_kind(&it.position.kind))
-        {
-            let (kind, records) = (&entry.position.kind, entry.read()?);
-            if !files.contains_key(kind) {
-                files.insert(kind.clone(), self.open(kind)?);
+        let mut entries = day.into_entries();
+        entries.retain(|it| is_kind(&it.position.kind));
+        entries.sort_by(|one, other| one.position.kind.cmp(&other.position.kind));
+        let (mut ends, mut source, mut batch) = (starts.clone(), Source::default(), Vec::new());
+        for entries in entries.chunk_by(|one, other| one.position.kind == other.position.kind) {
+            let kind = &entries[0].position.kind;
+            let (file, end) = (self.open(kind)?, ends.entry(kind.clone()).or_default());
+            for (index, entry) in entries.iter().enumerate() {
+                source.read(entry, &mut batch)?;
+                if batch.len() >= BATCH_BYTES || index + 1 == entries.len() {
+                    write_if_different(&file, *end, &batch)
+                        .map_err(io_error_at(&self.path(kind)))?;
+                    *end += batch.len() as u64;
+                    batch.clear();
+                }
             }
-            let end = ends.entry(kind.clone()).or_default();
-            write_if_different(&files[kind], *end, &records)
-                .map_err(io_error_at(&self.path(kind)))?;
-            *end += records.len() as u64;
         }
         Ok(Written {
-            segments,
+            segments: summary(segments),
             starts,
             ends,
         })
+    }
+
+    fn length(&self, kind: &str) -> Option<u64> {
+        fs::metadata(self.path(kind)).ok().map(|it| it.len())
     }
 
     fn path(&self, kind: &str) -> PathBuf {
@@ -131,9 +194,23 @@ impl Merged {
     }
 }
 
+fn summary(segments: &[(PathBuf, u64)]) -> (u32, u64) {
+    let names = segments.iter().flat_map(|(path, length)| {
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        name.iter().copied().chain(length.to_be_bytes())
+    });
+    (
+        checksum(&names.collect::<Vec<_>>()),
+        segments.iter().map(|it| it.1).sum(),
+    )
+}
+
 fn write_if_different(file: &File, offset: u64, records: &[u8]) -> io::Result<()> {
-    if read_range(file, offset, offset + records.len() as u64)? == records {
-        return Ok(());
-    }
-    file.write_all_at(records, offset)
+    let found = read_range(file, offset, offset + records.len() as u64)?;
+    let same = found
+        .iter()
+        .zip(records)
+        .take_while(|(one, other)| one == other)
+        .count();
+    file.write_all_at(&records[same..], offset + same as u64)
 }

@@ -7,9 +7,10 @@
 //! Each node appends only to segments of its own, so no two nodes ever change the same file.
 //!
 //! Reading order: `log_files` (which of Asterisk's files hold records), `position` (how far one was read, through any rotation), `segment` (the
-//! stored format), `collector` (with `takeover`), `reader`, `upkeep` (joining and expiry), `merged` (a server's ordinary files), and this file's loop. Not here: the HTTP route, and pausing a standby's `queue_log` (`pbx_asterisk::queue_log`).
+//! stored format), `collector` (with `takeover` and `earlier`), `reader`, `upkeep` (joining and expiry), `merged` (a server's ordinary files), and this file's loop. Not here: the HTTP route, and pausing a standby's `queue_log` (`pbx_asterisk::queue_log`).
 
 mod collector;
+mod earlier;
 mod log_files;
 mod merged;
 mod position;
@@ -93,6 +94,7 @@ impl Worker {
     /// Copies some of the new records; returns whether more are waiting.
     fn collect(&mut self) -> bool {
         let queue_log = self.queue_log.settings();
+        self.collector.has_utc_times = queue_log.map(|it| it.has_cdr_in_utc);
         let queue_log = queue_log.map(|settings| settings.file_name.as_str());
         let result = self.collector.collect(queue_log, Timestamp::now());
         let error = result.as_ref().err().map(|error| chain(error));
@@ -227,7 +229,7 @@ impl CallRecords {
     }
 }
 
-/// Keeps a server's ordinary files up to date, on a thread of its own: the first pass reads all records, and must not hold up a move's flush.
+/// Keeps a server's ordinary files up to date, on a thread of its own: a pass may read all records, and must not hold up a move's flush.
 async fn merge(merged: Merged, folder: PathBuf) {
     let Ok(disk) = DiskThread::start("merged-records", (merged, folder)) else {
         return tracing::error!(

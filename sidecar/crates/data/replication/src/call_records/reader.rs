@@ -1,15 +1,17 @@
 //! Merges the segments of all nodes into one sequence of records, a day at a time.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io::{self, ErrorKind};
+use std::fs::File;
+use std::io::{self, BufReader, ErrorKind, Read as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use pbx_crds::error_chain::chain;
 use pbx_support::fs;
 
-use super::collector::{read_if_present, read_range};
+use super::collector::read_if_present;
 use super::position::Position;
 use super::segment::{self, Identity, hour_of};
 use crate::disk::{self, DiskError, io_error_at};
@@ -21,16 +23,43 @@ const CHUNK_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Located {
     pub position: Position,
-    pub segment: PathBuf,
+    pub segment: Arc<Path>,
     records: Range<usize>,
 }
 
-impl Located {
-    pub fn read(&self) -> Result<Vec<u8>, DiskError> {
-        let (start, end) = (self.records.start as u64, self.records.end as u64);
-        disk::open(&self.segment)
-            .and_then(|handle| read_range(&handle, start, end))
-            .map_err(io_error_at(&self.segment))
+/// Reads records. Most follow those before them in one segment, which therefore stays open.
+#[derive(Debug, Default)]
+pub struct Source {
+    /// With its position.
+    open: Option<(Arc<Path>, BufReader<File>, usize)>,
+}
+
+impl Source {
+    /// Appends the records to `bytes`.
+    pub fn read(
+        &mut self,
+        Located {
+            segment, records, ..
+        }: &Located,
+        bytes: &mut Vec<u8>,
+    ) -> Result<(), DiskError> {
+        let mut read = || {
+            let (mut file, at) = match self.open.take() {
+                Some((path, file, at)) if Arc::ptr_eq(&path, segment) => (file, at),
+                _ => (
+                    BufReader::with_capacity(CHUNK_BYTES, disk::open(segment)?),
+                    0,
+                ),
+            };
+            file.seek_relative(records.start.wrapping_sub(at).cast_signed() as i64)?;
+            let known = bytes.len();
+            bytes.resize(known + records.len(), 0);
+            file.read_exact(&mut bytes[known..])
+                .inspect_err(|_| bytes.truncate(known))?;
+            self.open = Some((segment.clone(), file, records.end));
+            Ok(())
+        };
+        read().map_err(io_error_at(segment))
     }
 }
 
@@ -45,11 +74,12 @@ impl Day {
     /// Adds the entries that are new, also if the segment is damaged.
     pub fn add(&mut self, path: &Path) -> Result<(), DiskError> {
         let parsed = segment::parse(&read_if_present(path)?.unwrap_or_default());
+        let segment = Arc::<Path>::from(path);
         for entry in parsed.entries {
             if self.seen.insert(entry.identity()) {
                 self.entries.push(Located {
                     position: entry.position,
-                    segment: path.to_owned(),
+                    segment: segment.clone(),
                     records: entry.records,
                 });
             }
@@ -79,6 +109,7 @@ pub struct Reader {
     segments: VecDeque<(i64, PathBuf)>,
     day: Day,
     located: VecDeque<Located>,
+    source: Source,
     /// Reported after all that can be read.
     error: Option<DiskError>,
 }
@@ -92,6 +123,7 @@ impl Reader {
             segments: VecDeque::new(),
             day: Day::default(),
             located: VecDeque::new(),
+            source: Source::default(),
             error: None,
         }
     }
@@ -108,7 +140,8 @@ impl Reader {
             while chunk.len() < CHUNK_BYTES
                 && let Some(located) = self.located.pop_front()
             {
-                chunk.extend(self.or_report(located.read()));
+                let read = self.source.read(&located, &mut chunk);
+                self.or_report(read);
             }
         } else if let Some((_, segment)) = self.segments.pop_front() {
             let added = self.day.add(&segment);

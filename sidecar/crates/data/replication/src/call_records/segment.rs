@@ -19,13 +19,19 @@ const HEADER_START: &[u8] = b"{\"recordBytes\":";
 const HOUR_SECONDS: i64 = 3600;
 const JOINED: (&str, &str) = ("00", "+joined");
 
+/// With the fields of a [`Position`]. `serde(flatten)` would take longer than all else in reading a record.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Header {
     record_bytes: usize,
     checksum: u32,
-    #[serde(flatten)]
-    position: Position,
+    id: u64,
+    kind: String,
+    time: Timestamp,
+    offset: u64,
+    first_line: u32,
+    head: u32,
+    tail: u32,
 }
 
 /// Records of one kind and time.
@@ -61,10 +67,25 @@ pub struct Parsed {
 }
 
 pub fn encode(position: &Position, records: &[u8]) -> Vec<u8> {
+    let Position {
+        id,
+        kind,
+        time,
+        offset,
+        first_line,
+        head,
+        tail,
+    } = position.clone();
     let header = Header {
         record_bytes: records.len(),
         checksum: checksum(records),
-        position: position.clone(),
+        id,
+        kind,
+        time,
+        offset,
+        first_line,
+        head,
+        tail,
     };
     let mut bytes = serde_json::to_vec(&header).expect("a header is JSON");
     bytes.push(b'\n');
@@ -93,9 +114,27 @@ pub fn parse(bytes: &[u8]) -> Parsed {
 fn parse_entry(bytes: &[u8], at: usize) -> Option<Entry> {
     let start = at + bytes[at..].iter().position(|byte| *byte == b'\n')? + 1;
     let header: Header = serde_json::from_slice(&bytes[at..start]).ok()?;
+    let Header {
+        id,
+        kind,
+        time,
+        offset,
+        first_line,
+        head,
+        tail,
+        ..
+    } = header;
     let records = start..start.checked_add(header.record_bytes)?;
     (checksum(bytes.get(records.clone())?) == header.checksum).then_some(Entry {
-        position: header.position,
+        position: Position {
+            id,
+            kind,
+            time,
+            offset,
+            first_line,
+            head,
+            tail,
+        },
         records,
     })
 }

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use pbx_support::fs;
 
 use super::collector::{SEGMENT_BYTES, sync_parent};
-use super::reader::{Day, Located, list_numbered, list_segments};
+use super::reader::{Day, Located, Source, list_numbered, list_segments};
 use super::segment::{self, hour_of, joined_at};
 use crate::disk::{self, DiskError, inherit_owner, io_error_at};
 
@@ -62,8 +62,11 @@ pub fn join_old(folder: &Path, now: Timestamp) -> Result<(), DiskError> {
 
 fn write_joined(day: &Path, entries: &[Located], mut time: Timestamp) -> Result<(), DiskError> {
     let (mut bytes, staged) = (Vec::new(), day.join("pbx-ha-joined.new"));
+    let mut source = Source::default();
     for (index, entry) in entries.iter().enumerate() {
-        bytes.extend(segment::encode(&entry.position, &entry.read()?));
+        let mut records = Vec::new();
+        source.read(entry, &mut records)?;
+        bytes.extend(segment::encode(&entry.position, &records));
         if bytes.len() as u64 >= SEGMENT_BYTES || index + 1 == entries.len() {
             let path = day.join(segment::joined_name(time));
             let write = || {
