@@ -98,7 +98,7 @@ fn of_interpreter(script: &str, named: &NamedFiles, root: &Root) -> Option<Strin
 fn sound_dirs(named: &NamedFiles, root: &Root) -> Vec<String> {
     let sounds = format!("{}/sounds", named.data_dir);
     let mut languages = root.list(&sounds).unwrap_or_default();
-    languages.retain(|name| !name.contains('.'));
+    languages.retain(|name| !name.contains('.') && !root.lacks(&format!("{sounds}/{name}")));
     languages.sort_by_key(|name| name != "en");
     let of_languages = languages
         .iter()

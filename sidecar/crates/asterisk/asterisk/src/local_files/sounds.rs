@@ -15,15 +15,16 @@ const MAX_DEPTH: u32 = 3;
 /// Programs fill them while calls run.
 const CACHES: [&str; 3] = ["cache", "tmp", "tts"];
 
-/// Leaves out the `replicated` folders, whose copies have a status of their own.
+/// Leaves out the `replicated` folders, whose copies have a status of their own, except where packages have files.
 pub fn count(data_dir: &str, replicated: &[String], root: &Root) -> SoundCounts {
     let languages = root.list(SOUNDS).unwrap_or_default().into_iter();
     let custom = languages.map(|it| format!("{SOUNDS}/{it}/custom"));
-    let replicated = ALWAYS
-        .map(String::from)
-        .into_iter()
-        .chain(custom)
-        .chain(replicated.iter().cloned());
+    let replicated = ALWAYS.map(String::from).into_iter().chain(custom).chain(
+        replicated
+            .iter()
+            .filter(|it| !it.starts_with(pbx_support::packages::FOLDER))
+            .cloned(),
+    );
     let skipped: BTreeSet<_> = replicated.filter_map(|it| identity(&it, root)).collect();
     let sounds = format!("{data_dir}/sounds");
     if identity(&sounds, root).is_some_and(|it| skipped.contains(&it)) {
@@ -31,6 +32,8 @@ pub fn count(data_dir: &str, replicated: &[String], root: &Root) -> SoundCounts 
     }
     let mut names = root.list(&sounds).unwrap_or_default();
     names.retain(|it| !it.contains('.') && !CACHES.contains(&&**it));
+    // The image has a link for each language that can be added.
+    names.retain(|it| identity(&format!("{sounds}/{it}"), root).is_some());
     names.sort();
     let counts = names.into_iter().take(MAX_FOLDERS).map(|name| {
         let count = count_in(&format!("{sounds}/{name}"), MAX_DEPTH, &skipped, root);
