@@ -13,12 +13,6 @@ use serde::{Deserialize, Serialize};
         .message("http.tlsPort needs a certificate: set tlsSecret, or remove http.tlsPort"),
     validation = Rule::new("!has(self.haast) || !has(self.haast.port) || (has(self.tlsSecret) && has(self.tokenSecret))")
         .message("haast.port needs TLS and a token: set tlsSecret and tokenSecret, or remove haast.port"),
-    validation = Rule::new("!has(self.ami) || !has(self.ami.tlsPort) || has(self.tlsSecret)")
-        .message("ami.tlsPort needs a certificate: set tlsSecret, or remove ami.tlsPort"),
-    validation = Rule::new("!has(self.webrtc) || !has(self.webrtc.tlsPort) || has(self.tlsSecret)")
-        .message("webrtc.tlsPort needs a certificate: set tlsSecret, or remove webrtc.tlsPort"),
-    validation = Rule::new("!has(self.ari) || !has(self.ari.tlsPort) || has(self.tlsSecret)")
-        .message("ari.tlsPort needs a certificate: set tlsSecret, or remove ari.tlsPort"),
     validation = Rule::new("!has(self.ari) || !has(self.webrtc) || !self.ari.enabled || !self.webrtc.enabled || (self.ari.port != self.webrtc.port && (!has(self.ari.tlsPort) || !has(self.webrtc.tlsPort) || self.ari.tlsPort != self.webrtc.tlsPort))")
         .message("ari and webrtc have the same port: choose another for one of them, such as ari.port 8090")
 )]
@@ -28,7 +22,8 @@ pub struct DoorsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub token_secret: Option<String>,
-    /// Name of a Secret of type kubernetes.io/tls for the TLS ports. Read again when it changes.
+    /// Name of a Secret of type kubernetes.io/tls for the TLS ports. Read again when it changes. Default for ami: the certificate of
+    /// manager.conf; for webrtc and ari: that of http.conf.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub tls_secret: Option<String>,
@@ -56,14 +51,14 @@ pub struct DoorsSpec {
     /// ARI: the REST interface of the active's Asterisk, for the users of ari.conf.
     #[serde(default, skip_serializing_if = "AriDoorSpec::is_default")]
     pub ari: AriDoorSpec,
-    /// The address to which the doors ari and webrtc apply permit, deny and acl of ari.conf and http.conf. Client: the one that the connection comes
+    /// The address to which the doors ari and webrtc apply permit, deny and acl of ari.conf, http.conf and pjsip.conf. Client: the one that the connection comes
     /// from, which a Service may have replaced. Loopback: 127.0.0.1 for every client. A change replaces the pods.
     /// Default: Client.
     #[serde(default, skip_serializing_if = "AddressRules::is_default")]
     pub address_rules: AddressRules,
 }
 
-/// The address to which the rules of ari.conf and http.conf are applied.
+/// The address to which the rules of ari.conf, http.conf and pjsip.conf are applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum AddressRules {
     /// The one that the connection comes from.
@@ -162,12 +157,8 @@ impl Default for DroongaDoorSpec {
 }
 
 /// The AMI hub.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(
-    validation = Rule::new("!self.enabled || has(self.usersSecret)")
-        .message("the AMI hub needs users: set usersSecret to a Secret whose entry users.yaml lists them, or set enabled to false")
-)]
 pub struct AmiDoorSpec {
     /// Whether the AMI hub runs. Default: false.
     #[serde(default)]
@@ -180,7 +171,7 @@ pub struct AmiDoorSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1024, max = 65535))]
     pub tls_port: Option<u16>,
-    /// Name of a Secret whose entry users.yaml lists the users. Needed when the hub is there.
+    /// Name of a Secret whose entry users.yaml lists the users. Default: the users of manager.conf.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub users_secret: Option<String>,

@@ -14,7 +14,7 @@ pub struct DoorsConfig {
     /// File with the token that actions and SysAdm's clients need; read again when it changes. Left out: no actions over TCP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// Certificate and key of the TLS ports; read again when they change.
+    /// Certificate and key of the TLS ports; read again when they change. Default for `ami`: those of manager.conf; for `webrtc` and `ari`: of http.conf.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
     /// Further HTTP settings.
@@ -51,10 +51,20 @@ impl DoorsConfig {
         self.ami.as_ref().is_some_and(|it| it.users_file.is_some())
     }
 
-    /// Whether ARI is served: by its own door, or as a path of `webrtc`.
+    /// Whether ARI is served: by its own door, as a path of `webrtc`, or where http.conf says.
     pub fn has_ari(&self) -> bool {
         let mut paths = self.webrtc.iter().flat_map(|it| &it.paths);
-        self.ari.is_some() || paths.any(|it| it.ends_with("/ari"))
+        self.ari.is_some() || self.follows_files() || paths.any(|it| it.ends_with("/ari"))
+    }
+
+    /// `webrtc`, if it has addresses of its own.
+    pub fn own_webrtc(&self) -> Option<&WebrtcDoor> {
+        (self.webrtc.as_ref()).filter(|it| it.listen.or(it.tls_listen).is_some())
+    }
+
+    /// Whether the sidecar listens where http.conf says, and for AMI over TLS where manager.conf says.
+    pub fn follows_files(&self) -> bool {
+        self.webrtc.is_some() && self.own_webrtc().is_none()
     }
 }
 
@@ -152,7 +162,7 @@ pub struct AmiDoor {
     /// Where it listens. Default with `asterisk.managedDir`: where manager.conf says.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
-    /// An address of manager.conf counts here even if it does not single out a server: `0.0.0.0`, `::` or a floating one. Otherwise loopback takes
+    /// An address of manager.conf or http.conf counts here even if it does not single out a server: `0.0.0.0`, `::` or a floating one. Otherwise loopback takes
     /// its place, since this server may lack the firewall of the one for which that was written.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub any_bindaddr: bool,
@@ -165,12 +175,12 @@ pub struct AmiDoor {
     /// Folder into which files with actions are moved, and where their answers are written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spool_dir: Option<PathBuf>,
-    /// File that lists the users.
+    /// File that lists the users. Default: those of manager.conf.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users_file: Option<PathBuf>,
 }
 
-/// WebRTC phones: SIP over websocket, at `/ws`.
+/// WebRTC phones: SIP over websocket, at `/ws`. Without `listen` and `tlsListen`: all that http.conf serves, at its addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct WebrtcDoor {

@@ -177,19 +177,25 @@ pub fn confirm(options: &Options, consequence: &str) -> Result<()> {
     if options.yes {
         return Ok(());
     }
-    let input = std::io::stdin();
     ensure!(
-        input.is_terminal(),
+        std::io::stdin().is_terminal(),
         "{consequence}. Nothing was changed: add --yes to go on"
     );
-    let _ = write!(std::io::stderr(), "{}. Go on? [y/N] ", plain(consequence));
-    let mut answer = String::new();
-    input.read_line(&mut answer).context("read the answer")?;
     ensure!(
-        matches!(&*answer.trim().to_lowercase(), "y" | "yes"),
+        ask(options, &format!("{consequence}. Go on?"))?,
         "nothing was changed"
     );
     Ok(())
+}
+
+/// Asks a person at a terminal. For a script, and with `--yes`, the answer is no.
+pub fn ask(options: &Options, question: &str) -> Result<bool> {
+    let (input, mut answer) = (std::io::stdin(), String::new());
+    if !options.yes && input.is_terminal() {
+        let _ = write!(std::io::stderr(), "{} [y/N] ", plain(question));
+        input.read_line(&mut answer).context("read the answer")?;
+    }
+    Ok(matches!(&*answer.trim().to_lowercase(), "y" | "yes"))
 }
 
 /// Asks a person at a terminal. A script only gets the warning.

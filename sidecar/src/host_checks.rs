@@ -4,6 +4,7 @@
 //! Asterisk listens at the floating address, so a peer's kernel refuses a probe of the same port at its own address. That refusal shows that no firewall
 //! is in the way, and the fence stays shut. Where no address floats, the fence itself covers those ports, and nothing is probed.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -38,15 +39,28 @@ const PROBE: &[u8] = b"\r\n\r\n";
 pub struct HostFindings {
     pub blocked_ports: Vec<BlockedPort>,
     pub problem: Option<Problem>,
-    pub ami: AmiFindings,
+    pub ami: PortFindings,
+    pub http: PortFindings,
     pub surroundings: Option<Surroundings>,
 }
 
-/// What has come of manager.conf's address.
+/// What has come of the addresses of manager.conf, or of http.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AmiFindings {
-    pub port: Option<u16>,
+pub struct PortFindings {
+    pub ports: BTreeSet<u16>,
     pub problem: Option<Problem>,
+}
+
+impl PortFindings {
+    pub fn new(node: &str, ports: impl Iterator<Item = u16>, messages: &[String]) -> Self {
+        Self {
+            ports: ports.collect(),
+            problem: (!messages.is_empty()).then(|| Problem {
+                reason: Reason::ConfigIgnored,
+                message: format!("on {node}: {}", messages.join("; ")),
+            }),
+        }
+    }
 }
 
 /// Probes the peers.
@@ -88,9 +102,13 @@ impl HostChecks {
         checks
     }
 
-    pub fn report_ami(&self, ami: &AmiFindings) {
+    pub fn report_ports(
+        &self,
+        part: fn(&mut HostFindings) -> &mut PortFindings,
+        found: &PortFindings,
+    ) {
         self.findings
-            .send_if_modified(|known| std::mem::replace(&mut known.ami, ami.clone()) != *ami);
+            .send_if_modified(|known| std::mem::replace(part(known), found.clone()) != *found);
     }
 
     async fn repeat(self) {
@@ -111,8 +129,8 @@ impl HostChecks {
             let new = HostFindings {
                 blocked_ports,
                 problem,
-                ami: self.findings.latest().ami,
                 surroundings: Some(surroundings::read()),
+                ..self.findings.latest()
             };
             let difference = surroundings::difference(&self.view.latest());
             pbx_support::problems::publish(Reason::ServerDiffers, difference);

@@ -8,6 +8,7 @@ pub mod ami;
 pub mod ari;
 pub mod asterisk_chroot;
 pub mod bare_hosts;
+pub mod brought;
 pub mod browser;
 pub mod browser_phone;
 pub mod call;

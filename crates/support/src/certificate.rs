@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{InconsistentKeys, ServerConfig};
 
 /// The minimum time between two reloads of the files.
@@ -116,10 +116,27 @@ impl Source {
         let key = PrivateKeyDer::from_pem_file(&self.key)
             .map_err(|why| CertificateError::ReadKey(self.key.clone(), why))?;
         let provider = Arc::new(pbx_pinned_tls::crypto_provider());
+        let unusable = |why| CertificateError::Pair(self.certificate.clone(), why);
+        let pair = CertifiedKey::new(
+            chain,
+            provider
+                .key_provider
+                .load_private_key(key)
+                .map_err(unusable)?,
+        );
+        // rustls cannot parse certificates of version 1, which Asterisk's `ast_tls_cert` makes. It can serve them.
+        match pair.keys_match() {
+            Err(
+                why @ (rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)
+                | rustls::Error::NoCertificatesPresented),
+            ) => return Err(unusable(why)),
+            _ => {}
+        }
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-            .map_err(|why| CertificateError::Pair(self.certificate.clone(), why))?;
+            .map_err(unusable)?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
         config.alpn_protocols.clone_from(&self.protocols);
         Ok(Arc::new(config))
     }

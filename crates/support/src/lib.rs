@@ -1,6 +1,6 @@
 //! What several programs and libraries need: clocks and timers ([`clock`]), the node's [`role`], timeouts that wait out a [`suspension`], helpers for [`metrics`], the log format ([`mod@log`]),
 //! running users' commands ([`command`]), reloading a [`certificate`], files that Asterisk can change ([`fs`]), inotify ([`folder_watch`], [`poll_gate`]), the [`priority`] of
-//! threads, the end at a [`mod@panic`], a [`task_queue`], the [`tcp_table`], a person's [`text`], and reading [`watch`] channels.
+//! threads, the end at a [`mod@panic`], the files of [`packages`], a [`task_queue`], the [`tcp_table`], a person's [`text`], and reading [`watch`] channels.
 //!
 //! Invariants:
 //! - [`fs`] follows no link out of Asterisk's folders, and `clippy.toml` forbids its namesakes in `std::fs`.
@@ -15,6 +15,7 @@ pub mod folder_watch;
 pub mod fs;
 pub mod log;
 pub mod metrics;
+pub mod packages;
 pub mod panic;
 pub mod poll_gate;
 pub mod priority;

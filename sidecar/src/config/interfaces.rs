@@ -24,8 +24,12 @@ pub fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
             webrtc.and_then(|interface| interface.tls_listen),
         ),
     ];
-    for (field, _) in tls.iter().filter(|(_, listen)| listen.is_some()) {
-        if doors.tls.is_none() {
+    // The others can take the certificate of Asterisk's files.
+    for (field, listen) in [
+        ("http.tlsListen", doors.http.tls_listen),
+        ("haast.listen", haast),
+    ] {
+        if listen.is_some() && doors.tls.is_none() {
             problems.push(format!(
                 "doors.{field}: needs a certificate: set doors.tls, or remove it"
             ));
@@ -35,17 +39,12 @@ pub fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
         problems
             .push("doors.haast.listen: needs a token: set doors.tokenFile, or remove it".into());
     }
-    // With `managedDir`, manager.conf has the users and the address.
-    if let Some(interface) = ami.filter(|_| file.asterisk.managed_dir.is_none()) {
-        if interface.users_file.is_none() {
-            problems.push("doors.ami.usersFile: missing: name a file that lists the users".into());
-        }
-        if interface.listen.is_none()
-            && interface.tls_listen.is_none()
-            && interface.socket.is_none()
-        {
-            problems.push("doors.ami.listen: missing: give listen, tlsListen or socket".into());
-        }
+    // With `managedDir`, manager.conf has the address.
+    if let Some(interface) = ami.filter(|_| file.asterisk.managed_dir.is_none())
+        && interface.listen.or(interface.tls_listen).is_none()
+        && interface.socket.is_none()
+    {
+        problems.push("doors.ami.listen: missing: give listen, tlsListen or socket".into());
     }
     if let Some(interface) = webrtc {
         check_webrtc(interface, problems);
@@ -108,7 +107,7 @@ fn check_ari(file: &SidecarConfig, problems: &mut Vec<String>) {
 }
 
 fn check_webrtc(interface: &WebrtcDoor, problems: &mut Vec<String>) {
-    if interface.listen.is_none() && interface.tls_listen.is_none() {
+    if interface.listen.or(interface.tls_listen).is_none() && !interface.paths.is_empty() {
         problems.push("doors.webrtc.listen: missing: give listen or tlsListen".into());
     }
     // A path that matches everything would expose all of Asterisk's HTTP server.
@@ -146,7 +145,6 @@ doors: {http: {tlsListen: '0.0.0.0:8443'}, haast: {listen: '0.0.0.0:3002'}, droo
             "doors.http.tlsListen: needs a certificate",
             "doors.haast.listen: needs a certificate",
             "doors.haast.listen: needs a token",
-            "doors.ami.usersFile: missing",
             "doors.ami.listen: missing",
             "doors.ari.listen: missing",
             "calls.applications: needs the recovery of calls",

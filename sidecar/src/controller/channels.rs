@@ -37,7 +37,7 @@ pub struct Channels {
     /// Publishes the running Asterisk to the replication tasks.
     pub asterisk: watch::Sender<Option<AsteriskProcess>>,
     /// Tells the doors of the address rules.
-    pub http_server: crate::listeners::local_door::CurrentServer,
+    pub http_server: crate::listeners::http_ports::CurrentServer,
     pub calls: CallChannels,
     pub data: DataChannels,
     pub configuration: ConfigurationChannels,

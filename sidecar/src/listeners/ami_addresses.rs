@@ -1,20 +1,18 @@
-//! Has a server's AMI hub listen where manager.conf says, unless the sidecar's file names the address.
+//! Has a server's AMI hub listen where manager.conf says, unless the sidecar's file names the address, and use manager.conf's certificate.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use nix::sys::socket::SockaddrStorage;
 use pbx_ami::shell::{ChangingListeners, Endpoint};
-use pbx_asterisk_config::{Manager, ManagerUser, hub_addresses};
-use pbx_crds::Reason;
-use pbx_crds::report::Problem;
+use pbx_asterisk_config::{Manager, ManagerUser, TlsListener, hub_addresses};
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_crds::sidecar_doors::AmiDoor;
 use pbx_support::watch::{LatestAndUpdate as _, Publish as _};
 use tokio::sync::watch;
 
 use crate::config::ValidatedConfig;
-use crate::host_checks::{AmiFindings, HostChecks};
+use crate::host_checks::{HostChecks, PortFindings};
 
 /// Follows manager.conf.
 pub struct AmiAddresses {
@@ -27,18 +25,19 @@ pub struct AmiAddresses {
 
 impl AmiAddresses {
     pub fn follow(&mut self, manager: &Manager) {
-        let (file, of_manager) = (&self.config.file, manager.address);
+        let file = &self.config.file;
         let door = file.doors.ami.clone().unwrap_or_default();
-        let followed = of_manager.filter(|_| door.listen.is_none()).into_iter();
-        let wanted: Vec<_> = followed
-            .flat_map(|it| hub_addresses::followed(file, it))
-            .map(|address| Endpoint {
-                address,
-                is_floating: hub_addresses::is_floating(file, address.ip()),
-            })
-            .collect();
-        let mut messages = Vec::from_iter(too_wide(file, of_manager, is_in_network_of));
-        messages.extend(too_narrow(file, manager));
+        let wanted = endpoints(file, manager);
+        let mut messages = Vec::new();
+        if file.asterisk.managed_dir.is_some() {
+            messages.extend(too_wide(file, manager.address, is_in_network_of));
+            messages.extend(too_narrow(file, manager));
+        } else if door.users_file.is_none() && manager.users.is_empty() {
+            messages.push("the AMI hub has no users: write `enabled = yes` and a user with a secret into manager.conf".into());
+        }
+        if door.tls_listen.is_some() && file.doors.tls.is_none() && manager.tls.is_none() {
+            messages.push(super::no_certificate("AMI", "manager.conf"));
+        }
         for (address, cause) in self.listeners.failures.latest_and_update() {
             messages.push(format!(
                 "the AMI hub cannot listen on {address} ({cause}): free that port, or change manager.conf"
@@ -46,20 +45,44 @@ impl AmiAddresses {
         }
         let is_needed = has_own_listener(&door) || !wanted.is_empty();
         self.is_needed.publish(is_needed);
+        let ports = wanted.iter().map(|it| it.address.port());
+        let found = PortFindings::new(&self.config.node, ports, &messages);
         self.listeners.wanted.publish(wanted);
-        self.host.report_ami(&AmiFindings {
-            port: of_manager.map(|it| it.port()),
-            problem: (!messages.is_empty()).then(|| Problem {
-                reason: Reason::ConfigIgnored,
-                message: format!("on {}: {}", self.config.node, messages.join("; ")),
-            }),
-        });
+        self.host.report_ports(|all| &mut all.ami, &found);
     }
 
     /// Waits until other addresses fail than [`Self::follow`] has reported.
     pub async fn failures_changed(&mut self) -> bool {
         self.listeners.failures.changed().await.is_ok()
     }
+}
+
+/// Those beside the ones that the sidecar's file describes in full.
+fn endpoints(file: &SidecarConfig, manager: &Manager) -> Vec<Endpoint> {
+    let door = file.doors.ami.clone().unwrap_or_default();
+    let is_managed = file.asterisk.managed_dir.is_some();
+    let plain = manager
+        .address
+        .filter(|_| is_managed && door.listen.is_none());
+    let plain = plain
+        .into_iter()
+        .flat_map(|it| hub_addresses::followed(file, it));
+    let mut all: Vec<_> = plain.map(|address| (address, None)).collect();
+    if let Some(TlsListener { address, files }) = &manager.tls {
+        let addresses = match door.tls_listen {
+            Some(own) if file.doors.tls.is_none() => vec![own],
+            None if file.doors.follows_files() => hub_addresses::followed(file, *address),
+            _ => Vec::new(),
+        };
+        let files = [files.certificate.clone(), files.key.clone()];
+        all.extend(addresses.into_iter().map(|it| (it, Some(files.clone()))));
+    }
+    let endpoint = |(address, tls): (SocketAddr, _)| Endpoint {
+        address,
+        is_floating: hub_addresses::is_floating(file, address.ip()),
+        tls,
+    };
+    all.into_iter().map(endpoint).collect()
 }
 
 /// Whether the sidecar's file itself gives clients a way to the hub.

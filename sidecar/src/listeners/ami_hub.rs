@@ -96,8 +96,9 @@ fn start(
     let mut source = UserSource {
         file: interface.users_file.clone(),
         of_manager: Vec::new(),
+        has_users_of_manager: file.asterisk.managed_dir.is_some() || interface.users_file.is_none(),
     };
-    if file.asterisk.managed_dir.is_some() {
+    if source.has_users_of_manager {
         // A listener of the sidecar's file opens before a configuration is in use, and must not take its clients for intruders meanwhile.
         let (asterisk, values) = (&file.asterisk, &inputs.config.values);
         let first = read_manager(&asterisk.config_dir, &user_dirs(asterisk), values);
@@ -123,20 +124,17 @@ fn start(
     let settings = settings.map_err(|problems| anyhow!(problems.join("; ")))?;
     let hub = shell::start(&settings, route)?;
     inputs.metrics.ami_hub.set(hub.counters.clone());
-    let following = if file.asterisk.managed_dir.is_some() {
-        let login_logs = login_log::start(&file.asterisk.file_system());
-        Some(Following {
-            manager: inputs.manager.clone(),
-            addresses: AmiAddresses {
-                config: inputs.config.clone(),
-                listeners: hub.listeners.clone(),
-                host,
-                is_needed,
-            },
-            login_logs: login_logs.context("cannot start a thread")?,
-        })
-    } else {
-        None
+    let login_logs = file.asterisk.managed_dir.as_ref();
+    let login_logs = login_logs.map(|_| login_log::start(&file.asterisk.file_system()));
+    let following = Following {
+        manager: inputs.manager.clone(),
+        addresses: AmiAddresses {
+            config: inputs.config.clone(),
+            listeners: hub.listeners.clone(),
+            host,
+            is_needed,
+        },
+        login_logs: login_logs.transpose().context("cannot start a thread")?,
     };
     let queue = Queue::start(&file.record_dir.join(QUEUE_FILE), hub)?;
     if let Some((folder, write)) = settings.spool {
@@ -161,8 +159,7 @@ async fn only_loopback(request: Request, next: Next) -> Response {
     if from.is_some_and(|from| from.ip().to_canonical().is_loopback()) {
         return next.run(request).await;
     }
-    let message =
-        "AMI by HTTP is only for this server: for other machines set doors.ami.usersFile\n";
+    let message = "AMI by HTTP is only for this server: for other machines set doors.ami.usersFile, or usersSecret on Kubernetes\n";
     (StatusCode::FORBIDDEN, message).into_response()
 }
 
@@ -170,11 +167,13 @@ async fn only_loopback(request: Request, next: Next) -> Response {
 struct UserSource {
     file: Option<PathBuf>,
     of_manager: Vec<UserConfig>,
+    has_users_of_manager: bool,
 }
 
 impl UserSource {
     fn take_users(&mut self, manager: &Manager) {
-        self.of_manager = manager.users.iter().cloned().filter_map(hub_user).collect();
+        let users = manager.users.iter().filter(|_| self.has_users_of_manager);
+        self.of_manager = users.cloned().filter_map(hub_user).collect();
     }
 
     /// Of two users with one name, that of the file counts.
@@ -193,7 +192,8 @@ impl UserSource {
 struct Following {
     manager: watch::Receiver<Option<Arc<Manager>>>,
     addresses: AmiAddresses,
-    login_logs: watch::Sender<Vec<PathBuf>>,
+    /// Only on servers.
+    login_logs: Option<watch::Sender<Vec<PathBuf>>>,
 }
 
 impl Following {
@@ -262,14 +262,14 @@ fn with_secret(user: UserConfig) -> UserConfig {
 /// Reloads the users when their file, or a secret file that it names, changes, and follows manager.conf. An invalid list changes nothing.
 async fn watch_files(
     mut source: UserSource,
-    mut following: Option<Following>,
+    mut following: Following,
     mut known: Vec<UserConfig>,
     users: Users,
 ) {
     loop {
         let manager = tokio::select! {
             () = sleep_coalesced(USERS_POLL_INTERVAL) => None,
-            Some(manager) = async { following.as_mut()?.changed().await } => Some(manager),
+            Some(manager) = following.changed() => Some(manager),
         };
         if let Some(manager) = &manager {
             source.take_users(manager);
@@ -283,10 +283,10 @@ async fn watch_files(
             ),
         }
         // After the users, who may log in as soon as an address is open.
-        if let Some((following, manager)) = following.as_mut().zip(manager) {
-            following
-                .login_logs
-                .send_replace(manager.login_logs.clone());
+        if let Some(manager) = manager {
+            if let Some(login_logs) = &following.login_logs {
+                login_logs.send_replace(manager.login_logs.clone());
+            }
             following.addresses.follow(&manager);
         }
     }
@@ -477,6 +477,7 @@ mod tests {
         let source = UserSource {
             file: Some(path.clone()),
             of_manager: Vec::new(),
+            has_users_of_manager: false,
         };
         let mut known = users(&path).unwrap();
         let live = Users::new(users_of(&known, &mut Vec::new()));

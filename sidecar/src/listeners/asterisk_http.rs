@@ -31,13 +31,13 @@ use pbx_support::watch::{Latest as _, LatestAndUpdate as _, Publish as _};
 use socket2::SockRef;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::address_rules::{self, Judge};
 use super::ari::{AriDoor, MAX_RESPONSE_BYTES};
 use super::http::ClientSocket;
-use super::local_door::Servers;
+use super::http_ports::Servers;
 use super::{ListenerInputs, fd_limit};
 use crate::daemon::CoreView;
 
@@ -92,13 +92,15 @@ pub enum Served {
     /// [`WEBSOCKET_PATH`], and these paths with all below them.
     Webrtc(Arc<[String]>),
     Ari,
-    /// Every path, in every role: [`super::local_door`].
+    /// All that the owner's files offer. For this machine's programs it is [`Self::Local`].
+    OfFiles,
+    /// Every path, in every role: [`super::http_ports`].
     Local,
 }
 
 #[derive(Clone)]
 struct ProxyState {
-    /// Where its server is, unless that is private.
+    /// Where its server is, unless its files say so.
     asterisk: SocketAddr,
     servers: Servers,
     address_rules: AddressRules,
@@ -122,7 +124,9 @@ pub fn router(served: Served, ari: Option<AriDoor>, inputs: &ListenerInputs) -> 
         servers: inputs.http_server.subscribe(),
         address_rules: match served {
             Served::Local => AddressRules::Client,
-            Served::Webrtc(_) | Served::Ari => inputs.config.file.doors.address_rules,
+            Served::Webrtc(_) | Served::Ari | Served::OfFiles => {
+                inputs.config.file.doors.address_rules
+            }
         },
         judge: Arc::default(),
         served,
@@ -162,16 +166,24 @@ async fn handle(
 }
 
 async fn forward(
-    shared: ProxyState,
+    mut shared: ProxyState,
     from: IpAddr,
     mut request: Request,
 ) -> Result<Response, Refusal> {
+    if matches!(shared.served, Served::OfFiles) && from.is_loopback() {
+        (shared.served, shared.ari) = (Served::Local, None);
+    }
+    let server = shared.servers.latest();
     let path = request.uri().path();
     let is_for_media = shared.ari.as_ref().is_some_and(|it| it.is_for_media(path));
     let ari = shared.ari.filter(|it| it.serves(path));
     let (is_served, crowd) = match &shared.served {
         Served::Webrtc(paths) => (is_served(path, paths), "WebrtcCrowd"),
         Served::Ari => (ari.is_some() || is_for_media, "AriCrowd"),
+        Served::OfFiles => (
+            server.as_ref().is_some_and(|it| it.access.is_offered(path)),
+            "HttpCrowd",
+        ),
         Served::Local => (true, "HttpCrowd"),
     };
     if !is_served {
@@ -181,7 +193,7 @@ async fn forward(
         matches!(shared.served, Served::Local),
         shared.is_active.latest(),
     );
-    let Some(server) = shared.servers.latest() else {
+    let Some(server) = server else {
         return Err(if is_active {
             Refusal::NoAnswer
         } else {
@@ -193,6 +205,7 @@ async fn forward(
         AddressRules::Loopback => LOOPBACK,
     };
     let is_left_to_asterisk = client == LOOPBACK && server.vacated_port().is_none();
+    let is_browser = server.access.is_for_sip(path) && !client.is_loopback();
     let is_admitted = is_left_to_asterisk
         || server.access.admits(path, client)
         || (is_local && address_rules::pin_own_user(&server, &mut request));
@@ -217,10 +230,14 @@ async fn forward(
     *request.uri_mut() = Uri::from(target.unwrap_or(PathAndQuery::from_static("/")));
     let mut upstream = Upstream {
         asterisk: shared.asterisk,
+        source: None,
         servers: shared.servers,
         active_permit,
         websockets: shared.websockets,
     };
+    if is_browser {
+        upstream.stand_in_for(client, &server);
+    }
     let judged = shared
         .judge
         .judge_user(&server, &mut upstream, (&mut request, client), is_active);
@@ -237,12 +254,28 @@ async fn forward(
 #[derive(Clone)]
 pub(super) struct Upstream {
     asterisk: SocketAddr,
+    /// The address at which Asterisk sees a browser.
+    source: Option<IpAddr>,
     pub(super) servers: Servers,
     pub(super) active_permit: ActivePermit,
     websockets: Websockets,
 }
 
 impl Upstream {
+    /// The connection ends when new rules tell `client` from others with the same stand-in: it would get their verdicts.
+    fn stand_in_for(&mut self, client: IpAddr, server: &HttpServer) {
+        let (source, mut servers) = (
+            server.access.stand_ins.address_for(client),
+            self.servers.clone(),
+        );
+        self.source = Some(source);
+        let has_changed = move |server: &Option<Arc<HttpServer>>| {
+            (server.as_ref()).is_some_and(|it| it.access.stand_ins.address_for(client) != source)
+        };
+        let change = async move { drop(servers.wait_for(has_changed).await) };
+        self.active_permit.end_also_at(change);
+    }
+
     /// Forwards a request as it is, and the websocket that it may open.
     pub(super) async fn pass(self, mut request: Request) -> Result<Response, Refusal> {
         let client = request.extensions_mut().remove::<OnUpgrade>();
@@ -269,14 +302,13 @@ impl Upstream {
 
     /// Also returns the address at which Asterisk sees the request.
     pub(super) async fn send(&self, request: Request) -> anyhow::Result<(Response, SocketAddr)> {
-        let permit = self.active_permit.clone();
-        let sent = match self
-            .servers
-            .latest()
-            .filter(|it| it.vacated_port().is_some())
-        {
-            Some(server) => send_to_private(&server, request, permit).await,
-            None => send_upstream(self.asterisk, request, permit).await,
+        let (server, mut asterisk) = (self.servers.latest(), self.asterisk);
+        if let Some(endpoint) = server.as_ref().and_then(|it| it.access.endpoint.as_ref()) {
+            asterisk.set_port(endpoint.port);
+        }
+        let sent = match server.filter(|it| it.vacated_port().is_some()) {
+            Some(server) => send_to_private(&server, request, self).await,
+            None => send_upstream(asterisk, request, self).await,
         };
         sent.inspect_err(|error| tracing::debug!(%error, "Asterisk's HTTP server does not answer"))
     }
@@ -286,7 +318,7 @@ impl Upstream {
 async fn send_to_private(
     server: &HttpServer,
     mut request: Request,
-    active_permit: ActivePermit,
+    upstream: &Upstream,
 ) -> anyhow::Result<(Response, SocketAddr)> {
     let below_ari = server.access.below_ari(request.uri().path());
     let is_description = below_ari.is_some_and(|it| it.starts_with("/api-docs/"));
@@ -297,7 +329,7 @@ async fn send_to_private(
         .map_or("/", PathAndQuery::as_str);
     *request.uri_mut() = server.private_target(target).parse()?;
     let asterisk = SocketAddr::new(LOOPBACK, PRIVATE_HTTP_PORT);
-    let (response, address) = send_upstream(asterisk, request, active_permit).await?;
+    let (response, address) = send_upstream(asterisk, request, upstream).await?;
     let Some(host) = host.filter(|_| is_description && response.status() == StatusCode::OK) else {
         return Ok((response, address));
     };
@@ -379,14 +411,18 @@ impl ActivePermit {
     }
 }
 
-/// Sends `request` over a connection of its own, which ends with the answer's body or with the `active_permit`. Also returns the address at
+/// Sends `request` over a connection of its own, which ends with the answer's body or with the client's permit. Also returns the address at
 /// which Asterisk sees it.
 async fn send_upstream(
     asterisk: SocketAddr,
     request: Request,
-    mut active_permit: ActivePermit,
+    upstream: &Upstream,
 ) -> anyhow::Result<(Response, SocketAddr)> {
-    let socket = TcpStream::connect(asterisk).await?;
+    let (socket, mut active_permit) = (TcpSocket::new_v4()?, upstream.active_permit.clone());
+    if let Some(source) = upstream.source {
+        socket.bind((source, 0).into())?;
+    }
+    let socket = socket.connect(asterisk).await?;
     socket.set_nodelay(true)?;
     let address = socket.local_addr()?;
     let (mut sender, connection) = http1::Builder::new()

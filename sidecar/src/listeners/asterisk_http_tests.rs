@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
 use crate::listeners::http;
-use crate::listeners::local_door::CurrentServer;
+use crate::listeners::http_ports::CurrentServer;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const UPGRADE: &str = "connection: Upgrade\r\nupgrade: websocket\r\n";

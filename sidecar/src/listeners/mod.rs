@@ -1,7 +1,7 @@
 //! The interfaces for clients: HTTP, AMI, ARI, WebRTC and the compatibility protocols.
 //!
 //! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`route`] and [`actions`] (which node carries out a request), [`http`],
-//! [`ami_hub`], [`ami_addresses`], [`login_log`], [`asterisk_http`], [`address_rules`], [`local_door`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
+//! [`ami_hub`], [`ami_addresses`], [`login_log`], [`asterisk_http`], [`address_rules`], [`http_ports`], [`ari`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
 
 mod actions;
 mod address_rules;
@@ -13,7 +13,7 @@ pub mod fd_limit;
 pub mod health_check;
 mod heartbeat;
 pub mod http;
-pub mod local_door;
+pub mod http_ports;
 mod login_log;
 mod open;
 pub use open::on_dropped;
@@ -63,7 +63,7 @@ pub struct ListenerInputs {
     /// The next job's number.
     pub next_job_id: Arc<AtomicU64>,
     /// Asterisk's HTTP server, and who may reach it.
-    pub http_server: local_door::CurrentServer,
+    pub http_server: http_ports::CurrentServer,
     /// What the configuration in use says of AMI; `None` before the first.
     pub manager: watch::Receiver<Option<Arc<pbx_asterisk_config::Manager>>>,
     /// Those of WebRTC phones.
@@ -90,6 +90,13 @@ pub fn start(
     let from_peers = streams.routes.subscribe(Service::Action);
     tokio::spawn(dispatcher.clone().serve_peers(from_peers));
     tokio::spawn(dispatcher.serve(requests_rx));
-    open::open_to_asterisk(inputs, &ari);
+    open::open_to_asterisk(inputs, &ari, served.3.clone());
     open::open(inputs, &api, served, &mut streams.routes);
+}
+
+/// For a TLS port of `doors` that has no certificate.
+fn no_certificate(door: &str, file: &str) -> String {
+    format!(
+        "the TLS port of {door} is closed: set tlsenable, tlsbindaddr and tlscertfile in {file}, or doors.tlsSecret (on servers: doors.tls)"
+    )
 }

@@ -1,7 +1,9 @@
 //! Opens each configured listener. One that fails to open is logged and does not stop the others.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use pbx_api::tls::Tls;
 use pbx_api::token::Token;
@@ -20,7 +22,9 @@ use tokio::net::TcpListener;
 use super::ari::AriDoor;
 use super::asterisk_http::{self, Served};
 use super::http::Transport;
-use super::{ListenerInputs, ami_hub, heartbeat, http, local_door};
+use super::http_ports::{Door, HttpPorts};
+use super::{ListenerInputs, ami_hub, heartbeat, http};
+use crate::host_checks::HostChecks;
 use crate::tcp_listener;
 
 /// Opens the listeners; those that also serve peers subscribe to `routes`.
@@ -252,25 +256,13 @@ fn open_http(
 }
 
 /// Opens the doors to Asterisk's HTTP server.
-pub fn open_to_asterisk(inputs: &ListenerInputs, ari: &AriDoor) {
+pub fn open_to_asterisk(inputs: &ListenerInputs, ari: &AriDoor, host: HostChecks) {
     let doors = &inputs.config.file.doors;
-    let for_phones = doors.webrtc.as_ref().map(|it| {
-        let names = ["WebRTC phones' ws", "WebRTC phones' wss"];
-        (
-            Served::Webrtc(it.paths.clone().into()),
-            names,
-            (it.listen, it.tls_listen),
-        )
-    });
-    let for_programs = doors.ari.as_ref();
-    let for_programs = for_programs.map(|it| {
-        (
-            Served::Ari,
-            ["ARI", "ARI over TLS"],
-            (it.listen, it.tls_listen),
-        )
-    });
-    for (served, names, listen) in for_phones.into_iter().chain(for_programs) {
+    let mut routers = BTreeMap::from([(
+        Door::Local,
+        asterisk_http::router(Served::Local, None, inputs),
+    )]);
+    let mut open = |door, served, names, listen| {
         let router = asterisk_http::router(served, Some(ari.clone()), inputs);
         serve_http(
             inputs,
@@ -279,13 +271,35 @@ pub fn open_to_asterisk(inputs: &ListenerInputs, ari: &AriDoor) {
             Transport::Plain,
             (&router, doors.has_ari()),
         );
+        routers.insert(door, router);
+    };
+    if let Some(it) = doors.own_webrtc() {
+        let (served, names) = (
+            Served::Webrtc(it.paths.clone().into()),
+            ["WebRTC phones' ws", "WebRTC phones' wss"],
+        );
+        open(Door::Webrtc, served, names, (it.listen, it.tls_listen));
     }
-    let router = asterisk_http::router(Served::Local, None, inputs);
-    tokio::spawn(local_door::serve(
-        inputs.http_server.clone(),
-        router,
-        on_dropped(inputs),
-    ));
+    if let Some(it) = &doors.ari {
+        open(
+            Door::Ari,
+            Served::Ari,
+            ["ARI", "ARI over TLS"],
+            (it.listen, it.tls_listen),
+        );
+    }
+    if doors.follows_files() {
+        routers.insert(
+            Door::OfFiles,
+            asterisk_http::router(Served::OfFiles, Some(ari.clone()), inputs),
+        );
+    }
+    let ports = HttpPorts {
+        current: inputs.http_server.clone(),
+        routers: Arc::new(routers),
+        on_dropped: on_dropped(inputs),
+    };
+    tokio::spawn(ports.run(inputs.config.node.clone(), host));
 }
 
 /// Serves `router` on a plain port and on one for TLS, as far as they are asked for.

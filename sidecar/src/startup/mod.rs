@@ -135,7 +135,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         view,
         report,
         asterisk: watch::Sender::new(None),
-        http_server: listeners::local_door::CurrentServer::default(),
+        http_server: listeners::http_ports::CurrentServer::new(&config.file),
     };
     let (controller_tx, requests) = mpsc::channel(REQUESTS);
     let (job_updates, _) = broadcast::channel(pbx_api::JOB_UPDATES_CAPACITY);

@@ -192,7 +192,7 @@ fn service_ports(config: &ValidatedConfig, protocol: Protocol) -> Vec<RangeInclu
     plan.map_or_default(|it| it.service_ports(protocol))
 }
 
-/// All at which clients connect to a floating address, with the one that manager.conf has at the time.
+/// All at which clients connect to a floating address, with those that manager.conf and http.conf have at the time.
 fn tcp_ports(
     config: &ValidatedConfig,
     mut host: watch::Receiver<HostFindings>,
@@ -202,8 +202,9 @@ fn tcp_ports(
     host.mark_changed();
     tokio::spawn(async move {
         while host.changed().await.is_ok() {
-            let of_ami = host.latest_and_update().ami.port;
-            let all = fixed.iter().cloned().chain(of_ami.map(|it| it..=it));
+            let HostFindings { ami, http, .. } = host.latest_and_update();
+            let of_files = ami.ports.into_iter().chain(http.ports);
+            let all = fixed.iter().cloned().chain(of_files.map(|it| it..=it));
             sender.send_replace(all.collect());
         }
     });

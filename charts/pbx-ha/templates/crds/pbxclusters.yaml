@@ -3270,7 +3270,7 @@ spec:
                 properties:
                   addressRules:
                     description: |-
-                      The address to which the doors ari and webrtc apply permit, deny and acl of ari.conf and http.conf. Client: the one that the connection comes
+                      The address to which the doors ari and webrtc apply permit, deny and acl of ari.conf, http.conf and pjsip.conf. Client: the one that the connection comes
                       from, which a Service may have replaced. Loopback: 127.0.0.1 for every client. A change replaces the pods.
                       Default: Client.
                     enum:
@@ -3302,15 +3302,12 @@ spec:
                         nullable: true
                         type: integer
                       usersSecret:
-                        description: Name of a Secret whose entry users.yaml lists the users. Needed when the hub is there.
+                        description: 'Name of a Secret whose entry users.yaml lists the users. Default: the users of manager.conf.'
                         maxLength: 253
                         minLength: 1
                         nullable: true
                         type: string
                     type: object
-                    x-kubernetes-validations:
-                    - message: 'the AMI hub needs users: set usersSecret to a Secret whose entry users.yaml lists them, or set enabled to false'
-                      rule: '!self.enabled || has(self.usersSecret)'
                   ari:
                     description: 'ARI: the REST interface of the active''s Asterisk, for the users of ari.conf.'
                     properties:
@@ -3418,7 +3415,9 @@ spec:
                         type: boolean
                     type: object
                   tlsSecret:
-                    description: Name of a Secret of type kubernetes.io/tls for the TLS ports. Read again when it changes.
+                    description: |-
+                      Name of a Secret of type kubernetes.io/tls for the TLS ports. Read again when it changes. Default for ami: the certificate of
+                      manager.conf; for webrtc and ari: that of http.conf.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -3473,12 +3472,6 @@ spec:
                   rule: '!has(self.http) || !has(self.http.tlsPort) || has(self.tlsSecret)'
                 - message: 'haast.port needs TLS and a token: set tlsSecret and tokenSecret, or remove haast.port'
                   rule: '!has(self.haast) || !has(self.haast.port) || (has(self.tlsSecret) && has(self.tokenSecret))'
-                - message: 'ami.tlsPort needs a certificate: set tlsSecret, or remove ami.tlsPort'
-                  rule: '!has(self.ami) || !has(self.ami.tlsPort) || has(self.tlsSecret)'
-                - message: 'webrtc.tlsPort needs a certificate: set tlsSecret, or remove webrtc.tlsPort'
-                  rule: '!has(self.webrtc) || !has(self.webrtc.tlsPort) || has(self.tlsSecret)'
-                - message: 'ari.tlsPort needs a certificate: set tlsSecret, or remove ari.tlsPort'
-                  rule: '!has(self.ari) || !has(self.ari.tlsPort) || has(self.tlsSecret)'
                 - message: 'ari and webrtc have the same port: choose another for one of them, such as ari.port 8090'
                   rule: '!has(self.ari) || !has(self.webrtc) || !self.ari.enabled || !self.webrtc.enabled || (self.ari.port != self.webrtc.port && (!has(self.ari.tlsPort) || !has(self.webrtc.tlsPort) || self.ari.tlsPort != self.webrtc.tlsPort))'
               drills:

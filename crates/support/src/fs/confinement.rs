@@ -129,6 +129,11 @@ impl Confinement {
         Ok(real)
     }
 
+    /// Whether a path without links leads to a secret.
+    pub(super) fn hides(&self, real: &Path) -> bool {
+        real.starts_with(PROC) || self.secrets.iter().any(|secret| real.starts_with(secret))
+    }
+
     /// Why a link in `folder` may not lead to `target`, and the remedy.
     fn objection(
         &self,

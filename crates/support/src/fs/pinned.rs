@@ -47,6 +47,15 @@ impl Pinned {
         })
     }
 
+    /// What the owner's files name, in any folder. It is for reading, and is none of the sidecar's secrets.
+    pub fn named(path: impl AsRef<Path>) -> io::Result<Self> {
+        let real = path.as_ref().canonicalize()?;
+        if Confinement::current().is_some_and(|it| it.hides(&real)) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        Ok(Self::of(open_without_links(&real, OFlags::empty())?))
+    }
+
     /// A name in its folder, for calls that do not follow a link of that name. Only the folder must exist.
     pub fn entry(path: impl AsRef<Path>) -> io::Result<Self> {
         Self::checked(path.as_ref(), |confinement, path| {
@@ -79,10 +88,14 @@ impl Pinned {
             Err(Errno::LOOP) => open_without_links(&confinement.resolve(path)?, flags)?,
             opened => opened?,
         };
-        Ok(Self {
+        Ok(Self::of(descriptor))
+    }
+
+    fn of(descriptor: OwnedFd) -> Self {
+        Self {
             path: format!("/proc/self/fd/{}", descriptor.as_raw_fd()).into(),
             descriptor: Some(descriptor.into()),
-        })
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use pbx_asterisk_config::{
-    BuildInputs, HttpDoors, OwnAddress, Trunks, assume_values, only_fenced_ports, preflight,
+    BuildInputs, Doors, OwnAddress, Trunks, assume_values, only_fenced_ports, preflight,
 };
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::node_values::{self, ADDRESS, MACHINE, NODE, NodeValuesSpec, Values};
@@ -17,6 +17,13 @@ use crate::options::Options;
 
 pub const LIMITS: &str = "Only a running Asterisk finds unknown options, wrong values and dialplan steps, missing modules and applications, and ports or \
                           hosts that do not work. A standby tries each change before the active loads it.";
+
+/// From the manual, so that both have one list.
+pub fn differences() -> String {
+    let page = include_str!("../../../../docs/differences.md");
+    let items: Vec<_> = page.lines().filter(|line| line.starts_with("- ")).collect();
+    format!("What differs from a plain Asterisk:\n{}", items.join("\n"))
+}
 
 pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
     let scratch = tempfile::tempdir().context("cannot make a temporary folder")?;
@@ -60,12 +67,9 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
             Trunks::ActiveOnly
         },
         quick_registration: true,
-        has_ari: server
+        doors: server
             .as_ref()
-            .is_some_and(|config| config.doors.ari.is_some()),
-        has_webrtc: server
-            .as_ref()
-            .is_some_and(|config| config.doors.webrtc.is_some()),
+            .map_or_default(|config| Doors::of(&config.doors)),
         recovers_calls: server.as_ref().is_some_and(|config| config.calls.recover),
         has_hub_users: server
             .as_ref()
@@ -85,12 +89,7 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
     } else {
         Vec::new()
     };
-    let doors = server.as_ref().map(|config| HttpDoors::of(&config.doors));
-    let mut found = preflight(
-        &inputs,
-        &doors.unwrap_or_default(),
-        server.as_ref().and_then(only_fenced_ports),
-    );
+    let mut found = preflight(&inputs, server.as_ref().and_then(only_fenced_ports));
     found.warnings.extend(assumed.iter().map(|(name, place)| {
         format!("{place}: $(PBXHA_{name}) needs a value on each node: see that nodeValues or a Secret has it, and pass --value {name}=TEXT to check with one")
     }));

@@ -160,6 +160,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     options.print(&serde_json::json!({"items": findings}), || text(&findings))?;
     #[cfg(target_os = "linux")]
     if !arguments.folders.is_empty() {
+        terminal::note(&files::differences());
         terminal::note(files::LIMITS);
     }
     Ok(if !is_serving {

@@ -1,28 +1,78 @@
-//! Who reaches AMI after `init` and `join`: other machines only on the first server, whose firewall was made for that. Pure.
+//! Who reaches AMI and HTTP after `init` and `join`: nobody who could not before. The other servers may lack the first one's firewall.
 
 use std::net::SocketAddr;
 
-use pbx_asterisk_config::hub_addresses;
+use anyhow::Result;
+use pbx_asterisk_config::{ManagerUser, Takeover, hub_addresses};
 use pbx_crds::sidecar_config::SidecarConfig;
 use serde_yaml::Value;
 
 use super::network::Interface;
 use crate::cluster::server::DEFAULT_FILE;
+use crate::options::Options;
+use crate::program::output_of;
+use crate::terminal;
 
-/// What `init` says on the server `own`.
-pub fn at_init(file: &SidecarConfig, address: SocketAddr, own: &str) -> String {
-    if address.ip().is_loopback() {
-        return format!("AMI stays at {address}, as manager.conf says, on each server.");
+/// The addresses at which other machines reach the plain Asterisk's AMI and HTTP.
+pub fn offered(takeover: &Takeover) -> Vec<SocketAddr> {
+    let tls = takeover.manager.tls.as_ref().map(|it| it.address);
+    let all =
+        (takeover.manager.address.into_iter().chain(tls)).chain(takeover.offered.http_addresses());
+    all.filter(|it| !it.ip().is_loopback()).collect()
+}
+
+/// Whether this server's firewall may be all that keeps strangers from those ports, now or after an edit.
+pub fn depends_on_firewall(takeover: &Takeover) -> bool {
+    let has_only_ami =
+        takeover.offered.http_addresses().next().is_none() && !offered(takeover).is_empty();
+    let has_rules = has_only_ami
+        && !takeover
+            .manager
+            .users
+            .iter()
+            .any(ManagerUser::admits_everybody);
+    // nft does not show the rules of the former iptables.
+    let legacy =
+        ["ip", "ip6"].map(|it| std::fs::read_to_string(format!("/proc/net/{it}_tables_names")));
+    !has_rules
+        && (legacy.iter().flatten().any(|it| it.contains("filter"))
+            || output_of(&["nft", "list", "ruleset"]).map_or(true, |it| filters_input(&it)))
+}
+
+/// Whether a table other than the sidecar's can refuse what comes in.
+fn filters_input(ruleset: &str) -> bool {
+    let tables = ruleset
+        .split("\ntable ")
+        .filter(|it| !it.lines().next().is_some_and(|it| it.contains("pbx")));
+    tables.into_iter().any(|table| {
+        let has = |words: [&str; 3]| words.iter().any(|it| table.contains(it));
+        has(["hook input", "hook prerouting", "hook ingress"]) && has(["drop", "reject", "REJECT"])
+    })
+}
+
+/// Whether those ports open on all servers. Asks if that could let somebody in.
+pub fn opens_on_all(takeover: &Takeover, own: &str, options: &Options) -> Result<bool> {
+    let addresses: Vec<_> = offered(takeover).iter().map(ToString::to_string).collect();
+    let is_safe = !depends_on_firewall(takeover);
+    if addresses.is_empty() {
+        return Ok(is_safe);
     }
-    let reach = if hub_addresses::is_floating(file, address.ip()) {
-        format!("Other machines reach it while {own} is active")
+    let addresses = addresses.join(", ");
+    let question = format!(
+        "Only the firewall of {own} may be keeping strangers from {addresses} (AMI and HTTP). Do the other servers have the same, so that these open there too?"
+    );
+    let is_open = is_safe || terminal::ask(options, &question)?;
+    terminal::note(&if is_open {
+        format!(
+            "AMI and HTTP stay at {addresses}, as manager.conf and http.conf say, on whichever server is active."
+        )
     } else {
-        format!("At an address of {own}'s own, clients reach whichever server is active")
-    };
-    format!(
-        "AMI stays at {address} on {own}, as manager.conf says. {reach}. The other servers lack this one's firewall, so they offer it only \
-         on loopback: pbxctl join says how to open it there."
-    )
+        format!(
+            "AMI and HTTP stay at {addresses} on {own}. The other servers may lack its firewall, so they offer them only on loopback: \
+             pbxctl status says how to open them there."
+        )
+    });
+    Ok(is_open)
 }
 
 /// What `join` says, if the first server offers AMI to other machines at `of_manager`, and the one with `file` does not.
@@ -62,7 +112,7 @@ pub fn at_join(
 }
 
 /// Takes out of another server's sidecar file what `init` wrote to open AMI there. Up to 0.5.0 that was `listen`. With a `usersFile`, the owner wrote it.
-pub fn close(file: &mut Value) {
+pub fn close(file: &mut Value, keeps_any_bindaddr: bool) {
     if file["asterisk"]["managedDir"].is_null() {
         return;
     }
@@ -72,7 +122,9 @@ pub fn close(file: &mut Value) {
     let Some(ami) = doors.get_mut("ami").and_then(Value::as_mapping_mut) else {
         return;
     };
-    ami.remove("anyBindaddr");
+    if !keeps_any_bindaddr {
+        ami.remove("anyBindaddr");
+    }
     let listen = ami.get("listen").and_then(|it| it.as_str()?.parse().ok());
     let is_open = listen.is_some_and(|it: SocketAddr| !it.ip().is_loopback());
     if is_open && !ami.contains_key("usersFile") {
@@ -118,6 +170,18 @@ mod tests {
     }
 
     #[test]
+    fn the_sidecars_own_table_is_no_firewall() {
+        let table = |name, rule| {
+            format!(
+                "table inet {name} {{\n chain a {{\n type filter hook input priority 0; {rule}\n }}\n}}\n"
+            )
+        };
+        let harmless = table("filter", "policy accept;") + &table("pbx-ha", "drop");
+        assert!(!filters_input("") && !filters_input(&harmless));
+        assert!(filters_input(&(harmless + &table("ufw", "policy drop;"))));
+    }
+
+    #[test]
     fn replacement_does_not_inherit_what_init_has_opened() {
         let of_owner = "{ami: {listen: '0.0.0.0:5038', usersFile: /users}}";
         for (doors, expected) in [
@@ -134,7 +198,7 @@ mod tests {
                 serde_yaml::from_str::<Value>(&text).unwrap()
             };
             let mut closed = file(doors);
-            close(&mut closed);
+            close(&mut closed, false);
             assert_eq!(closed, file(expected));
         }
     }

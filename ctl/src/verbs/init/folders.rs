@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use pbx_crds::managed_dir::VERSIONS;
@@ -23,24 +23,31 @@ const DATA_FOLDERS: [&str; 3] = [
 const INDEX: &str = "/var/lib/asterisk/pbx-ha-index";
 /// Where `custom/` leads with Debian's Asterisk.
 const CUSTOM_PROMPTS: &str = "/usr/local/share/asterisk/sounds";
-const CUSTOM_LINK: &str = "/usr/share/asterisk/sounds/custom";
 
-/// Has the prompts replicated that the dialplan knows as `custom/NAME`.
-pub fn add_custom_prompts(plan: &mut Plan) {
-    let folder = Path::new(CUSTOM_PROMPTS);
-    let is_custom = fs::canonicalize(CUSTOM_LINK).is_ok_and(|it| it == folder);
-    if is_custom && !plan.copied_folders.iter().any(|it| folder.starts_with(it)) {
-        plan.copied_folders.push(folder.into());
+/// Has the owner's scripts, keys, sounds and music replicated. Where one of those folders is a link, it leads to another of them or to a disk.
+pub fn add_sounds_and_scripts(plan: &mut Plan) {
+    let folders = outside_files::FOLDERS
+        .into_iter()
+        .filter(|it| !CUSTOM_PROMPTS.starts_with(it));
+    for folder in folders.chain([CUSTOM_PROMPTS]).map(Path::new) {
+        let is_plain =
+            fs::canonicalize(folder).map_or(folder.starts_with(DATA_FOLDERS[0]), |it| it == folder);
+        if is_plain && !plan.copied_folders.iter().any(|it| folder.starts_with(it)) {
+            plan.copied_folders.push(folder.into());
+        }
     }
 }
 
-/// Debian gives that folder to root, and the sidecar writes as Asterisk's user.
-pub fn give_custom_prompts(plan: &Plan, asterisk: &AsteriskUser) -> Result<()> {
-    let folder = Path::new(CUSTOM_PROMPTS);
-    if !plan.copied_folders.iter().any(|it| it == folder) {
-        return Ok(());
-    }
-    give_managed(folder, asterisk)
+/// Debian gives those folders to root, and the sidecar writes as Asterisk's user.
+pub fn give_sounds_and_scripts(plan: &Plan, asterisk: &AsteriskUser) -> Result<()> {
+    let is_roots = |folder: &&PathBuf| {
+        outside_files::FOLDERS
+            .iter()
+            .any(|it| folder.starts_with(it))
+            && !folder.starts_with(DATA_FOLDERS[0])
+    };
+    let mut folders = plan.copied_folders.iter().filter(is_roots);
+    folders.try_for_each(|folder| give_managed(folder, asterisk))
 }
 
 /// The folder around `path` that `init` or `join` gives to Asterisk's user, with root's files in it. A GUI gets those of the sounds.

@@ -198,7 +198,7 @@ pub fn commit(manifest: &Manifest, own: &Node, asterisk: &AsteriskUser) -> Resul
     if !own.vote_only {
         units::retire_plain_asterisk()?;
         folders::give_data()?;
-        folders::give_custom_prompts(&manifest.plan, asterisk)?;
+        folders::give_sounds_and_scripts(&manifest.plan, asterisk)?;
         manifest.surroundings.place(asterisk)?;
         outside_files::check(&manifest.named_paths, asterisk);
     }

@@ -183,7 +183,7 @@ fn configure(
     install::check_programs(own)?;
     let plan = &contents.manifest.plan;
     let sidecar_file = match &contents.manifest.settings {
-        Some(settings) => settings.sidecar_file(own, interfaces)?,
+        Some(settings) => settings.sidecar_file(own, interfaces, plan.is_open_on_all)?,
         None => plan.sidecar_file(own, interfaces, false)?,
     };
     if !own.vote_only {
@@ -208,13 +208,16 @@ fn configure(
         // First, since a GUI changes Asterisk's account, which no process may be using then.
         units::retire_plain_asterisk()?;
         services::join(&contents.service_files, own)?;
-        outside_files::place(file, asterisk)?;
+        outside_files::place(file, plan, asterisk)?;
     }
     install::commit(&contents.manifest, own, asterisk)?;
     let settings = contents.manifest.settings.as_ref();
     let of_manager = plan.ami_listen.or_else(|| settings?.ami_listen());
     let file = serde_yaml::from_str(&sidecar_file)?;
-    if let Some(note) = of_manager.and_then(|it| ami::at_join(&file, it, interfaces)) {
+    if let Some(note) = of_manager
+        .filter(|_| !plan.is_open_on_all)
+        .and_then(|it| ami::at_join(&file, it, interfaces))
+    {
         terminal::note(&note);
     }
     Ok(())

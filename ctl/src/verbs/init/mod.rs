@@ -113,7 +113,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     }
     prerequisites::check_versions(options)?;
     let (takeover, snapshot, ports) = take_over(&file, &plan, &own, &interfaces)?;
-    plan.ami_listen = takeover.ami_listen;
+    plan.ami_listen = takeover.manager.address;
+    plan.is_open_on_all = ami::opens_on_all(&takeover, &own.name, options)?;
     if arguments.no_vip {
         plan.fenced_ports = snapshot.ports_to_fence();
     }
@@ -123,11 +124,11 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     if arguments.mariadb {
         services::add_mariadb(&mut plan)?;
     }
-    folders::add_custom_prompts(&mut plan);
+    folders::add_sounds_and_scripts(&mut plan);
     let sidecar_file = plan.sidecar_file(&own, &interfaces, true)?;
     folders::check(&plan, &asterisk)?;
     check_current_folder(&plan, &asterisk)?;
-    let outside = outside_files::find(&takeover, &plan.copied_folders, &asterisk)?;
+    let outside = outside_files::find(&takeover, &plan, &asterisk)?;
     confirm_left_out(&outside.left_out, options)?;
     confirm_addresses(&plan, &own, options)?;
     warn(arguments);
@@ -365,8 +366,7 @@ fn take_over(
         out_dir: scratch.path().to_owned(),
         trunks: Trunks::ActiveOnly,
         quick_registration: true,
-        has_webrtc: false,
-        has_ari: false,
+        doors: pbx_asterisk_config::Doors::of(&file.doors),
         recovers_calls: plan.recovers_calls,
         has_hub_users: false,
         has_voicemail_folder: true,
@@ -385,10 +385,7 @@ fn take_over(
     if takeover.changes.is_empty() {
         terminal::note("  nothing differs");
     }
-    if let Some(address) = takeover.ami_listen {
-        terminal::note(&ami::at_init(file, address, &own.name));
-    }
-    for warning in takeover.warnings.iter().chain(&snapshot.warnings) {
+    for warning in &snapshot.warnings {
         terminal::warn(warning);
     }
     prerequisites::warn_of_chan_sip(&takeover, &snapshot);
@@ -407,6 +404,11 @@ fn take_over(
         ));
     }
     let [of_active, _] = snapshot.copies();
-    let ports = pbx_asterisk_config::ports_in(&of_active).unwrap_or_default();
+    let mut ports = pbx_asterisk_config::ports_in(&of_active).unwrap_or_default();
+    ports.extend(takeover.offered.http_addresses().map(|it| FencedPorts {
+        protocol: pbx_crds::service::Protocol::Tcp,
+        port: it.port(),
+        end_port: None,
+    }));
     Ok((takeover, snapshot, ports))
 }

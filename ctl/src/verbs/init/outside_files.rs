@@ -1,5 +1,5 @@
-//! What Asterisk needs outside of its configuration's folder, and the sidecars do not replicate: keys, sounds, music and AGI scripts. They are
-//! copied once, to the same paths. Other paths in the files are only checked: a program needs more than its own file.
+//! What Asterisk needs outside of its configuration's folder, and the sidecars do not replicate: included files, authorities, and the
+//! sounds of packages that the other servers may lack. They are copied once, to the same paths. Other paths in the files are only checked: a program needs more than its own file.
 //!
 //! Asterisk's user chooses these paths, by links and in its files, and can read the copies. So they are opened as that user. On the joining
 //! server root writes only where that user cannot, and through no link of that user's.
@@ -11,13 +11,15 @@ use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, Result};
-use pbx_asterisk_config::Takeover;
+use pbx_asterisk_config::{Takeover, outside_certificates};
 use pbx_crds::copied_folders::ALWAYS;
+use pbx_support::packages::{self, Packages};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::files::{self, Rights};
 use super::join_file;
+use super::plan::Plan;
 use crate::asterisk_access::AsteriskUser;
 use crate::terminal;
 
@@ -100,14 +102,23 @@ fn open_given(path: &Path) -> Option<File> {
     (file.metadata().ok()?.uid() == 0).then_some(file)
 }
 
-/// What is in the `replicated` folders is left to the sidecars.
-pub fn find(takeover: &Takeover, replicated: &[PathBuf], asterisk: &AsteriskUser) -> Result<Found> {
-    let is_replicated =
-        |path: &Path| is_below(path, &ALWAYS) || replicated.iter().any(|it| path.starts_with(it));
+/// What is in the replicated folders of `plan` is left to the sidecars, and so are the certificates that travel in the versions.
+pub fn find(takeover: &Takeover, plan: &Plan, asterisk: &AsteriskUser) -> Result<Found> {
+    let mut travelling =
+        outside_certificates::named(takeover.files.iter().filter(|_| plan.managed_dir.is_some()));
+    travelling.retain(|path| {
+        open(Path::new(path), asterisk).is_ok() && outside_certificates::read(path).is_some()
+    });
+    let is_replicated = |path: &Path| {
+        is_below(path, &ALWAYS)
+            || plan.copied_folders.iter().any(|it| path.starts_with(it))
+            || path.to_str().is_some_and(|it| travelling.contains(it))
+    };
+    let mut packages = Packages::default();
     let (mut links, mut files) = (BTreeMap::new(), BTreeSet::new());
     let mut folders: Vec<PathBuf> = FOLDERS.iter().map(PathBuf::from).collect();
     while let Some(folder) = folders.pop() {
-        if !folder.is_dir() || is_replicated(&folder) {
+        if !folder.is_dir() || is_replicated(&folder) && !folder.starts_with(packages::FOLDER) {
             continue;
         }
         let unreadable = || format!("cannot read {}", folder.display());
@@ -115,6 +126,8 @@ pub fn find(takeover: &Takeover, replicated: &[PathBuf], asterisk: &AsteriskUser
             let path = entry.with_context(unreadable)?.path();
             if path.is_dir() && !path.is_symlink() {
                 folders.push(path);
+            } else if is_replicated(&path) && !packages.has(&path) {
+                // The owner's own.
             } else if path.is_dir() {
                 let target = path.canonicalize().with_context(unreadable)?;
                 links.insert(path, target);
@@ -177,8 +190,17 @@ enum Content {
 }
 
 /// Writes those of `join_file`. In Asterisk's folders the first server's file wins; elsewhere, as in /etc/ssl, none is replaced.
-pub fn place(join_file: &Path, asterisk: &AsteriskUser) -> Result<()> {
+///
+/// Those in the replicated folders of `plan` are a package's. They replace nothing, and are listed, so that the sidecar does not take them for the owner's.
+pub fn place(join_file: &Path, plan: &Plan, asterisk: &AsteriskUser) -> Result<()> {
+    let mut brought = String::new();
     join_file::for_each_outside_file(join_file, |entry, path| {
+        if plan.copied_folders.iter().any(|it| path.starts_with(it)) {
+            if path.symlink_metadata().is_ok() {
+                return Ok(());
+            }
+            brought += &(path.to_string_lossy() + "\n");
+        }
         let content = if let Some(target) = entry.link_name()? {
             Content::Link(target.into_owned())
         } else {
@@ -208,7 +230,16 @@ pub fn place(join_file: &Path, asterisk: &AsteriskUser) -> Result<()> {
             }
             placed => Ok(placed?),
         }
-    })
+    })?;
+    if brought.is_empty() {
+        return Ok(());
+    }
+    let before = fs::read_to_string(packages::BROUGHT).unwrap_or_default();
+    files::write(
+        packages::BROUGHT,
+        Rights::new(0, 0o644),
+        (before + &brought).as_bytes(),
+    )
 }
 
 impl Content {

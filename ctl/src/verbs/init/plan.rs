@@ -49,6 +49,9 @@ pub struct Plan {
     /// Where the first server's Asterisk served AMI. Only for messages: the hubs read manager.conf.
     #[serde(default)]
     pub ami_listen: Option<SocketAddr>,
+    /// The ports of manager.conf and http.conf are open on the other servers too, whatever their firewalls.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_open_on_all: bool,
     /// Fields of `failover`.
     #[serde(default)]
     pub timings: BTreeMap<String, ShortDuration>,
@@ -151,6 +154,7 @@ impl Plan {
             recovers_calls,
             managed_dir: None,
             ami_listen: None,
+            is_open_on_all: false,
             timings: BTreeMap::new(),
             copied_folders: Vec::new(),
             services: Vec::new(),
@@ -213,8 +217,11 @@ impl Plan {
         if node.vote_only {
             return Ok(text + "asterisk:\n  userDirs: []\nvoteOnly: true\n");
         }
-        if is_first && self.managed_dir.is_some() {
-            text += "  # AMI is open wherever manager.conf says. Without this line, loopback takes the place of 0.0.0.0, :: and a floating address.\n  ami: {anyBindaddr: true}\n";
+        if self.managed_dir.is_some() {
+            text += "  # WebRTC phones and ARI are served where http.conf says.\n  webrtc: {}\n";
+        }
+        if (is_first || self.is_open_on_all) && self.managed_dir.is_some() {
+            text += "  # Without this line, loopback takes the place of 0.0.0.0, :: and a floating address in manager.conf and http.conf.\n  ami: {anyBindaddr: true}\n";
         }
         text += &self.network_section(node, interfaces)?;
         writeln!(

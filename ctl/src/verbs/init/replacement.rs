@@ -105,7 +105,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         entries: Vec::new(),
     };
     let (mut outside, mut service_files) = (outside_files::Found::default(), BTreeMap::new());
-    let mut ami_listen = None;
+    let (mut ami_listen, mut is_open_on_all) = (None, false);
     if !node.vote_only {
         warn_of_programs(&settings.sidecar_file);
         settings.entries = entries_of(Path::new(FOLDER), &asterisk)?;
@@ -119,8 +119,9 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             &Replacements::of(config),
         );
         let takeover = takeover.context("cannot read Asterisk's files")?;
-        ami_listen = takeover.ami_listen;
-        outside = outside_files::find(&takeover, &plan.copied_folders, &asterisk)?;
+        ami_listen = takeover.manager.address;
+        is_open_on_all = !ami::depends_on_firewall(&takeover);
+        outside = outside_files::find(&takeover, &plan, &asterisk)?;
         super::confirm_left_out(&outside.left_out, options)?;
         service_files = services::of_active(&plan)?;
     }
@@ -131,6 +132,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             first: server.node.clone(),
             plan: Plan {
                 ami_listen,
+                is_open_on_all,
                 ..plan.clone()
             },
             key,
@@ -341,9 +343,14 @@ impl Settings {
     }
 
     /// The sidecar's file for a server with these interfaces, whose names may be others.
-    pub fn sidecar_file(&self, own: &Node, interfaces: &[Interface]) -> Result<String> {
+    pub fn sidecar_file(
+        &self,
+        own: &Node,
+        interfaces: &[Interface],
+        stays_open: bool,
+    ) -> Result<String> {
         let mut file: Value = serde_yaml::from_str(&self.sidecar_file)?;
-        ami::close(&mut file);
+        ami::close(&mut file, stays_open);
         let vips = file
             .get_mut("network")
             .and_then(|it| it.get_mut("vip")?.as_sequence_mut());

@@ -96,7 +96,7 @@ pub fn config(doors: &DoorsSpec) -> DoorsConfig {
             tls_listen: ami.tls_port.map(any_address),
             socket: Some("/run/pbx-ha/ami.sock".into()),
             spool_dir: None,
-            users_file: Some(format!("{AMI_DIR}/users.yaml").into()),
+            users_file: (ami.users_secret.as_ref()).map(|_| format!("{AMI_DIR}/users.yaml").into()),
         }),
         webrtc: webrtc.enabled.then(|| WebrtcDoor {
             listen: Some(any_address(webrtc.port)),

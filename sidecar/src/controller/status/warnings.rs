@@ -39,11 +39,12 @@ impl Controller {
         if asterisk.problem(node).is_some_and(|it| !is_new(&it)) {
             asterisk.missing.clear();
         }
-        let of_ami = context.channels.host.latest().ami.problem;
+        let host = context.channels.host.latest();
         let of_files = self.asterisk.load_checks.ignored_problem(context, configs);
         let others = [
             slow_link_problem(&context.config, view),
-            of_ami,
+            host.ami.problem,
+            host.http.problem,
             of_files,
             trunks_problem(node, self.health.assessment()),
         ];

@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::hub_task::{HubHandle, Pass};
 use super::asterisk_http::{Refusal, Upstream};
 use super::http::{ClientSocket, OverTls};
-use super::local_door::Servers;
+use super::http_ports::Servers;
 
 /// Above what Asterisk takes.
 pub(super) const MAX_REQUEST_BYTES: usize = 64 << 10;

@@ -16,6 +16,7 @@ const FLOATING: &str = "198.18.169.50/5038";
 const LOOPBACK: &str = "127.0.0.1/5038";
 /// The machine that is no server.
 const OUTSIDE: usize = 3;
+const FIREWALL: &str = "nft 'table inet own { chain input { type filter hook input priority 0; tcp dport 5038 ip saddr 192.0.2.9 drop; }; }'";
 const LOGIN: &str = r"printf 'Action: Login\r\nUsername: crm\r\nSecret: s\r\nEvents: off\r\n\r\n'";
 
 /// Writes manager.conf with these lines of `[general]`.
@@ -101,11 +102,14 @@ mod extended {
 
     #[test]
     fn joined_server_offers_ami_to_other_machines_only_at_its_owners_word() {
-        let (office, said) = start("amiJoin", &manager_conf("bindaddr=0.0.0.0"));
+        let (office, said) = start(
+            "amiJoin",
+            &format!("{FIREWALL}; {}", manager_conf("bindaddr=0.0.0.0")),
+        );
         wait_for_login(&office, 1, LOOPBACK, true);
         assert!(!logs_in(&office, OUTSIDE, JOINED));
         assert!(logs_in(&office, OUTSIDE, FIRST) && logs_in(&office, OUTSIDE, FLOATING));
-        for text in ["AMI stays at 0.0.0.0:5038 on a", "ami: {anyBindaddr: true}"] {
+        for text in ["stay at 0.0.0.0:5038 on a", "ami: {anyBindaddr: true}"] {
             assert!(said.contains(text), "{said}");
         }
 

@@ -75,56 +75,6 @@ fn assert_closed(server: &Server) {
         .unwrap();
 }
 
-#[test]
-fn edit_on_the_active_or_on_a_standby_reaches_all() {
-    let office = start("edit", "");
-    let [active, standby, _] = &office.servers;
-    assert_closed(active);
-    active.run(&add(101)).unwrap();
-    office.wait_status("ConfigPending");
-    office.wait(0, &has(101));
-    standby
-        .run(&format!(
-            "{}; grep 0.0.0.0 /etc/asterisk/transports.conf",
-            has(101)
-        ))
-        .unwrap();
-
-    let said = standby.run(&format!("{}; pbxctl apply", add(102))).unwrap();
-    assert!(said.contains("Version 3 is in effect on a."), "{said}");
-    active
-        .run(&format!(
-            "{}; grep 102 /etc/asterisk/extensions.conf",
-            has(102)
-        ))
-        .unwrap();
-
-    let said = office.refusal(
-        0,
-        "echo 'alow=alaw' >> /etc/asterisk/pjsip.conf; pbxctl apply",
-    );
-    assert!(
-        said.contains("is refused on b") && said.contains("pjsip.conf:5"),
-        "{said}"
-    );
-    active
-        .run("pbxctl versions 2>&1 | grep '^4 is refused on b'")
-        .unwrap();
-    assert!(
-        active
-            .run("pbxctl versions 4")
-            .unwrap()
-            .contains("+alow=alaw")
-    );
-    active
-        .run("pbxctl apply --version 3; ! grep alow /etc/asterisk/pjsip.conf")
-        .unwrap();
-    office.wait(2, "pbxctl status");
-    office.call("101").unwrap().hang_up().unwrap();
-    console::assert_it_obeys_no_file_of_asterisk(active);
-    assert_report_follows_no_link_as_root(active);
-}
-
 fn assert_report_follows_no_link_as_root(server: &Server) {
     let script = "link=/var/lib/asterisk/pbx-ha-versions/$(ls /var/lib/asterisk/pbx-ha-versions | head -1)/linked.conf
         echo 'password = x' | install -m 600 /dev/stdin /etc/roots.conf; runuser -u asterisk -- ln -s /etc/roots.conf $link
@@ -135,6 +85,56 @@ fn assert_report_follows_no_link_as_root(server: &Server) {
 
 mod extended {
     use super::*;
+
+    #[test]
+    fn edit_on_the_active_or_on_a_standby_reaches_all() {
+        let office = start("edit", "");
+        let [active, standby, _] = &office.servers;
+        assert_closed(active);
+        active.run(&add(101)).unwrap();
+        office.wait_status("ConfigPending");
+        office.wait(0, &has(101));
+        standby
+            .run(&format!(
+                "{}; grep 0.0.0.0 /etc/asterisk/transports.conf",
+                has(101)
+            ))
+            .unwrap();
+
+        let said = standby.run(&format!("{}; pbxctl apply", add(102))).unwrap();
+        assert!(said.contains("Version 3 is in effect on a."), "{said}");
+        active
+            .run(&format!(
+                "{}; grep 102 /etc/asterisk/extensions.conf",
+                has(102)
+            ))
+            .unwrap();
+
+        let said = office.refusal(
+            0,
+            "echo 'alow=alaw' >> /etc/asterisk/pjsip.conf; pbxctl apply",
+        );
+        assert!(
+            said.contains("is refused on b") && said.contains("pjsip.conf:5"),
+            "{said}"
+        );
+        active
+            .run("pbxctl versions 2>&1 | grep '^4 is refused on b'")
+            .unwrap();
+        assert!(
+            active
+                .run("pbxctl versions 4")
+                .unwrap()
+                .contains("+alow=alaw")
+        );
+        active
+            .run("pbxctl apply --version 3; ! grep alow /etc/asterisk/pjsip.conf")
+            .unwrap();
+        office.wait(2, "pbxctl status");
+        office.call("101").unwrap().hang_up().unwrap();
+        console::assert_it_obeys_no_file_of_asterisk(active);
+        assert_report_follows_no_link_as_root(active);
+    }
 
     #[test]
     fn server_that_was_off_gets_the_edit_whichever_role_it_returns_to() {

@@ -3,6 +3,7 @@
 mod addresses;
 mod ami;
 mod backups;
+mod brought;
 mod editing;
 mod editing_anywhere;
 mod gui;

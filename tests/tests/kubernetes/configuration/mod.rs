@@ -1,5 +1,6 @@
 //! Changes of Asterisk's configuration.
 
+mod brought;
 mod changes;
 mod database;
 mod own_office;

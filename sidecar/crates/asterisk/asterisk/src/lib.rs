@@ -53,7 +53,7 @@ use std::time::Duration;
 use ami_client::{Ami, AmiError, Events, Login, Pool, SequentialAmi, SharedEvents, Subscription};
 use ari::Ari;
 use pbx_asterisk_config::{
-    BuildInputs, HttpDoors, IAX_MODULE, OwnAddress, Replacements, Snapshot, Trunks,
+    BuildInputs, Doors, IAX_MODULE, OwnAddress, Replacements, Snapshot, Trunks,
 };
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
@@ -88,12 +88,8 @@ pub struct Settings {
     pub asterisk: AsteriskConfig,
     /// The addresses to replace in `asterisk.managedDir`.
     pub replacements: Replacements,
-    /// The sidecar proxies WebRTC phones to Asterisk's HTTP server.
-    pub has_webrtc: bool,
-    /// ARI has a door of its own, which leads there too.
-    pub has_ari: bool,
-    /// What those two serve, and to whom.
-    pub http_doors: HttpDoors,
+    /// What the sidecar serves in Asterisk's place.
+    pub doors: Doors,
     /// The floating addresses.
     pub vips: Vec<IpAddr>,
     /// `calls.recover`.
@@ -169,8 +165,7 @@ fn build_inputs(settings: &Settings) -> BuildInputs {
             TrunkPolicy::Untouched => Trunks::Untouched,
         },
         quick_registration: true,
-        has_webrtc: settings.has_webrtc,
-        has_ari: settings.has_ari,
+        doors: settings.doors.clone(),
         vips: settings.vips.clone(),
         values: settings.values.clone(),
         own_address: settings.own_address,
@@ -190,7 +185,7 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, pbx_asterisk_config
     let asterisk = &settings.asterisk;
     let inputs = build_inputs(settings);
     fs::create_dir_all(&inputs.out_dir).ok();
-    let mut snapshot = pbx_asterisk_config::build_with_sources(&inputs, &settings.http_doors)?;
+    let mut snapshot = pbx_asterisk_config::build_with_sources(&inputs)?;
     snapshot.warnings.extend(copied_logs_warning(asterisk));
     snapshot.warnings.extend(reserved_folder_warning(asterisk));
     Ok(BuiltConfig {
@@ -208,7 +203,7 @@ pub fn configure_last_good(settings: &Settings) -> Option<BuiltConfig> {
     inputs.user_dirs[0] =
         versions.join(fs::read_link(versions.join(pbx_crds::managed_dir::LAST_GOOD_VERSION)).ok()?);
     Some(BuiltConfig {
-        snapshot: pbx_asterisk_config::build_for(&inputs, &settings.http_doors).ok()?,
+        snapshot: pbx_asterisk_config::build(&inputs).ok()?,
         secret: pbx_asterisk_config::ami_secret(&inputs.out_dir).ok()?,
         guard_socket: settings.asterisk.guard_socket.clone(),
     })
@@ -253,7 +248,7 @@ pub fn unpack(
 ) -> Result<BuiltConfig, pbx_asterisk_config::ConfigError> {
     let inputs = build_inputs(settings);
     Ok(BuiltConfig {
-        snapshot: pbx_asterisk_config::unpack(bundle, &inputs, &settings.http_doors)?,
+        snapshot: pbx_asterisk_config::unpack(bundle, &inputs)?,
         secret: pbx_asterisk_config::ami_secret(&inputs.out_dir)?,
         guard_socket: settings.asterisk.guard_socket.clone(),
     })
@@ -278,11 +273,7 @@ impl BuiltConfig {
         if !self.snapshot.has_values() {
             return None;
         }
-        let snapshot = pbx_asterisk_config::rebuild(
-            &self.snapshot,
-            &build_inputs(settings),
-            &settings.http_doors,
-        );
+        let snapshot = pbx_asterisk_config::rebuild(&self.snapshot, &build_inputs(settings));
         let snapshot = snapshot.inspect_err(|error| {
             tracing::warn!(%error, "the configuration in use keeps its earlier values");
         });
@@ -299,7 +290,6 @@ impl BuiltConfig {
             &running.snapshot,
             &self.snapshot,
             &build_inputs(settings),
-            &settings.http_doors,
         );
         let snapshot = snapshot.inspect_err(|error| {
             tracing::warn!(%error, "all changes of the configuration wait for Asterisk's restart");

@@ -27,8 +27,8 @@ pub fn missing(
         F::LostCallRecords => has_calls && (runs("cdr_") || runs("cel_")),
         F::Recovery => has_calls && settings.recovers_calls,
         F::Database => !config.snapshot.databases.connections.is_empty(),
-        F::Webrtc => settings.has_webrtc,
-        F::Ari => settings.has_ari,
+        F::Webrtc => settings.doors.has_webrtc(),
+        F::Ari => settings.doors.has_ari(),
     };
     let modules = missing_modules(is_used, inventory);
     let answers_nobody = config.snapshot.trunks.has_chan_sip

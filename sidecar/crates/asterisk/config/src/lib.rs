@@ -5,7 +5,7 @@
 //! 1. the image's defaults (`defaults_dir`, a copy of its /etc/asterisk), without Asterisk's samples of listeners, accounts and dialplans (`sample_filter.rs`);
 //! 2. the user's files (`user_dirs`, in order): a file replaces the default of the same name as a
 //!    whole;
-//! 3. ours, added to what is there (see `overrides.rs`; AMI and HTTP end up on loopback whatever
+//! 3. ours, added to what is there (see `adoption.rs` and `overrides.rs`; AMI and HTTP end up on loopback whatever
 //!    the user says).
 //!
 //! Anything that Asterisk ignores or reads from a database is ignored here too. The reference is its main/config.c and `res_sorcery_config.c`, whose
@@ -23,7 +23,7 @@
 //! - Every action, event and module that the sidecar uses is in [`requirements`].
 //! - A value from a file is in no message.
 //! - A node's values are neither in the configuration's hash nor sent to a peer.
-//! - Asterisk keeps the owner's address rules, and the doors apply them too (`http_access.rs`).
+//! - Asterisk keeps the owner's address rules, and they judge the real sender (`http_access.rs`, `sip_rules.rs`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -36,10 +36,10 @@ mod reading;
 mod store;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::PathBuf;
 
-use pbx_crds::node_values::Values;
+use pbx_crds::node_values::{ADDRESS, Values};
 
 use changes::affected_modules;
 pub use changes::affected_modules::ChangedFiles;
@@ -52,11 +52,11 @@ pub use checks::load_report::LoadReport;
 pub use checks::preflight::{Preflight, assume_values, preflight};
 pub use checks::requirements;
 pub use checks::unresolved_hosts::UnresolvedHost;
-use checks::{ignored_settings, invalid_files, unexpanded_env};
+use checks::{closed_ports, ignored_settings, invalid_files, unexpanded_env};
 pub use error::{ConfigError, join_names};
 pub use managed::replacements::Replacements;
 pub use managed::takeover::{Takeover, take_over};
-pub use managed::write_back;
+pub use managed::{outside_certificates, write_back};
 use managed::{own_file, takeover};
 pub use overlays::ari::AriEndpoint;
 pub use overlays::call_files::{SPOOL_MODULE, SPOOL_NOLOAD};
@@ -73,21 +73,23 @@ pub use overlays::queue_log::pause_file;
 pub use overlays::secret::READING_ARI_USER;
 pub use overlays::shared_tables::SharedTables;
 pub use overlays::shared_tables::{reading_options_file, serving_file};
+pub use overlays::sip_rules::PROBE_SOURCE;
 pub use overlays::trunks::{IAX_MODULE, Trunks};
 pub use overlays::voicemail::with_pin;
 pub use overlays::voicemail::{ConfiguredPins, MessageStorage, PinVerdict, VOICEMAIL_CONF};
 use overlays::{
-    ari, call_files, chan_sip, configured_modules, events, hep, media_address, overrides,
+    adoption, ari, call_files, chan_sip, configured_modules, events, hep, media_address, overrides,
     path_rewrite, placeholders, private_http, queue_log, sample_filter, secret, secret_values,
-    shared_tables, trunks, unattended, voicemail,
+    shared_tables, sip_rules, trunks, unattended, voicemail,
 };
-pub use reading::acl::LOOPBACK;
+pub use reading::acl::{LOOPBACK, Networks};
 pub use reading::cdr::CdrWait;
 pub use reading::databases::{Connection, Databases, Query, Table};
 pub use reading::dialplan::Dialplan;
 pub use reading::dialplan_effects::{Effect, Effects};
+pub use reading::doors::Doors;
 pub use reading::http_access::below;
-pub use reading::http_access::{AriUser, AriUsers, HttpAccess, HttpDoors, WEBSOCKET_PATH};
+pub use reading::http_access::{AriUser, AriUsers, HttpAccess, WEBSOCKET_PATH};
 pub use reading::hub_addresses;
 pub use reading::listeners::{Listeners, Port};
 pub use reading::load_time::{
@@ -96,9 +98,11 @@ pub use reading::load_time::{
 pub use reading::login_logs::LOG_FOLDER;
 pub use reading::manager::{Manager, ManagerUser, read_manager};
 pub use reading::named_files::{Kind, NamedFiles, Need};
+pub use reading::offered::{Offered, TlsListener};
 pub use reading::ports::{only_fenced_ports, ports_in};
 use reading::run_user::RunUser;
 pub use reading::sources::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};
+pub use reading::stand_ins::StandIns;
 pub use reading::transports::{TlsOptions, Transport, can_bind};
 use reading::tree::{OnUnresolved, Outline};
 pub use reading::trunks_static::{StaticAors, static_aors};
@@ -142,10 +146,8 @@ pub struct BuildInputs {
     /// would refuse to load it. Without it, the first REGISTER after a promotion is up to ten
     /// seconds late.
     pub quick_registration: bool,
-    /// Whether the WebRTC proxy is enabled: Asterisk then serves its phones on loopback.
-    pub has_webrtc: bool,
-    /// Whether ARI has a door of its own.
-    pub has_ari: bool,
+    /// What the sidecar serves in Asterisk's place.
+    pub doors: Doors,
     /// Whether calls are recovered, which needs more AMI events.
     pub recovers_calls: bool,
     /// Whether the AMI hub has a file of users, who may want any event.
@@ -182,7 +184,7 @@ impl BuildInputs {
             return sources::read(&self.defaults_dir, &self.user_dirs);
         };
         let Takeover {
-            files,
+            mut files,
             earlier_contents,
             ..
         } = takeover::adapt(managed, replacements)?;
@@ -191,6 +193,7 @@ impl BuildInputs {
             let path = managed.clone();
             return Err(ConfigError::NoFiles { path });
         }
+        outside_certificates::use_copies(&mut files, managed);
         let mut sources = sources::Sources {
             user_files: files.keys().cloned().collect(),
             files,
@@ -202,13 +205,8 @@ impl BuildInputs {
     }
 }
 
-/// [`build_for`] a sidecar without doors to Asterisk's HTTP server.
-pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
-    build_for(inputs, &HttpDoors::default())
-}
-
 /// Builds a snapshot from the current inputs. Asterisk does not see it until `activate` is called.
-pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, ConfigError> {
+pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     let mut sources = inputs.sources()?;
     let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
     sources.user_files.remove(ACCEPT_FILE);
@@ -218,7 +216,7 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
     if replaced.failures.is_empty() {
         secret_values::drop_surplus_files(&mut sources);
     }
-    let mut snapshot = build_from(sources, inputs, doors, |files| {
+    let mut snapshot = build_from(sources, inputs, |files| {
         // A server with such files must still start after a power cut, so there only a trial refuses them (`load_errors.rs`).
         let found = inputs.is_in_pod.then(|| unexpanded_env::find(files));
         found.into_iter().flatten().next().map_or(Ok(()), |it| {
@@ -245,28 +243,26 @@ pub fn build_for(inputs: &BuildInputs, doors: &HttpDoors) -> Result<Snapshot, Co
 }
 
 /// Builds a snapshot that has values again, with those of `inputs`.
-pub fn rebuild(
-    snapshot: &Snapshot,
-    inputs: &BuildInputs,
-    doors: &HttpDoors,
-) -> Result<Snapshot, ConfigError> {
-    unpack(&template::read_packed(&snapshot.path)?, inputs, doors)
+pub fn rebuild(snapshot: &Snapshot, inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
+    unpack(&template::read_packed(&snapshot.path)?, inputs)
 }
 
 /// `check` gets the files as Asterisk will read them, before the sidecar's additions. Files that have served already are not checked again.
 fn build_from(
     mut sources: sources::Sources,
     inputs: &BuildInputs,
-    doors: &HttpDoors,
     check: impl FnOnce(&sources::Files) -> Result<(), ConfigError>,
 ) -> Result<Snapshot, ConfigError> {
     let config_dir = snapshot::config_dir_of(&inputs.out_dir);
-    let template = placeholders::may_have_any(&sources).then(|| Template::of(&sources));
+    let may_have_rules = sip_rules::may_have_any(&sources.files);
+    // Where no address floats, those rules get the node's own, which must be no part of the hash.
+    let may_name_node = may_have_rules && inputs.vips.is_empty();
+    let has_template = may_name_node || placeholders::may_have_any(&sources);
+    let mut template = has_template.then(|| Template::of(&sources));
     let replaced = placeholders::replace(&mut sources, &inputs.values);
     if let Some(failure) = replaced.failures.into_iter().next() {
         return Err(failure.into());
     }
-    let mut template = template.filter(|_| !replaced.files.is_empty());
     path_rewrite::rewrite_paths(&mut sources, &config_dir);
     let samples = sample_filter::remove(&mut sources);
     check(&sources.files)?;
@@ -280,21 +276,26 @@ fn build_from(
         tracing::info!(files = ?samples, "Asterisk's samples are left out of these defaults: supply a file of your own to use one");
     }
     configured_modules::enable_configured(&mut sources);
+    adoption::adopt(&mut sources.files);
     affected_modules::keep_func_odbc_loadable(&mut sources.files);
     let run_user = run_user(&sources.files)?;
     let settings = overrides::OverrideSettings {
         config_dir,
         secret_file: secret::ami_path(&inputs.out_dir),
         changes_user: matches!(run_user, RunUser::Group(_)),
-        has_webrtc: inputs.has_webrtc,
-        has_ari: inputs.has_ari,
+        doors: &inputs.doors,
     };
     let mut warnings = Vec::new();
-    if inputs.managed.is_some() {
+    if inputs.managed.is_some() || inputs.doors.has_ami && !inputs.has_hub_users {
         warnings = manager::warnings(&sources.files);
     }
     warnings.extend(overrides::overlay(&mut sources, &settings)?);
     warnings.extend(replaced.warnings);
+    let of_rules = may_have_rules.then(|| extend_sip_rules(&mut sources.files, inputs));
+    let of_rules = of_rules.flatten();
+    let template =
+        template.filter(|_| !replaced.files.is_empty() || may_name_node && of_rules.is_some());
+    warnings.extend(of_rules.into_iter().flatten());
     warnings.extend(run_user.warning());
     databases::overlay(&mut sources, &settings.config_dir);
     queue_log::overlay(&mut sources.files, &settings.config_dir)?;
@@ -315,7 +316,7 @@ fn build_from(
         voicemail::overlay(&mut sources.files);
     }
     let ari = ari::overlay(&mut sources.files, &secret::ari_path(&inputs.out_dir))?;
-    warnings.extend(apply_address_rules(&mut sources.files, inputs, doors)?);
+    warnings.extend(apply_address_rules(&mut sources.files, inputs)?);
     let files = sources.files;
     // If no trunks are held back, pjsip.conf may be in a form that only Asterisk can read. No transports are expected then.
     let (transports, ignored) = read_pjsip(&files).unwrap_or_default();
@@ -389,17 +390,30 @@ fn mask_values(
     }
 }
 
+/// Has the rules of pjsip.conf admit the sidecar's probes and its relay, and judge browsers. Returns their warnings, if there are such rules.
+fn extend_sip_rules(files: &mut sources::Files, inputs: &BuildInputs) -> Option<Vec<String>> {
+    let address = inputs.values.get(ADDRESS).and_then(|it| it.parse().ok());
+    let transports = read_pjsip(files).unwrap_or_default().0;
+    let bound = transports.iter().filter_map(|it| it.address);
+    let own = (inputs.vips.iter().copied())
+        .chain(address.filter(|_| inputs.vips.is_empty()))
+        .chain(bound.filter(|it| !it.is_loopback()))
+        .chain([PROBE_SOURCE.into(), Ipv6Addr::LOCALHOST.into()]);
+    let browsers = inputs.doors.browsers(&Offered::of_built(files));
+    sip_rules::overlay(files, &own.collect(), browsers)
+}
+
 /// Keeps the restrictions of http.conf from shutting out the sidecar; returns the warnings on all address rules.
 fn apply_address_rules(
     files: &mut sources::Files,
     inputs: &BuildInputs,
-    doors: &HttpDoors,
 ) -> Result<Vec<String>, ConfigError> {
-    let mut warnings = Vec::new();
+    let (doors, mut warnings) = (&inputs.doors, Vec::new());
     if HttpAccess::read(files).shuts_out_sidecar(doors) {
         warnings = private_http::overlay(files, &inputs.out_dir)?;
     }
     warnings.extend(HttpAccess::read(files).warnings(doors));
+    warnings.extend(closed_ports::warnings(files, doors, inputs.is_in_pod));
     Ok(warnings)
 }
 

@@ -574,6 +574,8 @@ impl CallTask {
         let Some(process) = process else { return };
         let transports = &process.built_config.snapshot.transports;
         self.connections.set_transports(transports);
+        let senders = process.built_config.snapshot.http_access.sip_senders();
+        self.tracker.set_senders(senders.0.clone());
         let wildcards = transports.iter().filter(|it| it.address.is_none());
         let ports = wildcards.filter_map(|it| it.port.filter(|it| it.0 == Protocol::Udp));
         self.wildcard_ports = ports.map(|(_, port)| port).collect();

@@ -1,6 +1,7 @@
 //! What is wrong with a configuration: by its files (`preflight.rs`), or by what Asterisk has logged of them (`load_report.rs`).
 
 pub(crate) mod applications;
+pub(crate) mod closed_ports;
 pub mod database_failures;
 pub(crate) mod drain_check;
 pub(crate) mod ignored_settings;

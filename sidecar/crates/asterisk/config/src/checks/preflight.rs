@@ -11,8 +11,8 @@ use crate::checks::invalid_files::{self, MODULE_CONFIG_FILES};
 use crate::reading::sources::Sources;
 use crate::reading::tree::{OnUnresolved, Tree};
 use crate::{
-    BuildInputs, ConfigError, HttpDoors, build_for, checks::load_errors, overlays::path_rewrite,
-    overlays::placeholders, overlays::sample_filter, reading::parser,
+    BuildInputs, ConfigError, build, checks::load_errors, overlays::adoption,
+    overlays::path_rewrite, overlays::placeholders, overlays::sample_filter, reading::parser,
 };
 
 /// Which Asterisk will read the files is not known here.
@@ -48,13 +48,9 @@ pub struct Preflight {
 }
 
 /// Writes into `inputs.out_dir`, which must be a scratch folder. `fenced` are the fenced ports, where no address floats.
-pub fn preflight(
-    inputs: &BuildInputs,
-    doors: &HttpDoors,
-    fenced: Option<&[FencedPorts]>,
-) -> Preflight {
+pub fn preflight(inputs: &BuildInputs, fenced: Option<&[FencedPorts]>) -> Preflight {
     let mut found = Preflight::default();
-    match build_for(inputs, doors) {
+    match build(inputs) {
         Ok(snapshot) => {
             let unfenced = fenced.and_then(|fenced| snapshot.unfenced_ports(fenced, true));
             found
@@ -81,6 +77,7 @@ pub fn preflight(
         found.errors.extend(failures.map(|error| error.to_string()));
         path_rewrite::rewrite_paths(&mut sources, &inputs.out_dir);
         sample_filter::remove(&mut sources);
+        adoption::adopt(&mut sources.files);
         add_file_errors(&sources, &mut found);
         let mask = crate::overlays::secret_values::Mask::of(&sources.files);
         for text in found.errors.iter_mut().chain(&mut found.warnings) {
@@ -192,8 +189,7 @@ mod tests {
             out_dir,
             trunks: Trunks::ActiveOnly,
             quick_registration: true,
-            has_webrtc: false,
-            has_ari: false,
+            doors: crate::Doors::default(),
             recovers_calls: false,
             has_hub_users: false,
             has_voicemail_folder: true,
@@ -203,7 +199,7 @@ mod tests {
             own_address: None,
         };
         assume_values(&mut inputs);
-        preflight(&inputs, &HttpDoors::default(), None)
+        preflight(&inputs, None)
     }
 
     fn places(messages: &[String]) -> Vec<&str> {

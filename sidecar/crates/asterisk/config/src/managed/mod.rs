@@ -2,6 +2,7 @@
 
 pub(crate) mod earlier_content;
 pub(crate) mod further_addresses;
+pub mod outside_certificates;
 pub(crate) mod own_file;
 pub(crate) mod replacements;
 pub(crate) mod saved_change;

@@ -11,12 +11,15 @@ use pbx_syntax::raw_text;
 
 use crate::error::ConfigError;
 use crate::managed::replacements::Replacements;
+use crate::overlays::adoption;
 use crate::overlays::chan_sip::{self, SIP};
 use crate::overlays::media_address::opens_socket;
 use crate::overlays::overrides::OWN_DIRECTORIES;
 use crate::overlays::path_rewrite::{PATH_DELIMITERS, rewrite_paths};
 use crate::reading::contacts::type_filter;
 use crate::reading::listeners::ADDED_TRANSPORT;
+use crate::reading::manager::Manager;
+use crate::reading::offered::Offered;
 use crate::reading::parser::{self, Statement};
 use crate::reading::sources::{self, Files};
 use crate::reading::transports::host_of;
@@ -29,11 +32,6 @@ use crate::{
 pub(crate) const PJSIP: &str = "pjsip.conf";
 pub(crate) const IAX: &str = "iax.conf";
 const MODULES: &str = "modules.conf";
-/// Asterisk refuses its own sample of this file. Among the user's files that would be a problem in the status.
-const REFUSED_SAMPLE: &str = "cel_sqlite3_custom.conf";
-/// A step of the sample dialplan's context for paging. Only `chan_sip` has its application, so it would be a problem in the status.
-const SAMPLE_STEP: &str = "n,SIPAddHeader(Call-Info: Answer-After=0)";
-const SAMPLE_CONTEXTS: [&str; 2] = ["sub-page", "macro-page"];
 /// The options that open a socket.
 const BIND_OPTIONS: [&str; 2] = ["bind", "bindaddr"];
 /// The options that tell phones an address.
@@ -56,14 +54,14 @@ pub struct Takeover {
     pub files: BTreeMap<String, Vec<u8>>,
     /// What was changed.
     pub changes: Vec<String>,
-    /// What works differently in a cluster, with the remedy.
-    pub warnings: Vec<String>,
     /// What stands against a cluster, with the remedy.
     pub obstacles: Vec<String>,
     /// A message for each file that has the content of an earlier version.
     pub earlier_contents: Vec<String>,
-    /// Where AMI listened, if it was enabled.
-    pub ami_listen: Option<SocketAddr>,
+    /// AMI's users and addresses.
+    pub manager: Manager,
+    /// The other listeners for other machines.
+    pub offered: Offered,
     /// Keys, certificates and included files outside of the folder.
     pub needed_files: BTreeSet<PathBuf>,
     /// All other absolute paths in values, such as those of programs and sounds.
@@ -73,8 +71,12 @@ pub struct Takeover {
 /// Reads and checks `folder`.
 pub fn take_over(folder: &Path, replacements: &Replacements) -> Result<Takeover, ConfigError> {
     let mut takeover = adapt(folder, replacements)?;
+    takeover
+        .changes
+        .extend(adoption::adopt(&mut takeover.files));
     takeover.check_directories()?;
-    takeover.check_interfaces()?;
+    takeover.manager = manager::manager_of(&takeover.files).unwrap_or_default();
+    takeover.offered = Offered::of_owner(&takeover.files);
     takeover.find_paths();
     Ok(takeover)
 }
@@ -88,11 +90,7 @@ pub(crate) fn adapt(folder: &Path, replacements: &Replacements) -> Result<Takeov
     if folder.join(NO_TRIAL_FILE).exists() {
         earlier_contents = earlier_content::replace_invalid(&mut sources, folder);
     }
-    let mut samples = sample_filter::remove(&mut sources);
-    if load(&sources.files, REFUSED_SAMPLE).is_err() {
-        sources.files.remove(REFUSED_SAMPLE);
-        samples.push(REFUSED_SAMPLE);
-    }
+    let samples = sample_filter::remove(&mut sources);
     let mut takeover = Takeover {
         files: sources.files,
         earlier_contents,
@@ -104,8 +102,6 @@ pub(crate) fn adapt(folder: &Path, replacements: &Replacements) -> Result<Takeov
             samples.join(", ")
         ));
     }
-    takeover.disable_sample_step();
-    takeover.choose_voicemail();
     let before = [PJSIP, IAX].map(|root| load(&takeover.files, root).unwrap_or_default());
     for root in [PJSIP, "pjsip_wizard.conf", IAX, SIP] {
         takeover.replace_addresses(root, replacements);
@@ -145,50 +141,6 @@ impl Takeover {
             .iter()
             .find_map(|it| it.values("astmoddir").last());
         named.map(PathBuf::from)
-    }
-
-    /// A sample dialplan that was added to stays, since the additions may use its contexts.
-    fn disable_sample_step(&mut self) {
-        if self.files.contains_key(SIP) {
-            return;
-        }
-        let tree = load(&self.files, "extensions.conf").unwrap_or_default();
-        let found = tree.locations.iter().find_map(|location| {
-            let line = &tree.lines[&*location.file][location.line];
-            let is_sample = SAMPLE_CONTEXTS.contains(&&*tree.sections[location.section?].name)
-                && matches!(&line.statement, Statement::Variable { value, .. } if value.ends_with(SAMPLE_STEP));
-            is_sample.then_some((location, line.bytes.start))
-        });
-        if let Some((location, start)) = found {
-            let text = self
-                .files
-                .get_mut(&*location.file)
-                .expect("the tree has read it");
-            text.insert(start, b';');
-            self.changes.push(format!(
-                "{}:{}: the sample's SIPAddHeader, which needs chan_sip, becomes a comment",
-                location.file,
-                location.line + 1
-            ));
-        }
-    }
-
-    /// Debian has a module for each way to store voicemail. If all are loaded, the second one fails, and takes the first one's applications with it.
-    fn choose_voicemail(&mut self) {
-        let tree = load(&self.files, MODULES).unwrap_or_default();
-        let Some(section) = tree.section("modules") else {
-            return;
-        };
-        let mut values = section.variables.iter().map(|(_, value)| value);
-        let has_chosen = values.any(|module| module.starts_with("app_voicemail"));
-        if !has_chosen && section.values("autoload").any(parser::is_true) {
-            let addition =
-                "[modules](+)\nnoload = app_voicemail_imap.so\nnoload = app_voicemail_odbc.so\n";
-            trunks::append(&mut self.files, MODULES, &tree, addition);
-            self.changes.push(format!(
-                "{MODULES}: noload is added for app_voicemail_imap and app_voicemail_odbc, beside which app_voicemail does not work"
-            ));
-        }
     }
 
     fn replace_addresses(&mut self, root: &str, replacements: &Replacements) {
@@ -318,24 +270,6 @@ impl Takeover {
                     "asterisk.conf has {name} => {path}, but a cluster keeps that data in {own}: make {own} a link to it, or move the data and change the line"
                 ));
             }
-        }
-        Ok(())
-    }
-
-    /// `overrides.rs` takes AMI and HTTP away from their clients.
-    fn check_interfaces(&mut self) -> Result<(), ConfigError> {
-        let is_enabled = |tree: &Tree| {
-            let general = tree.section("general");
-            let value = general.and_then(|general| general.values("enabled").last());
-            value.is_some_and(parser::is_true)
-        };
-        self.ami_listen = manager::manager_of(&self.files).unwrap_or_default().address;
-        if is_enabled(&load(&self.files, "http.conf")?) {
-            self.warnings.push(
-                "http.conf: Asterisk's HTTP server moves to 127.0.0.1. For WebRTC phones and ARI clients on other machines set up doors.webrtc \
-                 and doors.ari (webrtc.md and ari.md of the manual)"
-                    .into(),
-            );
         }
         Ok(())
     }
@@ -506,23 +440,6 @@ mod tests {
     }
 
     #[test]
-    fn only_the_samples_step_for_chan_sip_becomes_a_comment() {
-        let step = format!("\tsame => {SAMPLE_STEP}\t; for Snoms\n");
-        let dialplan = |mark| format!("[own]\n{step}[sub-page]\n{mark}{step}");
-        let takeover = taken_over(&[("extensions.conf", dialplan("").as_bytes())]);
-        assert_eq!(takeover.files["extensions.conf"], dialplan(";").as_bytes());
-    }
-
-    #[test]
-    fn a_voicemail_module_is_chosen_unless_the_owner_has() {
-        for (own, is_chosen) in [("", true), ("noload => app_voicemail.so\n", false)] {
-            let text = format!("[modules]\nautoload=yes\n{own}[global]\n");
-            let takeover = taken_over(&[(MODULES, text.as_bytes())]);
-            assert_eq!(takeover.files[MODULES] != text.as_bytes(), is_chosen);
-        }
-    }
-
-    #[test]
     fn what_a_second_server_cannot_have_is_named() {
         let takeover = taken_over(&[
             (
@@ -535,7 +452,7 @@ mod tests {
         ]);
         assert!(takeover.obstacles[0].starts_with("pjsip.conf:3: only this server"));
         assert!(takeover.obstacles[1].contains("astspooldir => /data"));
-        assert_eq!(takeover.ami_listen, "[::]:5038".parse().ok());
+        assert_eq!(takeover.manager.address, "[::]:5038".parse().ok());
         assert_eq!(takeover.needed_files, ["/etc/ssl/a.key".into()].into());
         let named = ["/data".into(), "/opt/lookup".into()];
         assert_eq!(takeover.named_paths, named.into());

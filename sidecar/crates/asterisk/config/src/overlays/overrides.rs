@@ -13,7 +13,9 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use crate::error::ConfigError;
+use crate::reading::doors::Doors;
 use crate::reading::extconfig::RealtimeMappings;
+use crate::reading::offered::Offered;
 use crate::reading::parser::{self, Text};
 use crate::reading::sources::{Files, Sources};
 use crate::reading::tree::{LineKind, OnUnresolved, Section, Tree};
@@ -26,6 +28,8 @@ pub const AMI_PORT: u16 = 15038;
 pub const HTTP_PORT: u16 = 15088;
 /// The HTTPS port, if the user enables TLS. The WebRTC proxy uses the usual 8089.
 const HTTPS_PORT: u16 = 15089;
+/// Where the sidecar serves TLS, Asterisk leaves the port to it.
+const NO_TLS: &str = "tlsenable = no\n";
 /// Limit of concurrent WebRTC phones and other clients of that proxy.
 pub const MAX_WEB_CLIENTS: usize = 4096;
 /// By default Asterisk accepts 100 HTTP connections: as many are left to programs on the node itself.
@@ -98,7 +102,7 @@ const RUN_USER_OPTIONS: [&str; 2] = ["runuser", "rungroup"];
 
 /// The settings that the sidecar's additions depend on.
 #[derive(Debug, Clone)]
-pub(crate) struct OverrideSettings {
+pub(crate) struct OverrideSettings<'a> {
     /// Where Asterisk finds its configuration: the link that `activate` switches.
     pub(crate) config_dir: PathBuf,
     /// The file with the AMI user's secret; outside of the snapshot, so that its hash does not
@@ -106,10 +110,7 @@ pub(crate) struct OverrideSettings {
     pub(crate) secret_file: PathBuf,
     /// Whether Asterisk becomes another user.
     pub(crate) changes_user: bool,
-    /// Whether the WebRTC proxy is enabled.
-    pub(crate) has_webrtc: bool,
-    /// Whether ARI has a door of its own.
-    pub(crate) has_ari: bool,
+    pub(crate) doors: &'a Doors,
 }
 
 /// Adds our settings to the files. Returns a warning for each of the user's settings that is not applied.
@@ -120,8 +121,10 @@ pub(crate) fn overlay(
     let files = &mut sources.files;
     reject_realtime_files(files)?;
     let warnings = overlay_asterisk(files, &sources.image_asterisk_conf, settings)?;
-    overlay_manager(files, settings)?;
-    overlay_http(files, settings)?;
+    let offered = Offered::of_owner(files);
+    offered.store(files);
+    overlay_manager(files, settings, &offered)?;
+    overlay_http(files, settings.doors, &offered)?;
     overlay_pjsip(files)?;
     overlay_modules(files, settings)?;
     Ok(warnings)
@@ -298,7 +301,11 @@ fn is_in_directories_section(tree: &Tree, file: &str, line: usize) -> bool {
         })
 }
 
-fn overlay_manager(files: &mut Files, settings: &OverrideSettings) -> Result<(), ConfigError> {
+fn overlay_manager(
+    files: &mut Files,
+    settings: &OverrideSettings,
+    offered: &Offered,
+) -> Result<(), ConfigError> {
     let tree = Tree::load(files, "manager.conf", OnUnresolved::Fail)?;
     if tree
         .sections
@@ -312,8 +319,11 @@ fn overlay_manager(files: &mut Files, settings: &OverrideSettings) -> Result<(),
     }
     // The write timeout is how long Asterisk waits for a stalled sidecar before disconnecting it; the default is 100 ms. The sidecar logs in more
     // than once, which `allowmultiplelogin = no` in the user's [general] would refuse; the AMI user's own section overrides that.
+    let doors = settings.doors;
+    let has_hub_tls = offered.ami_tls.is_some() && (doors.follows_files || doors.has_ami_tls);
+    let tls = if has_hub_tls { NO_TLS } else { "" };
     let addition = format!(
-        "{}enabled = yes\nport = {AMI_PORT}\nbindaddr = 127.0.0.1\ntlsbindaddr = 127.0.0.1\n\
+        "{}enabled = yes\nport = {AMI_PORT}\nbindaddr = 127.0.0.1\ntlsbindaddr = 127.0.0.1\n{tls}\
          [{AMI_USER}]\n#include \"{}\"\ndeny = 0.0.0.0/0.0.0.0\npermit = 127.0.0.1/255.255.255.255\n\
          read = all\nwrite = all\nwritetimeout = 5000\ndisplayconnects = no\nallowmultiplelogin = yes\n",
         general(&tree),
@@ -323,9 +333,9 @@ fn overlay_manager(files: &mut Files, settings: &OverrideSettings) -> Result<(),
     Ok(())
 }
 
-fn overlay_http(files: &mut Files, settings: &OverrideSettings) -> Result<(), ConfigError> {
+fn overlay_http(files: &mut Files, doors: &Doors, offered: &Offered) -> Result<(), ConfigError> {
     let tree = Tree::load(files, "http.conf", OnUnresolved::Fail)?;
-    let has_door = settings.has_webrtc || settings.has_ari;
+    let has_door = doors.leads_to_http() || doors.follows_files && offered.http.is_some();
     let https_port = if has_door {
         HTTPS_PORT
     } else {
@@ -335,6 +345,9 @@ fn overlay_http(files: &mut Files, settings: &OverrideSettings) -> Result<(), Co
         "{}bindaddr = 127.0.0.1\ntlsbindaddr = 127.0.0.1:{https_port}\n",
         general(&tree)
     );
+    if offered.https.is_some() && doors.follows_files {
+        addition += NO_TLS;
+    }
     if has_door {
         let _ = writeln!(addition, "enabled = yes\nbindport = {HTTP_PORT}");
         let general = tree.section("general");
@@ -386,13 +399,15 @@ fn overlay_modules(files: &mut Files, settings: &OverrideSettings) -> Result<(),
         append(files, "modules.conf", &tree, "[modules]\nautoload = yes\n");
         return Ok(());
     }
-    let webrtc = WEBRTC_MODULES.into_iter().filter(|_| settings.has_webrtc);
+    let webrtc = WEBRTC_MODULES
+        .into_iter()
+        .filter(|_| settings.doors.has_webrtc());
     require_modules(
         files,
         &NEEDED_MODULES
             .into_iter()
             .chain(webrtc)
-            .chain(settings.has_ari.then_some("res_mutestream.so"))
+            .chain(settings.doors.has_ari.then_some("res_mutestream.so"))
             .collect::<Vec<_>>(),
     );
     Ok(())
@@ -455,12 +470,16 @@ mod tests {
     }
 
     fn overlaid_for(list: &[(&str, &str)], has_webrtc: bool) -> Result<Files, ConfigError> {
+        let doors = if has_webrtc {
+            "{webrtc: {listen: '0.0.0.0:8088'}}"
+        } else {
+            "{}"
+        };
         let settings = OverrideSettings {
             config_dir: "/run/c/current".into(),
             secret_file: "/run/c/ami-secret.conf".into(),
             changes_user: false,
-            has_webrtc,
-            has_ari: false,
+            doors: &Doors::of(&serde_yaml::from_str(doors).unwrap()),
         };
         let files = list
             .iter()

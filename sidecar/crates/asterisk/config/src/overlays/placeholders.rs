@@ -1,6 +1,6 @@
 //! Replaces `$(PBXHA_NAME)` in the user's files by this node's values, or by the text of the file `NAME` (`secret_values.rs`). Pure.
 //!
-//! Only files in Asterisk's configuration dialect are changed: those named `*.conf`, and what they include. There it is known what a comment is, and
+//! Only files named `*.conf`, what they include, and those of `foreign_files.rs` are changed. There it is known what a comment is, and
 //! how a value is written so that it stays text. Line numbers do not change.
 
 use std::collections::BTreeSet;
@@ -10,6 +10,7 @@ use memchr::memmem;
 use pbx_crds::node_values::{PLACEHOLDER_START, PlaceholderError, Values, placeholders};
 
 use crate::error::ConfigError;
+use crate::overlays::foreign_files;
 use crate::overlays::secret_values::{self, ValueFiles};
 use crate::reading::dialplan::Dialplan;
 use crate::reading::parser::{self, Statement};
@@ -100,6 +101,12 @@ fn replace_some(sources: &mut Sources, of_node: &Values, is_for_template: bool) 
     for name in queue.iter().filter(|name| left.remove(*name)) {
         replace_in(files, name);
     }
+    for name in foreign_files::NAMES
+        .iter()
+        .filter(|name| left.remove(**name))
+    {
+        replace_in(files, name);
+    }
     // The name of an included file may itself have come from a value.
     while let Some(name) = queue.pop().filter(|_| !left.is_empty()) {
         for included in included_by(&name, files) {
@@ -144,12 +151,23 @@ fn replaced_text(name: &str, files: &Files, lookup: &Lookup, replaced: &mut Repl
     let text = &files[name];
     let is_dialplan = || Dialplan::file_names(files).contains(name);
     let mut result = Vec::with_capacity(text.len());
-    for (number, line) in (1..).zip(parser::parse(text)) {
+    let is_foreign = foreign_files::NAMES.contains(&name);
+    let lines = if is_foreign {
+        foreign_files::parse(name, text)
+    } else {
+        parser::parse(text)
+    };
+    for (number, line) in (1..).zip(lines) {
         let raw = &text[line.bytes.clone()];
         let mut copied = 0;
         for placeholder in placeholders(raw) {
             let range = placeholder.range.clone();
-            if !parser::is_code(&line, raw, range.start) {
+            let is_code = if is_foreign {
+                line.statement != Statement::Empty
+            } else {
+                parser::is_code(&line, raw, range.start)
+            };
+            if !is_code {
                 continue;
             }
             let value = match placeholder.value(lookup.of_node) {
@@ -178,7 +196,12 @@ fn replaced_text(name: &str, files: &Files, lookup: &Lookup, replaced: &mut Repl
                 Ok(value) => {
                     let (before, after) = (&raw[..range.start], &raw[range.end..]);
                     result.extend(&before[copied..]);
-                    result.extend(as_text(before, value, after).bytes());
+                    let written = if is_foreign {
+                        foreign_files::as_text(name, text, &line, value)
+                    } else {
+                        as_text(before, value, after)
+                    };
+                    result.extend(written.bytes());
                     copied = range.end;
                     replaced.files.insert(name.to_owned());
                 }

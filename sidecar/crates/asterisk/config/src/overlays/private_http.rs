@@ -2,7 +2,7 @@
 //!
 //! Asterisk cannot tell the sidecar from another local process: any of them may connect from any address of loopback. A `permit` for the sidecar
 //! would admit them all. So the server gets a secret as its `prefix`, which no restriction covers, and another port. The sidecar listens at the
-//! port that it has left, and applies the restrictions there (`listeners/local_door.rs`).
+//! port that it has left, and applies the restrictions there (`listeners/http_ports.rs`).
 //!
 //! The settings are in files beside the snapshots (`secret.rs`), so all nodes have the same hash. An earlier release that gets such a snapshot from
 //! a peer lacks those files, and its Asterisk stays as the owner's files have it.

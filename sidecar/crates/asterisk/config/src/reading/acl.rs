@@ -2,9 +2,12 @@
 //!
 //! It differs in one way: what cannot be read here shuts out every address. Asterisk skips some wrong lines, and has ACLs in databases.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnet::IpNet;
 use pbx_syntax::raw_text;
+use serde::{Deserialize, Serialize};
 
 use crate::overlays::overrides::AMI_USER;
 use crate::reading::extconfig::RealtimeMappings;
@@ -14,7 +17,7 @@ use crate::reading::tree::{LineKind, LineLocation, OnUnresolved, Tree, Unread};
 
 /// The address from which the sidecar connects to Asterisk.
 pub const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-const NAMED_FILE: &str = "acl.conf";
+pub(crate) const NAMED_FILE: &str = "acl.conf";
 
 /// One network of a `permit` or `deny`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +56,15 @@ impl Rule {
         })
     }
 
+    /// `None` if the bits of its mask are not contiguous.
+    fn network(self) -> Option<(IpNet, bool)> {
+        let unused = if self.address.is_ipv4() { 96 } else { 0 };
+        let mask = self.mask << unused;
+        let length = u8::try_from(mask.leading_ones()).ok()?;
+        let network = IpNet::new(self.address, length).ok()?.trunc();
+        (mask.count_ones() == mask.leading_ones()).then_some((network, self.is_permit))
+    }
+
     /// A rule of one family says nothing about the other.
     fn matches(self, client: IpAddr) -> bool {
         self.address.is_ipv4() == client.is_ipv4()
@@ -71,6 +83,85 @@ fn bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_bits().into(),
         IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+/// One list of networks, each with whether it is permitted. The last that has a client counts, and without one the client is admitted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "Vec<String>", into = "Vec<String>")]
+pub struct Networks(pub Vec<(IpNet, bool)>);
+
+impl Networks {
+    /// A section's own rules, by the options whose names begin with `prefix`; `None` if one cannot be read.
+    pub(crate) fn of(tree: &Tree, section: usize, prefix: &str) -> Option<Self> {
+        Self::of_rules(&rules_of(tree, section, prefix).ok()?)
+    }
+
+    fn of_rules(rules: &[Rule]) -> Option<Self> {
+        let networks = rules.iter().map(|it| it.network());
+        networks.collect::<Option<_>>().map(Self)
+    }
+
+    /// Each network of these lists once.
+    pub(crate) fn all_of<'a>(lists: impl IntoIterator<Item = &'a Self>) -> Self {
+        let all: BTreeSet<_> = lists.into_iter().flat_map(Self::iter).collect();
+        Self(all.into_iter().map(|it| (it, true)).collect())
+    }
+
+    /// One list that admits whom all of these admit. A network sorts before those within it.
+    pub(crate) fn passing_all(lists: &[Self]) -> Self {
+        let passes = |network| (network, lists.iter().all(|it| it.admits_all_of(network)));
+        Self(Self::all_of(lists).iter().map(passes).collect())
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = IpNet> {
+        self.0.iter().map(|(network, _)| *network)
+    }
+
+    pub(crate) fn admits(&self, client: IpAddr) -> bool {
+        self.admits_all_of(client.to_canonical().into())
+    }
+
+    /// The verdict on the clients of `network` that are in no smaller network of the rules.
+    pub(crate) fn admits_all_of(&self, network: IpNet) -> bool {
+        let last = self.0.iter().rfind(|(known, _)| known.contains(&network));
+        last.is_none_or(|(_, is_permit)| *is_permit)
+    }
+}
+
+/// With a leading `!` if denied.
+impl From<Networks> for Vec<String> {
+    fn from(networks: Networks) -> Self {
+        let text = |(network, is_permit)| format!("{}{network}", if is_permit { "" } else { "!" });
+        networks.0.into_iter().map(text).collect()
+    }
+}
+
+impl From<Vec<String>> for Networks {
+    fn from(texts: Vec<String>) -> Self {
+        let networks = texts
+            .iter()
+            .filter_map(|it| Rule::parse(it, true)?.network());
+        Self(networks.collect())
+    }
+}
+
+/// The lists of acl.conf, each read once: thousands of endpoints may name one.
+pub(crate) struct NamedLists<'a> {
+    files: &'a Files,
+    known: BTreeMap<String, Option<Networks>>,
+}
+
+impl<'a> NamedLists<'a> {
+    pub(crate) fn new(files: &'a Files) -> Self {
+        let known = BTreeMap::new();
+        Self { files, known }
+    }
+
+    /// `None` if it cannot be read.
+    pub(crate) fn get(&mut self, name: &str) -> Option<Networks> {
+        let read = || Networks::of_rules(&named_rules(self.files, name, String::new).ok()?);
+        self.known.entry(name.into()).or_insert_with(read).clone()
     }
 }
 
@@ -99,7 +190,7 @@ impl Acl {
         });
         let name = raw_text::to_lossy(&known.name);
         Some(Self {
-            lists: [rules_of(tree, section)]
+            lists: [rules_of(tree, section, "")]
                 .into_iter()
                 .chain(of_names)
                 .collect(),
@@ -114,6 +205,13 @@ impl Acl {
             last.is_none_or(|rule| rule.is_permit)
         };
         self.lists.as_ref().is_ok_and(|it| it.iter().all(passes))
+    }
+
+    /// The same as one list; `None` if a part cannot be read.
+    pub(crate) fn as_one_list(&self) -> Option<Networks> {
+        let lists = self.lists.as_ref().ok()?.iter();
+        let lists: Option<Vec<_>> = lists.map(|it| Networks::of_rules(it)).collect();
+        Some(Networks::passing_all(&lists?))
     }
 
     /// Why it cannot be read, if so.
@@ -131,11 +229,17 @@ impl Acl {
     }
 }
 
-fn rules_of(tree: &Tree, section: usize) -> Result<Vec<Rule>, String> {
+fn rules_of(tree: &Tree, section: usize, prefix: &str) -> Result<Vec<Rule>, String> {
     let mut rules = Vec::new();
     for (name, list) in &tree.sections[section].variables {
-        let is_permit = name.eq_ignore_ascii_case("permit");
-        if !is_permit && !name.eq_ignore_ascii_case("deny") {
+        let is = |option: &str| {
+            let parts = name.split_at_checked(prefix.len());
+            parts.is_some_and(|it| {
+                it.0.eq_ignore_ascii_case(prefix) && it.1.eq_ignore_ascii_case(option)
+            })
+        };
+        let is_permit = is("permit");
+        if !is_permit && !is("deny") {
             continue;
         }
         for text in list.split(',') {
@@ -156,7 +260,7 @@ fn named_rules(files: &Files, name: &str, place: impl Fn() -> String) -> Result<
     let tree = load_whole(files, NAMED_FILE)?;
     let sections = tree.sections.iter().enumerate();
     let sections = sections.filter(|(_, it)| !it.is_template && it.name == name);
-    let lists = sections.map(|(section, _)| rules_of(&tree, section));
+    let lists = sections.map(|(section, _)| rules_of(&tree, section, ""));
     let lists = lists.collect::<Result<Vec<_>, _>>()?;
     if lists.is_empty() {
         return Err(format!(

@@ -8,51 +8,31 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use pbx_crds::doors::AddressRules;
-use pbx_crds::sidecar_doors::DoorsConfig;
 use pbx_syntax::raw_text;
 use sha2::{Digest as _, Sha256};
 
 use crate::overlays::ari::{self, AriEndpoint};
-use crate::reading::acl::{self, Acl, LOOPBACK};
+use crate::overlays::sip_rules::Browsers;
+use crate::reading::acl::{self, Acl, LOOPBACK, Networks};
+use crate::reading::doors::Doors;
+use crate::reading::offered::Offered;
 use crate::reading::sorcery::SORCERY;
 use crate::reading::sources::Files;
+use crate::reading::stand_ins::StandIns;
 use crate::reading::tree::{OnUnresolved, Section, Tree};
 use crate::{overlays::private_http, reading::parser};
 
 /// Where phones connect.
 pub const WEBSOCKET_PATH: &str = "/ws";
+const MANAGER_PATHS: [&str; 6] = [
+    "/manager",
+    "/rawman",
+    "/mxml",
+    "/amanager",
+    "/arawman",
+    "/amxml",
+];
 const KEEP_LOOPBACK: &str = "or set doors.addressRules to Loopback";
-
-/// What the doors to Asterisk's HTTP server serve, and to whom.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HttpDoors {
-    has_ari: bool,
-    /// Those of the door for WebRTC; none without it.
-    paths: Vec<String>,
-    address_rules: AddressRules,
-}
-
-impl HttpDoors {
-    /// Those of a sidecar's file.
-    pub fn of(doors: &DoorsConfig) -> Self {
-        let paths = doors.webrtc.iter();
-        let paths = paths.flat_map(|it| it.paths.iter().cloned().chain([WEBSOCKET_PATH.into()]));
-        Self {
-            has_ari: doors.ari.is_some(),
-            paths: paths.collect(),
-            address_rules: doors.address_rules,
-        }
-    }
-
-    /// The paths, each with all below it, at which clients are told apart by their addresses.
-    fn judged_paths(&self, ari_root: &str) -> Vec<String> {
-        if self.address_rules == AddressRules::Loopback {
-            return Vec::new();
-        }
-        let of_ari = self.has_ari.then(|| ari_root.to_owned());
-        self.paths.iter().cloned().chain(of_ari).collect()
-    }
-}
 
 /// A section of http.conf with `type = restriction`.
 #[derive(Debug, PartialEq, Eq)]
@@ -113,6 +93,10 @@ pub struct HttpAccess {
     restrictions: Vec<Restriction>,
     /// ARI's users.
     pub users: AriUsers,
+    /// What the owner's files open to other machines.
+    pub offered: Offered,
+    /// The addresses from which Asterisk is to see browsers.
+    pub stand_ins: StandIns,
 }
 
 impl HttpAccess {
@@ -125,7 +109,10 @@ impl HttpAccess {
                 acl: Acl::of(&tree, at, files)?,
             })
         });
+        let offered = Offered::of_built(files);
         Self {
+            stand_ins: StandIns::of(&offered.networks),
+            offered,
             endpoint: ari::users_endpoint(&tree),
             is_private: private_http::is_in(&tree),
             restrictions: restrictions.collect(),
@@ -173,6 +160,28 @@ impl HttpAccess {
         below(path, self.prefix()).and_then(|rest| below(rest, "/ari"))
     }
 
+    /// Whether Asterisk takes this path for the websocket of SIP.
+    pub fn is_for_sip(&self, path: &str) -> bool {
+        below(path, &self.sip_path()).is_some()
+    }
+
+    /// Whether the owner's files let other machines reach this path. The sidecar enables ARI and AMI for itself, whatever those say.
+    pub fn is_offered(&self, path: &str) -> bool {
+        let rest = below(path, self.prefix()).unwrap_or_default();
+        let is_of_manager = MANAGER_PATHS.iter().any(|it| below(rest, it).is_some());
+        (self.offered.has_ari || self.below_ari(path).is_none())
+            && (self.offered.has_web_manager || !is_of_manager)
+    }
+
+    /// The senders that the sections of pjsip.conf with `type = acl` admit.
+    pub fn sip_senders(&self) -> &Networks {
+        &self.offered.senders
+    }
+
+    fn sip_path(&self) -> String {
+        format!("{}{WEBSOCKET_PATH}", self.prefix())
+    }
+
     fn ari_root(&self) -> String {
         format!("{}/ari", self.prefix())
     }
@@ -186,20 +195,24 @@ impl HttpAccess {
     }
 
     /// Whether Asterisk would refuse the sidecar's own requests, or those that it forwards for a client whom the rules admit.
-    pub(crate) fn shuts_out_sidecar(&self, doors: &HttpDoors) -> bool {
-        let mut paths = doors.judged_paths(&self.ari_root());
+    pub(crate) fn shuts_out_sidecar(&self, doors: &Doors) -> bool {
+        let mut paths = doors.judged_paths(&self.ari_root(), &self.offered);
         paths.push(self.ari_root());
         // With `Loopback` an ACL in a database is left to Asterisk, which can read it.
         let counts =
             |acl: &Acl| doors.address_rules == AddressRules::Client || acl.fault().is_none();
         let mut acls = self.restrictions_on(&paths);
-        self.endpoint.is_some() && acls.any(|acl| counts(acl) && !acl.admits(LOOPBACK))
+        let of_sip = (doors.browsers(&self.offered) != Browsers::Unjudged).then(|| self.sip_path());
+        let mut for_browsers = self.restrictions_on(of_sip.as_slice());
+        self.endpoint.is_some()
+            && (acls.any(|acl| counts(acl) && !acl.admits(LOOPBACK))
+                || for_browsers.any(|acl| !StandIns::samples().iter().all(|it| acl.admits(*it))))
     }
 
     /// Messages on rules by which the sidecar refuses every client, though the owner hardly means that.
-    pub(crate) fn warnings(&self, doors: &HttpDoors) -> Vec<String> {
+    pub(crate) fn warnings(&self, doors: &Doors) -> Vec<String> {
         let root = self.ari_root();
-        let paths = doors.judged_paths(&root);
+        let paths = doors.judged_paths(&root, &self.offered);
         let is_of_ari = |path: &String| below(path, &root).or(below(&root, path)).is_some();
         let mut acls: Vec<_> = self.restrictions_on(&paths).collect();
         let mut warnings = Vec::new();
@@ -210,7 +223,9 @@ impl HttpAccess {
                 "{why}, {KEEP_LOOPBACK}. Until then the doors refuse all clients of ARI, whose users may have address rules"
             )),
         }
-        let of_doors = acls.iter().filter(|acl| acl.admits_only_loopback());
+        // At the addresses of http.conf such a rule means what it says.
+        let of_doors =
+            (acls.iter()).filter(|acl| doors.leads_to_http() && acl.admits_only_loopback());
         warnings.extend(of_doors.map(|Acl { place, .. }| {
             format!(
                 "{place} admits only loopback, so the doors refuse other machines: permit your clients' addresses, {KEEP_LOOPBACK}, \

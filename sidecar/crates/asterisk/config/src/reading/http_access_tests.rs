@@ -17,8 +17,8 @@ fn http(path: &str, rules: &str) -> String {
     format!("[general]\nenabled=yes\n[{path}]\ntype=restriction\n{rules}")
 }
 
-fn doors(yaml: &str) -> HttpDoors {
-    HttpDoors::of(&serde_yaml::from_str(yaml).unwrap())
+fn doors(yaml: &str) -> Doors {
+    Doors::of(&serde_yaml::from_str(yaml).unwrap())
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn users_that_cannot_be_seen_are_not_taken_for_unrestricted() {
 
 #[test]
 fn the_server_becomes_private_only_for_paths_that_the_sidecar_needs() {
-    let loopback = "{webrtc: {}, addressRules: Loopback}";
+    let loopback = "{webrtc: {listen: '0.0.0.0:1'}, addressRules: Loopback}";
     for (path, rules, yaml, expected) in [
         ("/ari", ONLY_OFFICE, "{}", true),
         ("/ari/channels", ONLY_OFFICE, "{}", true),
@@ -78,13 +78,24 @@ fn the_server_becomes_private_only_for_paths_that_the_sidecar_needs() {
         ("/ari", "acl=database\n", loopback, false),
         ("/ari", ONLY_LOOPBACK, "{ari: {}}", false),
         ("/ws", ONLY_OFFICE, "{ari: {}}", false),
-        ("/ws", ONLY_OFFICE, "{webrtc: {}}", true),
+        ("/ws", ONLY_OFFICE, "{webrtc: {listen: '0.0.0.0:1'}}", true),
+        (
+            "/ws",
+            ONLY_LOOPBACK,
+            "{webrtc: {listen: '0.0.0.0:1'}}",
+            true,
+        ),
         ("/ws", ONLY_OFFICE, loopback, false),
-        ("/metrics", ONLY_OFFICE, "{webrtc: {}}", false),
         (
             "/metrics",
             ONLY_OFFICE,
-            "{webrtc: {paths: [/metrics]}}",
+            "{webrtc: {listen: '0.0.0.0:1'}}",
+            false,
+        ),
+        (
+            "/metrics",
+            ONLY_OFFICE,
+            "{webrtc: {listen: '0.0.0.0:1', paths: [/metrics]}}",
             true,
         ),
     ] {
@@ -120,10 +131,17 @@ fn rules_for_loopback_are_named_where_a_door_applies_them() {
         let place = |it: &String| it.split(": ").next().unwrap().to_owned();
         warnings.iter().map(place).collect::<Vec<_>>()
     };
-    for yaml in ["{ari: {}}", "{webrtc: {paths: [/ari/channels]}}"] {
+    for yaml in [
+        "{ari: {}}",
+        "{webrtc: {listen: '0.0.0.0:1', paths: [/ari/channels]}}",
+    ] {
         assert_eq!(places(yaml), ["http.conf:3", "ari.conf:1", "ari.conf:7"]);
     }
-    for yaml in ["{}", "{webrtc: {}}", "{ari: {}, addressRules: Loopback}"] {
+    for yaml in [
+        "{}",
+        "{webrtc: {listen: '0.0.0.0:1'}}",
+        "{ari: {}, addressRules: Loopback}",
+    ] {
         assert_eq!(places(yaml), [""; 0], "{yaml}");
     }
 }

@@ -1,10 +1,12 @@
-//! Where a server's AMI hub listens for an address of manager.conf. Pure.
+//! Where a server's sidecar listens for an address of manager.conf or http.conf. Pure.
 //!
-//! manager.conf is the same on all servers, but firewalls are not. So an address that every server has counts only where `doors.ami.anyBindaddr` says so.
+//! Those files are the same on all servers, but firewalls are not. So an address that every server has counts only where `doors.ami.anyBindaddr` says so.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use pbx_crds::sidecar_config::SidecarConfig;
+
+use crate::managed::replacements::Replacements;
 
 /// Whether `ip` is one of the floating addresses.
 pub fn is_floating(file: &SidecarConfig, ip: IpAddr) -> bool {
@@ -17,19 +19,24 @@ pub fn is_shared(file: &SidecarConfig, ip: IpAddr) -> bool {
     ip.is_unspecified() || is_floating(file, ip)
 }
 
-/// The addresses for `of_manager`. The server may lack some. Loopback is always among them, for the programs that come along with the role.
-pub fn followed(file: &SidecarConfig, of_manager: SocketAddr) -> Vec<SocketAddr> {
-    let ip = of_manager.ip();
+/// The addresses for `named`. The server may lack some. Loopback is always among them, for the programs that come along with the role.
+///
+/// An address of one server also stands for the floating one in its network, as it does for SIP.
+pub fn followed(file: &SidecarConfig, named: SocketAddr) -> Vec<SocketAddr> {
+    let ip = named.ip();
     let has_leave = file.doors.ami.as_ref().is_some_and(|it| it.any_bindaddr);
     if ip.is_loopback() || ip.is_unspecified() && has_leave {
-        return vec![of_manager];
+        return vec![named];
     }
+    let may_float = has_leave && file.doors.follows_files() && !is_shared(file, ip);
+    let floating = Replacements::of(file).get(ip, true);
     let all = [
         (has_leave || !is_shared(file, ip)).then_some(ip),
+        floating.filter(|it| may_float && !it.is_unspecified()),
         Some(Ipv4Addr::LOCALHOST.into()),
         ip.is_ipv6().then_some(Ipv6Addr::LOCALHOST.into()),
     ];
-    let with_port = |ip| SocketAddr::new(ip, of_manager.port());
+    let with_port = |ip| SocketAddr::new(ip, named.port());
     all.into_iter().flatten().map(with_port).collect()
 }
 

@@ -8,12 +8,15 @@ use pbx_syntax::raw_text::to_lossy;
 
 use crate::error::ConfigError;
 use crate::overlays::overrides::{AMI_PORT, AMI_USER};
+use crate::reading::acl::Acl;
+use crate::reading::offered::{Offered, TlsListener};
 use crate::reading::sources::{self, Files, Sources};
-use crate::reading::tree::{OnUnresolved, Outline, Section};
+use crate::reading::tree::{OnUnresolved, Outline, Section, Tree};
 use crate::{overlays::placeholders, reading::login_logs, reading::parser};
 
 const MANAGER: &str = "manager.conf";
-const USUAL_PORT: u16 = 5038;
+pub(crate) const USUAL_PORT: u16 = 5038;
+const USUAL_TLS_PORT: u16 = 5039;
 
 /// What the user's files say of AMI.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +25,8 @@ pub struct Manager {
     pub users: Vec<ManagerUser>,
     /// Where Asterisk would listen, if AMI is enabled.
     pub address: Option<SocketAddr>,
+    /// Where it would listen for TLS, if other machines reach that.
+    pub tls: Option<TlsListener>,
     /// The files below [`LOG_FOLDER`](crate::LOG_FOLDER) in which Asterisk would note a failed login.
     pub login_logs: Vec<PathBuf>,
 }
@@ -62,36 +67,62 @@ pub fn read_manager(
 }
 
 pub(crate) fn manager_of(files: &Files) -> Result<Manager, ConfigError> {
-    let tree = Outline::load(files, MANAGER, OnUnresolved::Ignore)?;
-    Ok(Manager::of_tree(&tree, files))
+    let tree = Tree::load(files, MANAGER, OnUnresolved::Ignore)?;
+    Ok(Manager::of(enabled_general(&tree), &tree, files))
 }
 
 impl Manager {
     /// From the files of a snapshot, without what `overrides.rs` has appended to them.
     pub(crate) fn of_built(files: &Files) -> Self {
-        let mut tree = Outline::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
-        tree.sections.retain(|it| &*it.name != AMI_USER);
-        let is_general = |it: &&mut Section| it.name.eq_ignore_ascii_case("general");
-        if let Some(general) = tree.sections.iter_mut().find(is_general) {
+        let tree = Tree::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
+        let general = tree.section("general").map(|built| {
+            let mut variables = built.variables.clone();
             for option in ["enabled", "port", "bindaddr"] {
-                let mut names = general.variables.iter().map(|(name, _)| name);
-                if let Some(own) = names.rposition(|name| &**name == option) {
-                    general.variables.remove(own);
+                if let Some(own) = variables.iter().rposition(|(name, _)| &**name == option) {
+                    variables.remove(own);
                 }
             }
+            Section {
+                name: built.name.clone(),
+                is_template: false,
+                variables,
+                bases: Vec::new(),
+            }
+        });
+        Self {
+            tls: Offered::of_built(files).ami_tls,
+            ..Self::of(
+                general.as_ref().filter(|it| is_on(it, "enabled")),
+                &tree,
+                files,
+            )
         }
-        Self::of_tree(&tree, files)
     }
 
-    fn of_tree(tree: &Outline, files: &Files) -> Self {
-        let served = user_sections(tree).filter(|user| !has_named_acl(user));
-        let host = rustix::system::uname();
+    /// `general` is that section, if it enables AMI.
+    fn of(general: Option<&Section>, tree: &Tree, files: &Files) -> Self {
+        let users = user_sections(tree).filter(|_| general.is_some());
+        let (host, address) = (rustix::system::uname(), general.and_then(address_of));
         Self {
-            users: served.filter_map(user).collect(),
-            address: enabled_general(tree).and_then(address_of),
+            users: users.filter_map(|at| user(tree, at, files)).collect(),
+            address,
+            tls: general
+                .and_then(|it| TlsListener::of(it, address.map(|it| it.ip()), USUAL_TLS_PORT)),
             login_logs: login_logs::names(files, &host.nodename().to_string_lossy()),
         }
     }
+}
+
+/// Whether AMI is also served over HTTP.
+pub(crate) fn is_web_enabled(files: &Files) -> bool {
+    let tree = Outline::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
+    enabled_general(&tree).is_some_and(|it| is_on(it, "webenabled"))
+}
+
+/// Whether any user has `permit`, `deny` or `acl`.
+pub(crate) fn has_address_rules(files: &Files) -> bool {
+    let tree = Tree::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
+    user_sections(&tree).any(|at| Acl::of(&tree, at, files).is_some())
 }
 
 impl ManagerUser {
@@ -104,6 +135,13 @@ impl ManagerUser {
                 .iter()
                 .any(|start| it.starts_with(start))
         })
+    }
+
+    /// Whether only its password keeps a stranger out.
+    pub fn admits_everybody(&self) -> bool {
+        let of_all =
+            (self.acl.iter()).rfind(|it| it.trim_start_matches('!').starts_with("0.0.0.0/0"));
+        of_all.is_none_or(|it| !it.starts_with('!'))
     }
 }
 
@@ -119,7 +157,7 @@ fn address_of(general: &Section) -> Option<SocketAddr> {
 }
 
 /// Asterisk ignores a port there, and takes an address of IPv6 in brackets too.
-fn parse_ip(text: &str) -> Option<IpAddr> {
+pub(crate) fn parse_ip(text: &str) -> Option<IpAddr> {
     let with_port = text.parse().map(|it: SocketAddr| it.ip());
     let ip = with_port.or_else(|_| text.trim_matches(['[', ']']).parse());
     Some(ip.ok()?.to_canonical())
@@ -127,18 +165,20 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
 
 /// One for each user or address that the hub cannot serve.
 pub(crate) fn warnings(files: &Files) -> Vec<String> {
-    let tree = Outline::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
+    let tree = Tree::load(files, MANAGER, OnUnresolved::Ignore).unwrap_or_default();
     let Some(general) = enabled_general(&tree) else {
         return Vec::new();
     };
-    let warning = |user: &Section| {
-        format!(
-            "manager.conf: {} cannot log in to the AMI hub, which does not read acl.conf: write deny and permit in place of acl",
-            to_lossy(&user.name)
-        )
+    let warning = |at: usize| {
+        let acl = Acl::of(&tree, at, files).filter(|it| it.as_one_list().is_none())?;
+        let fault = acl.fault().unwrap_or("write its masks as lengths");
+        Some(format!(
+            "{} cannot log in to the AMI hub: {fault}",
+            acl.place
+        ))
     };
-    let unserved = user_sections(&tree).filter(|user| has_named_acl(user));
-    let mut warnings: Vec<_> = unserved.map(warning).collect();
+    let with_names = user_sections(&tree).filter(|at| has_named_acl(&tree.sections[*at]));
+    let mut warnings: Vec<_> = with_names.filter_map(warning).collect();
     if let Some(text) = general.values("bindaddr").last()
         && parse_ip(text).is_none()
         && !placeholders::is_assumed(text)
@@ -156,23 +196,28 @@ pub(crate) fn warnings(files: &Files) -> Vec<String> {
     warnings
 }
 
-fn enabled_general(tree: &Outline) -> Option<&Section> {
-    let is_enabled = |it: &&Section| it.values("enabled").last().is_some_and(parser::is_true);
-    tree.section("general").filter(is_enabled)
+fn is_on(general: &Section, option: &str) -> bool {
+    general.values(option).last().is_some_and(parser::is_true)
 }
 
-fn user_sections(tree: &Outline) -> impl Iterator<Item = &Section> {
-    let is_enabled = enabled_general(tree).is_some();
-    let sections = tree.sections.iter();
-    sections
-        .filter(move |it| is_enabled && !it.is_template && !it.name.eq_ignore_ascii_case("general"))
+fn enabled_general(tree: &Outline) -> Option<&Section> {
+    tree.section("general").filter(|it| is_on(it, "enabled"))
+}
+
+/// The indices of the owner's users.
+fn user_sections(tree: &Outline) -> impl Iterator<Item = usize> {
+    let is_user = |it: &Section| {
+        !it.is_template && !it.name.eq_ignore_ascii_case("general") && it.name != AMI_USER
+    };
+    (0..tree.sections.len()).filter(move |at| is_user(&tree.sections[*at]))
 }
 
 fn has_named_acl(user: &Section) -> bool {
     user.values("acl").any(|names| !names.is_empty())
 }
 
-fn user(section: &Section) -> Option<ManagerUser> {
+fn user(tree: &Tree, at: usize, files: &Files) -> Option<ManagerUser> {
+    let section = &tree.sections[at];
     let option = |name| section.values(name).last().map(to_lossy);
     // Asterisk admits what no rule matches.
     let mut acl = vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()];
@@ -180,7 +225,7 @@ fn user(section: &Section) -> Option<ManagerUser> {
     for (name, value) in &section.variables {
         let (name, value) = (to_lossy(name), to_lossy(value));
         match &*name.to_ascii_lowercase() {
-            sense @ ("permit" | "deny") => {
+            sense @ ("permit" | "deny") if !has_named_acl(section) => {
                 for network in value.split(',').map(str::trim).filter(|it| !it.is_empty()) {
                     let is_denied = (sense == "deny") != network.starts_with('!');
                     let sign = if is_denied { "!" } else { "" };
@@ -193,6 +238,11 @@ fn user(section: &Section) -> Option<ManagerUser> {
             }
             _ => {}
         }
+    }
+    if has_named_acl(section) {
+        acl.extend(Vec::<String>::from(
+            Acl::of(tree, at, files)?.as_one_list()?,
+        ));
     }
     Some(ManagerUser {
         name: to_lossy(&section.name),
@@ -223,8 +273,7 @@ mod tests {
             config_dir: "/run/c/current".into(),
             secret_file: "/run/c/ami-secret.conf".into(),
             changes_user: false,
-            has_webrtc: false,
-            has_ari: false,
+            doors: &crate::Doors::default(),
         };
         overrides::overlay(&mut sources, &settings).unwrap();
         sources.files
@@ -243,6 +292,26 @@ mod tests {
             .map(|it| (&*it.name, it.admits_other_machines()));
         let expected = [("any", true), ("gui", false), ("crm", true)];
         assert_eq!(found.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_user_has_to_pass_its_own_rules_and_those_of_its_named_acl() {
+        let mut files = files(
+            "[crm]\nsecret = s\ndeny = 192.0.2.7\nacl = office\n[db]\nsecret = s\nacl = other",
+        );
+        files.insert(
+            "acl.conf".into(),
+            "[office]\ndeny = 0.0.0.0/0\npermit = 192.0.2.0/24\n".into(),
+        );
+        let [user] = &manager_of(&files).unwrap().users[..] else {
+            panic!("only one user has rules that can be read");
+        };
+        assert_eq!(
+            user.acl[2..],
+            ["!0.0.0.0/0", "192.0.2.0/24", "!192.0.2.7/32"]
+        );
+        assert!(user.admits_other_machines() && !user.admits_everybody());
+        assert!(warnings(&files)[0].contains("[db] cannot log in"));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::overlays::trunks::{RoleFiles, TrunkPlan};
 use crate::reading::sources::{self, Files};
 use crate::store::overwritten::Checksums;
 use crate::store::snapshot::{self, Analysis, Snapshot};
-use crate::{BuildInputs, HttpDoors, build_from, store::template};
+use crate::{BuildInputs, build_from, store::template};
 
 /// The format version, which is the first byte of a bundle.
 const VERSION: u8 = 1;
@@ -78,13 +78,9 @@ pub fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, ConfigError> {
 }
 
 /// Unpacks a configuration, and writes this node's snapshot of it.
-pub fn unpack(
-    bytes: &[u8],
-    inputs: &BuildInputs,
-    doors: &HttpDoors,
-) -> Result<Snapshot, ConfigError> {
+pub fn unpack(bytes: &[u8], inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     if bytes.first() == Some(&template::VERSION) {
-        return build_from(template::unpack(bytes)?, inputs, doors, |_| Ok(()));
+        return build_from(template::unpack(bytes)?, inputs, |_| Ok(()));
     }
     unpack_snapshot(bytes, &inputs.out_dir)
 }
@@ -94,7 +90,6 @@ pub fn without_restart(
     old: &Snapshot,
     new: &Snapshot,
     inputs: &BuildInputs,
-    doors: &HttpDoors,
 ) -> Result<Option<Snapshot>, ConfigError> {
     // Files with values are built again, which would double the sidecar's additions to files that are built already.
     if new.has_values() && !old.has_values() {
@@ -108,7 +103,7 @@ pub fn without_restart(
         let mut sources = template::unpack(&packed)?;
         restore_startup_only(&template::unpack(&pack(old)?)?.files, &mut sources.files)?;
         sources.files.extend(kept);
-        build_from(sources, inputs, doors, |_| Ok(()))
+        build_from(sources, inputs, |_| Ok(()))
     } else {
         unpack_changing(&packed, &inputs.out_dir, |copy, files| {
             files.extend(kept.clone());

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use tar::{Builder, Header};
 
 use crate::reading::sources::Files;
-use crate::{BuildInputs, ConfigError, HttpDoors, Snapshot, build_for, user_files};
+use crate::{BuildInputs, ConfigError, Snapshot, build, user_files};
 
 /// The packed files stay in memory.
 const MAX_BYTES: usize = 1 << 20;
@@ -39,21 +39,18 @@ impl KeptFiles {
 }
 
 /// Builds a snapshot that carries the files it was built from, unless they changed meanwhile or are too large.
-pub fn build_with_sources(
-    inputs: &BuildInputs,
-    doors: &HttpDoors,
-) -> Result<Snapshot, ConfigError> {
+pub fn build_with_sources(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     if let (Some(_), [folder]) = (&inputs.managed, &inputs.user_dirs[..])
         && folder.join(pbx_crds::managed_dir::MANIFEST).exists()
     {
         return Ok(Snapshot {
             sources: Some(KeptFiles::Version(folder.clone())),
-            ..build_for(inputs, doors)?
+            ..build(inputs)?
         });
     }
     let read = || user_files(&inputs.user_dirs).ok();
     let before = read().as_ref().map(digest);
-    let mut snapshot = build_for(inputs, doors)?;
+    let mut snapshot = build(inputs)?;
     let files = read();
     if files.as_ref().map(digest) == before {
         snapshot.files_digest = before.unwrap_or_default();

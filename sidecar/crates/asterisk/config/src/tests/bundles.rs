@@ -12,8 +12,7 @@ fn unpacked(bundle: &[u8]) -> (tempfile::TempDir, Result<Snapshot, ConfigError>)
         out_dir: out.path().to_owned(),
         ..Fixture::new().inputs()
     };
-    let snapshot =
-        decompress(bundle).and_then(|bundle| unpack(&bundle, &inputs, &HttpDoors::default()));
+    let snapshot = decompress(bundle).and_then(|bundle| unpack(&bundle, &inputs));
     (out, snapshot)
 }
 

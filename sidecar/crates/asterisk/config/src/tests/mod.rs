@@ -59,8 +59,7 @@ impl Fixture {
             quick_registration: true,
             recovers_calls: false,
             has_hub_users: false,
-            has_webrtc: false,
-            has_ari: false,
+            doors: crate::Doors::default(),
             has_voicemail_folder: true,
             is_in_pod: false,
             vips: Vec::new(),
@@ -89,7 +88,7 @@ fn a_pod_refuses_a_password_from_the_environment_but_takes_a_configuration_that_
         inputs.is_in_pod = true;
         let refusal = build(&inputs).unwrap_err().to_string();
         assert!(refusal.starts_with("pjsip.conf:4: "), "{refusal}");
-        unpack(&served, &inputs, &HttpDoors::default()).unwrap();
+        unpack(&served, &inputs).unwrap();
     }
 }
 

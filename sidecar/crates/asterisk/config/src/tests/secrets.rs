@@ -145,12 +145,7 @@ fn a_changed_value_is_a_changed_configuration_that_a_peer_gets_whole() {
         build(&inputs(&fixture, "a")).unwrap()
     });
     assert_ne!(first.hash, second.hash);
-    let copy = unpack(
-        &pack(&second).unwrap(),
-        &inputs(&peer, "b"),
-        &HttpDoors::default(),
-    )
-    .unwrap();
+    let copy = unpack(&pack(&second).unwrap(), &inputs(&peer, "b")).unwrap();
     assert_eq!(copy.hash, second.hash);
     assert!(read(&copy.path, "active/pjsip.conf").contains("password=two;comment\nusername=b\n"));
 }
@@ -191,7 +186,7 @@ fn a_check_quotes_no_value() {
     let fixture = Fixture::new();
     fixture.write("user/pjsip.conf", "[100]\ntype=$(PBXHA_PW)\n");
     fixture.write("user/PW", "hunter2");
-    let checked = preflight(&fixture.inputs(), &HttpDoors::default(), None);
+    let checked = preflight(&fixture.inputs(), None);
     let loaded = LoadReport::read(&fixture.build(), &[], None, true);
     let shown = format!("{checked:?} {:?}", loaded.messages());
     assert!(

@@ -89,7 +89,7 @@ fn a_receiver_puts_in_its_own_values() {
     let ((_one, sender), (_two, mut receiver)) = (node(1), node(2));
     let sent = build(&sender).unwrap();
     let packed = pack(&sent).unwrap();
-    let copy = unpack(&packed, &receiver, &HttpDoors::default()).unwrap();
+    let copy = unpack(&packed, &receiver).unwrap();
     assert_eq!(copy.hash, sent.hash);
     assert_has_values_of(&copy, 2);
 
@@ -98,15 +98,11 @@ fn a_receiver_puts_in_its_own_values() {
     let mut altered = packed.clone();
     altered[packed.len() / 2] ^= 1;
     assert_eq!(
-        unpack(&altered, &receiver, &HttpDoors::default())
-            .unwrap_err()
-            .reason(),
+        unpack(&altered, &receiver).unwrap_err().reason(),
         "ConfigNotReceived"
     );
     receiver.values.remove("TRUNK");
-    let error = unpack(&packed, &receiver, &HttpDoors::default())
-        .unwrap_err()
-        .to_string();
+    let error = unpack(&packed, &receiver).unwrap_err().to_string();
     assert!(
         error.starts_with("extensions.conf:2: $(PBXHA_TRUNK)"),
         "{error}"
@@ -126,22 +122,12 @@ fn a_verified_snapshot_with_earlier_values_is_another_configuration() {
     let running = load_other_verified(&inputs.out_dir, Some(&second)).unwrap();
     assert_eq!((&second.hash, &running.path), (&first.hash, &first.path));
     assert_ne!(running.hash, second.hash);
-    assert_eq!(
-        rebuild(&running, &inputs, &HttpDoors::default())
-            .unwrap()
-            .path,
-        second.path
-    );
+    assert_eq!(rebuild(&running, &inputs).unwrap().path, second.path);
 }
 
 #[test]
 fn a_template_in_the_first_format_still_opens() {
     let (_fixture, inputs) = node(3);
-    let snapshot = unpack(
-        &decompress(FIRST_FORMAT).unwrap(),
-        &inputs,
-        &HttpDoors::default(),
-    )
-    .unwrap();
+    let snapshot = unpack(&decompress(FIRST_FORMAT).unwrap(), &inputs).unwrap();
     assert_has_values_of(&snapshot, 3);
 }

@@ -16,9 +16,23 @@ pub(super) struct Addresses {
     /// Those of this machine.
     pub(super) local_ips: BTreeSet<IpAddr>,
     pbx_ports: BTreeSet<u16>,
+    senders: Vec<(ipnet::IpNet, bool)>,
 }
 
 impl Addresses {
+    /// The PBX sees what the relay passes on at this machine's address, which its rules admit. So the relay applies them.
+    pub(super) fn refuses(&self, captured: &CapturedMessage) -> bool {
+        let sender = captured.remote.ip().to_canonical();
+        let rule = self
+            .senders
+            .iter()
+            .rfind(|(network, _)| network.contains(&sender));
+        matches!(captured.message.start, StartLine::Request(_))
+            && !sender.is_loopback()
+            && !self.local_ips.contains(&sender)
+            && rule.is_some_and(|(_, is_permit)| !is_permit)
+    }
+
     /// Whether the PBX sent a message; `None` if neither address is local.
     fn is_from_pbx(
         &mut self,
@@ -43,6 +57,11 @@ impl Addresses {
 }
 
 impl Tracker {
+    /// Sets whose requests the PBX takes: networks, each with whether it is permitted. The last that has a sender counts.
+    pub fn set_senders(&mut self, senders: Vec<(ipnet::IpNet, bool)>) {
+        self.addresses.senders = senders;
+    }
+
     /// Adds a port on which the PBX serves clients of this machine.
     pub fn add_port(&mut self, port: u16) {
         self.addresses.pbx_ports.insert(port);

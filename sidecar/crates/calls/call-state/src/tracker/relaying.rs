@@ -78,6 +78,8 @@ impl Tracker {
             self.recovery.is_relay_ip(from) || self.addresses.local_ips.contains(&from.ip());
         let is_handled = if is_pbx {
             self.on_pbx_message(now, from, &captured.message)
+        } else if self.addresses.refuses(&captured) {
+            true
         } else if let Some(pbx) = self.turned_from(now, &captured) {
             self.on_turned_request(now, &captured, pbx);
             true
@@ -147,7 +149,7 @@ impl Tracker {
             }
             return is_481;
         }
-        self.on_phone_message(now, captured)
+        !self.addresses.refuses(captured) && self.on_phone_message(now, captured)
     }
 
     /// A peer may send its BYE on a connection with the PBX itself, whose 481 ends the call for that peer alone.

@@ -211,11 +211,12 @@ impl FolderStore {
         change: &Change,
     ) -> Result<(), ApplyError> {
         let (stored, wanted) = (change.entry.stored(), change.entry.wanted());
-        if self
+        let found = self
             .read_entry(folder, name)?
-            .map(|found| found.unrounded(stored))
-            .as_ref()
-            != stored
+            .map(|found| found.unrounded(stored));
+        // A package's file gives way to the owner's.
+        if found.as_ref() != stored
+            && !(stored.is_none() && self.packages.has(&self.layout.path(&folder.join(name))))
         {
             return Err(ApplyError::Changed);
         }

@@ -253,6 +253,14 @@ impl FolderStore {
         let found = self.read_entry(folder, name)?;
         let found = found.filter(|_| !self.is_of_message(index, folder, name));
         let path = self.layout.path(&entry);
+        if found.is_some() && index.get(&key).and_then(Entry::stored).is_none() {
+            if self.packages.has(&path) {
+                return Ok(Vec::new());
+            }
+            if self.packages.may_get(&path) {
+                return Err(ScanError::Unsettled);
+            }
+        }
         if let Some(FileItem::Link(_)) = found {
             self.report_linked_folder(&path);
         }

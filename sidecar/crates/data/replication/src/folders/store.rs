@@ -129,6 +129,7 @@ pub struct FolderStore {
     configuration: watch::Receiver<Option<Arc<Snapshot>>>,
     pub(super) stale_locks: StaleLocks,
     pub(super) removals: Removals,
+    pub(super) packages: pbx_support::packages::Packages,
     /// Whether Asterisk ran, and whether its writes counted, when this node last looked for messages that a kill has cut off.
     looked_for_cut_messages: Option<(bool, bool)>,
     /// Paths that are not replicated, with a message each.
@@ -192,6 +193,7 @@ impl FolderStore {
             configuration: inputs.configuration,
             stale_locks: StaleLocks::since(SystemTime::now() - Duration::from_nanos(live_for)),
             removals: Removals::default(),
+            packages: pbx_support::packages::Packages::default(),
             looked_for_cut_messages: None,
             skipped: BTreeMap::new(),
             failure: None,

@@ -6,7 +6,9 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use pbx_asterisk_config::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};
+use pbx_asterisk_config::{
+    DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES, outside_certificates,
+};
 use pbx_support::fs;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use sha2::{Digest as _, Sha256};
@@ -29,6 +31,8 @@ pub struct Scan {
     pub unreadable: BTreeMap<String, String>,
     /// Each ends with a slash.
     pub subfolders: Vec<String>,
+    /// The certificates and keys that the files name elsewhere.
+    pub outside: BTreeSet<String>,
 }
 
 pub fn digest_of(bytes: &[u8]) -> String {
@@ -56,7 +60,11 @@ pub fn scan(folder: &Path, node: &str) -> Result<Scan, DiskError> {
         for file_name in listed.iter().map(fs::DirEntry::file_name) {
             let own = file_name.to_string_lossy();
             let name = format!("{prefix}{own}");
-            if own.starts_with('.') || own.ends_with('~') || own.contains(".dpkg-") {
+            if own.starts_with('.')
+                || own.ends_with('~')
+                || own.contains(".dpkg-")
+                || name == outside_certificates::FOLDER
+            {
                 continue;
             }
             if file_name.to_str().is_none() {

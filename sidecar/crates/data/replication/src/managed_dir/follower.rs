@@ -204,7 +204,8 @@ impl Follower {
     }
 
     fn look(&mut self, active: Active) -> Result<(), DiskError> {
-        self.observer.look(&self.store, active == Active::Own)
+        self.store.is_active = active == Active::Own;
+        self.observer.look(&self.store, self.store.is_active)
     }
 
     /// An edit becomes a version first, so that it counts or is set aside as a whole.
@@ -242,7 +243,10 @@ impl Follower {
         let Some(pending) = pending.filter(|it| it.edit.seen != Seen::AsActive) else {
             return Ok(());
         };
-        let (database, folder) = (Path::new(package::DATABASE), &self.store.folder);
+        let (database, folder) = (
+            Path::new(pbx_support::packages::DATABASE),
+            &self.store.folder,
+        );
         let names = package::changed_files(database, folder, &pending.edit.changes);
         if names.is_empty() {
             return Ok(());

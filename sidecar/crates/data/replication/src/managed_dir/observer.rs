@@ -1,6 +1,6 @@
 //! Compares the folder with the newest version whenever either has changed, and collects the facts that [`edits`](super::edits) judges. Blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,6 +45,8 @@ pub struct Observer {
     /// The folder and the newest version at the last comparison; `None` before the first.
     compared: Option<(Vec<FileStamp>, Option<VersionName>)>,
     was_active: bool,
+    /// The certificates that the files have named elsewhere at that comparison.
+    outside: BTreeSet<String>,
     pub pending: Option<Pending>,
     last_burst: Option<Burst>,
     open_since: BTreeMap<String, BootTime>,
@@ -59,6 +61,7 @@ impl Observer {
             writers: Writers::new(),
             compared: None,
             was_active,
+            outside: BTreeSet::new(),
             pending: None,
             last_burst: None,
             open_since: BTreeMap::new(),
@@ -74,6 +77,7 @@ impl Observer {
         let has_events = self.writers.take_events();
         let newest = store.newest.as_ref();
         let mut stamps = stamps(&folders(store));
+        stamps.extend(self.outside.iter().filter_map(|path| stamp_of(path)));
         // A file that is left out and still grows would keep the folder from resting.
         let left_out = self
             .open_since
@@ -82,7 +86,12 @@ impl Observer {
         let left_out: Vec<_> = left_out.map(|name| store.folder.join(name)).collect();
         stamps.retain(|(path, ..)| !left_out.contains(path));
         let found = (stamps, newest.map(|it| it.name.clone()));
-        if has_events || self.has_open_files() || self.compared.as_ref() != Some(&found) {
+        let is_promoted = is_active && !self.was_active && !self.outside.is_empty();
+        if has_events
+            || is_promoted
+            || self.has_open_files()
+            || self.compared.as_ref() != Some(&found)
+        {
             let has_changed = self.compared.as_ref().is_none_or(|it| it.0 != found.0);
             // What this look finds may have been written just before the role left.
             let is_actives = self.was_active || is_active && self.compared.is_some();
@@ -105,6 +114,7 @@ impl Observer {
     ) -> Result<(), DiskError> {
         self.writers.watch(&store.folder, "");
         let mut scan = store.scan()?;
+        self.outside.clone_from(&scan.outside);
         for prefix in &scan.subfolders {
             self.writers.watch(&store.folder, prefix);
         }
@@ -191,6 +201,18 @@ impl Observer {
             }
         }
     }
+}
+
+fn stamp_of(path: &str) -> Option<FileStamp> {
+    let found = fs::Pinned::named(path).and_then(|it| it.metadata()).ok()?;
+    let access = [found.mode(), found.uid(), found.gid()];
+    Some((
+        path.into(),
+        found.len(),
+        found.modified().ok(),
+        access,
+        None,
+    ))
 }
 
 /// The folder, and the links in it that may lead to other folders.

@@ -8,7 +8,6 @@ use pbx_support::fs;
 
 use super::edits::{Change, Kind};
 
-pub const DATABASE: &str = "/var/lib/dpkg";
 /// What `dpkg-maintscript-helper` renames an obsolete file to.
 const REMOVED_ENDINGS: [&str; 3] = ["dpkg-remove", "dpkg-backup", "dpkg-bak"];
 

@@ -17,13 +17,13 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp;
 use pbx_asterisk::NEWEST_VERSION;
 use pbx_asterisk::voicemail_pins::write_changed_pins;
-use pbx_asterisk_config::NO_TRIAL_FILE;
+use pbx_asterisk_config::{NO_TRIAL_FILE, outside_certificates};
 use pbx_crds::managed_dir::{LAST_GOOD_VERSION, MANIFEST, VersionName};
 use pbx_support::fs;
 
 use super::folder::{self, Contents, Scan};
 use super::merge::merge;
-use super::version::{Entries, Entry, Version, changes, completed, folder_changes};
+use super::version::{Entries, Entry, Source, Version, changes, completed, folder_changes, newer};
 use crate::disk::{self, DiskError, io_error_at};
 
 const IN_FOLDER: &str = "in-folder";
@@ -52,6 +52,7 @@ pub struct Store {
     pub newest: Option<Version>,
     in_folder: Option<Version>,
     last_good: Option<VersionName>,
+    pub is_active: bool,
 }
 
 impl Store {
@@ -66,6 +67,7 @@ impl Store {
             node,
             newest,
             in_folder,
+            is_active: false,
         }
     }
 
@@ -75,7 +77,47 @@ impl Store {
             let unreadable: Vec<_> = scan.unreadable.keys().map(String::as_str).collect();
             scan.entries = completed(scan.entries, &unreadable, &newest.entries, &self.node);
         }
+        self.add_outside_certificates(&mut scan);
         Ok(scan)
+    }
+
+    /// A standby brings a new one only with an edit: its own may be an old copy, and an active of release 0.6.0 would take it out again.
+    fn add_outside_certificates(&self, scan: &mut Scan) {
+        let newest = self.newest.as_ref();
+        let kept = |name: &String| fs::read(self.root.join(newest?.folder_name()).join(name)).ok();
+        for (name, entry) in &scan.entries {
+            if let Some(digest) = entry
+                .digest
+                .as_ref()
+                .filter(|it| !scan.contents.contains_key(*it))
+            {
+                scan.contents
+                    .extend(kept(name).map(|bytes| (digest.clone(), bytes)));
+            }
+        }
+        let files = scan.entries.iter();
+        let files =
+            files.filter_map(|(name, it)| Some((name, scan.contents.get(it.digest.as_ref()?)?)));
+        scan.outside = outside_certificates::named(files);
+        let may_bring = self.is_active
+            || newest.is_none_or(|it| {
+                it.node == self.node || !folder_changes(&it.entries, &scan.entries).is_empty()
+            });
+        for path in &scan.outside {
+            let name = outside_certificates::name_of(path);
+            let old = newest.and_then(|it| it.entries.get(&name));
+            let own = outside_certificates::read(path).filter(|_| may_bring || old.is_some());
+            let own = own.map(|(bytes, changed_at)| {
+                let (digest, node) = (folder::digest_of(&bytes), self.node.clone());
+                scan.contents.insert(digest.clone(), bytes);
+                Entry {
+                    digest: Some(digest),
+                    source: Some(Source { node, changed_at }),
+                    ..Entry::default()
+                }
+            });
+            scan.entries.extend(newer(own, old).map(|it| (name, it)));
+        }
     }
 
     /// Whether writing the newest version into the folder was interrupted.

@@ -43,7 +43,7 @@ pub struct Entry {
     /// A link's target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
-    /// Set if the content is behind a link. It travels with the version, and is written into no node's folder.
+    /// Set if the content is behind a link, or is a certificate that the files name elsewhere. It travels with the version, and is written into no node's folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Source>,
 }
@@ -148,6 +148,15 @@ pub fn changes(old: &Entries, new: &Entries) -> Vec<String> {
         .filter(differs)
         .cloned()
         .collect()
+}
+
+/// Of this node's file outside of the folder and the version's copy, the one that counts.
+pub fn newer(own: Option<Entry>, old: Option<&Entry>) -> Option<Entry> {
+    let is_newer = |own: &Entry| match (&own.source, old.and_then(|it| it.source.as_ref())) {
+        (Some(own), Some(old)) => own.node == old.node || own.changed_at > old.changed_at,
+        _ => true,
+    };
+    own.filter(is_newer).or_else(|| old.cloned())
 }
 
 /// What `node` has `found` in its folder, completed from the version before. A certificate behind a link may have been renewed on another node alone,

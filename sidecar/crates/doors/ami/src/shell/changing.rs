@@ -3,16 +3,19 @@
 use std::future::pending;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use pbx_support::certificate::Certificate;
 use pbx_support::watch::{LatestAndUpdate as _, Publish as _};
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
+use tokio_rustls::TlsAcceptor;
 
 use super::{Shared, listen};
 
@@ -29,6 +32,8 @@ pub struct Endpoint {
     pub address: SocketAddr,
     /// It is bound even while the machine does not have it.
     pub is_floating: bool,
+    /// For TLS: the files of the certificate and of its key.
+    pub tls: Option<[PathBuf; 2]>,
 }
 
 /// Controls the listeners.
@@ -78,6 +83,13 @@ impl Endpoint {
         TcpListener::from_std(socket.into())
     }
 
+    fn open(&self) -> io::Result<(TcpListener, Option<Certificate>)> {
+        let listener = self.bind()?;
+        let read = |[certificate, key]: &[PathBuf; 2]| Certificate::read(certificate, key, &[]);
+        let certificate = self.tls.as_ref().map(read).transpose();
+        Ok((listener, certificate.map_err(io::Error::other)?))
+    }
+
     fn is_absent(&self, error: &io::Error) -> bool {
         let lacks_family = Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT);
         error.kind() == ErrorKind::AddrNotAvailable
@@ -87,32 +99,31 @@ impl Endpoint {
 
 /// Keeps the listeners as they are wanted, for as long as it is polled.
 pub(super) async fn run(shared: Rc<Shared>, mut orders: Orders, permits: Arc<Semaphore>) {
-    let mut open: Vec<(SocketAddr, JoinHandle<()>)> = Vec::new();
+    let mut open: Vec<(Endpoint, JoinHandle<()>)> = Vec::new();
     loop {
         let wanted = orders.wanted.latest_and_update();
-        let is_wanted = |address| wanted.iter().any(|it| it.address == address);
         // First, since a port cannot be bound at one address and at all of them.
-        for (address, task) in std::mem::take(&mut open) {
-            if is_wanted(address) {
-                open.push((address, task));
+        for (endpoint, task) in std::mem::take(&mut open) {
+            if wanted.contains(&endpoint) {
+                open.push((endpoint, task));
             } else {
                 task.abort();
                 task.await.ok();
-                tracing::info!(%address, "the AMI hub no longer listens");
+                tracing::info!(address = %endpoint.address, "the AMI hub no longer listens");
             }
         }
         let mut failures = Vec::new();
         for endpoint in &wanted {
             let address = endpoint.address;
-            if open.iter().any(|(known, _)| *known == address) {
+            if open.iter().any(|(known, _)| known == endpoint) {
                 continue;
             }
-            match endpoint.bind() {
+            match endpoint.open() {
                 Ok(listener) => {
                     tracing::info!(%address, "the AMI hub listens");
                     let wanted = orders.wanted.clone();
                     let serving = serve(shared.clone(), listener, wanted, permits.clone());
-                    open.push((address, tokio::task::spawn_local(serving)));
+                    open.push((endpoint.clone(), tokio::task::spawn_local(serving)));
                 }
                 Err(error) if endpoint.is_absent(&error) => {}
                 Err(error) => failures.push((address, error.to_string())),
@@ -134,7 +145,7 @@ pub(super) async fn run(shared: Rc<Shared>, mut orders: Orders, permits: Arc<Sem
 
 async fn serve(
     shared: Rc<Shared>,
-    listener: TcpListener,
+    (listener, mut certificate): (TcpListener, Option<Certificate>),
     wanted: watch::Receiver<Vec<Endpoint>>,
     permits: Arc<Semaphore>,
 ) {
@@ -147,7 +158,19 @@ async fn serve(
             continue;
         };
         let until = shut_out(wanted.clone(), local);
-        listen::spawn(&shared, Some(peer), stream, permit, until);
+        match &mut certificate {
+            None => listen::spawn(&shared, Some(peer), stream, permit, until),
+            Some(certificate) => {
+                let acceptor = TlsAcceptor::from(certificate.newest(Instant::now()));
+                let client = (peer, stream, permit);
+                tokio::task::spawn_local(listen::tls_handshake(
+                    shared.clone(),
+                    acceptor,
+                    client,
+                    until,
+                ));
+            }
+        }
     }
 }
 

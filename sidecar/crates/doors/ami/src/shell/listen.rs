@@ -120,7 +120,12 @@ pub(super) async fn serve(
                 if let Ok(permit) = permits.clone().try_acquire_owned() {
                     let acceptor = TlsAcceptor::from(certificate.newest(Instant::now()));
                     let shared = shared.clone();
-                    tokio::task::spawn_local(tls_handshake(shared, acceptor, peer, stream, permit));
+                    tokio::task::spawn_local(tls_handshake(
+                        shared,
+                        acceptor,
+                        (peer, stream, permit),
+                        pending(),
+                    ));
                 }
             }
         }
@@ -182,15 +187,14 @@ fn limit_send_buffer(stream: &impl AsFd) {
         .ok();
 }
 
-async fn tls_handshake(
+pub(super) async fn tls_handshake(
     shared: Rc<Shared>,
     acceptor: TlsAcceptor,
-    peer: IpAddr,
-    stream: TcpStream,
-    permit: OwnedSemaphorePermit,
+    (peer, stream, permit): (IpAddr, TcpStream, OwnedSemaphorePermit),
+    until: impl Future<Output = ()> + 'static,
 ) {
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => spawn(&shared, Some(peer), stream, permit, pending()),
+        Ok(Ok(stream)) => spawn(&shared, Some(peer), stream, permit, until),
         Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS handshake with an AMI client failed"),
         Err(_) => tracing::debug!(%peer, "TLS handshake with an AMI client timed out"),
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use pbx_asterisk::backlog::BacklogWatch;
 use pbx_asterisk::responses::{QueryError, UnknownFormat};
 use pbx_asterisk::{reloads, responses};
-use pbx_asterisk_config::{SELF_DOMAIN, SELF_ENDPOINT};
+use pbx_asterisk_config::{PROBE_SOURCE, SELF_DOMAIN, SELF_ENDPOINT};
 use pbx_core::BootTime;
 use pbx_guard::standby_filter::{PROBE_HEADER, REFUSAL_HEADER};
 use pbx_support::clock::{coalescing_timer, now};
@@ -171,9 +171,13 @@ async fn tolerated_overload(state: &mut ProbeState, context: &SensorContext) -> 
     std::future::pending().await
 }
 
-/// It does not block, and sends from the target's own address.
+/// It does not block, and sends from an address that the owner's rules are made to admit.
 pub(super) fn socket_to(target: SocketAddr) -> std::io::Result<UdpSocket> {
-    let socket = UdpSocket::bind((target.ip(), 0))?;
+    let source = match target.ip() {
+        IpAddr::V4(ip) if ip.is_loopback() => PROBE_SOURCE.into(),
+        own => own,
+    };
+    let socket = UdpSocket::bind((source, 0))?;
     socket.connect(target)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
@@ -274,7 +278,8 @@ pub(super) fn final_answer(datagram: &[u8], id: &str) -> Option<Answer> {
     (is_ours && status >= 200).then_some(answer)
 }
 
-/// Builds an OPTIONS from the endpoint in our generated configuration: Asterisk would log every request from an unknown endpoint.
+/// Builds an OPTIONS from the endpoint in our generated configuration: Asterisk would log every request from an unknown endpoint. It has no
+/// Contact, which the owner's `contact_deny` could refuse.
 pub(super) fn build_options(
     target: SocketAddr,
     local: SocketAddr,
@@ -294,7 +299,6 @@ pub(super) fn build_options(
          To: <sip:{target}>\r\n\
          Call-ID: {id}\r\n\
          CSeq: 1 OPTIONS\r\n\
-         Contact: <sip:{SELF_ENDPOINT}@{local}>\r\n\
          {mark}Content-Length: 0\r\n\r\n"
     )
 }
