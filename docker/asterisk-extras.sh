@@ -16,7 +16,7 @@ ln -sfn /var/lib/asterisk/sounds/custom /usr/share/asterisk/sounds/custom
 ln -s /usr/local/share/asterisk/sounds /usr/share/asterisk/sounds/en/custom
 
 # Asterisk's makers put a language's sounds into /var/lib/asterisk/sounds, and Debian's build looks here.
-for language in ar bg ca cs da de de_AT de_CH de_DE el en_AU en_CA en_GB en_IN en_NZ en_US en_ZA es es_419 es_AR es_CO es_ES es_MX et fa fi \
+for language in ar bg ca cs da de de_AT de_CH de_DE el en_AU en_CA en_GB en_IN en_NZ en_US en_ZA es es_419 es_AR es_CO es_ES es_MX et fa 'fi' \
     fr fr_BE fr_CA fr_CH fr_FR gr he hi hr hu id is it it_IT ja ka ko lt lv nb nl nl_BE no pl pt pt_BR pt_PT ro ru ru_RU sk sl sr sv th tr tw uk ur vi zh zh_CN zh_TW; do
     [ -e "/usr/share/asterisk/sounds/$language" ] || ln -s "/var/lib/asterisk/sounds/$language" "/usr/share/asterisk/sounds/$language"
 done

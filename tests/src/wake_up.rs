@@ -16,6 +16,9 @@ use crate::netns::Host;
 /// Below the spool: the folders of call files that were set aside.
 pub const KEPT: &str = "pbx-ha-kept/call-files";
 
+/// A call for a name that begins with this rings on, and all others are refused.
+pub const ASLEEP: &str = "asleep";
+
 /// By the name that was called, the Call-IDs.
 type Calls = Mutex<BTreeMap<String, BTreeSet<String>>>;
 
@@ -88,7 +91,12 @@ fn count_and_answer(text: &str, calls: &Calls) -> Option<String> {
     ids.insert(header("Call-ID:")?.into());
     let same = ["Via:", "From:", "Call-ID:", "CSeq:"].map(|name| header(name).unwrap_or_default());
     let (same, to) = (same.join("\r\n"), header("To:")?);
+    let status = if name.starts_with(ASLEEP) {
+        "180 Ringing"
+    } else {
+        "486 Busy Here"
+    };
     Some(format!(
-        "SIP/2.0 486 Busy Here\r\n{same}\r\n{to};tag=1\r\nContent-Length: 0\r\n\r\n"
+        "SIP/2.0 {status}\r\n{same}\r\n{to};tag=1\r\nContent-Length: 0\r\n\r\n"
     ))
 }

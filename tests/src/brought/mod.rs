@@ -22,6 +22,15 @@ use crate::plain_asterisk::PlainAsterisk;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 const MODULES: &str = "/etc/asterisk/modules.conf";
+/// What Asterisk lacks and logs without its samples of listeners and dialplans (docs/differences.md).
+const OF_SAMPLES: [&str; 6] = [
+    "AELSub",
+    "IAX2Provision",
+    "chan_iax2: Unable to load",
+    "chan_unistim: Unable to load",
+    "pbx_dundi: Unable to load",
+    "pbx_lua: Error loading",
+];
 const NEW_PIN: &str = "2468";
 
 /// A network namespace, and its address.
@@ -53,7 +62,7 @@ pub struct Evening {
     /// Before the move, and after it.
     answers: [Answers; 2],
     applications: BTreeSet<String>,
-    warnings: BTreeSet<String>,
+    warnings: BTreeMap<String, String>,
 }
 
 /// By question.
@@ -80,7 +89,7 @@ pub fn plain_day(name: &str, office: Office) -> Result<Evening> {
     let plain = Plain {
         asterisk,
         lan,
-        folder,
+        _folder: folder,
     };
     wait_until("the plain Asterisk's boot", TIMEOUT, || {
         Ok(plain
@@ -120,8 +129,12 @@ pub fn compare(
     }
     let missing = plain.applications.difference(&evening.applications);
     differences.extend(missing.map(|it| format!("no application {it}")));
-    let further = evening.warnings.difference(&plain.warnings);
-    differences.extend(further.map(|it| format!("a further warning: {it}")));
+    let further = evening
+        .warnings
+        .iter()
+        .filter(|(kind, _)| !plain.warnings.contains_key(*kind));
+    differences.extend(further.map(|(kind, line)| format!("a further warning of {kind}: {line}")));
+    differences.retain(|it| !OF_SAMPLES.iter().any(|known| it.contains(known)));
     ensure!(
         differences.is_empty(),
         "{office:?}:\n{}",
@@ -160,8 +173,8 @@ fn day(
     let before = awaited(0);
     let mut lasting = call("100")?;
     platform.drill(&mut lasting).context("the drill")?;
-    lasting.hang_up().context("the call through the drill")?;
     let after = awaited(1);
+    lasting.hang_up().context("the call through the drill")?;
     let listed = platform.console("core show applications")?;
     let applications = listed
         .lines()
@@ -187,8 +200,8 @@ fn change_pin(call: Call) -> Result<()> {
     call.hang_up()
 }
 
-/// Each with its source file and its first words, since the rest names paths and addresses.
-fn warnings(log: &str) -> BTreeSet<String> {
+/// A line of each kind, by its source file and its first words: the rest names paths and addresses.
+fn warnings(log: &str) -> BTreeMap<String, String> {
     let warning = |line: &str| {
         let (_, rest) = line.split_once("WARNING[").or(line.split_once("ERROR["))?;
         let (source, text) = rest.split_once(' ')?.1.split_once(".c:")?;
@@ -200,13 +213,15 @@ fn warnings(log: &str) -> BTreeSet<String> {
             words.take(4).collect::<Vec<_>>().join(" ")
         ))
     };
-    log.lines().filter_map(warning).collect()
+    log.lines()
+        .filter_map(|line| Some((warning(line)?, line.into())))
+        .collect()
 }
 
 struct Plain {
     asterisk: PlainAsterisk,
     lan: Lan,
-    folder: TempDir,
+    _folder: TempDir,
 }
 
 impl Platform for Plain {
@@ -241,8 +256,7 @@ impl Platform for Plain {
     }
 
     fn log(&self) -> Result<String> {
-        Ok(fs::read_to_string(
-            self.folder.path().join("plain/asterisk.log"),
-        )?)
+        let path = self.asterisk.root().join("var/log/asterisk/messages.log");
+        Ok(fs::read_to_string(path)?)
     }
 }

@@ -118,7 +118,7 @@ pub fn find(takeover: &Takeover, plan: &Plan, asterisk: &AsteriskUser) -> Result
     let (mut links, mut files) = (BTreeMap::new(), BTreeSet::new());
     let mut folders: Vec<PathBuf> = FOLDERS.iter().map(PathBuf::from).collect();
     while let Some(folder) = folders.pop() {
-        if !folder.is_dir() || is_replicated(&folder) && !folder.starts_with(packages::FOLDER) {
+        if !folder.is_dir() {
             continue;
         }
         let unreadable = || format!("cannot read {}", folder.display());
@@ -127,7 +127,18 @@ pub fn find(takeover: &Takeover, plan: &Plan, asterisk: &AsteriskUser) -> Result
             if path.is_dir() && !path.is_symlink() {
                 folders.push(path);
             } else if is_replicated(&path) && !packages.has(&path) {
-                // The owner's own.
+                // A link is replicated as a link, so the other servers need the file that it leads to.
+                let target = path
+                    .canonicalize()
+                    .ok()
+                    .filter(|it| it.is_file() && !is_replicated(it));
+                files.extend(target.map(|it| {
+                    if open(&path, asterisk).is_ok() {
+                        it
+                    } else {
+                        path
+                    }
+                }));
             } else if path.is_dir() {
                 let target = path.canonicalize().with_context(unreadable)?;
                 links.insert(path, target);

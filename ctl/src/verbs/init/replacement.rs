@@ -426,7 +426,7 @@ network: {vip: [{address: 192.0.2.50/24, interface: eth0}]}
             ip: node.address,
             prefix: 24,
         };
-        serde_yaml::from_str(&settings.sidecar_file(&node, &[interface]).unwrap()).unwrap()
+        serde_yaml::from_str(&settings.sidecar_file(&node, &[interface], false).unwrap()).unwrap()
     }
 
     #[test]

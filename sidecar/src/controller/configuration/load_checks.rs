@@ -157,7 +157,9 @@ impl LoadChecks {
         let is_baseline = self.has_seen_stop;
         self.is_pending = true;
         context.spawn(async move {
-            let report = trial::load_report(&booted.ami, snapshot.clone(), user_dirs, true).await;
+            // After a restart of the sidecar the last load may be that of one module, which writes no line.
+            let report =
+                trial::load_report(&booted.ami, snapshot.clone(), user_dirs, is_baseline).await;
             let event = LoadEvent::Started(booted, Load::new(&snapshot, report, is_baseline));
             TaskEvent::Configuration(ConfigurationEvent::LoadChecked(event.into()))
         });

@@ -34,7 +34,7 @@ const OFFICE: &str = r"cd /etc/asterisk
         install -m 755 /dev/stdin /usr/share/asterisk/agi-bin/open.agi
     echo secret | install -D -m 600 -o asterisk /dev/stdin /etc/office/phones.key
     install -m 755 /dev/null /opt/lookup; touch /usr/local/share/asterisk/sounds/hello.gsm
-    install -D /dev/null /var/lib/asterisk/sounds/linked/hello.gsm
+    install -D /dev/null /usr/local/share/asterisk/more/linked/hello.gsm
     inbox=/var/spool/asterisk/voicemail/default/100/INBOX; mkdir -p $inbox
     printf '[message]\norigtime=1\n' > $inbox/msg0000.txt; echo audio > $inbox/msg0000.wav
     systemctl enable --now asterisk
@@ -155,7 +155,7 @@ fn set_up(first: &Server, second: &Server, voter: &Server) {
     assert_refused(second, "pbxctl join pbx-c.join", "is for pbx-c");
 
     let link = format!(
-        "mkdir /etc/linked; install -d -o asterisk /var/lib/asterisk/sounds; {AS_ASTERISK} ln -s /etc/linked /var/lib/asterisk/sounds"
+        "mkdir /etc/linked; install -d -o asterisk /usr/local/share/asterisk/more; {AS_ASTERISK} ln -s /etc/linked /usr/local/share/asterisk/more"
     );
     second.run(&format!("{link}; {PREPARE_SECRETS}")).unwrap();
     let prepared = prepared_rights(second);

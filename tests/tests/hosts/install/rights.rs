@@ -235,14 +235,14 @@ mod extended {
             install -d -m 750 -g asterisk /etc/closed; echo a > /etc/closed/a.key
             echo b | install -D -m 600 -o asterisk /dev/stdin /etc/open/b.key
             printf '[general]\nkey = /etc/closed/a.key\nkey = /etc/open/b.key\n' > other.conf
-            install -d -o asterisk /var/lib/asterisk/sounds/{{disk,system}}; cd /var/lib/asterisk/sounds; echo new | tee disk/x system/x
+            install -d -o asterisk /usr/local/share/asterisk/more/{{disk,system}}; cd /usr/local/share/asterisk/more; echo new | tee disk/x system/x
             cd /root; {INIT}")).unwrap();
             voter.receive(&first.home("c.join").unwrap()).unwrap();
             voter.run("umask 077; pbxctl join --yes c.join").unwrap();
             second.receive(&first.home("b.join").unwrap()).unwrap();
             // This Asterisk is not systemd's, so join ends it by its console.
-            second.run(&format!("install -d -o asterisk /var/lib/asterisk/sounds /srv/disk /run/asterisk; mkdir /etc/system; echo old > /etc/system/x
-            {AS_ASTERISK} ln -s /srv/disk /etc/system /var/lib/asterisk/sounds
+            second.run(&format!("install -d -o asterisk /usr/local/share/asterisk/more /srv/disk /run/asterisk; mkdir /etc/system; echo old > /etc/system/x
+            {AS_ASTERISK} ln -s /srv/disk /etc/system /usr/local/share/asterisk/more
             {AS_ASTERISK} asterisk > /dev/null 2>&1")).unwrap();
             office.wait(
                 1,
@@ -272,7 +272,7 @@ mod extended {
             let said = second.run(join).unwrap();
             for warning in [
                 "Asterisk's user can read /tmp/b.join",
-                "/var/lib/asterisk/sounds/system/x is not copied",
+                "/usr/local/share/asterisk/more/system/x is not copied",
             ] {
                 assert!(said.contains(warning), "{said}");
             }

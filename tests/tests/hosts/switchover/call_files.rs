@@ -9,7 +9,7 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::pbxctl;
 use pbx_tests::spool::spool;
 use pbx_tests::troubles;
-use pbx_tests::wake_up::{KEPT, Sleeper, set_aside};
+use pbx_tests::wake_up::{ASLEEP, KEPT, Sleeper, set_aside};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -174,6 +174,31 @@ mod extended {
         for host in 0..3 {
             assert_eq!(hosts.report(host).unwrap().data_problems, []);
         }
+    }
+
+    #[test]
+    fn a_call_that_rings_during_a_move_or_a_crash_gets_its_retries_and_no_more() {
+        let (hosts, first, sleeper) = start("ringing");
+        let retries = "MaxRetries: 2\nRetryTime: 8\nWaitTime: 15\n";
+        sleeper
+            .order(&spool(&hosts, first), ASLEEP, in_seconds(0), retries)
+            .unwrap();
+        wait_for("the first attempt", || sleeper.calls(ASLEEP) == 1);
+        hosts.request_switchover(first, "any").unwrap();
+        let second = wait_for_other(&hosts, first, TIMEOUT).unwrap();
+        wait_for("the second attempt", || sleeper.calls(ASLEEP) == 2);
+        sleep(Duration::from_secs(2));
+        hosts.crash(second).unwrap();
+        let third = wait_for_other(&hosts, second, TIMEOUT).unwrap();
+        wait_for("the last attempt", || sleeper.calls(ASLEEP) == 3);
+        wait_for("the file to end", || {
+            !spool(&hosts, third).join("outgoing").join(ASLEEP).exists()
+        });
+        assert_eq!(sleeper.calls(ASLEEP), 3);
+        assert_eq!(
+            [first, third].map(|it| set_aside(&spool(&hosts, it), ASLEEP)),
+            [None, None]
+        );
     }
 
     #[test]

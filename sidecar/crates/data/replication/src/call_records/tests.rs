@@ -436,3 +436,36 @@ fn format_1_is_read() {
     node.assert_each_once();
     assert_eq!(read(&node.folder(), "queue_log", ALL).0, b"");
 }
+
+#[test]
+fn earlier_records_keep_their_days_and_a_start_reads_only_the_last() {
+    let mut node = Node::start();
+    fs::remove_dir_all(node.folder()).unwrap();
+    fs::remove_file(node.log(".pbx-ha-positions-a.v1")).unwrap();
+    let line = |day: u8| {
+        format!("\"100\",\"2026-11-{day:02} 10:00:00\",\"\",\"2026-11-{day:02} 10:05:00\"\n")
+    };
+    node.written = (1..=20).map(line).collect();
+    node.append(CDR, node.written.clone().as_bytes());
+    node.collector = Collector::new(node.log(""), node.folder(), "a", Scope::All);
+    node.collector.has_utc_times = Some(true);
+    node.poll();
+    node.write(1);
+    node.assert_each_once();
+    let day = |day| format!("2026-11-{day}T00:00:00Z").parse().unwrap();
+    assert_eq!(
+        read(&node.folder(), CDR, day(10)..day(12)).0,
+        (line(10) + &line(11)).as_bytes()
+    );
+
+    Merged::new(node.log("")).update(&node.folder()).unwrap();
+    let first = node.segments().remove(0);
+    fs::write(&first, vec![0; fs::read(&first).unwrap().len()]).unwrap();
+    node.write(1);
+    node.poll();
+    Merged::new(node.log("")).update(&node.folder()).unwrap();
+    assert_eq!(
+        fs::read_to_string(node.log("all-servers").join(CDR)).unwrap(),
+        node.written
+    );
+}

@@ -254,3 +254,17 @@ fn only_other_dialogs_get_their_481_and_the_hold_ends_with_the_last_call() {
     steps(&mut successor, at(6000));
     assert_eq!(successor.next_deadline(), None);
 }
+
+#[test]
+fn the_relay_passes_on_no_request_that_the_pbxs_rules_refuse() {
+    let bye_with = |is_permit| {
+        let mut successor = recovered();
+        let alice = ALICE.parse::<std::net::SocketAddr>().unwrap().ip();
+        successor.set_senders(vec![
+            ("0.0.0.0/0".parse().unwrap(), false),
+            (alice.into(), is_permit),
+        ]);
+        byes(&phone_request(&mut successor, at(100), "BYE", "")).len()
+    };
+    assert_eq!([true, false].map(bye_with), [1, 0]);
+}
