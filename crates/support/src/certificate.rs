@@ -125,12 +125,12 @@ impl Source {
                 .map_err(unusable)?,
         );
         // rustls cannot parse certificates of version 1, which Asterisk's `ast_tls_cert` makes. It can serve them.
-        match pair.keys_match() {
-            Err(
-                why @ (rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)
-                | rustls::Error::NoCertificatesPresented),
-            ) => return Err(unusable(why)),
-            _ => {}
+        if let Err(
+            why @ (rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)
+            | rustls::Error::NoCertificatesPresented),
+        ) = pair.keys_match()
+        {
+            return Err(unusable(why));
         }
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -8,7 +8,7 @@ use crate::reading::manager::{self, Manager, ManagerUser};
 use crate::reading::offered::{Offered, TlsListener};
 use crate::reading::sources::Files;
 
-/// From the built files. In a pod only `spec.doors` opens a port, since the NetworkPolicy is made from it.
+/// From the built files. In a pod only `spec.doors` opens a port, since the `NetworkPolicy` is made from it.
 pub(crate) fn warnings(files: &Files, doors: &Doors, is_in_pod: bool) -> Vec<String> {
     let offered = Offered::of_built(files);
     let has_http = offered.http_addresses().next().is_some();

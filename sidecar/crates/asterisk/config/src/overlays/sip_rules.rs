@@ -170,13 +170,13 @@ fn read(trees: &[Tree; 2], files: &Files, browsers: Browsers) -> Vec<List> {
                 }
                 let option = format!("{prefix}acl");
                 let names = section.values(&option).flat_map(|list| list.split(','));
-                let named = names.map(str::trim_start);
-                let named =
-                    named.filter_map(|name| Some((name.to_owned(), named_lists.get(name)?)));
+                let found = names
+                    .map(str::trim_start)
+                    .filter_map(|name| Some((name.to_owned(), named_lists.get(name)?)));
                 lists.push(List {
                     root,
                     section: at,
-                    named: named.collect(),
+                    named: found.collect(),
                     own: Networks::of(tree, at, &prefix).unwrap_or_default(),
                     prefix,
                 });

@@ -273,7 +273,7 @@ fn a_call_that_rings_is_left_to_a_successor_until_it_is_answered() {
     let (serving, now) = (context(Phase::Serving), at(DUE + 3));
     let with = |file, attempt| {
         changed(file, |it| {
-            (it.attempt, it.version) = (attempt, at(DUE + 20))
+            (it.attempt, it.version) = (attempt, at(DUE + 20));
         })
     };
     let uncopied = with(noted(replicated()), Attempt::Ringing);
@@ -291,7 +291,7 @@ fn a_call_that_rings_is_left_to_a_successor_until_it_is_answered() {
     );
     // The move has ended the attempt.
     let failed = changed(with(replicated(), Attempt::Failed), |it| {
-        it.due_at = at(DUE + 20)
+        it.due_at = at(DUE + 20);
     });
     assert_eq!(context(Phase::Paused).next_step(&failed, now), None);
     assert_eq!(
