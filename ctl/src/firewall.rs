@@ -13,9 +13,13 @@ use crate::cluster::Cluster;
 #[cfg(target_os = "linux")]
 const MARIADB_PORT: u16 = 3306;
 
-/// Lines with the commands for ufw and firewalld. `of_asterisk` are the ports for phones and trunks.
+/// Lines with the commands for ufw and firewalld. `of_asterisk` are the ports for phones and trunks, and `offered` those of manager.conf and http.conf.
 #[cfg(target_os = "linux")]
-pub fn commands(file: &SidecarConfig, of_asterisk: &[FencedPorts]) -> String {
+pub fn commands(
+    file: &SidecarConfig,
+    of_asterisk: &[FencedPorts],
+    offered: &[std::net::SocketAddr],
+) -> String {
     let one = |protocol, port| FencedPorts {
         protocol,
         port,
@@ -72,6 +76,13 @@ pub fn commands(file: &SidecarConfig, of_asterisk: &[FencedPorts]) -> String {
         ("for the GUI", for_gui.collect()),
         ("if AMI has clients on other machines", for_ami.collect()),
         ("for ARI's programs", for_programs.collect()),
+        (
+            "for your clients of manager.conf and http.conf",
+            offered
+                .iter()
+                .map(|it| one(Protocol::Tcp, it.port()))
+                .collect(),
+        ),
     ];
     let lines = groups
         .iter()

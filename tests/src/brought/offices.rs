@@ -12,6 +12,7 @@ use crate::progress::output_of;
 /// By their absolute paths.
 pub type Files = BTreeMap<String, Vec<u8>>;
 
+const PJSIP: &str = "/etc/asterisk/pjsip.conf";
 const SCRIPT: &str = "/var/lib/asterisk/agi-bin/open.agi";
 const DIALPLAN: &str = "[office]
 exten => 100,1,Answer()\n same => n,Echo()
@@ -21,6 +22,8 @@ exten => script,1,AGI(/bin/sh,/var/lib/asterisk/agi-bin/open.agi)\n same => n,Go
 const PROMPT: &str = "exten => prompt,1,Playback(bonjour,noanswer)\n same => n,GotoIf($[${PLAYBACKSTATUS} = SUCCESS]?100,1)\n same => n,Busy()\n";
 const PHONES: &str =
     "[udp]\ntype=transport\nbind=0.0.0.0\n[anonymous]\ntype=endpoint\ncontext=office\nallow=ulaw\n";
+/// Its owner removes this line, and so changes acl.conf too in Asterisk's copy.
+const OF_PHONES: &str = "acl=phones\n";
 /// The end of Asterisk's own sample.
 const MODULES: &str = "[modules]\nautoload=yes\nnoload = res_hep.so\nnoload = res_hep_pjsip.so\nnoload = res_hep_rtcp.so\n";
 
@@ -80,10 +83,10 @@ impl Office {
             Self::Small => vec![],
             Self::Hosted => vec![
                 ("pjsip.conf", format!(
-                    "{PHONES}[tls]\ntype=transport\nprotocol=tls\nmethod=tlsv1_2\nbind=0.0.0.0\ncert_file={keys}/fullchain.pem\npriv_key_file={keys}/privkey.pem\n\
+                    "{PHONES}{OF_PHONES}[tls]\ntype=transport\nprotocol=tls\nmethod=tlsv1_2\nbind=0.0.0.0\ncert_file={keys}/fullchain.pem\npriv_key_file={keys}/privkey.pem\n\
                      [ws]\ntype=transport\nprotocol=wss\nbind=0.0.0.0\n[known]\ntype=acl\nacl=office\n"
                 )),
-                ("acl.conf", format!("[office]\n{rules}")),
+                ("acl.conf", format!("[office]\n{rules}[phones]\n{rules}")),
                 ("http.conf", format!("[general]\nenabled=yes\nbindaddr=0.0.0.0\ntlsbindaddr=0.0.0.0:8089\n{tls}")),
                 ("ari.conf", "[general]\nenabled=yes\n[bot]\ntype=user\npassword=s\n".into()),
                 ("manager.conf", format!("[general]\nenabled=yes\nbindaddr=0.0.0.0\n{tls}[crm]\nsecret=s\nread=call\nwrite=call\n{rules}")),
@@ -110,6 +113,8 @@ impl Office {
     /// Those that its owner and certbot change during the day.
     pub(super) fn changes(self, places: &Places) -> Result<Files> {
         let mut files = self.that_change(places, 2)?;
+        let phones = String::from_utf8(self.files(places)?.remove(PJSIP).unwrap_or_default())?;
+        files.insert(PJSIP.into(), phones.replace(OF_PHONES, "").into());
         let edited = self.dialplan() + "exten => edit,1,Goto(100,1)\n";
         files.insert("/etc/asterisk/extensions.conf".into(), edited.into());
         Ok(files)

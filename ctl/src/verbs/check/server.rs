@@ -50,7 +50,8 @@ pub fn check(server: &Server) -> Vec<Finding> {
     }
     let files = &config.asterisk;
     let of_asterisk = ports_in(&files.config_dir.join("current")).unwrap_or_default();
-    let commands = firewall::commands(config, &of_asterisk)
+    let offered = pbx_asterisk_config::offered_in(&files.config_dir.join("current"));
+    let commands = firewall::commands(config, &of_asterisk, &offered)
         .replace(":\n  ", ": ")
         .replace("\n  ", ", or ");
     findings.extend(

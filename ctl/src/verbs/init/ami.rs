@@ -64,7 +64,7 @@ pub fn opens_on_all(takeover: &Takeover, own: &str, options: &Options) -> Result
     let is_open = is_safe || terminal::ask(options, &question)?;
     terminal::note(&if is_open {
         format!(
-            "AMI and HTTP stay at {addresses}, as manager.conf and http.conf say, on whichever server is active."
+            "AMI and HTTP stay at {addresses}, as manager.conf and http.conf say. Point their clients at the floating address: only the active serves browsers and ARI."
         )
     } else {
         format!(

@@ -189,7 +189,11 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
          {} is set up, and serves once a majority of the servers has joined. Copy each file from this folder to its server, and run{steps}\n\
          Delete the files afterwards: they hold the cluster's key and other secrets.\n\
          {phones}. From now on edit {} on any server with an Asterisk: the others follow.{recovery}",
-        firewall::commands(&serde_yaml::from_str(&sidecar_file)?, &ports),
+        firewall::commands(
+            &serde_yaml::from_str(&sidecar_file)?,
+            &ports,
+            &ami::offered(&takeover)
+        ),
         own.name,
         arguments.from.display()
     ));
@@ -404,11 +408,6 @@ fn take_over(
         ));
     }
     let [of_active, _] = snapshot.copies();
-    let mut ports = pbx_asterisk_config::ports_in(&of_active).unwrap_or_default();
-    ports.extend(takeover.offered.http_addresses().map(|it| FencedPorts {
-        protocol: pbx_crds::service::Protocol::Tcp,
-        port: it.port(),
-        end_port: None,
-    }));
+    let ports = pbx_asterisk_config::ports_in(&of_active).unwrap_or_default();
     Ok((takeover, snapshot, ports))
 }

@@ -15,7 +15,7 @@
       callRecordRetentionDays: 30
     failover: {keepalive: 250ms, warntime: 1s, deadtime: 3s}
     nodeValues: [{subnet: 192.0.2.0/24, values: {SITE: north}}]
-    doors: {ami: {enabled: true}, webrtc: {enabled: true}, sysadm: {enabled: true}, droonga: {enabled: true}}
+    doors: {ami: {enabled: true, usersSecret: users}, webrtc: {enabled: true}, sysadm: {enabled: true}, droonga: {enabled: true}}
 - hash: "59be334408e0ce762e2e97f24c5079ef"
   spec:
     nodes: 2

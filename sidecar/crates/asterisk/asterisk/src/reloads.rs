@@ -26,6 +26,8 @@ const TIME_PER_PAIR_OF_HINTS: Duration = Duration::from_micros(1);
 /// A reload of PJSIP for a certificate counts as hung after this time, and so much more for each AOR.
 const RENEWAL_TIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(10));
 const QUALIFIER_QUEUES: &str = "core show taskprocessors like pjsip/options/";
+/// Modules learn by these queues that acl.conf was reloaded.
+const ACL_QUEUES: &str = "core show taskprocessors like stasis/m:security:";
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How a reload ended.
@@ -219,6 +221,9 @@ impl BuiltConfig {
                     if !error.is_reload_under_way() && !error.is_shutting_down() => {}
                 Err(error) => return Err(error),
             }
+            if module == "acl" {
+                wait_for_acl_users(ami).await?;
+            }
         }
         tracing::info!(modules = ?reloaded, "the readers of the changed files are reloaded");
         Ok(())
@@ -281,6 +286,25 @@ impl BuiltConfig {
         })
         .await
     }
+}
+
+/// After a reload of acl.conf, PJSIP reloads itself on another thread (`res_pjsip_config_wizard.c`). A second reload beside that one can deadlock.
+async fn wait_for_acl_users(ami: &Ami) -> Result<(), AmiError> {
+    let queues = async || {
+        let lines = ami.command(ACL_QUEUES).await?;
+        Ok::<_, AmiError>(
+            responses::task_processors(lines.iter().map(String::as_str)).unwrap_or_default(),
+        )
+    };
+    // A ping is given up after five seconds, but stays in its queue until the work before it is done.
+    for TaskProcessor { name, .. } in queues().await? {
+        ami.command(&format!("core ping taskprocessor {name}"))
+            .await?;
+    }
+    while queues().await?.iter().any(|it| it.queued > 0) {
+        sleep(BACKLOG_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -98,7 +98,7 @@ pub use reading::load_time::{
 pub use reading::login_logs::LOG_FOLDER;
 pub use reading::manager::{Manager, ManagerUser, read_manager};
 pub use reading::named_files::{Kind, NamedFiles, Need};
-pub use reading::offered::{Offered, TlsListener};
+pub use reading::offered::{Offered, TlsListener, offered_in};
 pub use reading::ports::{only_fenced_ports, ports_in};
 use reading::run_user::RunUser;
 pub use reading::sources::{DEPTH_LIMIT, FILE_LIMIT_BYTES, FILES_LIMIT, TOTAL_LIMIT_BYTES};

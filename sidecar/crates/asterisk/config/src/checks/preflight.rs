@@ -152,6 +152,8 @@ fn add_file_errors(sources: &Sources, found: &mut Preflight) {
         } else if is_complete
             && name.to_ascii_lowercase().contains(".conf")
             && !UNREAD_SAMPLES.contains(&&**name)
+            && (parser::parse(&files[name]).iter())
+                .any(|it| !matches!(it.statement, parser::Statement::Empty))
         {
             found.warnings.push(format!(
                 "{name}: none of Asterisk's own modules reads a file of this name, and no file includes it: correct its name, or #include it"

@@ -1,9 +1,10 @@
-//! What the owner's files offer to other machines, which the sidecar serves in Asterisk's place. Pure.
+//! What the owner's files offer to other machines, which the sidecar serves in Asterisk's place.
 //!
 //! The built files bind Asterisk to loopback, and enable what the sidecar needs. So the owner's words are read before that, and kept in a file of the
 //! snapshot. The reference is `__ast_http_load` in main/http.c, and `ast_tls_read_conf` in main/tcptls.c.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 
 use pbx_crds::sidecar_doors::TlsFiles;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::reading::acl::Networks;
 use crate::reading::manager::{self, parse_ip};
 use crate::reading::parser;
-use crate::reading::sources::Files;
+use crate::reading::sources::{self, Files};
 use crate::reading::tree::{OnUnresolved, Outline, Section};
 
 /// In a snapshot, unless there is nothing to say. 1 is the number of its format.
@@ -92,6 +93,18 @@ impl Offered {
         let tls = self.https.as_ref().map(|it| it.address);
         self.http.into_iter().chain(tls)
     }
+}
+
+/// The addresses of AMI and HTTP for other machines, by one copy of a snapshot.
+pub fn offered_in(dir: &Path) -> Vec<SocketAddr> {
+    let files = sources::read_dir(dir).unwrap_or_default();
+    let (offered, ami) = (
+        Offered::of_built(&files),
+        manager::Manager::of_built(&files).address,
+    );
+    let ami = ami.filter(|it| !it.ip().is_loopback()).into_iter();
+    let ami = ami.chain(offered.ami_tls.as_ref().map(|it| it.address));
+    ami.chain(offered.http_addresses()).collect()
 }
 
 impl TlsListener {

@@ -313,9 +313,13 @@ impl FolderStore {
         Ok(tasks)
     }
 
-    /// Whoever moves a subfolder to another disk and links it back is left with one copy.
+    /// Whoever moves a subfolder to another disk and links it back is left with one copy. So is whoever links a script of theirs.
     fn report_linked_folder(&mut self, link: &Path) {
-        let Some(target) = fs::canonicalize(link).ok().filter(|target| target.is_dir()) else {
+        let is_script = link.iter().any(|name| name == "agi-bin");
+        let is_own = |target: &std::path::PathBuf| {
+            target.is_dir() || is_script && !self.packages.has(target)
+        };
+        let Some(target) = fs::canonicalize(link).ok().filter(is_own) else {
             return;
         };
         let layout = &self.layout;
@@ -327,7 +331,7 @@ impl FolderStore {
         });
         if !layout.is_voicemail && !is_announcement && !layout.leads_into_root(&target) {
             let (name, target) = (link.display(), target.display());
-            self.skip(link, format!("{name} is copied as a link, but not the files of {target}: add that folder to asterisk.copiedFolders, or mount it in the link's place"));
+            self.skip(link, format!("{name} is copied as a link, but not the files of {target}: add that folder to asterisk.copiedFolders, or put it in the link's place"));
         }
     }
 

@@ -264,7 +264,7 @@ fn the_relay_passes_on_no_request_that_the_pbxs_rules_refuse() {
             ("0.0.0.0/0".parse().unwrap(), false),
             (alice.into(), is_permit),
         ]);
-        byes(&phone_request(&mut successor, at(100), "BYE", "")).len()
+        sent_texts(&phone_request(&mut successor, at(100), "BYE", "")).len()
     };
     assert_eq!([true, false].map(bye_with), [1, 0]);
 }
