@@ -517,7 +517,7 @@ mod extended {
 
     #[test]
     fn asterisk_without_hep_modules_serves_and_warns_once() {
-        let modules = "[modules]\nautoload=yes\nnoload=res_hep_pjsip.so\n";
+        let modules = "[modules]\nautoload=yes\nnoload=func_channel.so\n";
         let hosts = BareHosts::start_with(BareSettings {
             files: vec![("modules.conf".into(), modules.into())],
             ..BareSettings::plain("nohep", 3)
@@ -535,7 +535,7 @@ mod extended {
         hosts.kill_asterisk(active).unwrap();
         let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
         let why = pbxctl(&hosts, successor, &["why"]).unwrap();
-        why.assert(0, &["Calls were not tracked", "res_hep_pjsip.so"]);
+        why.assert(0, &["Calls were not tracked", "func_channel.so"]);
         let history = hosts.report(successor).unwrap().ledger.history();
         assert_eq!(history[0].calls_before, None);
     }

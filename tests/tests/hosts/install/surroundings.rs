@@ -13,13 +13,13 @@ mod extended {
         let [active, standby, voter] = &office.servers;
         active
         .run(&format!(
-            "{PLAIN}; cp modules.conf ..; sed -i '/^.modules/a noload = res_hep.so' modules.conf"
+            "{PLAIN}; cp modules.conf ..; sed -i '/^.modules/a noload = func_channel.so' modules.conf"
         ))
         .unwrap();
         assert!(
             office
                 .refusal(0, INIT)
-                .contains("remove noload = res_hep.so")
+                .contains("remove noload = func_channel.so")
         );
         active
             .run("test ! -e /etc/pbx-ha; mv /etc/modules.conf /etc/asterisk")
