@@ -22,8 +22,10 @@ use crate::plain_asterisk::PlainAsterisk;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 const MODULES: &str = "/etc/asterisk/modules.conf";
-/// What Asterisk lacks and logs without its samples of listeners and dialplans (docs/differences.md).
-const OF_SAMPLES: [&str; 6] = [
+/// What Asterisk lacks and logs without its samples of listeners and dialplans, and in the supplied image (docs/differences.md).
+const LISTED: [&str; 8] = [
+    "JACK",
+    "Jabber",
     "AELSub",
     "IAX2Provision",
     "chan_iax2: Unable to load",
@@ -134,7 +136,7 @@ pub fn compare(
         .iter()
         .filter(|(kind, _)| !plain.warnings.contains_key(*kind));
     differences.extend(further.map(|(kind, line)| format!("a further warning of {kind}: {line}")));
-    differences.retain(|it| !OF_SAMPLES.iter().any(|known| it.contains(known)));
+    differences.retain(|it| !LISTED.iter().any(|known| it.contains(known)));
     ensure!(
         differences.is_empty(),
         "{office:?}:\n{}",

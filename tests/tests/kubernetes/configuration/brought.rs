@@ -173,7 +173,10 @@ mod extended {
             })
             .unwrap();
         }
-        pods.shop.wait("Healthy", "");
+        match office {
+            Office::Container => pods.shop.wait("AsteriskIncomplete", "1 of 1 standbys"),
+            Office::Small | Office::Hosted => pods.shop.wait("Healthy", ""),
+        };
         pods.copy_others(&files).unwrap();
         compare(&pods, office, &places, &plain).unwrap();
     }

@@ -85,10 +85,9 @@ const WEBRTC_MODULES: [&str; 3] = [
 ];
 
 /// The directories that a read-only root leaves writable; the others are the image's.
-pub(crate) const OWN_DIRECTORIES: [(&str, &str); 7] = [
+pub(crate) const OWN_DIRECTORIES: [(&str, &str); 6] = [
     ("astvarlibdir", "/var/lib/asterisk"),
     ("astdbdir", "/var/lib/asterisk"),
-    ("astkeydir", "/var/lib/asterisk"),
     ("astspooldir", "/var/spool/asterisk"),
     ("astrundir", "/run/asterisk"),
     ("astlogdir", "/var/log/asterisk"),

@@ -331,7 +331,7 @@ impl FolderStore {
         });
         if !layout.is_voicemail && !is_announcement && !layout.leads_into_root(&target) {
             let (name, target) = (link.display(), target.display());
-            self.skip(link, format!("{name} is copied as a link, but not the files of {target}: add that folder to asterisk.copiedFolders, or put it in the link's place"));
+            self.skip(link, format!("{name} is copied as a link, but not {target} itself: put that in the link's place, or add its folder to asterisk.copiedFolders"));
         }
     }
 
