@@ -128,7 +128,7 @@ const SETS: [[&str; 4]; 15] = [
     ["samples", "refused: has no transport", "", ""],
     [
         "samples with-transport",
-        "runs but: voicemail is to be sent by e-mail",
+        "runs incomplete: voicemail is to be sent by e-mail",
         "dialplan show demo",
         "'s' =>",
     ],
