@@ -516,7 +516,7 @@ mod extended {
     }
 
     #[test]
-    fn asterisk_without_hep_modules_serves_and_warns_once() {
+    fn asterisk_without_func_channel_serves_and_warns_once() {
         let modules = "[modules]\nautoload=yes\nnoload=func_channel.so\n";
         let hosts = BareHosts::start_with(BareSettings {
             files: vec![("modules.conf".into(), modules.into())],
