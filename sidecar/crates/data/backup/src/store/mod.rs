@@ -187,8 +187,6 @@ trait Backend {
     fn remove_unfinished(&self, identity: &str) -> Result<(), StoreError>;
     /// The size of the largest archive that it would take now.
     fn room(&self) -> u64;
-    /// From now on a failing store is waited for, since work would be lost.
-    fn be_patient(&self) {}
 }
 
 /// Counts the bytes that pass.
@@ -322,7 +320,6 @@ impl Store {
         if let Err(error) = self.backend.remove_unfinished(&name.identity) {
             tracing::info!(%error, "the parts of interrupted backups stay in the store");
         }
-        self.backend.be_patient();
         let mut upload = Counted(self.backend.begin(&name.to_string())?, 0);
         if name.is_encrypted {
             let mut encrypted =

@@ -30,7 +30,7 @@ const RANGE_BYTES: u64 = 16 << 20;
 const MAX_PAGES: usize = 200;
 /// The seconds between the attempts at a request.
 const QUICK_PAUSES: &[u64] = &[1, 2];
-/// The same during a transfer: two minutes in all.
+/// The same during a download, or an upload of several parts: two minutes in all.
 const PATIENT_PAUSES: &[u64] = &[1, 2, 4, 8, 15, 15, 15, 15, 15, 15, 15];
 /// So many attempts at a request may take all of their time.
 const MAX_TIMEOUTS: usize = 3;
@@ -170,6 +170,11 @@ impl S3 {
 
     fn key(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
+    }
+
+    /// From now on a failing store is waited for, since a long transfer would be lost. A small archive fails at once, and is soon made again.
+    fn be_patient(&self) {
+        self.pauses.set(PATIENT_PAUSES);
     }
 
     fn with_retries<T>(
@@ -359,10 +364,6 @@ impl Backend for S3 {
         (MAX_PARTS * PART_BYTES) as u64
     }
 
-    fn be_patient(&self) {
-        self.pauses.set(PATIENT_PAUSES);
-    }
-
     fn remove(&self, name: &str) -> Result<(), StoreError> {
         let key = self.key(name);
         let action = self.bucket.delete_object(Some(&self.credentials), &key);
@@ -407,6 +408,7 @@ impl ObjectUpload<'_> {
                 "the archive exceeds 156 GiB: name fewer folders in backups.include".into(),
             ));
         }
+        store.be_patient();
         let id = if let Some(id) = &self.id {
             id
         } else {
