@@ -92,61 +92,66 @@ fn assert_hub_sent_none_of(client: &mut Client, texts: &[&str]) {
     }
 }
 
-#[test]
-fn calls_go_on_after_the_switch_was_away_and_after_all_sidecars_stood_still() {
-    let hosts = BareHosts::start_with(settings("susp")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let (asterisk, phones) = (hosts.asterisk(active).unwrap(), phones(&hosts));
-    let talks = phones.begin().unwrap();
-    let mut client = hub_client(&hosts, active);
+/// Each thread of Asterisk must get a CPU within 50 ms, or it is killed instead of suspended.
+mod timing {
+    use super::*;
 
-    cut_all(&hosts, &asterisk);
-    asterisk.signal(Signal::CONT).unwrap();
-    sleep(Duration::from_secs(2));
-    assert!(asterisk.is_suspended());
-    let status = pbxctl(&hosts, active, &["status"]).unwrap();
-    assert_ne!(status.code, 0);
-    status.assert(status.code, &["Suspended", "no majority"]);
-    heal_all(&hosts, active);
-    let record = wait_suspension(&hosts, active, 1);
-    assert_eq!(
-        (record.cause, record.outcome),
-        (Cause::QuorumLost, SuspensionOutcome::Resumed)
-    );
-    assert!(record.duration_ms >= 2000, "{record:?}");
-    assert_went_on(&hosts, active, &asterisk, &talks);
+    #[test]
+    fn calls_go_on_after_the_switch_was_away_and_after_all_sidecars_stood_still() {
+        let hosts = BareHosts::start_with(settings("susp")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let (asterisk, phones) = (hosts.asterisk(active).unwrap(), phones(&hosts));
+        let talks = phones.begin().unwrap();
+        let mut client = hub_client(&hosts, active);
 
-    let sidecars: Vec<_> = (0..HOSTS)
-        .map(|index| hosts.sidecar(index).unwrap())
-        .collect();
-    let signal_all = |signal| sidecars.iter().for_each(|it| it.signal(signal).unwrap());
-    signal_all(Signal::STOP);
-    sleep(Duration::from_secs(2));
-    let was_suspended = asterisk.is_suspended();
-    signal_all(Signal::CONT);
-    assert!(was_suspended, "the leash needs no sidecar");
-    let record = wait_suspension(&hosts, active, 2);
-    assert_eq!(
-        (record.cause, record.outcome),
-        (Cause::GuardExpired, SuspensionOutcome::Resumed)
-    );
-    assert!(record.duration_ms >= 1000, "{record:?}");
-    assert_went_on(&hosts, active, &asterisk, &talks);
+        cut_all(&hosts, &asterisk);
+        asterisk.signal(Signal::CONT).unwrap();
+        sleep(Duration::from_secs(2));
+        assert!(asterisk.is_suspended());
+        let status = pbxctl(&hosts, active, &["status"]).unwrap();
+        assert_ne!(status.code, 0);
+        status.assert(status.code, &["Suspended", "no majority"]);
+        heal_all(&hosts, active);
+        let record = wait_suspension(&hosts, active, 1);
+        assert_eq!(
+            (record.cause, record.outcome),
+            (Cause::QuorumLost, SuspensionOutcome::Resumed)
+        );
+        assert!(record.duration_ms >= 2000, "{record:?}");
+        assert_went_on(&hosts, active, &asterisk, &talks);
 
-    assert_hub_lost_nothing(&mut client);
-    let resumed = "pbxha_suspensions_total{reason=\"Resumed\"} 2";
-    assert!(hosts.metrics(active).unwrap().contains(resumed));
-    let why = pbxctl(&hosts, (active + 1) % HOSTS, &["why"]).unwrap();
-    why.assert(
-        0,
-        &[
-            "has not failed over",
-            "was suspended for",
-            "went on with its calls",
-        ],
-    );
-    for (index, talk) in talks.into_iter().enumerate() {
-        talk.end(index % 2 == 0).unwrap();
+        let sidecars: Vec<_> = (0..HOSTS)
+            .map(|index| hosts.sidecar(index).unwrap())
+            .collect();
+        let signal_all = |signal| sidecars.iter().for_each(|it| it.signal(signal).unwrap());
+        signal_all(Signal::STOP);
+        sleep(Duration::from_secs(2));
+        let was_suspended = asterisk.is_suspended();
+        signal_all(Signal::CONT);
+        assert!(was_suspended, "the leash needs no sidecar");
+        let record = wait_suspension(&hosts, active, 2);
+        assert_eq!(
+            (record.cause, record.outcome),
+            (Cause::GuardExpired, SuspensionOutcome::Resumed)
+        );
+        assert!(record.duration_ms >= 1000, "{record:?}");
+        assert_went_on(&hosts, active, &asterisk, &talks);
+
+        assert_hub_lost_nothing(&mut client);
+        let resumed = "pbxha_suspensions_total{reason=\"Resumed\"} 2";
+        assert!(hosts.metrics(active).unwrap().contains(resumed));
+        let why = pbxctl(&hosts, (active + 1) % HOSTS, &["why"]).unwrap();
+        why.assert(
+            0,
+            &[
+                "has not failed over",
+                "was suspended for",
+                "went on with its calls",
+            ],
+        );
+        for (index, talk) in talks.into_iter().enumerate() {
+            talk.end(index % 2 == 0).unwrap();
+        }
     }
 }
 
