@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use pbx_asterisk_config::{ManagerUser, Takeover, hub_addresses};
+use pbx_asterisk_config::{Takeover, hub_addresses};
 use pbx_crds::sidecar_config::SidecarConfig;
 use serde_yaml::Value;
 
@@ -15,28 +15,16 @@ use crate::terminal;
 
 /// The addresses at which other machines reach the plain Asterisk's AMI and HTTP.
 pub fn offered(takeover: &Takeover) -> Vec<SocketAddr> {
-    let tls = takeover.manager.tls.as_ref().map(|it| it.address);
-    let all =
-        (takeover.manager.address.into_iter().chain(tls)).chain(takeover.offered.http_addresses());
-    all.filter(|it| !it.ip().is_loopback()).collect()
+    takeover.offered.addresses(takeover.manager.address)
 }
 
-/// Whether this server's firewall may be all that keeps strangers from those ports, now or after an edit.
-pub fn depends_on_firewall(takeover: &Takeover) -> bool {
-    let has_only_ami =
-        takeover.offered.http_addresses().next().is_none() && !offered(takeover).is_empty();
-    let has_rules = has_only_ami
-        && !takeover
-            .manager
-            .users
-            .iter()
-            .any(ManagerUser::admits_everybody);
+/// Whether this server has a firewall. It may be all that keeps strangers from those ports, now or after an edit.
+pub fn has_firewall() -> bool {
     // nft does not show the rules of the former iptables.
     let legacy =
         ["ip", "ip6"].map(|it| std::fs::read_to_string(format!("/proc/net/{it}_tables_names")));
-    !has_rules
-        && (legacy.iter().flatten().any(|it| it.contains("filter"))
-            || output_of(&["nft", "list", "ruleset"]).map_or(true, |it| filters_input(&it)))
+    legacy.iter().flatten().any(|it| it.contains("filter"))
+        || output_of(&["nft", "list", "ruleset"]).map_or(true, |it| filters_input(&it))
 }
 
 /// Whether a table other than the sidecar's can refuse what comes in.
@@ -53,7 +41,7 @@ fn filters_input(ruleset: &str) -> bool {
 /// Whether those ports open on all servers. Asks if that could let somebody in.
 pub fn opens_on_all(takeover: &Takeover, own: &str, options: &Options) -> Result<bool> {
     let addresses: Vec<_> = offered(takeover).iter().map(ToString::to_string).collect();
-    let is_safe = !depends_on_firewall(takeover);
+    let is_safe = !has_firewall();
     if addresses.is_empty() {
         return Ok(is_safe);
     }

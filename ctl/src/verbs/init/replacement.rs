@@ -120,7 +120,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         );
         let takeover = takeover.context("cannot read Asterisk's files")?;
         ami_listen = takeover.manager.address;
-        is_open_on_all = !ami::depends_on_firewall(&takeover);
+        is_open_on_all = !ami::has_firewall();
         outside = outside_files::find(&takeover, &plan, &asterisk)?;
         super::confirm_left_out(&outside.left_out, options)?;
         service_files = services::of_active(&plan)?;

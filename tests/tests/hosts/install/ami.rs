@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::systemd_server::TIMEOUT;
 
-use super::office::{PLAIN, PackagedServers};
+use super::office::{INIT, PLAIN, PackagedServers};
 
 const FILE: &str = "/etc/pbx-ha/sidecar.yaml";
 const FIRST: &str = "198.18.169.1/5038";
@@ -121,6 +121,19 @@ mod extended {
         set_door(&office, 1, "ami: {anyBindaddr: true}");
         wait_for_login(&office, OUTSIDE, FLOATING, true);
         office.wait(2, "pbxctl status");
+    }
+
+    #[test]
+    fn init_asks_at_a_terminal_and_a_yes_opens_ami_on_all_servers() {
+        let office = PackagedServers::boot("amiAsk");
+        let (first, conf) = (&office.servers[0], manager_conf("bindaddr=0.0.0.0"));
+        first.run(&format!("{PLAIN}\n{FIREWALL}; {conf}")).unwrap();
+        let init = INIT.replace(" --yes", "");
+        let typed = format!("printf 'y\\ny\\n' | script -qec '{init}' /dev/null");
+        let said = first.run(&typed).unwrap();
+        assert_eq!(said.matches("Only the firewall of a").count(), 1, "{said}");
+        office.join_others();
+        wait_for_login(&office, OUTSIDE, JOINED, true);
     }
 
     #[test]

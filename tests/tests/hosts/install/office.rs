@@ -39,7 +39,12 @@ impl PackagedServers {
 
     /// Returns what `init` and `join` have printed.
     pub fn form_cluster(&self) -> String {
-        let mut said = self.servers[0].run(&format!("{INIT} 2>&1")).unwrap();
+        self.servers[0].run(&format!("{INIT} 2>&1")).unwrap() + &self.join_others()
+    }
+
+    /// After `init`. Returns what `join` has printed.
+    pub fn join_others(&self) -> String {
+        let mut said = String::new();
         for (at, file) in [(2, "c.join"), (1, "b.join")] {
             self.servers[at]
                 .receive(&self.servers[0].home(file).unwrap())

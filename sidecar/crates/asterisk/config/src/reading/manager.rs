@@ -136,13 +136,6 @@ impl ManagerUser {
                 .any(|start| it.starts_with(start))
         })
     }
-
-    /// Whether only its password keeps a stranger out.
-    pub fn admits_everybody(&self) -> bool {
-        let of_all =
-            (self.acl.iter()).rfind(|it| it.trim_start_matches('!').starts_with("0.0.0.0/0"));
-        of_all.is_none_or(|it| !it.starts_with('!'))
-    }
 }
 
 fn address_of(general: &Section) -> Option<SocketAddr> {
@@ -310,7 +303,7 @@ mod tests {
             user.acl[2..],
             ["!0.0.0.0/0", "192.0.2.0/24", "!192.0.2.7/32"]
         );
-        assert!(user.admits_other_machines() && !user.admits_everybody());
+        assert!(user.admits_other_machines());
         assert!(warnings(&files)[0].contains("[db] cannot log in"));
     }
 

@@ -88,6 +88,13 @@ impl Offered {
         }
     }
 
+    /// The addresses of AMI and HTTP for other machines. `ami` is the plain one of manager.conf.
+    pub fn addresses(&self, ami: Option<SocketAddr>) -> Vec<SocketAddr> {
+        let ami = ami.filter(|it| !it.ip().is_loopback()).into_iter();
+        let ami = ami.chain(self.ami_tls.as_ref().map(|it| it.address));
+        ami.chain(self.http_addresses()).collect()
+    }
+
     /// The addresses of the HTTP server.
     pub fn http_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         let tls = self.https.as_ref().map(|it| it.address);
@@ -98,13 +105,7 @@ impl Offered {
 /// The addresses of AMI and HTTP for other machines, by one copy of a snapshot.
 pub fn offered_in(dir: &Path) -> Vec<SocketAddr> {
     let files = sources::read_dir(dir).unwrap_or_default();
-    let (offered, ami) = (
-        Offered::of_built(&files),
-        manager::Manager::of_built(&files).address,
-    );
-    let ami = ami.filter(|it| !it.ip().is_loopback()).into_iter();
-    let ami = ami.chain(offered.ami_tls.as_ref().map(|it| it.address));
-    ami.chain(offered.http_addresses()).collect()
+    Offered::of_built(&files).addresses(manager::Manager::of_built(&files).address)
 }
 
 impl TlsListener {
