@@ -3,6 +3,7 @@
 //! The part of a reload that grows with the number of phones runs in the queues of PJSIP's qualifier, one for each AOR (`sip_options_synchronize_task`).
 //! Their counts of tasks are the measure of progress. Other modules show none, so the dialplan gets time by the number of its hints.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -160,6 +161,9 @@ impl BuiltConfig {
         self.snapshot.log_channel().mark_load();
         let reload = self.run_reload(async |ami| {
             if reloaded == Reloaded::All {
+                // The reload of all then finds acl.conf unchanged.
+                self.reload_each(ami, &BTreeSet::from(["acl".into()]), false)
+                    .await?;
                 self.reload_module(ami, None, needs_console).await?;
             } else {
                 self.reload_readers(ami, &changed, needs_console).await?;
@@ -211,8 +215,20 @@ impl BuiltConfig {
         let listed = ami.command("module show").await?;
         let mut modules = responses::modules_and_built_in(&listed, true);
         modules.retain(|module| changed.are_read_by(module));
+        let reloaded = self.reload_each(ami, &modules, needs_console).await?;
+        tracing::info!(modules = ?reloaded, "the readers of the changed files are reloaded");
+        Ok(())
+    }
+
+    /// Returns those that have a reload, and did not refuse it.
+    async fn reload_each<'a>(
+        &self,
+        ami: &Ami,
+        modules: &'a BTreeSet<String>,
+        needs_console: bool,
+    ) -> Result<Vec<&'a String>, AmiError> {
         let mut reloaded = Vec::new();
-        for module in &modules {
+        for module in modules {
             let needs_console = needs_console && module == DIALPLAN_MODULE;
             match self.reload_module(ami, Some(module), needs_console).await {
                 Ok(()) => reloaded.push(module),
@@ -225,8 +241,7 @@ impl BuiltConfig {
                 wait_for_acl_users(ami).await?;
             }
         }
-        tracing::info!(modules = ?reloaded, "the readers of the changed files are reloaded");
-        Ok(())
+        Ok(reloaded)
     }
 
     /// Runs `reload` on a connection of its own, since it would block the other users of the shared one.
