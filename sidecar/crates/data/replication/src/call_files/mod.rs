@@ -386,11 +386,13 @@ impl Task {
         };
         let asked = timeout(RINGING_TIMEOUT, call_files::ringing(&process.built_config)).await;
         let ringing = asked.ok().and_then(Result::ok).unwrap_or_default();
+        let mut alike = BTreeMap::<_, usize>::new();
+        for (_, it) in &begun {
+            *alike.entry(&it.channel).or_default() += 1;
+        }
+        alike.retain(|channel, count| text::all_ring(channel, *count, &ringing));
         for (name, attempts) in begun.iter().filter(|(_, it)| it.has_retry) {
-            let alike = begun
-                .iter()
-                .filter(|(_, it)| it.channel == attempts.channel);
-            if text::all_ring(&attempts.channel, alike.count(), &ringing)
+            if alike.contains_key(&attempts.channel)
                 && let Some(original) = listing.get_mut(name).and_then(|it| it.0.original.as_mut())
             {
                 original.attempt = Attempt::Ringing;
