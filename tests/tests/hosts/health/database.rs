@@ -327,8 +327,10 @@ mod extended {
             |_, files, _| {
                 files.insert(
                     "odbc.ini".into(),
-                    files["odbc.ini"].replace("pqopt", "; pqopt"),
+                    (files["odbc.ini"].replace("pqopt", "; pqopt"))
+                        .replace("= asterisk", "= $(PBXHA_DATABASE)"),
                 );
+                files.insert("DATABASE".into(), "asterisk".into());
                 files.insert(
                     "res_odbc.conf".into(),
                     files["res_odbc.conf"].replace("max_connections = 20", ""),

@@ -140,6 +140,22 @@ mod extended {
     }
 
     #[test]
+    fn the_status_names_a_rule_that_has_admitted_browsers_only_as_loopback() {
+        let mut files: BTreeMap<_, _> = files().into_iter().collect();
+        *files.get_mut("pjsip.conf").unwrap() +=
+            "[known]\ntype=acl\ndeny=0.0.0.0/0\npermit=127.0.0.1\n";
+        let hosts = BareHosts::start_with(BareSettings {
+            has_webrtc: true,
+            files: files.into_iter().collect(),
+            ..BareSettings::plain("wsloop", 3)
+        })
+        .unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let status = pbx_tests::ctl::pbxctl(&hosts, active, &["status"]).unwrap();
+        status.assert(3, &["[known] permits 127.0.0.1, which admits no browser"]);
+    }
+
+    #[test]
     fn a_page_that_ignores_replaces_gets_a_bye_and_is_rung_again() {
         let (hosts, active, phone) = start("jsring", Library::UnchangedJsSip);
         hosts.kill_asterisk(active).unwrap();

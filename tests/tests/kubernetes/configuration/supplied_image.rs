@@ -22,7 +22,7 @@ const DIALPLAN: &str = "[default]\nexten => 200,1,Answer()\n same => n,VoiceMail
 const VOICEMAIL: &str = "[general]\nformat=wav\nattach=yes\n[desk]\n200 => 4711,Ada,@misspelt | ada@example.org,,delete=yes\n";
 
 fn objects(mail_server: Ipv4Addr) -> Value {
-    let msmtprc = format!("account default\nhost {mail_server}\nport 2525\nfrom pbx@example.org\n");
+    let msmtprc = "account default\nhost $(PBXHA_MAIL_SERVER)\nport 2525\nfrom pbx@example.org\n";
     let spec = json!({
         "asterisk": {"config": {"configMap": "files", "secrets": ["mail"]}},
         "failover": {"keepalive": "250ms", "warntime": "1s", "deadtime": "3s"},
@@ -30,7 +30,7 @@ fn objects(mail_server: Ipv4Addr) -> Value {
     let files = json!({"extensions.conf": DIALPLAN, "voicemail.conf": VOICEMAIL, "pjsip.conf": "[udp]\ntype=transport\nbind=0.0.0.0:5060\n"});
     json!({"apiVersion": "v1", "kind": "List", "items": [
         {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "files"}, "data": files},
-        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "mail"}, "stringData": {"msmtprc": msmtprc}},
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "mail"}, "stringData": {"msmtprc": msmtprc, "MAIL_SERVER": mail_server}},
         {"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "metadata": {"name": "shop"}, "spec": spec},
     ]})
 }
@@ -118,6 +118,8 @@ mod extended {
             "cd /var/spool/asterisk; test -w tmp -a -w outgoing",
         )
         .unwrap();
+        let older_zone = "cli 'dialplan eval function STRFTIME(1909137600,US/Eastern,%H:%M)'";
+        assert!(shell(&active, older_zone).unwrap().contains("08:00"));
         shell(&active, "grep -q 'BEGIN CERTIFICATE' /etc/ssl/certs/ca-certificates.crt; cli 'moh show files' | grep -q File").unwrap();
         shell(
             &active,
