@@ -80,6 +80,8 @@ mod extended {
         println!("ten keys: {of_ten_keys:?}; one that all hints read: {of_all_hints:?}");
         assert!(of_ten_keys < of_all_hints);
 
+        let other = (active + 2) % 3;
+        wait_printed(&hosts, other, "dialplan show 11999@lamps", "11999-a-b");
         hosts
             .console(active, "dialplan set global OF_A_CALL kept")
             .unwrap();
@@ -90,5 +92,23 @@ mod extended {
         let next = wait_for_other(&hosts, active, TIMEOUT).unwrap();
         let globals = hosts.console(next, "dialplan show globals").unwrap();
         assert!(globals.contains("OF_A_CALL=kept"), "{globals}");
+
+        // This one comes while its successor reloads them, which cannot be interrupted.
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        let last = 3 - active - next;
+        wait_printed(&hosts, last, "dialplan show 11999@lamps", "11999-a-c");
+        let reloads = || {
+            let log = std::fs::read_to_string(hosts.folder(last).join("sidecar.log")).unwrap();
+            log.matches("reloading the dialplan").count()
+        };
+        let before = reloads();
+        for command in ["dialplan set global LATE kept", "database put all more -d"] {
+            hosts.console(next, command).unwrap();
+        }
+        wait_until("a reload", TIMEOUT, || Ok(reloads() > before)).unwrap();
+        let request = format!("pbx-{last} Immediate");
+        hosts.request_switchover(next, &request).unwrap();
+        assert_eq!(wait_for_other(&hosts, next, TIMEOUT).unwrap(), last);
+        wait_printed(&hosts, last, "dialplan show globals", "LATE=kept");
     }
 }
