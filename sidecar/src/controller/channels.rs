@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use crate::backups::{BackupSettings, BackupState};
 use crate::daemon::{CoreView, FromCore, ToCore};
 use crate::host_checks::HostFindings;
-use crate::peer_streams::configuration::FetchReply;
+use crate::peer_streams::configuration::Fetch;
 use crate::peer_streams::reports::PeerStates;
 use crate::switchover::ForecastRequest;
 
@@ -84,7 +84,7 @@ pub struct DataChannels {
 /// The queues by which nodes fetch each other's configuration.
 pub struct ConfigurationChannels {
     /// Fetches a peer's configuration through the peer streams.
-    pub fetches: mpsc::Sender<FetchReply>,
+    pub fetches: mpsc::Sender<Fetch>,
     /// The configuration that this node offers to its peers.
     pub in_use: watch::Sender<Option<Arc<Snapshot>>>,
     /// Tells the AMI hub of manager.conf, once its files are past their trial or reload.

@@ -17,15 +17,20 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Short, so that an absent peer causes little delay.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reply channel for a fetch: the peer's seat and its bundle.
-pub type FetchReply = oneshot::Sender<Option<(usize, Vec<u8>)>>;
+/// The controller's request for a peer's configuration.
+pub struct Fetch {
+    /// The only peer to ask.
+    pub seat: Option<usize>,
+    /// Gets the peer's seat and its bundle.
+    pub reply: oneshot::Sender<Option<(usize, Vec<u8>)>>,
+}
 
 /// The channels for configurations between the controller and the network thread.
 pub struct ConfigChannels {
     /// The configuration that this node's Asterisk runs with.
     pub in_use: watch::Receiver<Option<Arc<Snapshot>>>,
     /// The controller's requests for a peer's configuration.
-    pub fetch_requests: mpsc::Receiver<FetchReply>,
+    pub fetch_requests: mpsc::Receiver<Fetch>,
 }
 
 /// Serves peers that ask, one after the other.
@@ -67,10 +72,10 @@ async fn send_config(
 }
 
 /// For each request from the controller, asks the peers in turn until one has a configuration.
-pub async fn fetch(dialer: Dialer, own: usize, mut fetch_requests: mpsc::Receiver<FetchReply>) {
-    while let Some(reply) = fetch_requests.recv().await {
+pub async fn fetch(dialer: Dialer, own: usize, mut fetch_requests: mpsc::Receiver<Fetch>) {
+    while let Some(Fetch { seat: only, reply }) = fetch_requests.recv().await {
         let mut found = None;
-        for seat in (0..MAX_NODES).filter(|seat| *seat != own) {
+        for seat in (0..MAX_NODES).filter(|seat| only.map_or(*seat != own, |it| it == *seat)) {
             if let Ok(bundle) = fetch_from(&dialer, seat).await
                 && !bundle.is_empty()
             {

@@ -42,6 +42,8 @@ pub struct PeerState {
     /// It has not read all its data since its start.
     pub is_indexing: bool,
     pub has_other_release: bool,
+    /// Of the configuration that it has in effect.
+    pub config_hash: Option<String>,
     pub sounds: SoundCounts,
 }
 
@@ -144,6 +146,7 @@ async fn receive_stream(
                     lacking: lacking.cloned().collect(),
                     is_indexing: report.data.is_none(),
                     has_other_release: report.release.as_deref() != Some(RELEASE),
+                    config_hash: report.config_hash.clone(),
                     sounds: report.sounds.clone(),
                 };
                 states.send_if_modified(|states| {

@@ -15,12 +15,12 @@ use super::Change;
 use crate::config::ValidatedConfig;
 use crate::controller::context::Context;
 use crate::kubernetes::last_good as secret;
-use crate::peer_streams::configuration::FetchReply;
+use crate::peer_streams::configuration::Fetch;
 
 /// Finds and builds configurations that have served. Only the owner of the snapshots has one.
 pub(super) struct LastGood {
     config: Arc<ValidatedConfig>,
-    fetches: mpsc::Sender<FetchReply>,
+    fetches: mpsc::Sender<Fetch>,
 }
 
 pub(super) struct Found {
@@ -43,16 +43,16 @@ impl LastGood {
 
     /// A peer's configuration, or else the one that this node has by itself.
     pub(super) async fn find(&self) -> Option<Found> {
-        match self.of_peers().await {
+        match self.of_peers(None).await {
             None => self.own(|_, _| true).await,
             found => found,
         }
     }
 
-    /// The configuration of the first peer that offers one.
-    pub(super) async fn of_peers(&self) -> Option<Found> {
+    /// The configuration of the peer with that seat, or of the first that offers one.
+    pub(super) async fn of_peers(&self, seat: Option<usize>) -> Option<Found> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.fetches.send(reply).await;
+        let _ = self.fetches.send(Fetch { seat, reply }).await;
         let (seat, bundle) = answer.await.ok()??;
         let from = format!("of {}", self.config.names[seat]);
         self.build(move |settings| usable(from, pbx_asterisk::unpack(settings, &bundle)))
@@ -129,7 +129,7 @@ pub(crate) struct InUse {
 impl InUse {
     /// Peers get only one that is `good`: Asterisk lacks nothing with it.
     pub(crate) fn tick(&mut self, context: &Context, change: &Change, good: Option<&BuiltConfig>) {
-        if let Some(BuiltConfig { snapshot, .. }) = change.settled().filter(|_| change.is_trusted())
+        if let Some(BuiltConfig { snapshot, .. }) = change.to_record()
             && self.recorded.as_ref() != Some(&snapshot.path)
             && snapshot.is_linked()
         {

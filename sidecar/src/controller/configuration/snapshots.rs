@@ -118,7 +118,13 @@ impl Store {
                 let part = self.blocking(move |it| edit.without_restart(&running, it));
                 (part.await.map_or(Built::Nothing, Built::Part), None)
             }
-            Order::OfPeers { own } => match self.last_good.of_peers().await {
+            Order::OfActive { active, running } => {
+                let found = self.last_good.of_peers(Some(active.0.into())).await;
+                let running = running.clone();
+                let judged = self.blocking(move |_| candidate(found?.config, &running).ok());
+                (judged.await.map_or(Built::Nothing, Built::OfActive), None)
+            }
+            Order::OfPeers { own } => match self.last_good.of_peers(None).await {
                 Some(found) => {
                     let base = self.base(found.config, Origin::Peer, Ok(own.clone()), &job);
                     (base.await, None)

@@ -37,9 +37,12 @@ impl Controller {
         if asterisk.files.set_service_ports(ports) && refusal == Some(Reason::ConfigRejected) {
             asterisk.config.on_files_changed(now());
         }
+        let active = self.context.view().active;
+        let active = active.and_then(|seat| self.context.peer(seat.0.into()));
+        let active_hash = active.and_then(|it| it.config_hash);
         loop {
             let fault = self.serving.trial_fault().map(str::to_owned);
-            let facts = self.change_facts(fault.as_deref());
+            let facts = self.change_facts(fault.as_deref(), active_hash.as_deref());
             match self.asterisk.config.on_tick(now(), &facts) {
                 Some(action) => self.take_step(action),
                 None => break,
@@ -50,7 +53,7 @@ impl Controller {
         }
     }
 
-    fn change_facts<'a>(&self, fault: Option<&'a str>) -> Facts<'a> {
+    fn change_facts<'a>(&self, fault: Option<&'a str>, active_hash: Option<&'a str>) -> Facts<'a> {
         let (asterisk, config) = (&self.asterisk, &self.asterisk.config);
         let (is_active, is_cold) = (self.context.is_active(), asterisk.supervisor.is_cold());
         let (own, active) = (
@@ -77,6 +80,7 @@ impl Controller {
                         as u32,
                 }
             },
+            active_hash,
             asterisk: match asterisk.supervisor.phase() {
                 Phase::Stopped if is_cold || asterisk.fails_to_start() => Asterisk::Off,
                 Phase::Stopped => Asterisk::Due,

@@ -372,6 +372,34 @@ mod extended {
     }
 
     #[test]
+    fn standby_that_has_missed_the_last_good_edit_takes_it_from_the_active() {
+        let mut settings = settings("missed");
+        settings.files.push(("pjsip.conf".into(), PJSIP.into()));
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let (informed, behind) = ((active + 1) % 3, (active + 2) % 3);
+        let has_phone = |index| {
+            let listed = hosts.console(index, "pjsip show endpoints");
+            Ok(listed.is_ok_and(|it| it.contains("Endpoint:  200")))
+        };
+        let good = format!("{PJSIP}[200]\ntype=endpoint\nallow=ulaw\n");
+        for index in [active, informed] {
+            hosts.write_file(index, "pjsip.conf", &good).unwrap();
+        }
+        wait_until("the edit", TRIAL_TIMEOUT, || has_phone(active)).unwrap();
+        assert!(!has_phone(behind).unwrap());
+
+        write_everywhere(&hosts, "pjsip.conf", &format!("{good}[udp\n"));
+        wait_until("the active's files", 2 * TRIAL_TIMEOUT, || {
+            let hashes = [active, behind].map(|it| hosts.report(it).map(|it| it.config_hash).ok());
+            Ok(hashes[0] == hashes[1] && has_phone(behind)?)
+        })
+        .unwrap();
+        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+        wait_problem(&hosts, &[behind], "ConfigInvalid", "pjsip.conf:");
+    }
+
+    #[test]
     fn invalid_pjsip_endpoint_never_reaches_the_active() {
         let mut settings = settings("endpoint");
         settings.files.push(("pjsip.conf".into(), PJSIP.into()));

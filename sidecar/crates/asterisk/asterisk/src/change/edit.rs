@@ -101,6 +101,11 @@ impl<C: Config> Edit<C> {
         matches!(self.standing, Standing::Rejected { retry_at, .. } if retry_at.is_none_or(|at| now < at))
     }
 
+    /// Whether the files have failed here, and get no other trial.
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.standing, Standing::Rejected { retry_at: None, .. })
+    }
+
     pub(super) fn rejection(&self) -> Option<&Problem> {
         match &self.standing {
             Standing::Rejected { problem, .. } => Some(problem),

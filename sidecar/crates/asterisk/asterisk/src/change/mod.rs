@@ -15,8 +15,10 @@
 //! - A trial compares Asterisk's errors with those of a start with the running files, the *baseline*. A standby that has seen no such start (it is
 //!   cold, or its sidecar has restarted) makes one first.
 //! - Standbys try files in the order of their seats, so that one can always take over.
-//! - A node's first configuration has had no trial, and may be the very one that the others have refused. If it has errors, the node asks for theirs,
+//! - A node's first configuration has had no trial, and may be the very one that the others have refused. If it has errors or does not start, the node asks for theirs,
 //!   and tries its own against that. A cold standby cannot know, and asks only when the active waits for that very configuration.
+//! - A standby may have missed the last good edit, since it was away or a bad one followed at once. While it refuses the user's files, the active's
+//!   configuration therefore becomes its edit.
 //!
 //! `signals.rs` has the inputs and outputs, `edit.rs` the files that wait, `run.rs` the verdict on a start, and `peers.rs` the nodes' words.
 
@@ -161,6 +163,13 @@ impl<C: Config> Change<C> {
     pub fn settled(&self) -> Option<&C> {
         let is_settled = matches!(self.phase, Phase::Steady | Phase::Building(_));
         self.running.as_ref().filter(|_| is_settled)
+    }
+
+    /// The configuration that a restarted sidecar is to go on with. A trial may begin in the very step that has brought the trust.
+    pub fn to_record(&self) -> Option<&C> {
+        let is_withdrawing = matches!(self.phase, Phase::Withdrawing { .. });
+        let running = self.running.as_ref().filter(|_| is_withdrawing);
+        self.settled().or(running).filter(|_| self.is_trusted())
     }
 
     /// The configuration to which a failed trial or reload returns.
@@ -316,6 +325,10 @@ impl<C: Config> Change<C> {
                 }
             }
             Built::Files(files) => self.take_files(now, files),
+            Built::OfActive(candidate) => {
+                self.refusal = self.refusal().cloned();
+                self.take_candidate(now, Some(candidate));
+            }
             Built::Part(part) => {
                 tracing::info!("reloading Asterisk with all changes that need no more than that");
                 let before = self.running.replace(part)?;
@@ -478,6 +491,10 @@ impl<C: Config> Change<C> {
             }
         };
         self.refusal = refusal;
+        self.take_candidate(now, candidate);
+    }
+
+    fn take_candidate(&mut self, now: BootTime, candidate: Option<Candidate<C>>) {
         let earlier = self.edit.take();
         let Some((candidate, running)) = candidate.zip(self.running.as_mut()) else {
             return;
@@ -500,8 +517,7 @@ impl<C: Config> Change<C> {
         if self.running.is_none() || self.is_trusted() || self.on_trial().is_some() {
             return;
         }
-        // An edit could not be compared with files that do not start.
-        let lacks_start = (facts.fails_to_start() && self.has_edit()).then_some(true);
+        let lacks_start = facts.fails_to_start().then_some(true);
         match (
             facts.role,
             facts.load.map(|it| it.has_errors).or(lacks_start),
@@ -575,6 +591,9 @@ impl<C: Config> Change<C> {
             let own = self.held().last()?.clone();
             return Some(self.order(Order::OfPeers { own }));
         }
+        if let Some(order) = self.follow_active(now, facts) {
+            return Some(self.order(order));
+        }
         if std::mem::take(&mut self.is_reload_asked) {
             return Some(self.reload(Reload::Again));
         }
@@ -602,6 +621,20 @@ impl<C: Config> Change<C> {
             || facts.has_no_sip
             || now.since(edit.since) >= TRIAL_STAGGER * standbys_before;
         (facts.asterisk == Asterisk::Off || is_booted && has_turn).then(|| self.withdraw(now))
+    }
+
+    /// The order for the active's configuration, if the user's files cannot bring this standby to it.
+    fn follow_active(&mut self, now: BootTime, facts: &Facts<'_>) -> Option<Order<C>> {
+        let is_refused = (self.edit.as_ref()).map_or(self.refusal.is_some(), Edit::has_failed);
+        let is_new = |hash| self.held().all(|it| it.hash() != hash);
+        let is_behind = is_refused && facts.active_hash.is_some_and(is_new);
+        match (facts.role, self.peers.take_fetch(now, is_behind)) {
+            (Role::Standby { active, .. }, true) => Some(Order::OfActive {
+                active: active?,
+                running: self.running.clone()?,
+            }),
+            _ => None,
+        }
     }
 
     fn withdraw(&mut self, since: BootTime) -> Action<C> {

@@ -11,6 +11,8 @@ use super::run::{BOOT_TIMEOUT, SENSORS_TIMEOUT};
 const INTERVAL: Duration = Duration::from_secs(8);
 /// How long a peer's word is valid.
 const LIFETIME: Duration = Duration::from_secs(30);
+/// For so long the active may differ from a standby without being ahead of it: it has yet to hear of a trial, or to end its reload.
+const FETCH_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
@@ -18,6 +20,7 @@ pub(super) struct Peers {
     heard: BTreeMap<String, (String, BootTime)>,
     /// The active at this node's last word, unless it was itself, and the time of that word.
     said: Option<(Option<Seat>, BootTime)>,
+    behind_since: Option<BootTime>,
 }
 
 impl Peers {
@@ -50,6 +53,13 @@ impl Peers {
             self.said = Some((active, now));
         }
         is_due
+    }
+
+    /// Whether this standby is to ask for the active's configuration now.
+    pub(super) fn take_fetch(&mut self, now: BootTime, is_behind: bool) -> bool {
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
+        let is_due = |since: &mut BootTime| now.since(*since) >= FETCH_DELAY;
+        self.behind_since.take_if(is_due).is_some()
     }
 
     /// Returns whether there is a word to take back.

@@ -18,6 +18,8 @@ pub trait Config: Clone {
 pub struct Facts<'a> {
     /// Its role.
     pub role: Role,
+    /// The hash of the configuration that another node has in effect, while that node is active.
+    pub active_hash: Option<&'a str>,
     /// Its Asterisk.
     pub asterisk: Asterisk,
     /// As a standby it runs Asterisk only to try files.
@@ -124,6 +126,13 @@ pub enum Order<C> {
         /// This node's newest configuration.
         own: C,
     },
+    /// The configuration that the active runs, judged against this standby's.
+    OfActive {
+        /// The node to ask.
+        active: Seat,
+        /// The configuration in use.
+        running: C,
+    },
 }
 
 /// The answer to an [`Order`].
@@ -144,6 +153,8 @@ pub enum Built<C> {
     Files(Files<C>),
     /// The part of an edit that a plain reload applies.
     Part(C),
+    /// The active's configuration.
+    OfActive(Candidate<C>),
     /// There is no such part, or no node has offered a configuration.
     Nothing,
 }

@@ -9,6 +9,7 @@ const STANDBY: Facts<'static> = Facts {
         active: None,
         standbys_before: 0,
     },
+    active_hash: None,
     asterisk: Asterisk::Booted,
     is_cold: false,
     is_blocked: false,

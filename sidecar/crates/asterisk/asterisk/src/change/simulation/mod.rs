@@ -3,6 +3,7 @@
 //! - No active runs or has linked files that are untried or faulty, unless their owner has asked for that.
 //! - What a node uses is on its disk, and the disk never has more than three snapshots.
 //! - Every node ends with the last edit if that is good, and keeps it through a bad one that follows.
+//! - However edits have overtaken each other, all nodes end with the active's files, if any node has files that work.
 //!
 //! One exemption: a node that has no last good configuration starts with the user's files. They count as tried if Asterisk finds no error in them, if the node
 //! is cold, or if no other node could tell it better. If Asterisk crashes with such files, the next edit has nothing to be compared with.
@@ -75,6 +76,8 @@ enum Mutation {
     TrialBeginsAtOnce,
     /// A standby is ready again while the Asterisk of its failed trial still runs.
     ReadyBeforeTheStop,
+    /// A standby that refuses the user's files does not look at the active's.
+    StandbyKeepsItsOwn,
 }
 
 /// What all nodes share.
@@ -247,17 +250,21 @@ impl History {
         }
     }
 
-    fn end_with(&mut self, good: &Version) -> Result<(), String> {
+    /// Without `good`, with whatever the active runs.
+    fn end_with(&mut self, good: Option<&Version>) -> Result<(), String> {
         let mut settled_steps = 0;
         for _ in 0..CALM_STEPS {
             self.step()?;
-            let has_it = self.world.active.is_some() && self.nodes.iter().all(|it| it.runs(good));
+            let of_active = self.world.active.and_then(|it| self.nodes[it].settled());
+            let has_it = of_active
+                .is_some_and(|own| self.nodes.iter().all(|it| it.runs(good.unwrap_or(own))));
             settled_steps = if has_it { settled_steps + 1 } else { 0 };
-            if settled_steps == 20 {
+            let has_first_files_with_flaw = of_active.is_some_and(|it| it.flaw.is_some());
+            if settled_steps == 20 || good.is_none() && has_first_files_with_flaw {
                 return Ok(());
             }
         }
-        Err(format!("not all nodes end with {good:?}"))
+        Err(format!("not all nodes end with the same files: {good:?}"))
     }
 
     fn run(&mut self) -> Result<(), String> {
@@ -269,9 +276,12 @@ impl History {
             self.trouble();
             self.step()?;
         }
+        if self.world.offers.iter().any(Option::is_some) {
+            self.end_with(None)?;
+        }
         self.edit(true);
         let good = self.world.files.clone();
-        self.end_with(&good)?;
+        self.end_with(Some(&good))?;
         self.edit(false);
         for _ in 0..TROUBLED_STEPS / 3 {
             self.trouble();
@@ -279,7 +289,7 @@ impl History {
         }
         let is_exempt = self.world.allowed.contains(&self.world.files.dialplan);
         if self.world.has_last_good && !is_exempt {
-            self.end_with(&good)?;
+            self.end_with(Some(&good))?;
         }
         Ok(())
     }
@@ -306,12 +316,25 @@ fn histories_keep_the_invariants() {
 }
 
 #[test]
+fn histories_that_once_failed() {
+    for seed in [
+        205_493_890_516_966,
+        251_248_355_172_367,
+        155_749_400_594_394,
+        3_726_232_932_418,
+    ] {
+        assert_eq!(History::new(seed, None, false).run(), Ok(()), "{seed}");
+    }
+}
+
+#[test]
 fn each_former_fault_is_found() {
     for (mutation, words) in [
         (Mutation::FetchDeletesTheEdit, "not on disk"),
         (Mutation::FirstStartIsNoBaseline, "untried files"),
         (Mutation::TrialBeginsAtOnce, "untried files"),
         (Mutation::ReadyBeforeTheStop, "untried files"),
+        (Mutation::StandbyKeepsItsOwn, "the same files"),
     ] {
         let found =
             (0..1000).find_map(|seed| History::new(seed, Some(mutation), false).run().err());

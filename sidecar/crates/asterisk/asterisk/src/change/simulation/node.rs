@@ -12,6 +12,9 @@ use crate::change::{
 };
 use crate::reloads::ReloadOutcome;
 
+/// After so many crashes in a row, an Asterisk that has once booted counts as one that fails to start.
+const CRASH_LOOP: u32 = 3;
+
 enum ToCore {
     Ready(bool),
     Withdraw(BootTime),
@@ -62,10 +65,13 @@ struct Sidecar {
     has_seen_stop: bool,
     is_start_requested: bool,
     starts_at: BootTime,
+    /// The answer to a survey, which comes in the next step.
+    is_moment_right: bool,
     is_checked: bool,
     is_outdated: bool,
     was_booted: bool,
-    has_crashed: bool,
+    /// In a row.
+    crashes: u32,
 }
 
 pub(super) struct Node {
@@ -139,6 +145,10 @@ impl Node {
         (self.process.iter().map(|it| &it.read)).chain(&self.disk.link)
     }
 
+    pub(super) fn settled(&self) -> Option<&Version> {
+        self.change.settled()
+    }
+
     /// Whether it is ready, and has nothing but `version`.
     pub(super) fn runs(&self, version: &Version) -> bool {
         let mut all = self.read_and_linked().chain(self.change.current());
@@ -194,7 +204,11 @@ impl Node {
         sidecar.has_seen_stop = true;
         sidecar.starts_at = world.now.after(STEP * 4);
         if self.change.on_trial().is_none() {
-            sidecar.has_crashed = end == RunEnd::Failed;
+            sidecar.crashes = if end == RunEnd::Failed {
+                sidecar.crashes + 1
+            } else {
+                0
+            };
         }
         self.change.on_exited(end);
     }
@@ -222,6 +236,9 @@ impl Node {
         }
         if self.notices_at.take_if(|at| *at <= now).is_some() {
             self.change.on_files_changed(now);
+        }
+        if std::mem::take(&mut self.sidecar.is_moment_right) {
+            self.change.on_surveyed(now);
         }
         self.run_core(world);
         self.run_asterisk(world);
@@ -313,6 +330,13 @@ impl Node {
             Order::Part { running, edit } => {
                 let part = Version::of(edit.dialplan, running.certificate, running.transports);
                 Built::Part(self.write(&part))
+            }
+            Order::OfActive { active, running } => {
+                let offer = world.offers[usize::from(active.0)].clone();
+                match offer.map(|it| judge(&self.write(&it), &running)) {
+                    Some(Files::Usable(candidate)) => Built::OfActive(candidate),
+                    _ => Built::Nothing,
+                }
             }
             Order::OfPeers { own } => {
                 if let Some(offer) = offer {
@@ -436,11 +460,11 @@ impl Node {
         }
     }
 
-    fn facts(&self, world: &World) -> Facts<'static> {
+    fn facts<'a>(&self, world: &'a World) -> Facts<'a> {
         let (sidecar, change) = (&self.sidecar, &self.change);
         let load_of = |version: &Version| sidecar.loads.get(&version.hash).copied();
         let is_doomed =
-            world.mutation == Some(Mutation::FirstStartIsNoBaseline) || sidecar.has_crashed;
+            world.mutation == Some(Mutation::FirstStartIsNoBaseline) || sidecar.crashes > 0;
         let is_wanted = sidecar.is_active || !self.is_cold || change.is_trying();
         let has_new_error = change.on_trial().is_some_and(|(running, edit)| {
             load_of(running).is_some_and(|it| it.is_baseline)
@@ -456,8 +480,17 @@ impl Node {
                     standbys_before: (0..self.seat).filter(|it| Some(*it) != active).count() as u32,
                 }
             },
+            active_hash: active
+                .and_then(|it| world.offers[it].as_ref())
+                .map(|it| it.hash.as_str())
+                .filter(|_| world.mutation != Some(Mutation::StandbyKeepsItsOwn)),
             asterisk: match self.is_stopped() {
-                true if self.is_cold || is_doomed && !sidecar.was_booted => Asterisk::Off,
+                true if self.is_cold
+                    || is_doomed && !sidecar.was_booted
+                    || sidecar.crashes >= CRASH_LOOP =>
+                {
+                    Asterisk::Off
+                }
                 true => Asterisk::Due,
                 false if sidecar.is_checked && is_wanted => Asterisk::Booted,
                 false => Asterisk::Changing,
@@ -525,7 +558,7 @@ impl Node {
                 self.stop_outdated(world);
             }
             Action::GoBack => {
-                self.sidecar.has_crashed = false;
+                self.sidecar.crashes = 0;
                 self.link()?;
             }
             Action::Link => self.link()?,
@@ -533,8 +566,8 @@ impl Node {
                 self.link()?;
                 self.sidecar.reload = Some((world.soon(5), scope));
             }
-            Action::Survey { .. } if world.rng.bool() => self.change.on_surveyed(world.now),
-            Action::EndTry | Action::Survey { .. } => {}
+            Action::Survey { .. } => self.sidecar.is_moment_right = world.rng.bool(),
+            Action::EndTry => {}
             Action::Switchover { .. } if world.rng.bool() => self.change.on_move_waiting(),
             Action::Switchover { hash, .. } => {
                 let verifiers = self.change.verifiers(&hash);
@@ -555,10 +588,14 @@ impl Node {
             self.sidecar.is_start_requested = true;
             self.order(world, ToCore::Start);
         }
+        if let Some(running) = self.change.to_record() {
+            self.disk.record = Some(running.clone());
+        }
         if let Some(settled) = self.change.settled().filter(|_| self.change.is_trusted()) {
-            self.disk.record = Some(settled.clone());
             if self.sidecar.is_checked {
                 world.offers[self.seat] = Some(settled.clone());
+            }
+            if self.sidecar.is_checked || self.is_cold {
                 self.last_good = world.has_last_good.then(|| settled.clone());
             }
         }
