@@ -259,8 +259,10 @@ impl History {
             let has_it = of_active
                 .is_some_and(|own| self.nodes.iter().all(|it| it.runs(good.unwrap_or(own))));
             settled_steps = if has_it { settled_steps + 1 } else { 0 };
-            let has_first_files_with_flaw = of_active.is_some_and(|it| it.flaw.is_some());
-            if settled_steps == 20 || good.is_none() && has_first_files_with_flaw {
+            let mut settled = self.nodes.iter().filter_map(Node::settled);
+            let is_exempt =
+                settled.any(|it| it.flaw.is_some() && self.world.allowed.contains(&it.dialplan));
+            if settled_steps == 20 || good.is_none() && is_exempt {
                 return Ok(());
             }
         }
