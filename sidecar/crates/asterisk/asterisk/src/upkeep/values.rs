@@ -151,7 +151,10 @@ impl Values {
         let reload = async |ami: &Ami| config.reload_at_console(ami, "dialplan reload").await;
         config.run_reload(reload).await?;
         self.is_structure_stale = false;
-        for (name, loaded) in globals::read(ami, |_, _| false).await? {
+        // A call may have set one meanwhile.
+        let is_of_calls =
+            |name: &str| !files.has_unread_lines && files.globals.iter().all(|(it, _)| it != name);
+        for (name, loaded) in globals::read(ami, |name, _| is_of_calls(name)).await? {
             let own = before
                 .get(&name)
                 .filter(|it| self.globals.get(&name) != Some(it));
