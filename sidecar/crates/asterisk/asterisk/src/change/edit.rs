@@ -115,7 +115,8 @@ impl<C: Config> Edit<C> {
 
     /// The change that needs a restart, once only that keeps the files from being used.
     pub(super) fn restart_reason(&self) -> Option<&str> {
-        let is_known = self.skips_trial() || matches!(self.standing, Standing::Asked(_));
+        let is_known = self.skips_trial() && self.part == Part::Ordered
+            || matches!(self.standing, Standing::Asked(_));
         match &self.files.need {
             ChangeNeed::Restart(what) if is_known => Some(what),
             _ => None,

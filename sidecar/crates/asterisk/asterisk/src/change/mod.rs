@@ -240,7 +240,8 @@ impl<C: Config> Change<C> {
 
     /// The change that needs a restart, once only that keeps the edit from being used.
     pub fn restart_reason(&self) -> Option<&str> {
-        self.edit.as_ref()?.restart_reason()
+        let has_more = matches!(self.phase, Phase::Building(Order::Part { .. }));
+        self.edit.as_ref().filter(|_| !has_more)?.restart_reason()
     }
 
     /// Whether a new certificate only waits for a moment at which a move would cut no call.
