@@ -50,6 +50,7 @@ pub(super) fn spawn(
         settings: Arc::new(context.config.asterisk_settings()),
         last_good: LastGood::new(context),
         awaits_files: true,
+        fallback: None,
     };
     let events = context.task_events.clone();
     spawn_local(async move {
@@ -82,6 +83,8 @@ struct Store {
     last_good: LastGood,
     /// This node has started without files, as a server that joins does, and has had none since.
     awaits_files: bool,
+    /// The hash of the last good configuration that this node has started with, and where that came from.
+    fallback: Option<(String, String)>,
 }
 
 type Own = Result<BuiltConfig, ConfigError>;
@@ -186,21 +189,8 @@ impl Store {
             from,
             "the user's files are untried or refused: Asterisk starts with the last good configuration"
         );
-        let mut built = self.base(earlier.config, Origin::LastGood, own, job).await;
-        if let Built::Base {
-            files: Files::Refused { problem, .. },
-            ..
-        } = &mut built
-        {
-            let (why, node) = (&problem.message, self.last_good.node());
-            problem.message = format!(
-                "{why}; until that is mended, {node} runs with the last good configuration, {hash} {from}"
-            );
-            if problem.reason == Reason::ConfigInvalid {
-                problem.reason = Reason::ConfigRejected;
-            }
-        }
-        built
+        self.fallback = Some((hash, from));
+        self.base(earlier.config, Origin::LastGood, own, job).await
     }
 
     async fn base(
@@ -229,27 +219,40 @@ impl Store {
     }
 
     async fn judge(&self, own: Own, running: &BuiltConfig, job: &Job) -> Files<BuiltConfig> {
+        let fallback = self.fallback.as_ref();
+        let fallback = fallback.filter(|(hash, _)| *hash == running.snapshot.hash);
         let (running, job, awaits_files) = (running.clone(), job.clone(), self.awaits_files);
-        self.blocking(move |settings| {
-            let ports = job.service_ports.as_deref();
-            let judged = own.and_then(|own| judge(own, &running, ports));
-            let mut files = judged.unwrap_or_else(|error| refusal_of(&error, awaits_files));
-            if let Files::Refused {
-                with_new_values, ..
-            } = &mut files
-                && running.snapshot.has_values()
-            {
-                make_room(
-                    settings,
-                    &[&job.held[..], std::slice::from_ref(&running)].concat(),
-                );
-                *with_new_values = (running.with_values_of(settings))
-                    .filter(|it| it.snapshot.path != running.snapshot.path)
-                    .and_then(|it| candidate(it, &running).ok());
+        let mut files = self
+            .blocking(move |settings| {
+                let ports = job.service_ports.as_deref();
+                let judged = own.and_then(|own| judge(own, &running, ports));
+                let mut files = judged.unwrap_or_else(|error| refusal_of(&error, awaits_files));
+                if let Files::Refused {
+                    with_new_values, ..
+                } = &mut files
+                    && running.snapshot.has_values()
+                {
+                    make_room(
+                        settings,
+                        &[&job.held[..], std::slice::from_ref(&running)].concat(),
+                    );
+                    *with_new_values = (running.with_values_of(settings))
+                        .filter(|it| it.snapshot.path != running.snapshot.path)
+                        .and_then(|it| candidate(it, &running).ok());
+                }
+                files
+            })
+            .await;
+        if let (Files::Refused { problem, .. }, Some((hash, from))) = (&mut files, fallback) {
+            let (why, node) = (&problem.message, self.last_good.node());
+            problem.message = format!(
+                "{why}; until that is mended, {node} runs with the last good configuration, {hash} {from}"
+            );
+            if problem.reason == Reason::ConfigInvalid {
+                problem.reason = Reason::ConfigRejected;
             }
-            files
-        })
-        .await
+        }
+        files
     }
 }
 
