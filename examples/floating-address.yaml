@@ -16,4 +16,4 @@ spec:
   network:
     mode: Host
     vip:
-    - {address: 192.0.2.50/24, interface: eth0}
+    - {address: 192.0.2.50/24}

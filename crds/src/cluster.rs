@@ -160,8 +160,8 @@ fn default_nodes() -> u8 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("self.mode == oldSelf.mode").message("network.mode cannot be changed: make a new PbxCluster with the new mode and move the phones to it"),
-    validation = Rule::new("self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0) || (has(self.fence) && has(self.fence.ports) && self.fence.ports.size() > 0)").message("mode Host has no floating address and no fenced port: add vip with an address and an interface, or fence.ports for SIP and RTP, or use mode Pod"),
+    validation = Rule::new("self.mode == oldSelf.mode").message("network.mode cannot be changed: run `kubectl pbx backup`, `kubectl delete pbx NAME --cascade=foreground`, and apply this again. Calls end. The volumes and their data stay; with storage.ephemeral, then run `kubectl pbx restore FILE`"),
+    validation = Rule::new("self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0) || (has(self.fence) && has(self.fence.ports) && self.fence.ports.size() > 0)").message("mode Host has no floating address and no fenced port: add vip with an address, or fence.ports for SIP and RTP, or use mode Pod"),
     validation = Rule::new("self.mode == 'Host' || !(has(self.waitForTraffic) || has(self.healthCheck) || has(self.route))").message("waitForTraffic, healthCheck and route need mode Host: set mode to Host, or leave them out"),
     validation = Rule::new("!has(self.route) || (has(self.vip) && self.vip.exists(one, has(one.routed) && one.routed))").message("route has no routed address: set routed to true in vip, or leave route out"),
     validation = Rule::new("self.mode == 'Host' || !has(self.commands)").message("commands need mode Host: set mode to Host, or leave them out"),
@@ -177,7 +177,8 @@ pub struct NetworkSpec {
     /// cluster is made.
     #[serde(default)]
     pub mode: NetworkMode,
-    /// The Service, named like the cluster, whose one endpoint is the active node. With mode Host there is none, unless keepService is set.
+    /// The Service, named like the cluster, whose one endpoint is the active node. With mode Host there is none, unless keepService is set; programs then
+    /// have the Service NAME-clients.
     #[serde(default)]
     pub service: ServiceSpec,
     /// Makes the Service in mode Host too, with the active's machine as its endpoint. With vip, it has none of Asterisk's ports, and only makes a load

@@ -12,6 +12,8 @@ pub const LOOPBACK_RULES_VARIABLE: &str = "PBXHA_LOOPBACK_RULES";
 /// Environment variable with `timeZone`. A pod keeps it until it is replaced, as its Asterisk keeps the zone.
 pub const TIME_ZONE_VARIABLE: &str = "PBXHA_TIME_ZONE";
 /// Who sets fields for `pbxctl` and for the commands in messages. Flux removes the fields of kubectl's own managers at each reconcile.
+pub const FIELD_MANAGER: &str = "pbxctl";
+/// The same as a flag of kubectl.
 pub const BY_HAND: &str = "--field-manager=pbxctl";
 /// Where a sidecar that may not write Asterisk's files sees /var/lib/asterisk, to read AstDB's last changes after Asterisk has ended.
 pub const ASTDB_MOUNT: &str = "/pbx-ha/asterisk-lib";
@@ -105,6 +107,11 @@ pub fn labels(cluster: &str) -> BTreeMap<String, String> {
 /// Name of the Lease that carries the heartbeats of `cluster` while their port is blocked.
 pub fn detour(cluster: &str) -> String {
     format!("{cluster}-detour")
+}
+
+/// Name of the Service by which programs reach the active of `cluster` in mode Host.
+pub fn clients_service(cluster: &str) -> String {
+    format!("{cluster}-clients")
 }
 
 /// Name of the witness Lease of `cluster`.

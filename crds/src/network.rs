@@ -25,16 +25,14 @@ pub enum NetworkMode {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("self.address.matches('^[0-9a-fA-F:.]+/[0-9]+$')")
-        .message("address is not an address with the length of its network's prefix: write it as 192.0.2.50/24 or 2001:db8::50/64"),
-    validation = Rule::new("has(self.interface) || (has(self.routed) && self.routed)")
-        .message("interface is missing: name the interface of the address's network, or set routed to true")
+        .message("address is not an address with the length of its network's prefix: write it as 192.0.2.50/24 or 2001:db8::50/64")
 )]
 pub struct VipSpec {
     /// The address and the length of its network's prefix, such as 192.0.2.50/24 or 2001:db8::50/64. Nobody else may have it.
     #[schemars(length(min = 4, max = 64))]
     pub address: String,
-    /// Name of the network interface that it belongs to, the same on every Kubernetes node, such as eth0. Optional for a routed address, which
-    /// is not put on it: the node is then ready only while this interface has a carrier.
+    /// Name of the network interface that it belongs to, such as eth0. Default: on each machine, the one with an address in that network. A routed
+    /// address is not put on it, and has none by default: with one, the node is ready only while that has a carrier.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 15))]
     pub interface: String,

@@ -184,13 +184,14 @@ impl ValidatedConfig {
         }
         let own_address = self.vip_plan.as_ref().and_then(|it| it.own_address);
         let plan = network::plan(&file, own_address, &mut problems);
+        let plan = plan.map(|it| pbx_vip::address::with_links(it, &mut problems));
         if !problems.is_empty() {
             return Err(problems);
         }
         self.file = file;
         self.vip_plan = plan.map(|plan| VipPlan {
             withheld: selection.withheld.clone(),
-            ..pbx_vip::address::with_primary_names(plan)
+            ..plan
         });
         Ok(())
     }
@@ -355,7 +356,7 @@ fn check(
         values.get(ADDRESS).and_then(|it| it.parse().ok()),
         &mut problems,
     )
-    .map(pbx_vip::address::with_primary_names);
+    .map(|it| pbx_vip::address::with_links(it, &mut problems));
     let has_slice = file
         .kubernetes
         .as_ref()

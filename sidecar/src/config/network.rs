@@ -129,7 +129,7 @@ fn parse_address(vip: &VipConfig, has_route: bool) -> Result<Vip, String> {
         ));
     }
     let interface = match vip.interface.as_str() {
-        "" => LOOPBACK,
+        "" if vip.routed => LOOPBACK,
         name => name,
     };
     Ok(Vip {
@@ -145,11 +145,6 @@ fn parse_address(vip: &VipConfig, has_route: bool) -> Result<Vip, String> {
 fn check_interface(at: usize, vip: &VipConfig, problems: &mut Vec<String>) {
     let name = &vip.interface;
     if name.is_empty() {
-        if !vip.routed {
-            problems.push(format!(
-                "network.vip[{at}].interface: is missing: name the interface of the address's network, or set routed to true"
-            ));
-        }
         return;
     }
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@:".contains(&byte);
@@ -288,10 +283,10 @@ network:
     }
 
     #[test]
-    fn address_that_is_not_routed_needs_an_interface_and_has_no_route() {
+    fn address_that_is_not_routed_has_no_route() {
         let (_, problems) = plan_of("  vip: [{address: 192.0.2.50/24}]\n  route: {}\n");
         assert!(problems[0].starts_with("network.route: there is no routed address"));
-        assert!(problems[1].starts_with("network.vip[0].interface: is missing"));
+        assert_eq!(problems.len(), 1);
     }
 
     #[test]

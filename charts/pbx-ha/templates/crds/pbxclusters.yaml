@@ -4284,7 +4284,9 @@ spec:
                         port: 5060
                         protocol: TCP
                       type: ClusterIP
-                    description: The Service, named like the cluster, whose one endpoint is the active node. With mode Host there is none, unless keepService is set.
+                    description: |-
+                      The Service, named like the cluster, whose one endpoint is the active node. With mode Host there is none, unless keepService is set; programs then
+                      have the Service NAME-clients.
                     properties:
                       annotations:
                         additionalProperties:
@@ -4420,8 +4422,8 @@ spec:
                           type: string
                         interface:
                           description: |-
-                            Name of the network interface that it belongs to, the same on every Kubernetes node, such as eth0. Optional for a routed address, which
-                            is not put on it: the node is then ready only while this interface has a carrier.
+                            Name of the network interface that it belongs to, such as eth0. Default: on each machine, the one with an address in that network. A routed
+                            address is not put on it, and has none by default: with one, the node is ready only while that has a carrier.
                           maxLength: 15
                           minLength: 1
                           type: string
@@ -4439,8 +4441,6 @@ spec:
                       x-kubernetes-validations:
                       - message: 'address is not an address with the length of its network''s prefix: write it as 192.0.2.50/24 or 2001:db8::50/64'
                         rule: self.address.matches('^[0-9a-fA-F:.]+/[0-9]+$')
-                      - message: 'interface is missing: name the interface of the address''s network, or set routed to true'
-                        rule: has(self.interface) || (has(self.routed) && self.routed)
                     maxItems: 8
                     type: array
                   waitForTraffic:
@@ -4453,9 +4453,9 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - message: 'network.mode cannot be changed: make a new PbxCluster with the new mode and move the phones to it'
+                - message: 'network.mode cannot be changed: run `kubectl pbx backup`, `kubectl delete pbx NAME --cascade=foreground`, and apply this again. Calls end. The volumes and their data stay; with storage.ephemeral, then run `kubectl pbx restore FILE`'
                   rule: self.mode == oldSelf.mode
-                - message: 'mode Host has no floating address and no fenced port: add vip with an address and an interface, or fence.ports for SIP and RTP, or use mode Pod'
+                - message: 'mode Host has no floating address and no fenced port: add vip with an address, or fence.ports for SIP and RTP, or use mode Pod'
                   rule: self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0) || (has(self.fence) && has(self.fence.ports) && self.fence.ports.size() > 0)
                 - message: 'waitForTraffic, healthCheck and route need mode Host: set mode to Host, or leave them out'
                   rule: self.mode == 'Host' || !(has(self.waitForTraffic) || has(self.healthCheck) || has(self.route))

@@ -188,6 +188,9 @@ async fn apply_in_order(
         service_problem = objects.apply_service(&traffic.service).await?;
         objects.apply_slice(&traffic.endpoint_slice).await?;
     }
+    if let Some(clients) = &resources.clients {
+        service_problem = service_problem.or(objects.apply_service(clients).await?);
+    }
     objects.apply(&resources.disruption_budget).await?;
     let policy = resources.network_policy.as_ref();
     objects.apply_network_policy(policy).await?;

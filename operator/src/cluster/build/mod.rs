@@ -47,6 +47,8 @@ pub struct Resources {
     pub sidecar_config: ConfigMap,
     /// The Service and its slice; `None` in Host mode without `keepService`.
     pub traffic: Option<Traffic>,
+    /// In mode Host, the Service for programs.
+    pub clients: Option<Service>,
     /// Keeps voluntary disruptions to one pod at a time.
     pub disruption_budget: PodDisruptionBudget,
     /// Closes the ports of pbx-ha, if that is asked for.
@@ -91,6 +93,7 @@ pub fn build(cluster: &ValidatedCluster) -> Resources {
             service: service::build(cluster),
             endpoint_slice: endpoint_slice::build(cluster),
         }),
+        clients: service::for_clients(cluster),
         disruption_budget: disruption_budget::build(cluster),
         network_policy: network_policy::build(cluster),
         claims: storage::claims(cluster),
@@ -189,6 +192,7 @@ network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}], fence: {
             sidecar_config,
             traffic,
             disruption_budget,
+            clients: _,
             network_policy: _,
             claims: _,
             stateful_set,

@@ -1,10 +1,11 @@
-//! The Service that phones and trunks use: no selector, since the sidecars write its one endpoint.
+//! The Service that phones and trunks use: no selector, since the sidecars write its one endpoint. In mode Host, also the one for programs.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pbx_crds::cluster::{PortSpec, ServiceType, TrafficPolicy};
+use pbx_crds::names;
 
-use super::{ValidatedCluster, metadata};
+use super::{ValidatedCluster, interfaces, metadata};
 
 /// The Service of `cluster`, named like it.
 pub fn build(cluster: &ValidatedCluster) -> Service {
@@ -32,6 +33,43 @@ pub fn build(cluster: &ValidatedCluster) -> Service {
         }),
         ..Service::default()
     }
+}
+
+/// The sidecar's ports at the active's machine. A standby's machine has the floating address itself, so its pods cannot use that.
+/// `None` in mode Pod, and for a name that no Service may have.
+pub fn for_clients(cluster: &ValidatedCluster) -> Option<Service> {
+    let is_name = !cluster
+        .name
+        .starts_with(|first: char| first.is_ascii_digit());
+    cluster.vip_config.as_ref().filter(|_| is_name)?;
+    let ports = [("http", names::HTTP_PORT)].into_iter();
+    let ports = ports.chain(interfaces::ports(&cluster.doors));
+    let ports = ports.map(|(name, number)| ServicePort {
+        name: Some(name.into()),
+        port: number.into(),
+        protocol: Some("TCP".into()),
+        target_port: Some(IntOrString::Int(number.into())),
+        ..ServicePort::default()
+    });
+    let selector = [
+        (names::CLUSTER_LABEL, &*cluster.name),
+        (names::ROLE_LABEL, "active"),
+    ];
+    Some(Service {
+        metadata: metadata(cluster, names::clients_service(&cluster.name)),
+        spec: Some(ServiceSpec {
+            selector: Some(
+                selector
+                    .map(|(name, value)| (name.into(), value.into()))
+                    .into(),
+            ),
+            ports: Some(ports.collect()),
+            // The label says who serves. A pod that is being deleted does so until it has handed over.
+            publish_not_ready_addresses: Some(true),
+            ..ServiceSpec::default()
+        }),
+        ..Service::default()
+    })
 }
 
 fn type_name(type_: ServiceType) -> &'static str {

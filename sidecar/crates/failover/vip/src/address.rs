@@ -8,7 +8,9 @@ use std::fmt;
 use std::net::IpAddr;
 
 use futures::TryStreamExt;
+use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{if_indextoname, if_nametoindex};
+use nix::sys::socket::SockaddrStorage;
 use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol,
     AddressScope,
@@ -131,9 +133,35 @@ impl Link {
     }
 }
 
-/// Replaces a link's alternative name, such as `enp0s18` for `ens18`. The fence's `iifname`, `getifaddrs` and the sysctls know only the primary one.
-pub fn with_primary_names(mut plan: VipPlan) -> VipPlan {
+/// The first link with an address of this host's own in the network of `ip`.
+fn link_of_network(ip: IpAddr, floating: &[IpAddr]) -> Option<String> {
+    let ip_of = |address: Option<SockaddrStorage>| {
+        let v4 = address?.as_sockaddr_in().map(|it| IpAddr::from(it.ip()));
+        v4.or(address?.as_sockaddr_in6().map(|it| it.ip().into()))
+    };
+    getifaddrs().ok()?.find_map(|found| {
+        let own = ip_of(found.address).filter(|it| !floating.contains(it))?;
+        let prefix = ipnet::ip_mask_to_prefix(ip_of(found.netmask)?).ok()?;
+        // An alias such as eth0:1 is no link.
+        let link = found.interface_name.split(':').next()?;
+        is_same_network(own, ip, prefix).then(|| link.to_owned())
+    })
+}
+
+/// Finds the link of each address that names none. Replaces a link's alternative name, such as `enp0s18` for `ens18`: the fence's `iifname`,
+/// `getifaddrs` and the sysctls know only the primary one.
+pub fn with_links(mut plan: VipPlan, problems: &mut Vec<String>) -> VipPlan {
+    let floating: Vec<_> = plan.addresses.iter().map(|it| it.ip).collect();
     for address in &mut plan.addresses {
+        if address.interface.is_empty() {
+            match link_of_network(address.ip, &floating) {
+                Some(link) => address.interface = link,
+                None => problems.push(format!(
+                    "network.vip: this machine has no address in the network of {}: correct that address, or set routed to true if routers bring it here",
+                    address.ip
+                )),
+            }
+        }
         if let Ok(name) = if_nametoindex(address.interface.as_str()).and_then(if_indextoname) {
             address.interface = name.to_string_lossy().into_owned();
         }

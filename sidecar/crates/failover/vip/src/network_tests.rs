@@ -107,7 +107,17 @@ fn address_on_a_link_with_its_alternative_name_is_ready_as_root() {
     ip(host, "link property add dev eth0 altname office");
     let mut plan = plan([198, 18, 75, 50].into(), 24);
     plan.addresses[0].interface = "office".into();
-    let plan = run_in(&host.path(), || address::with_primary_names(plan)).unwrap();
+    let with_links = |plan| {
+        let mut problems = Vec::new();
+        let plan = run_in(&host.path(), || address::with_links(plan, &mut problems));
+        (plan.unwrap(), problems)
+    };
+    let mut unnamed = plan.clone();
+    unnamed.addresses[0].interface.clear();
+    let (plan, _) = with_links(plan);
+    assert_eq!(with_links(unnamed.clone()), (plan.clone(), Vec::new()));
+    unnamed.addresses[0].ip = [198, 18, 76, 50].into();
+    assert!(with_links(unnamed).1[0].contains("no address in the network of 198.18.76.50"));
     with_network(host, plan, async |_, mut events| {
         let ready = async { while events.recv().await != Some(VipEvent::Ready) {} };
         tokio::time::timeout(TIMEOUT, ready).await.unwrap();
