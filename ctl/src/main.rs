@@ -6,7 +6,7 @@
 //! The sidecars decide; nothing here is needed for a failover.
 //!
 //! Invariants:
-//! - On Kubernetes it runs the user's kubectl, so that every way to log in works.
+//! - On Kubernetes it logs in as the user's kubeconfig says. Only the console at a terminal runs kubectl.
 //! - The token goes only to loopback, and on servers only to a sidecar that [`proof`] has checked. Reading takes the read token.
 //! - `init` and `join` set rights only on what they make, before it has content.
 //! - Foreign text is escaped before it reaches a terminal. A report's text passes `verbs/report/redact.rs`.

@@ -1,4 +1,4 @@
-//! Asks several things at once. Most of a verb's time is spent waiting for kubectl or for a machine.
+//! Asks several things at once. Most of a verb's time is spent waiting for the API server or for a machine.
 
 use std::panic::resume_unwind;
 use std::thread;

@@ -1,14 +1,14 @@
-//! The cluster that a verb is about: a [`resource`] on Kubernetes, which is reached by [`kubectl`] and a [`port_forward`] to each pod, or that of
+//! The cluster that a verb is about: a [`resource`] on Kubernetes, which is reached by the [`api`] and a [`port_forward`] to each pod, or that of
 //! this [`server`]. [`operator`] says whether the resource's status is current.
 
-pub mod kubectl;
+pub mod api;
+pub mod login;
 pub mod operator;
 mod port_forward;
 pub mod resource;
 pub mod server;
+pub mod sources;
 pub mod supervisor;
-
-use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use pbx_crds::report::ReportedRole;
@@ -170,25 +170,6 @@ impl Cluster {
             "no node is active: see {} status",
             Program::running().name()
         )
-    }
-
-    /// A command that runs `words` beside the Asterisk of `node`: in its container, on this server, or on another one by ssh. `has_terminal` gives it
-    /// this program's terminal.
-    pub fn command_on(&self, node: &str, words: &[&str], has_terminal: bool) -> Result<Command> {
-        match self {
-            Self::Kubernetes(resource) => {
-                resource.ensure_awake()?;
-                let mut command = resource
-                    .kubectl
-                    .command(&["exec", node, "--container=asterisk"]);
-                command
-                    .args(has_terminal.then_some("-it"))
-                    .arg("--")
-                    .args(words);
-                Ok(command)
-            }
-            Self::Servers(server) => server.command_on(node, words, has_terminal),
-        }
     }
 }
 

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use pbx_crds::names;
 use serde_json::Value;
 
-use super::kubectl::is_forbidden;
+use super::api::{Kind, is_forbidden};
 use super::resource::Resource;
 use crate::terminal::with_progress;
 
@@ -44,15 +44,12 @@ fn watch(resource: &Resource, needs_renewal: bool) -> Liveness {
         Err(error) => return not_known(&error),
     };
     let read = || {
-        let words = [
-            "get",
-            "leases.coordination.k8s.io",
-            &name,
-            "--ignore-not-found",
-            "--output=json",
-        ];
-        let text = resource.kubectl.in_namespace(&namespace).run(&words);
-        text.map(|text| serde_json::from_str(&text).unwrap_or_default())
+        let lease = resource
+            .api
+            .in_namespace(&namespace)
+            .find(Kind::LEASE, &name);
+        lease
+            .map(Option::unwrap_or_default)
             .map_err(|error| not_known(&error))
     };
     let mut leases = LEASES.lock().unwrap_or_else(PoisonError::into_inner);
@@ -151,27 +148,20 @@ impl WatchedLease {
 pub fn deployment(resource: &Resource) -> Result<Value> {
     let (namespace, name) = find(resource)?;
     resource
-        .kubectl
+        .api
         .in_namespace(&namespace)
-        .json(&["get", "deployment", &name])
+        .get(Kind::DEPLOYMENT, &name)
 }
 
 /// The namespace and name of its Lease and Deployment. One that has not written the status yet is found by its label.
 fn find(resource: &Resource) -> Result<(String, String)> {
     let leader = &resource.status.operator;
-    // The name becomes an argument of kubectl.
-    if let Some((namespace, name)) = leader.as_ref().and_then(|leader| leader.split_once('/'))
-        && !name.starts_with('-')
-    {
+    if let Some((namespace, name)) = leader.as_ref().and_then(|leader| leader.split_once('/')) {
         return Ok((namespace.into(), name.into()));
     }
-    let list: Value = resource.kubectl.json(&[
-        "get",
-        "deployments",
-        "--all-namespaces",
-        "--selector=app.kubernetes.io/name=pbx-ha-operator",
-    ])?;
-    let field = |name: &str| Some(list["items"][0]["metadata"][name].as_str()?.to_owned());
+    let labels = "app.kubernetes.io/name=pbx-ha-operator";
+    let list = resource.api.list_everywhere(Kind::DEPLOYMENT, labels)?;
+    let field = |name: &str| Some(list.first()?["metadata"][name].as_str()?.to_owned());
     field("namespace")
         .zip(field("name"))
         .context("no namespace has its Deployment: install the chart")

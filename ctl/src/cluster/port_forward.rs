@@ -1,68 +1,74 @@
 //! A port of this machine's loopback that leads to a pod through the API server. Unlike the API server's proxy it passes the token on, and it needs no
 //! route from the control plane to the pod network.
 
-use std::io::BufRead as _;
-use std::net::SocketAddr;
-use std::sync::mpsc::{self, Receiver, TryRecvError};
-use std::thread;
-use std::time::Duration;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
+use kube::api::Portforwarder;
+use tokio::io::copy_bidirectional_with_sizes;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinHandle, JoinSet};
 
-use super::kubectl::{Kubectl, last_message};
-use super::supervisor::Supervisor;
+use super::api::Api;
 
-/// A running `kubectl port-forward`, which ends when this is dropped.
+/// The pod closes a connection that says nothing, so one that was made ahead is used only so long.
+const FRESH_TIME: Duration = Duration::from_secs(1);
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// It ends, with its connections, when this is dropped.
 pub struct PortForward {
     pub address: SocketAddr,
-    lines: Receiver<String>,
-    _supervisor: Supervisor,
+    task: JoinHandle<Result<()>>,
 }
 
 impl PortForward {
-    /// `timeout` is for a pod on a machine that is off, which never answers.
-    pub fn open(kubectl: &Kubectl, pod: &str, port: u16, timeout: Duration) -> Result<Self> {
-        let forward = kubectl.command(&[
-            "port-forward",
-            "--address=127.0.0.1",
-            pod,
-            &format!(":{port}"),
-        ]);
-        let (supervisor, output) = Supervisor::spawn(&forward)?;
-        let (sender, lines) = mpsc::sync_channel(16);
-        // kubectl prints a line for each connection, and must never wait for a reader.
-        thread::spawn(move || {
-            output
-                .lines()
-                .map_while(Result::ok)
-                .for_each(|line| drop(sender.try_send(line)));
-        });
-        let mut said = String::new();
-        while let Ok(line) = lines.recv_timeout(timeout) {
-            let address = line
-                .strip_prefix("Forwarding from ")
-                .and_then(|rest| rest.split(' ').next()?.parse().ok());
-            if let Some(address) = address {
-                return Ok(Self {
-                    address,
-                    lines,
-                    _supervisor: supervisor,
-                });
+    /// Fails as the first connection would. `timeout` is for a pod on a machine that is off, which never answers.
+    pub fn open(api: &Api, pod: &str, port: u16, timeout: Duration) -> Result<Self> {
+        let (runtime, api, pod) = (&api.runtime, api.clone(), pod.to_owned());
+        let connect = move || {
+            let (api, pod) = (api.clone(), pod.clone());
+            async move {
+                let (pods, ports) = (api.pods(), [port]);
+                let connected = pods.portforward(&pod, &ports);
+                api.of_machine(&pod, timeout, connected).await
             }
-            said = line;
-        }
-        if said.is_empty() {
-            bail!("the machine of {pod} does not answer the API server");
-        }
-        bail!("{}", last_message(&said))
+        };
+        let mut first = Some((runtime.block_on(connect())?, Instant::now()));
+        let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
+        let address = listener.local_addr()?;
+        let task = runtime.spawn(async move {
+            let mut relays = JoinSet::new();
+            loop {
+                let (client, _) = listener.accept().await?;
+                let forwarder = match first.take().filter(|(_, at)| at.elapsed() < FRESH_TIME) {
+                    Some((forwarder, _)) => forwarder,
+                    None => connect().await?,
+                };
+                while relays.try_join_next().is_some() {}
+                relays.spawn(relay(client, forwarder, port));
+            }
+        });
+        Ok(Self { address, task })
     }
 
-    /// kubectl ends with the pod, and after a connection that the pod has refused.
+    /// It closes when the API server cannot connect to the pod.
     pub fn is_open(&self) -> bool {
-        loop {
-            if let Err(error) = self.lines.try_recv() {
-                return error == TryRecvError::Empty;
-            }
-        }
+        !self.task.is_finished()
+    }
+}
+
+/// The client sees a failure as the end of its connection.
+async fn relay(mut client: TcpStream, mut forwarder: Portforwarder, port: u16) {
+    let _ = client.set_nodelay(true);
+    if let Some(mut pod) = forwarder.take_stream(port) {
+        let _ =
+            copy_bidirectional_with_sizes(&mut client, &mut pod, BUFFER_BYTES, BUFFER_BYTES).await;
+    }
+}
+
+impl Drop for PortForward {
+    fn drop(&mut self) {
+        self.task.abort();
     }
 }

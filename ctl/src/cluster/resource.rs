@@ -8,20 +8,19 @@ use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use pbx_crds::Reason;
+use pbx_crds::files::ConfigSource;
 use pbx_crds::names::BY_HAND;
 use pbx_crds::reason::{Mark, Subject};
 use pbx_crds::report::Problem;
 use pbx_crds::status::{HIBERNATED, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
+use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::kubectl::{Kubectl, is_not_found};
+use super::api::{Api, Kind, is_not_found};
 use super::port_forward::PortForward;
 use crate::options::Options;
 use crate::sidecar::Sidecar;
-
-/// The resource's full name, which no short name of another API group can shadow.
-pub const KIND: &str = "pbxclusters.pbxha.dev";
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// A pod that the status calls dead is still tried, since the status may be old.
@@ -35,7 +34,7 @@ pub struct Resource {
     pub object: Value,
     pub status: PbxClusterStatus,
     /// With the resource's namespace.
-    pub kubectl: Kubectl,
+    pub api: Api,
     forwards: Mutex<HashMap<String, PortForward>>,
     token: Mutex<Option<String>>,
     reading_token: OnceLock<Result<String, NoToken>>,
@@ -50,27 +49,29 @@ enum NoToken {
 impl Resource {
     /// The resources that the flags choose: at least one.
     pub(super) fn list(options: &Options) -> Result<Vec<Self>> {
-        let kubectl = Kubectl::new(options.kubectl.clone());
+        let api = Api::connect(&options.kubectl)?;
         let is_everywhere = options.kubectl.all_namespaces;
-        let list =
-            kubectl.json::<Value>(&["get", KIND, &format!("--all-namespaces={is_everywhere}")]);
+        let list = if is_everywhere {
+            api.list_everywhere(Kind::PBX, "")
+        } else {
+            api.list(Kind::PBX, "")
+        };
         let list = match list {
-            Err(error) if error.to_string().contains("doesn't have a resource type") => {
+            Err(error) if is_not_found(&error) => {
                 bail!(
                     "pbx-ha is not installed on this Kubernetes: install its chart, or choose another --context"
                 )
             }
             list => list?,
         };
-        let objects = list["items"].as_array().into_iter().flatten();
-        let mut resources: Vec<Self> = objects
-            .map(|object| Self::new(&kubectl, object.clone()))
+        let mut resources: Vec<Self> = (list.into_iter())
+            .map(|object| Self::new(&api, object))
             .collect::<Result<_>>()?;
         let place = || {
             if is_everywhere {
                 "any namespace".into()
             } else {
-                format!("the namespace {}", kubectl.namespace())
+                format!("the namespace {}", api.namespace)
             }
         };
         let remedy = if is_everywhere {
@@ -99,7 +100,7 @@ impl Resource {
         Ok(resources)
     }
 
-    fn new(kubectl: &Kubectl, object: Value) -> Result<Self> {
+    pub fn new(api: &Api, object: Value) -> Result<Self> {
         let metadata = |field: &str| {
             object["metadata"][field]
                 .as_str()
@@ -109,7 +110,7 @@ impl Resource {
         let (name, namespace) = (metadata("name"), metadata("namespace"));
         Ok(Self {
             status: status_of(&object)?,
-            kubectl: kubectl.in_namespace(&namespace),
+            api: api.in_namespace(&namespace),
             name,
             namespace,
             object,
@@ -121,7 +122,7 @@ impl Resource {
 
     /// The object and its status as they are now.
     pub fn latest(&self) -> Result<(Value, PbxClusterStatus)> {
-        let object = self.kubectl.json(&["get", KIND, &self.name])?;
+        let object = self.api.get(Kind::PBX, &self.name)?;
         let status = status_of(&object)?;
         Ok((object, status))
     }
@@ -140,6 +141,11 @@ impl Resource {
             .unwrap_or_else(PoisonError::into_inner);
         dead.for_each(|node| drop(forwards.remove(&node.name)));
         Ok(())
+    }
+
+    pub fn config(&self) -> Result<ConfigSource> {
+        let config = &self.object["spec"]["asterisk"]["config"];
+        Ok(Option::deserialize(config)?.unwrap_or_default())
     }
 
     pub(super) fn nodes(&self) -> Vec<String> {
@@ -185,7 +191,7 @@ impl Resource {
                 } else {
                     FORWARD_TIMEOUT
                 };
-                PortForward::open(&self.kubectl, pod, names::HTTP_PORT, timeout)?
+                PortForward::open(&self.api, pod, names::HTTP_PORT, timeout)?
             };
             let address = forward.address;
             forwards().insert(pod.to_owned(), forward);
@@ -252,17 +258,14 @@ impl Resource {
             return Ok(token.clone());
         }
         let name = self.token_secret();
-        let secret: Value = self
-            .kubectl
-            .json(&["get", "secret", &name])
-            .map_err(|error| {
-                let context = if is_not_found(&error) {
-                    self.secret_missing(&name).message
-                } else {
-                    "cannot read the token".into()
-                };
-                error.context(context)
-            })?;
+        let secret: Value = self.api.get(Kind::SECRET, &name).map_err(|error| {
+            let context = if is_not_found(&error) {
+                self.secret_missing(&name).message
+            } else {
+                "cannot read the token".into()
+            };
+            error.context(context)
+        })?;
         let entry = secret["data"][names::TOKEN_ENTRY]
             .as_str()
             .with_context(|| {

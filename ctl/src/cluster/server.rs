@@ -166,12 +166,7 @@ impl Server {
             .ip())
     }
 
-    pub(super) fn command_on(
-        &self,
-        node: &str,
-        words: &[&str],
-        has_terminal: bool,
-    ) -> Result<Command> {
+    pub fn command_on(&self, node: &str, words: &[&str], has_terminal: bool) -> Result<Command> {
         if node == self.node {
             let mut command = Command::new(words[0]);
             command.args(&words[1..]);

@@ -1,4 +1,4 @@
-//! A program that runs until it is ended, such as `kubectl port-forward` or `kubectl logs --follow`, and that cannot outlive this one.
+//! A program that runs until it is ended, such as `journalctl --follow`, and that cannot outlive this one.
 
 use std::io::{BufReader, PipeReader, pipe};
 use std::process::{Child, Command, Stdio};
@@ -16,18 +16,10 @@ impl Supervisor {
     /// Starts `supervised`, and returns what it prints on both outputs.
     pub fn spawn(supervised: &Command) -> Result<(Self, BufReader<PipeReader>)> {
         let (output, writer) = pipe().context("make a pipe")?;
-        let mut command;
-        if cfg!(unix) {
-            command = Command::new("sh");
-            command
-                .args(["-c", SCRIPT, "sh"])
-                .arg(supervised.get_program());
-        } else {
-            // Windows has no sh. There Ctrl-C and a closed window end every program of the console.
-            command = Command::new(supervised.get_program());
-            command.stderr(writer.try_clone()?);
-        }
+        let mut command = Command::new("sh");
         command
+            .args(["-c", SCRIPT, "sh"])
+            .arg(supervised.get_program())
             .args(supervised.get_args())
             .stdin(Stdio::piped())
             .stdout(writer);
@@ -40,9 +32,6 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        if !cfg!(unix) {
-            let _ = self.0.kill();
-        }
         // This closes its standard input first.
         let _ = self.0.wait();
     }

@@ -10,13 +10,14 @@ use clap::builder::PossibleValuesParser;
 use pbx_crds::Reason;
 use pbx_crds::acknowledged::{Acknowledged, FILE, line_of};
 use pbx_crds::reason::Acknowledgement;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::apply::holder_of_files;
 use super::backup_store;
 use super::history::reached;
 use crate::action::Done;
 use crate::cluster::Cluster;
+use crate::cluster::api::Kind;
 use crate::cluster::resource::Resource;
 use crate::cluster::server::Server;
 use crate::options::Options;
@@ -83,17 +84,14 @@ fn append_in_resource(resource: &Resource, lines: &str) -> Result<String> {
     let by_hand = || format!("add this to a file {FILE} among Asterisk's files yourself:\n{lines}");
     let (kind, name, field) =
         holder_of_files(&resource.object["spec"]["asterisk"]["config"]).with_context(by_hand)?;
-    let holder: Value = resource
-        .kubectl
-        .json(&["get", kind, name])
-        .with_context(by_hand)?;
+    let holder = resource.api.get(kind, name).with_context(by_hand)?;
     let mut earlier = holder["data"][FILE].as_str().unwrap_or_default().to_owned();
-    if kind == "secret" {
+    if kind == Kind::SECRET {
         earlier = String::from_utf8_lossy(&STANDARD.decode(earlier)?).into_owned();
     }
     let text = format!("{}\n{lines}", earlier.trim_end());
     resource
-        .kubectl
+        .api
         .patch(kind, name, &json!({field: {FILE: text.trim_start()}}))
         .with_context(by_hand)?;
     Ok(format!("{FILE} in the {kind} {name}"))

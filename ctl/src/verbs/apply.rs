@@ -1,6 +1,7 @@
 //! `apply`: saves `asterisk.managedDir` as a version now, and waits until the active's Asterisk runs it or refuses it.
-//! On Kubernetes it has the pods fetch their files, writes an earlier version back, or accepts the configuration that waits for a standby, without a trial.
+//! On Kubernetes it has the pods fetch their files, writes a [directory](super::directory) or an earlier version, or accepts the configuration that waits for a standby, without a trial.
 
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,7 @@ use super::versions::rollback;
 use crate::Outcome;
 use crate::action::Done;
 use crate::cluster::Cluster;
+use crate::cluster::api::Kind;
 use crate::cluster::resource::Resource;
 use crate::cluster::server::Server;
 use crate::options::Options;
@@ -27,10 +29,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a move that a change needs is waited for. It may wait for calls to end.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
-const ACCEPT_FILE: &str = "pbx-ha-accept";
+pub(super) const ACCEPT_FILE: &str = "pbx-ha-accept";
 
 #[derive(Args)]
 pub struct Arguments {
+    /// On Kubernetes: write this directory into ConfigMaps and Secrets, and wait for its trial. With -o yaml, only print them
+    #[arg(short = 'f', long, value_name = "DIRECTORY", conflicts_with_all = ["no_trial", "earlier"])]
+    filename: Option<PathBuf>,
     /// The active reloads at once, as a plain Asterisk would: errors are told, and refuse nothing. For a GUI, or while no standby runs
     #[arg(long)]
     no_trial: bool,
@@ -55,6 +60,9 @@ pub fn managed_server(cluster: &Cluster) -> Result<&Server> {
 }
 
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    if let Some(directory) = &arguments.filename {
+        return super::directory::apply(directory, arguments.timeout.get(), options);
+    }
     let result = match Cluster::one(options, None) {
         Ok(ref cluster @ Cluster::Kubernetes(ref resource)) => {
             return match &arguments.version {
@@ -270,11 +278,8 @@ fn roll_back(
 }
 
 /// Kubelet brings a changed pod its files at once, and otherwise within a minute. So a missing right only costs time.
-fn hasten(resource: &Resource, pod: &str) -> Result<String> {
-    let annotation = format!("pbxha.dev/files-changed={}", jiff::Timestamp::now());
-    resource
-        .kubectl
-        .run(&["annotate", "pod", pod, "--overwrite", &annotation])
+pub(super) fn hasten(resource: &Resource, pod: &str) -> Result<()> {
+    resource.api.touch(pod, "pbxha.dev/files-changed")
 }
 
 /// Waits until the active names the configuration that waits, accepts that one, and waits for its reload.
@@ -303,7 +308,7 @@ fn skip_trial(
             Step::Wait => sleep(POD_POLL_INTERVAL),
             Step::Accept(hash) => {
                 let text = format!("{hash} no-trial");
-                resource.kubectl.patch(kind, name, &json!({field: {ACCEPT_FILE: text}})).with_context(|| {
+                resource.api.patch(kind, name, &json!({field: {ACCEPT_FILE: text}})).with_context(|| {
                     format!("cannot change the {kind} {name}: add a file {ACCEPT_FILE} with the text `{text}` to your files in another way")
                 })?;
                 let _ = hasten(resource, node);
@@ -332,11 +337,11 @@ fn skip_trial(
 }
 
 /// The kind, the name and the field of an object whose entries are all files of /etc/asterisk itself.
-pub(super) fn holder_of_files(config: &Value) -> Option<(&'static str, &str, &'static str)> {
+pub(super) fn holder_of_files(config: &Value) -> Option<(Kind, &str, &'static str)> {
     let config_map = config["configMap"]
         .as_str()
-        .map(|name| ("configmap", name, "data"));
-    config_map.or_else(|| Some(("secret", config["secrets"][0].as_str()?, "stringData")))
+        .map(|name| (Kind::CONFIG_MAP, name, "data"));
+    config_map.or_else(|| Some((Kind::SECRET, config["secrets"][0].as_str()?, "stringData")))
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -430,11 +435,14 @@ mod tests {
     #[test]
     fn accepted_hash_goes_into_the_config_map_or_else_a_secret() {
         let both = json!({"configMap": "files", "secrets": ["passwords"]});
-        assert_eq!(holder_of_files(&both), Some(("configmap", "files", "data")));
+        assert_eq!(
+            holder_of_files(&both),
+            Some((Kind::CONFIG_MAP, "files", "data"))
+        );
         let secret = json!({"secrets": ["passwords"]});
         assert_eq!(
             holder_of_files(&secret),
-            Some(("secret", "passwords", "stringData"))
+            Some((Kind::SECRET, "passwords", "stringData"))
         );
         assert_eq!(holder_of_files(&Value::Null), None);
     }

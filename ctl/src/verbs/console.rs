@@ -1,11 +1,11 @@
 //! `console [-- COMMAND]`: Asterisk's console on the active.
 
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, stderr, stdout};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, login};
 use crate::options::Options;
 use crate::{Outcome, terminal};
 
@@ -65,7 +65,22 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     } else {
         &["-rx", &command]
     };
-    let mut asterisk = cluster.command_on(&node, &[program, mode].concat(), is_interactive)?;
+    let words = [program, mode].concat();
+    let mut asterisk = match &cluster {
+        Cluster::Servers(server) => server.command_on(&node, &words, is_interactive)?,
+        Cluster::Kubernetes(resource) => {
+            resource.ensure_awake()?;
+            if !is_interactive {
+                let code = (resource.api).exec(&node, &words, None, (&mut stdout(), &mut stderr()));
+                return code.map(Outcome::ExitCode);
+            }
+            let mut kubectl = login::kubectl(&options.kubectl, &resource.namespace);
+            kubectl
+                .args(["exec", "-it", &node, "--container=asterisk", "--"])
+                .args(words);
+            kubectl
+        }
+    };
     let status = asterisk
         .status()
         .with_context(|| format!("cannot start {}", asterisk.get_program().display()))?;

@@ -9,6 +9,8 @@ mod before_removal;
 mod check;
 mod completion;
 mod console;
+mod cp;
+mod directory;
 mod drill;
 mod fence;
 mod force;
@@ -65,8 +67,10 @@ pub enum Verb {
     Ui(ui::Arguments),
     /// Open Asterisk's console on the active, or run one command there
     Console(console::Arguments),
-    /// On any server with an Asterisk: put the changed files of Asterisk into effect now, and wait for that. On Kubernetes: have the pods fetch their files now, go back to earlier ones (--version), or apply a change that waits for a standby (--no-trial)
+    /// On any server with an Asterisk: put the changed files of Asterisk into effect now, and wait for that. On Kubernetes: make a directory the configuration (-f), have the pods fetch their files now, go back to earlier ones (--version), or apply a change that waits for a standby (--no-trial)
     Apply(apply::Arguments),
+    /// On Kubernetes: copy a prompt, a greeting or a recording to or from the active
+    Cp(cp::Arguments),
     /// List the last versions of Asterisk's files, or show what one has changed
     Versions(versions::Arguments),
     /// On a server: show the settings that all servers share, and where each was edited
@@ -126,6 +130,7 @@ impl Verb {
             Self::Ui(arguments) => ui::run(&arguments, options),
             Self::Console(arguments) => console::run(&arguments, options),
             Self::Apply(arguments) => apply::run(&arguments, options),
+            Self::Cp(arguments) => cp::run(&arguments, options),
             Self::Versions(arguments) => versions::run(&arguments, options),
             Self::Switchover(arguments) => switchover::run(&arguments, options),
             Self::Drill(arguments) => drill::run(&arguments, options),

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::action::{self, Done};
 use crate::cluster::Cluster;
-use crate::cluster::resource::KIND;
+use crate::cluster::api::Kind;
 use crate::options::{Options, Program};
 use crate::sidecar::Sidecar;
 use crate::{Outcome, terminal};
@@ -20,8 +20,8 @@ pub fn run(is_paused: bool, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, None)?;
     let results = match &cluster {
         Cluster::Kubernetes(resource) => {
-            resource.kubectl.patch(
-                KIND,
+            resource.api.patch(
+                Kind::PBX,
                 &resource.name,
                 &json!({"spec": {"paused": is_paused}}),
             )?;

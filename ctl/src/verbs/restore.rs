@@ -18,7 +18,7 @@ use super::restore_database::{Restore, SAVED_IN};
 use crate::Outcome;
 use crate::cluster::Cluster;
 use crate::options::Options;
-use crate::sidecar::{Refusal, in_verbs, with_query};
+use crate::sidecar::{Refusal, Sidecar, in_verbs, with_query};
 use crate::terminal::{self, plain};
 
 /// How a file of age begins.
@@ -118,21 +118,15 @@ fn decrypted(mut archive: Box<dyn Read>, identity: Option<&Path>) -> Result<Box<
     Ok(Box::new(UpToDamage(Some(content))))
 }
 
-/// `local`, or else the stored archive by way of `node`. The download needs the cluster that is returned.
+/// `local`, or else the stored archive by way of `sidecar`.
 fn open(
     local: Option<Download>,
     arguments: &Arguments,
-    options: &Options,
-    node: &str,
-) -> Result<(Download, Option<Cluster>)> {
-    if let Some(local) = local {
-        return Ok((local, None));
-    }
-    // A port-forward carries its connections in one stream, where a download that waits to be read would block the upload.
-    let cluster = Cluster::one(options, None)?;
+    cluster: &Cluster,
+    sidecar: &Sidecar,
+) -> Result<Download> {
     let wanted = arguments.stored.as_deref().unwrap_or_default();
-    let download = backup_store::open(&cluster.authorized(node)?, cluster.name(), wanted)?;
-    Ok((download, Some(cluster)))
+    local.map_or_else(|| backup_store::open(sidecar, cluster.name(), wanted), Ok)
 }
 
 fn dry_run(
@@ -142,14 +136,11 @@ fn dry_run(
     options: &Options,
 ) -> Result<Outcome> {
     let sidecar = cluster.authorized(&backup::source(cluster)?)?;
-    let (
-        Download {
-            name,
-            bytes,
-            replaces_damaged,
-        },
-        _source,
-    ) = open(local, arguments, options, &sidecar.node)?;
+    let Download {
+        name,
+        bytes,
+        replaces_damaged,
+    } = open(local, arguments, cluster, &sidecar)?;
     let unchecked = || format!("cannot check {name}");
     let file = decrypted(bytes, arguments.identity.as_deref()).with_context(unchecked)?;
     let spinner = terminal::spinner(&format!("reading {name} at {}", sidecar.node));
@@ -205,9 +196,9 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         )?;
     }
     // After the question: a download that nobody reads is cut off.
-    let (download, source) = open(local, arguments, options, &sidecar.node)?;
+    let download = open(local, arguments, &cluster, &sidecar)?;
     let (shown, file) = (download.name, download.bytes);
-    if source.is_some() {
+    if arguments.stored.is_some() {
         terminal::note(&format!("Restoring {shown}."));
     }
     let failed = || format!("cannot restore {shown}");

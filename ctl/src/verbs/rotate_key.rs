@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::action::Done;
 use crate::cluster::Cluster;
+use crate::cluster::api::Kind;
 use crate::cluster::resource::Resource;
 use crate::cluster::server::Server;
 use crate::options::Options;
@@ -45,18 +46,16 @@ pub fn run(options: &Options) -> Result<Outcome> {
 
 fn on_kubernetes(cluster: &Cluster, resource: &Resource, new_key: &[u8]) -> Result<()> {
     let name = names::heartbeat_secret(&resource.name);
-    let secret: Value = resource.kubectl.json(&["get", "secret", &name])?;
+    let secret = resource.api.get(Kind::SECRET, &name)?;
     let key = secret["data"][NEXT_ENTRY]
         .as_str()
         .map_or_else(|| BASE64_STANDARD.encode(new_key), str::to_owned);
     let patch = |patch: Value| {
-        resource.kubectl.patch("secret", &name, &patch)?;
+        resource.api.patch(Kind::SECRET, &name, &patch)?;
         // Any change of a pod makes kubelet update its volumes at once; without the right to it, this only takes longer.
-        let selector = format!("--selector={}={}", names::CLUSTER_LABEL, resource.name);
-        let annotation = format!("pbxha.dev/key-changed={}", jiff::Timestamp::now());
-        let _ = resource
-            .kubectl
-            .run(&["annotate", "pods", &selector, "--overwrite", &annotation]);
+        for pod in cluster.nodes() {
+            let _ = resource.api.touch(&pod, "pbxha.dev/key-changed");
+        }
         anyhow::Ok(())
     };
     // The version makes one of two rotations at a time fail.
@@ -76,7 +75,7 @@ fn on_servers(cluster: &Cluster, server: &Server, new_key: &[u8]) -> Result<()> 
     // This server has the next key first and longest, so that a second run finds it.
     nodes.sort_by_key(|node| *node != server.node);
     let run = |node: &String, script: &str, input: &[u8]| {
-        let mut command = cluster.command_on(node, &["sh", "-c", script, "sh", &path], false)?;
+        let mut command = server.command_on(node, &["sh", "-c", script, "sh", &path], false)?;
         let mut child = command
             .stdin(Stdio::piped())
             .spawn()

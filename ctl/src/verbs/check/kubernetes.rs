@@ -3,14 +3,14 @@
 use anyhow::Result;
 use pbx_crds::Reason;
 use pbx_crds::names::{self, HTTP_PORT};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Finding;
 use crate::cluster::Cluster;
-use crate::cluster::kubectl::{is_forbidden, is_not_found};
+use crate::cluster::api::{Kind, is_forbidden};
 use crate::cluster::operator::{self, Liveness};
+use crate::cluster::resource::Resource;
 use crate::cluster::resource::is_about_data;
-use crate::cluster::resource::{KIND, Resource};
 use crate::parallel::at_once;
 
 /// As the chart's `kubeVersion`.
@@ -68,18 +68,13 @@ fn missing_secrets(resource: &Resource) -> Vec<Finding> {
         // The operator makes this one before it makes a pod.
         secrets.retain(|name| *name != names::heartbeat_secret(&resource.name));
     }
-    secrets.retain(|name| {
-        let found = resource
-            .kubectl
-            .run(&["get", "secret", name, "--output=name"]);
-        found.is_err_and(|error| is_not_found(&error))
-    });
+    secrets.retain(|name| matches!(resource.api.find(Kind::SECRET, name), Ok(None)));
     let finding = |name: &String| Finding::failed("nodes", resource.secret_missing(name).message);
     secrets.iter().map(finding).collect()
 }
 
 fn version(resource: &Resource) -> Result<Finding> {
-    let server = &resource.kubectl.json::<Value>(&["version"])?["serverVersion"];
+    let server = resource.api.get_path("/version")?;
     let message = format!(
         "Kubernetes {}",
         server["gitVersion"].as_str().unwrap_or_default()
@@ -169,6 +164,7 @@ fn rights(resource: &Resource) -> Vec<Finding> {
     let token = resource.token_secret();
     // The verb, the resource, its part or its name, and what needs that.
     let needs = [
+        ("get", "pods", "portforward", "", "nearly all commands"),
         ("create", "pods", "portforward", "", "nearly all commands"),
         (
             "get",
@@ -177,9 +173,16 @@ fn rights(resource: &Resource) -> Vec<Finding> {
             &*token,
             "actions, backup, restore and trash",
         ),
-        ("patch", KIND, "", &resource.name, "pause and resume"),
+        (
+            "patch",
+            "pbxclusters.pbxha.dev",
+            "",
+            &resource.name,
+            "pause and resume",
+        ),
         ("patch", "secrets", "", &heartbeat, "rotate-key"),
-        ("create", "pods", "exec", "", "console"),
+        ("get", "pods", "exec", "", "console and cp"),
+        ("create", "pods", "exec", "", "console and cp"),
         ("get", "pods", "log", "", "logs and report"),
         ("list", "pods", "", "", "report"),
         ("list", "events", "", "", "report"),
@@ -188,7 +191,7 @@ fn rights(resource: &Resource) -> Vec<Finding> {
         let (kind, group) = kind.split_once('.').unwrap_or((kind, ""));
         json!({"verb": verb, "group": group, "resource": kind, "subresource": part, "name": name, "namespace": resource.namespace})
     });
-    let answers = match resource.kubectl.are_allowed(&questions) {
+    let answers = match resource.api.are_allowed(&questions) {
         Ok(answers) => answers,
         Err(error) => {
             let message = format!("your rights are not known: {error:#}");

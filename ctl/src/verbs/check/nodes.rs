@@ -15,7 +15,7 @@ use pbx_crds::status::LinkState;
 use pbx_crds::timing::{self, Timings};
 
 use super::{Finding, Verdict};
-use crate::cluster::kubectl::is_forbidden;
+use crate::cluster::api::is_forbidden;
 use crate::sidecar::LinkTime;
 use crate::verbs::history::{Statuses, reached};
 

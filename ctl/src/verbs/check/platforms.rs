@@ -3,31 +3,19 @@
 use serde_json::Value;
 
 use super::Finding;
+use crate::cluster::api::Kind;
 use crate::cluster::resource::Resource;
 
 pub fn check(resource: &Resource) -> Vec<Finding> {
-    let items = |arguments: &[&str]| {
-        let list = resource
-            .kubectl
-            .json::<Value>(arguments)
-            .unwrap_or_default();
-        list["items"].as_array().cloned().unwrap_or_default()
-    };
-    let groups = resource
-        .kubectl
-        .json::<Value>(&["get", "--raw", "/apis"])
-        .unwrap_or_default();
-    let selector = format!(
-        "--selector={}={}",
-        pbx_crds::names::CLUSTER_LABEL,
-        resource.name
-    );
+    let api = &resource.api;
+    let groups = api.get_path("/apis").unwrap_or_default();
+    let labels = format!("{}={}", pbx_crds::names::CLUSTER_LABEL, resource.name);
     let platform = Platform {
         groups: list(&groups["groups"])
             .map(|it| text(&it["name"]).to_owned())
             .collect(),
-        nodes: items(&["get", "nodes"]),
-        pods: items(&["get", "pods", &selector]),
+        nodes: api.list_everywhere(Kind::NODE, "").unwrap_or_default(),
+        pods: api.list(Kind::POD, &labels).unwrap_or_default(),
     };
     let traps = platform.traps(&resource.object["spec"]).into_iter();
     traps

@@ -1,4 +1,4 @@
-//! One line of a log: parsed from what kubectl or journalctl prints, and shown to people. Pure.
+//! One line of a log: parsed from what Kubernetes or journalctl gives, and shown to people. Pure.
 
 use std::fmt::Write as _;
 
@@ -32,9 +32,9 @@ pub struct Line {
 }
 
 impl Line {
-    /// From a line of `kubectl logs --timestamps` or `journalctl --output=json`; none if it is a message of the tool itself.
+    /// From a line of a container with its time, or of `journalctl --output=json`; none if it is a message of the tool itself.
     pub fn parse(node: &str, source: &'static str, printed: &str) -> Option<Self> {
-        let (time, text) = of_journal(printed).or_else(|| of_kubectl(printed))?;
+        let (time, text) = of_journal(printed).or_else(|| of_container(printed))?;
         let text = strip_ansi_codes(&text);
         let text = text.trim_end();
         // Callers' text reaches Asterisk's log, and must not pass for the sidecar's.
@@ -84,7 +84,7 @@ impl Line {
     }
 }
 
-fn of_kubectl(printed: &str) -> Option<(Timestamp, String)> {
+fn of_container(printed: &str) -> Option<(Timestamp, String)> {
     let (time, text) = printed.split_once(' ')?;
     Some((time.parse().ok()?, text.to_owned()))
 }

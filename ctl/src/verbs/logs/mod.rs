@@ -16,7 +16,6 @@ use jiff::{Span, Timestamp, Zoned};
 use self::line::Line;
 use self::source::{Source, Window};
 use crate::cluster::Cluster;
-use crate::cluster::supervisor::Supervisor;
 use crate::options::{Format, Options};
 use crate::{Outcome, terminal};
 
@@ -138,24 +137,19 @@ fn follow_source(
     let mut is_interrupted = false;
     loop {
         let (resumed_after, mut said) = (after, "its log has ended".to_owned());
-        let started = source
-            .command(cluster, after)
-            .and_then(|mut command| Supervisor::spawn(command.arg("--follow")));
-        match started {
-            Ok((_supervisor, output)) => {
-                for printed in source::text_lines(output) {
-                    match Line::parse(source.node, source.part.name(), &printed) {
-                        // The tools take whole seconds, and so repeat some lines.
-                        Some(line) if line.time <= resumed_after => {}
-                        Some(line) => {
-                            (after, is_interrupted) = (line.time, false);
-                            let _ = sender.send(line);
-                        }
-                        None => said = printed,
-                    }
+        let followed = source.follow(cluster, resumed_after, |printed| {
+            match Line::parse(source.node, source.part.name(), &printed) {
+                // The sources take whole seconds, and so repeat some lines.
+                Some(line) if line.time <= resumed_after => {}
+                Some(line) => {
+                    (after, is_interrupted) = (line.time, false);
+                    let _ = sender.send(line);
                 }
+                None => said = printed,
             }
-            Err(error) => said = format!("{error:#}"),
+        });
+        if let Err(error) = followed {
+            said = format!("{error:#}");
         }
         if !std::mem::replace(&mut is_interrupted, true) {
             terminal::warn(&format!(

@@ -1,4 +1,4 @@
-//! Where logs come from: a container's by kubectl, a unit's by journalctl, which runs on another server by ssh.
+//! Where logs come from: a container's from the API server, a unit's by journalctl, which runs on another server by ssh.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
@@ -6,17 +6,17 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
+use kube::api::LogParams;
 
 use super::line::Line;
 use crate::cluster::Cluster;
-use crate::cluster::kubectl::last_message;
-use crate::parallel::at_once;
+use crate::cluster::server::Server;
+use crate::cluster::supervisor::Supervisor;
+use crate::parallel::{at_once, both};
 use crate::terminal;
 
 /// Of each log the newest are kept, since all must be in memory to be merged.
 const MAX_LINES: usize = 100_000;
-/// The API server waits much longer for a machine that is off.
-pub const REQUEST_TIMEOUT: &str = "--request-timeout=15s";
 
 /// The two logs of a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,62 +57,110 @@ impl<'a> Source<'a> {
             .collect()
     }
 
-    /// Takes `--follow` as a further argument, for kubectl and journalctl alike.
-    pub fn command(self, cluster: &Cluster, since: Timestamp) -> Result<Command> {
-        let part = self.part.name();
-        if let Cluster::Kubernetes(resource) = cluster {
-            return Ok(resource.kubectl.command(&[
-                "logs",
-                self.node,
-                "--container",
-                part,
-                "--timestamps",
-                &since_flag(since),
-            ]));
+    fn journalctl(self, server: &Server, since: Timestamp) -> Result<Command> {
+        let unit = format!("--unit=pbx-ha-{}.service", self.part.name());
+        let since = format!("--since=@{}", since.as_second());
+        let format = [
+            "--output=json",
+            "--output-fields=MESSAGE",
+            "--all",
+            "--no-pager",
+        ];
+        let words = [&["journalctl", &unit, &since][..], &format].concat();
+        server.command_on(self.node, &words, false)
+    }
+
+    fn container(self, after: Timestamp) -> LogParams {
+        LogParams {
+            container: Some(self.part.name().into()),
+            ..since(after)
         }
-        let (unit, since) = (
-            format!("--unit=pbx-ha-{part}.service"),
-            format!("--since=@{}", since.as_second()),
-        );
-        cluster.command_on(
-            self.node,
-            &[
-                "journalctl",
-                &unit,
-                &since,
-                "--output=json",
-                "--output-fields=MESSAGE",
-                "--all",
-                "--no-pager",
-            ],
-            false,
-        )
     }
 
     /// Oldest first; with the lines of a container's run before its last restart.
     pub fn read(self, cluster: &Cluster, window: Window) -> Result<Vec<Line>> {
-        let run = |more: &[&str]| {
-            read_lines(
-                self.command(cluster, window.since)?.args(more),
-                self.node,
-                self.part.name(),
-                window,
-            )
+        let api = match cluster {
+            Cluster::Servers(server) => return self.read_journal(server, window),
+            Cluster::Kubernetes(resource) => &resource.api,
         };
-        if let Cluster::Servers(_) = cluster {
-            return run(&[]);
-        }
+        let run = |previous| {
+            let options = LogParams {
+                previous,
+                ..self.container(window.since)
+            };
+            let log = api.log(self.node, options)?;
+            anyhow::Ok(read_lines(log, self.node, self.part.name(), window))
+        };
         // Most containers have no earlier run; for one that waits for its restart, both are the same.
-        let current = run(&[REQUEST_TIMEOUT])?;
-        let mut lines = run(&[REQUEST_TIMEOUT, "--previous"]).unwrap_or_default();
+        let (current, earlier) = both(|| run(false), || run(true));
+        let (current, mut lines) = (current?, earlier.unwrap_or_default());
         lines.retain(|line| current.first().is_none_or(|first| line.time < first.time));
         lines.extend(current);
         Ok(lines)
     }
+
+    fn read_journal(self, server: &Server, window: Window) -> Result<Vec<Line>> {
+        let mut command = self.journalctl(server, window.since)?;
+        let program = command.get_program().to_string_lossy().into_owned();
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn();
+        let mut child = child.with_context(|| format!("cannot start {program}"))?;
+        let printed = BufReader::new(child.stdout.take().expect("it is piped"));
+        let lines = read_lines(printed, self.node, self.part.name(), window);
+        let output = child
+            .wait_with_output()
+            .with_context(|| format!("wait for {program}"))?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let last = errors.trim().lines().last();
+        ensure!(
+            output.status.success(),
+            "{}",
+            last.unwrap_or("journalctl failed")
+        );
+        // journalctl succeeds when it may not read the journal, or finds none.
+        let is_refused = lines.is_empty() && errors.contains("journal");
+        ensure!(
+            !is_refused,
+            "journalctl shows nothing, and says: {}",
+            errors.split_whitespace().collect::<Vec<_>>().join(" ")
+        );
+        Ok(lines)
+    }
+
+    /// Passes each line on as it is logged, until the log ends.
+    pub fn follow(
+        self,
+        cluster: &Cluster,
+        since: Timestamp,
+        on_line: impl FnMut(String),
+    ) -> Result<()> {
+        match cluster {
+            Cluster::Kubernetes(resource) => {
+                let options = LogParams {
+                    follow: true,
+                    ..self.container(since)
+                };
+                text_lines(resource.api.log(self.node, options)?).for_each(on_line);
+            }
+            Cluster::Servers(server) => {
+                let mut command = self.journalctl(server, since)?;
+                let (_supervisor, output) = Supervisor::spawn(command.arg("--follow"))?;
+                text_lines(output).for_each(on_line);
+            }
+        }
+        Ok(())
+    }
 }
 
-pub fn since_flag(since: Timestamp) -> String {
-    format!("--since-time={}", since.strftime("%Y-%m-%dT%H:%M:%SZ"))
+/// Kubernetes takes whole seconds.
+pub fn since(time: Timestamp) -> LogParams {
+    LogParams {
+        since_time: Timestamp::from_second(time.as_second()).ok(),
+        ..LogParams::default()
+    }
 }
 
 /// The lines of all sources by their time, and a sentence for each node of which some are missing.
@@ -144,24 +192,16 @@ pub fn merge(
 }
 
 pub fn read_lines(
-    command: &mut Command,
+    log: impl BufRead,
     node: &str,
     source: &'static str,
     window: Window,
-) -> Result<Vec<Line>> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn();
-    let mut child = child.with_context(|| format!("cannot start {program}"))?;
-    let printed = text_lines(BufReader::new(child.stdout.take().expect("it is piped")));
+) -> Vec<Line> {
     let (mut lines, mut is_cut) = (VecDeque::new(), false);
     let is_wanted = |line: &Line| {
         line.time >= window.since && window.until.is_none_or(|until| line.time <= until)
     };
-    for line in printed
+    for line in text_lines(log)
         .filter_map(|printed| Line::parse(node, source, &printed))
         .filter(is_wanted)
     {
@@ -170,28 +210,16 @@ pub fn read_lines(
         }
         lines.push_back(line);
     }
-    let output = child
-        .wait_with_output()
-        .with_context(|| format!("wait for {program}"))?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}", last_message(&errors).trim());
-    // journalctl succeeds when it may not read the journal, or finds none.
-    let is_refused = lines.is_empty() && errors.contains("journal");
-    ensure!(
-        !is_refused,
-        "journalctl shows nothing, and says: {}",
-        errors.split_whitespace().collect::<Vec<_>>().join(" ")
-    );
     if is_cut {
         terminal::warn(&format!(
             "only the newest {MAX_LINES} lines of {source} on {node} are taken: choose a shorter time"
         ));
     }
-    Ok(lines.into())
+    lines.into()
 }
 
 /// Asterisk logs callers' bytes, which need not be UTF-8.
-pub fn text_lines(reader: impl BufRead) -> impl Iterator<Item = String> {
+fn text_lines(reader: impl BufRead) -> impl Iterator<Item = String> {
     reader
         .split(b'\n')
         .map_while(Result::ok)

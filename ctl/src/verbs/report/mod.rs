@@ -3,7 +3,7 @@
 mod redact;
 mod secrets;
 
-pub(super) use self::redact::has_secret;
+pub(super) use self::redact::{Redactor, has_secret};
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -19,16 +19,17 @@ use pbx_recorder::file::SavedFlight;
 use serde::Serialize;
 use serde_json::Value;
 
-use self::redact::Redactor;
 use super::history::{self, Statuses};
 use super::logs::line::Line;
 use super::logs::source::{self, Source, Window};
 use super::why::flights;
 use super::{check, logs, why};
 use crate::archive_file::ArchiveFile;
+use crate::cluster::api::Kind;
 use crate::cluster::resource::Resource;
 use crate::cluster::{Cluster, operator};
 use crate::options::Options;
+use crate::parallel::at_once;
 use crate::{Outcome, terminal};
 
 const PRIVACY: &str = "Keys, tokens, passwords, PINs, URLs, commands and the environment's values are left out, and so are Asterisk's files and its verbose, \
@@ -164,36 +165,33 @@ impl Contents {
     }
 
     fn add_kubernetes(&mut self, resource: &Resource, window: Window) {
-        let (kubectl, name) = (&resource.kubectl, &resource.name);
-        let selector = format!("--selector={CLUSTER_LABEL}={name}");
+        let (api, name) = (&resource.api, &resource.name);
+        let labels = format!("{CLUSTER_LABEL}={name}");
+        let list_of = |kinds: &[Kind]| {
+            let lists = at_once(kinds, |kind| api.list(*kind, &labels)).into_iter();
+            let items = lists.collect::<Result<Vec<_>>>()?.concat();
+            Ok(serde_json::json!({"apiVersion": "v1", "kind": "List", "items": items}))
+        };
         self.add_object("pbxcluster.yaml", Ok(resource.object.clone()));
-        self.add_object("pods.yaml", kubectl.json(&["get", "pods", &selector]));
-        self.add_object(
-            "objects.yaml",
-            kubectl.json(&[
-                "get",
-                "services,endpointslices,leases,networkpolicies,persistentvolumeclaims",
-                &selector,
-            ]),
-        );
+        self.add_object("pods.yaml", list_of(&[Kind::POD]));
+        let others = [
+            Kind::SERVICE,
+            Kind::ENDPOINT_SLICE,
+            Kind::LEASE,
+            Kind::NETWORK_POLICY,
+            Kind::CLAIM,
+        ];
+        self.add_object("objects.yaml", list_of(&others));
         let is_own = |event: &Value| {
             let object = event["involvedObject"]["name"].as_str().unwrap_or_default();
             object == name || names::seat_of_pod(name, object).is_some()
         };
-        let events =
-            kubectl.json::<Value>(&["get", "events", "--sort-by=.metadata.creationTimestamp"]);
-        self.add_object(
-            "events.yaml",
-            events.map(|list| {
-                list["items"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .filter(|event| is_own(event))
-                    .cloned()
-                    .collect()
-            }),
-        );
+        let events = api.list(Kind::EVENT, "").map(|mut events| {
+            events.retain(is_own);
+            events.sort_by_key(|it| it["metadata"]["creationTimestamp"].to_string());
+            events.into()
+        });
+        self.add_object("events.yaml", events);
         self.add_log("operator.txt", operator_log(resource, window));
     }
 
@@ -282,21 +280,16 @@ fn operator_log(resource: &Resource, window: Window) -> Result<Vec<Line>> {
     let selector: Vec<String> = labels
         .map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default()))
         .collect();
-    let kubectl = resource.kubectl.in_namespace(
-        deployment["metadata"]["namespace"]
-            .as_str()
-            .unwrap_or_default(),
+    let namespace = deployment["metadata"]["namespace"].as_str();
+    let (api, mut lines) = (
+        resource.api.in_namespace(namespace.unwrap_or_default()),
+        Vec::new(),
     );
-    let mut command = kubectl.command(&[
-        "logs",
-        "--selector",
-        &selector.join(","),
-        "--tail=-1",
-        "--timestamps",
-        source::REQUEST_TIMEOUT,
-        &source::since_flag(window.since),
-    ]);
-    let mut lines = source::read_lines(&mut command, "-", "operator", window)?;
+    for pod in api.list(Kind::POD, &selector.join(","))? {
+        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+        let log = api.log(name, source::since(window.since))?;
+        lines.extend(source::read_lines(log, "-", "operator", window));
+    }
     let is_own =
         |line: &Line, field: &str, own: &str| line.fields.get(field).is_none_or(|name| name == own);
     lines.retain(|line| {

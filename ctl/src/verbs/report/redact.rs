@@ -4,6 +4,8 @@
 //! they appear; and text that looks like a URL or a password is masked. Of Asterisk's log only notices, warnings and errors stay.
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use pbx_syntax::last_log_lines;
@@ -179,14 +181,24 @@ impl Redactor {
     }
 }
 
-/// Whether this file of Asterisk may hold a password, a PIN or a key.
-pub fn has_secret(file: &[u8]) -> bool {
-    let Ok(text) = str::from_utf8(file) else {
+/// Whether this file of Asterisk may hold a password, a PIN or a key. A comment counts if it looks like a setting.
+pub fn has_secret(path: &str, file: &[u8]) -> bool {
+    static HARMLESS: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"(?m)^[ \t]*(?:;[^=@\n]*|[\w/]+[ \t]*=>?[ \t]*\$\(PBXHA_\w+\)\s*)$|^[ \t]*;+")
+            .expect("the pattern is valid")
+    });
+    static PATTERNS: LazyLock<Redactor> = LazyLock::new(Redactor::new);
+    // Any other may be a key, a script, or the value of a placeholder.
+    let is_conf = Path::new(path).extension().is_some_and(|it| it == "conf");
+    let Some(text) = str::from_utf8(file).ok().filter(|_| is_conf) else {
         return true;
     };
-    let mut redactor = Redactor::new();
-    redactor.learn_file(file);
-    text.contains("PRIVATE KEY") || redactor.text(text) != text
+    let text = HARMLESS.replace_all(text, "");
+    let mut patterns = PATTERNS
+        .private_texts
+        .iter()
+        .chain([&PATTERNS.secret_setting]);
+    text.contains("PRIVATE KEY") || patterns.any(|it| it.is_match(&text))
 }
 
 fn without(text: &str, secret: &str) -> String {

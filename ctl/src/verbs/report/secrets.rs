@@ -16,6 +16,7 @@ use super::redact::Redactor;
 #[cfg(target_os = "linux")]
 use crate::asterisk_access::AsteriskUser;
 use crate::cluster::Cluster;
+use crate::cluster::api::Kind;
 use crate::cluster::resource::Resource;
 #[cfg(target_os = "linux")]
 use crate::cluster::server::Server;
@@ -98,13 +99,10 @@ fn version_files(version: PathBuf) -> Result<BTreeMap<String, Vec<u8>>> {
 fn of_resource(resource: &Resource, redactor: &mut Redactor) -> Vec<Result<()>> {
     let spec = &resource.object["spec"];
     redactor.learn_settings(spec);
-    let mut objects = BTreeSet::from([format!(
-        "secret/{}",
-        names::heartbeat_secret(&resource.name)
-    )]);
+    let mut objects = BTreeSet::from([(Kind::SECRET, names::heartbeat_secret(&resource.name))]);
     named_objects("", spec, &mut objects);
-    let mut learn = |object: &String| {
-        let read: Value = resource.kubectl.json(&["get", object])?;
+    let mut learn = |(kind, name): &(Kind, String)| {
+        let read = resource.api.get(*kind, name)?;
         for text in read["data"]
             .as_object()
             .into_iter()
@@ -124,16 +122,16 @@ fn of_resource(resource: &Resource, redactor: &mut Redactor) -> Vec<Result<()>> 
 }
 
 /// The Secrets and ConfigMaps from which `value`, the field `name` of a spec, takes files, users, a token or the environment.
-fn named_objects(name: &str, value: &Value, objects: &mut BTreeSet<String>) {
+fn named_objects(name: &str, value: &Value, objects: &mut BTreeSet<(Kind, String)>) {
     match (name, value) {
         (
             "secret" | "secrets" | "secretName" | "tokenSecret" | "usersSecret",
             Value::String(secret),
         ) => {
-            objects.insert(format!("secret/{secret}"));
+            objects.insert((Kind::SECRET, secret.clone()));
         }
         ("configMap", Value::String(map)) => {
-            objects.insert(format!("configmap/{map}"));
+            objects.insert((Kind::CONFIG_MAP, map.clone()));
         }
         ("secretKeyRef" | "secretRef", _) => named_objects("secret", &value["name"], objects),
         (_, Value::Array(items)) => items

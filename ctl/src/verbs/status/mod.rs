@@ -117,7 +117,7 @@ fn print(options: &Options, overviews: &[Overview]) -> Result<()> {
     }
 }
 
-/// Of several clusters only the operator's status is read: a fleet would need a kubectl for each pod.
+/// Of several clusters only the operator's status is read: a fleet would need a connection to each pod.
 fn gather(clusters: &[Cluster]) -> Vec<Overview> {
     let overview = |cluster: &Cluster| {
         let statuses = if clusters.len() == 1 {

@@ -17,8 +17,8 @@ use pbx_crds::timing::DeadtimeStatus;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::cluster::api::is_forbidden;
 use crate::cluster::deadtime_of;
-use crate::cluster::kubectl::is_forbidden;
 use crate::cluster::operator::Liveness;
 use crate::cluster::resource::is_about_data;
 use crate::sidecar::{LinkTime, Status};

@@ -8,7 +8,6 @@ mod on_disk;
 mod open_folder;
 pub mod rollback;
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -23,15 +22,13 @@ use serde::Serialize;
 use super::apply::managed_server;
 use crate::action::Done;
 use crate::cluster::Cluster;
+use crate::cluster::sources::{Files, changes};
 use crate::options::{Options, Program};
 use crate::relative_path::stays_inside;
 use crate::sidecar::Status;
 use crate::{Outcome, terminal};
 
 const MAX_NAMES_SHOWN: usize = 3;
-
-/// Contents by their paths below /etc/asterisk.
-type Files = BTreeMap<String, Vec<u8>>;
 
 #[derive(Args)]
 #[command(after_help = "To go back to one: apply --version VERSION")]
@@ -249,13 +246,4 @@ fn diff(old: &Version, new: &Version) -> Result<String> {
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// The paths at which the two differ.
-fn changes(old: &Files, new: &Files) -> Vec<String> {
-    let removed = old.keys().filter(|it| !new.contains_key(*it));
-    let written = new.keys().filter(|it| old.get(*it) != new.get(*it));
-    let mut names: Vec<_> = removed.chain(written).cloned().collect();
-    names.sort();
-    names
 }

@@ -1,17 +1,11 @@
 //! Writes an earlier version's files back into the user's ConfigMaps and Secrets.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context, Result, bail};
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use pbx_crds::files::{ConfigSource, FileItem};
-use serde::Deserialize as _;
-use serde_json::{Map, Value, json};
 
-use super::{Files, changes, list, position};
+use super::{list, position};
 use crate::cluster::Cluster;
 use crate::cluster::resource::Resource;
+use crate::cluster::sources::{self, Edits, Files, Source, changes};
 use crate::options::Options;
 use crate::terminal;
 use crate::verbs::report::has_secret;
@@ -23,95 +17,6 @@ pub struct Written {
     pub skipped: Vec<String>,
 }
 
-/// A ConfigMap or a Secret as the pods mount it.
-#[derive(Default)]
-struct Source {
-    is_secret: bool,
-    name: String,
-    /// What precedes the paths of its files.
-    prefix: String,
-    items: Vec<FileItem>,
-    entries: Files,
-    /// It is a certificate, or has an owner: another program renews it.
-    is_foreign: bool,
-    resource_version: Value,
-}
-
-/// The new content of entries, by the source's position and the key; `None` removes one.
-type Edits = BTreeMap<(usize, String), Option<Vec<u8>>>;
-
-impl Source {
-    fn kind(&self) -> &'static str {
-        if self.is_secret {
-            "secret"
-        } else {
-            "configmap"
-        }
-    }
-
-    fn read(mut self, resource: &Resource) -> Result<Self> {
-        let object: Value = resource.kubectl.json(&["get", self.kind(), &self.name])?;
-        for (field, is_encoded) in [("data", self.is_secret), ("binaryData", true)] {
-            for (key, value) in object[field].as_object().into_iter().flatten() {
-                let text = value.as_str().unwrap_or_default();
-                let bytes = if is_encoded {
-                    BASE64_STANDARD.decode(text)?
-                } else {
-                    text.into()
-                };
-                self.entries.insert(key.clone(), bytes);
-            }
-        }
-        let metadata = &object["metadata"];
-        self.is_foreign =
-            object["type"] == "kubernetes.io/tls" || metadata["ownerReferences"][0].is_object();
-        self.resource_version = metadata["resourceVersion"].clone();
-        Ok(self)
-    }
-
-    /// The key under which it has, or could have, the file at `path`.
-    fn key_of<'a>(&'a self, path: &'a str) -> Option<&'a str> {
-        let name = path.strip_prefix(&self.prefix)?;
-        if self.items.is_empty() {
-            return Some(name).filter(|it| !it.contains('/'));
-        }
-        Some(&self.items.iter().find(|it| it.path == name)?.key)
-    }
-
-    fn files(&self) -> Files {
-        let mut names: Vec<_> = self.items.iter().map(|it| &it.path).collect();
-        names.extend(self.entries.keys().filter(|_| self.items.is_empty()));
-        let paths = names.into_iter().map(|it| format!("{}{it}", self.prefix));
-        let file = |path: String| Some((path.clone(), self.content_of(&path)?.clone()));
-        paths.filter_map(file).collect()
-    }
-
-    fn content_of(&self, path: &str) -> Option<&Vec<u8>> {
-        self.entries.get(self.key_of(path)?)
-    }
-
-    /// A merge patch, which the API server refuses if somebody has changed the object since it was read.
-    fn patch<'a>(&self, edits: impl Iterator<Item = (&'a String, &'a Option<Vec<u8>>)>) -> Value {
-        let (mut data, mut binary) = (Map::new(), Map::new());
-        for (key, bytes) in edits {
-            let encoded = bytes.as_ref().map(|it| BASE64_STANDARD.encode(it));
-            let text = bytes.as_ref().and_then(|it| str::from_utf8(it).ok());
-            if self.is_secret {
-                data.insert(key.clone(), json!(encoded));
-            } else {
-                data.insert(key.clone(), json!(text));
-                binary.insert(key.clone(), json!(encoded.filter(|_| text.is_none())));
-            }
-        }
-        let mut patch =
-            json!({"metadata": {"resourceVersion": self.resource_version}, "data": data});
-        if !self.is_secret {
-            patch["binaryData"] = binary.into();
-        }
-        patch
-    }
-}
-
 /// Asks first if that overwrites files that no version has.
 pub fn write_back(
     cluster: &Cluster,
@@ -121,10 +26,7 @@ pub fn write_back(
 ) -> Result<Written> {
     let versions = list(cluster)?;
     let wanted = versions[position(&versions, name)?].files()?;
-    let config = &resource.object["spec"]["asterisk"]["config"];
-    let config = Option::<ConfigSource>::deserialize(config)?.unwrap_or_default();
-    let sources = sources_of(&config).map(|it| it.read(resource));
-    let sources = sources.collect::<Result<Vec<_>>>()?;
+    let sources = sources::read_all(&resource.api, &resource.config()?)?;
     let present: Files = sources.iter().flat_map(Source::files).collect();
     let (edits, skipped) = plan(&sources, &present, &wanted).with_context(|| {
         format!("nothing was changed: get the files by kubectl pbx versions {name} --to FOLDER")
@@ -154,7 +56,7 @@ pub fn write_back(
         }
         let (kind, object) = (source.kind(), &source.name);
         let patch = source.patch(own.iter().copied());
-        resource.kubectl.patch(kind, object, &patch).with_context(|| {
+        resource.api.patch(kind, object, &patch).with_context(|| {
             format!("cannot change the {kind} {object}, so the files may be of two versions: correct the cause, and run this again")
         })?;
         let keys: Vec<_> = own.iter().map(|(key, _)| key.as_str()).collect();
@@ -163,17 +65,6 @@ pub fn write_back(
     Ok(Written {
         has_changed: !edits.is_empty(),
         skipped,
-    })
-}
-
-/// In the order in which a sidecar lays them over one another.
-fn sources_of(config: &ConfigSource) -> impl Iterator<Item = Source> + use<> {
-    config.layers().into_iter().map(|(_, it)| Source {
-        is_secret: it.secret.is_some(),
-        name: it.secret.or(it.config_map).unwrap_or_default(),
-        prefix: it.folder.map_or_default(|it| it + "/"),
-        items: it.items,
-        ..Source::default()
     })
 }
 
@@ -218,9 +109,7 @@ fn place_for(sources: &[Source], path: &str, bytes: &[u8]) -> Result<usize> {
         let mut all = sources.iter();
         all.position(|it| it.is_secret == is_secret && !it.is_foreign && it.key_of(path).is_some())
     };
-    // A file without an ending may be the value of a placeholder.
-    let is_value = std::path::Path::new(path).extension().is_none();
-    let config_map = find(false).filter(|_| !is_value && !has_secret(bytes));
+    let config_map = find(false).filter(|_| !has_secret(path, bytes));
     match config_map.or_else(|| find(true)) {
         Some(at) => Ok(at),
         None if find(false).is_some() => {
@@ -232,7 +121,12 @@ fn place_for(sources: &[Source], path: &str, bytes: &[u8]) -> Result<usize> {
 
 #[cfg(test)]
 mod tests {
+    use pbx_crds::files::ConfigSource;
+    use serde::Deserialize as _;
+    use serde_json::json;
+
     use super::*;
+    use crate::cluster::sources::sources_of;
 
     fn files(entries: &[(&str, &str)]) -> Files {
         let entries = entries.iter();

@@ -22,12 +22,12 @@ use pbx_crds::status::FailoverRecord;
 use pbx_crds::status::untracked_calls;
 use pbx_crds::timing::DeadtimeStatus;
 use serde::Serialize;
-use serde_json::Value;
 
 use self::evidence::{Evidence, Outage};
 use self::story::Story;
 use super::history::{self, Statuses};
 use super::logs::source::{Part, Source, Window};
+use crate::cluster::api::Kind;
 use crate::cluster::{Cluster, active_of, deadtime_of};
 use crate::options::{Options, Program};
 use crate::sidecar::Status;
@@ -292,10 +292,7 @@ fn ended_containers(
         return Vec::new();
     };
     // A pod that is gone is named with its recording.
-    let pod: Value = resource
-        .kubectl
-        .json(&["get", "pod", old])
-        .unwrap_or_default();
+    let pod = resource.api.get(Kind::POD, old).unwrap_or_default();
     let lists =
         ["initContainerStatuses", "containerStatuses"].map(|list| pod["status"][list].as_array());
     let ended = lists

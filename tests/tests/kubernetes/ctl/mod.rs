@@ -1,5 +1,6 @@
 //! `kubectl pbx`.
 
 mod diagnosis;
+mod directory;
 mod operator_away;
 mod verbs;

@@ -55,7 +55,7 @@ pub use checks::unresolved_hosts::UnresolvedHost;
 use checks::{closed_ports, ignored_settings, invalid_files, unexpanded_env};
 pub use error::{ConfigError, join_names};
 pub use managed::replacements::Replacements;
-pub use managed::takeover::{Takeover, take_over};
+pub use managed::takeover::{Takeover, adapt, take_over};
 pub use managed::{outside_certificates, write_back};
 use managed::{own_file, takeover};
 pub use overlays::ari::AriEndpoint;

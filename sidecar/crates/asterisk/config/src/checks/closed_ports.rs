@@ -24,42 +24,53 @@ pub(crate) fn warnings(files: &Files, doors: &Doors, is_in_pod: bool) -> Vec<Str
     if !is_in_pod {
         return warnings;
     }
-    let ami = Manager::of_built(files);
-    let plain = ami.address.filter(|it| !it.ip().is_loopback());
-    let has_users = ami.users.iter().any(ManagerUser::admits_other_machines);
-    if !doors.has_ami && has_users && (plain.is_some() || ami.tls.is_some()) {
-        let ports = ports(
-            plain.map(|it| it.port()),
-            manager::USUAL_PORT,
-            ami.tls.as_ref(),
-        );
+    if let Some(door) = ami_door(&Manager::of_built(files)).filter(|_| !doors.has_ami) {
         warnings.push(format!(
-            "manager.conf: AMI is closed to other pods and machines: set `ami: {{enabled: true{ports}}}` in spec.doors, or bindaddr = 127.0.0.1"
+            "manager.conf: AMI is closed to other pods and machines: set `ami: {door}` in spec.doors, or bindaddr = 127.0.0.1"
         ));
     }
-    if has_http && !doors.leads_to_http() {
-        let mut fields = ports(
-            offered.http.map(|it| it.port()),
-            8088,
-            offered.https.as_ref(),
-        );
-        let access = HttpAccess::read(files);
-        let wanted = [
-            ("ws", !access.prefix().is_empty()),
-            ("ari", offered.has_ari),
-        ];
-        let paths = wanted.iter().filter(|(_, is_wanted)| *is_wanted);
-        let paths: Vec<_> = paths
-            .map(|(name, _)| format!("{}/{name}", access.prefix()))
-            .collect();
-        if !paths.is_empty() {
-            let _ = write!(fields, ", paths: [{}]", paths.join(", "));
-        }
+    if let Some(door) = http_door(&offered, files).filter(|_| !doors.leads_to_http()) {
         warnings.push(format!(
-            "http.conf: its ports are closed to browsers and programs: set `webrtc: {{enabled: true{fields}}}` in spec.doors, or bindaddr = 127.0.0.1"
+            "http.conf: its ports are closed to browsers and programs: set `webrtc: {door}` in spec.doors, or bindaddr = 127.0.0.1"
         ));
     }
     warnings
+}
+
+/// The value of `spec.doors.ami`, if manager.conf has a port and a user for other machines.
+pub(crate) fn ami_door(ami: &Manager) -> Option<String> {
+    let plain = ami.address.filter(|it| !it.ip().is_loopback());
+    let has_users = ami.users.iter().any(ManagerUser::admits_other_machines);
+    let ports = ports(
+        plain.map(|it| it.port()),
+        manager::USUAL_PORT,
+        ami.tls.as_ref(),
+    );
+    (has_users && (plain.is_some() || ami.tls.is_some()))
+        .then(|| format!("{{enabled: true{ports}}}"))
+}
+
+/// That of `spec.doors.webrtc`, if http.conf has a port for them.
+pub(crate) fn http_door(offered: &Offered, files: &Files) -> Option<String> {
+    offered.http_addresses().next()?;
+    let mut fields = ports(
+        offered.http.map(|it| it.port()),
+        8088,
+        offered.https.as_ref(),
+    );
+    let access = HttpAccess::read(files);
+    let wanted = [
+        ("ws", !access.prefix().is_empty()),
+        ("ari", offered.has_ari),
+    ];
+    let paths = wanted.iter().filter(|(_, is_wanted)| *is_wanted);
+    let paths: Vec<_> = paths
+        .map(|(name, _)| format!("{}/{name}", access.prefix()))
+        .collect();
+    if !paths.is_empty() {
+        let _ = write!(fields, ", paths: [{}]", paths.join(", "));
+    }
+    Some(format!("{{enabled: true{fields}}}"))
 }
 
 /// The fields for ports that differ from the defaults.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use pbx_crds::sidecar_config::SidecarConfig;
+use pbx_crds::sidecar_config::{NetworkConfig, PeerConfig, SidecarConfig};
 
 /// An unspecified replacement stands for each server's own address.
 #[derive(Clone, Debug, Default)]
@@ -20,10 +20,13 @@ pub struct Replacements {
 impl Replacements {
     /// "All addresses" becomes the first floating address of its family, and a server's own the one in its network.
     pub fn of(file: &SidecarConfig) -> Self {
+        let own = file.nodes.iter().flat_map(PeerConfig::heartbeat_addresses);
+        (file.network.as_ref()).map_or_default(|it| Self::of_network(it, own.map(|it| it.ip())))
+    }
+
+    /// The same for machines with the addresses `own`, as far as those are known.
+    pub fn of_network(network: &NetworkConfig, own: impl IntoIterator<Item = IpAddr>) -> Self {
         let mut found = Self::default();
-        let Some(network) = &file.network else {
-            return found;
-        };
         let mut is_on_link = false;
         for vip in &network.vip {
             let (ip, _) = vip.address.split_once('/').unwrap_or((&vip.address, ""));
@@ -39,18 +42,16 @@ impl Replacements {
                     .push(pbx_crds::network::parse_network(&vip.address).unwrap_or(ip.into()));
             }
         }
-        for node in &file.nodes {
-            for ip in node.heartbeat_addresses().map(|address| address.ip()) {
-                let any = unspecified(ip);
-                if network.vip.is_empty() {
-                    found.exact.insert(any, Some(any));
-                }
-                let of_any = || found.exact.get(&any).copied().flatten();
-                let new = found
-                    .in_network(ip)
-                    .or_else(|| of_any().filter(|_| !is_on_link));
-                found.exact.extend(new.map(|new| (ip, Some(new))));
+        for ip in own {
+            let any = unspecified(ip);
+            if network.vip.is_empty() {
+                found.exact.insert(any, Some(any));
             }
+            let of_any = || found.exact.get(&any).copied().flatten();
+            let new = found
+                .in_network(ip)
+                .or_else(|| of_any().filter(|_| !is_on_link));
+            found.exact.extend(new.map(|new| (ip, Some(new))));
         }
         found
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use pbx_syntax::raw_text;
 
+use crate::checks::closed_ports;
 use crate::error::ConfigError;
 use crate::managed::replacements::Replacements;
 use crate::overlays::adoption;
@@ -82,7 +83,7 @@ pub fn take_over(folder: &Path, replacements: &Replacements) -> Result<Takeover,
 }
 
 /// Only the changes. A file that Asterisk cannot parse stays as it is: the build reports it.
-pub(crate) fn adapt(folder: &Path, replacements: &Replacements) -> Result<Takeover, ConfigError> {
+pub fn adapt(folder: &Path, replacements: &Replacements) -> Result<Takeover, ConfigError> {
     let mut sources = sources::read(folder, &[])?;
     // Without files of the user's this only makes includes relative.
     rewrite_paths(&mut sources, folder);
@@ -126,6 +127,17 @@ impl Takeover {
             .into_iter()
             .flat_map(|it| it.values("noload"));
         excluded.any(|name| name.trim_end_matches(".so") == module.trim_end_matches(".so"))
+    }
+
+    /// The entries of `spec.doors` that open what the files offer to other machines, each with its YAML.
+    pub fn doors(&self) -> Vec<(&'static str, String)> {
+        let ami = manager::manager_of(&self.files).unwrap_or_default();
+        let of_http = closed_ports::http_door(&Offered::of_owner(&self.files), &self.files);
+        let doors = [("ami", closed_ports::ami_door(&ami)), ("webrtc", of_http)];
+        let doors = doors.into_iter();
+        doors
+            .filter_map(|(name, door)| Some((name, door?)))
+            .collect()
     }
 
     /// Whether sip.conf has peers or registrations, and modules.conf lets Asterisk load its module.
