@@ -219,8 +219,12 @@ impl Pair {
         jobs.run(job).await.unwrap();
     }
 
-    pub async fn end_drain(&self, seat: usize) {
+    pub fn stop_writing(&self, seat: usize) {
         self.sidecar(seat).is_writing.send_replace(false);
+    }
+
+    pub async fn end_drain(&self, seat: usize) {
+        self.stop_writing(seat);
         self.wait(seat, |node| !node.replica.index.header.is_writing)
             .await;
     }

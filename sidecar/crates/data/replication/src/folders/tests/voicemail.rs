@@ -315,6 +315,8 @@ async fn change_at_promotion(change: fn(&Path)) -> Pair {
     pair.expect_messages(&messages).await;
     let inbox = pair.path(1, "default/100/INBOX");
     pair.promote_during(1, move |_| change(&inbox)).await;
+    // A node that still drains when the deletion arrives leaves the gap in the numbers to its next Asterisk.
+    pair.stop_writing(0);
     pair.promote(1).await;
     pair.end_drain(0).await;
     pair
